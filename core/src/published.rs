@@ -8,6 +8,7 @@
 
 mod accounts;
 mod batches;
+mod stray_ticks;
 
 pub(crate) use accounts::InProgress;
 pub(crate) use batches::Batches;

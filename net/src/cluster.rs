@@ -6,17 +6,19 @@
 
 use std::sync::Arc;
 
-use seriatim_core::event::{Event, PointerContext};
+use seriatim_core::event::Event;
 use seriatim_core::{CommitNumber, History, Limits, Published, Resume, Sequencer, WritePointer, resume_with};
 use seriatim_quorum::raft::{Malformed, Member, MemberId, Members, Memory, Raft, RaftOptions, RaftPlant, Reach};
 use seriatim_quorum::{Outcome, Quorum, QuorumCommit, ReplicatedLog};
 use seriatim_wal::{Log, Recovered, Storage, StoreId};
 
+use crate::append_guard::AppendGuard;
 use crate::clock::{Clock, Now, Times};
 use crate::failure::{Failure, StartError};
 use crate::plant::Plant;
 use crate::publication::Publication;
-use crate::recovery::{Mark, Options, Ready, Replayed, Run, apply_group, remember, replay_error, stamp};
+use crate::recovery::{Mark, Options, Ready, Replayed, Run, stamp};
+use crate::replay::{apply_group, remember, replay_error};
 
 /// How a server takes part in a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -55,6 +57,29 @@ pub(crate) fn memory_of_image(recovered: &Recovered) -> Result<Memory, Malformed
         Some(image) => Memory::of_image(image.bytes()).map(|(memory, _)| memory),
         None => Ok(Memory::default()),
     }
+}
+
+/// Replays all entries of a member, and returns the state up to the last one that is known to be committed.
+pub(crate) fn replay_entries(
+    mut published: Published,
+    memory: &Memory,
+    store: StoreId,
+    mut each: impl FnMut(u64),
+) -> Result<Published, StartError> {
+    let Some(id) = memory.member()? else { return Ok(published) };
+    let known = memory.replay::<StartError>(store, Reach::Committed, |_| Ok(()))?;
+    let mut committed = None;
+    let all = memory.replay::<StartError>(store, Reach::Everything, |group| {
+        if group.header().first > known.last() {
+            committed.get_or_insert_with(|| published.clone());
+        }
+        apply_group(&mut published, group, |_| ()).map_err(replay_error)?;
+        each(published.csn().0);
+        Ok(())
+    })?;
+    // The only voter's disk is the majority.
+    let votes_alone = [known, all].iter().all(|stands| stands.members().voters().eq([id]));
+    Ok(committed.filter(|_| !votes_alone).unwrap_or(published))
 }
 
 /// Whether this start is one of a member, by the directory and by what was asked for.
@@ -166,7 +191,7 @@ fn idle(published: &mut Published, history: History) -> Run {
     };
     let nothing = History::new(&limits, published.csn());
     let (_, publisher) = resume_with(limits, resume, nothing);
-    Run { publisher, snapshot, following: Some(history) }
+    Run { publisher, snapshot, first: None, following: Some(history) }
 }
 
 fn idle_limits() -> Limits {
@@ -258,11 +283,8 @@ impl<S: Storage, P: Plant> Publication<S, P> {
 
     /// Hands events to the members that no sequencer has decided. False if they were not taken, and nothing is left of them.
     pub(crate) fn prepare_events(&mut self, events: &[Event], now: Now) -> Result<bool, Failure> {
-        let mut context = PointerContext::default();
-        for event in events {
-            let mut payload = Vec::new();
-            event.encode(&mut context, &mut payload);
-            if let Err(error) = self.log.append(event.kind() as u8, &payload) {
+        for (kind, payload) in AppendGuard::encode_group(&self.published, events, P::shadow_replay())? {
+            if let Err(error) = self.log.append(kind, &payload) {
                 tracing::error!("this member cannot lead: {error}");
                 self.log.abort_2phase(self.member().epoch());
                 return Ok(false);

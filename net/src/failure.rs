@@ -146,6 +146,11 @@ pub enum Failure {
     /// The published state did not take an event that this very process decided: a fault of ours.
     #[error("the published state refused a durable event: {0}")]
     Replay(#[from] ReplayError),
+    /// This process was about to log an event that replay would refuse: a bug. The log is intact.
+    #[error(
+        "an event was kept out of the log because it could not be replayed ({0}): start the server again, and report this"
+    )]
+    Unreplayable(String),
     /// What was agreed does not follow from what this server has.
     #[error(transparent)]
     Quorum(CommitError),

@@ -6,6 +6,7 @@
 #[cfg(feature = "admin")]
 mod admin;
 mod alarms;
+mod append_guard;
 mod batches;
 mod bounds;
 mod clock;
@@ -27,6 +28,7 @@ mod pipeline;
 mod plant;
 mod publication;
 mod recovery;
+mod replay;
 mod restoration;
 mod saved_state;
 mod server;

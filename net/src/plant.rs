@@ -149,6 +149,14 @@ pub trait Plant: Send + 'static {
     fn follower_answers() -> bool {
         false
     }
+    /// A member that is taking over publishes its mark to its idle sequencer, and logs that sequencer's ticks.
+    fn follower_publishes() -> bool {
+        false
+    }
+    /// Not a bug: each record is applied to a second published state before it is written. Default: in debug builds.
+    fn shadow_replay() -> bool {
+        cfg!(debug_assertions)
+    }
 }
 
 /// Nothing wrong.

@@ -25,6 +25,7 @@ use seriatim_core::{
 use seriatim_quorum::{Outcome, Prepared, Quorum, QuorumCommit, ReplicatedLog};
 use seriatim_wal::{AppendError, Log, SaveError, Storage, StoreId, SubmitError};
 
+use crate::append_guard::AppendGuard;
 use crate::batches::Appliers;
 use crate::bounds::Bounds;
 use crate::clock::Now;
@@ -32,7 +33,8 @@ use crate::failure::Failure;
 use crate::fences::Fences;
 use crate::notice::Notice;
 use crate::plant::Plant;
-use crate::recovery::{Options, Ready, Run, apply_event, apply_group, stamp};
+use crate::recovery::{Options, Ready, Run, stamp};
+use crate::replay::{apply_event, apply_group};
 use crate::tally::Tally;
 use crate::upkeep::Statistics;
 
@@ -67,7 +69,9 @@ pub(crate) struct Publication<S: Storage, P> {
     invalid_max: u64,
     /// Events that left the ring and found no room in the open group, in order; nothing overtakes them.
     held: VecDeque<(Option<Ticket>, Event)>,
+    /// Of the last record in the open group.
     context: PointerContext,
+    guard: AppendGuard,
     payload: Vec<u8>,
     appended_to: u64,
     submitted_to: u64,
@@ -113,7 +117,7 @@ pub(crate) struct Publication<S: Storage, P> {
 impl<S: Storage, P: Plant> Publication<S, P> {
     /// Keeps so many snapshots, from 1 up, as bases of differences.
     pub(crate) fn new(ready: Ready<S>, options: &Options, snapshots_max: usize) -> Publication<S, P> {
-        let Ready { run: Run { publisher, snapshot, following }, published, log, store, .. } = ready;
+        let Ready { run: Run { publisher, snapshot, first, following }, published, log, store, .. } = ready;
         let csn = published.csn();
         let acknowledged = published.stores().iter().map(|(_, store)| store.bound).max();
         let left_over_ms = if P::window_left_over() { WINDOW_IDLE_MS } else { 0 };
@@ -121,6 +125,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
             bounds: Bounds::new(options, acknowledged.unwrap_or_default()),
             core: publisher.sequencer().clone(),
             window_asked: WritePointer::at_ms(published.window_end().ms_since_epoch() + left_over_ms),
+            guard: AppendGuard::new(&published, first, P::shadow_replay() && first.is_some()),
             publisher,
             published,
             image_at_bytes: IMAGE_EVERY_BYTES,
@@ -163,7 +168,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
     /// Another run begins on the same log. What is left of the one before is its decided state.
     #[cfg(feature = "cluster")]
     pub(crate) fn begin_run(&mut self, run: Run) -> Arc<Sequencer> {
-        let Run { publisher, snapshot, following } = run;
+        let Run { publisher, snapshot, first, following } = run;
         let csn = self.published.csn();
         let acknowledged = self.published.stores().iter().map(|(_, store)| store.bound).max();
         self.bounds.begin_run(acknowledged.unwrap_or_default());
@@ -171,7 +176,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         (self.publisher, self.following, self.prepared) = (publisher, following, None);
         self.recent = VecDeque::from([snapshot]);
         self.held.clear();
-        self.context = PointerContext::default();
+        self.guard = AppendGuard::new(&self.published, first, P::shadow_replay() && first.is_some());
         (self.appended_to, self.submitted_to, self.released_to, self.awaited_to) = (0, 0, 0, 0);
         (self.appended_csn, self.submitted_csn) = (csn, csn);
         (self.is_hastened, self.opened_at, self.reset, self.has_accounted) = (false, None, None, false);
@@ -313,7 +318,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
     /// Somebody is about to ask for pointers: lifts them to the clock and writes the jump down before any event that may
     /// name a pointer beyond it.
     pub(crate) fn tick(&mut self, now: Now) {
-        if self.has_no_room() || self.has_accounted {
+        if self.has_no_room() || self.has_accounted || (self.following.is_some() && !P::follower_publishes()) {
             // Nothing new is taken on, and the room that is left is for the ends of what is open.
             return;
         }
@@ -418,7 +423,8 @@ impl<S: Storage, P: Plant> Publication<S, P> {
     pub(crate) fn append(&mut self) -> Result<(), Failure> {
         loop {
             while let Some((ticket, event)) = self.held.front() {
-                let mut context = self.context;
+                let starts_group = self.log.open_len() == 0;
+                let mut context = if starts_group { PointerContext::default() } else { self.context };
                 self.payload.clear();
                 event.encode(&mut context, &mut self.payload);
                 match self.log.append(event.kind() as u8, &self.payload) {
@@ -432,6 +438,10 @@ impl<S: Storage, P: Plant> Publication<S, P> {
                     }
                     Err(AppendError::Poisoned(poisoned)) => return Err(poisoned.into()),
                     Err(error) => panic!("an event within its limits was not taken: {error}"),
+                }
+                self.guard.check(event)?;
+                if P::shadow_replay() {
+                    self.guard.replay(event.kind() as u8, &self.payload, starts_group)?;
                 }
                 self.context = context;
                 self.appended_to = ticket.map_or(self.appended_to, |ticket| ticket.0 + 1);
@@ -494,7 +504,6 @@ impl<S: Storage, P: Plant> Publication<S, P> {
             self.prepared = submitted;
             self.submitted_to = self.appended_to;
             self.submitted_csn = self.appended_csn;
-            self.context = PointerContext::default();
             self.waited = self.opened_at.map(|at| now.monotonic.saturating_sub(at));
             (self.is_hastened, self.opened_at) = (false, None);
             if P::early_visible() {
@@ -536,10 +545,12 @@ impl<S: Storage, P: Plant> Publication<S, P> {
     /// Publishes the group that became durable, if one did: advances the published state, swaps in the next snapshot,
     /// releases what waited. Never blocks.
     pub(crate) fn publish(&mut self, now: Now) -> Result<bool, Failure> {
+        // Until a member leads, `follow` takes every group, its own mark included: the window in there is not the idle sequencer's.
+        if self.following.is_some() && !(P::follower_publishes() && self.prepared.is_some()) {
+            return Ok(false);
+        }
         let outcome = match &self.prepared {
             Some(prepared) => self.log.commit_2phase(prepared)?,
-            // What others agreed on is taken by `follow`, and nowhere else: each group comes once.
-            None if self.following.is_some() => return Ok(false),
             // Nothing is under way; the log may have other news.
             None => self.log.follow().map(|_| Outcome::Pending)?,
         };

@@ -7,26 +7,25 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use seriatim_core::event::{Event, EventKind, IdBytes, PointerContext};
+use seriatim_core::event::Event;
 use seriatim_core::{
-    Applied, CommitNumber, History, Kind, Limits, OUTCOMES_MAX_DEFAULT, Published, Publisher, Resume, SequencerTime,
-    Snapshot, WritePointer, resume_with,
+    CommitNumber, History, Kind, Limits, OUTCOMES_MAX_DEFAULT, Published, Publisher, Resume, Snapshot, WritePointer,
+    resume_with,
 };
 use seriatim_quorum::{Quorum, Solo};
-use seriatim_wal::{Group, Log, Lsn, Options as LogOptions, Recovered, Stamp, Storage, StoreId};
+use seriatim_wal::{Log, Options as LogOptions, Recovered, Stamp, Storage, StoreId};
 
+use crate::append_guard::AppendGuard;
 use crate::batches::BatchPlant;
 use crate::clock::{Clock, Now, START_AHEAD_MS_MAX, STEP_MS_MAX, Times};
 use crate::counts::Count;
-use crate::failure::{Failure, ReplayError, StartError};
+use crate::failure::{Failure, StartError};
 use crate::plant::Plant;
 use crate::publication::WINDOW_MS;
+use crate::replay::{apply_group, remember, replay_error};
 
 /// How often a long replay says how far it is.
 const TELL_EVERY: Duration = Duration::from_secs(1);
-
-/// Events that are decoded before the first of them is applied, so that what they need is asked for at once.
-const EVENTS_AHEAD: usize = 64;
 
 /// How a pipeline is set up.
 #[derive(Clone, Debug)]
@@ -100,6 +99,8 @@ pub struct Ready<S: Storage> {
 pub(crate) struct Run {
     pub(crate) publisher: Publisher,
     pub(crate) snapshot: Arc<Snapshot>,
+    /// The first pointer that its mark names; `None` if it left no mark.
+    pub(crate) first: Option<WritePointer>,
     /// Nobody decides here: this is what commits will be checked against when somebody does.
     pub(crate) following: Option<History>,
 }
@@ -132,7 +133,7 @@ pub(crate) fn recover<S: Storage, P: Plant>(
     let mut log_options = options.log.clone();
     log_options.created_ms = clock.wall_ms();
     let (mut log, recovered, replayed) =
-        Log::open_with(storage, log_options, |recovered| replay::<P>(recovered, options, clock))?;
+        Log::open_with(storage, log_options, |recovered| replay::<P>(recovered, options, clock, |_| ()))?;
     let mut replayed = replayed?;
     if options.limits.large_pages {
         // Before the clock is looked at: the first window of pointers lasts no longer than this may take.
@@ -167,12 +168,12 @@ pub(crate) fn recover<S: Storage, P: Plant>(
     if P::unaccounted_visible() && !published.stopped_cleanly() {
         events.insert(0, Event::Stop { next: mark.first });
     }
-    first_group(&mut log, &mut published, &events, now, options.log.segment_bytes)?;
+    first_group::<S, P>(&mut log, &mut published, &events, now, options.log.segment_bytes)?;
     let now = times.look(clock);
     let mark = match mark.is_short(now) {
         true => {
             let longer = mark.with_longer_window(now);
-            first_group(&mut log, &mut published, &[longer.window()], now, options.log.segment_bytes)?;
+            first_group::<S, P>(&mut log, &mut published, &[longer.window()], now, options.log.segment_bytes)?;
             longer
         }
         false => mark,
@@ -229,7 +230,7 @@ impl Mark {
             batches: published.batches_after(WritePointer(0)).map(|(tx, kept)| (tx, kept.batch.clone())).collect(),
         };
         let (_, publisher) = resume_with(limits, resume, history);
-        Run { publisher, snapshot, following: None }
+        Run { publisher, snapshot, first: Some(self.first), following: None }
     }
 }
 
@@ -243,7 +244,13 @@ pub(crate) struct Replayed {
     pub memory: seriatim_quorum::raft::Memory,
 }
 
-fn replay<P: Plant>(recovered: &Recovered, options: &Options, clock: &impl Clock) -> Result<Replayed, StartError> {
+/// Replays image and groups; `each` gets the number of commits after every group.
+pub(crate) fn replay<P: Plant>(
+    recovered: &Recovered,
+    options: &Options,
+    clock: &impl Clock,
+    mut each: impl FnMut(u64),
+) -> Result<Replayed, StartError> {
     let mut report = RecoveryReport { new_store: recovered.last_stamp.is_none(), ..RecoveryReport::default() };
     report.notes.extend(recovered.bad_images.iter().map(ToString::to_string));
     report.notes.extend(recovered.cut.iter().map(ToString::to_string));
@@ -260,6 +267,7 @@ fn replay<P: Plant>(recovered: &Recovered, options: &Options, clock: &impl Clock
             continue;
         }
         apply_group(&mut published, &group, |_| {}).map_err(replay_error)?;
+        each(published.csn().0);
         let now = clock.monotonic();
         if now.saturating_sub(told_at) >= TELL_EVERY {
             told_at = now;
@@ -298,18 +306,15 @@ pub(crate) fn from_image(recovered: &Recovered, outcomes_max: usize) -> Result<P
 }
 
 /// Makes this run's mark durable, and waits for it.
-fn first_group<S: Storage>(
+fn first_group<S: Storage, P: Plant>(
     log: &mut Log<S>,
     published: &mut Published,
     mark: &[Event],
     now: Now,
     needed_bytes: u64,
 ) -> Result<(), StartError> {
-    let mut context = PointerContext::default();
-    for event in mark {
-        let mut payload = Vec::new();
-        event.encode(&mut context, &mut payload);
-        log.append(event.kind() as u8, &payload).map_err(|source| StartError::FirstGroup { needed_bytes, source })?;
+    for (kind, payload) in AppendGuard::encode_group(published, mark, P::shadow_replay())? {
+        log.append(kind, &payload).map_err(|source| StartError::FirstGroup { needed_bytes, source })?;
     }
     let stamp = stamp(published.csn(), 0, now);
     while log.submit(&stamp).map_err(StartError::FirstSubmit)?.is_none() {
@@ -321,42 +326,6 @@ fn first_group<S: Storage>(
         }
     }
     Ok(())
-}
-
-/// Applies a durable group to the published state and tells `each` what came of every event.
-pub(crate) fn apply_group(
-    published: &mut Published,
-    group: &Group<'_>,
-    mut each: impl FnMut(Applied),
-) -> Result<(), (Lsn, ReplayError)> {
-    let mut context = PointerContext::default();
-    // Its events were decided at this time or before.
-    published.set_time(SequencerTime(group.stamp().sequencer_time_ms));
-    let mut records = group.records();
-    let mut events = Vec::with_capacity(EVENTS_AHEAD);
-    loop {
-        for record in records.by_ref().take(EVENTS_AHEAD) {
-            let event = Event::decode(record.kind, record.payload, &mut context);
-            events.push((record.lsn, event.map_err(|error| (record.lsn, error.into()))?));
-        }
-        if events.is_empty() {
-            return Ok(());
-        }
-        published.prefetch(events.iter().map(|(_, event)| event));
-        for (lsn, event) in events.drain(..) {
-            each(published.apply(&event).map_err(|error| (lsn, error.into()))?);
-        }
-    }
-}
-
-/// Reads one record and applies it.
-pub(crate) fn apply_event(
-    published: &mut Published,
-    kind: u8,
-    payload: &[u8],
-    context: &mut PointerContext,
-) -> Result<Applied, ReplayError> {
-    Ok(published.apply(&Event::decode(kind, payload, context)?)?)
 }
 
 /// What the commits of survivors are checked against: all that was committed after the oldest snapshot that one of them has.
@@ -380,39 +349,6 @@ fn recall<P: Plant>(
         remember(&mut history, &group).map_err(replay_error)?;
     }
     Ok(history)
-}
-
-/// Adds the commits of a group to what later ones are checked against.
-pub(crate) fn remember(history: &mut History, group: &Group<'_>) -> Result<(), (Lsn, ReplayError)> {
-    let mut commits = 0;
-    for_each_commit(group, |_, stored| {
-        commits += 1;
-        history.prefetch(stored.iter());
-    })?;
-    let mut csn = CommitNumber(group.stamp().commits - commits);
-    for_each_commit(group, |tx, stored| {
-        csn.0 += 1;
-        history.remember(csn, tx, stored.iter());
-    })
-}
-
-fn for_each_commit(
-    group: &Group<'_>,
-    mut each: impl FnMut(WritePointer, IdBytes<'_>),
-) -> Result<(), (Lsn, ReplayError)> {
-    let mut context = PointerContext::default();
-    // A directory that was to become a member's and did not has votes in its log.
-    for record in group.records().filter(|record| record.kind != EventKind::RaftVote as u8) {
-        let event = Event::decode(record.kind, record.payload, &mut context);
-        if let Event::Commit { tx, stored } = event.map_err(|error| (record.lsn, error.into()))? {
-            each(tx, stored);
-        }
-    }
-    Ok(())
-}
-
-pub(crate) fn replay_error((lsn, source): (Lsn, ReplayError)) -> StartError {
-    StartError::Replay { lsn: lsn.0, source }
 }
 
 /// What a group says about itself.

@@ -26,13 +26,14 @@
 //! that of an empty store.
 
 use seriatim_core::event::{Event, PointerContext};
-use seriatim_core::{InvalidCause, OUTCOMES_MAX_DEFAULT, Published, SequencerTime, WritePointer};
+use seriatim_core::{InvalidCause, OUTCOMES_MAX_DEFAULT, Published, WritePointer};
 use seriatim_wal::{Group, Log, Lsn, Options as LogOptions, Recovered, SEGMENT_BYTES_MIN, Stamp, Storage};
 use seriatim_wire::StoreId;
 
 use crate::clock::Now;
 use crate::failure::{Failure, ReplayError, StartError};
-use crate::recovery::{apply_event, apply_group, from_image, replay_error, stamp};
+use crate::recovery::{from_image, stamp};
+use crate::replay::{apply_event, apply_group, enter_group, replay_error};
 use crate::saved_state::SavedState;
 
 /// So far above the clock no pointer was handed out yet, should that of the server have been ahead of ours: 1 min.
@@ -74,8 +75,7 @@ impl Until {
     fn apply(self, published: &mut Published, group: &Group<'_>) -> Result<(), (Lsn, ReplayError)> {
         let Until::Commit(last) = self else { return apply_group(published, group, |_| {}) };
         let mut context = PointerContext::default();
-        published.set_time(SequencerTime(group.stamp().sequencer_time_ms));
-        for record in group.records() {
+        for record in enter_group(published, group) {
             // Every event leaves a state that a crash could have left.
             if published.csn().0 >= last {
                 break;

@@ -2,12 +2,14 @@
 
 use std::io;
 
-use seriatim_core::{ImageError, OUTCOMES_MAX_DEFAULT, Published};
+use seriatim_core::{ImageError, Limits, OUTCOMES_MAX_DEFAULT, Published};
 use seriatim_wal::{ImageFile, ImageFileError, Recovered};
 use seriatim_wire::StoreId;
 
+use crate::clock::SystemClock;
 use crate::failure::StartError;
-use crate::recovery::{apply_group, from_image, replay_error};
+use crate::plant::Honest;
+use crate::recovery::{Options, replay};
 
 /// A published state.
 pub struct SavedState {
@@ -51,31 +53,20 @@ impl SavedState {
         Ok(SavedState { store: StoreId(store.0), lsn: covers.0, written_ms: created_ms, token, published })
     }
 
-    /// Replays what a directory remembers, as a start would, up to its last durable record. `each` is told how many commits
-    /// there are, group by group. Of a cluster's member it holds what that member knows to be agreed.
+    /// Replays what a directory remembers, by the code of a start, up to its last durable record. `each` is told how many commits
+    /// there are, group by group. Of a cluster's member it holds what that member knows to be agreed; the entries
+    /// after that have to replay as well, since the member applies them once they are.
     ///
     /// # Errors
     /// If the image or a record does not read, or does not follow from what was before: what a start would be refused for.
     pub fn replay(recovered: &Recovered, mut each: impl FnMut(u64)) -> Result<SavedState, StartError> {
-        let mut published = from_image(recovered, OUTCOMES_MAX_DEFAULT)?;
+        // No commit is decided here, so the smallest conflict index will do.
+        let limits = Limits { conflict_index_bytes: 64, winners: 1, ..Limits::default() };
+        let options = Options { limits, ..Options::default() };
+        let replayed = replay::<Honest>(recovered, &options, &SystemClock::default(), &mut each)?;
+        let published = replayed.published;
         #[cfg(feature = "cluster")]
-        let mut memory = crate::cluster::memory_of_image(recovered)?;
-        for group in recovered.groups() {
-            #[cfg(feature = "cluster")]
-            if memory.take(&group)? {
-                continue;
-            }
-            apply_group(&mut published, &group, |_| {}).map_err(replay_error)?;
-            each(published.csn().0);
-        }
-        #[cfg(feature = "cluster")]
-        if memory.member()?.is_some() {
-            memory.replay::<StartError>(recovered.store, seriatim_quorum::raft::Reach::Committed, |group| {
-                apply_group(&mut published, group, |_| {}).map_err(replay_error)?;
-                each(published.csn().0);
-                Ok(())
-            })?;
-        }
+        let published = crate::cluster::replay_entries(published, &replayed.memory, recovered.store, each)?;
         let stamp = recovered.last_stamp.unwrap_or_default();
         Ok(SavedState {
             store: StoreId(recovered.store.0),

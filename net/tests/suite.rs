@@ -8,6 +8,8 @@ mod conformance;
 mod conformance_manager;
 mod conformance_stores;
 mod embedded;
+#[cfg(feature = "cluster")]
+mod founder;
 mod interleavings;
 mod interleavings_manager;
 mod interleavings_stores;

@@ -329,13 +329,19 @@ impl<P: Plant> House<P> {
         self.stalled.store(stalled, Ordering::Relaxed);
     }
 
-    /// A connection that has said hello.
-    pub fn connect(&mut self, session: u64) -> ConnectionId {
+    /// A connection that has sent nothing.
+    pub fn open(&mut self) -> ConnectionId {
         let network = self.pipeline.network();
         network.next += 1;
         let id = ConnectionId(network.next);
         network.pipes.insert(id, Pipe::default());
         network.events.push(NetworkEvent::Opened(id));
+        id
+    }
+
+    /// A connection that has said hello.
+    pub fn connect(&mut self, session: u64) -> ConnectionId {
+        let id = self.open();
         let hello = self.send(id, |out, id| Hello::new(session).encode(out, id));
         self.turn();
         self.reply(id, hello, |_| ()).expect("welcome");

@@ -1,6 +1,8 @@
 //! What the tests of this room share: one face for a sequencer in process and one behind TCP, and a raw connection.
 #![allow(dead_code, unused_macros, unused_imports)]
 
+#[cfg(feature = "cluster")]
+pub mod cluster;
 pub mod house;
 
 use std::io::{Read, Write};
