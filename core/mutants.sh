@@ -70,7 +70,7 @@ mutant "two inserts into a full bucket do not see each other" \
 mutant "a refused commit stores what it wrote" a_refused_commit_leaves_no_trace sequencer.rs \
     'drop(claims);' 'claims.store(self.ring.last_commit(), changes); drop(claims);'
 mutant "what was evicted counts as free" what_is_evicted_is_not_overlooked conflict.rs \
-    'if written.unwrap_or(mark) <= snapshot {' 'if written.unwrap_or_default() <= snapshot {'
+    'if written.unwrap_or(mark).max(' 'if written.unwrap_or_default().max('
 mutant "an end is seen before its ticket" commit_and_abort_have_one_winner table/held.rs \
     'self.before & !STATE_MASK | state, Ordering::Release)' 'self.before & !STATE_MASK | state, Ordering::Relaxed)'
 mutant "a truncation does not wait for begins on their way" a_truncation_waits_for_begins_on_their_way current.rs \

@@ -112,6 +112,11 @@ impl ConflictIndex {
         self.floor = floor;
     }
 
+    /// Forgets commits after `last`, whose numbers will be used again. Reads the whole index.
+    pub(crate) fn rewind(&mut self, last: CommitNumber) {
+        self.buckets.iter().for_each(|bucket| Cells(bucket).rewind(last));
+    }
+
     /// Asks for the lines that a commit of this change set will need.
     pub(crate) fn prefetch(&self, ids: impl Iterator<Item = ChangeId>) {
         ids.for_each(|id| prefetch(&self.buckets[self.place(id) as usize]));
@@ -228,10 +233,13 @@ impl Claims<'_> {
         self.each_of([&changes.writes, &changes.reads], |id, cells| {
             let written = cells.find(id);
             let mark = cells.mark().max(self.index.floor);
-            if written.unwrap_or(mark) <= snapshot {
+            // The floor may have risen after the id was stored, and a commit that is missing may have written it again.
+            if written.unwrap_or(mark).max(self.index.floor) <= snapshot {
                 return Ok(());
             }
-            Err(written.map_or(Verdict::TooOld { mark }, |csn| Verdict::Conflict { id, csn }))
+            Err(written
+                .filter(|csn| *csn > snapshot)
+                .map_or(Verdict::TooOld { mark }, |csn| Verdict::Conflict { id, csn }))
         })
     }
 
@@ -293,6 +301,17 @@ impl Cells<'_> {
     fn raise_mark(&self, csn: CommitNumber) {
         let word = self.word(0);
         self.set_word(0, word.max(csn.0 << 1 | word & 1));
+    }
+
+    /// Forgets commits after `last`. Their ids may have replaced any earlier entry, so the mark becomes `last`.
+    fn rewind(&self, last: CommitNumber) {
+        let (base, distances) = (self.word(BASE), self.distances());
+        let kept = distances.map(|distance| if base + u64::from(distance) > last.0 { 0 } else { distance });
+        if kept != distances || self.mark() > last {
+            self.set_word(0, last.0 << 1);
+            self.set_word(BASE, base.min(last.0));
+            self.set_distances(kept);
+        }
     }
 
     fn distances(&self) -> [u32; SLOTS] {
@@ -424,6 +443,28 @@ mod tests {
         assert_eq!(check(&index, 49, &[8]), too_old(50));
         assert_eq!(check(&index, 50, &[8]), Ok(()));
         assert_eq!(check(&index, 50, &[7]), conflict(7, 51));
+    }
+
+    #[test]
+    fn entry_below_a_raised_floor_proves_nothing() {
+        let mut index = ConflictIndex::new(64, Pages::Small, CommitNumber(0));
+        store(&index, 5, &[7]);
+        index.raise_floor(CommitNumber(100));
+        assert_eq!(check(&index, 50, &[7]), too_old(100), "commit 70 may have written it");
+        assert_eq!(check(&index, 4, &[7]), conflict(7, 5));
+        assert_eq!(check(&index, 100, &[7]), Ok(()));
+    }
+
+    #[test]
+    fn rewind_forgets_only_buckets_of_later_commits() {
+        let mut index = ConflictIndex::new(128, Pages::Small, CommitNumber(0));
+        store(&index, 3, &[1, 2, 4]);
+        store(&index, 6, &[2]);
+        index.rewind(CommitNumber(5));
+        assert_eq!(check(&index, 0, &[3]), Ok(()));
+        assert_eq!([1, 4].map(|id| check(&index, 2, &[id])), [conflict(1, 3), conflict(4, 3)]);
+        assert_eq!(check(&index, 2, &[2]), too_old(5), "commit 3 wrote it, and that entry was replaced");
+        assert_eq!(check(&index, 5, &[2]), Ok(()));
     }
 
     #[test]

@@ -45,6 +45,18 @@ impl History {
         Some(History { index, winners })
     }
 
+    /// The history of a sequencer that decides no more, as of its last published commit. Later commits may never happen and are
+    /// forgotten; if there are any, the whole index is read once. Only ids that share a bucket with theirs become too old to check.
+    pub fn rewind(sequencer: Sequencer, published: CommitNumber) -> History {
+        let decided = sequencer.decided_csn();
+        let (mut index, mut winners) = sequencer.into_parts();
+        if decided > published {
+            index.rewind(published);
+        }
+        winners.rewind(published, decided);
+        History { index, winners }
+    }
+
     /// Takes the memory that commits will need before anybody decides; for large pages, of which the system clears one in 0.3 ms,
     /// and in 100 where it has to make room for it first. Takes a fraction of a second, and two seconds on a busy machine.
     pub fn take_memory(&self) {

@@ -47,6 +47,15 @@ impl Winners {
         (tx != 0 && !lapped).then_some((WritePointer(tx), LabelId(label as u16)))
     }
 
+    /// Forgets the commits after `last` up to `decided`, and all labels, whose numbers belong to one run.
+    pub(crate) fn rewind(&mut self, last: CommitNumber, decided: CommitNumber) {
+        for csn in (last.0 + 1..=decided.0).take(self.ring.len()) {
+            // Relaxed: the caller has exclusive access.
+            self.ring[self.place(CommitNumber(csn))].store(0, Ordering::Relaxed);
+        }
+        self.labels = ZeroedArray::new(self.ring.len(), Pages::Small);
+    }
+
     fn place(&self, csn: CommitNumber) -> usize {
         csn.0 as usize & (self.ring.len() - 1)
     }

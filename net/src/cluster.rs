@@ -325,8 +325,11 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         let run = idle(&mut self.published, placeholder);
         let before = self.begin_run(run);
         let_go(self.core());
-        // Memory that is there already takes no time to be found. Who began before now is refused as too old, if need be.
-        let history = History::reclaim(before, csn).unwrap_or_else(|| History::new(&small, csn));
+        // Open transactions are checked against this index if the lead comes back.
+        let history = match Arc::into_inner(before) {
+            Some(before) => History::rewind(before, csn),
+            None => History::new(&small, csn),
+        };
         self.following = Some(history);
     }
 }

@@ -128,8 +128,9 @@ pub struct Pipeline<N, C, S: Storage, P> {
 pub(crate) struct CoreNow(Arc<Mutex<Arc<Sequencer>>>);
 
 impl CoreNow {
-    pub(crate) fn get(&self) -> Arc<Sequencer> {
-        self.0.lock().unwrap_or_else(|panicked| panicked.into_inner()).clone()
+    /// The state is lent, not shared: a leader that steps down needs the only reference to keep its conflict index.
+    pub(crate) fn read<T>(&self, read: impl FnOnce(&Sequencer) -> T) -> T {
+        read(&self.0.lock().unwrap_or_else(|panicked| panicked.into_inner()))
     }
 
     #[cfg_attr(not(feature = "cluster"), expect(dead_code, reason = "a single server has one"))]

@@ -325,7 +325,7 @@ impl Server {
     /// What answers which change ids conflict most, from any thread and while the server runs. See [`HotId`].
     pub fn hot_ids(&self) -> impl Fn() -> Vec<HotId> + Send + Sync + 'static {
         let core = self.core.clone();
-        move || core.get().hot_ids(SystemClock::default().wall_ms())
+        move || core.read(|core| core.hot_ids(SystemClock::default().wall_ms()))
     }
 
     /// What asks this server to stop, from any thread.

@@ -13,6 +13,8 @@ mod founder;
 mod interleavings;
 mod interleavings_manager;
 mod interleavings_stores;
+#[cfg(feature = "cluster")]
+mod leader_changes;
 mod peers;
 mod replays;
 mod room;

@@ -2,8 +2,12 @@
 
 use std::os::fd::RawFd;
 use std::sync::{Arc, Mutex};
+use std::time::Duration;
 
+use seriatim_core::{ChangeSet, CommitError, CommitNumber, WritePointer};
 use seriatim_net::{Birth, ClusterOptions, MemberId, Peers, Plant};
+use seriatim_wal::StoreId;
+use seriatim_wire::{MembersChange, request};
 
 use super::house::{House, Machine};
 
@@ -58,5 +62,74 @@ impl Machine {
 impl<P: Plant> House<P> {
     pub fn leads(&self) -> bool {
         self.pipeline.inspect_member().is_some_and(|(_, _, term)| term.is_some())
+    }
+}
+
+/// Three voters, of which the first leads at the beginning.
+pub struct Cluster {
+    pub members: Vec<House>,
+    pub links: Arc<Mutex<Links>>,
+}
+
+impl Cluster {
+    pub fn of_three() -> Cluster {
+        let links = Arc::default();
+        let start = |(place, birth)| {
+            let mut machine = Machine::of_member(birth);
+            machine.options.log.store = Some(StoreId(7));
+            machine.options.limits.conflict_index_bytes = 16 << 20;
+            // Members draw their names from their storage.
+            (0..100 * place).for_each(|_| _ = seriatim_wal::Storage::random(&mut machine.disk));
+            machine.start_member(&links)
+        };
+        let members = [Birth::Founder, Birth::Joiner, Birth::Joiner].into_iter().enumerate().map(start).collect();
+        let mut cluster = Cluster { members, links };
+        cluster.pass_ms(100);
+        for place in 1..3 {
+            let (id, address) = (cluster.id(place), format!("joiner:{place}"));
+            cluster.change(MembersChange::Add { id, peer: &address, client: &address, rack: "" });
+            cluster.change(MembersChange::Promote { id });
+        }
+        cluster
+    }
+
+    pub fn id(&self, place: usize) -> MemberId {
+        self.members[place].pipeline.member_id().unwrap()
+    }
+
+    pub fn pass_ms(&mut self, ms: u64) {
+        for _ in 0..ms / 2 {
+            self.members.iter_mut().for_each(|member| member.clock_only(Duration::from_millis(2)));
+        }
+    }
+
+    pub fn leader(&mut self) -> &mut House {
+        self.members.iter_mut().find(|member| member.leads()).expect("a leader")
+    }
+
+    pub fn transfer_to(&mut self, place: usize) {
+        self.change(MembersChange::Transfer { id: self.id(place) });
+        assert!(self.members[place].leads());
+    }
+
+    fn change(&mut self, change: MembersChange<'_>) {
+        let operator = self.leader().connect(0);
+        self.leader().send(operator, |out, id| request::change_members(out, id, &change));
+        self.pass_ms(600);
+    }
+
+    /// Begins a transaction at the leader and waits until all members know it.
+    pub fn begin(&mut self) -> WritePointer {
+        let client = self.leader().connect(1);
+        let (tx, _) = self.leader().begin(client);
+        self.pass_ms(30);
+        tx
+    }
+
+    pub fn commit(&mut self, tx: WritePointer, changes: &ChangeSet) -> Result<CommitNumber, CommitError> {
+        let client = self.leader().connect(1);
+        let id = self.leader().send(client, |out, id| request::commit(out, id, [(tx, changes)]));
+        self.pass_ms(400);
+        self.leader().outcome(client, id).expect("an outcome")
     }
 }
