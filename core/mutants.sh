@@ -83,6 +83,10 @@ mutant "a commit does not count the checkpoints before it" a_commit_counts_the_c
     'if known != named {' 'if known != named && false {'
 mutant "a checked set is taken whatever its digest" a_commit_in_two_steps_takes_the_set_that_it_names pending.rs \
     'filter(|(kept, _)| *kept == digest)' 'filter(|(kept, _)| *kept == digest || true)'
+mutant "a sliced commit misses what commits after its check" sliced_and_small_commit_have_one_winner large_slot.rs \
+    'self.csn.is_none() && self.lost.is_none()' 'false'
+mutant "a sliced commit leaves before it has stored" sliced_and_small_commit_have_one_winner sequencer/large.rs \
+    'self.store(usize::MAX);' 'self.sequencer.large.release(); self.store(usize::MAX);'
 
 echo "$made mutants, $survived survived"
 ((survived == 0))

@@ -4,7 +4,7 @@ use std::fmt::{self, Write};
 
 use serde_json::{Map, Value};
 use seriatim_core::event::{Event, IdBytes, PointerContext};
-use seriatim_core::{Kind, SequencerTime};
+use seriatim_core::{Kind, SequencerTime, SliceRecord};
 use seriatim_quorum::raft::MemberRecord;
 use seriatim_wal::{Group, GroupHeader, StoreId};
 
@@ -26,8 +26,12 @@ impl Row {
                 let (what, fields) = describe_member(&record_of_member);
                 return Row { lsn: record.lsn.0, what: what.to_owned(), fields };
             }
-            let (what, fields) = match Event::decode(record.kind, record.payload, &mut context) {
-                Ok(event) => describe(&event),
+            let described = match SliceRecord::has_kind(record.kind) {
+                true => SliceRecord::decode(record.kind, record.payload).map(describe_sliced),
+                false => Event::decode(record.kind, record.payload, &mut context).map(|event| describe(&event)),
+            };
+            let (what, fields) = match described {
+                Ok(described) => described,
                 Err(error) => {
                     let fields = vec![
                         ("kind", record.kind.into()),
@@ -88,6 +92,22 @@ fn describe_member(record: &MemberRecord<'_>) -> (&'static str, Fields) {
 
 type Fields = Vec<(&'static str, Value)>;
 
+/// As hexadecimal text: many programs take a JSON number for a double.
+fn change_ids(ids: IdBytes<'_>) -> (&'static str, Value) {
+    ("change_ids", ids.iter().map(|id| format!("{:016x}", id.0)).collect())
+}
+
+fn describe_sliced(record: SliceRecord<'_>) -> (&'static str, Fields) {
+    match record {
+        SliceRecord::Slice { tx, offset, ids } => {
+            ("slice", vec![("tx", tx.0.into()), ("offset", offset.into()), change_ids(IdBytes::new(ids))])
+        }
+        SliceRecord::Commit { tx, len } => {
+            ("commit", vec![("tx", tx.0.into()), change_ids(IdBytes::new(&[])), ("ids_in_slices", len.into())])
+        }
+    }
+}
+
 fn describe(event: &Event<IdBytes<'_>>) -> (&'static str, Fields) {
     match event {
         Event::Begin(begin) => {
@@ -105,11 +125,7 @@ fn describe(event: &Event<IdBytes<'_>>) -> (&'static str, Fields) {
             fields.extend(flags.into_iter().filter(|(set, _)| *set).map(|(_, name)| (name, true.into())));
             ("begin", fields)
         }
-        Event::Commit { tx, stored } => {
-            // As hexadecimal text: many programs take a JSON number for a double.
-            let ids: Vec<Value> = stored.iter().map(|id| format!("{:016x}", id.0).into()).collect();
-            ("commit", vec![("tx", tx.0.into()), ("change_ids", ids.into())])
-        }
+        Event::Commit { tx, stored } => ("commit", vec![("tx", tx.0.into()), change_ids(*stored)]),
         Event::Refused { tx } => ("refused", vec![("tx", tx.0.into())]),
         Event::Aborted { tx } => ("aborted", vec![("tx", tx.0.into())]),
         Event::Invalidated { tx, cause } => {

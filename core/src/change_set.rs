@@ -1,6 +1,9 @@
 //! What a transaction says it read and wrote: hashes of keys, never the keys.
 
+use std::ops::Range;
+
 use smallvec::SmallVec;
+use xxhash_rust::xxh3::Xxh3Default;
 
 /// 64-bit hash of a key that a transaction wrote or read: xxh3-64 with seed 0.
 ///
@@ -51,12 +54,29 @@ impl ChangeSet {
     /// Names the set in the second step of a commit in two: XXH3-64, seed 0, of the three lists in the order writes, reads,
     /// marks, each as its length in 8 little-endian bytes and then 8 such bytes for every id, in the order in which they stand.
     pub fn digest(&self) -> u64 {
-        let mut bytes = Vec::with_capacity(8 * (3 + self.len()));
+        /// Ids that are hashed at once, so that a large set is not copied whole.
+        const CHUNK: usize = 1024;
+        let (mut hasher, mut bytes) = (Xxh3Default::new(), Vec::with_capacity(8 * self.len().min(CHUNK)));
         for list in [&self.writes, &self.reads, &self.marks] {
-            bytes.extend_from_slice(&(list.len() as u64).to_le_bytes());
-            bytes.extend(list.iter().flat_map(|id| id.0.to_le_bytes()));
+            hasher.update(&(list.len() as u64).to_le_bytes());
+            for ids in list.chunks(CHUNK) {
+                bytes.clear();
+                bytes.extend(ids.iter().flat_map(|id| id.0.to_le_bytes()));
+                hasher.update(&bytes);
+            }
         }
-        xxhash_rust::xxh3::xxh3_64(&bytes)
+        hasher.digest()
+    }
+
+    /// Becomes a range of another set, whose ids are counted through writes, reads and marks.
+    pub(crate) fn copy_range(&mut self, other: &ChangeSet, mut range: Range<usize>) {
+        let lists =
+            [(&mut self.writes, &other.writes), (&mut self.reads, &other.reads), (&mut self.marks, &other.marks)];
+        for (to, from) in lists {
+            to.clear();
+            to.extend_from_slice(&from[range.start.min(from.len())..range.end.min(from.len())]);
+            range = range.start.saturating_sub(from.len())..range.end.saturating_sub(from.len());
+        }
     }
 
     /// True if the set names nothing: such a commit conflicts with nobody.
@@ -106,6 +126,9 @@ mod tests {
         }
         // Of three lengths of zero: 24 bytes of zeroes.
         assert_eq!(digests[0], xxhash_rust::xxh3::xxh3_64(&[0; 24]));
+        let many: Vec<u64> = (0..3_000).collect();
+        let bytes: Vec<u8> = [&[3_000], &many[..], &[0, 0]].concat().into_iter().flat_map(u64::to_le_bytes).collect();
+        assert_eq!(set(&many, &[], &[]), xxhash_rust::xxh3::xxh3_64(&bytes));
     }
 
     #[test]

@@ -53,7 +53,7 @@ pub(crate) struct ConflictIndex {
 }
 
 /// The most ids that are claimed as they stand.
-const AT_ONCE_MAX: usize = 64;
+pub(crate) const AT_ONCE_MAX: usize = 64;
 
 /// How far ahead a large set asks for its lines; the ids of a small one were all asked for before.
 const AHEAD: usize = 16;
@@ -181,6 +181,15 @@ impl ConflictIndex {
         }
     }
 
+    /// As [`ConflictIndex::remember`], for a commit after which later ones were stored.
+    pub(crate) fn remember_late(&mut self, csn: CommitNumber, ids: impl Iterator<Item = ChangeId> + Clone) {
+        let mut ahead = ids.clone().skip(AHEAD);
+        for id in ids {
+            self.prefetch(ahead.next().into_iter());
+            self.cells(id).store_late(id, csn);
+        }
+    }
+
     /// The number of the id's bucket. Ids are hashes, so any bits of theirs will do.
     #[inline]
     fn place(&self, id: ChangeId) -> u32 {
@@ -249,6 +258,11 @@ impl Claims<'_> {
             cells.store(id, csn);
             Ok::<(), Infallible>(())
         });
+    }
+
+    /// As [`Claims::store`], for a number that was taken before these claims.
+    pub(crate) fn store_late(&self, csn: CommitNumber, changes: &ChangeSet) {
+        changes.writes.iter().chain(&changes.marks).for_each(|id| self.index.cells(*id).store_late(*id, csn));
     }
 
     /// Visits the ids of two lists and their buckets, until one makes an end of it.
@@ -367,6 +381,16 @@ impl Cells<'_> {
         self.set_distance(slot, distance);
     }
 
+    /// Stores an id under a commit number that may be smaller than others in the bucket.
+    fn store_late(&self, id: ChangeId, csn: CommitNumber) {
+        // If the id is absent and the mark is this high, a later write of it may have been evicted; an entry would hide that.
+        if self.find(id).unwrap_or(self.mark()) >= csn {
+            return;
+        }
+        let oldest = self.word(BASE) + u64::from(self.distances().into_iter().fold(u32::MAX, u32::min));
+        if csn.0 <= oldest { self.raise_mark(csn) } else { self.store(id, csn) }
+    }
+
     #[inline]
     fn holds(&self, slot: usize, id: ChangeId) -> bool {
         self.word(IDS + slot) == id.0
@@ -465,6 +489,28 @@ mod tests {
         assert_eq!([1, 4].map(|id| check(&index, 2, &[id])), [conflict(1, 3), conflict(4, 3)]);
         assert_eq!(check(&index, 2, &[2]), too_old(5), "commit 3 wrote it, and that entry was replaced");
         assert_eq!(check(&index, 5, &[2]), Ok(()));
+    }
+
+    #[test]
+    fn late_store_never_hides_a_later_write() {
+        for seed in 0..2_000 {
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let mut index = ConflictIndex::new(64, Pages::Small, CommitNumber(0));
+            let (mut last, stride) = ([0; 7], if rng.bool() { 1 } else { 1 << 30 });
+            for _ in 0..12 {
+                let (id, csn) = (rng.usize(..7), rng.u64(1..12) * stride);
+                index.remember_late(CommitNumber(csn), [ChangeId(id as u64)].into_iter());
+                last[id] = csn.max(last[id]);
+                for (id, csn) in (0..).zip(last).filter(|(_, csn)| *csn > 0) {
+                    let verdict = check(&index, csn - 1, &[id]);
+                    assert!(
+                        verdict == conflict(id, csn) || matches!(verdict, Err(Verdict::TooOld { .. })),
+                        "seed {seed}"
+                    );
+                    assert_eq!(check(&index, last.into_iter().max().unwrap(), &[id]), Ok(()), "seed {seed}");
+                }
+            }
+        }
     }
 
     #[test]

@@ -15,7 +15,8 @@ use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::stores::StoreName;
 use crate::transaction::{InvalidCause, Kind};
 
-/// The kinds of record that version 1 of the log knows. Numbers are for ever.
+/// The kinds of record that version 1 of the log knows. Numbers are for ever; 18 and 19 are those of
+/// [`SliceRecord`](crate::SliceRecord).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 #[repr(u8)]
 pub enum EventKind {
@@ -389,6 +390,11 @@ impl<'a> IdBytes<'a> {
     /// Ids that stand in somebody's bytes, 8 little-endian bytes each.
     pub fn new(ids: &'a [[u8; 8]]) -> IdBytes<'a> {
         IdBytes(ids)
+    }
+
+    /// Their bytes.
+    pub fn bytes(&self) -> &'a [[u8; 8]] {
+        self.0
     }
 
     /// The ids in order.

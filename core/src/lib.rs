@@ -15,6 +15,7 @@ mod hot_ids;
 mod image;
 mod invalid;
 mod labels;
+mod large_slot;
 mod limits;
 #[allow(unsafe_code)]
 mod memory;
@@ -31,6 +32,7 @@ mod publisher;
 #[allow(unsafe_code)]
 mod ring;
 mod sequencer;
+mod slice_record;
 mod snapshot;
 mod stores;
 mod sync;
@@ -56,7 +58,10 @@ pub use pointer_set::PointerSet;
 pub use published::{Applied, ApplyError, Published, RecordedBatch};
 pub use publisher::Publisher;
 pub use ring::Ticket;
-pub use sequencer::{Advice, Begun, Checkpointing, Decision, End, Owner, Resume, Sequencer, resume, resume_with};
+pub use sequencer::{
+    Advice, Begun, Checkpointing, Decision, End, LargeCommit, Owner, Resume, Sequencer, resume, resume_with,
+};
+pub use slice_record::{SliceAssembler, SliceRecord};
 pub use snapshot::{InvalidSet, Snapshot, SnapshotId};
 pub use stores::{
     CleanBound, RegisteredStore, STORE_NAME_BYTES_MAX, STORES_MAX, StoreName, StoreNameError, StoreRefusal, Stores,

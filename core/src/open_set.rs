@@ -167,21 +167,31 @@ impl OpenSet {
     }
 
     /// Calls `name` with every transaction whose deadline has passed. Who is still here a second later is named again.
-    pub fn for_each_due(&mut self, now: SequencerTime, mut name: impl FnMut(&OpenTransaction)) {
+    pub fn for_each_due(&mut self, now: SequencerTime, name: impl FnMut(&OpenTransaction)) {
+        self.for_some_due(now, usize::MAX, name);
+    }
+
+    /// The same for `count` of them, and the rest of the last bunch. The next call goes on there.
+    pub fn for_some_due(&mut self, now: SequencerTime, mut count: usize, mut name: impl FnMut(&OpenTransaction)) {
         let tick = now.0 / TICK_MS;
         let span = tick.saturating_sub(self.visited).min(SLOTS as u64);
-        let mut late = Vec::new();
-        for tick in tick - span..tick {
+        let (mut late, mut visited) = (Vec::new(), tick);
+        'slots: for tick in tick - span..tick {
             let mut bunch = self.slots[tick as usize % SLOTS];
             while bunch != NONE {
-                let Bunch { due, after, .. } = self.bunches[bunch as usize];
+                if count == 0 {
+                    visited = tick;
+                    break 'slots;
+                }
+                let Bunch { due, after, open, .. } = self.bunches[bunch as usize];
                 if due <= now.0 {
+                    count = count.saturating_sub(open as usize);
                     late.push(bunch);
                 }
                 bunch = after;
             }
         }
-        self.visited = self.visited.max(tick);
+        self.visited = self.visited.max(visited);
         for bunch in late {
             let Bunch { first, last, .. } = self.bunches[bunch as usize];
             let places = (first..=last).filter_map(|pointer| self.places.get(WritePointer(pointer)));

@@ -38,7 +38,7 @@ impl PendingSets {
     }
 
     /// Keeps a set, which replaces the one before. False if there is no room; then none is kept.
-    pub(crate) fn put(&self, tx: WritePointer, digest: u64, changes: &ChangeSet) -> bool {
+    pub(crate) fn put(&self, tx: WritePointer, digest: u64, changes: Arc<ChangeSet>) -> bool {
         let mut kept = self.kept();
         kept.take(tx);
         let cost = SET_COST + changes.len();
@@ -46,7 +46,7 @@ impl PendingSets {
             return false;
         }
         kept.ids += cost;
-        kept.sets.insert(tx, (digest, Arc::new(changes.clone())));
+        kept.sets.insert(tx, (digest, changes));
         true
     }
 
@@ -92,16 +92,16 @@ mod tests {
         let pending = PendingSets::new(2 * SET_COST + 3);
         let set = |keys: &[&[u8]]| ChangeSet::of_writes(keys.iter().copied());
         let (one, two) = (set(&[b"a"]), set(&[b"a", b"b"]));
-        assert!(pending.put(WritePointer(1), one.digest(), &one));
-        assert!(pending.put(WritePointer(1), two.digest(), &two));
+        assert!(pending.put(WritePointer(1), one.digest(), one.clone().into()));
+        assert!(pending.put(WritePointer(1), two.digest(), two.clone().into()));
         assert_eq!(pending.get(WritePointer(1), one.digest()), None);
         assert_eq!(pending.get(WritePointer(1), two.digest()).as_deref(), Some(&two));
-        assert!(pending.put(WritePointer(2), one.digest(), &one), "what was replaced counts no more");
-        assert!(!pending.put(WritePointer(3), one.digest(), &one));
-        assert!(!pending.put(WritePointer(2), two.digest(), &two), "over the bound");
+        assert!(pending.put(WritePointer(2), one.digest(), one.clone().into()), "what was replaced counts no more");
+        assert!(!pending.put(WritePointer(3), one.digest(), one.clone().into()));
+        assert!(!pending.put(WritePointer(2), two.digest(), two.clone().into()), "over the bound");
         assert_eq!((pending.get(WritePointer(2), one.digest()), pending.len()), (None, 1));
         pending.remove(WritePointer(1));
-        assert!(pending.put(WritePointer(3), two.digest(), &two));
+        assert!(pending.put(WritePointer(3), two.digest(), two.clone().into()));
         pending.clear();
         assert_eq!(pending.len(), 0);
     }

@@ -175,6 +175,14 @@ impl PointerSet {
         self.pages.iter().flat_map(Page::chunks).flat_map(Chunk::pointers).map(WritePointer)
     }
 
+    /// The members from this pointer on, ascending.
+    pub(crate) fn iter_from(&self, from: WritePointer) -> impl Iterator<Item = WritePointer> + '_ {
+        let number = from.0 / CHUNK_POINTERS;
+        let chunks = self.pages[self.page_of(number).unwrap_or(0)..].iter().flat_map(Page::chunks);
+        let pointers = chunks.skip_while(move |chunk| chunk.number < number).flat_map(Chunk::pointers);
+        pointers.map(WritePointer).skip_while(move |pointer| *pointer < from)
+    }
+
     /// The smallest member.
     pub fn first(&self) -> Option<WritePointer> {
         self.iter().next()

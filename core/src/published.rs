@@ -347,6 +347,11 @@ impl Published {
         self.open.for_each_due(now, name);
     }
 
+    /// As [`Published::for_each_due`], but stops after about `count` transactions. The next call names the next ones.
+    pub fn for_some_due(&mut self, now: SequencerTime, count: usize, name: impl FnMut(&OpenTransaction)) {
+        self.open.for_some_due(now, count, name);
+    }
+
     /// Number of outcomes kept.
     pub fn outcomes_len(&self) -> usize {
         self.outcomes.len()

@@ -11,6 +11,7 @@
 //! * **commit**: own the transaction → deadline → claim → check → slot and commit number in one step → state → event →
 //!   store → release. Owned before it is claimed: `table.rs`. Nothing written before all is checked: `conflict.rs`. The
 //!   state moves before the slot is filled, for the entry may be freed as soon as the event is seen.
+//! * **large commit**: the same in slices, `sequencer/large.rs`; other commits meet it in `large_slot.rs`.
 //! * **can_commit**: own → claim → check → release → keep the set → as it was. No event: it is advice, and reserves nothing.
 //! * **checkpoint**: own → slot → pointer → count → event → as it was. Owned, so its event precedes that of any end.
 //! * **record**: own → deadline → hold the ids → claim → check → slot → state → event → release. Nothing is stored: the ids
@@ -21,6 +22,9 @@
 //! go and the answer is `Overloaded`.
 
 mod batches;
+mod large;
+
+pub use large::LargeCommit;
 
 use std::sync::Arc;
 
@@ -28,12 +32,13 @@ use crossbeam_epoch::pin;
 
 use crate::batch::{Batch, HeldIds};
 use crate::change_set::{ChangeIds, ChangeSet, Changes, Submission};
-use crate::conflict::{ConflictIndex, Scratch, Verdict};
+use crate::conflict::{Claims, ConflictIndex, Scratch, Verdict};
 use crate::current::{Current, Entry, current};
 use crate::event::{Begin, Event};
 use crate::history::History;
 use crate::hot_ids::{HotId, HotIds};
 use crate::labels::{LabelId, Labels};
+use crate::large_slot::{LargeIds, LargeSlot};
 use crate::limits::Limits;
 use crate::pending::PendingSets;
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
@@ -61,6 +66,7 @@ pub struct Sequencer {
     hot_ids: HotIds,
     pub(crate) pending: PendingSets,
     pub(crate) held_ids: HeldIds,
+    large: LargeSlot,
 }
 
 /// For whom a transaction is begun.
@@ -237,7 +243,7 @@ pub fn resume(limits: Limits, from: Resume) -> (Arc<Sequencer>, Publisher) {
 /// # Panics
 /// If the limits contradict each other ([`Limits::check`]).
 pub fn resume_with(limits: Limits, from: Resume, history: History) -> (Arc<Sequencer>, Publisher) {
-    let History { mut index, winners } = history;
+    let (mut index, winners) = history.into_parts();
     index.raise_floor(from.index_floor);
     let (ring, consumer) = ring(limits.event_ring_slots, from.csn);
     let (current, replacer) = current(from.snapshot);
@@ -277,6 +283,7 @@ pub fn resume_with(limits: Limits, from: Resume, history: History) -> (Arc<Seque
         hot_ids,
         pending,
         held_ids,
+        large: LargeSlot::default(),
     });
     let publisher = Publisher::new(sequencer.clone(), consumer, replacer);
     (sequencer, publisher)
@@ -362,39 +369,53 @@ impl Sequencer {
         changes: &ChangeSet,
         scratch: &mut Scratch,
     ) -> Advice {
-        if let Err(error) = self.check_len(changes) {
-            return Advice::Fails(error);
-        }
-        let held = match self.table.hold(tx) {
-            Hold::Held(held) => held,
-            Hold::Ended(ticket) => return Advice::Ending { ticket },
-            Hold::Absent => return Advice::Unknown,
+        let held = match self.hold_to_check(now, tx, changes) {
+            Ok(held) => held,
+            Err(advice) => return advice,
         };
-        if held.was_refused() {
-            return match refused_before(tx, &held) {
-                (error, Some(ticket)) => Advice::Refused { error, ticket },
-                (error, None) => Advice::Fails(error),
-            };
-        }
-        if now >= held.deadline() {
-            return match self.expire(tx, held) {
-                Ok((error, ticket)) => Advice::Refused { error, ticket },
-                Err(error) => Advice::Fails(error),
-            };
-        }
-        if held.kind() == Kind::Long && !changes.is_empty() {
-            return Advice::Fails(CommitError::LongWithChanges { tx });
-        }
-        let checked = {
-            let claims = self.index.claim(changes, scratch);
-            claims.check(held.snapshot(), changes).and_then(|()| self.held_ids.check(changes))
-        };
-        if let Err(verdict) = checked {
+        if let Err(verdict) = self.claim_and_check(held.snapshot(), changes, scratch) {
             return Advice::Fails(self.verdict(tx, &held, verdict));
         }
         let digest = changes.digest();
-        held.set_pending(self.pending.put(tx, digest, changes));
+        held.set_pending(self.pending.put(tx, digest, Arc::new(changes.clone())));
         Advice::Passes { digest }
+    }
+
+    /// Owns a transaction whose changes may be checked now.
+    fn hold_to_check(&self, now: SequencerTime, tx: WritePointer, changes: &ChangeSet) -> Result<Held<'_>, Advice> {
+        self.check_len(changes).map_err(Advice::Fails)?;
+        let held = match self.table.hold(tx) {
+            Hold::Held(held) => held,
+            Hold::Ended(ticket) => return Err(Advice::Ending { ticket }),
+            Hold::Absent => return Err(Advice::Unknown),
+        };
+        if held.was_refused() {
+            return Err(match refused_before(tx, &held) {
+                (error, Some(ticket)) => Advice::Refused { error, ticket },
+                (error, None) => Advice::Fails(error),
+            });
+        }
+        if now >= held.deadline() {
+            return Err(match self.expire(tx, held) {
+                Ok((error, ticket)) => Advice::Refused { error, ticket },
+                Err(error) => Advice::Fails(error),
+            });
+        }
+        if held.kind() == Kind::Long && !changes.is_empty() {
+            return Err(Advice::Fails(CommitError::LongWithChanges { tx }));
+        }
+        Ok(held)
+    }
+
+    fn claim_and_check(
+        &self,
+        snapshot: CommitNumber,
+        changes: &ChangeSet,
+        scratch: &mut Scratch,
+    ) -> Result<(), Verdict> {
+        let claims = self.index.claim(changes, scratch);
+        check(&claims, self.large.under_way().as_deref(), snapshot, changes)?;
+        self.held_ids.check(changes)
     }
 
     /// Decides a commit.
@@ -510,22 +531,39 @@ impl Sequencer {
         let label = self.labels.of_committed(held.label());
         let mut stored: ChangeIds = changes.writes.iter().chain(&changes.marks).copied().collect();
         let claims = self.index.claim(changes, scratch);
-        if let Err(verdict) = claims.check(held.snapshot(), changes).and_then(|()| self.held_ids.check(changes)) {
+        let large = self.large.under_way();
+        let checked = check(&claims, large.as_deref(), held.snapshot(), changes);
+        if let Err(verdict) = checked.and_then(|()| self.held_ids.check(changes)) {
+            drop(large);
             drop(claims);
             return self.refuse(tx, held, verdict);
         }
-        let taken = self.ring.push_commit(|ticket, csn| {
-            self.winners.put(csn, tx, label);
-            held.end(Ending::Committing, ticket);
-            Event::Commit { tx, stored: std::mem::take(&mut stored) }
-        });
-        match taken {
+        match self.push_commit(tx, held, label, &mut stored) {
             Ok((ticket, csn)) => {
+                if let Some(mut large) = large {
+                    large.note_commit(csn, changes);
+                }
                 claims.store(csn, changes);
                 Decision::Committed { csn, ticket }
             }
             Err(full) => Decision::Denied(CommitError::Overloaded(full)),
         }
+    }
+
+    /// Takes the commit number, and moves `stored` into the event.
+    #[inline(always)]
+    fn push_commit(
+        &self,
+        tx: WritePointer,
+        held: Held<'_>,
+        label: LabelId,
+        stored: &mut ChangeIds,
+    ) -> Result<(Ticket, CommitNumber), Full> {
+        self.ring.push_commit(|ticket, csn| {
+            self.winners.put(csn, tx, label);
+            held.end(Ending::Committing, ticket);
+            Event::Commit { tx, stored: std::mem::take(stored) }
+        })
     }
 
     fn verdict(&self, tx: WritePointer, held: &Held<'_>, verdict: Verdict) -> CommitError {
@@ -676,6 +714,18 @@ impl Sequencer {
             Err(BeginError::BlockSize { asked: u64::from(count), max: u64::from(max) })
         }
     }
+}
+
+/// Checks claimed ids against all commits: those in the index, and a large one that is still being stored.
+#[inline]
+fn check(
+    claims: &Claims<'_>,
+    large: Option<&LargeIds>,
+    snapshot: CommitNumber,
+    changes: &ChangeSet,
+) -> Result<(), Verdict> {
+    claims.check(snapshot, changes)?;
+    large.map_or(Ok(()), |large| large.check(snapshot, changes))
 }
 
 /// What is said of a transaction that was refused, and when; at once if that was before this run.

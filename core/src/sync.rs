@@ -5,6 +5,7 @@
 pub(crate) use std::{
     hint::spin_loop,
     sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence},
+    sync::{Mutex, MutexGuard},
     thread::yield_now,
 };
 
@@ -13,6 +14,7 @@ pub(crate) use loom::{
     cell::UnsafeCell,
     hint::spin_loop,
     sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering, fence},
+    sync::{Mutex, MutexGuard},
     thread::yield_now,
 };
 

@@ -465,3 +465,58 @@ fn a_turn_yields_its_commits_as_they_are() {
         assert!(sequencer.turn(commits.clone()).eq(commits), "{len} commits");
     }
 }
+
+/// Two sequencers get the same random history. One decides a commit in slices, the other whole at the moment of its decision.
+#[test]
+fn sliced_commit_decides_like_a_whole_one() {
+    let mut committed = 0;
+    for seed in 0..2_000 {
+        let outcomes = [true, false].map(|is_sliced| {
+            let limits = Limits {
+                open_max: 16,
+                conflict_index_bytes: 4 << 10,
+                event_ring_slots: 64,
+                winners: 16,
+                ..Limits::default()
+            };
+            let ((sequencer, mut harness), mut rng) = (house::house(limits, 10, 1_000), fastrand::Rng::with_seed(seed));
+            let mut set = |len| {
+                let [writes, reads, marks] = [(); 3].map(|()| (0..len).map(|_| ChangeId(rng.u64(..64))).collect());
+                (ChangeSet { writes, reads, marks }, rng.u8(..4))
+            };
+            let (tx, (changes, _), scratch) = (begin(&sequencer).first, set(2), &mut Scratch::new());
+            let mut large = is_sliced.then(|| sequencer.start_large(NOW, tx, 0, &changes).ok().unwrap());
+            let (mut outcomes, is_commit) = (Vec::new(), |decision| matches!(decision, Decision::Committed { .. }));
+            for step in 0..10 {
+                match (step, &mut large) {
+                    (..4, Some(large)) => _ = large.check(2),
+                    (4, Some(large)) => outcomes.push(is_commit(large.commit(NOW))),
+                    (4, None) => outcomes.push(is_commit(sequencer.commit(NOW, tx, &changes, scratch))),
+                    (_, Some(large)) => _ = large.store(1),
+                    (_, None) => {}
+                }
+                if step == 7 {
+                    harness.publish();
+                }
+                let (other, (changes, way)) = (begin(&sequencer).first, set(1));
+                let parts = vec![BatchPart { store: StoreName::new("s").unwrap(), writes: Box::new([]) }];
+                outcomes.push(match way {
+                    0 => is_commit(sequencer.commit(NOW, other, &changes, scratch)),
+                    1 => matches!(sequencer.can_commit(NOW, other, &changes, scratch), Advice::Passes { .. }),
+                    _ => {
+                        // A batch that read an id refuses its writer only while it is held, so one that commits reads none.
+                        let reads = if way == 2 { changes.reads.clone() } else { ChangeIds::new() };
+                        let batch =
+                            std::sync::Arc::new(Batch { changes: ChangeSet { reads, ..changes }, parts, at_ms: 0 });
+                        sequencer.record(NOW, other, 0, &batch, false, scratch).is_ok()
+                            && (way == 2 || sequencer.commit_recorded(other, &batch, scratch).is_ok())
+                    }
+                });
+            }
+            outcomes
+        });
+        assert_eq!(outcomes[0], outcomes[1], "seed {seed}");
+        committed += u32::from(outcomes[0][4]);
+    }
+    assert!((500..1_800).contains(&committed), "{committed}");
+}

@@ -502,3 +502,22 @@ fn a_truncation_waits_for_begins_on_their_way() {
         }
     });
 }
+
+/// Never: a commit in slices and a small one both write an id, wherever the small one falls between check, commit and store.
+#[test]
+fn sliced_and_small_commit_have_one_winner() {
+    model(3, &["the sliced commit", "the small commit"], || {
+        let (sequencer, _harness) = house(limits());
+        let (sliced, small) = (begin(&sequencer).first, begin(&sequencer).first);
+        let other = thread::spawn({
+            let sequencer = sequencer.clone();
+            move || commit(&sequencer, small, &[7])
+        });
+        let decision = sequencer.start_large(NOW, sliced, 0, writes(&[7])).map(|mut large| large.commit(NOW));
+        match (decision, other.join().unwrap()) {
+            (Ok(Decision::Committed { .. }), Decision::Refused { .. }) => Ok("the sliced commit"),
+            (Ok(Decision::Refused { .. }), Decision::Committed { .. }) => Ok("the small commit"),
+            both => Err(format!("two winners or none: {both:?}")),
+        }
+    });
+}

@@ -43,7 +43,7 @@ impl AppendGuard {
             let mut payload = Vec::new();
             event.encode(&mut context, &mut payload);
             guard.check(event)?;
-            guard.replay(event.kind() as u8, &payload, false)?;
+            guard.replay(event.kind() as u8, &payload)?;
             Ok((event.kind() as u8, payload))
         };
         events.iter().map(encode).collect()
@@ -74,13 +74,17 @@ impl AppendGuard {
         if follows { Ok(()) } else { Err(self.refusal(event)) }
     }
 
-    /// Applies the next record to the second state, if there is one.
-    #[inline]
-    pub fn replay(&mut self, kind: u8, payload: &[u8], starts_group: bool) -> Result<(), Failure> {
-        let Some((state, context)) = self.shadow.as_deref_mut() else { return Ok(()) };
-        if starts_group {
+    /// The next record is the first of its group.
+    pub fn start_group(&mut self) {
+        if let Some((_, context)) = self.shadow.as_deref_mut() {
             *context = PointerContext::default();
         }
+    }
+
+    /// Applies the next record to the second state, if there is one.
+    #[inline]
+    pub fn replay(&mut self, kind: u8, payload: &[u8]) -> Result<(), Failure> {
+        let Some((state, context)) = self.shadow.as_deref_mut() else { return Ok(()) };
         apply_event(state, kind, payload, context).map(drop).map_err(|error| Failure::Unreplayable(error.to_string()))
     }
 

@@ -20,6 +20,11 @@ use crate::publication::Publication;
 use crate::recovery::{Mark, Options, Ready, Replayed, Run, stamp};
 use crate::replay::{apply_group, remember, replay_error};
 
+/// Bytes of groups after which a follower stops applying for this turn: 1 MiB.
+const FOLLOW_BYTES: usize = 1 << 20;
+/// Ids of a sliced commit that a follower adds to its conflict index in one turn.
+const CATCH_UP_IDS: usize = 4096;
+
 /// How a server takes part in a cluster.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClusterOptions {
@@ -216,14 +221,16 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         self.log.member_mut().expect("a member of a cluster")
     }
 
-    /// Applies what was agreed since the last call.
+    /// Applies what was agreed since the last call, or a turn's share of it: heartbeats have to be answered in between.
     pub(crate) fn follow(&mut self, options: &Options, now: Now) -> Result<(), Failure> {
-        while self.next_agreed()? {
+        let mut bytes = 0;
+        while bytes < FOLLOW_BYTES && self.next_agreed()? {
             if let Some(image) = self.member_mut().take_state() {
                 self.take_state(&image, options)?;
                 continue;
             }
             let group = self.log.group().expect("a group that was agreed on");
+            bytes += group.header().payload_bytes as usize;
             apply_group(&mut self.published, &group, |_| ()).map_err(|(_, error)| Failure::Replay(error))?;
             if let Some(history) = &mut self.following
                 && !P::history_forgotten()
@@ -232,6 +239,8 @@ impl<S: Storage, P: Plant> Publication<S, P> {
             }
             self.durable_at = now.monotonic;
         }
+        let has_caught_up = self.following.as_mut().is_none_or(|history| history.catch_up(CATCH_UP_IDS));
+        self.has_backlog = bytes >= FOLLOW_BYTES || !has_caught_up;
         self.save_image();
         Ok(())
     }

@@ -12,8 +12,8 @@ use crate::tokens::Pass;
 pub const OUTPUT_BYTES_MAX: usize = 4 << 20;
 /// A connection whose output has been over its bound for this long is closed: 30 s.
 pub(crate) const SLOW_READER_AFTER: Duration = Duration::from_secs(30);
-/// Bytes of a large frame read in one turn before the others have theirs: 1 MiB.
-pub(crate) const TURN_BYTES: usize = 1 << 20;
+/// Bytes of a large frame read in one turn before the others have theirs: 256 KiB.
+pub(crate) const TURN_BYTES: usize = 256 << 10;
 /// An output buffer larger than this is given back once it is empty.
 const OUTPUT_BYTES_KEPT: usize = 256 << 10;
 

@@ -4,20 +4,25 @@
 //! the ticket of its event and waits here until that is published. Tickets mostly grow as requests are decided, so what waits
 //! is a queue; an answer about an older end waits behind those before it.
 
+mod listing;
+mod sliced;
 mod upkeep;
 
-use std::collections::{BTreeMap, VecDeque};
+pub(crate) use listing::listed;
+pub(crate) use sliced::Step;
+
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::{
     Advice, BeginError, ChangeId, ChangeSet, Changes, Checkpointing, CommitError, CommitNumber, Decision, End, Full,
-    InvalidCause, Kind, OpenView, Owner, Scratch, Sequencer, SequencerTime, Status, Submission, Ticket, WritePointer,
+    InvalidCause, Owner, Scratch, Status, Submission, Ticket, WritePointer,
 };
 use seriatim_wal::Storage;
 use seriatim_wire::{
-    Alarms, BatchRequest, BeginRequest, Block, Checkpoints, CommitItems, ErrorCode, ErrorReply, ListKind, ListRequest,
-    Listed, Op, Pointers, Request, State, reply,
+    Alarms, BatchRequest, BeginRequest, Block, Checkpoints, CommitItem, CommitItems, ErrorCode, ErrorReply, Op,
+    Pointers, Request, State, reply,
 };
 
 use crate::batches::Said;
@@ -30,9 +35,6 @@ use crate::network::ConnectionId;
 use crate::notice::Notice;
 use crate::plant::Plant;
 use crate::publication::Publication;
-
-/// Transactions that one page of a list holds at most.
-const LIST_MAX: usize = 10_000;
 
 /// A commit that takes longer is worth a line in the log: 1 s.
 const SLOW_COMMIT: Duration = Duration::from_secs(1);
@@ -57,6 +59,8 @@ pub(crate) struct Desk<S: Storage, P> {
     pub is_patient: bool,
     fences: Vec<upkeep::Waiter>,
     large_sets: LargeSets,
+    sliced: sliced::Sliced,
+    unpublished: listing::UnpublishedBegins,
     slow_commits: Notice,
     hot_spot: HotSpot,
     images: Vec<upkeep::HeldImage>,
@@ -94,7 +98,9 @@ enum LateReply {
     /// Nothing: these are its bytes.
     Ready(Vec<u8>),
     /// Outcomes, of which some are in the published state only then.
-    Commit(u64, Vec<Answer<Result<CommitNumber, CommitError>>>),
+    Commit(u64, Vec<CommitAnswer>),
+    /// Whether the request changed each transaction.
+    Bools(Op, u64, Vec<bool>),
     /// Statuses likewise.
     Statuses(Op, u64, Vec<Answer<Status>>),
     /// What checks came to, likewise.
@@ -111,6 +117,8 @@ enum CheckpointAnswer {
     /// It was given before: the transaction's further pointer with this number.
     Repeated(WritePointer, u32),
 }
+
+type CommitAnswer = Answer<Result<CommitNumber, CommitError>>;
 
 /// One answer of many.
 enum Answer<T> {
@@ -144,6 +152,8 @@ impl<S: Storage, P: Plant> Desk<S, P> {
             is_patient: false,
             fences: Vec::new(),
             large_sets: LargeSets::default(),
+            sliced: Default::default(),
+            unpublished: Default::default(),
             slow_commits: Notice::default(),
             hot_spot: HotSpot::default(),
             images: Vec::new(),
@@ -168,19 +178,23 @@ impl<S: Storage, P: Plant> Desk<S, P> {
         ) || matches!(request, Request::Store(request) if request.changes())
             || matches!(request, Request::Batch(BatchRequest::Manage { .. }));
         if changes && self.publication.has_no_room() {
-            let message = "the log has no room for another segment; nothing was done";
-            return ErrorReply::new(ErrorCode::DiskFull, message).encode(&mut connection.output, id);
+            return self.refuse_for_space(connection, id);
         }
         match request {
             Request::Hello(_) => unreachable!("the pipeline answers hellos"),
             Request::Begin(begin) => self.begin(connection, id, &begin, now),
             Request::Commit(items) => self.commit(connection, id, items, now),
-            Request::Abort(pointers) => self.abort(connection, id, pointers),
-            Request::Invalidate(pointers) => self.invalidate(connection, id, pointers),
-            Request::Settle(pointers) => self.settle(connection, id, pointers),
-            Request::Status(pointers) => {
-                let statuses = pointers.iter().map(|tx| self.publication.status(tx));
-                reply::statuses(&mut connection.output, Op::Status, id, statuses);
+            Request::Abort(_)
+            | Request::Invalidate(_)
+            | Request::Settle(_)
+            | Request::Status(_)
+            | Request::CanCommit(_)
+            | Request::Truncate(_) => {
+                let mut latest = Latest::default();
+                match self.decide_list(id, request, now, &mut latest) {
+                    Ok(reply) => self.answer(connection, latest, reply),
+                    Err(full) => overloaded(connection, id, full),
+                }
             }
             Request::Snapshot { base } => {
                 let base = base.and_then(|base| self.publication.recent(base));
@@ -194,9 +208,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
             Request::List(list) => self.list(connection, id, &list, now),
             Request::Reset { store } => self.reset(connection, id, store.0),
             Request::Ping(bytes) => reply::ping(&mut connection.output, id, bytes),
-            Request::CanCommit(items) => self.can_commit(connection, id, items, now),
             Request::Checkpoint(items) => self.checkpoint(connection, id, items, now),
-            Request::Truncate(pointers) => self.truncate(connection, id, pointers),
             Request::TruncateBefore { bound } => self.truncate_before(connection, id, bound),
             Request::Fence { timeout_ms } => self.fence(connection, id, timeout_ms, now),
             Request::Image(request) => self.image(connection, id, &request, now),
@@ -209,6 +221,35 @@ impl<S: Storage, P: Plant> Desk<S, P> {
             // This server is one of its own.
             Request::Members | Request::ChangeMembers(_) => unreachable!("the pipeline knows the members"),
         }
+    }
+
+    fn refuse_for_space(&self, connection: &mut Connection, id: u64) {
+        let message = "the log has no room for another segment; nothing was done";
+        ErrorReply::new(ErrorCode::DiskFull, message).encode(&mut connection.output, id);
+    }
+
+    /// Decides a request that is answered item by item, or a slice of one. An error stands for the whole request: to end a
+    /// transaction twice is as good as once.
+    fn decide_list(&mut self, id: u64, request: Request<'_>, now: Now, latest: &mut Latest) -> Result<LateReply, Full> {
+        fn each<T>(pointers: Pointers<'_>, one: impl FnMut(WritePointer) -> Result<T, Full>) -> Result<Vec<T>, Full> {
+            pointers.iter().map(one).collect()
+        }
+        Ok(match request {
+            Request::Commit(items) => LateReply::Commit(id, self.commit_items(items, now, latest)),
+            Request::CanCommit(items) => {
+                LateReply::Checks(id, items.map(|item| self.can_commit(&item, now, latest)).collect())
+            }
+            Request::Abort(all) => LateReply::Statuses(Op::Abort, id, each(all, |tx| self.abort(tx, latest))?),
+            Request::Settle(all) => LateReply::Statuses(Op::Settle, id, each(all, |tx| self.settle(tx, latest))?),
+            Request::Status(all) => {
+                LateReply::Statuses(Op::Status, id, each(all, |tx| Ok(Answer::Known(self.publication.status(tx))))?)
+            }
+            Request::Invalidate(all) => {
+                LateReply::Bools(Op::Invalidate, id, each(all, |tx| self.invalidate(tx, latest))?)
+            }
+            Request::Truncate(all) => LateReply::Bools(Op::Truncate, id, each(all, |tx| self.truncate(tx, latest))?),
+            _ => unreachable!("only lists are passed"),
+        })
     }
 
     fn batch(&mut self, connection: &mut Connection, id: u64, request: BatchRequest<'_>, now: Now) {
@@ -232,6 +273,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
         match core.begin(now.sequencer, &request.options, count, owner).map(P::begun) {
             Ok(begun) => {
                 connection.has_begun = true;
+                self.unpublished.push(&begun, self.publication.released_to());
                 self.counts.begun.add(u64::from(begun.count));
                 let block = Block { first: begun.first, count: u64::from(begun.count) };
                 let base = request.base.and_then(|base| self.publication.recent(base));
@@ -272,6 +314,15 @@ impl<S: Storage, P: Plant> Desk<S, P> {
         if self.waiting_bytes > room {
             return overloaded(connection, id, Full::EventRing);
         }
+        let mut latest = Latest::default();
+        let outcomes = self.commit_items(items, now, &mut latest);
+        let bytes = self.commits.iter().map(|commit| size_of::<ChangeId>() * commit.changes.len()).sum();
+        let asks = outcomes.iter().any(|outcome| matches!(outcome, Answer::Asked(_)));
+        let late = if asks { LateReply::Commit(id, outcomes) } else { LateReply::Ready(commit_bytes(id, outcomes)) };
+        self.answer_to(connection, latest, late, (bytes, Some(now.monotonic)));
+    }
+
+    fn commit_items(&mut self, items: CommitItems<'_>, now: Now, latest: &mut Latest) -> Vec<CommitAnswer> {
         let mut commits = std::mem::take(&mut self.commits);
         commits.clear();
         commits.extend(items.map(|item| {
@@ -287,48 +338,44 @@ impl<S: Storage, P: Plant> Desk<S, P> {
             commits.iter_mut().for_each(|commit| commit.changes.reads.clear());
         }
         let core = self.publication.core().clone();
-        let (mut latest, mut asks) = (Latest::default(), false);
         let mut outcomes = Vec::with_capacity(commits.len());
         for (tx, submission) in core.turn(commits.iter().map(|commit| (commit.tx, commit.submission()))) {
             if let Changes::Given(changes) = submission.changes {
                 self.large_sets.note(core.limits(), now.monotonic, tx, changes.len());
             }
             let decision = core.commit(now.sequencer, tx, submission, &mut self.scratch);
-            if let Decision::Refused { error, .. } | Decision::Denied(error) = &decision {
-                self.counts.refuse(error);
-            }
-            let outcome = match decision {
-                Decision::Committed { csn, ticket } => {
-                    latest.note(ticket);
-                    Answer::Known(Ok(csn))
-                }
-                Decision::Refused { error, ticket } => {
-                    if !P::unlogged_refusal() {
-                        latest.note(ticket);
-                    }
-                    Answer::Known(Err(error))
-                }
-                Decision::Denied(error) => Answer::Known(Err(error)),
-                Decision::Ending { .. } | Decision::Unknown if P::repeat_denied() => {
-                    Answer::Known(Err(CommitError::NotInProgress { tx, ended: Status::Aborted }))
-                }
-                Decision::Ending { ticket } => {
-                    latest.note(ticket);
-                    asks = true;
-                    Answer::Asked(tx)
-                }
-                Decision::Unknown => {
-                    let answer = self.not_open(tx, &mut latest);
-                    asks |= matches!(answer, Answer::Asked(_));
-                    answer
-                }
-            };
-            outcomes.push(outcome);
+            outcomes.push(self.commit_answer(tx, decision, latest));
         }
-        let bytes = commits.iter().map(|commit| size_of::<ChangeId>() * commit.changes.len()).sum();
         self.commits = commits;
-        let late = if asks { LateReply::Commit(id, outcomes) } else { LateReply::Ready(commit_bytes(id, outcomes)) };
-        self.answer_to(connection, latest, late, (bytes, Some(now.monotonic)));
+        outcomes
+    }
+
+    #[inline]
+    fn commit_answer(&self, tx: WritePointer, decision: Decision, latest: &mut Latest) -> CommitAnswer {
+        if let Decision::Refused { error, .. } | Decision::Denied(error) = &decision {
+            self.counts.refuse(error);
+        }
+        match decision {
+            Decision::Committed { csn, ticket } => {
+                latest.note(ticket);
+                Answer::Known(Ok(csn))
+            }
+            Decision::Refused { error, ticket } => {
+                if !P::unlogged_refusal() {
+                    latest.note(ticket);
+                }
+                Answer::Known(Err(error))
+            }
+            Decision::Denied(error) => Answer::Known(Err(error)),
+            Decision::Ending { .. } | Decision::Unknown if P::repeat_denied() => {
+                Answer::Known(Err(CommitError::NotInProgress { tx, ended: Status::Aborted }))
+            }
+            Decision::Ending { ticket } => {
+                latest.note(ticket);
+                Answer::Asked(tx)
+            }
+            Decision::Unknown => self.not_open(tx, latest),
+        }
     }
 
     /// What is answered about a transaction that is not open.
@@ -356,34 +403,33 @@ impl<S: Storage, P: Plant> Desk<S, P> {
         self.publication.last_ticket().into_iter().for_each(|ticket| latest.note(ticket));
     }
 
-    fn can_commit(&mut self, connection: &mut Connection, id: u64, items: CommitItems<'_>, now: Now) {
-        let core = self.publication.core().clone();
-        let mut latest = Latest::default();
-        let mut checks = Vec::with_capacity(items.len());
-        for item in items {
-            let (tx, changes) = (item.tx, item.change_set());
-            self.large_sets.note(core.limits(), now.monotonic, tx, changes.len());
-            checks.push(match core.can_commit(now.sequencer, tx, &changes, &mut self.scratch) {
-                Advice::Passes { .. } => Answer::Known(Ok(())),
-                Advice::Fails(error) => {
-                    if matches!(error, CommitError::Conflict { .. }) {
-                        // The winner is published first, so that a retry starts from a snapshot that holds it.
-                        self.wait_for_all(&mut latest);
-                    }
-                    Answer::Known(Err(error))
+    fn can_commit(&mut self, item: &CommitItem<'_>, now: Now, latest: &mut Latest) -> Answer<Result<(), CommitError>> {
+        let (core, changes) = (self.publication.core(), item.change_set());
+        self.large_sets.note(core.limits(), now.monotonic, item.tx, changes.len());
+        let advice = core.can_commit(now.sequencer, item.tx, &changes, &mut self.scratch);
+        self.check_answer(item.tx, advice, latest)
+    }
+
+    fn check_answer(&self, tx: WritePointer, advice: Advice, latest: &mut Latest) -> Answer<Result<(), CommitError>> {
+        match advice {
+            Advice::Passes { .. } => Answer::Known(Ok(())),
+            Advice::Fails(error) => {
+                if matches!(error, CommitError::Conflict { .. }) {
+                    // The winner is published first, so that a retry starts from a snapshot that holds it.
+                    self.wait_for_all(latest);
                 }
-                Advice::Refused { error, ticket } => {
-                    latest.note(ticket);
-                    Answer::Known(Err(error))
-                }
-                Advice::Ending { ticket } => {
-                    latest.note(ticket);
-                    Answer::Asked(tx)
-                }
-                Advice::Unknown => self.not_open(tx, &mut latest),
-            });
+                Answer::Known(Err(error))
+            }
+            Advice::Refused { error, ticket } => {
+                latest.note(ticket);
+                Answer::Known(Err(error))
+            }
+            Advice::Ending { ticket } => {
+                latest.note(ticket);
+                Answer::Asked(tx)
+            }
+            Advice::Unknown => self.not_open(tx, latest),
         }
-        self.answer(connection, latest, LateReply::Checks(id, checks));
     }
 
     fn checkpoint(&mut self, connection: &mut Connection, id: u64, items: Checkpoints<'_>, now: Now) {
@@ -419,81 +465,42 @@ impl<S: Storage, P: Plant> Desk<S, P> {
         self.answer(connection, latest, LateReply::Checkpoints(id, answers));
     }
 
-    fn abort(&mut self, connection: &mut Connection, id: u64, pointers: Pointers<'_>) {
-        self.end_all(connection, Op::Abort, id, pointers, |desk, tx, latest| {
-            let end = desk.publication.core().abort(tx);
-            if matches!(end, End::Ended { .. }) {
-                desk.counts.aborted.add(1);
-            }
-            let status = match end {
-                End::Unknown => match desk.publication.abort_invalid(tx) {
-                    Some(ticket) => {
-                        latest.note(ticket?);
-                        Answer::Known(Status::Aborted)
-                    }
-                    None => desk.status_not_open(tx, latest),
-                },
-                end => known(end, tx, latest)?,
-            };
-            Ok(status)
-        });
-    }
-
-    fn settle(&mut self, connection: &mut Connection, id: u64, pointers: Pointers<'_>) {
-        self.end_all(connection, Op::Settle, id, pointers, |desk, tx, latest| {
-            if P::settle_looks() {
-                return Ok(Answer::Known(desk.publication.status(tx)));
-            }
-            if desk.publication.core().look(tx) == Some(Status::Refused) {
-                // Refused for good, and its client may still roll it back: that is an answer, and no doubt.
-                desk.wait_for_all(latest);
-                return Ok(Answer::Asked(tx));
-            }
-            match desk.publication.core().invalidate(tx, InvalidCause::Settled) {
-                End::Unknown => Ok(desk.status_not_open(tx, latest)),
-                end => known(end, tx, latest),
-            }
-        });
-    }
-
-    /// Answers every pointer of a frame with a status, or the whole frame with `Overloaded` where there was no room: to
-    /// end a transaction twice is as good as once.
-    fn end_all(
-        &mut self,
-        connection: &mut Connection,
-        op: Op,
-        id: u64,
-        pointers: Pointers<'_>,
-        mut end: impl FnMut(&mut Self, WritePointer, &mut Latest) -> Result<Answer<Status>, Full>,
-    ) {
-        let mut latest = Latest::default();
-        let statuses: Result<Vec<_>, Full> = pointers.iter().map(|tx| end(self, tx, &mut latest)).collect();
-        match statuses {
-            Ok(statuses) => self.answer(connection, latest, LateReply::Statuses(op, id, statuses)),
-            Err(full) => overloaded(connection, id, full),
+    fn abort(&mut self, tx: WritePointer, latest: &mut Latest) -> Result<Answer<Status>, Full> {
+        let end = self.publication.core().abort(tx);
+        if matches!(end, End::Ended { .. }) {
+            self.counts.aborted.add(1);
+        }
+        match end {
+            End::Unknown => match self.publication.abort_invalid(tx) {
+                Some(ticket) => {
+                    latest.note(ticket?);
+                    Ok(Answer::Known(Status::Aborted))
+                }
+                None => Ok(self.status_not_open(tx, latest)),
+            },
+            end => known(end, tx, latest),
         }
     }
 
-    fn invalidate(&mut self, connection: &mut Connection, id: u64, pointers: Pointers<'_>) {
-        let mut latest = Latest::default();
-        let mut ended = Vec::with_capacity(pointers.len());
-        for tx in pointers.iter() {
-            match self.publication.core().invalidate(tx, InvalidCause::Asked) {
-                End::Ended { ticket, .. } => {
-                    latest.note(ticket);
-                    ended.push(true);
-                }
-                End::Ending { ticket } => {
-                    latest.note(ticket);
-                    ended.push(false);
-                }
-                End::Unknown => ended.push(false),
-                End::Denied(error) => return overloaded(connection, id, full_of(error)),
-            }
+    fn settle(&self, tx: WritePointer, latest: &mut Latest) -> Result<Answer<Status>, Full> {
+        if P::settle_looks() {
+            return Ok(Answer::Known(self.publication.status(tx)));
         }
-        let mut bytes = Vec::new();
-        reply::bools(&mut bytes, Op::Invalidate, id, ended);
-        self.answer(connection, latest, LateReply::Ready(bytes));
+        if self.publication.core().look(tx) == Some(Status::Refused) {
+            // Refused for good, and its client may still roll it back: that is an answer, and no doubt.
+            self.wait_for_all(latest);
+            return Ok(Answer::Asked(tx));
+        }
+        match self.publication.core().invalidate(tx, InvalidCause::Settled) {
+            End::Unknown => Ok(self.status_not_open(tx, latest)),
+            end => known(end, tx, latest),
+        }
+    }
+
+    /// True if this request ended the transaction.
+    fn invalidate(&self, tx: WritePointer, latest: &mut Latest) -> Result<bool, Full> {
+        let end = self.publication.core().invalidate(tx, InvalidCause::Asked);
+        known(end, tx, latest).map(|answer| matches!(answer, Answer::Known(_)))
     }
 
     fn reset(&mut self, connection: &mut Connection, id: u64, store: u128) {
@@ -509,56 +516,6 @@ impl<S: Storage, P: Plant> Desk<S, P> {
             }
             Err(full) => overloaded(connection, id, full),
         }
-    }
-
-    fn list(&self, connection: &mut Connection, id: u64, request: &ListRequest, now: Now) {
-        let max = (request.max as usize).clamp(1, LIST_MAX);
-        let mut entries = match request.kind {
-            ListKind::Open => self.list_open(request.after, max + 1, now),
-            ListKind::Invalid => self.list_invalid(request.after, max + 1),
-        };
-        entries.sort_unstable_by_key(|entry| entry.tx);
-        let more = entries.len() > max;
-        entries.truncate(max);
-        reply::list(&mut connection.output, id, more, &entries);
-    }
-
-    /// The first `max` open transactions behind `after`. Walks the whole table, and keeps no more than it lists.
-    fn list_open(&self, after: WritePointer, max: usize, now: Now) -> Vec<Listed> {
-        let mut entries: BTreeMap<WritePointer, OpenView> = BTreeMap::new();
-        self.publication.core().for_each_open(|open| {
-            let is_full = entries.len() == max;
-            if open.tx <= after || (is_full && entries.last_key_value().is_some_and(|(last, _)| open.tx > *last)) {
-                return;
-            }
-            if is_full {
-                entries.pop_last();
-            }
-            entries.insert(open.tx, *open);
-        });
-        entries.values().map(|open| listed(open, self.publication.core(), now)).collect()
-    }
-
-    fn list_invalid(&self, after: WritePointer, max: usize) -> Vec<Listed> {
-        let published = self.publication.published();
-        let listed = |tx: WritePointer, count: u64, kind: Kind, cause: InvalidCause| Listed {
-            tx,
-            count,
-            status: Status::Invalid(cause),
-            kind,
-            deferred: false,
-            detached: false,
-            remaining_ms: None,
-            session: 0,
-            snapshot: CommitNumber(0),
-            checkpoints: published.checkpoints(tx).len() as u32,
-            label: None,
-        };
-        let single = published.invalid_after(after).take(max).map(|(tx, kept)| listed(tx, 1, kept.kind, kept.cause));
-        let whole = published.invalid().intervals.iter().filter(|(first, _)| *first > after.0).take(max);
-        let whole =
-            whole.map(|(first, end)| listed(WritePointer(*first), end - first, Kind::Long, InvalidCause::Unaccounted));
-        single.chain(whole).collect()
     }
 
     /// The counters; what the desk does not know of is left for the pipeline.
@@ -626,6 +583,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
         self.waiting_bytes = 0;
         self.fences.clear();
         self.images.clear();
+        self.unpublished = Default::default();
     }
 
     /// What the last reply that waits is waiting for.
@@ -660,47 +618,20 @@ impl<S: Storage, P: Plant> Desk<S, P> {
             tracing::warn!(ms, others, "a commit took long: see the times of syncs, and who else uses the disk");
         }
     }
-
-    /// Ends the open SHORT transactions of sessions that are gone. False if there was no room to end them all.
-    pub fn end_orphans(&mut self, is_gone: impl Fn(u64) -> bool) -> bool {
-        let core: &Sequencer = self.publication.core();
-        let mut orphans = Vec::new();
-        core.for_each_open(|open| {
-            let may_end = matches!(open.status, Status::Open | Status::Refused);
-            if may_end && open.kind == Kind::Short && !open.detached && is_gone(open.owner) {
-                orphans.push((open.tx, open.deferred));
-            }
-        });
-        orphans.into_iter().all(|(tx, deferred)| {
-            let end = match deferred || P::abort_on_disconnect() {
-                // No write of it reached a store.
-                true => core.abort(tx),
-                false => core.invalidate(tx, InvalidCause::Disconnected),
-            };
-            !matches!(end, End::Denied(_))
-        })
-    }
-}
-
-/// An open transaction as a line of a list.
-pub(crate) fn listed(open: &OpenView, core: &Sequencer, now: Now) -> Listed {
-    let remaining = open.deadline.0.saturating_sub(now.sequencer.0);
-    Listed {
-        tx: open.tx,
-        count: 1,
-        status: open.status,
-        kind: open.kind,
-        deferred: open.deferred,
-        detached: open.detached,
-        remaining_ms: (open.deadline != SequencerTime::NEVER).then_some(remaining),
-        session: open.owner,
-        snapshot: open.snapshot,
-        checkpoints: open.checkpoints,
-        label: core.label(open.label),
-    }
 }
 
 impl LateReply {
+    /// Adds the answers to the next slice of the same request.
+    fn extend(&mut self, next: LateReply) {
+        match (self, next) {
+            (LateReply::Commit(_, all), LateReply::Commit(_, more)) => all.extend(more),
+            (LateReply::Checks(_, all), LateReply::Checks(_, more)) => all.extend(more),
+            (LateReply::Statuses(.., all), LateReply::Statuses(.., more)) => all.extend(more),
+            (LateReply::Bools(.., all), LateReply::Bools(.., more)) => all.extend(more),
+            _ => unreachable!("slices of one request have one kind of answer"),
+        }
+    }
+
     fn write<S: Storage, P: Plant>(self, publication: &Publication<S, P>, output: &mut Vec<u8>) {
         match self {
             LateReply::Ready(bytes) => output.extend_from_slice(&bytes),
@@ -714,6 +645,7 @@ impl LateReply {
                 });
                 reply::statuses(output, op, id, statuses);
             }
+            LateReply::Bools(op, id, bools) => reply::bools(output, op, id, bools),
             LateReply::Checks(id, checks) => {
                 reply::can_commit(output, id, checks.into_iter().map(|check| known_by_now(check, publication)));
             }
@@ -739,7 +671,7 @@ fn known_by_now<T, S: Storage, P: Plant>(
     }
 }
 
-fn commit_bytes(id: u64, outcomes: Vec<Answer<Result<CommitNumber, CommitError>>>) -> Vec<u8> {
+fn commit_bytes(id: u64, outcomes: Vec<CommitAnswer>) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(32 + 4 * outcomes.len());
     let outcomes = outcomes.into_iter().map(|outcome| match outcome {
         Answer::Known(outcome) => outcome,

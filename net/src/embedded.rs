@@ -7,6 +7,7 @@
 //!
 //! Durability, refusals and snapshots are those of the server; so is what a crash leaves.
 
+mod large;
 mod lead;
 mod sleepers;
 pub(crate) mod statistics;
@@ -68,6 +69,8 @@ struct Shared {
     is_idle: AtomicBool,
     lead: Mutex<Lead>,
     large_sets: Mutex<LargeSets>,
+    /// Held by the one thread that commits a large set.
+    large_commit: Mutex<()>,
     /// How often a thread looks whether a leader has left before it sleeps. Not at all where leaders wait for a disk.
     looks: u32,
     sleepers: Sleepers,
@@ -118,6 +121,7 @@ impl Embedded {
             is_idle: AtomicBool::new(true),
             lead: Mutex::new(Lead { half: Box::new(half), times, clock, failure: None }),
             large_sets: Mutex::default(),
+            large_commit: Mutex::default(),
             looks,
             sleepers: Sleepers::default(),
             stopping: Mutex::default(),
@@ -207,10 +211,10 @@ impl Embedded {
                 outcomes.push(Err(CommitError::Overloaded(Full::Disk)));
                 continue;
             }
-            let mut decision = shared.core.commit(now, tx, submission, scratch);
+            let mut decision = shared.commit(now, tx, submission, scratch)?;
             if let Decision::Denied(CommitError::Overloaded(_)) = decision {
                 shared.lead(true)?;
-                decision = shared.core.commit(now, tx, submission, scratch);
+                decision = shared.commit(now, tx, submission, scratch)?;
             }
             let (outcome, ticket) = match decision {
                 Decision::Committed { csn, ticket } => (Ok(csn), Some(ticket)),
@@ -245,7 +249,7 @@ impl Embedded {
     pub fn can_commit(&self, tx: WritePointer, changes: &ChangeSet) -> Result<(), EmbeddedError<CommitError>> {
         let shared = &self.house.shared;
         shared.note_large(tx, changes);
-        let error = match shared.core.can_commit(shared.now(), tx, changes, &mut Scratch::default()) {
+        let error = match shared.can_commit(tx, changes) {
             Advice::Passes { .. } => return Ok(()),
             Advice::Fails(error @ CommitError::Conflict { .. }) => {
                 let last = shared.leader()?.half.last_ticket();

@@ -33,6 +33,7 @@ mod restoration;
 mod saved_state;
 mod server;
 mod sessions;
+mod slicing;
 mod sockets;
 mod tally;
 #[cfg(feature = "tls")]
@@ -65,6 +66,8 @@ pub use saved_state::{SavedState, SavedStateError};
 #[cfg(feature = "cluster")]
 pub use server::PeerPort;
 pub use server::{Server, ServerOptions, StorageKind};
+#[doc(hidden)]
+pub use slicing::Slicing;
 pub use sockets::{Sockets, Stop};
 #[cfg(feature = "tls")]
 pub use tls::{Identity, IdentityError};

@@ -73,6 +73,11 @@ pub trait Peers: Send {
     /// Readable when `receive` has something to do; time that passes does not show, so it wants a call every 50 ms as
     /// well. None: call it every turn.
     fn wake_fd(&self) -> Option<RawFd>;
+
+    /// Whether every other member is known to read commits that are logged in slices. Until then large commits are logged whole.
+    fn all_read_slices(&self) -> bool {
+        false
+    }
 }
 
 /// How members are let in.
@@ -396,6 +401,10 @@ impl Peers for PeerSockets {
 
     fn wake_fd(&self) -> Option<RawFd> {
         Some(self.poll.as_raw_fd())
+    }
+
+    fn all_read_slices(&self) -> bool {
+        self.links.iter().all(|link| link.version >= hello::VERSION_WITH_SLICES)
     }
 }
 

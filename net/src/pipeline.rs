@@ -23,6 +23,7 @@ mod agreement;
 mod agreement;
 mod large;
 mod room;
+mod sliced;
 
 use std::os::fd::AsRawFd;
 use std::sync::{Arc, Mutex};
@@ -37,7 +38,7 @@ use seriatim_wire::{DecodeError, ErrorCode, ErrorReply, FLAG_PATIENT, Frame, Op,
 use crate::clock::{Clock, Now, Times};
 use crate::connection::{Connection, OUTPUT_BYTES_MAX, Phase, SLOW_READER_AFTER};
 use crate::counts::Counts;
-use crate::desk::Desk;
+use crate::desk::{Desk, Step};
 use crate::failure::{Failure, StartError};
 use crate::network::{ConnectionId, Network, NetworkEvent, ReadOutcome};
 use crate::notice::Notice;
@@ -49,6 +50,7 @@ use admission::Admission;
 use agreement::Agreement;
 use large::{LARGE_BYTES, LargeRequests, is_large};
 use room::Room;
+use sliced::{Named, SlicedQueue};
 
 /// The longest a turn waits for something to happen: housekeeping is due then.
 const TURN_MAX: Duration = Duration::from_millis(50);
@@ -110,6 +112,8 @@ pub struct Pipeline<N, C, S: Storage, P> {
     admission: Admission,
     room: Room,
     sessions: Sessions,
+    /// The search for the transactions of sessions that are gone goes on in the next turn.
+    has_more_orphans: bool,
     kept_at: Duration,
     looked_after_all_at: Duration,
     /// When the group in flight was handed to the disk.
@@ -118,6 +122,7 @@ pub struct Pipeline<N, C, S: Storage, P> {
     /// This turn has made its walk over everything that is open or invalid.
     has_walked: bool,
     large: LargeRequests,
+    sliced: SlicedQueue,
     /// The other members, if there are any.
     agreement: Option<Box<Agreement>>,
     core_now: CoreNow,
@@ -171,6 +176,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             admission: Admission::default(),
             room: Room::default(),
             sessions: Sessions::default(),
+            has_more_orphans: false,
             limits,
             desk,
             connections: FxHashMap::default(),
@@ -183,6 +189,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             slow_syncs: Notice::default(),
             has_walked: false,
             large: LargeRequests::default(),
+            sliced: SlicedQueue::default(),
         };
         Ok((pipeline, report))
     }
@@ -248,9 +255,21 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         self.agree()?;
         // What became durable meanwhile is visible to the begins of this turn.
         self.publish()?;
+        let is_slice_due = self.is_slice_due();
         self.read();
         self.decide();
         self.keep();
+        self.flush()?;
+        // Long requests come last, while the disk writes what the short ones decided.
+        if is_slice_due {
+            self.decide_sliced();
+            self.flush()?;
+        }
+        Ok(())
+    }
+
+    /// Passes on what was decided: to the disk, the other members and the clients.
+    fn flush(&mut self) -> Result<(), Failure> {
         self.submit()?;
         // Storage that needs no time has its result already.
         if self.publish()? {
@@ -334,6 +353,8 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             self.desk.publication.closing_due_in(self.now),
             self.large.due_in(self.now.monotonic, self.room.has_large()),
             self.desk.publication.log.due_in(self.now.monotonic),
+            self.sliced_due_in(),
+            (self.desk.publication.has_backlog || self.has_more_orphans).then_some(Duration::ZERO),
         ];
         let due = due.into_iter().flatten().fold(TURN_MAX, Duration::min);
         let is_idle = self.ready.is_empty() && !self.admission.has_callers() && !self.room.is_awaited();
@@ -389,7 +410,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         }
         // One that is whole comes before those that are still coming: to read those takes time as well.
         if !is_large_decided
-            && self.large.may_be_read(self.now.monotonic)
+            && self.large.rest_left(self.now.monotonic).is_zero()
             && let Some(id) = self.room.next_large()
         {
             let from = self.times.monotonic(&self.clock);
@@ -445,7 +466,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
                     Some(Pause::Large) => {}
                     Some(Pause::Doubt) => self.wait_in_doubt(id),
                     Some(Pause::Walk) if had_walked => self.ready.push(id),
-                    Some(Pause::Walk) => later.push(id),
+                    Some(Pause::Walk | Pause::Queued) => later.push(id),
                     None => self.room.has_more(&connection),
                 }
             }
@@ -456,19 +477,23 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         self.make_use_of_room();
     }
 
-    /// Says why, if it left a frame for later. A list and its like walk over everything that is open or invalid, so each turn
+    /// Says why, if it left a frame for later. A list and its like walk over many transactions, so each turn
     /// makes one, whoever asks: they delay the others by one walk and no more.
     fn decide_frames(&mut self, connection: &mut Connection) -> Option<Pause> {
         // The buffer leaves the connection while its frames are read where they lie.
         let mut input = std::mem::replace(&mut connection.input, seriatim_wire::FrameBuffer::new(0));
         let mut frames = input.frames();
-        let (mut taken, mut pause) = (0, None);
+        let (mut taken, mut pause, mut sliced) = (0, None, None);
         let was_new = connection.phase == Phase::New;
         while connection.may_read() {
             match frames.next() {
                 Ok(Some(frame)) if connection.phase == Phase::New => {
                     self.decide_frame(connection, &frame);
                     frames.allow(self.limits.body_bytes_max);
+                }
+                Ok(Some(frame)) if self.waits_for_sliced(connection, &frame) => {
+                    pause = Some(Pause::Large);
+                    break;
                 }
                 Ok(Some(frame)) if is_walk(connection, &frame) && std::mem::replace(&mut self.has_walked, true) => {
                     pause = Some(Pause::Walk);
@@ -477,6 +502,12 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
                 Ok(Some(frame)) if self.is_in_doubt(connection, &frame) => {
                     pause = Some(Pause::Doubt);
                     break;
+                }
+                Ok(Some(frame)) if self.desk.is_sliced(&frame) => {
+                    if let Some(request) = self.admit_frame(connection, &frame) {
+                        (sliced, pause) = (Some(Named::by(request)), Some(Pause::Queued));
+                        break;
+                    }
                 }
                 Ok(Some(frame)) if is_large(frame.body) => {
                     let from = self.times.monotonic(&self.clock);
@@ -508,36 +539,46 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             input.release();
         }
         connection.input = input;
+        if let Some(named) = sliced {
+            self.queue_sliced(connection, named);
+        }
         if pause != Some(Pause::Doubt) {
             connection.round = None;
         }
         pause
     }
 
-    fn decide_frame(&mut self, connection: &mut Connection, frame: &Frame<'_>) {
-        let request = match Request::decode(frame) {
-            Ok(request) => request,
-            Err(error) if connection.phase == Phase::New => {
-                // The peer most likely speaks something else.
-                return self.not_hello(connection, frame, &format!("a connection starts with a hello: {error}"));
+    /// Decodes a frame, and answers hellos and whatever this connection or this member may not do. Other requests are returned.
+    #[inline]
+    fn admit_frame<'f>(&mut self, connection: &mut Connection, frame: &Frame<'f>) -> Option<Request<'f>> {
+        match (connection.phase, Request::decode(frame)) {
+            // The peer most likely speaks something else.
+            (Phase::New, Err(error)) => {
+                self.not_hello(connection, frame, &format!("a connection starts with a hello: {error}"))
             }
-            Err(error) => return self.refuse(connection, frame.id, &error),
-        };
-        match (connection.phase, request) {
-            (Phase::New, Request::Hello(hello)) => self.hello(connection, frame.id, &hello),
+            (_, Err(error)) => self.refuse(connection, frame.id, &error),
+            (Phase::New, Ok(Request::Hello(hello))) => self.hello(connection, frame.id, &hello),
             (Phase::New, _) => self.not_hello(connection, frame, "a connection starts with a hello"),
-            (_, Request::Hello(_)) => self.not_hello(connection, frame, "this connection has said hello already"),
-            (_, request) if self.is_denied(connection, frame.id, &request) => {}
-            (_, request) if self.is_for_leader(connection, frame.id, &request) => {}
-            (_, Request::Members) => reply::members(&mut connection.output, frame.id, &self.members()),
-            (_, Request::ChangeMembers(change)) => self.change_members(connection, frame.id, &change),
-            (_, Request::State) => {
+            (_, Ok(Request::Hello(_))) => self.not_hello(connection, frame, "this connection has said hello already"),
+            (_, Ok(request)) if self.is_denied(connection, frame.id, &request) => {}
+            (_, Ok(request)) if self.is_for_leader(connection, frame.id, &request) => {}
+            (_, Ok(request)) => return Some(request),
+        }
+        None
+    }
+
+    fn decide_frame(&mut self, connection: &mut Connection, frame: &Frame<'_>) {
+        let Some(request) = self.admit_frame(connection, frame) else { return };
+        match request {
+            Request::Members => reply::members(&mut connection.output, frame.id, &self.members()),
+            Request::ChangeMembers(change) => self.change_members(connection, frame.id, &change),
+            Request::State => {
                 let mut state = self.desk.state(self.now);
                 state.uptime_ms = (self.now.monotonic - self.started).as_millis() as u64;
                 state.connections = self.connections.len() as u64 + 1;
                 reply::state(&mut connection.output, frame.id, &state);
             }
-            (_, request) => {
+            request => {
                 self.desk.is_patient = frame.flags & FLAG_PATIENT != 0;
                 self.desk.decide(connection, frame.id, request, self.now);
             }
@@ -577,13 +618,19 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
 
     /// True if a connection will be looked at again by itself.
     fn is_on_its_way(&self, id: ConnectionId) -> bool {
-        self.room.has(id) || self.large.has(id)
+        self.room.has(id) || self.large.has(id) || self.sliced.holds_up(id)
     }
 
     /// Housekeeping: the window, deadlines, sessions that did not come back, readers that do not read.
     fn keep(&mut self) {
         self.desk.publication.keep(self.now);
-        if self.now.monotonic - self.kept_at < TURN_MAX {
+        let is_due = self.now.monotonic - self.kept_at >= TURN_MAX;
+        if is_due {
+            self.sessions.start_search(self.now.sequencer);
+        }
+        let step = self.sessions.search(|after, gone| self.desk.end_orphans(after, |session| gone.contains(&session)));
+        self.has_more_orphans = step == Step::More;
+        if !is_due {
             return;
         }
         self.kept_at = self.now.monotonic;
@@ -591,11 +638,6 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         self.desk.keep(self.now);
         self.desk.counts.connections.set(self.connections.len() as u64);
         self.count_members();
-        let gone = self.sessions.gone(self.now.sequencer);
-        // One walk over the open transactions for all of them.
-        if !gone.is_empty() && self.desk.end_orphans(|session| gone.contains(&session)) {
-            self.sessions.forget(&gone);
-        }
         if self.now.monotonic - self.looked_after_all_at < LOOK_AFTER_ALL_EVERY {
             return;
         }
@@ -663,13 +705,15 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
 enum Pause {
     /// This turn has made its walk.
     Walk,
+    /// The frame before it has moved to the queue of long requests.
+    Queued,
     /// Another large request is under way, or others have their turn after one.
     Large,
     /// It is not sure at this moment that nobody else leads.
     Doubt,
 }
 
-/// Requests that walk over everything that is open or invalid, of those who may.
+/// Requests that walk over a page of the open or invalid transactions, or all, of those who may.
 fn is_walk(connection: &Connection, frame: &Frame<'_>) -> bool {
     let walks = [Op::List, Op::TruncateBefore, Op::Image].iter().any(|walk| *walk as u8 == frame.op);
     walks && connection.pass.role == Role::Admin

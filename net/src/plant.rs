@@ -7,6 +7,8 @@ use std::sync::atomic::{AtomicU8, Ordering};
 
 use seriatim_core::Begun;
 
+use crate::slicing::Slicing;
+
 /// What a pipeline does wrong on purpose.
 pub trait Plant: Send + 'static {
     /// Commits are not checked for conflicts: updates get lost.
@@ -156,6 +158,10 @@ pub trait Plant: Send + 'static {
     /// Not a bug: each record is applied to a second published state before it is written. Default: in debug builds.
     fn shadow_replay() -> bool {
         cfg!(debug_assertions)
+    }
+    /// Not a bug: the sizes in which large requests are processed.
+    fn slicing() -> Slicing {
+        Slicing::DEFAULT
     }
 }
 

@@ -12,6 +12,8 @@
 //! and a reply that claims what ticket `t` claims may leave once `t < released_to`: its group is durable, the published
 //! state holds it, and the snapshot that begins from now on start from shows it.
 
+mod slices;
+
 use std::collections::VecDeque;
 use std::marker::PhantomData;
 use std::sync::Arc;
@@ -37,6 +39,7 @@ use crate::recovery::{Options, Ready, Run, stamp};
 use crate::replay::{apply_event, apply_group};
 use crate::tally::Tally;
 use crate::upkeep::Statistics;
+use slices::LoggedSlices;
 
 /// How far ahead of the clock the window of durable pointers reaches while pointers are asked for: 2 s.
 pub const WINDOW_MS: u64 = 2_000;
@@ -52,6 +55,8 @@ const IDLE_AFTER: Duration = Duration::from_secs(5);
 const CLOSE_AFTER: Duration = Duration::from_millis(10);
 /// An open group of so many bytes is written though nobody waits for it.
 const PATIENT_BYTES: usize = 64 << 10;
+/// Transactions that expire in one turn, so that a million with one deadline do not stall other clients.
+const EXPIRIES_IN_A_TURN: usize = 2_048;
 /// Log bytes between two images.
 const IMAGE_EVERY_BYTES: u64 = 256 << 20;
 
@@ -72,6 +77,11 @@ pub(crate) struct Publication<S: Storage, P> {
     /// Of the last record in the open group.
     context: PointerContext,
     guard: AppendGuard,
+    slices: LoggedSlices,
+    /// Every member can read a commit that is logged in slices.
+    pub(crate) may_slice: bool,
+    /// This follower has more to apply than it did in the last turn.
+    pub(crate) has_backlog: bool,
     payload: Vec<u8>,
     appended_to: u64,
     submitted_to: u64,
@@ -136,6 +146,9 @@ impl<S: Storage, P: Plant> Publication<S, P> {
             invalid_max: options.invalid_max,
             held: VecDeque::new(),
             context: PointerContext::default(),
+            slices: LoggedSlices::default(),
+            may_slice: true,
+            has_backlog: false,
             payload: Vec::new(),
             appended_to: 0,
             submitted_to: 0,
@@ -176,6 +189,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         (self.publisher, self.following, self.prepared) = (publisher, following, None);
         self.recent = VecDeque::from([snapshot]);
         self.held.clear();
+        (self.slices, self.has_backlog) = (LoggedSlices::default(), false);
         self.guard = AppendGuard::new(&self.published, first, P::shadow_replay() && first.is_some());
         (self.appended_to, self.submitted_to, self.released_to, self.awaited_to) = (0, 0, 0, 0);
         (self.appended_csn, self.submitted_csn) = (csn, csn);
@@ -363,7 +377,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         }
         let (core, publisher, expired) = (&self.core, &mut self.publisher, &mut self.expired);
         let due = if P::expiry_early() { now.sequencer.plus_ms(500) } else { now.sequencer };
-        self.published.for_each_due(due, |open| {
+        self.published.for_some_due(due, EXPIRIES_IN_A_TURN, |open| {
             // An end that finds the ring full is tried again a second later; any other answer ends the matter.
             let end = core.invalidate(open.tx, InvalidCause::Expired);
             if matches!(end, End::Ended { .. })
@@ -421,13 +435,15 @@ impl<S: Storage, P: Plant> Publication<S, P> {
 
     /// Moves events from the ring to the open group, in order, as far as it has room.
     pub(crate) fn append(&mut self) -> Result<(), Failure> {
+        if self.log.open_len() == 0 {
+            self.start_group();
+        }
         loop {
             while let Some((ticket, event)) = self.held.front() {
-                let starts_group = self.log.open_len() == 0;
-                let mut context = if starts_group { PointerContext::default() } else { self.context };
+                let mut context = self.context;
                 self.payload.clear();
-                event.encode(&mut context, &mut self.payload);
-                match self.log.append(event.kind() as u8, &self.payload) {
+                let kind = self.slices.encode(event, &mut context, &mut self.payload);
+                match self.log.append(kind, &self.payload) {
                     Ok(_) => self.no_room = false,
                     Err(AppendError::Full { .. }) => return Ok(()),
                     Err(AppendError::DiskFull(error) | AppendError::NoSegment(error)) => {
@@ -441,12 +457,13 @@ impl<S: Storage, P: Plant> Publication<S, P> {
                 }
                 self.guard.check(event)?;
                 if P::shadow_replay() {
-                    self.guard.replay(event.kind() as u8, &self.payload, starts_group)?;
+                    self.guard.replay(kind, &self.payload)?;
                 }
                 self.context = context;
                 self.appended_to = ticket.map_or(self.appended_to, |ticket| ticket.0 + 1);
                 self.appended_csn.0 += u64::from(matches!(event, Event::Commit { .. }));
                 self.tally.note(event);
+                self.slices.note(event);
                 // Whoever begins next needs it.
                 self.is_hastened |= matches!(event, Event::Window { .. });
                 let (_, event) = self.held.pop_front().expect("the front was just looked at");
@@ -460,6 +477,13 @@ impl<S: Storage, P: Plant> Publication<S, P> {
                 return Ok(());
             }
         }
+    }
+
+    /// The open group is empty, because it was submitted or dropped with the lead.
+    fn start_group(&mut self) {
+        self.context = PointerContext::default();
+        self.guard.start_group();
+        self.slices.is_in_open_group = false;
     }
 
     /// The ring is empty: tickets that were taken for nothing (a begin that was refused late) have no event to wait for.
@@ -535,6 +559,11 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         }
         let quiet = now.monotonic.saturating_sub(self.durable_at);
         (self.log.wants_closing() && !self.log.is_prepared()).then(|| CLOSE_AFTER.saturating_sub(quiet))
+    }
+
+    /// True while the open group has records.
+    pub(crate) fn has_open_group(&self) -> bool {
+        self.log.open_len() > 0
     }
 
     /// True while something that was decided is not durable yet.

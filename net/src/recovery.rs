@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use seriatim_core::event::Event;
 use seriatim_core::{
-    CommitNumber, History, Kind, Limits, OUTCOMES_MAX_DEFAULT, Published, Publisher, Resume, Snapshot, WritePointer,
-    resume_with,
+    CommitNumber, History, Kind, Limits, OUTCOMES_MAX_DEFAULT, Published, Publisher, Resume, SliceRecord, Snapshot,
+    WritePointer, resume_with,
 };
 use seriatim_quorum::{Quorum, Solo};
 use seriatim_wal::{Log, Options as LogOptions, Recovered, Stamp, Storage, StoreId};
@@ -22,7 +22,7 @@ use crate::counts::Count;
 use crate::failure::{Failure, StartError};
 use crate::plant::Plant;
 use crate::publication::WINDOW_MS;
-use crate::replay::{apply_group, remember, replay_error};
+use crate::replay::{apply_group, remember, remember_slices, replay_error};
 
 /// How often a long replay says how far it is.
 const TELL_EVERY: Duration = Duration::from_secs(1);
@@ -345,7 +345,13 @@ fn recall<P: Plant>(
     if P::history_forgotten() {
         return Ok(history);
     }
-    for group in recovered.groups().filter(|group| group.stamp().commits > floor.0) {
+    let needed = || recovered.groups().filter(|group| group.stamp().commits > floor.0);
+    if needed().any(|group| group.records().any(|record| record.kind == SliceRecord::KIND_COMMIT)) {
+        for group in recovered.groups().take_while(|group| group.stamp().commits <= floor.0) {
+            remember_slices(&mut history, &group).map_err(replay_error)?;
+        }
+    }
+    for group in needed() {
         remember(&mut history, &group).map_err(replay_error)?;
     }
     Ok(history)

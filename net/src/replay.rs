@@ -1,7 +1,7 @@
 //! Applies durable groups to the published state and to the conflict history: for publishing, following and recovery alike.
 
-use seriatim_core::event::{Event, EventKind, IdBytes, PointerContext};
-use seriatim_core::{Applied, CommitNumber, History, Published, SequencerTime, WritePointer};
+use seriatim_core::event::{Event, EventError, EventKind, IdBytes, PointerContext};
+use seriatim_core::{Applied, CommitNumber, History, Published, SequencerTime, SliceRecord, WritePointer};
 use seriatim_wal::{Group, Lsn, Record};
 
 use crate::failure::{ReplayError, StartError};
@@ -40,9 +40,13 @@ pub(crate) fn apply_group(
     let mut records = enter_group(published, group);
     let mut events = Vec::with_capacity(EVENTS_AHEAD);
     loop {
-        for record in records.by_ref().take(EVENTS_AHEAD) {
-            let event = Event::decode(record.kind, record.payload, &mut context);
-            events.push((record.lsn, event.map_err(|error| (record.lsn, error.into()))?));
+        while events.len() < EVENTS_AHEAD
+            && let Some(record) = records.next()
+        {
+            let event = decode(record.kind, record.payload, &mut context);
+            if let Some(event) = event.map_err(|error| (record.lsn, error.into()))? {
+                events.push((record.lsn, event));
+            }
         }
         if events.is_empty() {
             return Ok(());
@@ -61,33 +65,73 @@ pub(crate) fn apply_event(
     payload: &[u8],
     context: &mut PointerContext,
 ) -> Result<Applied, ReplayError> {
-    Ok(published.apply(&Event::decode(kind, payload, context)?)?)
+    decode(kind, payload, context)?.map_or(Ok(Applied::Nothing), |event| Ok(published.apply(&event)?))
+}
+
+/// The effect of a record on the published state.
+#[inline(always)]
+fn decode<'r>(
+    kind: u8,
+    payload: &'r [u8],
+    context: &mut PointerContext,
+) -> Result<Option<Event<IdBytes<'r>>>, EventError> {
+    match SliceRecord::has_kind(kind) {
+        true => SliceRecord::decode(kind, payload).map(SliceRecord::published_event),
+        false => Event::decode(kind, payload, context).map(Some),
+    }
 }
 
 /// Adds the commits of a group to what later ones are checked against.
 pub(crate) fn remember(history: &mut History, group: &Group<'_>) -> Result<(), (Lsn, ReplayError)> {
     let mut commits = 0;
-    for_each_commit(group, |_, stored| {
-        commits += 1;
-        history.prefetch(stored.iter());
+    for_each_stored(group, |stored| {
+        commits += stored.commits();
+        if let Stored::Whole(_, ids) = stored {
+            history.prefetch(ids.iter());
+        }
     })?;
     let mut csn = CommitNumber(group.stamp().commits - commits);
-    for_each_commit(group, |tx, stored| {
-        csn.0 += 1;
-        history.remember(csn, tx, stored.iter());
+    for_each_stored(group, |stored| {
+        csn.0 += stored.commits();
+        match stored {
+            Stored::Whole(tx, ids) => history.remember(csn, tx, ids.iter()),
+            Stored::Sliced(record) => history.remember_sliced(csn, record),
+        }
     })
 }
 
-fn for_each_commit(
-    group: &Group<'_>,
-    mut each: impl FnMut(WritePointer, IdBytes<'_>),
-) -> Result<(), (Lsn, ReplayError)> {
+/// Adds only the slices of a group, for a commit in a later group.
+pub(crate) fn remember_slices(history: &mut History, group: &Group<'_>) -> Result<(), (Lsn, ReplayError)> {
+    for record in group.records().filter(|record| record.kind == SliceRecord::KIND_SLICE) {
+        let slice = SliceRecord::decode(record.kind, record.payload).map_err(|error| (record.lsn, error.into()))?;
+        history.remember_sliced(CommitNumber(group.stamp().commits), slice);
+    }
+    Ok(())
+}
+
+/// A record that concerns the conflict index.
+enum Stored<'g> {
+    Whole(WritePointer, IdBytes<'g>),
+    Sliced(SliceRecord<'g>),
+}
+
+impl Stored<'_> {
+    fn commits(&self) -> u64 {
+        u64::from(!matches!(self, Stored::Sliced(SliceRecord::Slice { .. })))
+    }
+}
+
+fn for_each_stored(group: &Group<'_>, mut each: impl FnMut(Stored<'_>)) -> Result<(), (Lsn, ReplayError)> {
     let mut context = PointerContext::default();
     // A directory that was to become a member's and did not has votes in its log.
     for record in group.records().filter(|record| record.kind != EventKind::RaftVote as u8) {
-        let event = Event::decode(record.kind, record.payload, &mut context);
-        if let Event::Commit { tx, stored } = event.map_err(|error| (record.lsn, error.into()))? {
-            each(tx, stored);
+        let unreadable = |error: EventError| (record.lsn, error.into());
+        if SliceRecord::has_kind(record.kind) {
+            each(Stored::Sliced(SliceRecord::decode(record.kind, record.payload).map_err(unreadable)?));
+        } else if let Event::Commit { tx, stored } =
+            Event::decode(record.kind, record.payload, &mut context).map_err(unreadable)?
+        {
+            each(Stored::Whole(tx, stored));
         }
     }
     Ok(())

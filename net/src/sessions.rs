@@ -2,7 +2,9 @@
 //! ends its open transactions.
 
 use rustc_hash::{FxHashMap, FxHashSet};
-use seriatim_core::SequencerTime;
+use seriatim_core::{SequencerTime, WritePointer};
+
+use crate::desk::Step;
 
 /// See the head of this file.
 #[derive(Default)]
@@ -10,6 +12,9 @@ pub(crate) struct Sessions {
     live: FxHashMap<u64, Live>,
     /// Sessions without a connection, and when their transactions end.
     left: FxHashMap<u64, SequencerTime>,
+    /// Sessions whose transactions are being searched for, and how far that is.
+    gone: FxHashSet<u64>,
+    searched_to: WritePointer,
 }
 
 /// A session with connections.
@@ -28,7 +33,7 @@ impl Sessions {
         let session = if session == 0 { random() | 1 << 63 } else { session };
         let live = self.live.entry(session).or_default();
         live.connections += 1;
-        live.has_begun |= self.left.remove(&session).is_some();
+        live.has_begun |= self.left.remove(&session).is_some() | self.gone.remove(&session);
         session
     }
 
@@ -45,13 +50,20 @@ impl Sessions {
         }
     }
 
-    /// Sessions whose grace is over.
-    pub(crate) fn gone(&self, now: SequencerTime) -> FxHashSet<u64> {
-        self.left.iter().filter(|(_, until)| **until <= now).map(|(session, _)| *session).collect()
+    /// Starts one search for the transactions of all sessions whose grace is over, unless a search is under way.
+    pub(crate) fn start_search(&mut self, now: SequencerTime) {
+        if self.gone.is_empty() {
+            self.gone.extend(self.left.extract_if(|_, until| *until <= now).map(|(session, _)| session));
+            self.searched_to = WritePointer(0);
+        }
     }
 
-    /// Their transactions have ended.
-    pub(crate) fn forget(&mut self, sessions: &FxHashSet<u64>) {
-        self.left.retain(|session, _| !sessions.contains(session));
+    /// Takes the search one page further. `end` gets the last transaction that was visited, and the sessions that are gone.
+    pub(crate) fn search(&mut self, end: impl FnOnce(&mut WritePointer, &FxHashSet<u64>) -> Step) -> Step {
+        let step = if self.gone.is_empty() { Step::Done } else { end(&mut self.searched_to, &self.gone) };
+        if step == Step::Done {
+            self.gone.clear();
+        }
+        step
     }
 }

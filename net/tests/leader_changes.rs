@@ -2,8 +2,8 @@
 
 use seriatim_core::{CommitError, CommitNumber};
 
-use crate::common::change_set;
 use crate::common::cluster::Cluster;
+use crate::common::{change_set, large_set};
 
 #[test]
 fn returning_leader_keeps_its_conflict_index() {
@@ -38,4 +38,25 @@ fn returning_leader_forgets_its_unreplicated_commits() {
     cluster.transfer_to(0);
     assert_eq!(cluster.commit(same_key, &change_set(&["b"])), Ok(CommitNumber(2)));
     assert_eq!(cluster.commit(untouched, &change_set(&["c"])), Ok(CommitNumber(3)));
+}
+
+#[test]
+fn next_leader_knows_every_id_of_a_large_commit() {
+    for has_old_member in [false, true] {
+        let mut cluster = Cluster::of_three();
+        cluster.links.lock().unwrap().has_old_member = has_old_member;
+        let [large, first, last, untouched] = [(); 4].map(|()| cluster.begin());
+        cluster.commit(large, &large_set()).unwrap();
+        let longest = cluster.links.lock().unwrap().longest_message;
+        assert_eq!(longest > 256 << 10, has_old_member, "it travels whole only to the first release: {longest}");
+        cluster.transfer_to(1);
+        for (tx, key) in [(first, "large 0"), (last, "large 79999")] {
+            let outcome = cluster.commit(tx, &change_set(&[key]));
+            assert!(
+                matches!(outcome, Err(CommitError::Conflict { winner, .. }) if winner == Some(large)),
+                "{outcome:?}"
+            );
+        }
+        assert_eq!(cluster.commit(untouched, &change_set(&["c"])), Ok(CommitNumber(2)));
+    }
 }

@@ -18,5 +18,6 @@ mod leader_changes;
 mod peers;
 mod replays;
 mod room;
+mod slices;
 mod tokens;
 mod upgrade;

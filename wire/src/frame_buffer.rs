@@ -12,6 +12,9 @@ const READ_BYTES: usize = 16 << 10;
 /// What an empty buffer keeps of its memory at most: 64 KiB.
 const KEEP_BYTES: usize = 64 << 10;
 
+/// Memory that is zeroed at once at most, since each new page is a page fault: 256 KiB.
+const GROW_BYTES: usize = 256 << 10;
+
 /// Collects bytes and hands out complete frames, in order.
 ///
 /// Memory follows the bytes that came, never the length that a header claims: at most twice what is buffered plus one
@@ -143,8 +146,8 @@ impl FrameBuffer {
             self.bytes.copy_within(self.start..self.end, 0);
             (self.start, self.end) = (0, self.len());
         }
-        // Doubling keeps the moving linear in what arrives, however small the reads are.
-        let wanted = (self.end + count).max(2 * self.end);
+        // The capacity doubles, which keeps the moving linear in what arrives, however small the reads are.
+        let wanted = self.end + count.max(self.end.min(GROW_BYTES));
         if self.bytes.len() < wanted {
             self.bytes.resize(wanted, 0);
         }

@@ -54,7 +54,18 @@ pub struct CommitItem<'a> {
     pub marks: IdBytes<'a>,
 }
 
-impl CommitItem<'_> {
+impl<'a> CommitItem<'a> {
+    /// The first item in the body of a commit or check, and its length in bytes. `None` if there is no whole one.
+    pub fn first_of(body: &'a [u8]) -> Option<(CommitItem<'a>, usize)> {
+        let mut reader = Reader(body);
+        take_commit_item(&mut reader).ok().map(|item| (item, body.len() - reader.0.len()))
+    }
+
+    /// Number of ids in its lists.
+    pub fn ids_len(&self) -> usize {
+        self.writes.bytes().len() + self.reads.bytes().len() + self.marks.bytes().len()
+    }
+
     /// The change set in memory of its own; up to eight ids in a list need no allocation.
     pub fn change_set(&self) -> ChangeSet {
         ChangeSet { writes: ids_of(self.writes), reads: ids_of(self.reads), marks: ids_of(self.marks) }

@@ -8,6 +8,7 @@
 use super::{Applied, ApplyError, Published};
 use crate::pointer::WritePointer;
 use crate::pointer_set::PointerSet;
+use crate::transaction::OpenTransaction;
 
 /// Ends that are collected at most before they are taken out of the set.
 const ENDED_MAX: usize = 4096;
@@ -59,6 +60,16 @@ impl From<PointerSet> for InProgress {
 }
 
 impl Published {
+    /// The open transactions from this pointer on, ascending, in time proportional to the number taken.
+    pub fn open_from(&self, from: WritePointer) -> impl Iterator<Item = &OpenTransaction> {
+        // No pointer from `known_to` on has ended: all are in progress that lie between the jumps.
+        let passed = self.jumps.partition_point(|(_, new_start)| *new_start <= from.0);
+        let starts = [self.known_to.max(from.0)].into_iter().chain(self.jumps.range(passed..).map(|jump| jump.1));
+        let ends = self.jumps.range(passed..).map(|jump| jump.0).chain([self.named_to]);
+        let newest = starts.zip(ends).flat_map(|(start, end)| start..end.min(self.named_to)).map(WritePointer);
+        self.in_progress.set.iter_from(from).chain(newest).filter_map(|tx| self.open.get(tx))
+    }
+
     pub(super) fn tick(&mut self, old_end: WritePointer, new_start: WritePointer) -> Result<Applied, ApplyError> {
         let reached = self.jumps.back().map_or(self.known_to, |(_, new_start)| *new_start);
         if new_start < old_end || old_end.0 < reached {

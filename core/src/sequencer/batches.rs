@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::{Decision, Sequencer};
+use super::{Decision, Sequencer, check};
 use crate::batch::Batch;
 use crate::conflict::Scratch;
 use crate::event::Event;
@@ -40,8 +40,9 @@ impl Sequencer {
             return Err(self.refuse(tx, held, verdict));
         }
         let claims = self.index.claim(&batch.changes, scratch);
-        if !blind && let Err(verdict) = claims.check(held.snapshot(), &batch.changes) {
-            drop(claims);
+        let large = self.large.under_way();
+        if !blind && let Err(verdict) = check(&claims, large.as_deref(), held.snapshot(), &batch.changes) {
+            drop((large, claims));
             self.held_ids.release(tx, batch);
             return Err(self.refuse(tx, held, verdict));
         }
@@ -56,6 +57,9 @@ impl Sequencer {
             held.end(Ending::Committing, block.ticket());
             Ok((version, block.begun(event(version))))
         });
+        if let Some(mut large) = large.filter(|_| recorded.is_ok()) {
+            large.note_batch(tx, &batch.changes);
+        }
         drop(claims);
         recorded.map_err(|full| {
             self.held_ids.release(tx, batch);
@@ -75,10 +79,14 @@ impl Sequencer {
     ) -> Result<(CommitNumber, Ticket), Full> {
         let mut stored = batch.stored();
         let claims = self.index.claim(&batch.changes, scratch);
+        let large = self.large.under_way();
         let (ticket, csn) = self.ring.push_commit(|_, csn| {
             self.winners.put(csn, tx, LabelId::NONE);
             Event::Commit { tx, stored: std::mem::take(&mut stored) }
         })?;
+        if let Some(mut large) = large {
+            large.note_commit(csn, &batch.changes);
+        }
         claims.store(csn, &batch.changes);
         drop(claims);
         // From here on the index has them.

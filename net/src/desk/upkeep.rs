@@ -4,9 +4,7 @@ use std::time::Duration;
 
 use seriatim_core::{Full, WritePointer};
 use seriatim_wal::Storage;
-use seriatim_wire::{
-    IMAGE_PAGE_BYTES_MAX, ImagePage, ImageRequest, Op, Pointers, StoreReply, StoreRequest, Truncated, reply,
-};
+use seriatim_wire::{IMAGE_PAGE_BYTES_MAX, ImagePage, ImageRequest, StoreReply, StoreRequest, Truncated, reply};
 
 use super::{Desk, LateReply, Latest, overloaded};
 use crate::alarms;
@@ -38,21 +36,9 @@ pub(super) struct HeldImage {
 }
 
 impl<S: Storage, P: Plant> Desk<S, P> {
-    pub(super) fn truncate(&mut self, connection: &mut Connection, id: u64, pointers: Pointers<'_>) {
-        let mut latest = Latest::default();
-        let mut forgotten = Vec::with_capacity(pointers.len());
-        for tx in pointers.iter() {
-            match self.publication.truncate(tx) {
-                Ok(ticket) => {
-                    ticket.into_iter().for_each(|ticket| latest.note(ticket));
-                    forgotten.push(ticket.is_some());
-                }
-                Err(full) => return overloaded(connection, id, full),
-            }
-        }
-        let mut bytes = Vec::new();
-        reply::bools(&mut bytes, Op::Truncate, id, forgotten);
-        self.answer(connection, latest, LateReply::Ready(bytes));
+    /// True if the transaction is forgotten.
+    pub(super) fn truncate(&mut self, tx: WritePointer, latest: &mut Latest) -> Result<bool, Full> {
+        Ok(self.publication.truncate(tx)?.inspect(|ticket| latest.note(*ticket)).is_some())
     }
 
     pub(super) fn truncate_before(&mut self, connection: &mut Connection, id: u64, bound: WritePointer) {
@@ -157,6 +143,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
         alarms::keep(&self.counts, now);
         let core = self.publication.core();
         self.hot_spot.look(&self.counts, now, || core.hot_ids(now.wall_ms).into_iter().next());
+        self.sliced.forget_ended(core);
         self.images.retain(|held| now.monotonic.saturating_sub(held.read_at) < IMAGE_KEPT);
     }
 

@@ -4,7 +4,7 @@ use std::ops::{Deref, DerefMut};
 use std::sync::atomic::Ordering;
 use std::sync::{LockResult, MutexGuard};
 
-use seriatim_core::{CommitError, Full, Scratch, Status, StoreName, Ticket, WritePointer};
+use seriatim_core::{ChangeId, CommitError, Full, Scratch, Status, StoreName, Ticket, WritePointer};
 use seriatim_wal::Storage;
 use seriatim_wire::{BatchReply, BatchRequest, CleanBound, Fenced, PruneReport, StoreRefusal};
 
@@ -88,6 +88,8 @@ pub(super) trait DurableHalf: Send {
     fn status(&self, tx: WritePointer) -> Status;
     fn abort_invalid(&mut self, tx: WritePointer) -> Option<Result<Ticket, Full>>;
     fn given_before(&self, tx: WritePointer, number: u32) -> Result<WritePointer, CommitError>;
+    fn append_slice(&mut self, tx: WritePointer, ids: &[ChangeId], ids_max: usize) -> bool;
+    fn forget_slices(&mut self, tx: WritePointer);
     fn is_idle(&self) -> bool;
     fn wake(&mut self, now: Now);
     fn truncate(&mut self, tx: WritePointer) -> Result<Option<Ticket>, Full>;
@@ -163,6 +165,14 @@ impl<S: Storage> DurableHalf for Publication<S, Honest> {
 
     fn given_before(&self, tx: WritePointer, number: u32) -> Result<WritePointer, CommitError> {
         Publication::given_before(self, tx, number)
+    }
+
+    fn append_slice(&mut self, tx: WritePointer, ids: &[ChangeId], ids_max: usize) -> bool {
+        Publication::append_slice(self, tx, ids, ids_max)
+    }
+
+    fn forget_slices(&mut self, tx: WritePointer) {
+        Publication::forget_slices(self, tx);
     }
 
     fn is_idle(&self) -> bool {

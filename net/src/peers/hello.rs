@@ -23,8 +23,10 @@ use super::{MemberId, PeerFault};
 
 const CALLS: [u8; 4] = *b"SRTP";
 const ANSWERS: [u8; 4] = *b"SRTC";
-/// The first and the last version that this member speaks; there has been no other.
-const VERSIONS: [u16; 2] = [1, 1];
+/// The first and the last version that this member speaks.
+const VERSIONS: [u16; 2] = [1, VERSION_WITH_SLICES];
+/// From this version on a member reads commits that are logged in slices.
+pub(super) const VERSION_WITH_SLICES: u16 = 2;
 const RANDOM_BYTES: usize = 32;
 
 /// Bytes of a hello: all that is read of a stranger before it is answered,
@@ -128,8 +130,8 @@ pub(super) fn challenge() -> Vec<u8> {
     out
 }
 
-/// Whether these [`CHALLENGE_BYTES`] come from a member that can be spoken to.
-pub(super) fn check_challenge(mut bytes: &[u8]) -> Result<(), PeerFault> {
+/// Whether these [`CHALLENGE_BYTES`] come from a member that can be spoken to; if so, its last version.
+pub(super) fn check_challenge(mut bytes: &[u8]) -> Result<u16, PeerFault> {
     check_opening(&mut bytes, ANSWERS)
 }
 
@@ -174,7 +176,7 @@ fn opening(magic: [u8; 4]) -> Vec<u8> {
     out
 }
 
-fn check_opening(bytes: &mut &[u8], magic: [u8; 4]) -> Result<(), PeerFault> {
+fn check_opening(bytes: &mut &[u8], magic: [u8; 4]) -> Result<u16, PeerFault> {
     if take(bytes) != magic {
         return Err(PeerFault::Foreign);
     }
@@ -182,7 +184,7 @@ fn check_opening(bytes: &mut &[u8], magic: [u8; 4]) -> Result<(), PeerFault> {
     if first > VERSIONS[1] || last < VERSIONS[0] {
         return Err(PeerFault::Version { first, last });
     }
-    Ok(())
+    Ok(last)
 }
 
 fn take<const COUNT: usize>(bytes: &mut &[u8]) -> [u8; COUNT] {
@@ -209,10 +211,11 @@ mod tests {
         let bytes = hello.encode();
         assert_eq!((bytes.len(), Hello::decode(&bytes)), (HELLO_BYTES, Ok(hello)));
         let challenge = challenge();
-        assert_eq!((challenge.len(), check_challenge(&challenge)), (CHALLENGE_BYTES, Ok(())));
+        assert_eq!((challenge.len(), check_challenge(&challenge)), (CHALLENGE_BYTES, Ok(2)));
+        assert_eq!(check_challenge(&[&ANSWERS[..], &[1, 0, 1, 0]].concat()), Ok(1), "the first release");
         assert_eq!(check_challenge(&bytes), Err(PeerFault::Foreign), "a socket that has reached itself");
-        let newer = [&ANSWERS[..], &[2, 0, 9, 0]].concat();
-        assert_eq!(check_challenge(&newer), Err(PeerFault::Version { first: 2, last: 9 }));
+        let newer = [&ANSWERS[..], &[3, 0, 9, 0]].concat();
+        assert_eq!(check_challenge(&newer), Err(PeerFault::Version { first: 3, last: 9 }));
     }
 
     #[test]

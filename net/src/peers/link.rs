@@ -33,6 +33,8 @@ pub(super) struct Link {
     calls: usize,
     /// Why there is no connection, once that is known.
     pub fault: Option<PeerFault>,
+    /// The newest version that the member spoke when it was last connected; 0 before that.
+    pub version: u16,
 }
 
 enum State {
@@ -52,6 +54,7 @@ struct Greeting {
     /// Hello and challenge, which both sides prove.
     said: Vec<u8>,
     has_proven: bool,
+    version: u16,
 }
 
 impl Link {
@@ -64,6 +67,7 @@ impl Link {
             pause: PAUSE_MIN,
             calls: 0,
             fault: None,
+            version: 0,
         }
     }
 
@@ -109,7 +113,7 @@ impl Link {
             Ok(mut channel) => {
                 let said = Hello { from, to: self.member }.encode();
                 channel.out.extend_from_slice(&said);
-                let greeting = Some(Greeting { said, has_proven: false });
+                let greeting = Some(Greeting { said, has_proven: false, version: 0 });
                 self.state = State::Dialled { channel, since: now, greeting };
             }
             Err(error) => self.fail(error.into(), now),
@@ -140,7 +144,8 @@ impl Link {
         };
         match tended {
             Ok(true) => {
-                if greeting.take().is_some() {
+                if let Some(greeting) = greeting.take() {
+                    self.version = greeting.version;
                     tracing::info!("connected to member {} at {}", self.member, self.address);
                     self.fault = None;
                 }
@@ -195,7 +200,7 @@ impl Greeting {
         channel.flush()?;
         if !self.has_proven {
             let Some(challenge) = channel.words(CHALLENGE_BYTES)? else { return Ok(false) };
-            hello::check_challenge(&challenge)?;
+            self.version = hello::check_challenge(&challenge)?;
             self.said.extend_from_slice(&challenge);
             channel.out.extend_from_slice(&hello::proof(secret, &self.said));
             channel.flush()?;

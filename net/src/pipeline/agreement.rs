@@ -249,6 +249,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         self.answer_changes(agreement);
         let leader = self.address_of_leader();
         tracing::warn!("leads no more; {}", if leader.is_empty() { "nobody does that it knows of" } else { &leader });
+        self.end_sliced();
         self.desk.publication.stand_down(&agreement.options, |core| self.core_now.set(core));
         self.begin_run(&leader);
         self.desk.publication.follow(&agreement.options, self.now)
@@ -316,6 +317,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             }
         }
         member.send(|to, message| agreement.peers.send(to, message));
+        self.desk.publication.may_slice = agreement.peers.all_read_slices();
     }
 
     /// True for a request that has to wait until it is sure that nobody else leads.

@@ -1,9 +1,9 @@
 //! Large requests take turns with small ones.
 //!
-//! To commit a million ids takes as long as some ten thousand small commits, on this thread and on the disk. So one large
-//! request is under way at a time, and after it nobody's next one is decided for twice as long as it took, from its decision
-//! until it was durable; to read one is paid for in the same way. Whoever brings small ones has two thirds of the server at the
-//! least, however many others bring large ones; and where nobody does, nobody waits.
+//! To commit a million ids takes as long as some ten thousand small commits. Such a request is read and decided in slices, and each
+//! slice is followed by a rest of twice its time. Other large requests, such as batches, are decided whole and one at a time, and
+//! rest twice as long as they took from their decision until they were durable. So small requests have at least two thirds of the
+//! server, however many clients send large ones; without small requests there is no rest.
 
 use std::time::Duration;
 
@@ -55,13 +55,14 @@ impl LargeRequests {
         may
     }
 
-    fn is_alone(&self, now: Duration) -> bool {
+    /// Whether no client sends small requests.
+    pub(super) fn is_alone(&self, now: Duration) -> bool {
         self.others_at.is_none_or(|at| now.saturating_sub(at) > OTHERS_FOR)
     }
 
-    /// Whether more of a large request may be read now.
-    pub(super) fn may_be_read(&self, now: Duration) -> bool {
-        self.is_alone(now) || now >= self.rests_until
+    /// How long until more of a large request may be read or decided.
+    pub(super) fn rest_left(&self, now: Duration) -> Duration {
+        if self.is_alone(now) { Duration::ZERO } else { self.rests_until.saturating_sub(now) }
     }
 
     /// Something was done for one.

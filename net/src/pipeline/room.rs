@@ -2,7 +2,7 @@
 //!
 //! | what waits | when there is no room for more |
 //! |---|---|
-//! | large frames that have not come whole | further ones are read when one of these is whole, in the order in which they came |
+//! | large frames that are not decided yet | further ones are read when one of these is, in the order in which they came |
 //! | answers that are not read | whoever leaves most of them unread is sent away, first of those who take nothing at all |
 //! | commits that the disk has still to take | further ones are refused as `Overloaded`, by the desk; small ones last |
 //!
@@ -35,8 +35,8 @@ const DEAF_AFTER: Duration = Duration::from_secs(1);
 /// See the head of this file.
 #[derive(Default)]
 pub(super) struct Room {
-    /// Bytes of the large frames that are being read, as their headers say.
-    lent: usize,
+    /// Bytes of the large frames that are being read, as their headers say, or decided in slices.
+    pub lent: usize,
     /// Who has sent the beginning of another one.
     queue: VecDeque<ConnectionId>,
     /// Bytes that all connections together have not read.
@@ -180,6 +180,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
 
     /// Closes a connection that is in no list any more.
     pub(super) fn let_go(&mut self, connection: &Connection) {
+        self.abandon_sliced(connection.id);
         self.room.unsent -= connection.counted;
         self.network.close(connection.id);
     }

@@ -18,6 +18,9 @@ pub struct Links {
     messages: Vec<(MemberId, MemberId, Vec<u8>)>,
     /// Messages from and to this member are lost.
     pub cut_off: Option<MemberId>,
+    /// One member runs the first release.
+    pub has_old_member: bool,
+    pub longest_message: usize,
 }
 
 struct MemoryPeers(MemberId, Arc<Mutex<Links>>);
@@ -27,6 +30,7 @@ impl Peers for MemoryPeers {
 
     fn send(&mut self, to: MemberId, message: Vec<u8>) -> bool {
         let mut links = self.1.lock().unwrap();
+        links.longest_message = links.longest_message.max(message.len());
         let is_connected = links.cut_off.is_none_or(|member| member != to && member != self.0);
         links.messages.extend(is_connected.then_some((self.0, to, message)));
         is_connected
@@ -39,6 +43,10 @@ impl Peers for MemoryPeers {
 
     fn wake_fd(&self) -> Option<RawFd> {
         None
+    }
+
+    fn all_read_slices(&self) -> bool {
+        !self.1.lock().unwrap().has_old_member
     }
 }
 

@@ -523,3 +523,9 @@ impl System for OverTcp {
         block.expect("no error frame")
     }
 }
+
+/// A change set that is decided and logged in slices: writes of the keys `large 0` to `large 79999`.
+pub fn large_set() -> ChangeSet {
+    let ids = (0..80_000).map(|number| seriatim_core::ChangeId::of(format!("large {number}").as_bytes()));
+    ChangeSet { writes: ids.collect(), ..ChangeSet::default() }
+}

@@ -1,0 +1,77 @@
+//! Large change sets in an embedded sequencer. Their caller works in slices, so that other threads never wait long for a bucket of
+//! the conflict index or for a group of the log.
+
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+
+use seriatim_core::{
+    Advice, ChangeSet, Changes, CommitError, Decision, Full, Scratch, SequencerTime, Submission, WritePointer,
+};
+
+use super::Shared;
+use crate::failure::Failure;
+use crate::slicing::Slicing;
+
+const SLICING: Slicing = Slicing::DEFAULT;
+
+impl Shared {
+    /// Decides a commit of any size.
+    #[inline]
+    pub(super) fn commit(
+        &self,
+        now: SequencerTime,
+        tx: WritePointer,
+        submission: Submission<'_>,
+        scratch: &mut Scratch,
+    ) -> Result<Decision, Failure> {
+        let checked;
+        let changes = match submission.changes {
+            Changes::Given(changes) => Some(changes),
+            Changes::Checked(digest) => {
+                checked = self.core.checked_changes(tx, digest);
+                checked.as_deref()
+            }
+        };
+        match changes.filter(|changes| changes.len() > SLICING.large_ids) {
+            Some(changes) => self.commit_large(tx, submission.checkpoints, changes),
+            None => Ok(self.core.commit(now, tx, submission, scratch)),
+        }
+    }
+
+    #[cold]
+    fn commit_large(&self, tx: WritePointer, checkpoints: u32, changes: &ChangeSet) -> Result<Decision, Failure> {
+        let _alone = self.large_commit.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut commit = match self.core.start_large(self.now(), tx, checkpoints, changes) {
+            Ok(commit) => commit,
+            Err(decision) => return Ok(decision),
+        };
+        while !commit.check(SLICING.step_ids) {}
+        let decision = loop {
+            if self.is_short.load(Ordering::Relaxed) {
+                break Decision::Denied(CommitError::Overloaded(Full::Disk));
+            }
+            if commit.has_lost() || self.leader()?.half.append_slice(tx, commit.stored(), SLICING.group_ids) {
+                break commit.commit(self.now());
+            }
+            self.lead(true)?;
+        };
+        if !matches!(decision, Decision::Committed { .. }) {
+            self.leader()?.half.forget_slices(tx);
+        }
+        commit.store(usize::MAX);
+        Ok(decision)
+    }
+
+    /// Checks a change set of any size.
+    pub(super) fn can_commit(&self, tx: WritePointer, changes: &ChangeSet) -> Advice {
+        if changes.len() <= SLICING.large_ids {
+            return self.core.can_commit(self.now(), tx, changes, &mut Scratch::default());
+        }
+        let (changes, mut done) = (Arc::new(changes.clone()), 0);
+        loop {
+            if let Some(advice) = self.core.can_commit_slice(self.now(), tx, &changes, &mut done, SLICING.step_ids) {
+                return advice;
+            }
+        }
+    }
+}
