@@ -56,7 +56,7 @@ impl<S: Storage> Solo<S> {
 
     fn note(&mut self, submitted: Option<Submitted>, stamp: &Stamp) -> Option<Prepared> {
         submitted?;
-        let (token, commit_time_ms) = (Token(stamp.token), stamp.commit_time_ms);
+        let (token, commit_time_ms) = (Token(stamp.token), self.log.latest_time_ms());
         self.prepared = Some(Prepared { token, commit_time_ms, digest: self.log.written_digest() });
         self.prepared
     }

@@ -37,7 +37,7 @@ impl fmt::Debug for Digest {
     }
 }
 
-/// What the caller says about a group beside its records. The log keeps it and, but for the token, does not look at it.
+/// What the caller says about a group beside its records. The log keeps it and, but for token and commit time, does not look at it.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Stamp {
     /// Quorum epoch. Never lower than that of the group before.
@@ -46,7 +46,7 @@ pub struct Stamp {
     pub first_csn: u64,
     /// Commits of the store's life up to and with this group.
     pub commits: u64,
-    /// Wall clock, milliseconds since the Unix epoch.
+    /// Wall clock, milliseconds since the Unix epoch. The log raises it to the greatest commit time that it holds.
     pub commit_time_ms: u64,
     /// Milliseconds of the clock that advances only while a process serves.
     pub sequencer_time_ms: u64,

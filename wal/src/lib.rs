@@ -49,6 +49,7 @@
 #![deny(unsafe_code)]
 
 mod archive;
+mod backlog;
 mod error;
 mod field;
 mod file_name;

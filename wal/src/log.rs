@@ -14,6 +14,7 @@ use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::thread;
 
+use crate::backlog::Backlog;
 use crate::error::{AppendError, ImageFailed, OpenError, Poisoned, SaveError, SubmitError};
 use crate::field::BLOCK_BYTES;
 use crate::file_name::FileName;
@@ -46,6 +47,9 @@ pub struct Log<S: Storage> {
     digest: Digest,
     /// Stamp of the last group written.
     stamp: Option<Stamp>,
+    /// The greatest commit time in the log. No new group gets a lower one.
+    latest_time_ms: u64,
+    backlog: Backlog,
     /// The last durable group holds records, so nothing proves yet that it was whole.
     wants_closing: bool,
     images: VecDeque<Lsn>,
@@ -132,7 +136,8 @@ impl<S: Storage> Log<S> {
             let replayed = replay(&findings.recovered);
             looking.join().unwrap_or_else(|panic| resume_unwind(panic)).map(|()| replayed)
         })?;
-        let Findings { recovered, tail, used, hollow, ready, waste, overlong, images, next_segment } = findings;
+        let Findings { recovered, tail, used, hollow, ready, waste, overlong, images, next_segment, backlog } =
+            findings;
         for file in waste {
             storage.start(Job::Remove(file));
         }
@@ -155,6 +160,8 @@ impl<S: Storage> Log<S> {
             durable,
             digest: tail.digest,
             stamp: tail.stamp,
+            latest_time_ms: recovered.latest_time_ms,
+            backlog,
             wants_closing: false,
             images: images.into(),
             bad_images: recovered.bad_images.iter().map(|bad| bad.covers).collect(),
@@ -268,8 +275,22 @@ impl<S: Storage> Log<S> {
         let header = self.image_header(covers);
         let file = FileName::Image(covers.0);
         self.saving = Some(covers);
+        self.backlog = Backlog::default();
         self.storage.start(Job::Save { file, content: Box::new(move |out| header.write(out, content)) });
         Ok(())
+    }
+
+    /// Bytes of the groups behind the newest image, whichever run wrote them. Beginning an image resets it.
+    pub fn bytes_since_image(&self) -> u64 {
+        self.backlog.bytes
+    }
+
+    /// Whether an image is due, if one is wanted after every `every_bytes` of log; constant time. It is due earlier when many
+    /// short runs have each left a segment, and after an eighth of the distance when the last one failed. False while an image
+    /// is being written or the newest one covers every durable record.
+    pub fn wants_image(&self, every_bytes: u64) -> bool {
+        let newest = self.images.back().copied().unwrap_or(Lsn::ZERO);
+        self.saving.is_none() && self.durable > newest && self.backlog.wants_image(every_bytes)
     }
 
     /// Writes the state up to the last durable record to `out`, byte for byte as an image file; `content` writes the state.
@@ -286,7 +307,7 @@ impl<S: Storage> Log<S> {
 
     fn image_header(&self, covers: Lsn) -> ImageHeader {
         let stamp = self.stamp.unwrap_or_default();
-        ImageHeader { store: self.store, covers, token: stamp.token, created_ms: stamp.commit_time_ms }
+        ImageHeader { store: self.store, covers, token: stamp.token, created_ms: self.latest_time_ms }
     }
 
     /// The storage that the log lives in.
@@ -327,6 +348,11 @@ impl<S: Storage> Log<S> {
     /// What was said about the last group that was written; `None` in a new store.
     pub fn last_stamp(&self) -> Option<Stamp> {
         self.stamp
+    }
+
+    /// The greatest commit time in the log, in ms since the Unix epoch. A group that is submitted with a lower one gets this one.
+    pub fn latest_time_ms(&self) -> u64 {
+        self.latest_time_ms
     }
 
     /// Digest of the last group that was written, durable or not.
@@ -418,7 +444,9 @@ impl<S: Storage> Log<S> {
         let Some(place) = self.segments.place(padded as u64, self.open.first(), &mut self.storage) else {
             return Ok(None);
         };
-        Ok(Some(self.write_open(&place, stamp)))
+        self.latest_time_ms = self.latest_time_ms.max(stamp.commit_time_ms);
+        self.backlog.bytes += padded as u64;
+        Ok(Some(self.write_open(&place, &Stamp { commit_time_ms: self.latest_time_ms, ..*stamp })))
     }
 
     /// Closes the open group, hands it to the storage, and opens the other buffer.
@@ -532,6 +560,7 @@ impl<S: Storage> Log<S> {
             Err(source) => Err(ImageFailed { covers, source }),
         });
         if matches!(self.saved, Some(Err(_))) {
+            self.backlog.has_failed = true;
             return;
         }
         self.stats.images_saved += 1;

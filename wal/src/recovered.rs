@@ -27,6 +27,7 @@ pub struct Recovered {
     pub durable: Lsn,
     /// What was said about the last durable group; `None` in a new store.
     pub last_stamp: Option<Stamp>,
+    pub(crate) latest_time_ms: u64,
     pub(crate) extents: Vec<Extent>,
     /// Shared while somebody may look at files of the log.
     pub(crate) _pin: Arc<()>,
@@ -81,6 +82,12 @@ pub(crate) struct Extent {
 }
 
 impl Recovered {
+    /// The greatest commit time found, in ms since the Unix epoch; 0 if there is none. It is that of
+    /// [`Recovered::last_stamp`], unless an earlier version wrote the log with a clock that had gone back.
+    pub fn latest_time_ms(&self) -> u64 {
+        self.latest_time_ms
+    }
+
     /// The durable groups after the image, in order; all of them were checked. Closing groups are among them: they
     /// carry a stamp.
     pub fn groups(&self) -> impl Iterator<Item = Group<'_>> {

@@ -10,12 +10,13 @@
 
 use std::sync::Arc;
 
+use crate::backlog::{Backlog, SHORT_SEGMENTS_MAX};
 use crate::error::{ForeignReason, OpenError, Successor};
 use crate::field::{BLOCK_BYTES, u64_at};
 use crate::file_name::FileName;
 use crate::group::{Digest, Fault, GroupHeader, Stamp};
 use crate::identity::{StoreId, Unreadable};
-use crate::image::ImageHeader;
+use crate::image::{ImageHeader, image_created_ms};
 use crate::lsn::Lsn;
 use crate::options::Options;
 use crate::ownership::{io_error, newer, other_store};
@@ -56,6 +57,7 @@ pub(crate) struct Findings {
     pub images: Vec<Lsn>,
     /// A segment number that was never seen.
     pub next_segment: u64,
+    pub backlog: Backlog,
 }
 
 /// Reads a directory. The options tell which of the unused segments are of use. Nothing found may be acted upon before the
@@ -78,7 +80,9 @@ pub(crate) fn recover(
     let mut walk = Walk::over(files, &segments, store);
     walk.cuts_damage = options.cuts_damage;
     walk.run(covers)?;
-    let Walk { extents, tail, cut, begun, suspicions, .. } = walk;
+    let Walk { extents, tail, cut, begun, suspicions, latest_time_ms, new_bytes, .. } = walk;
+    let image_ms = image.as_ref().and_then(|image| image_created_ms(&image.file));
+    let latest_time_ms = latest_time_ms.max(image_ms.unwrap_or(0));
     let durable = Lsn(tail.next.0 - 1);
     if durable < covers {
         suspicions.clear()?;
@@ -90,8 +94,20 @@ pub(crate) fn recover(
     let (ready, useless): (Vec<_>, Vec<_>) = segments.unused.iter().partition(is_ready);
     waste.extend(useless.iter().map(|(id, _)| FileName::Segment(*id)));
     let hollow = extents.iter().rev().take_while(|extent| extent.end <= BLOCK_BYTES).count();
+    let short = extents.iter().filter(|extent| (extent.end as u64) < segment_bytes / 2).count();
+    let backlog = Backlog { bytes: new_bytes, is_overdue: short >= SHORT_SEGMENTS_MAX, has_failed: false };
     let findings = Findings {
-        recovered: Recovered { store, image, bad_images, cut, durable, last_stamp: tail.stamp, extents, _pin: pin },
+        recovered: Recovered {
+            store,
+            image,
+            bad_images,
+            cut,
+            durable,
+            last_stamp: tail.stamp,
+            latest_time_ms,
+            extents,
+            _pin: pin,
+        },
         tail,
         used: segments.used.iter().map(|header| (header.origin.segment, header.first)).collect(),
         hollow,
@@ -100,6 +116,7 @@ pub(crate) fn recover(
         overlong: segments.overlong(listing, segment_bytes / 4),
         images,
         next_segment: segments.greatest + 1,
+        backlog,
     };
     Ok((findings, suspicions))
 }
@@ -110,11 +127,11 @@ pub(crate) fn check_all(files: &mut dyn Files, store: StoreId, listing: &Listing
     let covers = segments.before_first();
     let mut walk = Walk::over(files, &segments, store);
     walk.run(covers)?;
-    let Walk { extents, tail, cut, suspicions, .. } = walk;
+    let Walk { extents, tail, cut, suspicions, latest_time_ms, .. } = walk;
     suspicions.clear()?;
     let durable = Lsn(tail.next.0 - 1);
     let (image, bad_images, _pin) = (None, Vec::new(), Arc::new(()));
-    Ok(Recovered { store, image, bad_images, cut, durable, last_stamp: tail.stamp, extents, _pin })
+    Ok(Recovered { store, image, bad_images, cut, durable, last_stamp: tail.stamp, latest_time_ms, extents, _pin })
 }
 
 /// Loads the newest image that is whole, and takes all that are not out of `images`: one that is damaged is nothing to fall
@@ -222,6 +239,11 @@ struct Walk<'a> {
     begun: Option<u64>,
     suspicions: Suspicions,
     cuts_damage: bool,
+    /// The last record that the image covers.
+    covers: Lsn,
+    /// Bytes of the groups with records behind `covers`, and of their closing groups.
+    new_bytes: u64,
+    latest_time_ms: u64,
 }
 
 impl<'a> Walk<'a> {
@@ -237,12 +259,16 @@ impl<'a> Walk<'a> {
             begun: None,
             suspicions: Suspicions::default(),
             cuts_damage: false,
+            covers: Lsn::ZERO,
+            new_bytes: 0,
+            latest_time_ms: segments.used.iter().map(|header| header.created_ms).max().unwrap_or(0),
         }
     }
 
     /// Goes over all groups that are needed after an image up to `covers`.
     fn run(&mut self, covers: Lsn) -> Result<(), OpenError> {
         self.tail.next = Lsn(1);
+        self.covers = covers;
         let used = &self.segments.used;
         let Some(start) = used.iter().rposition(|segment| segment.first <= covers.plus(1)) else {
             return self.run_without_start(covers);
@@ -344,6 +370,10 @@ impl<'a> Walk<'a> {
         let tail = &mut self.tail;
         let (reached, fault) = whole_groups(header.origin, bytes, end, (tail.next, tail.digest), |_, group| {
             (tail.next, tail.digest, tail.stamp) = (group.next(), group.digest, Some(group.stamp));
+            self.latest_time_ms = self.latest_time_ms.max(group.stamp.commit_time_ms);
+            if group.last() > self.covers {
+                self.new_bytes += group.padded_bytes() as u64;
+            }
         });
         tail.segment = header.origin.segment;
         tail.end = u32::try_from(reached).expect("a segment within its limit");

@@ -181,7 +181,8 @@ impl Inspection {
             }
         }
         let (store, bad_images, cut, _pin) = (self.store, Vec::new(), None, Arc::new(()));
-        Ok(Recovered { store, image, bad_images, cut, durable, last_stamp, extents, _pin })
+        let latest_time_ms = last_stamp.map_or(0, |stamp| stamp.commit_time_ms);
+        Ok(Recovered { store, image, bad_images, cut, durable, last_stamp, latest_time_ms, extents, _pin })
     }
 
     /// Reads every segment of an archive and names each that is damaged: its file, where, and what is wrong there. Images are

@@ -278,7 +278,7 @@ fn a_first_group_that_is_lost_behind_an_image_of_everything_leaves_a_log_that_op
     writer.append(1, b"a").unwrap();
     writer.flush();
     writer.save_image(b"all of it".to_vec());
-    let closed = Stamp { token: 1, sequencer_time_ms: 77, ..Stamp::default() };
+    let closed = Stamp { token: 1, sequencer_time_ms: 77, ..writer.stamp() };
     writer.log.close_group(&closed).unwrap().expect("a group to close");
     writer.settle();
     drop(writer);

@@ -7,4 +7,5 @@ mod crash;
 mod damage;
 mod directory;
 mod faults;
+mod restarts;
 mod torn;
