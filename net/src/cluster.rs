@@ -241,7 +241,10 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         }
         let has_caught_up = self.following.as_mut().is_none_or(|history| history.catch_up(CATCH_UP_IDS));
         self.has_backlog = bytes >= FOLLOW_BYTES || !has_caught_up;
-        self.save_image();
+        // An image in the middle of a replay would cover little of the log that made it due.
+        if (1..FOLLOW_BYTES).contains(&bytes) {
+            self.save_image();
+        }
         Ok(())
     }
 

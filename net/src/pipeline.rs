@@ -344,6 +344,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             self.events.clear();
             let _ = self.network.poll(Some(TURN_MAX), &mut self.events);
         }
+        self.desk.publication.finish_image();
         Ok(())
     }
 

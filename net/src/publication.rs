@@ -57,7 +57,7 @@ const CLOSE_AFTER: Duration = Duration::from_millis(10);
 const PATIENT_BYTES: usize = 64 << 10;
 /// Transactions that expire in one turn, so that a million with one deadline do not stall other clients.
 const EXPIRIES_IN_A_TURN: usize = 2_048;
-/// Log bytes between two images.
+/// Log bytes between two images, whichever runs wrote them.
 const IMAGE_EVERY_BYTES: u64 = 256 << 20;
 
 /// The durable half of the pipeline; see the head of this file.
@@ -106,7 +106,6 @@ pub(crate) struct Publication<S: Storage, P> {
     pub(crate) durable_at: Duration,
     /// Where the pointers were when they were last lifted.
     ticked_to: WritePointer,
-    image_at_bytes: u64,
     no_room: bool,
     /// No further pointer is handed out in this run, and the log says so.
     has_accounted: bool,
@@ -138,7 +137,6 @@ impl<S: Storage, P: Plant> Publication<S, P> {
             guard: AppendGuard::new(&published, first, P::shadow_replay() && first.is_some()),
             publisher,
             published,
-            image_at_bytes: IMAGE_EVERY_BYTES,
             log,
             prepared: None,
             following,
@@ -650,7 +648,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
             Some(Err(error)) => tracing::warn!("{error}: {}", error.source),
             None => {}
         }
-        if P::early_visible() || self.log().stats().written_bytes < self.image_at_bytes {
+        if P::early_visible() || !self.log().wants_image(IMAGE_EVERY_BYTES) {
             return;
         }
         self.start_image();
@@ -660,9 +658,15 @@ impl<S: Storage, P: Plant> Publication<S, P> {
     pub(crate) fn start_image(&mut self) {
         let state = self.published.clone();
         match self.log.save_image(Box::new(move || state.save_image())) {
-            Ok(()) => self.image_at_bytes = self.log().stats().written_bytes + IMAGE_EVERY_BYTES,
-            Err(SaveError::Busy | SaveError::NotNewer { .. }) => {}
+            Ok(()) | Err(SaveError::Busy | SaveError::NotNewer { .. }) => {}
             Err(error) => tracing::warn!("save an image: {error}"),
+        }
+    }
+
+    /// Waits for an image under way, so that a server that is often restarted still gets one.
+    pub(crate) fn finish_image(&mut self) {
+        if let Err(error) = self.log.log_mut().wait_for_image() {
+            tracing::warn!("{error}: {}", error.source);
         }
     }
 

@@ -95,7 +95,8 @@ fn while_the_disk_takes_a_large_commit_the_next_waits_and_others_are_refused_whe
     let [one, two] = [client, behind].map(|connection| house.begin(connection).0);
     house.stall_disk(true);
     let large = [commit(&mut house, client, one, 70_000), commit(&mut house, behind, two, 70_000)];
-    assert_eq!(house.status_by(busy, Op::Status, one), Status::Deciding);
+    // The first is decided when the disk has taken its slices.
+    assert_eq!(house.status_by(busy, Op::Status, one), Status::Open);
     assert_eq!(house.status_by(busy, Op::Status, two), Status::Open);
     // As large as a small one may be.
     let mut taken = Vec::new();

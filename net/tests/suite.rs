@@ -17,6 +17,7 @@ mod interleavings_stores;
 mod leader_changes;
 mod peers;
 mod replays;
+mod restarts;
 mod room;
 mod slices;
 mod tokens;

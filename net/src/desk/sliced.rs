@@ -167,6 +167,8 @@ impl<S: Storage, P: Plant> Desk<S, P> {
         let slice = Request::decode(&Frame { body: &rest.body[..bytes], ..rest }).expect("items of a valid request");
         let answers = self.decide_list(frame.id, slice, now, &mut request.latest)?;
         request.answer(answers, bytes);
+        // Otherwise many slices would collect in one group, which is published whole.
+        request.latest.0.into_iter().for_each(|ticket| self.publication.hasten_to(ticket));
         Ok(Step::More)
     }
 

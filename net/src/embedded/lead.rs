@@ -250,6 +250,6 @@ impl<S: Storage> DurableHalf for Publication<S, Honest> {
     }
 
     fn stop(&mut self, times: &mut Times, clock: &SystemClock) -> Result<(), Failure> {
-        Publication::stop(self, || times.look(clock))
+        Publication::stop(self, || times.look(clock)).map(|()| self.finish_image())
     }
 }
