@@ -39,7 +39,7 @@ impl OutputArgs {
         value: &T,
         text: impl FnOnce(&T, &mut dyn Write) -> io::Result<()>,
     ) -> Result<(), Box<dyn Error>> {
-        let mut out = io::stdout().lock();
+        let mut out = io::BufWriter::new(io::stdout().lock());
         let written = match self.format {
             Format::Json => {
                 serde_json::to_writer(&mut out, value).map_err(io::Error::from).and_then(|()| writeln!(out))

@@ -19,16 +19,20 @@
 
 use std::sync::PoisonError;
 
-use rustc_hash::FxHashMap;
-
 use crate::change_set::{ChangeId, ChangeSet};
-use crate::conflict::Verdict;
+use crate::conflict::{Verdict, ids};
+use crate::memory::prefetch;
 use crate::pointer::{CommitNumber, WritePointer};
 use crate::sync::{AtomicBool, Mutex, MutexGuard, Ordering};
 
-const WRITES: u8 = 1;
-const READS: u8 = 2;
-const MARKS: u8 = 4;
+/// The lists that an id is in.
+const WRITES: u64 = 1;
+const READS: u64 = 2;
+const MARKS: u64 = 4;
+const LISTS: u64 = WRITES | READS | MARKS;
+
+/// 2^64 by the golden ratio: it spreads ids that are no hashes.
+const RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
 
 #[derive(Default)]
 pub(crate) struct LargeSlot {
@@ -38,8 +42,9 @@ pub(crate) struct LargeSlot {
 
 #[derive(Default)]
 pub(crate) struct LargeIds {
-    /// The lists that each id is in. With bytes for a key an entry takes 9 bytes instead of 16.
-    lists: FxHashMap<[u8; 8], u8>,
+    /// A hash table with linear probing, at most half full; unlike the standard one it can be prefetched. An entry is 61 bits of an
+    /// id's hash and its lists, 0 if free. Two ids that share those bits make a false conflict, like two keys that share an id.
+    entries: Vec<u64>,
     /// Why the large commit will be refused.
     pub lost: Option<Verdict>,
     pub csn: Option<CommitNumber>,
@@ -51,8 +56,8 @@ impl LargeSlot {
         if self.is_taken.swap(true, Ordering::Acquire) {
             return false;
         }
-        let lists = FxHashMap::with_capacity_and_hasher(len, Default::default());
-        self.lock().lists = lists;
+        let entries = vec![0; 2 * len + 1];
+        self.lock().entries = entries;
         true
     }
 
@@ -66,7 +71,7 @@ impl LargeSlot {
     /// The large commit under way, for a caller that holds its claims.
     #[inline]
     pub fn under_way(&self) -> Option<MutexGuard<'_, LargeIds>> {
-        self.is_taken.load(Ordering::Relaxed).then(|| self.lock())
+        self.is_taken.load(Ordering::Relaxed).then(|| self.lock()).filter(|ids| !ids.entries.is_empty())
     }
 
     #[cold]
@@ -77,8 +82,12 @@ impl LargeSlot {
 
 impl LargeIds {
     pub fn add(&mut self, slice: &ChangeSet) {
+        ids(slice).for_each(|id| prefetch(&self.entries[self.home(hash(id))]));
         for (ids, list) in [(&slice.writes, WRITES), (&slice.reads, READS), (&slice.marks, MARKS)] {
-            ids.iter().for_each(|id| *self.lists.entry(id.0.to_le_bytes()).or_default() |= list);
+            for hash in ids.iter().copied().map(hash) {
+                let place = self.place(hash);
+                self.entries[place] |= hash | list;
+            }
         }
     }
 
@@ -112,7 +121,24 @@ impl LargeIds {
         self.csn.is_none() && self.lost.is_none()
     }
 
-    fn find<'i>(&self, ids: impl IntoIterator<Item = &'i ChangeId>, lists: u8) -> Option<ChangeId> {
-        ids.into_iter().copied().find(|id| self.lists.get(&id.0.to_le_bytes()).is_some_and(|found| found & lists != 0))
+    fn find<'i>(&self, ids: impl IntoIterator<Item = &'i ChangeId>, lists: u64) -> Option<ChangeId> {
+        ids.into_iter().copied().find(|id| self.entries[self.place(hash(*id))] & lists != 0)
     }
+
+    fn home(&self, hash: u64) -> usize {
+        ((u128::from(hash) * self.entries.len() as u128) >> 64) as usize
+    }
+
+    /// The entry with this hash, or the free one where it belongs.
+    fn place(&self, hash: u64) -> usize {
+        let mut place = self.home(hash);
+        while self.entries[place] != 0 && self.entries[place] & !LISTS != hash {
+            place = if place + 1 == self.entries.len() { 0 } else { place + 1 };
+        }
+        place
+    }
+}
+
+fn hash(id: ChangeId) -> u64 {
+    id.0.wrapping_mul(RATIO) & !LISTS
 }
