@@ -4,8 +4,8 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
-use seriatim_core::Published;
 use seriatim_core::event::{Event, IdBytes, PointerContext};
+use seriatim_core::{Published, SliceRecord};
 
 /// Pointers that are handed out and not finished stand in memory one by one, so a record that is a lie about billions of them
 /// takes its time. Checksums keep accidents from being such lies.
@@ -46,7 +46,12 @@ fuzz_target!(|input: &[u8]| {
         if flags & 1 == 0 {
             context = PointerContext::default();
         }
-        let Ok(event) = Event::decode(*kind % 20, payload, &mut context) else { return };
+        let event = match SliceRecord::decode(*kind % 20, payload) {
+            Ok(record) => Ok(record.published_event()),
+            Err(_) => Event::decode(*kind % 20, payload, &mut context).map(Some),
+        };
+        let Ok(event) = event else { return };
+        let Some(event) = event else { continue };
         if reach(&event) > POINTERS_MAX || published.apply(&event).is_err() {
             return;
         }

@@ -22,8 +22,7 @@ use crate::check::server::{Server, ServerSetup};
 const CONNECTIONS: u64 = 64;
 /// and while others are measured, who have the same processors as their clients here.
 const CONNECTIONS_BESIDE: u64 = 2;
-/// How many times as many small ones are committed without them. The slowest of those waits for a whole large one, which takes
-/// some 100 ms.
+/// How many times as many small ones are committed without them.
 const FEWER_MAX: f64 = 2.0;
 /// What the server may grow by: 640 MiB.
 const GROWN_MAX: u64 = 640 << 20;
