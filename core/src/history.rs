@@ -62,14 +62,15 @@ impl History {
 
     /// The history of a sequencer that decides no more, as of its last published commit. Later commits may never happen and are
     /// forgotten; if there are any, the whole index is read once. Only ids that share a bucket with theirs become too old to check.
-    pub fn rewind(sequencer: Sequencer, published: CommitNumber) -> History {
+    /// `slices` holds the published slices of a commit that may still follow.
+    pub fn rewind(sequencer: Sequencer, published: CommitNumber, slices: SliceAssembler) -> History {
         let decided = sequencer.decided_csn();
         let (mut index, mut winners) = sequencer.into_parts();
         if decided > published {
             index.rewind(published);
         }
         winners.rewind(published, decided);
-        History::of_parts(index, winners)
+        History { slices, ..History::of_parts(index, winners) }
     }
 
     /// Takes the memory that commits will need before anybody decides; for large pages, of which the system clears one in 0.3 ms,

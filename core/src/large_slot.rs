@@ -31,9 +31,6 @@ const READS: u64 = 2;
 const MARKS: u64 = 4;
 const LISTS: u64 = WRITES | READS | MARKS;
 
-/// 2^64 by the golden ratio: it spreads ids that are no hashes.
-const RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
-
 #[derive(Default)]
 pub(crate) struct LargeSlot {
     is_taken: AtomicBool,
@@ -45,6 +42,7 @@ pub(crate) struct LargeIds {
     /// A hash table with linear probing, at most half full; unlike the standard one it can be prefetched. An entry is 61 bits of an
     /// id's hash and its lists, 0 if free. Two ids that share those bits make a false conflict, like two keys that share an id.
     entries: Vec<u64>,
+    seed: u64,
     /// Why the large commit will be refused.
     pub lost: Option<Verdict>,
     pub csn: Option<CommitNumber>,
@@ -52,12 +50,12 @@ pub(crate) struct LargeIds {
 
 impl LargeSlot {
     /// Takes the slot for a set of `len` ids. False if it is in use.
-    pub fn take(&self, len: usize) -> bool {
+    pub fn take(&self, len: usize, seed: u64) -> bool {
         if self.is_taken.swap(true, Ordering::Acquire) {
             return false;
         }
         let entries = vec![0; 2 * len + 1];
-        self.lock().entries = entries;
+        *self.lock() = LargeIds { entries, seed, lost: None, csn: None };
         true
     }
 
@@ -82,9 +80,10 @@ impl LargeSlot {
 
 impl LargeIds {
     pub fn add(&mut self, slice: &ChangeSet) {
-        ids(slice).for_each(|id| prefetch(&self.entries[self.home(hash(id))]));
+        ids(slice).for_each(|id| prefetch(&self.entries[self.home(self.hash(id))]));
         for (ids, list) in [(&slice.writes, WRITES), (&slice.reads, READS), (&slice.marks, MARKS)] {
-            for hash in ids.iter().copied().map(hash) {
+            for id in ids {
+                let hash = self.hash(*id);
                 let place = self.place(hash);
                 self.entries[place] |= hash | list;
             }
@@ -122,7 +121,11 @@ impl LargeIds {
     }
 
     fn find<'i>(&self, ids: impl IntoIterator<Item = &'i ChangeId>, lists: u64) -> Option<ChangeId> {
-        ids.into_iter().copied().find(|id| self.entries[self.place(hash(*id))] & lists != 0)
+        ids.into_iter().copied().find(|id| self.entries[self.place(self.hash(*id))] & lists != 0)
+    }
+
+    fn hash(&self, id: ChangeId) -> u64 {
+        xxhash_rust::xxh3::xxh3_64_with_seed(&id.0.to_le_bytes(), self.seed) & !LISTS
     }
 
     fn home(&self, hash: u64) -> usize {
@@ -137,8 +140,4 @@ impl LargeIds {
         }
         place
     }
-}
-
-fn hash(id: ChangeId) -> u64 {
-    id.0.wrapping_mul(RATIO) & !LISTS
 }

@@ -485,7 +485,7 @@ fn sliced_commit_decides_like_a_whole_one() {
                 (ChangeSet { writes, reads, marks }, rng.u8(..4))
             };
             let (tx, (changes, _), scratch) = (begin(&sequencer).first, set(2), &mut Scratch::new());
-            let mut large = is_sliced.then(|| sequencer.start_large(NOW, tx, 0, &changes).ok().unwrap());
+            let mut large = is_sliced.then(|| sequencer.start_large(NOW, tx, 0, &changes, seed).ok().unwrap());
             let (mut outcomes, is_commit) = (Vec::new(), |decision| matches!(decision, Decision::Committed { .. }));
             for step in 0..10 {
                 match (step, &mut large) {

@@ -513,7 +513,7 @@ fn sliced_and_small_commit_have_one_winner() {
             let sequencer = sequencer.clone();
             move || commit(&sequencer, small, &[7])
         });
-        let decision = sequencer.start_large(NOW, sliced, 0, writes(&[7])).map(|mut large| large.commit(NOW));
+        let decision = sequencer.start_large(NOW, sliced, 0, writes(&[7]), 0).map(|mut large| large.commit(NOW));
         match (decision, other.join().unwrap()) {
             (Ok(Decision::Committed { .. }), Decision::Refused { .. }) => Ok("the sliced commit"),
             (Ok(Decision::Refused { .. }), Decision::Committed { .. }) => Ok("the small commit"),

@@ -335,11 +335,12 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         let small = Limits { large_pages: false, ..options.limits.clone() };
         let placeholder = History::new(&idle_limits(), csn);
         let run = idle(&mut self.published, placeholder);
+        let slices = self.take_published_slices();
         let before = self.begin_run(run);
         let_go(self.core());
         // Open transactions are checked against this index if the lead comes back.
         let history = match Arc::into_inner(before) {
-            Some(before) => History::rewind(before, csn),
+            Some(before) => History::rewind(before, csn, slices),
             None => History::new(&small, csn),
         };
         self.following = Some(history);

@@ -46,6 +46,8 @@ pub(crate) struct Connection {
     sent: usize,
     /// Replies that wait for their group.
     pub waiting: usize,
+    /// Those among them whose frames are still in the queue of long requests.
+    pub queued: usize,
     /// It will be looked at without a further event: more may be waiting in the socket than was read, or in the buffer than
     /// was decided.
     pub has_more: bool,
@@ -89,6 +91,7 @@ impl Connection {
             output: Vec::new(),
             sent: 0,
             waiting: 0,
+            queued: 0,
             has_more: false,
             is_paused: false,
             round: None,

@@ -323,6 +323,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         match self.agreement {
             Some(_) => self.leave_cluster()?,
             None => {
+                self.finish_sliced()?;
                 let (times, clock) = (&mut self.times, &self.clock);
                 self.desk.publication.stop(|| times.look(clock))?;
             }
@@ -492,10 +493,6 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
                     self.decide_frame(connection, &frame);
                     frames.allow(self.limits.body_bytes_max);
                 }
-                Ok(Some(frame)) if self.waits_for_sliced(connection, &frame) => {
-                    pause = Some(Pause::Large);
-                    break;
-                }
                 Ok(Some(frame)) if is_walk(connection, &frame) && std::mem::replace(&mut self.has_walked, true) => {
                     pause = Some(Pause::Walk);
                     break;
@@ -504,9 +501,15 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
                     pause = Some(Pause::Doubt);
                     break;
                 }
-                Ok(Some(frame)) if self.desk.is_sliced(&frame) => {
-                    if let Some(request) = self.admit_frame(connection, &frame) {
-                        (sliced, pause) = (Some(Named::by(request)), Some(Pause::Queued));
+                Ok(Some(frame)) if self.is_for_queue(connection, &frame) => {
+                    if self.is_queue_full_for(connection) {
+                        pause = Some(Pause::Large);
+                        break;
+                    }
+                    if let Some(request) = self.admit_frame(connection, &frame)
+                        && !self.is_denied_later(connection, frame.id, &request)
+                    {
+                        (sliced, pause) = (Some(Named::by(&request)), Some(Pause::Queued));
                         break;
                     }
                 }

@@ -461,7 +461,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
                 self.appended_to = ticket.map_or(self.appended_to, |ticket| ticket.0 + 1);
                 self.appended_csn.0 += u64::from(matches!(event, Event::Commit { .. }));
                 self.tally.note(event);
-                self.slices.note(event);
+                self.slices.note(event, kind);
                 // Whoever begins next needs it.
                 self.is_hastened |= matches!(event, Event::Window { .. });
                 let (_, event) = self.held.pop_front().expect("the front was just looked at");
@@ -600,6 +600,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
             return Ok(false);
         }
         let group = self.log.group().expect("a group that was committed stays until the next one is prepared");
+        self.slices.note_published(&group);
         if !P::early_visible() {
             let (publisher, fences, appliers) = (&mut self.publisher, &mut self.fences, &mut self.appliers);
             apply_group(&mut self.published, &group, |applied| settle_up(publisher, fences, appliers, applied))
@@ -694,7 +695,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
     }
 
     /// Waits until everything decided is durable, unless there is no room for it.
-    fn drain_blocking(&mut self, look: &mut impl FnMut() -> Now) -> Result<(), Failure> {
+    pub(crate) fn drain_blocking(&mut self, look: &mut impl FnMut() -> Now) -> Result<(), Failure> {
         loop {
             let now = look();
             self.append()?;

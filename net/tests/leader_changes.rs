@@ -1,6 +1,7 @@
 //! Open transactions are checked exactly, whichever member leads when they commit.
 
 use seriatim_core::{CommitError, CommitNumber};
+use seriatim_wire::request;
 
 use crate::common::cluster::Cluster;
 use crate::common::{change_set, large_set};
@@ -59,4 +60,28 @@ fn next_leader_knows_every_id_of_a_large_commit() {
         }
         assert_eq!(cluster.commit(untouched, &change_set(&["c"])), Ok(CommitNumber(2)));
     }
+}
+
+#[test]
+fn step_down_before_the_last_slice_keeps_the_index() {
+    let mut cluster = Cluster::of_three();
+    let [large, loser, untouched] = [(); 3].map(|()| cluster.begin());
+    let (client, id) = (cluster.leader().connect(1), cluster.id(0));
+    cluster.leader().send(client, |out, id| request::commit(out, id, [(large, &large_set())]));
+    let has_commit = |cluster: &Cluster| {
+        cluster.members[1].pipeline.inspect_member().unwrap().0.log().last_stamp().unwrap().commits == 1
+    };
+    assert!((0..200).any(|_| {
+        cluster.pass_ms(2);
+        has_commit(&cluster)
+    }));
+    // The others have the commit, and their acknowledgements are lost.
+    cluster.links.lock().unwrap().cut(id);
+    cluster.pass_ms(3_000);
+    assert_eq!(cluster.members[0].pipeline.inspect_member().unwrap().1.csn(), CommitNumber(0));
+    cluster.links.lock().unwrap().cut_off = None;
+    cluster.pass_ms(500);
+    cluster.transfer_to(0);
+    assert!(matches!(cluster.commit(loser, &change_set(&["large 0"])), Err(CommitError::Conflict { .. })));
+    assert_eq!(cluster.commit(untouched, &change_set(&["c"])), Ok(CommitNumber(2)));
 }

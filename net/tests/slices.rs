@@ -119,6 +119,49 @@ fn only_frames_about_a_large_commit_wait_behind_it() {
 }
 
 #[test]
+fn pings_and_shorter_requests_overtake_queued_ones() {
+    let (mut server, client, [first, second, shorter]) = start(&machine());
+    let other = server.connect(2);
+    let marks = |len| ChangeSet { marks: large_set().writes[..len].into(), ..ChangeSet::default() };
+    server.stall_disk(true);
+    let long = [first, second].map(|tx| send(&mut server, client, tx, &marks(80_000)));
+    server.send_pointers(client, Op::Settle, second);
+    let ping = server.send(client, |out, id| request::ping(out, id, &[]));
+    turns(&mut server, TURNS);
+    assert!(server.has_reply(client, ping));
+    let short = send(&mut server, other, shorter, &marks(20_000));
+    turns(&mut server, TURNS);
+    server.stall_disk(false);
+    turns(&mut server, 3 * TURNS);
+    let outcomes = [(client, long[0]), (other, short), (client, long[1])].map(|(from, id)| server.outcome(from, id));
+    assert_eq!(outcomes, [1, 2, 3].map(|csn| Some(Ok(CommitNumber(csn)))));
+}
+
+#[test]
+fn connection_with_a_full_queue_is_resumed() {
+    let (mut server, client, [large, ..]) = start(&machine());
+    server.stall_disk(true);
+    send(&mut server, client, large, &large_set());
+    let behind: Vec<_> = (0..300).map(|_| server.send_pointers(client, Op::Status, large)).collect();
+    turns(&mut server, 400);
+    server.stall_disk(false);
+    turns(&mut server, 400);
+    assert!(behind.iter().all(|id| server.has_reply(client, *id)));
+}
+
+#[test]
+fn stop_finishes_the_long_request_under_way() {
+    let machine = machine();
+    let (mut server, client, [large, ..]) = start(&machine);
+    let id = send(&mut server, client, large, &large_set());
+    turns(&mut server, 8);
+    assert!(!server.has_reply(client, id));
+    server.pipeline.stop().unwrap();
+    drop(server);
+    assert_eq!(sliced_commits(&machine), 1);
+}
+
+#[test]
 fn settling_a_large_commit_under_way_refuses_it() {
     let (mut server, client, [large, next, _]) = start(&machine());
     let other = server.connect(1);

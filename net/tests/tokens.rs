@@ -63,6 +63,25 @@ fn is_denied(raw: &mut Raw, write: impl FnOnce(&mut Vec<u8>, u64)) {
 }
 
 #[test]
+fn long_list_may_not_name_future_pointers() {
+    let (server, _) = guarded();
+    let mut raw = connect_as(&server, 1, "orders");
+    let (own, _) = raw.begin_as(&BeginOptions::default(), 1).unwrap();
+    let future = seriatim_core::WritePointer::at_ms(own.ms_since_epoch() + 3_600_000);
+    let list = |last| std::iter::repeat_n(own, 20_000).chain([last]);
+    is_denied(&mut raw, |out, id| request::pointers(out, Op::Abort, id, list(future)));
+    assert_eq!(raw.statuses(Op::Status, own), Status::Open);
+    let aborted = raw.ask(
+        |out, id| request::pointers(out, Op::Abort, id, list(own)),
+        |reply| match reply {
+            Reply::Abort(statuses) => statuses.filter(|status| *status == Status::Aborted).count(),
+            other => panic!("{other:?}"),
+        },
+    );
+    assert_eq!(aborted.unwrap(), 20_001);
+}
+
+#[test]
 fn nobody_comes_in_without_a_token_of_the_server() {
     let (server, _) = guarded();
     for token in ["", "order", "orders ", "Orders"] {

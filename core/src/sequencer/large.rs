@@ -32,7 +32,8 @@ pub struct LargeCommit<C: Borrow<ChangeSet>> {
 }
 
 impl Sequencer {
-    /// Starts a commit in slices. `checkpoints` is the number that the client knows of.
+    /// Starts a commit in slices. `checkpoints` is the number that the client knows of. `seed` keys a hash table of the
+    /// ids: a random one keeps a client from choosing ids that collide.
     ///
     /// # Errors
     /// The decision, where it does not depend on the ids; `Overloaded` while another [`LargeCommit`] exists.
@@ -42,6 +43,7 @@ impl Sequencer {
         tx: WritePointer,
         checkpoints: u32,
         changes: C,
+        seed: u64,
     ) -> Result<LargeCommit<C>, Decision> {
         let set = changes.borrow();
         self.check_len(set).map_err(Decision::Denied)?;
@@ -51,7 +53,7 @@ impl Sequencer {
             }
             held => held.snapshot(),
         };
-        if !self.large.take(set.len()) {
+        if !self.large.take(set.len(), seed) {
             return Err(Decision::Denied(CommitError::Overloaded(Full::EventRing)));
         }
         let (sequencer, stored) = (self.clone(), ChangeIds::with_capacity(set.writes.len() + set.marks.len()));

@@ -176,7 +176,8 @@ impl<S: Storage, P: Plant> Desk<S, P> {
     fn step_large_item(&mut self, request: &mut LongRequest, rest: &Frame<'_>, now: Now, is_alone: bool) -> Step {
         let (item, bytes) = items(rest.body).next().expect("an item of a valid request");
         let (core, tx, slicing) = (self.publication.core().clone(), item.tx, P::slicing());
-        let start = |changes| core.start_large(now.sequencer, tx, item.checkpoints, changes).map(Phase::Committing);
+        let start =
+            |changes, seed| core.start_large(now.sequencer, tx, item.checkpoints, changes, seed).map(Phase::Committing);
         let mut step = Step::More;
         let next = match (request.item.take().map(|(_, phase)| phase), item.checked) {
             (None, None) => {
@@ -184,7 +185,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
                 Ok(Phase::Copying(ChangeSet::default()))
             }
             (None, Some(digest)) => match core.checked_changes(tx, digest) {
-                Some(changes) => start(changes),
+                Some(changes) => start(changes, self.publication.random()),
                 None => {
                     // The code for short requests says why there is no such set.
                     self.sliced.checked.retain(|checked| *checked != tx);
@@ -198,7 +199,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
             (Some(Phase::Copying(changes)), _) if rest.op == Op::CanCommit as u8 => {
                 Ok(Phase::Advising(Arc::new(changes), 0))
             }
-            (Some(Phase::Copying(changes)), _) => start(Arc::new(changes)),
+            (Some(Phase::Copying(changes)), _) => start(Arc::new(changes), self.publication.random()),
             (Some(Phase::Advising(changes, mut done)), _) => {
                 if let Some(advice) = core.can_commit_slice(now.sequencer, tx, &changes, &mut done, slicing.step_ids) {
                     if matches!(advice, Advice::Passes { digest } if core.checked_changes(tx, digest).is_some())

@@ -41,7 +41,7 @@ impl Shared {
     #[cold]
     fn commit_large(&self, tx: WritePointer, checkpoints: u32, changes: &ChangeSet) -> Result<Decision, Failure> {
         let _alone = self.large_commit.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut commit = match self.core.start_large(self.now(), tx, checkpoints, changes) {
+        let mut commit = match self.core.start_large(self.now(), tx, checkpoints, changes, tx.0) {
             Ok(commit) => commit,
             Err(decision) => return Ok(decision),
         };

@@ -14,6 +14,7 @@ use seriatim_wire::{BatchRequest, ErrorCode, ErrorReply, Hello, HelloLimits, Hel
 use subtle::ConstantTimeEq;
 
 use super::Pipeline;
+use super::sliced::names_any;
 use crate::clock::Clock;
 use crate::connection::{Connection, Phase};
 use crate::network::{ConnectionId, Network};
@@ -177,6 +178,17 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         true
     }
 
+    /// The same for a request that is decided later: a pointer that is not handed out yet may be another session's by then.
+    pub(super) fn is_denied_later(&self, connection: &mut Connection, id: u64, request: &Request<'_>) -> bool {
+        let (has, next) = (connection.pass.role, self.desk.publication.next_pointer());
+        let is_denied = has != Role::Admin && changes_any(request, |tx| tx >= next);
+        if is_denied {
+            let message = "a long request that names a pointer not yet handed out takes a token with the role admin";
+            unauthorized(Role::Admin, Some(has), message).encode(&mut connection.output, id);
+        }
+        is_denied
+    }
+
     /// Sends away who has not said hello in time, and whose token is none any more. What the latter have been promised they
     /// still hear.
     pub(super) fn keep_out(&mut self) {
@@ -260,13 +272,9 @@ fn role_of(request: &Request<'_>) -> Role {
 /// restart, nor of one that has ended.
 fn names_others(core: &Sequencer, session: u64, request: &Request<'_>) -> bool {
     let is_others = |tx: WritePointer| core.view(tx).is_some_and(|open| ![0, session].contains(&open.owner));
-    match request {
-        Request::Commit(items) | Request::CanCommit(items) => items.clone().any(|item| is_others(item.tx)),
-        Request::Checkpoint(items) => items.clone().any(|(tx, _)| is_others(tx)),
-        Request::Batch(BatchRequest::Record(record)) => is_others(record.tx),
-        Request::Abort(pointers) | Request::Invalidate(pointers) | Request::Settle(pointers) => {
-            pointers.iter().any(is_others)
-        }
-        _ => false,
-    }
+    changes_any(request, is_others)
+}
+
+fn changes_any(request: &Request<'_>, matches: impl FnMut(WritePointer) -> bool) -> bool {
+    !matches!(request, Request::Status(_)) && names_any(request, matches)
 }

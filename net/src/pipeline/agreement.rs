@@ -505,13 +505,13 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
     #[doc(hidden)]
     pub fn leave(&mut self) -> Result<bool, Failure> {
         let now = self.times.monotonic(&self.clock);
-        let (leads, publication) = (self.leads(), &mut self.desk.publication);
+        let (leads, has_sliced, publication) = (self.leads(), self.has_sliced(), &mut self.desk.publication);
         let Some(agreement) = &mut self.agreement else { return Ok(true) };
         let (step, since) = *agreement.leaving.get_or_insert((Leaving::Finishes, now));
         if !leads {
             return Ok(true);
         }
-        if now - since < LEAVING_TAKES && (step == Leaving::HandsOver || publication.is_behind()) {
+        if now - since < LEAVING_TAKES && (step == Leaving::HandsOver || publication.is_behind() || has_sliced) {
             self.turn()?;
             return Ok(false);
         }
@@ -522,6 +522,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             _ => return Ok(true),
         };
         agreement.leaving = Some((next, now));
+        self.end_sliced();
         Ok(false)
     }
 

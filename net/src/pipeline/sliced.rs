@@ -1,20 +1,22 @@
 //! The queue of long requests, which get a share of each turn, one request after the other; [`super::large`] says when.
 //!
-//! A long frame leaves its connection's buffer, so threads that share the connection are served meanwhile. A later frame waits for
-//! it only if it is long as well or may name one of its transactions.
+//! A long frame leaves its connection's buffer, so pings and other threads that share the connection are served meanwhile. A later
+//! frame that names one of its transactions is queued behind it. Among connections the queue is fair by bytes: a shorter request
+//! overtakes longer ones that have not begun, until as many bytes were served as those have.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use rustc_hash::FxHashSet;
+use seriatim_core::WritePointer;
 use seriatim_wal::Storage;
-use seriatim_wire::{Frame, FrameBuffer, Op, Request};
+use seriatim_wire::{BatchRequest, FLAG_PATIENT, Frame, FrameBuffer, Request};
 
 use super::Pipeline;
-use super::large::is_large;
 use crate::clock::Clock;
 use crate::connection::Connection;
 use crate::desk::Step;
+use crate::failure::Failure;
 use crate::network::{ConnectionId, Network};
 use crate::plant::Plant;
 
@@ -24,11 +26,15 @@ const SHARE: Duration = Duration::from_micros(500);
 const STEPS_MAX: usize = 32;
 /// A request with more transactions is taken to name all.
 const NAMED_MAX: usize = 1024;
+/// Queued frames of one connection at most. Beyond that, or without buffer space, the connection is not read.
+const QUEUED_MAX: usize = 256;
 
-/// The long requests; at most one of each connection.
+/// The long requests, and the frames that wait for them.
 #[derive(Default)]
 pub(super) struct SlicedQueue {
+    /// The first one may have begun; the others are ordered by `due`.
     requests: VecDeque<Queued>,
+    served_bytes: u64,
     /// The last step waited for the log.
     waits_for_log: bool,
 }
@@ -38,68 +44,103 @@ struct Queued {
     /// The frame is the first in here.
     buffer: FrameBuffer,
     named: Named,
-    /// A later frame of the connection waits for this one.
+    /// `served_bytes` at which it would be done if its connection were served alone.
+    due: u64,
+    has_begun: bool,
+    /// Its connection is paused until it is done.
     is_awaited: bool,
 }
 
-/// The transactions of a request, as the protocol writes them; `None` stands for all.
-pub(super) struct Named(Option<FxHashSet<[u8; 8]>>);
+/// The transactions of a request; `None` stands for all.
+pub(super) struct Named(Option<FxHashSet<WritePointer>>);
 
 impl Named {
-    pub fn by(request: Request<'_>) -> Named {
-        Named(match request {
-            Request::Commit(items) | Request::CanCommit(items) if items.len() <= NAMED_MAX => {
-                Some(items.map(|item| item.tx.0.to_le_bytes()).collect())
-            }
-            _ => None,
-        })
+    pub fn by(request: &Request<'_>) -> Named {
+        let (mut named, mut count) = (FxHashSet::default(), 0);
+        let has_more = names_any(request, |tx| {
+            named.insert(tx);
+            count += 1;
+            count > NAMED_MAX
+        });
+        Named((!has_more).then_some(named))
     }
+}
 
-    fn may_be_in(&self, frame: &Frame<'_>) -> bool {
-        let names_none = [Op::Begin, Op::Snapshot, Op::Timestamps, Op::State].iter().any(|op| *op as u8 == frame.op);
-        let is_in =
-            |named: &FxHashSet<_>| is_large(frame.body) || frame.body.array_windows::<8>().any(|tx| named.contains(tx));
-        !names_none && self.0.as_ref().is_none_or(is_in)
+/// Whether a request names a transaction for which `matches` holds.
+pub(super) fn names_any(request: &Request<'_>, mut matches: impl FnMut(WritePointer) -> bool) -> bool {
+    match request {
+        Request::Commit(items) | Request::CanCommit(items) => items.clone().any(|item| matches(item.tx)),
+        Request::Checkpoint(items) => items.clone().any(|(tx, _)| matches(tx)),
+        Request::Abort(all)
+        | Request::Invalidate(all)
+        | Request::Settle(all)
+        | Request::Status(all)
+        | Request::Truncate(all) => all.iter().any(matches),
+        Request::Batch(BatchRequest::Record(record)) => matches(record.tx),
+        _ => false,
     }
 }
 
 impl SlicedQueue {
-    /// Whether a frame of this connection waits, and will be decided without a further event.
+    /// Whether a connection is paused, and will be resumed without a further event.
     pub fn holds_up(&self, id: ConnectionId) -> bool {
-        self.requests.iter().any(|queued| queued.connection == id && queued.is_awaited)
+        self.of(id).any(|queued| queued.is_awaited)
+    }
+
+    fn of(&self, id: ConnectionId) -> impl DoubleEndedIterator<Item = &Queued> {
+        self.requests.iter().filter(move |queued| queued.connection == id)
     }
 }
 
 impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
+    /// Whether a frame is long, or names a transaction of a queued frame of its connection.
+    pub(super) fn is_for_queue(&self, connection: &Connection, frame: &Frame<'_>) -> bool {
+        let is_named = |tx| {
+            self.sliced.of(connection.id).any(|queued| queued.named.0.as_ref().is_none_or(|all| all.contains(&tx)))
+        };
+        self.desk.is_sliced(frame)
+            || (connection.queued > 0 && Request::decode(frame).is_ok_and(|request| names_any(&request, is_named)))
+    }
+
+    /// Whether the queue takes no further frame of a connection. Then it resumes the connection when it does.
+    pub(super) fn is_queue_full_for(&mut self, connection: &Connection) -> bool {
+        if connection.queued < QUEUED_MAX && self.room.lent <= self.limits.waiting_bytes_max {
+            return false;
+        }
+        let first = self.sliced.requests.iter_mut().find(|queued| queued.connection == connection.id);
+        first.map(|first| first.is_awaited = true).is_some()
+    }
+
     /// Moves the first frame of a connection to the queue.
     pub(super) fn queue_sliced(&mut self, connection: &mut Connection, named: Named) {
-        let buffer = std::mem::replace(&mut connection.input, FrameBuffer::new(self.limits.body_bytes_max));
-        connection.input.extend(&buffer.bytes()[buffer.announced().expect("a whole frame")..]);
+        let (input, mut buffer) = (&mut connection.input, FrameBuffer::new(self.limits.body_bytes_max));
+        let bytes = input.announced().expect("a whole frame");
+        // The smaller part is copied.
+        if 2 * bytes < input.len() {
+            buffer.extend(&input.bytes()[..bytes]);
+            input.consume(bytes);
+        } else {
+            buffer.extend(&input.bytes()[bytes..]);
+            std::mem::swap(input, &mut buffer);
+        }
         self.room.give_back(connection);
         self.room.lent += buffer.len();
         connection.waiting += 1;
+        connection.queued += 1;
         connection.large_at = Some(self.now.monotonic);
-        self.sliced.requests.push_back(Queued { connection: connection.id, buffer, named, is_awaited: false });
+        let (id, queue) = (connection.id, &mut self.sliced);
+        let due = queue.of(id).next_back().map_or(0, |last| last.due).max(queue.served_bytes) + bytes as u64;
+        let place = queue.requests.iter().rposition(|other| other.has_begun || other.due <= due).map_or(0, |at| at + 1);
+        queue
+            .requests
+            .insert(place, Queued { connection: id, buffer, named, due, has_begun: false, is_awaited: false });
     }
 
-    /// Whether a frame has to wait for a long request of its connection.
-    pub(super) fn waits_for_sliced(&mut self, connection: &Connection, frame: &Frame<'_>) -> bool {
-        if connection.large_at.is_none() {
-            return false;
-        }
-        self.sliced.requests.iter_mut().find(|queued| queued.connection == connection.id).is_some_and(|queued| {
-            queued.is_awaited = self.desk.is_sliced(frame) || queued.named.may_be_in(frame);
-            queued.is_awaited
-        })
-    }
-
-    /// A connection is closed. The items of its long request that are not decided stay as they are, like frames that were not read.
+    /// A connection is closed. Items of its queued frames that are not decided stay as they are, like frames that were not read.
     pub(super) fn abandon_sliced(&mut self, id: ConnectionId) {
-        let place = self.sliced.requests.iter().position(|queued| queued.connection == id);
-        if let Some(queued) = place.and_then(|place| self.sliced.requests.remove(place)) {
-            self.room.lent -= queued.buffer.len();
-            self.desk.abandon_sliced(id);
-        }
+        self.room.lent -= self.sliced.of(id).map(|queued| queued.buffer.len()).sum::<usize>();
+        self.sliced.requests.retain(|queued| queued.connection != id);
+        self.desk.abandon_sliced(id);
     }
 
     /// The run ends, and its long requests with it.
@@ -107,13 +148,24 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
     pub(super) fn end_sliced(&mut self) {
         while let Some(id) = self.sliced.requests.front().map(|queued| queued.connection) {
             self.abandon_sliced(id);
-            self.connections.entry(id).and_modify(|connection| connection.waiting -= 1);
+            self.connections
+                .entry(id)
+                .and_modify(|connection| connection.waiting -= std::mem::take(&mut connection.queued));
             self.touched.insert(id);
         }
         self.desk.end_sliced();
     }
 
-    fn has_sliced(&self) -> bool {
+    /// A standalone server stops: the request that has begun is decided to its end. Blocks for the disk.
+    pub(super) fn finish_sliced(&mut self) -> Result<(), Failure> {
+        while self.sliced.requests.front().is_some_and(|queued| queued.has_begun) {
+            self.decide_sliced();
+            self.desk.publication.drain_blocking(&mut || self.times.look(&self.clock))?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn has_sliced(&self) -> bool {
         !self.sliced.requests.is_empty() || self.desk.is_storing()
     }
 
@@ -149,16 +201,29 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             self.desk.step_storing();
             return Step::More;
         }
-        let Some(queued) = self.sliced.requests.front() else { return Step::Done };
+        let Some(queued) = self.sliced.requests.front_mut() else { return Step::Done };
         let connection = self.connections.get_mut(&queued.connection).expect("closing abandons the request");
         let frame = queued.buffer.frames().next().ok().flatten().expect("a whole frame");
-        let step = self.desk.step_sliced(connection, &frame, self.now, self.large.is_alone(self.now.monotonic));
+        let step = if std::mem::replace(&mut queued.has_begun, true) || self.desk.is_sliced(&frame) {
+            self.desk.step_sliced(connection, &frame, self.now, self.large.is_alone(self.now.monotonic))
+        } else {
+            self.desk.is_patient = frame.flags & FLAG_PATIENT != 0;
+            self.desk.decide(
+                connection,
+                frame.id,
+                Request::decode(&frame).expect("a frame that was admitted"),
+                self.now,
+            );
+            Step::Done
+        };
         if step == Step::Done {
             connection.waiting -= 1;
+            connection.queued -= 1;
             connection.large_at = Some(self.now.monotonic);
             self.ready.extend(queued.is_awaited.then_some(connection.id));
             self.touched.insert(connection.id);
             self.room.lent -= queued.buffer.len();
+            self.sliced.served_bytes += queued.buffer.len() as u64;
             self.sliced.requests.pop_front();
             self.make_use_of_room();
         }

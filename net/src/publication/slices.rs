@@ -4,9 +4,9 @@
 //! written without them only if they all went before it. So a commit that was not sliced, for any reason, is logged whole.
 
 use seriatim_core::event::{Event, PointerContext};
-use seriatim_core::{ChangeId, SliceRecord, WritePointer};
+use seriatim_core::{ChangeId, SliceAssembler, SliceRecord, WritePointer};
 use seriatim_quorum::ReplicatedLog;
-use seriatim_wal::Storage;
+use seriatim_wal::{Group, Storage};
 
 use super::Publication;
 use crate::plant::Plant;
@@ -18,6 +18,10 @@ pub(super) struct LoggedSlices {
     progress: Option<(WritePointer, usize, usize)>,
     /// The open group has a slice.
     pub is_in_open_group: bool,
+    /// Slices and sliced commits that are appended and not published.
+    unpublished: usize,
+    /// A leader's published slices. If it steps down, their commit may reach it as a follower.
+    published: SliceAssembler,
 }
 
 impl LoggedSlices {
@@ -37,9 +41,22 @@ impl LoggedSlices {
 
     /// An event was appended. A recorded batch commits with ids of its own.
     #[inline]
-    pub fn note(&mut self, event: &Event) {
+    pub fn note(&mut self, event: &Event, kind: u8) {
+        self.unpublished += usize::from(kind == SliceRecord::KIND_COMMIT);
         if let Event::Commit { tx, .. } | Event::BatchRecorded { tx, .. } = event {
             self.forget(*tx);
+        }
+    }
+
+    /// A group was published.
+    pub fn note_published(&mut self, group: &Group<'_>) {
+        let sliced = group.records().filter_map(|record| SliceRecord::decode(record.kind, record.payload).ok());
+        for record in sliced.take(self.unpublished) {
+            self.unpublished -= 1;
+            // A standalone server never follows.
+            if group.stamp().token > 0 {
+                self.published.take(record);
+            }
         }
     }
 
@@ -71,8 +88,14 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         if self.log.append(kind, &self.payload).is_err() {
             return false;
         }
-        self.slices = LoggedSlices { progress: Some((tx, end, ids.len())), is_in_open_group: true };
+        (self.slices.progress, self.slices.is_in_open_group) = (Some((tx, end, ids.len())), true);
+        self.slices.unpublished += 1;
         end == ids.len()
+    }
+
+    #[cfg(feature = "cluster")]
+    pub(crate) fn take_published_slices(&mut self) -> SliceAssembler {
+        std::mem::take(&mut self.slices.published)
     }
 
     /// This transaction's attempt did not commit.

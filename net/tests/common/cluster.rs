@@ -23,6 +23,14 @@ pub struct Links {
     pub longest_message: usize,
 }
 
+impl Links {
+    /// Cuts a member off, with what is on its way to it.
+    pub fn cut(&mut self, member: MemberId) {
+        self.cut_off = Some(member);
+        self.messages.retain(|(_, to, _)| *to != member);
+    }
+}
+
 struct MemoryPeers(MemberId, Arc<Mutex<Links>>);
 
 impl Peers for MemoryPeers {
