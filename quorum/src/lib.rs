@@ -31,10 +31,12 @@ mod engine;
 #[cfg(feature = "raft")]
 pub mod raft;
 mod solo;
+mod stall;
 mod two_phase;
 
 pub use engine::Quorum;
 pub use solo::Solo;
+pub use stall::{Activity, STALLED_AFTER, StallDetector};
 pub use two_phase::{
     AbortEffect, CommitError, Divergence, NoReason, Outcome, Prepared, QuorumCommit, QuorumMember, ReplicatedLog, Tail,
     Token, Vote,

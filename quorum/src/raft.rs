@@ -22,8 +22,10 @@ mod changes;
 mod codec;
 mod commit;
 mod disk;
+mod election;
 mod entries;
 mod founding;
+mod handover;
 mod hearing;
 mod lease;
 mod members;
@@ -46,8 +48,11 @@ pub use members::{Change, Member, MemberId, Members};
 pub use memory::{Forgetful, KIND_ENTRY, KIND_VOTE, Malformed, MemberRecord, Memory, Reach, Standpoint, state_of};
 pub use plants::RaftPlant;
 
+use crate::stall::{Activity, StallDetector};
 use crate::two_phase::{Prepared, Tail, Token};
 use disk::CLOSE_AFTER;
+use election::Election;
+use handover::{Handover, UNLESS_STALLED};
 use lease::Lease;
 use memory::{Ballot, Section, put_entry};
 use message::Said;
@@ -188,6 +193,10 @@ pub struct Raft<S: Storage> {
     durable_at: Duration,
     /// Epoch of the last entry that was committed while this member led.
     served_term: u64,
+    /// Times the writes to the local log.
+    disk: StallDetector,
+    election: Election,
+    handover: Handover,
 }
 
 impl<S: Storage> Raft<S> {
@@ -267,6 +276,9 @@ impl<S: Storage> Raft<S> {
             now,
             durable_at: now,
             served_term: 0,
+            disk: StallDetector::default(),
+            election: Election::default(),
+            handover: Handover::default(),
         };
         member.assign_racks();
         if member.voters == [id] {
@@ -423,9 +435,7 @@ impl<S: Storage> Raft<S> {
         }
         // Time that passed while nobody looked is not made up for: others had no chance to be heard in it.
         self.ticked = (self.ticked + TICK).max(self.now.saturating_sub(TICK / 2));
-        let core = &self.core.raft;
-        let would_stand = core.state != StateRole::Leader && core.election_elapsed + 1 >= self.election_ticks;
-        if would_stand && (self.now < self.promised_until || !self.works.is_empty()) {
+        if self.defers_campaign() {
             return;
         }
         self.core.tick();
@@ -440,6 +450,10 @@ impl<S: Storage> Raft<S> {
             self.election_ticks = self.rng.usize(ELECTION_TICKS..ELECTION_TICKS_MAX);
             // What was prepared under another token is the log's to decide, and what was not handed out is nobody's.
             (self.prepared, self.open) = (None, LooseGroup::default());
+            self.handover = Handover::default();
+            if seen.1 == StateRole::Candidate {
+                self.election.campaign = (seen.0, self.now);
+            }
             if seen.1 == StateRole::Leader {
                 self.lease.begin();
                 tracing::info!("member {} was chosen to lead, token {}", self.id, seen.0);
@@ -492,7 +506,9 @@ impl<S: Storage> Raft<S> {
     fn work(&mut self) -> Result<(), Poisoned> {
         loop {
             let any = self.take_work() | self.write()? | self.take_durable()?;
+            self.disk.sample(Activity::of_log(&self.log), self.now);
             if !any {
+                self.time_followers();
                 return Ok(());
             }
         }
@@ -563,7 +579,10 @@ impl<S: Storage> Raft<S> {
 
     fn post(&mut self, messages: Vec<Message>, now: Duration) {
         let mut round = 0;
-        for message in messages {
+        for mut message in messages {
+            if message.msg_type == MessageType::MsgTimeoutNow && self.handover.is_optional {
+                message.context = Bytes::from_static(UNLESS_STALLED);
+            }
             let is_heartbeat = message.msg_type == MessageType::MsgHeartbeat;
             if is_heartbeat && round == 0 {
                 round = self.lease.send(now, true);

@@ -1,6 +1,7 @@
 //! Members that agree, and what may happen to them.
 
 mod members;
+mod stalls;
 
 use std::time::Duration;
 

@@ -10,6 +10,7 @@ use super::members::{Change, Member, MemberId, Members};
 use super::memory::KIND_VOTE;
 use super::plants::RaftPlant;
 use super::{Raft, Standing};
+use crate::stall::STALLED_AFTER;
 
 /// What a member knows about another one.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -97,8 +98,9 @@ impl<S: Storage> Raft<S> {
         self.core.propose_conf_change(change.encode(), change_of_core).map_err(|_| ChangeRefusal::UnderWay)
     }
 
-    /// Hands the lead to another member, or with `None` to the one that has most. This member has no lease any more, whatever
-    /// comes of it.
+    /// Hands the lead to another member, or with `None` to the one that has most among those that are not slow. This
+    /// member has no lease any more, whatever comes of it. A named member whose disk is stalled is refused or declines, unless
+    /// this member's disk is stalled too.
     ///
     /// # Errors
     /// See [`ChangeRefusal`]; nothing was done then.
@@ -106,22 +108,26 @@ impl<S: Storage> Raft<S> {
         if self.core.raft.state != StateRole::Leader {
             return Err(ChangeRefusal::NotLeader);
         }
-        let matched = |id: MemberId| self.core.raft.prs().get(id).map_or(0, |progress| progress.matched);
+        let is_optional = to.is_some() && !self.disk.is_stalled();
         let to = match to {
             Some(to) if !self.voters.contains(&to) => return Err(ChangeRefusal::NotFound(to)),
+            Some(to) if to == self.id => return Ok(to),
+            Some(to) if is_optional && self.awaited_for(to) >= STALLED_AFTER => {
+                return Err(ChangeRefusal::NotCaughtUp(to, self.core.raft.raft_log.last_index() - self.matched(to)));
+            }
             Some(to) => to,
-            None => {
-                let others = self.voters.iter().copied().filter(|voter| *voter != self.id);
-                others.max_by_key(|voter| matched(*voter)).ok_or(ChangeRefusal::LastVoter(self.id))?
-            }
+            None => self.best_successor().ok_or(ChangeRefusal::LastVoter(self.id))?,
         };
-        if to != self.id {
-            if !self.is_planted(RaftPlant::LeaseKeptOnTransfer) {
-                self.lease.end();
-            }
-            self.core.transfer_leader(to);
-        }
+        self.transfer(to, is_optional);
         Ok(to)
+    }
+
+    pub(super) fn transfer(&mut self, to: MemberId, is_optional: bool) {
+        if !self.is_planted(RaftPlant::LeaseKeptOnTransfer) {
+            self.lease.end();
+        }
+        self.handover.is_optional = is_optional;
+        self.core.transfer_leader(to);
     }
 
     pub(super) fn change_members(&mut self, entry: &Entry) {

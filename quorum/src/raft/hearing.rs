@@ -6,6 +6,7 @@ use raft::eraftpb::{Message, MessageType};
 use raft::{CAMPAIGN_TRANSFER, StateRole};
 use seriatim_wal::{Group, GroupHeader, Storage};
 
+use super::handover::UNLESS_STALLED;
 use super::lease::PROMISE;
 use super::members::MemberId;
 use super::memory::Memory;
@@ -16,6 +17,9 @@ use crate::two_phase::{Tail, Token, Vote};
 
 /// Entries that wait for the disk: beyond so many bytes no more are taken, and the leader sends them again later. 64 MiB.
 const UNWRITTEN_BYTES_MAX: usize = 64 << 20;
+/// Each message leaves an answer waiting for a disk that hangs. With this many waiting, after some minutes, a follower drops
+/// its leader's messages.
+const WORKS_MAX: usize = 4096;
 
 impl<S: Storage> Raft<S> {
     /// Takes a message of another member. `now` is a look at the clock after it was read.
@@ -72,6 +76,15 @@ impl<S: Storage> Raft<S> {
             tracing::error!("member {from} says what cannot be: it, or this one, has lost something that it had");
             return;
         }
+        let is_offer = message.msg_type == MessageType::MsgTimeoutNow && message.context == UNLESS_STALLED;
+        if is_offer && self.disk.is_stalled() {
+            tracing::warn!("declined a leadership transfer from member {from}: this member's disk is stalled");
+            return;
+        }
+        if self.works.len() >= WORKS_MAX && self.follows(from, message.term) {
+            return;
+        }
+        self.note_late_vote(&message);
         let has_room = message.entries.is_empty() || self.unwritten_bytes <= UNWRITTEN_BYTES_MAX;
         if message.msg_type == MessageType::MsgAppend && !(has_room && self.may_take(&message)) {
             return;

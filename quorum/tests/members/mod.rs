@@ -1,13 +1,16 @@
 //! Members over logs in memory, and a network that this file is.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use seriatim_quorum::raft::{Change, Member, MemberId, Members, Memory, Raft, RaftOptions};
 use seriatim_quorum::{Outcome, Prepared, QuorumCommit, QuorumMember, ReplicatedLog};
-use seriatim_wal::{Log, MemoryStorage, Options, Recovered, Stamp, StoreId};
+use seriatim_wal::{Log, MemoryStorage, Options, Recovered, Stall, Stallable, Stamp, StoreId};
 
 pub const STORE: StoreId = StoreId(1);
+/// The sync time of a disk that hangs.
+pub const HANGS: Duration = Duration::MAX;
 
 pub fn options() -> Options {
     Options { segment_bytes: 1 << 20, store: Some(STORE), ..Options::default() }
@@ -20,7 +23,7 @@ pub fn who(id: MemberId) -> Member {
 /// A member and what its caller keeps: here the state is the list of all records.
 pub struct Node {
     pub disk: MemoryStorage,
-    pub raft: Option<Raft<MemoryStorage>>,
+    pub raft: Option<Raft<Stallable<MemoryStorage>>>,
     pub state: Vec<u8>,
 }
 
@@ -32,7 +35,15 @@ pub fn remembered(recovered: &Recovered) -> (Memory, Vec<u8>) {
     (memory, state.to_vec())
 }
 
+/// The time as disks see it, and the duration of each member's syncs.
+#[derive(Default)]
+struct Timing {
+    now: Duration,
+    syncs: BTreeMap<MemberId, Duration>,
+}
+
 pub struct Cluster {
+    timing: Arc<Mutex<Timing>>,
     pub now: Duration,
     pub nodes: BTreeMap<MemberId, Node>,
     /// Messages on their way.
@@ -49,6 +60,7 @@ impl Cluster {
     /// One founder, and the others join and are promoted.
     pub fn of(count: u64, options: RaftOptions) -> Cluster {
         let mut cluster = Cluster {
+            timing: Arc::default(),
             now: Duration::ZERO,
             nodes: BTreeMap::new(),
             wires: VecDeque::new(),
@@ -67,10 +79,24 @@ impl Cluster {
 
     pub fn found(&mut self, id: MemberId, members: Members) {
         let disk = MemoryStorage::with_seed(id);
-        let (mut log, _) = Log::open(disk.clone(), self::options()).unwrap();
+        let (mut log, _) = Log::open(self.timed(id, &disk), self::options()).unwrap();
         let memory = Raft::found(&mut log, id, members, b"").unwrap();
         let raft = Raft::start(log, memory, self.options, self.now).unwrap();
         self.nodes.insert(id, Node { disk, raft: Some(raft), state: Vec::new() });
+    }
+
+    pub fn set_sync_time(&self, id: MemberId, sync: Duration) {
+        self.timing.lock().unwrap().syncs.insert(id, sync);
+    }
+
+    fn timed(&self, id: MemberId, disk: &MemoryStorage) -> Stallable<MemoryStorage> {
+        let (timing, mut started) = (self.timing.clone(), None);
+        Stallable::new(disk.clone(), move |part, _| {
+            let Timing { now, syncs } = &*timing.lock().unwrap();
+            let Some(sync) = syncs.get(&id).filter(|_| part == Stall::Writes) else { return false };
+            started.get_or_insert(*now);
+            started.take_if(|started| *now - *started >= *sync).is_none()
+        })
     }
 
     pub fn join(&mut self, id: MemberId) {
@@ -84,7 +110,7 @@ impl Cluster {
         self.until("it votes", |cluster| cluster.raft(id).members().voters().any(|voter| voter == id));
     }
 
-    pub fn raft(&mut self, id: MemberId) -> &mut Raft<MemoryStorage> {
+    pub fn raft(&mut self, id: MemberId) -> &mut Raft<Stallable<MemoryStorage>> {
         self.nodes.get_mut(&id).unwrap().raft.as_mut().unwrap()
     }
 
@@ -101,9 +127,10 @@ impl Cluster {
 
     pub fn restart(&mut self, id: MemberId) {
         let (now, options) = (self.now, self.options);
+        let storage = self.timed(id, &self.nodes[&id].disk);
         let node = self.nodes.get_mut(&id).unwrap();
         node.raft = None;
-        let (log, recovered) = Log::open(node.disk.clone(), self::options()).unwrap();
+        let (log, recovered) = Log::open(storage, self::options()).unwrap();
         let (memory, state) = remembered(&recovered);
         node.state = state;
         drop(recovered);
@@ -113,6 +140,7 @@ impl Cluster {
     /// Time passes, and messages arrive.
     pub fn step(&mut self) {
         self.now += Duration::from_millis(5);
+        self.timing.lock().unwrap().now = self.now;
         let (now, cut) = (self.now, self.cut.clone());
         let mut arrived = std::mem::take(&mut self.wires);
         if let Some((to, takes)) = self.slow {
@@ -133,6 +161,7 @@ impl Cluster {
         for (id, node) in &mut self.nodes {
             let Some(raft) = &mut node.raft else { continue };
             raft.drive(now).unwrap();
+            raft.hand_over_if_stalled();
             // What a leader has prepared is committed by the test.
             while !raft.is_prepared() && raft.on_commit().unwrap() {
                 match raft.take_state() {

@@ -1,0 +1,135 @@
+//! Fault injection: a storage that hangs on demand. For tests, the simulation and `seriatim check`.
+
+use std::io;
+use std::os::fd::BorrowedFd;
+
+use crate::file_name::FileName;
+use crate::storage::{Buffer, FileBytes, Files, Finished, Job, Listing, LockError, SegmentWrite, Storage, Wait};
+
+/// The part of a storage that hangs.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Stall {
+    /// Writes of groups. A write that hangs has not reached the medium.
+    Writes,
+    /// Background jobs, such as preparing the next segment.
+    Jobs,
+}
+
+/// Wraps a storage. The end of a hang does not signal [`Storage::wake_fd`]: the next poll notices it.
+pub struct Stallable<S> {
+    inner: S,
+    hangs: Box<dyn FnMut(Stall, Wait) -> bool + Send>,
+    held: Option<SegmentWrite>,
+    is_blocking: bool,
+}
+
+impl<S> Stallable<S> {
+    /// `hangs` returns whether a part hangs now. For a blocking call ([`Wait::Yes`]) it is called until it returns false,
+    /// so it should pause before it returns true.
+    pub fn new(inner: S, hangs: impl FnMut(Stall, Wait) -> bool + Send + 'static) -> Stallable<S> {
+        Stallable { inner, hangs: Box::new(hangs), held: None, is_blocking: false }
+    }
+
+    /// If true, the first poll of a write that does not hang waits for it. The caller sees what a process sees that is
+    /// preempted right after each submission.
+    pub fn blocking(self, is_blocking: bool) -> Stallable<S> {
+        Stallable { is_blocking, ..self }
+    }
+
+    fn passes(&mut self, part: Stall, wait: Wait) -> bool {
+        while (self.hangs)(part, wait) {
+            if wait == Wait::No {
+                return false;
+            }
+        }
+        true
+    }
+}
+
+// A method with a default has to be forwarded too.
+#[warn(clippy::missing_trait_methods)]
+impl<S: Files> Files for Stallable<S> {
+    fn display(&self, file: FileName) -> String {
+        self.inner.display(file)
+    }
+
+    fn directory(&self) -> String {
+        self.inner.directory()
+    }
+
+    fn list(&mut self) -> io::Result<Listing> {
+        self.inner.list()
+    }
+
+    fn load(&mut self, file: FileName, bytes_max: u64) -> io::Result<FileBytes> {
+        self.inner.load(file, bytes_max)
+    }
+
+    fn head(&mut self, file: FileName, bytes: usize) -> io::Result<Vec<u8>> {
+        self.inner.head(file, bytes)
+    }
+
+    fn sync(&mut self, file: FileName) -> io::Result<()> {
+        self.inner.sync(file)
+    }
+}
+
+#[warn(clippy::missing_trait_methods)]
+impl<S: Storage> Storage for Stallable<S> {
+    fn lock(&mut self) -> Result<(), LockError> {
+        self.inner.lock()
+    }
+
+    fn create(&mut self, file: FileName, content: &[u8]) -> io::Result<()> {
+        self.inner.create(file, content)
+    }
+
+    fn random(&mut self) -> u64 {
+        self.inner.random()
+    }
+
+    fn open_writer(&mut self, count: usize, bytes: usize) -> io::Result<Vec<Buffer>> {
+        self.inner.open_writer(count, bytes)
+    }
+
+    fn is_durable(&self) -> bool {
+        self.inner.is_durable()
+    }
+
+    fn write_path(&self) -> String {
+        self.inner.write_path()
+    }
+
+    fn write(&mut self, write: SegmentWrite) {
+        match self.passes(Stall::Writes, Wait::No) {
+            true => self.inner.write(write),
+            false => self.held = Some(write),
+        }
+    }
+
+    fn written(&mut self, wait: Wait) -> Option<io::Result<Buffer>> {
+        if self.held.is_some() && !self.passes(Stall::Writes, wait) {
+            return None;
+        }
+        if let Some(write) = self.held.take() {
+            self.inner.write(write);
+        }
+        self.inner.written(if self.is_blocking { Wait::Yes } else { wait })
+    }
+
+    fn start(&mut self, job: Job) {
+        self.inner.start(job);
+    }
+
+    fn finished(&mut self, wait: Wait) -> Option<Finished> {
+        if self.passes(Stall::Jobs, wait) { self.inner.finished(wait) } else { None }
+    }
+
+    fn wake_fd(&self) -> Option<BorrowedFd<'_>> {
+        self.inner.wake_fd()
+    }
+
+    fn clear_wake(&mut self) {
+        self.inner.clear_wake();
+    }
+}
