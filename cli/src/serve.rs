@@ -1,5 +1,6 @@
 //! `seriatim serve`: a server in the foreground.
 
+mod disk_faults;
 mod membership;
 mod panics;
 pub mod reload;
@@ -26,6 +27,7 @@ use signal_hook::iterator::Signals;
 use crate::logs::LogFormat;
 use crate::open_files::raise_limit;
 use crate::output::{Outcome, OutputArgs, chain};
+use disk_faults::DiskFaultArgs;
 use membership::MemberArgs;
 use reload::Reload;
 
@@ -107,6 +109,8 @@ pub struct ServeArgs {
     /// A bug to plant, so that a check can show that it fails
     #[arg(long, value_enum, hide = true)]
     plant: Option<Plant>,
+    #[command(flatten)]
+    disk_faults: DiskFaultArgs,
 }
 
 /// What `--admin` says.
@@ -317,7 +321,8 @@ pub fn run(args: &ServeArgs) -> Outcome {
     // One connection more than there are files for would take them from the log.
     let connections_max = usize::try_from(raise_limit().saturating_sub(OTHER_FILES)).unwrap_or(usize::MAX);
     options.limits.connections_max = options.limits.connections_max.min(connections_max).max(1);
-    let server = Server::start(options).map_err(not_started)?;
+    let wrap = |storage| args.disk_faults.wrap(storage);
+    let server = Server::start_wrapped(options, &wrap).map_err(not_started)?;
     if let Some(directory) = directory.filter(|_| args.plant.is_some()) {
         fs::write(
             directory.join(PLANTED_MARK),

@@ -8,7 +8,7 @@ use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use common::Served;
+use common::{Served, until};
 use serde_json::Value;
 use seriatim_core::{BeginOptions, ChangeId, ChangeSet};
 use seriatim_kv::Table;
@@ -281,4 +281,48 @@ fn beyond_loopback_everybody_may_read_and_nobody_ends_anything() {
     let (head, body) = end(&served, &open.0.to_string(), &["Host: db.example", "x-seriatim: 1"]);
     assert!(head.starts_with("HTTP/1.1 403 "), "{head} {body}");
     assert!(send(&served, "GET /status HTTP/1.1\r\nHost: db.example\r\n\r\n").0.starts_with("HTTP/1.1 200 "));
+}
+
+/// Lets a disk hang under a commit at `leader`, and expects each server to report its alarm until the hang ends.
+fn expect_stall(leader: &Served, hang: &std::path::Path, expected: &[(&Served, &str, &str)]) {
+    let client = leader.connect();
+    let tx = client.begin(BeginOptions::default()).unwrap();
+    std::fs::write(hang, "").unwrap();
+    std::thread::scope(|scope| {
+        scope.spawn(|| tx.commit(&ChangeSet::of_writes([&b"k"[..]])).unwrap());
+        for (served, alarm, reason) in expected {
+            let (head, _) = until(reason, || Some(get(served, "/readyz")).filter(|(_, body)| body.contains(reason)));
+            assert!(head.starts_with("HTTP/1.1 503"), "{head}");
+            assert!(get(served, "/metrics").1.contains(&format!("seriatim_alarm{{name=\"{alarm}\"}} 1")));
+            assert!(get(served, "/status").1.contains(alarm));
+            assert_eq!(get(served, "/healthz").1, "ok\n", "a restart would not help");
+        }
+        assert_eq!(leader.json(&["status"]).1["alarms"][0]["name"], expected[0].1);
+        std::fs::remove_file(hang).unwrap();
+    });
+    until("ready again", || (get(leader, "/readyz").1 == "ok\n").then_some(()));
+}
+
+#[test]
+fn readyz_is_503_while_the_disk_hangs() {
+    let directory = tempfile::tempdir().unwrap();
+    let (hang, log) = (directory.path().join("hang"), directory.path().join("log"));
+    let stderr = std::fs::File::create(&log).unwrap().into();
+    let served = Served::start_telling(directory, &["--dev", "--hang-file", hang.to_str().unwrap()], stderr);
+    expect_stall(&served, &hang, &[(&served, "disk_stalled", "the disk hangs")]);
+    for words in ["the disk hangs", "the stall is over"] {
+        until(words, || std::fs::read_to_string(&log).unwrap().contains(words).then_some(()));
+    }
+}
+
+#[test]
+fn leader_and_follower_report_a_hang_that_blocks_commits() {
+    let directory = tempfile::tempdir().unwrap();
+    let hang = directory.path().join("hang");
+    let start = |more: &[&str]| Served::start(&[&["--dev", "--peers", "127.0.0.1:0"], more].concat());
+    let first = start(&["--cluster-init"]);
+    let second = start(&["--join", &first.address, "--hang-file", hang.to_str().unwrap()]);
+    until("two voters", || get(&second, "/metrics").1.contains("seriatim_voters 2").then_some(()));
+    let expected = [(&first, "replication_stalled", "replication hangs"), (&second, "disk_stalled", "the disk hangs")];
+    expect_stall(&first, &hang, &expected);
 }

@@ -44,7 +44,10 @@ impl Member {
 
 /// The first founds a cluster and leads it, the others have joined and vote.
 fn three() -> [Member; 3] {
-    let first = Member::start(&["--cluster-init"]);
+    three_around(Member::start(&["--cluster-init"]))
+}
+
+fn three_around(first: Member) -> [Member; 3] {
     let join = || Member::start(&["--join", &first.client]);
     let all = [join(), join()];
     until("three votes", || first.members().filter(|members| voters(members).count() == 3));
@@ -125,4 +128,21 @@ fn a_founder_that_is_started_to_join_says_its_rack_and_without_its_directory_fou
     let is_new = |members: &Members| voters(members).count() == 3 && voters(members).all(|line| line.id != old);
     until("the new one votes", || second.members().filter(is_new));
     assert!(matches!(client.status(tx.write_pointer()).unwrap(), Status::Committed(_)));
+}
+
+#[test]
+fn commit_completes_while_the_leaders_disk_hangs() {
+    let directory = tempfile::tempdir().unwrap();
+    let hang = directory.path().join("hang");
+    let all = three_around(Member::start(&["--cluster-init", "--hang-file", hang.to_str().unwrap()]));
+    let addresses = all.each_ref().map(|member| member.client.as_str()).join(",");
+    let client = Client::connect(addresses.as_str(), ClientOptions::default()).unwrap();
+    let tx = client.begin(BeginOptions::default()).unwrap();
+    // Makes that begin durable, so that the next leader knows it.
+    client.begin(BeginOptions::default()).unwrap().abort().unwrap();
+    std::fs::write(&hang, "").unwrap();
+    tx.commit(&changes()).unwrap();
+    client.begin(BeginOptions::default()).unwrap().commit(&changes()).unwrap();
+    let hung = all[0].members().unwrap();
+    assert_ne!(hung.leader, hung.me);
 }

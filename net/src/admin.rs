@@ -42,7 +42,9 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use prometheus_client::registry::Registry;
 use serde_json::json;
 use seriatim_core::{HotId, WritePointer};
-use seriatim_wire::{Alarm, Alarms, ListKind, ListRequest, Listed, Members, Reply as Answer, request as ask};
+use seriatim_wire::{
+    Alarm, AlarmInfo, Alarms, ListKind, ListRequest, Listed, Members, Reply as Answer, request as ask,
+};
 use tokio::sync::{Mutex, Semaphore, oneshot};
 use tokio::time::Instant;
 
@@ -356,7 +358,9 @@ impl Site {
             return health;
         }
         let alarms = Alarms(self.counts.alarms.get());
-        let in_the_way = [Alarm::DiskFull, Alarm::NoQuorum].into_iter().find(|alarm| alarms.has(*alarm));
+        let blocking =
+            [Alarm::DiskFull.into(), AlarmInfo::DISK_STALLED, Alarm::NoQuorum.into(), AlarmInfo::REPLICATION_STALLED];
+        let in_the_way = blocking.into_iter().find(|alarm| alarms.contains(*alarm));
         if let Some(alarm) = in_the_way {
             return text(StatusCode::SERVICE_UNAVAILABLE, format!("{alarm}; {}\n", alarm.next_step()));
         }

@@ -1,6 +1,9 @@
 //! Which alarms hold, found from what is counted, and a line in the log when one begins or ends.
 
-use seriatim_wire::{Alarm, Alarms};
+use std::time::Duration;
+
+use seriatim_quorum::{Activity, StallDetector};
+use seriatim_wire::{Alarm, AlarmInfo, Alarms};
 
 use crate::clock::Now;
 use crate::counts::Counts;
@@ -13,6 +16,40 @@ const PANIC_TOLD_MS: u64 = 24 * 3600 * 1000;
 const LEADERLESS_MS: u64 = 3_000;
 /// So long a transaction may be open before somebody should know: an hour.
 const OLD_MS: u64 = 3600 * 1000;
+
+/// An alarm that is active while an operation hangs or is slow.
+pub(crate) struct StallAlarm {
+    alarm: AlarmInfo,
+    detector: StallDetector,
+}
+
+impl StallAlarm {
+    /// For the writes of the local log.
+    pub(crate) fn of_disk() -> StallAlarm {
+        StallAlarm::new(AlarmInfo::DISK_STALLED)
+    }
+
+    pub(crate) fn new(alarm: AlarmInfo) -> StallAlarm {
+        StallAlarm { alarm, detector: StallDetector::default() }
+    }
+
+    /// Records a sample, and logs the start and the end of a stall.
+    pub(crate) fn sample(&mut self, activity: Activity, now: Duration) {
+        let (alarm, was_stalled) = (self.alarm, self.detector.is_stalled());
+        self.detector.sample(activity, now);
+        match (was_stalled, self.detector.is_stalled()) {
+            (false, true) => tracing::warn!(alarm = alarm.name(), "{alarm}; {}", alarm.next_step()),
+            (true, false) => tracing::warn!(alarm = alarm.name(), "the stall is over"),
+            _ => {}
+        }
+    }
+
+    /// As [`StallAlarm::sample`], and raises or clears the alarm in the server's metrics.
+    pub(crate) fn report(&mut self, activity: Activity, now: Duration, counts: &Counts) {
+        self.sample(activity, now);
+        counts.alarms.set(Alarms(counts.alarms.get()).set(self.alarm, self.detector.is_stalled()).0);
+    }
+}
 
 /// Looks which alarms hold now, notes them, and says which are new or over.
 pub(crate) fn keep(counts: &Counts, now: Now) {
@@ -34,7 +71,9 @@ pub(crate) fn keep(counts: &Counts, now: Now) {
 fn holding(counts: &Counts, wall_ms: u64) -> Alarms {
     let (until, now_s) = (counts.certificate_until_s.get(), wall_ms / 1000);
     let panicked = counts.panicked_ms.get();
-    Alarms::default()
+    // Each `StallAlarm` maintains its own bit.
+    let stalls = Alarm::ALL.into_iter().fold(Alarms(counts.alarms.get()), |rest, alarm| rest.set(alarm.into(), false));
+    stalls
         .with(Alarm::DiskFull, counts.log_shortage.get() == 1)
         .with(Alarm::NoQuorum, counts.leaderless_ms.get() > LEADERLESS_MS)
         .with(Alarm::CertificateExpired, until > 0 && until <= now_s)

@@ -35,6 +35,9 @@ const LOSSY_SYNC: Duration = Duration::from_millis(2);
 const PREDECESSOR_GONE_AFTER: Duration = Duration::from_secs(1);
 const PREDECESSOR_LOOK_EVERY: Duration = Duration::from_millis(20);
 
+/// Puts a wrapper around a storage.
+type Wrap<'a> = &'a dyn Fn(Box<dyn Storage>) -> Box<dyn Storage>;
+
 /// Where a server keeps its log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum StorageKind {
@@ -177,16 +180,23 @@ impl Server {
     /// # Errors
     /// See [`StartError`].
     pub fn start(options: ServerOptions) -> Result<Server, StartError> {
-        outlasting_a_dying_server(|| Server::try_start(options.clone()))
+        Server::start_wrapped(options, &|storage| storage)
     }
 
-    fn try_start(options: ServerOptions) -> Result<Server, StartError> {
+    /// Like [`Server::start`], with a wrapper around the storage: for fault injection.
+    #[doc(hidden)]
+    pub fn start_wrapped(options: ServerOptions, wrap: Wrap<'_>) -> Result<Server, StartError> {
+        outlasting_a_dying_server(|| Server::try_start(options.clone(), wrap))
+    }
+
+    fn try_start(options: ServerOptions, wrap: Wrap<'_>) -> Result<Server, StartError> {
         let storage: Box<dyn Storage> = match options.storage.clone() {
             StorageKind::Disk(directory) => Box::new(DiskStorage::new(directory, DiskOptions::default())),
             // Each holds a store of its own, in a run of its own, as on disks: clients and other members tell them apart by that.
             StorageKind::Memory => Box::new(MemoryStorage::with_seed(u64::from_le_bytes(random()))),
             StorageKind::Lossy(directory) => Box::new(DiskStorage::lossy(directory, LOSSY_SYNC)),
         };
+        let storage = wrap(storage);
         match options.plant {
             Planted::Nothing => Server::planted::<Honest>(storage, options),
             named => {

@@ -39,6 +39,27 @@ groups:
             New work is refused; what was acknowledged is safe. Free space on the disk of the data directory, but delete nothing
             in that directory. The server goes on by itself.
 
+      # On an idle server with a slow disk the alarm ends between two writes, hence the window.
+      - alert: SeriatimDiskStalled
+        expr: max_over_time(seriatim_alarm{name="disk_stalled"}[30s]) == 1
+        for: 45s
+        labels: {severity: critical}
+        annotations:
+          summary: "The disk of {{ $labels.instance }} hangs or is slow"
+          description: >-
+            Writes to the log take a second or more. A standalone server commits no faster than that; a cluster goes on without
+            this member while the others are a quorum. Check the disk of the data directory (`iostat -x 1`, `dmesg`).
+
+      - alert: SeriatimReplicationStalled
+        expr: max_over_time(seriatim_alarm{name="replication_stalled"}[30s]) == 1
+        for: 45s
+        labels: {severity: critical}
+        annotations:
+          summary: "Commits at {{ $labels.instance }} wait for the other members"
+          description: >-
+            The leader waits a second or more for a quorum. `seriatim cluster status` shows which members are behind: check
+            their disks and the network.
+
       - alert: SeriatimCertificateExpired
         expr: >-
           seriatim_certificate_expiry_timestamp_seconds - time()

@@ -79,6 +79,20 @@ tests:
             value: 1
       - {expr: ALERTS, eval_time: 4m, exp_samples: []}
 
+  - name: a disk that hangs, a leader that waits for it, and a disk that stalls once
+    interval: 15s
+    input_series:
+      - {series: 'seriatim_alarm{instance="a", name="disk_stalled"}', values: 0 1x8 0x20}
+      - {series: 'seriatim_alarm{instance="b", name="replication_stalled"}', values: 0 1x8 0x20}
+      - {series: 'seriatim_alarm{instance="c", name="disk_stalled"}', values: 0 1 0x28}
+    promql_expr_test:
+      - expr: count by (alertname, instance) (count_over_time(ALERTS{alertstate="firing"}[5m]))
+        eval_time: 4m
+        exp_samples:
+          - {labels: '{alertname="SeriatimDiskStalled", instance="a"}', value: 1}
+          - {labels: '{alertname="SeriatimReplicationStalled", instance="b"}', value: 1}
+      - {expr: ALERTS, eval_time: 4m, exp_samples: []}
+
   - name: syncs of 30 ms for ten minutes, and a disk that stumbles for one
     interval: 15s
     input_series:

@@ -89,6 +89,66 @@ impl fmt::Display for Alarm {
     }
 }
 
+/// The description of any alarm. [`Alarm`] is a closed set that programs match exhaustively, so further alarms are constants
+/// of this type.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
+pub struct AlarmInfo {
+    bit: u8,
+    name: &'static str,
+    what: &'static str,
+    next_step: &'static str,
+}
+
+impl AlarmInfo {
+    /// A write to the log, or the wait for its next segment, takes a second or more.
+    pub const DISK_STALLED: AlarmInfo = AlarmInfo {
+        bit: 7,
+        name: "disk_stalled",
+        what: "the disk hangs or is slow: writes to the log take a second or more",
+        next_step: "check the disk of the data directory (`iostat -x 1`, `dmesg`); no restart is needed once it recovers",
+    };
+
+    /// The leader waits a second or more for a quorum to acknowledge an entry.
+    pub const REPLICATION_STALLED: AlarmInfo = AlarmInfo {
+        bit: 8,
+        name: "replication_stalled",
+        what: "replication hangs or is slow: commits wait a second or more for the other members",
+        next_step: "`seriatim cluster status` shows which members are behind: check their disks and the network",
+    };
+
+    /// Every alarm, the most urgent first.
+    pub fn all() -> impl Iterator<Item = AlarmInfo> {
+        [AlarmInfo::DISK_STALLED, AlarmInfo::REPLICATION_STALLED].into_iter().chain(Alarm::ALL.map(AlarmInfo::from))
+    }
+
+    /// The name in metrics.
+    pub fn name(self) -> &'static str {
+        self.name
+    }
+
+    /// The condition, in words.
+    pub fn what(self) -> &'static str {
+        self.what
+    }
+
+    /// The operator's next step.
+    pub fn next_step(self) -> &'static str {
+        self.next_step
+    }
+}
+
+impl From<Alarm> for AlarmInfo {
+    fn from(alarm: Alarm) -> AlarmInfo {
+        AlarmInfo { bit: alarm as u8, name: alarm.name(), what: alarm.what(), next_step: alarm.next_step() }
+    }
+}
+
+impl fmt::Display for AlarmInfo {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.what)
+    }
+}
+
 /// Those that hold at one moment.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
 pub struct Alarms(pub u64);
@@ -104,7 +164,22 @@ impl Alarms {
         self.0 >> alarm as u8 & 1 == 1
     }
 
-    /// The most urgent first. Those that this version does not know are left out.
+    /// The same set with this alarm raised or cleared.
+    pub fn set(self, alarm: AlarmInfo, is_active: bool) -> Alarms {
+        Alarms(self.0 & !(1 << alarm.bit) | u64::from(is_active) << alarm.bit)
+    }
+
+    /// True if the alarm is active.
+    pub fn contains(self, alarm: AlarmInfo) -> bool {
+        self.0 >> alarm.bit & 1 == 1
+    }
+
+    /// All active alarms that this version knows, the most urgent first.
+    pub fn active(self) -> impl Iterator<Item = AlarmInfo> {
+        AlarmInfo::all().filter(move |alarm| self.contains(*alarm))
+    }
+
+    /// The active alarms that are an [`Alarm`], the most urgent first. [`Alarms::active`] has the others too.
     pub fn iter(self) -> impl Iterator<Item = Alarm> {
         Alarm::ALL.into_iter().filter(move |alarm| self.has(*alarm))
     }
@@ -121,6 +196,10 @@ mod tests {
             assert_eq!((alarm as usize, alone.0), (place, 1 << place));
             assert_eq!(alone.iter().collect::<Vec<_>>(), [alarm]);
             assert!(Alarm::ALL[..place].iter().all(|other| other.name() != alarm.name()));
+        }
+        for alarm in AlarmInfo::all() {
+            let alone = Alarms::default().set(alarm, true);
+            assert_eq!((alone.active().collect(), alone.set(alarm, false)), (vec![alarm], Alarms(0)));
         }
         assert_eq!(Alarms(1 << 63).iter().count(), 0);
         assert_eq!(Alarms::default().with(Alarm::Panicked, false), Alarms(0));

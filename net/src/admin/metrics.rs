@@ -11,7 +11,7 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
 
-use seriatim_wire::{Alarm, Alarms};
+use seriatim_wire::{AlarmInfo, Alarms};
 
 use crate::clock::{Clock, SystemClock};
 use crate::counts::{Counts, Histogram, REFUSALS};
@@ -138,8 +138,9 @@ impl Collector for Told {
 
         let (help, alarms) = ("1 while somebody has to look after this, else 0", Alarms(counts.alarms.get()));
         let mut family = out.encode_descriptor("alarm", help, None, MetricType::Gauge)?;
-        for alarm in Alarm::ALL {
-            ConstGauge::new(u64::from(alarms.has(alarm))).encode(family.encode_family(&[("name", alarm.name())])?)?;
+        for alarm in AlarmInfo::all() {
+            ConstGauge::new(u64::from(alarms.contains(alarm)))
+                .encode(family.encode_family(&[("name", alarm.name())])?)?;
         }
 
         let begins = "From reading requests to begin to sending their answers";

@@ -5,7 +5,7 @@
 
 use serde_json::{Value, json};
 use seriatim_core::{Status, WritePointer};
-use seriatim_wire::{Alarms, Listed, Members};
+use seriatim_wire::{AlarmInfo, Alarms, Listed, Members};
 
 use crate::counts::{Counts, Histogram, REFUSALS};
 
@@ -21,8 +21,7 @@ pub(super) struct About {
 
 /// All of it. `members` is what the pipeline says of the cluster, if there is one.
 pub(super) fn status(about: &About, counts: &Counts, uptime_ms: u64, wall_ms: u64, members: Option<&Members>) -> Value {
-    let alarm =
-        |alarm: seriatim_wire::Alarm| json!({ "name": alarm.name(), "what": alarm.what(), "next": alarm.next_step() });
+    let alarm = |alarm: AlarmInfo| json!({ "name": alarm.name(), "what": alarm.what(), "next": alarm.next_step() });
     let refused: serde_json::Map<_, _> = REFUSALS
         .iter()
         .zip(&counts.refused)
@@ -38,7 +37,7 @@ pub(super) fn status(about: &About, counts: &Counts, uptime_ms: u64, wall_ms: u6
         "storage": about.storage,
         "durable": about.durable,
         "asks_for_tokens": about.asks_for_tokens,
-        "alarms": Alarms(counts.alarms.get()).iter().map(alarm).collect::<Vec<_>>(),
+        "alarms": Alarms(counts.alarms.get()).active().map(alarm).collect::<Vec<_>>(),
         "counters": {
             "begun": counts.begun.get(),
             "refused_begins": counts.begins_refused.get(),

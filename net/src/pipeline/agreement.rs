@@ -18,10 +18,12 @@ use seriatim_quorum::raft::{
 };
 use seriatim_wal::Storage;
 use seriatim_wire::{
-    ErrorCode, ErrorReply, Frame, MemberLine, MemberRole, Members, MembersChange, MembersRefusal, Op, Request, reply,
+    AlarmInfo, ErrorCode, ErrorReply, Frame, MemberLine, MemberRole, Members, MembersChange, MembersRefusal, Op,
+    Request, reply,
 };
 
 use super::Pipeline;
+use crate::alarms::StallAlarm;
 use crate::clock::{Clock, START_AHEAD_MS_MAX};
 use crate::cluster::Birth;
 use crate::connection::{Connection, Phase};
@@ -61,6 +63,7 @@ pub(super) struct Agreement {
     changes: Vec<Asked>,
     /// When a leader without room tries again to have another one lead.
     steps_aside_at: Duration,
+    replication: StallAlarm,
 }
 
 enum Role {
@@ -121,6 +124,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             in_doubt: Vec::new(),
             changes: Vec::new(),
             steps_aside_at: Duration::ZERO,
+            replication: StallAlarm::new(AlarmInfo::REPLICATION_STALLED),
         }));
         Ok(())
     }
@@ -163,6 +167,12 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             member.receive(from, &message, now);
         }
         member.drive(now)?;
+        let waited = member.write_pending_for();
+        if !P::stall_ignored(waited)
+            && let Some(to) = member.hand_over_if_stalled()
+        {
+            tracing::warn!(ms = waited.as_millis() as u64, "the leader's disk is stalled: handing over to member {to}");
+        }
         match (&agreement.role, member.standing()) {
             (Role::Leads(token), Standing::Leads(same)) if *token == same => self.step_aside(agreement),
             (Role::Leads(_), _) => self.stand_down(agreement)?,
@@ -398,6 +408,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         let since = agreement.leaderless_since.filter(|_| !has_leader).unwrap_or(now);
         agreement.leaderless_since = Some(since);
         counts.leaderless_ms.set(now.saturating_sub(since).as_millis() as u64);
+        agreement.replication.report(member.replication(), now, counts);
         counts.token.set(member.epoch().0);
         counts.voters.set(voters.len() as u64);
         counts.voters_heard.set(voters.iter().filter(is_heard).count() as u64);

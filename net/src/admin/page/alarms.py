@@ -3,9 +3,9 @@
 
     alarms.py --seriatim target/debug/seriatim
 
-Starts servers that panic, that run out of disk, that have lost the others of their cluster, and whose certificate has expired,
-and looks for each in a real Chromium as well. The full disk takes root and a loop device; without them it is left out, and that
-is said.
+Starts servers that panic, whose disk is full or hangs, that have lost the others of their cluster, and whose certificate has
+expired, and looks for each in a real Chromium as well. The full disk takes root and a loop device; without them it is left out,
+and that is said.
 """
 
 from __future__ import annotations
@@ -131,6 +131,13 @@ def lost_quorum(binary: str, directory: Path, stack: ExitStack) -> Server:
     return first
 
 
+def hung_disk(binary: str, directory: Path, stack: ExitStack) -> Server:
+    server = Server(binary, directory, "hung", "--dev", "--hang-file", str(directory / "hang"))
+    # The next write is the renewal of the pointer window, a second after the start.
+    (directory / "hang").touch()
+    return server
+
+
 def certificate(binary: str, directory: Path, stack: ExitStack) -> Server:
     files = ["--tls-cert", str(CERTIFICATES / "expired.pem"), "--tls-key", str(CERTIFICATES / "key.pem")]
     return Server(binary, directory, "certificate", *files)
@@ -141,6 +148,7 @@ def main() -> int:
     parser.add_argument("--seriatim", required=True, help="the program")
     binary = str(Path(parser.parse_args().seriatim).resolve())
     cases = {"panicked": panic, "certificate_expired": certificate, "no_quorum": lost_quorum, "disk_full": full_disk}
+    cases["disk_stalled"] = hung_disk
     if os.geteuid() != 0:
         print("left out: a full disk takes root")
         del cases["disk_full"]
