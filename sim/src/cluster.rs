@@ -15,15 +15,18 @@
 //! was asked for later, whichever member gives it.
 //!
 //! At first anything may fail. Then the faults are over, and everybody has to finish within a bound of virtual time.
+//! Every run founds, grows and shrinks its cluster (`lifecycle.rs`) and ends with a disk that hangs or is slow (`stalls.rs`).
 
 mod clients;
 mod clock;
 mod knobs;
 mod ledger;
+mod lifecycle;
 mod mishaps;
 mod operator;
 mod place;
 mod post;
+mod stalls;
 mod wires;
 
 use rustc_hash::FxHashMap;
@@ -39,6 +42,7 @@ use crate::world::{Outcome, Phase, RunOptions};
 use clients::Client;
 use knobs::Knobs;
 use ledger::Ledger;
+use lifecycle::{Lifecycle, REDUNDANT};
 use mishaps::Paths;
 use place::Place;
 use wires::Wire;
@@ -91,6 +95,11 @@ struct Cluster {
     probes: Probes,
     trace: Trace,
     phase: Phase,
+    lifecycle: Lifecycle,
+    /// Clients keep committing although the faults are over.
+    has_load: bool,
+    /// The time of the last change of leader, or the end of the last fault if that is later.
+    disturbed_to_us: u64,
     /// A member that is well may be on its way out.
     is_removing: bool,
     starts: u64,
@@ -124,8 +133,11 @@ impl Cluster {
         let mut rng = fastrand::Rng::with_seed(seed);
         let knobs = Knobs::draw(&mut rng, options);
         let clock = SimClock::new();
-        let places = (0..options.nodes).map(|place| Place::new(place, &mut rng, &knobs)).collect();
+        let places = (0..options.nodes.max(REDUNDANT)).map(|place| Place::new(place, &mut rng, &knobs)).collect();
         Cluster {
+            lifecycle: Lifecycle::draw(&mut rng, &knobs, options.nodes, clock.now_us()),
+            has_load: false,
+            disturbed_to_us: 0,
             clients: Vec::new(),
             rng,
             queue: Queue::default(),
@@ -178,14 +190,31 @@ impl Cluster {
             self.step()?;
         }
         self.heal();
-        let until = self.now() + LIVENESS_US;
-        while !self.is_finished() {
+        self.run_until(law::LIVE, "unfinished", LIVENESS_US, Cluster::is_finished)?;
+        self.check_stalls()?;
+        self.run_until(law::LIVE, "unfinished", LIVENESS_US, Cluster::is_finished)?;
+        self.judge_end()
+    }
+
+    /// Runs until the condition holds. The invariant `law` is violated if that takes longer than `within_us`.
+    fn run_until(
+        &mut self,
+        law: &'static str,
+        failure: &str,
+        within_us: u64,
+        is_done: impl Fn(&Cluster) -> bool,
+    ) -> Judged {
+        let until = self.now() + within_us;
+        while !is_done(self) {
             self.step()?;
             if self.now() > until {
-                return broken(law::LIVE, self.describe_unfinished());
+                return broken(
+                    law,
+                    format!("{failure} after {} ms; {}", within_us / 1_000, self.describe_unfinished()),
+                );
             }
         }
-        self.judge_end()
+        Ok(())
     }
 
     fn step(&mut self) -> Judged {
@@ -194,6 +223,7 @@ impl Cluster {
         };
         self.clock.pass_to(at);
         self.steps += 1;
+        self.advance_lifecycle();
         match event {
             Event::Turn { place, life } => self.turn(place, life, at),
             Event::Start { place } => self.start(place),
@@ -226,7 +256,14 @@ impl Cluster {
             return false;
         }
         let Some(leader) = self.leader() else { return false };
-        self.is_complete() && self.places.iter().all(|place| place.seen == self.places[leader].seen)
+        self.lifecycle.is_over()
+            && self.is_complete()
+            && self.member_places().all(|place| place.seen == self.places[leader].seen)
+    }
+
+    /// The places whose servers belong to the cluster. The others wait to be added.
+    fn member_places(&self) -> impl Iterator<Item = &Place> {
+        self.places.iter().filter(|place| self.members.1.get(place.id).is_some())
     }
 
     fn describe_unfinished(&self) -> String {
@@ -238,7 +275,7 @@ impl Cluster {
 
     /// Every member knows what became of every commit that was acknowledged.
     fn judge_end(&mut self) -> Judged {
-        for place in &self.places {
+        for place in self.member_places() {
             let Some((_, published, _)) = place.inspect() else { continue };
             self.ledger.judge_end(place.name, published)?;
         }

@@ -30,3 +30,6 @@ pub(crate) const TIMES: &str = "commit times do not go back";
 pub(crate) const NUMBERS: &str = "commit numbers have no holes";
 pub(crate) const GOES_ON: &str = "a member ends for its disk's sake alone";
 pub(crate) const RESTS: &str = "who has nothing to do rests";
+pub(crate) const STALL_SURVIVED: &str = "the cluster serves while a quorum can write";
+pub(crate) const STALL_REPORTED: &str = "a member reports a stalled disk while it is stalled";
+pub(crate) const STABLE_LEADER: &str = "leadership moves only to a quicker disk";

@@ -32,7 +32,8 @@ struct Arguments {
     /// Throw broken frames at the server instead, until so many were answered, in runs of 100 000
     #[arg(long, value_name = "N", conflicts_with_all = ["seeds", "events", "plant"])]
     frames: Option<u64>,
-    /// Run a cluster of so many members in place of a single server
+    /// Run a cluster of so many members in place of a single server. Each run starts with one member, grows to at least
+    /// three and shrinks
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=7), conflicts_with = "frames")]
     nodes: Option<u8>,
     /// Runs at once [default: one for each processor]

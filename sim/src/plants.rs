@@ -5,6 +5,7 @@
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
+use std::time::Duration;
 
 use seriatim_core::{Begun, Snapshot, WritePointer};
 use seriatim_net::{BatchPlant, Plant};
@@ -74,6 +75,10 @@ CLUSTER_PLANTS {
     OldLook, "old-look": "a leader goes by the clock as it was when its turn began",
     LeaseIgnored, "lease-ignored": "a leader answers whether it has a lease or not",
     FollowerAnswers, "follower-answers": "a member answers for itself whoever leads",
+    FollowerPublishes, "follower-publishes": "a member that is taking over publishes its mark as if it served, and ticks",
+    HungLeaderStays, "hung-leader-stays": "a leader whose disk hangs never hands over",
+    SlowLeaderStays, "slow-leader-stays": "a leader hands over when its disk hangs, but not when each sync takes 2 s",
+    WindowFixed, "window-fixed": "the pointer window stays at 2 s however long a sync takes",
 }
 }
 
@@ -303,6 +308,24 @@ impl Plant for Planted {
 
     fn lease_ignored() -> bool {
         is_planted(PlantName::LeaseIgnored)
+    }
+
+    fn shadow_replay() -> bool {
+        true
+    }
+
+    fn follower_publishes() -> bool {
+        is_planted(PlantName::FollowerPublishes)
+    }
+
+    fn stall_ignored(waited: Duration) -> bool {
+        // Longer than any write of a slow disk, even by a fast clock.
+        let hangs = waited > Duration::from_millis(2_700);
+        is_planted(PlantName::HungLeaderStays) || (is_planted(PlantName::SlowLeaderStays) && !hangs)
+    }
+
+    fn window_fixed() -> bool {
+        is_planted(PlantName::WindowFixed)
     }
 
     fn follower_answers() -> bool {

@@ -21,6 +21,27 @@ fn so_do_five() {
 }
 
 #[test]
+fn one_and_two_members_keep_every_invariant() {
+    assert_all_is_well(&campaign(1, 8, 1));
+    assert_all_is_well(&campaign(1, 8, 2));
+}
+
+#[test]
+fn injected_founder_and_disk_stall_bugs_are_found() {
+    for (plant, nodes, symptom) in [
+        (PlantName::FollowerPublishes, 1, "pointers"),
+        (PlantName::HungLeaderStays, 3, "no other member serves"),
+        (PlantName::SlowLeaderStays, 3, "no other member serves"),
+        (PlantName::WindowFixed, 1, "no new transaction commits"),
+    ] {
+        let mut campaign = campaign(1, 200, nodes);
+        (campaign.run.plant, campaign.run.events) = (Some(plant), 100);
+        let found = campaign.run().failure.and_then(|failure| failure.violation);
+        assert!(found.as_ref().is_some_and(|found| found.text.contains(symptom)), "{plant:?}: {found:?}");
+    }
+}
+
+#[test]
 fn a_seed_is_one_run() {
     assert_all_is_well(&Campaign { twice: true, ..campaign(1_000, 1, 3) });
 }

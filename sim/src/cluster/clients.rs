@@ -171,9 +171,15 @@ impl Cluster {
         let me = &mut self.clients[client];
         me.target = (me.target + 1) % places;
         me.failures += 1;
-        let pause_us = 5_000u64 << me.failures.min(if me.is_writer() { 2 } else { 5 });
+        let pause_us = 5_000u64 << me.failures.min(if me.is_writer() && self.phase == Phase::Safety { 2 } else { 5 });
         let delay_us = self.rng.u64(pause_us / 2..=pause_us);
         self.connect_later(client, delay_us);
+    }
+
+    /// A client without a connection tries this member at once.
+    pub fn connect_to(&mut self, client: usize, place: usize) -> Judged {
+        self.clients[client].target = place;
+        self.connect(client, self.clients[client].attempt)
     }
 
     pub fn connect(&mut self, client: usize, attempt: u64) -> Judged {
@@ -197,7 +203,13 @@ impl Cluster {
 
     /// A client does nothing for a while.
     pub fn rest(&mut self, client: usize) {
-        let pause = if self.clients[client].is_operator { self.knobs.manage_us } else { self.knobs.think_us };
+        let is_operator = self.clients[client].is_operator;
+        let pause = match is_operator {
+            // A resize takes many orders, and is to happen while the faults last.
+            true if !self.is_complete() && !self.once_in(8) => (1_000, 200_000),
+            true => self.knobs.manage_us,
+            false => self.knobs.think_us,
+        };
         let at = self.within(pause);
         self.clients[client].step += 1;
         let step = self.clients[client].step;
@@ -259,7 +271,7 @@ impl Cluster {
                 self.clients[client].tx = None;
                 Call::Snapshot
             }
-            None if is_over && me.has_finished => return Ok(()),
+            None if is_over && me.has_finished && !self.has_load => return Ok(()),
             None if is_over || dice < 60 => Call::Begin,
             None if dice < 75 => Call::Snapshot,
             None if dice < 85 => Call::Stamps(self.rng.u64(1..5)),

@@ -18,6 +18,8 @@ pub(super) struct Knobs {
     pub options: Options,
     pub limits: ServerLimits,
     pub manners: Manners,
+    /// Of 256: how often the writes of a turn complete within that turn.
+    pub instant_writes: u8,
     /// Beside the operator.
     pub clients: usize,
     pub keys: u8,
@@ -79,6 +81,10 @@ pub(super) enum Mishap {
     Cut,
     /// A directory is lost for good.
     Lose,
+    /// The writes or the background jobs of a disk hang for seconds.
+    Hang,
+    /// Each write of a disk takes about 2 s, for a while.
+    Slow,
 }
 
 impl Knobs {
@@ -124,6 +130,7 @@ impl Knobs {
                 capacity_bytes: u64::MAX,
                 same_boot: false,
             },
+            instant_writes: [4, 32, 128][rng.usize(..3)],
             clients: rng.usize(2..=7),
             keys: rng.u8(2..=8),
             turn_us: if rng.bool() { (1, 50) } else { (20, 2_000) },
@@ -163,6 +170,8 @@ fn draw_mishaps(rng: &mut fastrand::Rng) -> Vec<(Mishap, u32)> {
         (Mishap::Image, 5),
         (Mishap::Cut, 5),
         (Mishap::Lose, 1),
+        (Mishap::Hang, 2),
+        (Mishap::Slow, 1),
     ];
     weigh(rng, usual)
 }

@@ -1,7 +1,10 @@
 //! What goes wrong between and in the members, and when it is over.
 
+use seriatim_wal::Stall;
+
 use super::clients::Client;
 use super::knobs::Mishap;
+use super::lifecycle::REDUNDANT;
 use super::{Cluster, Event};
 use crate::disk::lock;
 use crate::knobs::pick;
@@ -84,6 +87,12 @@ impl Cluster {
                 lock(&self.places[place].disk).manners.stalled_to_us = to_us;
                 self.probes.hit_if(leads, Probe::LeaderStalled);
             }
+            Mishap::Hang => {
+                let part = if self.once_in(3) { Stall::Jobs } else { Stall::Writes };
+                let to_us = self.within((800_000, 4_000_000));
+                self.places[place].stalls.hang(part, to_us);
+            }
+            Mishap::Slow => self.places[place].stalls.slow_to_us = self.within((100_000, 5_000_000)),
             Mishap::Fill => {
                 self.places[place].full_to_us = now + self.rng.u64(10_000..2_000_000);
                 let mut disk = lock(&self.places[place].disk);
@@ -109,8 +118,9 @@ impl Cluster {
                 }
             }
             Mishap::Lose => {
-                // One at a time: with two directories what a majority had may be gone.
-                if self.is_complete() && !self.is_removing {
+                // One at a time: with two directories what a majority had may be gone. With fewer than three voters one
+                // directory is already part of every majority, and only `cluster recover` or a backup helps.
+                if self.lifecycle.size >= REDUNDANT && self.is_complete() && !self.is_removing {
                     self.wipe(place);
                     self.probes.hit(Probe::DirectoryLost);
                 }
@@ -216,6 +226,7 @@ impl Cluster {
     pub fn heal(&mut self) {
         self.note("healed", &[]);
         self.phase = Phase::Liveness;
+        self.disturbed_to_us = self.now();
         self.paths = Default::default();
         self.knobs.wanders_in = 1_000;
         (self.knobs.lost, self.knobs.slow, self.knobs.doubled) = (0, 0, 0);
@@ -223,7 +234,9 @@ impl Cluster {
         self.knobs.call_us = self.knobs.call_us.max(2_000_000);
         self.empty_disks(u64::MAX);
         for place in &mut self.places {
+            place.stalls.end();
             let mut disk = lock(&place.disk);
+            self.disturbed_to_us = self.disturbed_to_us.max(disk.next_us().unwrap_or(0)).max(place.busy_to_us);
             disk.manners.fails_next = false;
             disk.manners.stalled_to_us = 0;
             disk.manners.write_us = (50, 500);

@@ -36,11 +36,11 @@ impl Order {
 }
 
 impl Cluster {
-    /// Whether the members that are there, and they alone, vote.
+    /// Whether the cluster has the planned size, and all its members vote and have their directories.
     pub fn is_complete(&self) -> bool {
         let (_, members) = &self.members;
-        let votes = |place: &Place| members.get(place.id).is_some_and(|member| member.votes);
-        members.iter().count() == self.places.len() && self.places.iter().all(votes)
+        let votes = |place: &&Place| members.get(place.id).is_some_and(|member| member.votes);
+        members.iter().count() == self.lifecycle.size && self.places.iter().filter(votes).count() == self.lifecycle.size
     }
 
     /// What is to be done next, if anything.
@@ -67,16 +67,18 @@ impl Cluster {
         let lost = known.iter().find(|member| !is_here(member.id)).map(|member| Order::Remove(member.id));
         let learner = known.iter().find(|member| !member.votes).map(|member| Order::Promote(member.id));
         let stranger = self.places.iter().find(|place| place.id != 0 && known.get(place.id).is_none());
-        let added = stranger.map(|place| Order::Add(place.id, place.name));
+        let present = self.member_places().count();
+        let added = stranger.filter(|_| present < self.lifecycle.size).map(|place| Order::Add(place.id, place.name));
         let is_hasty = self.rng.u8(..6) == 0;
         // Who is hasty takes in the new member before the old one of the same address is out.
         let needed = if is_hasty { added.or(lost).or(learner) } else { lost.or(learner).or(added) };
-        if needed.is_some() || self.phase == Phase::Liveness {
+        let shrinks = present > self.lifecycle.size;
+        if needed.is_some() || (self.phase == Phase::Liveness && !shrinks) {
             return needed;
         }
         let voters: Vec<_> = known.voters().collect();
         let id = voters[self.rng.usize(..voters.len())];
-        match self.rng.u8(..8) {
+        match if shrinks { 0 } else { self.rng.u8(..8) } {
             0..=1 => {
                 self.probes.hit_if(id == self.places[leader].id, Probe::LeaderRemoved);
                 self.is_removing = true;

@@ -6,12 +6,13 @@ use seriatim_core::Published;
 use seriatim_net::{Birth, MemberId, Pipeline, StartError};
 use seriatim_quorum::Token;
 use seriatim_quorum::raft::{PROMISE, Raft};
-use seriatim_wal::OpenError;
+use seriatim_wal::{OpenError, Stallable};
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::clock::MemberClock;
 use super::knobs::Knobs;
 use super::post::Post;
+use super::stalls::Stalls;
 use super::{Cluster, Event};
 use crate::disk::{Disk, SimStorage, Torn, lock};
 use crate::law;
@@ -33,6 +34,7 @@ pub(super) struct Place {
     /// Its number.
     pub name: usize,
     pub disk: Arc<Mutex<Disk>>,
+    pub stalls: Stalls,
     pub clock: MemberClock,
     pub server: Option<Server>,
     /// Counts runs of the server.
@@ -46,7 +48,7 @@ pub(super) struct Place {
     /// When its next turn is; later ones that are in the queue do not count.
     next_turn_us: u64,
     /// It has no turn before this time.
-    busy_to_us: u64,
+    pub busy_to_us: u64,
     /// It stands still after so many looks at its clock.
     sleeps: Option<u64>,
     /// It is being stopped.
@@ -65,7 +67,7 @@ pub(super) struct Place {
 
 /// A run of the server.
 pub(super) struct Server {
-    pub pipeline: Pipeline<SimNetwork, MemberClock, SimStorage, Planted>,
+    pub pipeline: Pipeline<SimNetwork, MemberClock, Stallable<SimStorage>, Planted>,
     pub post: Post,
 }
 
@@ -78,6 +80,7 @@ impl Place {
             name,
             disk: Arc::new(Mutex::new(disk)),
             clock,
+            stalls: Stalls::default(),
             server: None,
             life: 0,
             id: 0,
@@ -97,7 +100,7 @@ impl Place {
     }
 
     /// The member as the quorum knows it, its published state, and the token under which it serves.
-    pub fn inspect(&self) -> Option<(&Raft<SimStorage>, &Published, Option<Token>)> {
+    pub fn inspect(&self) -> Option<(&Raft<Stallable<SimStorage>>, &Published, Option<Token>)> {
         self.server.as_ref()?.pipeline.inspect_member()
     }
 
@@ -140,7 +143,7 @@ impl Cluster {
             cluster.birth = member.birth;
             (cluster.clients, cluster.peers) = Place::addresses(place);
         }
-        let storage = SimStorage::new(member.disk.clone());
+        let storage = member.storage();
         let started = Pipeline::start(network, member.clock.clone(), storage, &options, self.knobs.limits.clone());
         let (mut pipeline, report) = match started {
             Ok(started) => started,
@@ -222,17 +225,23 @@ impl Cluster {
     }
 
     pub fn turn(&mut self, place: usize, life: u64, at: u64) -> Judged {
+        if (self.places[place].life, self.places[place].next_turn_us) != (life, at) {
+            return Ok(());
+        }
+        self.choose_write_time(place);
+        self.connect_during_election(place)?;
         // Who tries to reach a process that is gone is told so.
         let away = self.places.iter().filter(|other| other.server.is_none()).map(|other| other.id).collect();
         let member = &mut self.places[place];
-        let is_due = member.life == life && member.next_turn_us == at;
-        let Some(server) = member.server.as_mut().filter(|_| is_due) else { return Ok(()) };
+        let Some(server) = member.server.as_mut() else { return Ok(()) };
         member.next_turn_us = u64::MAX;
         server.post.set_away(away);
         match member.sleeps.take() {
             Some(looks) => member.clock.sleep_after(looks, at),
             None => member.clock.lived().pass_to(at),
         }
+        // Jobs end even while their results are held back; one that stayed due would cause a turn each µs.
+        lock(&member.disk).pass();
         let is_over = if member.is_stopping { server.pipeline.leave() } else { server.pipeline.turn().map(|()| false) };
         // What it sends leaves when it has come so far.
         member.clock.sleep_after(0, 0);
@@ -308,6 +317,7 @@ impl Cluster {
         let member = &mut self.places[place];
         (member.seen, member.leads) = (applied.max(member.seen), token);
         if is_new {
+            self.disturbed_to_us = self.disturbed_to_us.max(self.now());
             self.note(
                 "leads",
                 &[("place", place as u64), ("token", token.map_or(0, |token| token.0)), ("epoch", epoch)],

@@ -1,0 +1,192 @@
+//! Disks that hang or are slow, and the liveness that the cluster owes meanwhile.
+//!
+//! Such disks are among the random faults, where only safety can be checked. In addition each run ends with one scenario
+//! in which nothing else fails and the disk does not recover until the cluster has reacted.
+
+use std::sync::{Arc, Mutex, PoisonError};
+
+use seriatim_quorum::raft::Standing;
+use seriatim_wal::{Stall, Stallable, Wait};
+use seriatim_wire::{AlarmInfo, Alarms};
+
+use super::ledger::Told;
+use super::lifecycle::REDUNDANT;
+use super::place::Place;
+use super::{Cluster, LIVENESS_US};
+use crate::disk::{SimStorage, lock};
+use crate::law;
+use crate::verdict::{Judged, hold};
+
+/// Duration of a write to a slow disk.
+const SLOW_US: (u64, u64) = (1_800_000, 2_400_000);
+/// Limit from the start of a stall until another member serves, and again until a new transaction has committed.
+const REACTION_US: u64 = 4_000_000;
+/// Time after which the pointer window from before the disks became slow is used up.
+const WINDOW_USED_US: u64 = 6_000_000;
+
+/// The stalls of one disk. Times are in µs.
+#[derive(Default)]
+pub(super) struct Stalls {
+    /// The part that hangs, and until when. Shared with the storage.
+    hang: Arc<Mutex<Option<(Stall, u64)>>>,
+    pub slow_to_us: u64,
+}
+
+impl Stalls {
+    pub fn hang(&self, part: Stall, to_us: u64) {
+        *self.hang.lock().unwrap_or_else(PoisonError::into_inner) = Some((part, to_us));
+    }
+
+    pub fn end(&mut self) {
+        self.hang(Stall::Writes, 0);
+        self.slow_to_us = 0;
+    }
+}
+
+impl Place {
+    /// The storage for a new process. Its blocking calls pass: no other event could end the hang during one.
+    pub fn storage(&self) -> Stallable<SimStorage> {
+        let (hang, clock) = (self.stalls.hang.clone(), self.clock.lived().clone());
+        Stallable::new(SimStorage::new(self.disk.clone()), move |asked, wait| {
+            let hang = *hang.lock().unwrap_or_else(PoisonError::into_inner);
+            wait == Wait::No && hang.is_some_and(|(part, to_us)| part == asked && clock.now_us() < to_us)
+        })
+    }
+
+    fn reports_stall(&self) -> bool {
+        let alarms = self.server.as_ref().map_or(0, |server| server.pipeline.counts().alarms.get());
+        Alarms(alarms).contains(AlarmInfo::DISK_STALLED)
+    }
+
+    fn waits_for_segment(&self) -> bool {
+        self.inspect().is_some_and(|(member, ..)| member.log().open_len() > 0 && !member.log().is_in_flight())
+    }
+
+    fn is_elected(&self) -> bool {
+        self.inspect().is_some_and(|(member, ..)| !matches!(member.standing(), Standing::Follows(_)))
+    }
+}
+
+impl Cluster {
+    /// Chooses the duration of the writes that a member starts in its next turn. Some take no time: a process that is
+    /// preempted after it has submitted a write finds the write complete within the same turn.
+    pub fn choose_write_time(&mut self, place: usize) {
+        let write_us = match self.now() < self.places[place].stalls.slow_to_us {
+            true => SLOW_US,
+            false if self.rng.u8(..) < self.knobs.instant_writes => (0, 0),
+            false => self.knobs.manners.write_us,
+        };
+        lock(&self.places[place].disk).manners.write_us = write_us;
+    }
+
+    /// Runs one scenario on a healthy cluster, under load.
+    pub fn check_stalls(&mut self) -> Judged {
+        self.knobs.down_us = (1_000, 20_000);
+        self.knobs.think_us = (20_000, 200_000);
+        self.set_load(true);
+        // Delayed messages and orders from the time of the faults may still change the leader.
+        self.run_until(law::LIVE, "no stable leader", LIVENESS_US, |cluster| {
+            cluster.now() > cluster.disturbed_to_us + REACTION_US / 2
+                && cluster.is_complete()
+                && cluster.leader().is_some()
+        })?;
+        let leader = self.leader().expect("it was just awaited");
+        let scenario = self.rng.u8(..8);
+        self.note("stall scenario", &[("kind", scenario.into()), ("leader", leader as u64)]);
+        match scenario {
+            0 => self.all_disks_slow(leader)?,
+            1 => {
+                self.places[leader].stalls.hang(Stall::Jobs, u64::MAX);
+                let is_stuck = |cluster: &Cluster| cluster.places[leader].waits_for_segment();
+                self.run_until(law::LIVE, "the prepared segments are not used up", LIVENESS_US, is_stuck)?;
+                self.expect_reaction(leader)?;
+            }
+            2 if self.lifecycle.size >= REDUNDANT => {
+                self.crash(leader);
+                let elected = |cluster: &Cluster| cluster.places.iter().position(Place::is_elected);
+                self.run_until(law::LIVE, "no election", LIVENESS_US, |cluster| elected(cluster).is_some())?;
+                let next = elected(self).expect("it was just awaited");
+                self.places[next].stalls.hang(Stall::Writes, u64::MAX);
+                self.expect_reaction(next)?;
+            }
+            _ => {
+                let is_follower = |place: &Place| place.name != leader && self.members.1.get(place.id).is_some();
+                let victim = self.places.iter().position(is_follower).filter(|_| scenario == 3).unwrap_or(leader);
+                match self.rng.bool() {
+                    true => self.places[victim].stalls.hang(Stall::Writes, u64::MAX),
+                    false => self.places[victim].stalls.slow_to_us = u64::MAX,
+                }
+                self.expect_reaction(victim)?;
+            }
+        }
+        self.places.iter_mut().for_each(|place| place.stalls.end());
+        self.set_load(false);
+        let is_quiet = |cluster: &Cluster| !cluster.places.iter().any(Place::reports_stall);
+        self.run_until(law::STALL_REPORTED, "the alarm outlasts the stall", LIVENESS_US, is_quiet)
+    }
+
+    /// One member's disk has just stalled.
+    fn expect_reaction(&mut self, victim: usize) -> Judged {
+        let has_spare = self.lifecycle.size >= REDUNDANT;
+        if has_spare {
+            let is_replaced = |cluster: &Cluster| cluster.leader().is_some_and(|leader| leader != victim);
+            self.run_until(law::STALL_SURVIVED, "no other member serves", REACTION_US, is_replaced)?;
+        }
+        let term = self.term();
+        self.run_until(law::STALL_REPORTED, "no alarm", REACTION_US, |cluster| cluster.places[victim].reports_stall())?;
+        self.run_for(REACTION_US / 2)?;
+        if has_spare {
+            // A client whose connection died silently notices at its timeout.
+            self.expect_commit(REACTION_US + self.knobs.call_us)?;
+        }
+        self.expect_term(term)
+    }
+
+    fn all_disks_slow(&mut self, leader: usize) -> Judged {
+        self.places.iter_mut().for_each(|place| place.stalls.slow_to_us = u64::MAX);
+        self.knobs.call_us = 15_000_000;
+        if self.rng.bool() {
+            self.crash(leader);
+            self.run_until(law::STALL_SURVIVED, "no member serves", LIVENESS_US, |cluster| cluster.leader().is_some())?;
+        }
+        let term = self.term();
+        self.run_for(WINDOW_USED_US)?;
+        self.expect_commit(LIVENESS_US)?;
+        self.expect_term(term)
+    }
+
+    /// A transaction has to begin and commit within this time.
+    fn expect_commit(&mut self, within_us: u64) -> Judged {
+        let first = self.ledger.told_pointer + 1;
+        self.run_until(law::STALL_SURVIVED, "no new transaction commits", within_us, |cluster| {
+            cluster.ledger.txs.range(first..).any(|(_, known)| matches!(known.told, Told::Committed(_)))
+        })
+    }
+
+    fn expect_term(&self, term: Option<u64>) -> Judged {
+        hold(self.term() == term, law::STABLE_LEADER, || format!("term {term:?} was followed by {:?}", self.term()))
+    }
+
+    fn term(&self) -> Option<u64> {
+        self.places[self.leader()?].leads.map(|token| token.0)
+    }
+
+    fn run_for(&mut self, time_us: u64) -> Judged {
+        let end_us = self.now() + time_us;
+        while self.now() < end_us {
+            self.step()?;
+        }
+        Ok(())
+    }
+
+    /// Under load clients keep committing; without it each commits once more.
+    fn set_load(&mut self, has_load: bool) {
+        self.has_load = has_load;
+        for client in 0..self.clients.len() {
+            self.clients[client].has_finished = false;
+            if self.clients[client].is_resting() {
+                self.rest(client);
+            }
+        }
+    }
+}
