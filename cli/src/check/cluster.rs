@@ -1,5 +1,6 @@
-//! `seriatim check cluster`: clients work while the members of a cluster are killed, stopped and cut off from each other, and
-//! everything that holds for a server of its own has to hold for them together.
+//! `seriatim check cluster`: clients work while the members of a cluster are killed, stopped and cut off from each other,
+//! their disks hang and the cluster shrinks and grows, and everything that holds for a server of its own has to hold for them
+//! together.
 //!
 //! ```text
 //!  transactions on few keys ─▶ a history, judged as that of `check anomalies`
@@ -9,6 +10,7 @@
 //! ```
 
 mod faults;
+mod resize;
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -20,9 +22,10 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use seriatim_client::{Client, ClientOptions};
 
-use self::faults::Fault;
+use self::faults::{Fault, HANDOVER_TIMEOUT};
 use super::anomalies::round::{Played, Round};
 use super::error::{CheckError, doing};
+use super::kills::Durations;
 use super::server::{StorageKind, connect};
 use super::stage::{self, Contradictions, Needs, RaiseOnDrop, Stage, StageArgs, write_counts};
 use super::{once, pointers};
@@ -32,6 +35,9 @@ use crate::output::Outcome;
 const THREADS: u32 = 2;
 /// Pause after each commit, so that the members remember the outcomes of all that are asked about.
 const COMMIT_PAUSE: Duration = Duration::from_millis(1);
+/// The round before the first, for [`Fault::Resize`] alone, and its minimum length in seconds.
+const RESIZE_ROUND: u32 = 0;
+const RESIZE_SECS: u64 = 2;
 
 /// Bounds and choices of the check.
 #[derive(Clone, Debug, clap::Args)]
@@ -45,7 +51,7 @@ pub struct ClusterArgs {
     /// Client processes that run at a time
     #[arg(long, value_name = "N", default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..=128))]
     clients: u32,
-    /// What happens to members, in turn. Those that cut them off take root; without it: kill,all,stop,transfer
+    /// What happens to members, in turn. Those that cut them off take root; without it: kill,all,stop,transfer,hang,resize
     #[arg(long, value_enum, value_delimiter = ',', value_name = "FAULT,FAULT", default_values_t = Fault::ALL)]
     faults: Vec<Fault>,
     /// What the members keep their logs on
@@ -60,6 +66,11 @@ pub struct ClusterArgs {
 struct Found {
     /// How often each fault was there.
     faults: BTreeMap<Fault, u64>,
+    /// From the hang of a leader's disk until a transaction has committed at another member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    handover_ms: Option<Durations>,
+    #[serde(skip)]
+    handovers: Vec<Duration>,
     client_kills: u64,
     /// Transactions of the histories, refused ones and looks included.
     transactions: u64,
@@ -74,7 +85,8 @@ struct Found {
 /// Carries the check out, and prints what it found.
 pub fn run(args: &ClusterArgs) -> Outcome {
     let cuts = args.faults.iter().any(|fault| fault.cuts());
-    let needs = Needs { storage: args.storage, nodes: 3, cuts, ..Needs::SERVER };
+    let hangs = args.faults.contains(&Fault::Hang);
+    let needs = Needs { storage: args.storage, nodes: 3, cuts, hangs, ..Needs::SERVER };
     stage::run("cluster", &args.stage, needs, |stage, against| check(args, stage, against))
 }
 
@@ -83,12 +95,17 @@ fn check(args: &ClusterArgs, stage: &Stage, against: &mut Contradictions) -> Res
     let client = connect(stage.servers.addresses(), ClientOptions::default())?;
     let mut greatest = pointers::run_ahead(&client, stage)?;
     let mut found = Found::default();
-    for round in 1..=args.rounds {
-        let seen = play(args, stage, &client, round, &mut random, &mut found.faults, against);
+    let first = if args.faults.contains(&Fault::Resize) { RESIZE_ROUND } else { 1 };
+    for round in first..=args.rounds {
+        let seen = play(args, stage, &client, round, &mut random, &mut found, against);
         let Seen { played, mut numbers, told } = match seen {
             // They go on whatever happens to members, so the members have done something that they must not.
             Err(CheckError::Client { number, why }) => {
                 against.add(|| format!("client {number} cannot go on: {why}"));
+                return Ok(found);
+            }
+            Err(error @ CheckError::ServerEnded { .. }) if round == RESIZE_ROUND => {
+                against.add(|| format!("a member did not survive the resize: {error}"));
                 return Ok(found);
             }
             seen => seen?,
@@ -109,6 +126,10 @@ fn check(args: &ClusterArgs, stage: &Stage, against: &mut Contradictions) -> Res
             against.count()
         );
     }
+    for _ in found.handovers.iter().filter(|took| **took >= HANDOVER_TIMEOUT) {
+        against.add(|| format!("the leader's disk hung for {HANDOVER_TIMEOUT:?}, and no other member served"));
+    }
+    found.handover_ms = (!found.handovers.is_empty()).then(|| Durations::of(&mut found.handovers));
     if found.committed == 0 || found.numbers == 0 || found.asked == 0 {
         return Err(CheckError::Nothing("nobody was served"));
     }
@@ -128,7 +149,7 @@ fn play(
     client: &Client,
     round: u32,
     random: &mut fastrand::Rng,
-    faults: &mut BTreeMap<Fault, u64>,
+    found: &mut Found,
     against: &mut Contradictions,
 ) -> Result<Seen, CheckError> {
     let directory = stage.directory.join(format!("round-{round}"));
@@ -138,6 +159,9 @@ fn play(
     let clients = (0..2 * THREADS).map(connect).collect::<Result<Vec<_>, _>>()?;
     let (takers, committers) = clients.split_at(THREADS as usize);
     let is_over = AtomicBool::new(false);
+    let others: Vec<_> = args.faults.iter().copied().filter(|fault| *fault != Fault::Resize).collect();
+    let faults = if round == RESIZE_ROUND || others.is_empty() { vec![Fault::Resize] } else { others };
+    let secs = if round == RESIZE_ROUND { RESIZE_SECS } else { args.secs };
     let (mut next, mut fresh) = (Vec::new(), Vec::new());
     thread::scope(|scope| {
         let ends = RaiseOnDrop(&is_over);
@@ -161,18 +185,18 @@ fn play(
             })
             .collect();
         let servers = vec![addresses.to_owned()];
-        let (clients, secs, interrupted) = (args.clients, args.secs, &stage.interrupted);
+        let (clients, interrupted) = (args.clients, &stage.interrupted);
         let round = Round { directory: &directory, servers, clients, secs, interrupted };
         let played = round.play(random, |crew, random| {
             if next.is_empty() {
-                next.clone_from(&args.faults);
+                next.clone_from(&faults);
                 random.shuffle(&mut next);
             }
             let fault = next.pop().expect("there are some");
             let from = Instant::now();
-            fresh.extend(fault.strike(&stage.servers, client, random)?);
+            fresh.extend(fault.strike(stage, client, random, &mut found.handovers)?);
             tracing::info!("{fault} took {:?}", from.elapsed());
-            *faults.entry(fault).or_default() += 1;
+            *found.faults.entry(fault).or_default() += 1;
             crew.choose_victim(random)
         });
         drop(ends);
@@ -195,6 +219,9 @@ impl fmt::Display for Found {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (fault, count) in &self.faults {
             writeln!(f, "{:<42} {count:>12}", fault.to_string())?;
+        }
+        if let Some(took) = &self.handover_ms {
+            writeln!(f, "{:<30} {took}", "served again after hang, p50")?;
         }
         let counts = [
             ("clients killed", self.client_kills),

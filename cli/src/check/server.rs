@@ -12,6 +12,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use seriatim_client::{Client, ClientOptions};
+use seriatim_core::{BeginOptions, ChangeSet};
 
 use super::children::{Confined, Owned};
 use super::error::{CheckError, doing};
@@ -27,6 +28,9 @@ const PAUSE_BETWEEN_STARTS: Duration = Duration::from_millis(50);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between two tries.
 const CONNECT_PAUSE: Duration = Duration::from_millis(5);
+
+/// Limit for each step of [`Server::commits`].
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// What a server keeps its log on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
@@ -84,6 +88,18 @@ pub struct ServerSetup {
 }
 
 impl ServerSetup {
+    /// The same server, with a disk that [`Server::set_hanging`] controls if `hangs` is true.
+    pub fn hanging(mut self, hangs: bool) -> ServerSetup {
+        if hangs {
+            self.arguments.extend(["--hang-file".into(), self.hang_file().to_string_lossy().into_owned()]);
+        }
+        self
+    }
+
+    fn hang_file(&self) -> PathBuf {
+        self.log.with_file_name("hang")
+    }
+
     /// A server on disk, on loopback, with all that it leaves in this directory.
     pub fn within(directory: &Path) -> ServerSetup {
         ServerSetup {
@@ -126,7 +142,7 @@ impl Server {
             setup,
             strike_wanted: AtomicBool::new(false),
         };
-        server.ports = server.try_start()?;
+        server.ports = server.try_start(&[])?;
         Ok(server)
     }
 
@@ -209,9 +225,14 @@ impl Server {
     /// The port may be taken for a moment: a client that connects while nobody listens can, once in some thousand
     /// times, be given that very port and meet itself. It notices and lets go, so a start that fails is tried again.
     pub fn restart(&self) -> Result<(), CheckError> {
+        self.restart_with(&[])
+    }
+
+    /// As [`Server::restart`], with further flags for this run.
+    pub fn restart_with(&self, flags: &[&str]) -> Result<(), CheckError> {
         let give_up = Instant::now() + START_TIMEOUT;
         loop {
-            match self.try_start() {
+            match self.try_start(flags) {
                 Ok(_) => return Ok(()),
                 Err(error) if Instant::now() >= give_up => return Err(error),
                 Err(_) => thread::sleep(PAUSE_BETWEEN_STARTS),
@@ -219,12 +240,39 @@ impl Server {
         }
     }
 
+    /// Lets the disk hang, or work again.
+    pub fn set_hanging(&self, hangs: bool) -> Result<(), CheckError> {
+        let file = self.setup.hang_file();
+        if hangs { fs::write(file, "") } else { fs::remove_file(file) }.map_err(doing("switch a disk's hang"))
+    }
+
+    /// Kills the server and removes its data directory.
+    pub fn wipe(&self) -> Result<(), CheckError> {
+        self.kill();
+        fs::remove_dir_all(&self.setup.data).map_err(doing("remove a member's data directory"))
+    }
+
+    /// Whether a new client of this server can begin and commit a transaction promptly.
+    pub fn commits(&self) -> bool {
+        let (connect_timeout, request_timeout) = (COMMIT_TIMEOUT, COMMIT_TIMEOUT);
+        let options = ClientOptions { connect_timeout, request_timeout, attempts_max: 1, ..ClientOptions::default() };
+        let Ok(client) = Client::connect(self.address(), options) else { return false };
+        let changes = ChangeSet::of_writes([b"probe".as_slice()]);
+        client.begin(BeginOptions::default()).is_ok_and(|tx| tx.commit(&changes).is_ok())
+    }
+
+    /// Fails if the process has ended.
+    pub fn check_running(&self) -> Result<(), CheckError> {
+        let ended = self.ended_within(Duration::ZERO)?;
+        ended.map_or(Ok(()), |status| Err(CheckError::ServerEnded { status, log: self.setup.log.clone() }))
+    }
+
     /// Ends the server for good.
     pub fn end(&self) {
         *self.process.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
 
-    fn try_start(&self) -> Result<Ports, CheckError> {
+    fn try_start(&self, flags: &[&str]) -> Result<Ports, CheckError> {
         let setup = &self.setup;
         let path = |path: &Path| path.to_string_lossy().into_owned();
         match fs::remove_file(&setup.ports_file) {
@@ -246,6 +294,7 @@ impl Server {
             arguments.extend(["--plant".into(), plant.to_string()]);
         }
         arguments.extend_from_slice(&setup.arguments);
+        arguments.extend(flags.iter().map(ToString::to_string));
         let (words, log) = (open_log(&setup.log)?, open_log(&setup.log)?);
         let started = Owned::start_confined(setup.confined, arguments, |command| command.stdout(words).stderr(log));
         let mut process = started.map_err(doing("start the server"))?;

@@ -6,8 +6,8 @@ use std::path::Path;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use seriatim_client::{Client, ClientOptions};
-use seriatim_wire::{MemberRole, Members};
+use seriatim_client::{Client, ClientOptions, Error};
+use seriatim_wire::{MemberRole, Members, MembersChange};
 
 use super::children::Confined;
 use super::error::{CheckError, doing};
@@ -34,6 +34,8 @@ pub struct ServersSetup {
     pub plant: Option<Planted>,
     /// Each member is in a network of its own, so that it can be cut off.
     pub cuts: bool,
+    /// Their disks can be made to hang.
+    pub hangs: bool,
     /// Further arguments of each.
     pub arguments: &'static [&'static str],
 }
@@ -49,15 +51,13 @@ pub struct Servers {
 impl Servers {
     /// Starts them, with all that they leave in this directory, and waits until they serve.
     pub fn start(directory: &Path, setup: &ServersSetup) -> Result<Servers, CheckError> {
-        let ServersSetup { nodes, storage, plant, cuts, arguments: further } = *setup;
+        let ServersSetup { nodes, storage, plant, cuts, hangs, arguments: further } = *setup;
         let further = further.iter().map(|argument| argument.to_string());
         if nodes == 1 {
-            let server = Server::start(ServerSetup {
-                storage,
-                plant,
-                arguments: further.collect(),
-                ..ServerSetup::within(directory)
-            })?;
+            let server = Server::start(
+                ServerSetup { storage, plant, arguments: further.collect(), ..ServerSetup::within(directory) }
+                    .hanging(hangs),
+            )?;
             return Ok(Servers { addresses: server.address().to_owned(), all: vec![server], network: None });
         }
         let network = cuts.then(|| Network::of(nodes)).transpose()?;
@@ -78,15 +78,33 @@ impl Servers {
                 setup.confined = Confined { network: Some(network.process(number)), ..Confined::default() };
                 arguments.push("--trust-network".into());
             }
-            all.push(Server::start(ServerSetup { arguments, ..setup })?);
+            all.push(Server::start(ServerSetup { arguments, ..setup }.hanging(hangs))?);
         }
         let addresses = all.iter().map(Server::address).collect::<Vec<_>>().join(",");
         let servers = Servers { all, addresses, network };
-        servers.wait_until("the members do not get their votes", || {
-            let vote = |members: &Members| members.lines.iter().filter(|line| line.role == MemberRole::Voter).count();
-            servers.leading().filter(|(_, members)| vote(members) == servers.all.len())
-        })?;
+        servers.wait_for_votes()?;
         Ok(servers)
+    }
+
+    /// Waits until every member votes.
+    pub fn wait_for_votes(&self) -> Result<(), CheckError> {
+        if self.all.len() == 1 {
+            return Ok(());
+        }
+        self.wait_until("the members do not get their votes", || {
+            let vote = |members: &Members| members.lines.iter().filter(|line| line.role == MemberRole::Voter).count();
+            self.leading().filter(|(_, members)| vote(members) == self.all.len()).map(drop)
+        })
+    }
+
+    /// The ID of a running member.
+    pub fn member_id(&self, server: &Server) -> Result<u64, CheckError> {
+        self.wait_until("a member does not answer", || members(server.address())).map(|members| members.me)
+    }
+
+    /// Asks the leader for a change of the members.
+    pub fn change(&self, change: MembersChange<'_>) -> Result<(), Error> {
+        Client::connect(self.addresses(), ClientOptions::default())?.change_members(change)
     }
 
     /// Where clients find them, over all restarts.

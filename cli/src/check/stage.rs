@@ -51,13 +51,15 @@ pub struct Needs {
     pub nodes: u8,
     /// They can be cut off from each other.
     pub cuts: bool,
+    /// Their disks can be made to hang.
+    pub hangs: bool,
     /// What they are told beside.
     pub arguments: &'static [&'static str],
 }
 
 impl Needs {
     /// One server on disk.
-    pub const SERVER: Needs = Needs { storage: StorageKind::Disk, nodes: 1, cuts: false, arguments: &[] };
+    pub const SERVER: Needs = Needs { storage: StorageKind::Disk, nodes: 1, cuts: false, hangs: false, arguments: &[] };
 }
 
 /// Servers that a check has for itself.
@@ -111,6 +113,7 @@ fn carry_out<F>(
         storage: needs.storage,
         plant: args.plant,
         cuts: needs.cuts,
+        hangs: needs.hangs,
         arguments: needs.arguments,
     };
     let mut against = Contradictions::default();

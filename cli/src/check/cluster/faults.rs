@@ -9,11 +9,13 @@ use serde::Serialize;
 use seriatim_client::{Client, ClientOptions, Error, Outcome as Told};
 use seriatim_wire::MembersChange;
 
+use super::resize::resize;
 use crate::check::error::CheckError;
 use crate::check::network::Way;
 use crate::check::once::{self, Ended};
 use crate::check::server::Server;
 use crate::check::servers::Servers;
+use crate::check::stage::Stage;
 
 /// How long a fault lasts, in ms: some are over before anybody notices.
 const LASTS_MS: std::ops::Range<u64> = 20..3_000;
@@ -22,6 +24,10 @@ const FLAPS: u32 = 3;
 const FLAP_TAKES: Duration = Duration::from_millis(500);
 /// How long a commit is awaited upon which all are killed: longer than a cluster takes to choose who leads.
 const FRESH_TIMEOUT: Duration = Duration::from_secs(10);
+/// A leader whose disk hangs has to be replaced within this time, even on a busy machine.
+pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(20);
+/// How often the members are asked meanwhile.
+const LOOK_EVERY: Duration = Duration::from_millis(20);
 
 /// See the head of this file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum, Serialize)]
@@ -41,11 +47,24 @@ pub enum Fault {
     Flap,
     /// Another one is asked to lead
     Transfer,
+    /// The disk of one hangs; if it is the leader's, until another member serves
+    Hang,
+    /// The cluster shrinks to its founder, which is restarted while clients connect, and grows again. Has a round of its own
+    Resize,
 }
 
 impl Fault {
-    pub const ALL: [Fault; 7] =
-        [Fault::Kill, Fault::All, Fault::Stop, Fault::Partition, Fault::OneWay, Fault::Flap, Fault::Transfer];
+    pub const ALL: [Fault; 9] = [
+        Fault::Kill,
+        Fault::All,
+        Fault::Stop,
+        Fault::Partition,
+        Fault::OneWay,
+        Fault::Flap,
+        Fault::Transfer,
+        Fault::Hang,
+        Fault::Resize,
+    ];
 
     /// True if it takes a network of their own.
     pub fn cuts(self) -> bool {
@@ -53,20 +72,27 @@ impl Fault {
     }
 
     /// Lets it happen, most often to the one that leads, and ends it. Clients reach everybody all the time. Tells what was
-    /// committed for it through `client`.
+    /// committed for it through `client`, and adds to `handovers` the time from a hang until another member serves.
     pub fn strike(
         self,
-        servers: &Servers,
+        stage: &Stage,
         client: &Client,
         random: &mut fastrand::Rng,
+        handovers: &mut Vec<Duration>,
     ) -> Result<Vec<Ended>, CheckError> {
         if self == Fault::All {
-            return kill_all(servers, client, random.bool());
+            return kill_all(&stage.servers, client, random.bool());
         }
-        self.strike_one(servers, random).map(|()| Vec::new())
+        self.strike_one(stage, random, handovers).map(|()| Vec::new())
     }
 
-    fn strike_one(self, servers: &Servers, random: &mut fastrand::Rng) -> Result<(), CheckError> {
+    fn strike_one(
+        self,
+        stage: &Stage,
+        random: &mut fastrand::Rng,
+        handovers: &mut Vec<Duration>,
+    ) -> Result<(), CheckError> {
+        let servers = &stage.servers;
         let leader = servers.leader()?;
         let place = if random.u8(0..3) > 0 { leader } else { random.usize(..servers.all().len()) };
         let victim = &servers.all()[place];
@@ -82,6 +108,17 @@ impl Fault {
                 thread::sleep(lasts);
                 victim.signal(Signal::CONT)
             }
+            Fault::Hang => {
+                // The first one always hits the leader, so that each run has a time to report.
+                let place = if handovers.is_empty() { leader } else { place };
+                servers.all()[place].set_hanging(true)?;
+                if place == leader && servers.all().len() >= 3 {
+                    handovers.push(time_handover(stage, leader)?);
+                }
+                thread::sleep(lasts);
+                servers.all()[place].set_hanging(false)
+            }
+            Fault::Resize => resize(stage),
             Fault::Partition => cut(servers, place, Way::Both, lasts),
             Fault::OneWay => cut(servers, place, if random.bool() { Way::In } else { Way::Out }, lasts),
             Fault::Flap => (0..FLAPS).try_for_each(|_| {
@@ -111,6 +148,19 @@ fn kill_all(servers: &Servers, client: &Client, is_fresh: bool) -> Result<Vec<En
     servers.all().iter().for_each(Server::kill);
     servers.all().iter().try_for_each(Server::restart)?;
     Ok(told)
+}
+
+/// The time until a transaction begins and commits at another member; at least [`HANDOVER_TIMEOUT`] if none does.
+fn time_handover(stage: &Stage, hung: usize) -> Result<Duration, CheckError> {
+    let from = Instant::now();
+    loop {
+        stage.go_on()?;
+        let leader = stage.servers.leader()?;
+        if (leader != hung && stage.servers.all()[leader].commits()) || from.elapsed() >= HANDOVER_TIMEOUT {
+            return Ok(from.elapsed());
+        }
+        thread::sleep(LOOK_EVERY);
+    }
 }
 
 fn cut(servers: &Servers, place: usize, way: Way, lasts: Duration) -> Result<(), CheckError> {
