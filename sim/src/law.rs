@@ -33,3 +33,4 @@ pub(crate) const RESTS: &str = "who has nothing to do rests";
 pub(crate) const STALL_SURVIVED: &str = "the cluster serves while a quorum can write";
 pub(crate) const STALL_REPORTED: &str = "a member reports a stalled disk while it is stalled";
 pub(crate) const STABLE_LEADER: &str = "leadership moves only to a quicker disk";
+pub(crate) const MARKED: &str = "a leader serves only after it has published its mark";

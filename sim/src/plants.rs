@@ -311,7 +311,8 @@ impl Plant for Planted {
     }
 
     fn shadow_replay() -> bool {
-        true
+        // A second state without the mark would run out of memory at the first begin, before the ledger sees the bug.
+        !is_planted(PlantName::MarkNotAwaited)
     }
 
     fn follower_publishes() -> bool {

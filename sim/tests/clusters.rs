@@ -29,7 +29,7 @@ fn one_and_two_members_keep_every_invariant() {
 #[test]
 fn injected_founder_and_disk_stall_bugs_are_found() {
     for (plant, nodes, symptom) in [
-        (PlantName::FollowerPublishes, 1, "pointers"),
+        (PlantName::FollowerPublishes, 1, "not the leader"),
         (PlantName::HungLeaderStays, 3, "no other member serves"),
         (PlantName::SlowLeaderStays, 3, "no other member serves"),
         (PlantName::WindowFixed, 1, "no new transaction commits"),

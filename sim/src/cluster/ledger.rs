@@ -26,6 +26,8 @@ pub(super) struct Ledger {
     states: FxHashMap<u64, (u64, usize)>,
     /// Who leads under each token.
     leaders: FxHashMap<u64, MemberId>,
+    /// The boot token in the mark of each term.
+    marks: FxHashMap<u64, u64>,
     /// Commits, and the time of the last group.
     pub csn: u64,
     commit_time_ms: u64,
@@ -80,6 +82,13 @@ impl Ledger {
     pub fn judge_leader(&mut self, token: u64, member: MemberId) -> Judged {
         let leader = *self.leaders.entry(token).or_insert(member);
         hold(leader == member, law::ONE_LEADER, || format!("{leader:016x} and {member:016x} under token {token}"))
+    }
+
+    /// A member serves in this term, from a published state with this boot token.
+    pub fn judge_mark(&self, term: u64, boot: u64) -> Judged {
+        hold(self.marks.get(&term) == Some(&boot), law::MARKED, || {
+            format!("the leader of term {term} serves without it")
+        })
     }
 
     /// A member has applied this entry.
@@ -157,7 +166,8 @@ impl Ledger {
             Event::Refused { tx } => (tx, Fate::Refused),
             Event::Aborted { tx } => (tx, Fate::Aborted),
             Event::Invalidated { tx, .. } => (tx, Fate::Invalid),
-            Event::Start { .. } => {
+            Event::Start { boot, .. } => {
+                self.marks.insert(term, *boot);
                 let survivors = self.txs.values().filter(|known| known.fate == Fate::Open).count();
                 probes.hit_if(survivors > 0, Probe::OpenAtTakeover);
                 return Ok(());

@@ -305,6 +305,9 @@ impl Cluster {
                 self.ledger.judge_entry(place, index, term, data, &mut self.probes)?;
             }
         }
+        if let Some(token) = token {
+            self.ledger.judge_mark(token.0, published.boot())?;
+        }
         let state_every = if applied < LATER { STATE_EVERY } else { STATE_EVERY_LATER };
         if applied > member.seen && applied.is_multiple_of(state_every) {
             self.ledger.judge_state(place, applied, xxh3_64(&published.save_image()))?;

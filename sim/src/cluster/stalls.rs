@@ -15,6 +15,7 @@ use super::place::Place;
 use super::{Cluster, LIVENESS_US};
 use crate::disk::{SimStorage, lock};
 use crate::law;
+use crate::plants::{PlantName, is_planted};
 use crate::verdict::{Judged, hold};
 
 /// Duration of a write to a slow disk.
@@ -71,9 +72,12 @@ impl Cluster {
     /// Chooses the duration of the writes that a member starts in its next turn. Some take no time: a process that is
     /// preempted after it has submitted a write finds the write complete within the same turn.
     pub fn choose_write_time(&mut self, place: usize) {
+        // The ledger has to see this bug before its first begin is published: a state without a mark would track every pointer
+        // since 1970 as skipped, and run out of memory.
+        let may_be_instant = !is_planted(PlantName::MarkNotAwaited);
         let write_us = match self.now() < self.places[place].stalls.slow_to_us {
             true => SLOW_US,
-            false if self.rng.u8(..) < self.knobs.instant_writes => (0, 0),
+            false if may_be_instant && self.rng.u8(..) < self.knobs.instant_writes => (0, 0),
             false => self.knobs.manners.write_us,
         };
         lock(&self.places[place].disk).manners.write_us = write_us;
