@@ -6,15 +6,15 @@ use seriatim_core::Published;
 use seriatim_net::{Birth, MemberId, Pipeline, StartError};
 use seriatim_quorum::Token;
 use seriatim_quorum::raft::{PROMISE, Raft};
-use seriatim_wal::{OpenError, Stallable};
+use seriatim_wal::OpenError;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::clock::MemberClock;
 use super::knobs::Knobs;
 use super::post::Post;
-use super::stalls::Stalls;
+use super::stalls::{MemberStorage, Stalls};
 use super::{Cluster, Event};
-use crate::disk::{Disk, SimStorage, Torn, lock};
+use crate::disk::{Disk, Torn, lock};
 use crate::law;
 use crate::network::{Sent, SimNetwork};
 use crate::plants::Planted;
@@ -67,7 +67,7 @@ pub(super) struct Place {
 
 /// A run of the server.
 pub(super) struct Server {
-    pub pipeline: Pipeline<SimNetwork, MemberClock, Stallable<SimStorage>, Planted>,
+    pub pipeline: Pipeline<SimNetwork, MemberClock, MemberStorage, Planted>,
     pub post: Post,
 }
 
@@ -100,7 +100,7 @@ impl Place {
     }
 
     /// The member as the quorum knows it, its published state, and the token under which it serves.
-    pub fn inspect(&self) -> Option<(&Raft<Stallable<SimStorage>>, &Published, Option<Token>)> {
+    pub fn inspect(&self) -> Option<(&Raft<MemberStorage>, &Published, Option<Token>)> {
         self.server.as_ref()?.pipeline.inspect_member()
     }
 

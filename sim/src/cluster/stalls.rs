@@ -25,6 +25,9 @@ const REACTION_US: u64 = 4_000_000;
 /// Time after which the pointer window from before the disks became slow is used up.
 const WINDOW_USED_US: u64 = 6_000_000;
 
+/// The storage of a simulated member.
+pub(super) type MemberStorage = Stallable<SimStorage>;
+
 /// The stalls of one disk. Times are in µs.
 #[derive(Default)]
 pub(super) struct Stalls {
@@ -46,7 +49,7 @@ impl Stalls {
 
 impl Place {
     /// The storage for a new process. Its blocking calls pass: no other event could end the hang during one.
-    pub fn storage(&self) -> Stallable<SimStorage> {
+    pub fn storage(&self) -> MemberStorage {
         let (hang, clock) = (self.stalls.hang.clone(), self.clock.lived().clone());
         Stallable::new(SimStorage::new(self.disk.clone()), move |asked, wait| {
             let hang = *hang.lock().unwrap_or_else(PoisonError::into_inner);
