@@ -100,7 +100,7 @@ pub fn run(args: &StatusArgs) -> Outcome {
         sequencer_time_ms: state.sequencer_time_ms,
         alarms: state
             .alarms
-            .iter()
+            .active()
             .map(|alarm| Raised { name: alarm.name(), what: alarm.what(), next: alarm.next_step() })
             .collect(),
         cluster: Some(cluster).filter(cluster::Report::is_one),

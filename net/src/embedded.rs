@@ -25,10 +25,12 @@ use seriatim_core::{
     End, Full, InvalidCause, Owner, Scratch, Sequencer, SequencerTime, Snapshot, Status, Submission, Ticket, Turn,
     WritePointer,
 };
+use seriatim_quorum::Activity;
 use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, Storage};
 
 use self::lead::{Lead, Leader};
 use self::sleepers::Sleepers;
+use crate::alarms::StallAlarm;
 use crate::clock::SystemClock;
 use crate::failure::{Failure, StartError};
 use crate::large_sets::LargeSets;
@@ -67,6 +69,8 @@ struct Shared {
     is_short: AtomicBool,
     /// No pointer was taken since they were last lifted to the clock, when the keeper last looked.
     is_idle: AtomicBool,
+    /// A write is under way. Relaxed: the keeper only times it, and cannot take the lock while a caller waits for the disk.
+    is_writing: AtomicBool,
     lead: Mutex<Lead>,
     large_sets: Mutex<LargeSets>,
     /// Held by the one thread that commits a large set.
@@ -119,6 +123,7 @@ impl Embedded {
             released_to: AtomicU64::new(0),
             is_short: AtomicBool::new(false),
             is_idle: AtomicBool::new(true),
+            is_writing: AtomicBool::new(false),
             lead: Mutex::new(Lead { half: Box::new(half), times, clock, failure: None }),
             large_sets: Mutex::default(),
             large_commit: Mutex::default(),
@@ -466,7 +471,11 @@ impl Shared {
 
     fn lead_on(&self, lead: &mut Lead, block: bool) -> Result<(), Failure> {
         let Lead { half, times, clock, failure } = lead;
+        if block {
+            self.is_writing.store(true, Ordering::Relaxed);
+        }
         let stepped = half.step(times, clock, block);
+        self.is_writing.store(stepped.is_ok() && half.is_writing(), Ordering::Relaxed);
         // Release, paired with the acquire in `wait_for`: who sees its ticket released also finds the snapshot that holds
         // its commit, and the outcome.
         self.released_to.store(half.released_to(), Ordering::Release);
@@ -538,10 +547,14 @@ impl Shared {
 
     /// The keeper's life: a look every few milliseconds, when nobody else leads.
     fn keep(&self) {
+        let mut disk = StallAlarm::of_disk();
         let mut stopping = self.stopping.lock().unwrap_or_else(PoisonError::into_inner);
         while !*stopping {
             stopping = self.rest.wait_timeout(stopping, KEEPER_EVERY).unwrap_or_else(PoisonError::into_inner).0;
             drop(stopping);
+            let completed = self.released_to.load(Ordering::Relaxed);
+            let is_pending = self.is_writing.load(Ordering::Relaxed);
+            disk.sample(Activity { completed, is_pending }, self.started.0.elapsed());
             // An earlier failure was said when it happened.
             if let Some(mut leader) = self.try_leader()
                 && leader.check().is_ok()

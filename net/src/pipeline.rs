@@ -31,10 +31,11 @@ use std::time::Duration;
 
 use rustc_hash::{FxHashMap, FxHashSet};
 use seriatim_core::{Sequencer, Snapshot, WritePointer};
-use seriatim_quorum::ReplicatedLog;
+use seriatim_quorum::{Activity, ReplicatedLog};
 use seriatim_wal::Storage;
 use seriatim_wire::{DecodeError, ErrorCode, ErrorReply, FLAG_PATIENT, Frame, Op, Request, Role, reply};
 
+use crate::alarms::StallAlarm;
 use crate::clock::{Clock, Now, Times};
 use crate::connection::{Connection, OUTPUT_BYTES_MAX, Phase, SLOW_READER_AFTER};
 use crate::counts::Counts;
@@ -119,6 +120,7 @@ pub struct Pipeline<N, C, S: Storage, P> {
     /// When the group in flight was handed to the disk.
     submitted_at: Duration,
     slow_syncs: Notice,
+    disk: StallAlarm,
     /// This turn has made its walk over everything that is open or invalid.
     has_walked: bool,
     large: LargeRequests,
@@ -187,6 +189,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             looked_after_all_at: now.monotonic,
             submitted_at: now.monotonic,
             slow_syncs: Notice::default(),
+            disk: StallAlarm::of_disk(),
             has_walked: false,
             large: LargeRequests::default(),
             sliced: SlicedQueue::default(),
@@ -302,6 +305,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             counts.group_records.note(u64::from(header.records));
             counts.group_bytes.note(u64::from(header.payload_bytes));
             let took = seen_at.saturating_sub(self.submitted_at);
+            self.desk.publication.tally.note_sync(took);
             counts.sync_time.note(took.as_micros() as u64);
             if took >= SLOW_SYNC
                 && let Some(others) = self.slow_syncs.happened(self.now.monotonic)
@@ -639,6 +643,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         }
         self.kept_at = self.now.monotonic;
         self.keep_out();
+        self.disk.report(Activity::of_log(self.desk.publication.log()), self.now.monotonic, &self.desk.counts);
         self.desk.keep(self.now);
         self.desk.counts.connections.set(self.connections.len() as u64);
         self.count_members();

@@ -143,6 +143,14 @@ pub trait Plant: Send + 'static {
     fn old_look() -> bool {
         false
     }
+    /// A leader does not hand over although its own write has been under way for this long.
+    fn stall_ignored(_waited: std::time::Duration) -> bool {
+        false
+    }
+    /// The pointer window does not grow with the time that a group takes to become durable.
+    fn window_fixed() -> bool {
+        false
+    }
     /// A leader answers whether it has a lease or not.
     fn lease_ignored() -> bool {
         false

@@ -41,7 +41,7 @@ use crate::tally::Tally;
 use crate::upkeep::Statistics;
 use slices::LoggedSlices;
 
-/// How far ahead of the clock the window of durable pointers reaches while pointers are asked for: 2 s.
+/// How far ahead of the clock the window of durable pointers reaches while pointers are asked for: 2 s, or more on a slow disk.
 pub const WINDOW_MS: u64 = 2_000;
 /// How far ahead it reaches while nobody asks: 30 s, so that an idle sequencer writes four times a minute.
 pub const WINDOW_IDLE_MS: u64 = 30_000;
@@ -419,7 +419,8 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         let ahead_ms = match (reach.ms_since_epoch() - clock.ms_since_epoch() > COUNTER_AHEAD_MS_MAX, idle) {
             (true, _) => WINDOW_AHEAD_MS,
             (false, true) => WINDOW_IDLE_MS,
-            (false, false) => WINDOW_MS,
+            (false, false) if P::window_fixed() => WINDOW_MS,
+            (false, false) => window_ms(self.tally.expected_sync()),
         };
         let half = WritePointer::at_ms(reach.ms_since_epoch() + ahead_ms / 2);
         if self.window_asked >= half {
@@ -708,6 +709,12 @@ impl<S: Storage, P: Plant> Publication<S, P> {
             }
         }
     }
+}
+
+/// Length of the pointer window when a group takes `sync` to become durable. The window is renewed when half of it is left,
+/// and that half has to outlast the group in flight and the renewal's own group, even if both take twice as long.
+pub(crate) fn window_ms(sync: Duration) -> u64 {
+    (sync.as_millis() as u64 * 8).clamp(WINDOW_MS, WINDOW_IDLE_MS)
 }
 
 /// Events drained from the ring at once.

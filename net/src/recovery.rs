@@ -21,8 +21,8 @@ use crate::clock::{Clock, Now, START_AHEAD_MS_MAX, STEP_MS_MAX, Times};
 use crate::counts::Count;
 use crate::failure::{Failure, StartError};
 use crate::plant::Plant;
-use crate::publication::WINDOW_MS;
 use crate::replay::{apply_group, remember, remember_slices, replay_error};
+use crate::publication::{WINDOW_MS, window_ms};
 
 /// How often a long replay says how far it is.
 const TELL_EVERY: Duration = Duration::from_secs(1);
@@ -190,13 +190,15 @@ pub(crate) struct Mark {
     boot: u64,
     pub(crate) first: WritePointer,
     window_end: WritePointer,
+    /// When `window_end` was chosen, in monotonic time.
+    made_at: Duration,
 }
 
 impl Mark {
     pub(crate) fn new(published: &Published, boot: u64, now: Now) -> Mark {
         let first = WritePointer(published.first_free().0.max(WritePointer::at_ms(now.wall_ms).0).max(1));
         let window_end = WritePointer::at_ms(now.wall_ms.max(first.ms_since_epoch()) + WINDOW_MS);
-        Mark { boot, first, window_end }
+        Mark { boot, first, window_end, made_at: now.monotonic }
     }
 
     pub(crate) fn events(&self, now: Now) -> Vec<Event> {
@@ -214,7 +216,8 @@ impl Mark {
 
     /// The same with a window that is open for whoever comes first; once that is in the log.
     pub(crate) fn with_longer_window(&self, now: Now) -> Mark {
-        Mark { window_end: WritePointer::at_ms(now.wall_ms + WINDOW_MS), ..*self }
+        let ahead_ms = window_ms(now.monotonic.saturating_sub(self.made_at));
+        Mark { window_end: WritePointer::at_ms(now.wall_ms + ahead_ms), made_at: now.monotonic, ..*self }
     }
 
     /// The mark is durable: from `next` on pointers are handed out.

@@ -19,6 +19,8 @@ pub(crate) struct Tally {
     pub expired: u64,
     /// In microseconds.
     pub sync_time: Histogram,
+    /// Times that the last two groups took to become durable.
+    last_syncs: [Duration; 2],
     submitted_at: Duration,
 }
 
@@ -41,9 +43,21 @@ impl Tally {
         self.submitted_at = at;
     }
 
+    /// Records the time that a group took to become durable.
+    pub(crate) fn note_sync(&mut self, took: Duration) {
+        self.last_syncs = [self.last_syncs[1], took];
+    }
+
+    /// The time that the next group is expected to take. A single slow one does not count.
+    pub(crate) fn expected_sync(&self) -> Duration {
+        self.last_syncs[0].min(self.last_syncs[1])
+    }
+
     /// It was seen to be durable.
     pub(crate) fn synced(&mut self, at: Duration) {
-        self.sync_time.note(at.saturating_sub(self.submitted_at).as_micros() as u64);
+        let took = at.saturating_sub(self.submitted_at);
+        self.note_sync(took);
+        self.sync_time.note(took.as_micros() as u64);
     }
 }
 

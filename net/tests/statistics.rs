@@ -1,12 +1,16 @@
-//! What a sequencer says of itself. The logger is one for the process, so this is one test.
+//! What a sequencer says of itself. The logger is one for the process, so the tests take turns.
 
 mod common;
 
-use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::thread;
 use std::time::Duration;
 
 use common::house::Machine;
 use seriatim_core::{BeginOptions, LABELS_MAX};
+use seriatim_net::Embedded;
+use seriatim_wal::{MemoryStorage, Stallable};
 use seriatim_wire::{BeginRequest, request};
 
 static SAID: Mutex<Vec<String>> = Mutex::new(Vec::new());
@@ -24,13 +28,49 @@ impl log::Log for Listener {
 }
 
 fn said(word: &str) -> Vec<String> {
-    std::mem::take(&mut *SAID.lock().unwrap()).into_iter().filter(|line| line.contains(word)).collect()
+    SAID.lock().unwrap().extract_if(.., |line| line.contains(word)).collect()
+}
+
+/// Starts to record the log. Tests run one at a time while they hold the guard.
+fn listen() -> MutexGuard<'static, ()> {
+    static TURN: Mutex<()> = Mutex::new(());
+    let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
+    let _ = log::set_logger(&Listener);
+    log::set_max_level(log::LevelFilter::Info);
+    SAID.lock().unwrap().clear();
+    turn
+}
+
+/// The committing thread holds the log while it waits, so the warning has to come from another one.
+#[test]
+fn embedded_sequencer_warns_while_its_disk_hangs() {
+    static HANGS: AtomicBool = AtomicBool::new(false);
+    let _turn = listen();
+    let is_said = |word| {
+        (0..6_000).any(|_| {
+            thread::sleep(Duration::from_millis(10));
+            !said(word).is_empty()
+        })
+    };
+    let storage = Stallable::new(MemoryStorage::new(), |_, _| {
+        thread::yield_now();
+        HANGS.load(Ordering::Relaxed)
+    });
+    let (sequencer, _) = Embedded::over(Box::new(storage), &common::small()).unwrap();
+    let tx = sequencer.begin(&BeginOptions::default()).unwrap().first;
+    HANGS.store(true, Ordering::Relaxed);
+    thread::scope(|scope| {
+        scope.spawn(|| sequencer.commit(tx, &common::change_set(&["k"])).unwrap());
+        let has_warned = is_said("the disk hangs or is slow");
+        HANGS.store(false, Ordering::Relaxed);
+        assert!(has_warned);
+    });
+    assert!(is_said("the stall is over"));
 }
 
 #[test]
 fn statistics_come_every_ten_seconds_while_anything_happens_and_large_sets_are_warned_of() {
-    log::set_logger(&Listener).unwrap();
-    log::set_max_level(log::LevelFilter::Info);
+    let _turn = listen();
     let mut machine = Machine::new();
     (machine.options.limits.change_ids_warn, machine.options.limits.change_ids_max) = (3, 5);
     let mut house = machine.start();

@@ -20,5 +20,6 @@ mod replays;
 mod restarts;
 mod room;
 mod slices;
+mod stalls;
 mod tokens;
 mod upgrade;

@@ -91,6 +91,8 @@ pub use record::{Record, Records};
 pub use recovered::{BadImage, Cut, Image, Recovered};
 pub use storage::disk::{DiskOptions, DiskStorage, Engine, SyncMode};
 pub use storage::memory::MemoryStorage;
+#[doc(hidden)]
+pub use storage::stallable::{Stall, Stallable};
 pub use storage::{
     Buffer, Content, FileBytes, Files, Finished, Job, Listing, LockError, SegmentWrite, Source, Storage, Wait,
 };

@@ -19,6 +19,7 @@ pub(crate) mod memory;
 mod probe;
 mod ring;
 mod sparse;
+pub(crate) mod stallable;
 mod transfer;
 mod uring;
 mod wake;

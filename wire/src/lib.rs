@@ -37,7 +37,7 @@ mod stores;
 mod upkeep;
 mod writes;
 
-pub use alarm::{Alarm, Alarms};
+pub use alarm::{Alarm, AlarmInfo, Alarms};
 pub use batches::{BatchAct, BatchLine, BatchReply, BatchRequest, PartLine, RecordRequest, Recorded};
 pub use error::{DecodeError, ErrorCode, ErrorReply};
 pub use frame::{FLAG_MORE, FLAG_PATIENT, Frame, FrameWriter, Frames, Op};

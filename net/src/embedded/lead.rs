@@ -5,6 +5,7 @@ use std::sync::atomic::Ordering;
 use std::sync::{LockResult, MutexGuard};
 
 use seriatim_core::{ChangeId, CommitError, Full, Scratch, Status, StoreName, Ticket, WritePointer};
+use seriatim_quorum::Activity;
 use seriatim_wal::Storage;
 use seriatim_wire::{BatchReply, BatchRequest, CleanBound, Fenced, PruneReport, StoreRefusal};
 
@@ -85,6 +86,7 @@ pub(super) trait DurableHalf: Send {
     fn released_to(&self) -> u64;
     fn last_ticket(&self) -> Option<Ticket>;
     fn has_no_room(&self) -> bool;
+    fn is_writing(&self) -> bool;
     fn status(&self, tx: WritePointer) -> Status;
     fn abort_invalid(&mut self, tx: WritePointer) -> Option<Result<Ticket, Full>>;
     fn given_before(&self, tx: WritePointer, number: u32) -> Result<WritePointer, CommitError>;
@@ -149,6 +151,10 @@ impl<S: Storage> DurableHalf for Publication<S, Honest> {
 
     fn last_ticket(&self) -> Option<Ticket> {
         Publication::last_ticket(self)
+    }
+
+    fn is_writing(&self) -> bool {
+        Activity::of_log(self.log()).is_pending
     }
 
     fn has_no_room(&self) -> bool {

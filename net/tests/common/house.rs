@@ -138,6 +138,7 @@ const EIO: i32 = 5;
 pub struct Gated {
     inner: MemoryStorage,
     stalled: Arc<AtomicBool>,
+    stalls_after_next: Arc<AtomicBool>,
     broken: Arc<AtomicBool>,
     /// For how long the next write goes on, in ms, by this clock.
     next_takes_ms: Arc<AtomicU64>,
@@ -204,6 +205,7 @@ impl Storage for Gated {
             return None;
         }
         let written = self.inner.written(wait)?;
+        self.stalled.fetch_or(self.stalls_after_next.swap(false, Ordering::Relaxed), Ordering::Relaxed);
         self.clock.pass(Duration::from_millis(self.next_takes_ms.swap(0, Ordering::Relaxed)));
         Some(if self.broken.load(Ordering::Relaxed) { Err(io::Error::from_raw_os_error(EIO)) } else { written })
     }
@@ -230,6 +232,8 @@ pub struct Machine {
     pub options: Options,
     pub limits: ServerLimits,
     pub stalled: Arc<AtomicBool>,
+    /// The disk stalls as soon as one more write has ended.
+    pub stalls_after_next: Arc<AtomicBool>,
     /// Every write that ends from now on has failed.
     pub broken: Arc<AtomicBool>,
     /// For how long the next write of the log goes on.
@@ -254,6 +258,7 @@ impl Machine {
             options: super::small(),
             limits: ServerLimits::default(),
             stalled: Arc::default(),
+            stalls_after_next: Arc::default(),
             broken: Arc::default(),
             next_takes_ms: Arc::default(),
         }
@@ -266,7 +271,8 @@ impl Machine {
     pub fn try_start<P: Plant>(&self) -> Result<House<P>, StartError> {
         let (stalled, broken) = (self.stalled.clone(), self.broken.clone());
         let (next_takes_ms, clock) = (self.next_takes_ms.clone(), self.clock.clone());
-        let storage = Gated { inner: self.disk.clone(), stalled, broken, next_takes_ms, clock };
+        let stalls_after_next = self.stalls_after_next.clone();
+        let storage = Gated { inner: self.disk.clone(), stalled, stalls_after_next, broken, next_takes_ms, clock };
         let started =
             Pipeline::start(FakeNetwork::default(), self.clock.clone(), storage, &self.options, self.limits.clone());
         let (pipeline, report) = started?;

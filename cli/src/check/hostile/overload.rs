@@ -68,7 +68,8 @@ pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError
 
 /// The members of a cluster are as busy as their machine can be, and still hear each other in time: the same one leads.
 pub fn play_cluster(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError> {
-    let setup = ServersSetup { nodes: 3, storage: StorageKind::Disk, plant: None, cuts: false, arguments: &[] };
+    let setup =
+        ServersSetup { nodes: 3, storage: StorageKind::Disk, plant: None, cuts: false, hangs: false, arguments: &[] };
     let servers = Servers::start(&stage.directory, &setup)?;
     let leader = servers.all()[servers.leader()?].address();
     let side = Duration::from_millis(stage.args.side_ms);
