@@ -27,6 +27,7 @@ fn base() -> &'static [(FileName, Vec<u8>)] {
     static BASE: OnceLock<Vec<(FileName, Vec<u8>)>> = OnceLock::new();
     BASE.get_or_init(|| {
         let storage = MemoryStorage::with_seed(3);
+        storage.assume_page_cache();
         for _ in 0..3 {
             let (mut log, recovered) = Log::open(storage.clone(), options()).expect("a log of its own");
             drop(recovered);
@@ -103,7 +104,8 @@ fuzz_target!(|input: &[u8]| {
     if mode & 4 == 0 {
         return;
     }
-    // What is found is there again after a record more.
+    // What is found is there again after a copy of its last group and a record more.
+    storage.assume_page_cache();
     let Ok((mut log, recovered)) = Log::open(storage.clone(), options()) else { return };
     drop(recovered);
     if log.append(9, b"one more").is_err() || log.submit(&Stamp { token: u64::MAX, ..stamp(0) }).is_err() {

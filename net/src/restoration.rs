@@ -174,7 +174,9 @@ impl SavedState {
         };
         let (mut log, recovered) = Log::open(storage, options)?;
         drop(recovered);
-        let now = Now { wall_ms: now_ms, sequencer: state.time(), monotonic: std::time::Duration::ZERO };
+        // Commit times do not go back, even if this machine's clock is behind.
+        let now =
+            Now { wall_ms: now_ms.max(self.written_ms), sequencer: state.time(), monotonic: std::time::Duration::ZERO };
         let stamp = stamp(state.csn(), 0, now);
         // Nobody has this pointer.
         write(&mut log, &[Event::Refused { tx: WritePointer(1) }], &stamp)?;

@@ -134,6 +134,17 @@ fn a_clock_far_ahead_at_the_start_is_refused_unless_it_is_accepted() {
     assert!(house.begin(client).0.ms_since_epoch() >= machine.clock.wall_ms());
 }
 
+#[test]
+fn corrected_clock_is_accepted_after_a_run_8_days_behind() {
+    let (machine, mut greatest) = (Machine::new(), WritePointer(0));
+    for days in [0, -8, 8] {
+        machine.clock.step_wall_ms(days * 24 * HOUR_MS);
+        let mut house = machine.start();
+        serve(&mut house, &mut greatest);
+        house.pipeline.stop().expect("stops");
+    }
+}
+
 /// Some virtual machines are moved so, and a difference of two times must not be the end of a server.
 #[test]
 fn a_monotonic_clock_that_steps_back_ends_no_server_and_keeps_nobody_waiting() {

@@ -34,12 +34,12 @@ impl<S: Storage> Solo<S> {
         self.log
     }
 
-    /// As [`QuorumCommit::commit_2phase`] of what was prepared last, if anything was, but waits for it.
+    /// As [`QuorumCommit::commit_2phase`] of what was prepared last, if anything was, but waits for it, unless the disk is full.
     ///
     /// # Errors
     /// If the log is poisoned.
     pub fn wait(&mut self) -> Result<bool, Poisoned> {
-        let is_durable = self.log.wait()?.is_some();
+        let is_durable = self.log.wait_unless_full()?.is_some();
         self.prepared.take_if(|_| is_durable);
         Ok(is_durable)
     }

@@ -9,9 +9,10 @@
 //! was interrupted is good up to some point, and the next time goes on from there.
 
 use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 
+use crate::chain::{first_group_end, take_superseded, take_unfinished_copies};
 use crate::error::{ForeignReason, OpenError, Successor};
 use crate::field::BLOCK_BYTES;
 use crate::file_name::FileName;
@@ -24,6 +25,7 @@ use crate::ownership::{io_error, list, newer, not_taken, other_store, read_ident
 use crate::recovery::whole_groups;
 use crate::segment::{FirstBlock, SegmentHeader};
 use crate::storage::directory::Directory;
+use crate::storage::reading::read_front;
 use crate::storage::{Files, Listing};
 
 /// How often a directory is looked at anew before its server counts as too fast, or a fault as one.
@@ -197,13 +199,18 @@ impl Copying {
             self.copy_segment(header, *bytes, next, &archived)?;
             copied = Some(id);
         }
+        // A server that started meanwhile may have moved the last group away before it was read.
+        let listing = list(&mut self.source)?;
+        if self.used(&listing)?.iter().any(|(header, _)| header.flags.is_copy() && header.origin.segment > newest) {
+            return Err(Stop::Again(None));
+        }
         images.into_iter().try_for_each(|(name, file)| self.copy_image(name, file))
     }
 
     /// The segments in use, in order, with the lengths of their files.
     fn used(&mut self, listing: &Listing) -> Result<Vec<(SegmentHeader, u64)>, Stop> {
-        let (mut used, mut damaged) = (Vec::<(SegmentHeader, u64)>::new(), None);
-        for (name, bytes) in &listing.files {
+        let (mut used, mut damaged) = (Vec::new(), None);
+        for (name, _) in &listing.files {
             let FileName::Segment(id) = *name else { continue };
             let head = self.source.head(*name, BLOCK_BYTES).map_err(|error| self.gone(*name, error))?;
             match SegmentHeader::read(&head) {
@@ -220,7 +227,7 @@ impl Copying {
                     let successor = Successor { file: self.source.display(*name), offset: 0 };
                     return Err(self.damaged(header.previous, 0, Fault::SegmentHeader, Some(successor)));
                 }
-                FirstBlock::Used(header) => used.push((header, *bytes)),
+                FirstBlock::Used(header) => used.push(header),
                 FirstBlock::Unreadable(Unreadable::Version(found)) => {
                     return Err(newer(&self.source, *name, found).into());
                 }
@@ -228,7 +235,21 @@ impl Copying {
                 FirstBlock::Unreadable(_) => damaged = Some(id),
             }
         }
-        Ok(used)
+        take_unfinished_copies(&mut self.source, &mut used)
+            .map_err(|(name, error)| self.gone(name, error))?
+            .iter()
+            .try_for_each(|copy| self.check_unfinished(copy, listing))?;
+        take_superseded(&mut used);
+        Ok(used
+            .into_iter()
+            .map(|header| (header, listing.bytes_of(FileName::Segment(header.origin.segment))))
+            .collect())
+    }
+
+    /// A copy that is not whole is damaged if a group follows it, and may have been finished since it was read.
+    fn check_unfinished(&mut self, copy: &SegmentHeader, listing: &Listing) -> Result<(), Stop> {
+        let (_, end) = self.read_growing(copy, listing.bytes_of(FileName::Segment(copy.origin.segment)))?;
+        if end > BLOCK_BYTES { Err(Stop::Again(None)) } else { Ok(()) }
     }
 
     /// Copies a segment as far as it has whole groups, unless the archive has as much of it. `next` follows it, and says where it
@@ -268,6 +289,12 @@ impl Copying {
         let head = self.target.head(name, BLOCK_BYTES).map_err(io_error(&self.target, "read", name))?;
         match SegmentHeader::read(&head) {
             FirstBlock::Used(there) if there == *header => Ok(*bytes),
+            // A first write that was copied before it was durable and then lost: the server has begun the segment anew.
+            FirstBlock::Used(there)
+                if first_group_end(&mut self.target, &there).is_ok_and(|end| end == Some(*bytes as usize)) =>
+            {
+                Ok(0)
+            }
             FirstBlock::Used(_) | FirstBlock::Unused => {
                 Err(ArchiveError::Served { archive: self.target.directory() }.into())
             }
@@ -303,8 +330,8 @@ impl Copying {
             let start = (header.first, header.digest);
             let (end, fault) = whole_groups(header.origin, &content, content.len(), start, |_, _| {});
             let Some(fault) = fault else { return Ok((content, end)) };
-            let is_group = |at: &usize| GroupHeader::read(&content, *at, header.origin).is_ok();
-            let behind = (end + BLOCK_BYTES..content.len()).step_by(BLOCK_BYTES).find(is_group);
+            let is_group = |at: &usize| GroupHeader::is_successor(&content, *at, header.origin, end);
+            let behind = (end..content.len()).step_by(BLOCK_BYTES).find(is_group);
             let Some(behind) = behind else { return Ok((content, end)) };
             // A group behind one that is not whole: either that one was being written when it was read, and is whole by now, or
             // it is damaged.
@@ -320,9 +347,8 @@ impl Copying {
         }
     }
 
-    fn copy_image(&mut self, name: FileName, mut file: File) -> Result<(), Stop> {
-        let mut content = Vec::new();
-        file.read_to_end(&mut content).map_err(io_error(&self.source, "read", name))?;
+    fn copy_image(&mut self, name: FileName, file: File) -> Result<(), Stop> {
+        let content = read_front(&file, u64::MAX).map_err(io_error(&self.source, "read", name))?;
         let is_whole = ImageFile::read(&content)
             .is_ok_and(|image| image.store == self.store && name == FileName::Image(image.covers.0));
         if !is_whole {

@@ -161,8 +161,22 @@ impl GroupHeader {
 
     /// The header at `offset` of segment number `segment`, whichever use of the file it is from.
     pub(crate) fn read_any_salt(bytes: &[u8], offset: usize, store: StoreId, segment: u64) -> Option<GroupHeader> {
-        let salt = u64_at(bytes.get(offset..offset + GROUP_HEADER_BYTES)?, 40);
+        let salt = GroupHeader::salt_at(bytes, offset)?;
         GroupHeader::read(bytes, offset, Origin { store, segment, salt }).ok()
+    }
+
+    /// Whether the bytes at `offset` are a valid header, of this use of the segment, that was written for a block behind `end`.
+    /// Wherever such a header has landed, it proves that the group at `end` was durable.
+    pub(crate) fn is_successor(segment: &[u8], offset: usize, origin: Origin, end: usize) -> bool {
+        match GroupHeader::read(segment, offset, origin) {
+            Ok(GroupHeader { block, .. }) | Err(Fault::Misplaced { block }) => block as usize > end / BLOCK_BYTES,
+            Err(_) => false,
+        }
+    }
+
+    /// The salt in the header at `offset`, valid or not.
+    pub(crate) fn salt_at(bytes: &[u8], offset: usize) -> Option<u64> {
+        Some(u64_at(bytes.get(offset..offset + GROUP_HEADER_BYTES)?, 40))
     }
 
     pub(crate) fn has_magic(bytes: &[u8]) -> bool {

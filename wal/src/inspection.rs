@@ -3,10 +3,12 @@
 //! What is shown is judged by the code that a start judges it by. The directory is taken for reading: several may look at
 //! once, and no server may start meanwhile, nor may anybody look while one runs. A copy of it can always be looked at.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use crate::chain::{take_superseded, take_unfinished_copies};
 use crate::error::{ForeignReason, OpenError};
 use crate::field::BLOCK_BYTES;
 use crate::file_name::FileName;
@@ -27,6 +29,8 @@ pub struct Inspection {
     pub(crate) files: ReadOnly,
     pub(crate) store: StoreId,
     pub(crate) listing: Listing,
+    /// By segment, the offset from which a later segment replaces its content; read on first use.
+    replaced: Option<BTreeMap<u64, usize>>,
 }
 
 /// What a segment file is.
@@ -98,7 +102,7 @@ impl Inspection {
         let mut files = ReadOnly(directory);
         let listing = list(&mut files)?;
         match read_identity(&mut files, &listing)? {
-            Some(store) => Ok(Inspection { files, store, listing }),
+            Some(store) => Ok(Inspection { files, store, listing, replaced: None }),
             None => Err(OpenError::Foreign { file: files.directory(), reason: ForeignReason::NoStore }),
         }
     }
@@ -149,7 +153,34 @@ impl Inspection {
         Ok(SegmentHeader::read(&head))
     }
 
-    /// The whole groups of a segment in use, judged by that segment alone. `None` if it is not in use.
+    /// The valid first blocks that match their file names, in order.
+    pub(crate) fn used(&mut self) -> Result<Vec<SegmentHeader>, OpenError> {
+        let mut used = Vec::new();
+        for (name, _) in self.listing.files.clone() {
+            if let FileName::Segment(segment) = name
+                && let FirstBlock::Used(header) = self.first_block(segment)?
+                && header.origin.segment == segment
+            {
+                used.push(header);
+            }
+        }
+        Ok(used)
+    }
+
+    fn replaced_from(&mut self, segment: u64) -> Result<Option<usize>, OpenError> {
+        if self.replaced.is_none() {
+            let mut used = self.used()?;
+            take_unfinished_copies(&mut self.files, &mut used)
+                .map_err(|(name, error)| io_error(&self.files, "read", name)(error))?;
+            let whole = take_superseded(&mut used).into_iter().map(|header| (header.origin.segment, BLOCK_BYTES));
+            let copies = used.iter().filter(|header| header.flags.is_copy());
+            self.replaced = Some(copies.map(|copy| (copy.previous, copy.previous_end as usize)).chain(whole).collect());
+        }
+        Ok(self.replaced.as_ref().and_then(|replaced| replaced.get(&segment).copied()))
+    }
+
+    /// The whole groups of a segment in use, judged by that segment alone. A group that a start has copied to a later segment is
+    /// listed there only. `None` if the segment is not in use.
     ///
     /// # Errors
     /// If there is no such segment, or it cannot be read.
@@ -157,11 +188,11 @@ impl Inspection {
         let FirstBlock::Used(header) = self.first_block(segment)? else { return Ok(None) };
         let name = FileName::Segment(segment);
         let bytes = self.files.load(name, u64::MAX).map_err(io_error(&self.files, "read", name))?;
+        let end = self.replaced_from(segment)?.unwrap_or(bytes.len());
         let mut offsets = Vec::new();
-        let (end, fault) =
-            whole_groups(header.origin, &bytes, bytes.len(), (header.first, header.digest), |offset, group| {
-                offsets.push((offset, *group));
-            });
+        let (end, fault) = whole_groups(header.origin, &bytes, end, (header.first, header.digest), |offset, group| {
+            offsets.push((offset, *group));
+        });
         Ok(Some(SegmentGroups { bytes, offsets, end: (end as u64, fault) }))
     }
 

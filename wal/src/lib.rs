@@ -38,18 +38,20 @@
 //! a successor" legal, which is what tells damage from an unfinished write.
 //!
 //! A segment is begun at every start, never continued, so that what an unfinished write left behind is dead for good;
-//! the rest of the segment before is given back.
+//! the rest of the segment before is given back. Its first group is a copy of the last group found, which after a failed
+//! sync may exist in the page cache alone.
 //!
 //! # Not goals
 //!
 //! Records have no index: the log is read from an image to its end, once. It detects accidents, not forgers.
 //!
-//! A sealed segment is mapped while it is replayed; if the medium fails under the mapping, the process gets `SIGBUS` and
-//! ends without a message of ours.
+//! Files are mapped while they are replayed. Every page is read once beforehand, so an unreadable sector is an error with file
+//! and offset. Only a sector that reads then, is evicted, and fails at its second reading ends the process with `SIGBUS`.
 #![deny(unsafe_code)]
 
 mod archive;
 mod backlog;
+mod chain;
 mod error;
 mod field;
 mod file_name;
@@ -89,6 +91,7 @@ pub use lsn::Lsn;
 pub use options::{BadOption, Options, RECORD_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 pub use record::{Record, Records};
 pub use recovered::{BadImage, Cut, Image, Recovered};
+pub use storage::directory::create_directory;
 pub use storage::disk::{DiskOptions, DiskStorage, Engine, SyncMode};
 pub use storage::memory::MemoryStorage;
 pub use storage::{

@@ -7,15 +7,15 @@
 //! One group is in flight while the next fills, so load makes groups grow by itself and no timer is needed: submit at
 //! the end of every turn, and again after every durable group.
 
+mod opening;
+
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::BorrowedFd;
-use std::panic::resume_unwind;
 use std::sync::Arc;
-use std::thread;
 
 use crate::backlog::Backlog;
-use crate::error::{AppendError, ImageFailed, OpenError, Poisoned, SaveError, SubmitError};
+use crate::error::{AppendError, ImageFailed, Poisoned, SaveError, SubmitError};
 use crate::field::BLOCK_BYTES;
 use crate::file_name::FileName;
 use crate::group::{Digest, Group, GroupHeader, Stamp, padded_group_bytes};
@@ -24,12 +24,12 @@ use crate::image::ImageHeader;
 use crate::lsn::Lsn;
 use crate::open_group::{OpenGroup, payload_in};
 use crate::options::Options;
-use crate::ownership::identify;
-use crate::recovered::Recovered;
-use crate::recovery::{Findings, recover};
-use crate::segment::Origin;
+use crate::segment::{Origin, SegmentFlags};
 use crate::segments::{Place, Segments};
 use crate::storage::{Buffer, Content, Finished, Job, SegmentWrite, Storage, Wait, is_out_of_space};
+
+/// Attempts of one [`Log::wait`] to write a group for which the disk has no space: about 3 s.
+const FULL_DISK_ATTEMPTS: u32 = 30;
 
 /// A log in one data directory.
 ///
@@ -45,6 +45,8 @@ pub struct Log<S: Storage> {
     durable: Lsn,
     /// Digest of the last group written.
     digest: Digest,
+    /// Digest of the last durable group. Copying that group at a start does not change it.
+    durable_digest: Digest,
     /// Stamp of the last group written.
     stamp: Option<Stamp>,
     /// The greatest commit time in the log. No new group gets a lower one.
@@ -58,6 +60,10 @@ pub struct Log<S: Storage> {
     saving: Option<Lsn>,
     saved: Option<Result<Lsn, ImageFailed>>,
     poisoned: Option<Poisoned>,
+    /// The disk had no space for the group in flight, which the storage is writing again.
+    refused: Option<Arc<io::Error>>,
+    /// The shortage that is reported while [`Storage::lacks_reserve`].
+    no_reserve: io::Error,
     stats: Stats,
 }
 
@@ -108,77 +114,6 @@ pub struct Stats {
 }
 
 impl<S: Storage> Log<S> {
-    /// Opens the log in a directory, or makes it in an empty one, and reads what it remembers.
-    ///
-    /// # Errors
-    /// If the directory is taken, foreign, newer, damaged or unreadable. See [`OpenError`].
-    pub fn open(storage: S, options: Options) -> Result<(Log<S>, Recovered), OpenError> {
-        Log::open_with(storage, options, |_| ()).map(|(log, recovered, ())| (log, recovered))
-    }
-
-    /// The same, and has what it remembers replayed while another thread makes sure that nothing follows the end that was
-    /// found. That can only end in a refusal, and what was replayed is dropped then: `replay` may do nothing that is seen
-    /// outside.
-    ///
-    /// # Errors
-    /// As [`Log::open`].
-    pub fn open_with<T>(
-        mut storage: S,
-        options: Options,
-        replay: impl FnOnce(&Recovered) -> T,
-    ) -> Result<(Log<S>, Recovered, T), OpenError> {
-        options.check()?;
-        let (store, listing) = identify(&mut storage, options.store, options.created_ms)?;
-        let pin = Arc::new(());
-        let (findings, suspicions) = recover(&mut storage, store, &listing, &options, Arc::clone(&pin))?;
-        let replayed = thread::scope(|scope| {
-            let looking = scope.spawn(|| suspicions.clear());
-            let replayed = replay(&findings.recovered);
-            looking.join().unwrap_or_else(|panic| resume_unwind(panic)).map(|()| replayed)
-        })?;
-        let Findings { recovered, tail, used, hollow, ready, waste, overlong, images, next_segment, backlog } =
-            findings;
-        for file in waste {
-            storage.start(Job::Remove(file));
-        }
-        for (segment, end) in overlong {
-            storage.start(Job::Seal { segment, bytes: Some(end) });
-        }
-        let buffers = storage.open_writer(2, options.buffer_bytes());
-        let [open, other]: [Buffer; 2] = buffers
-            .and_then(|buffers| buffers.try_into().map_err(|_| std::io::ErrorKind::OutOfMemory.into()))
-            .map_err(|source| OpenError::Io { action: "open the writer of", file: storage.directory(), source })?;
-        let segments = Segments::new(options.segment_bytes, options.segments_ahead, &tail, pin);
-        let durable = recovered.durable;
-        let mut log = Log {
-            segments: segments.with_found(used, hollow, ready, next_segment),
-            storage,
-            options,
-            store,
-            open: OpenGroup::new(open, None, durable.plus(1)),
-            other: Other::Durable(other, None),
-            durable,
-            digest: tail.digest,
-            stamp: tail.stamp,
-            latest_time_ms: recovered.latest_time_ms,
-            backlog,
-            wants_closing: false,
-            images: images.into(),
-            bad_images: recovered.bad_images.iter().map(|bad| bad.covers).collect(),
-            saving: None,
-            saved: None,
-            poisoned: None,
-            stats: Stats::default(),
-        };
-        log.cover();
-        log.segments.top_up(&mut log.storage);
-        let lacks_segment = |log: &Log<S>| !log.segments.has_place(0) && log.segments.shortage().is_none();
-        while lacks_segment(&log) && log.take_finished(Wait::Yes) {
-            log.segments.top_up(&mut log.storage);
-        }
-        Ok((log, recovered, replayed))
-    }
-
     /// Takes a record into the open group and says its number. It is in memory and no more.
     ///
     /// # Errors
@@ -234,18 +169,40 @@ impl<S: Storage> Log<S> {
     /// next submit. `None` if none did. Never blocks.
     ///
     /// # Errors
-    /// If the write or its sync failed, from then on always.
+    /// If the write or its sync failed, from then on always. Lack of space, which a copy-on-write file system reports even for
+    /// a prepared segment, is no failure: the group stays in flight and [`Log::shortage`] says why.
     pub fn poll(&mut self) -> Result<Option<Group<'_>>, Poisoned> {
-        self.step(Wait::No)
+        self.step(Wait::No, true)
     }
 
     /// As [`Log::poll`], but waits for the group in flight. If none is in flight because no segment is ready, it waits
     /// for news of one and returns `None`: submit again.
     ///
     /// # Errors
-    /// As [`Log::poll`].
+    /// As [`Log::poll`], and if the disk has no space for the group for some seconds.
     pub fn wait(&mut self) -> Result<Option<Group<'_>>, Poisoned> {
-        self.step(Wait::Yes)
+        self.wait_at_most(FULL_DISK_ATTEMPTS, false)
+    }
+
+    /// As [`Log::wait`], but returns `None` and leaves the group in flight while the disk has no space for it.
+    ///
+    /// # Errors
+    /// As [`Log::poll`].
+    pub fn wait_unless_full(&mut self) -> Result<Option<Group<'_>>, Poisoned> {
+        // The second attempt has the storage's reserve.
+        self.wait_at_most(2, true)
+    }
+
+    fn wait_at_most(&mut self, attempts: u32, keeps_trying: bool) -> Result<Option<Group<'_>>, Poisoned> {
+        for attempt in 1..=attempts {
+            if self.step(Wait::Yes, keeps_trying || attempt < attempts)?.is_some() {
+                return Ok(self.durable_group());
+            }
+            if self.refused.is_none() {
+                break;
+            }
+        }
+        Ok(None)
     }
 
     /// Readable when [`Log::poll`] or [`Log::image_saved`] have something new, for edge-triggered pollers. `None` if
@@ -286,7 +243,8 @@ impl<S: Storage> Log<S> {
     }
 
     /// Whether an image is due, if one is wanted after every `every_bytes` of log; constant time. It is due earlier when many
-    /// short runs have each left a segment, and after an eighth of the distance when the last one failed. False while an image
+    /// short runs have each left a segment, when a start read segments of a version that trusted the page cache, and after an
+    /// eighth of the distance when the last image failed. False while an image
     /// is being written or the newest one covers every durable record.
     pub fn wants_image(&self, every_bytes: u64) -> bool {
         let newest = self.images.back().copied().unwrap_or(Lsn::ZERO);
@@ -357,7 +315,7 @@ impl<S: Storage> Log<S> {
 
     /// Digest of the last group that was written, durable or not.
     pub fn written_digest(&self) -> Digest {
-        self.digest
+        if matches!(self.other, Other::Durable(..)) { self.durable_digest } else { self.digest }
     }
 
     /// The store.
@@ -398,10 +356,7 @@ impl<S: Storage> Log<S> {
 
     /// Digest of the last durable group, and by it of the whole log.
     pub fn digest(&self) -> Digest {
-        match self.other {
-            Other::InFlight(header) => header.previous,
-            _ => self.digest,
-        }
+        self.durable_digest
     }
 
     /// Whether durable records outlive the process and a power cut: not in memory, and not on lossy storage.
@@ -417,14 +372,22 @@ impl<S: Storage> Log<S> {
     /// Why no further segment can be made at the moment, if that is so. There is room yet: the segments that are ready, 128
     /// MiB by default. Who takes on nothing new from here on never meets [`AppendError::DiskFull`] with what it has taken
     /// on, and finds room to start again.
+    ///
+    /// On a copy-on-write file system also: the disk has no space for the group in flight, or for the storage's reserve.
     pub fn shortage(&self) -> Option<&std::io::Error> {
-        self.segments.shortage().map(AsRef::as_ref)
+        let shortage = self.refused.as_ref().or(self.segments.shortage()).map(AsRef::as_ref);
+        shortage.or_else(|| self.storage.lacks_reserve().then_some(&self.no_reserve))
+    }
+
+    /// The [`Log::shortage`] if its cause is not lack of space but, for example, an I/O error. Freeing space will not end it.
+    pub fn segment_failure(&self) -> Option<&std::io::Error> {
+        self.shortage().filter(|error| !is_out_of_space(error))
     }
 
     /// Counters.
     pub fn stats(&self) -> Stats {
         let (segments_used, segments_ready) = self.segments.counts();
-        let segment_shortage = self.segments.shortage().is_some();
+        let segment_shortage = self.shortage().is_some();
         Stats { segments_used, segments_ready, segment_shortage, ..self.stats.clone() }
     }
 
@@ -446,16 +409,17 @@ impl<S: Storage> Log<S> {
         };
         self.latest_time_ms = self.latest_time_ms.max(stamp.commit_time_ms);
         self.backlog.bytes += padded as u64;
-        Ok(Some(self.write_open(&place, &Stamp { commit_time_ms: self.latest_time_ms, ..*stamp })))
+        Ok(Some(self.write_open(&place, &Stamp { commit_time_ms: self.latest_time_ms, ..*stamp }, None)))
     }
 
     /// Closes the open group, hands it to the storage, and opens the other buffer.
-    fn write_open(&mut self, place: &Place, stamp: &Stamp) -> Submitted {
+    fn write_open(&mut self, place: &Place, stamp: &Stamp, copy_of: Option<Digest>) -> Submitted {
         let Other::Durable(next_buffer, before) = std::mem::replace(&mut self.other, Other::Lost) else {
             unreachable!("nothing in flight was checked, and a lost buffer poisons");
         };
         let origin = Origin { store: self.store, segment: place.segment, salt: place.salt };
-        let (header, range) = self.open.seal(origin, place, stamp, self.digest);
+        let flags = SegmentFlags { is_confirmed: self.storage.has_page_cache(), copy_of };
+        let (header, range) = self.open.seal(origin, place, stamp, self.digest, flags);
         let offset = if range.start == 0 { 0 } else { place.offset };
         let buffer = self.open.hand_over(next_buffer, before);
         let bytes = range.len() as u64;
@@ -467,9 +431,17 @@ impl<S: Storage> Log<S> {
         Submitted { first: header.first, last: header.last(), bytes }
     }
 
-    fn step(&mut self, wait: Wait) -> Result<Option<Group<'_>>, Poisoned> {
+    fn step(&mut self, wait: Wait, may_retry: bool) -> Result<Option<Group<'_>>, Poisoned> {
         self.check_poison()?;
         let Some(written) = self.look(wait) else { return Ok(None) };
+        let written = match written {
+            Err(error) if may_retry && is_out_of_space(&error) && self.storage.retry_write() => {
+                self.refused = Some(Arc::new(error));
+                return Ok(None);
+            }
+            written => written,
+        };
+        self.refused = None;
         let Other::InFlight(header) = std::mem::replace(&mut self.other, Other::Lost) else {
             unreachable!("a write ended that was not in flight");
         };
@@ -510,6 +482,7 @@ impl<S: Storage> Log<S> {
     fn on_durable(&mut self, header: &GroupHeader) {
         assert!(header.last() >= self.durable, "durable went from {} back to {}", self.durable, header.last());
         self.durable = header.last();
+        self.durable_digest = header.digest;
         self.assert_order();
         self.wants_closing = header.records > 0;
         if header.records > 0 {

@@ -6,7 +6,7 @@ use crate::field::BLOCK_BYTES;
 use crate::group::{Digest, GROUP_HEADER_BYTES, GroupHeader, Stamp};
 use crate::lsn::Lsn;
 use crate::record::{put_record, record_bytes};
-use crate::segment::{Origin, SegmentHeader};
+use crate::segment::{Origin, SegmentFlags, SegmentHeader};
 use crate::segments::Place;
 use crate::storage::Buffer;
 
@@ -60,6 +60,13 @@ impl OpenGroup {
         self.records += 1;
     }
 
+    /// Turns this empty group into a copy of another one.
+    pub(crate) fn fill_from(&mut self, header: &GroupHeader, payload: &[u8]) {
+        assert_eq!(self.records, 0, "an empty group");
+        self.buffer[PAYLOAD_AT..][..payload.len()].copy_from_slice(payload);
+        (self.first, self.records, self.payload_bytes) = (header.first, header.records, payload.len());
+    }
+
     /// Writes the headers in front of the records and the padding behind them; says which part of the buffer is to be
     /// written.
     pub(crate) fn seal(
@@ -68,6 +75,7 @@ impl OpenGroup {
         place: &Place,
         stamp: &Stamp,
         previous: Digest,
+        flags: SegmentFlags,
     ) -> (GroupHeader, Range<usize>) {
         let mut header = GroupHeader {
             segment: place.segment,
@@ -94,6 +102,7 @@ impl OpenGroup {
             previous: previous_segment,
             previous_end,
             digest: previous,
+            flags,
         };
         first_block.encode(front);
         (header, 0..end)

@@ -29,6 +29,9 @@ pub struct Recovered {
     pub last_stamp: Option<Stamp>,
     pub(crate) latest_time_ms: u64,
     pub(crate) extents: Vec<Extent>,
+    /// The last group and its records, if `extents` ends before it. It may exist in the page cache alone, and a mapping of it
+    /// would change when the kernel evicts those pages.
+    pub(crate) last_group: Option<(GroupHeader, Vec<u8>)>,
     /// Shared while somebody may look at files of the log.
     pub(crate) _pin: Arc<()>,
 }
@@ -92,7 +95,8 @@ impl Recovered {
     /// carry a stamp.
     pub fn groups(&self) -> impl Iterator<Item = Group<'_>> {
         let covers = self.image.as_ref().map_or(Lsn::ZERO, |image| image.covers);
-        self.extents.iter().flat_map(Extent::groups).filter_map(move |(header, payload)| {
+        let last = self.last_group.iter().map(|(header, payload)| (*header, &payload[..]));
+        self.extents.iter().flat_map(Extent::groups).chain(last).filter_map(move |(header, payload)| {
             let is_new = header.first > covers || header.next() > covers.plus(1);
             is_new.then(|| Group::new(header, payload, covers))
         })

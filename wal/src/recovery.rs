@@ -6,15 +6,18 @@
 //! before is durable, it *was* whole, and the directory is refused.
 //!
 //! Nothing is written over and nothing is erased: the next group goes to a fresh segment, whose first block says where
-//! this one ended. From then on that end holds, whatever the bytes beyond it look like.
+//! this one ended. From then on that end holds, whatever the bytes beyond it look like. The exception is a copy of the
+//! last group that was not finished: see [`crate::chain`].
 
+use std::io;
 use std::sync::Arc;
 
 use crate::backlog::{Backlog, SHORT_SEGMENTS_MAX};
+use crate::chain::{take_superseded, take_unfinished_copies};
 use crate::error::{ForeignReason, OpenError, Successor};
 use crate::field::{BLOCK_BYTES, u64_at};
 use crate::file_name::FileName;
-use crate::group::{Digest, Fault, GroupHeader, Stamp};
+use crate::group::{Digest, Fault, GROUP_HEADER_BYTES, GroupHeader, Stamp, digest};
 use crate::identity::{StoreId, Unreadable};
 use crate::image::{ImageHeader, image_created_ms};
 use crate::lsn::Lsn;
@@ -35,6 +38,8 @@ pub(crate) struct Tail {
     pub next: Lsn,
     /// Digest of the last group.
     pub digest: Digest,
+    /// The same, but of its original if it is a copy.
+    pub original_digest: Digest,
     /// Stamp of the last group.
     pub stamp: Option<Stamp>,
 }
@@ -58,6 +63,15 @@ pub(crate) struct Findings {
     /// A segment number that was never seen.
     pub next_segment: u64,
     pub backlog: Backlog,
+    /// Segments that may be removed once a group of this run is durable. Until then the segment that supersedes them may be lost.
+    pub superseded: Vec<u64>,
+    /// The segment and offset up to which the log is known to be on the medium: before the last group, and before the first block
+    /// that was written with it or after it.
+    pub proven: (u64, u32),
+    /// The segments that were read include one whose writer may have built on a group that the medium lacks.
+    pub has_unconfirmed: bool,
+    /// The configured length of a segment, or more if the last group needs more.
+    pub segment_bytes: u64,
 }
 
 /// Reads a directory. The options tell which of the unused segments are of use. Nothing found may be acted upon before the
@@ -80,6 +94,7 @@ pub(crate) fn recover(
     let mut walk = Walk::over(files, &segments, store);
     walk.cuts_damage = options.cuts_damage;
     walk.run(covers)?;
+    let (proven, last_group) = (walk.proven(), walk.detach_last_group()?);
     let Walk { extents, tail, cut, begun, suspicions, latest_time_ms, new_bytes, .. } = walk;
     let image_ms = image.as_ref().and_then(|image| image_created_ms(&image.file));
     let latest_time_ms = latest_time_ms.max(image_ms.unwrap_or(0));
@@ -88,12 +103,18 @@ pub(crate) fn recover(
         suspicions.clear()?;
         return Err(missing(files, durable.plus(1), covers));
     }
-    let segment_bytes = options.segment_bytes;
+    let copy_bytes = last_group.as_ref().map_or(0, |(header, _)| BLOCK_BYTES + header.padded_bytes());
+    let segment_bytes = options.segment_bytes.max(copy_bytes as u64);
+    let has_unconfirmed = segments.used.iter().rev().take(extents.len()).any(|header| !header.flags.is_confirmed);
     let mut waste: Vec<FileName> = segments.damaged.iter().map(|id| FileName::Segment(*id)).collect();
-    let is_ready = |&&(id, bytes): &&(u64, u64)| id > tail.segment && bytes == segment_bytes && Some(id) != begun;
+    waste.extend(segments.unfinished.iter().map(|copy| FileName::Segment(copy.origin.segment)));
+    // A crash may undo the removal of a segment that was begun, and only a later segment can supersede it.
+    let last_begun = segments.last_begun().max(begun.unwrap_or(0));
+    let is_ready = |&&(id, bytes): &&(u64, u64)| id > last_begun && bytes == segment_bytes;
     let (ready, useless): (Vec<_>, Vec<_>) = segments.unused.iter().partition(is_ready);
     waste.extend(useless.iter().map(|(id, _)| FileName::Segment(*id)));
-    let hollow = extents.iter().rev().take_while(|extent| extent.end <= BLOCK_BYTES).count();
+    let last_filled = last_group.as_ref().map(|(header, _)| header.segment);
+    let hollow = extents.iter().rev().take_while(|extent| Some(extent.origin.segment) != last_filled).count();
     let short = extents.iter().filter(|extent| (extent.end as u64) < segment_bytes / 2).count();
     let backlog = Backlog { bytes: new_bytes, is_overdue: short >= SHORT_SEGMENTS_MAX, has_failed: false };
     let findings = Findings {
@@ -106,6 +127,7 @@ pub(crate) fn recover(
             last_stamp: tail.stamp,
             latest_time_ms,
             extents,
+            last_group,
             _pin: pin,
         },
         tail,
@@ -117,6 +139,10 @@ pub(crate) fn recover(
         images,
         next_segment: segments.greatest + 1,
         backlog,
+        superseded: segments.superseded.iter().map(|header| header.origin.segment).collect(),
+        proven,
+        has_unconfirmed,
+        segment_bytes,
     };
     Ok((findings, suspicions))
 }
@@ -131,7 +157,18 @@ pub(crate) fn check_all(files: &mut dyn Files, store: StoreId, listing: &Listing
     suspicions.clear()?;
     let durable = Lsn(tail.next.0 - 1);
     let (image, bad_images, _pin) = (None, Vec::new(), Arc::new(()));
-    Ok(Recovered { store, image, bad_images, cut, durable, last_stamp: tail.stamp, latest_time_ms, extents, _pin })
+    Ok(Recovered {
+        store,
+        image,
+        bad_images,
+        cut,
+        durable,
+        last_stamp: tail.stamp,
+        latest_time_ms,
+        extents,
+        last_group: None,
+        _pin,
+    })
 }
 
 /// Loads the newest image that is whole, and takes all that are not out of `images`: one that is damaged is nothing to fall
@@ -160,6 +197,7 @@ fn newest_image(
 }
 
 /// The segments of a directory by what their first blocks show.
+#[derive(Default)]
 struct Segments {
     /// In use, in order.
     used: Vec<SegmentHeader>,
@@ -167,12 +205,15 @@ struct Segments {
     unused: Vec<(u64, u64)>,
     /// Neither, in order.
     damaged: Vec<u64>,
+    /// Begun, and no part of the log: see [`crate::chain`].
+    unfinished: Vec<SegmentHeader>,
+    superseded: Vec<SegmentHeader>,
     greatest: u64,
 }
 
 impl Segments {
     fn classify(files: &mut dyn Files, store: StoreId, listing: &Listing) -> Result<Segments, OpenError> {
-        let mut segments = Segments { used: Vec::new(), unused: Vec::new(), damaged: Vec::new(), greatest: 0 };
+        let mut segments = Segments::default();
         for (name, bytes) in &listing.files {
             let FileName::Segment(id) = *name else { continue };
             segments.greatest = segments.greatest.max(id);
@@ -191,7 +232,15 @@ impl Segments {
                 FirstBlock::Unreadable(_) => segments.damaged.push(id),
             }
         }
+        segments.unfinished = take_unfinished_copies(files, &mut segments.used)
+            .map_err(|(name, error)| io_error(files, "read", name)(error))?;
+        segments.superseded = take_superseded(&mut segments.used);
         Ok(segments)
+    }
+
+    /// The last segment with a valid first block; 0 if there is none.
+    fn last_begun(&self) -> u64 {
+        self.unfinished.first().or(self.used.last()).map_or(0, |header| header.origin.segment)
     }
 
     /// Segments that another one follows and that waste more than `waste_max`.
@@ -221,8 +270,11 @@ impl Segments {
     /// The files beyond segment `id` that may have been begun: those whose first block is damaged, and the one that is
     /// the next to be used.
     fn maybe_begun_after(&self, id: u64) -> Vec<u64> {
-        let next_unused = self.unused.iter().map(|(unused, _)| *unused).find(|unused| *unused > id);
-        self.damaged.iter().copied().filter(|damaged| *damaged > id).chain(next_unused).collect()
+        let next_unused = |id| self.unused.iter().map(|(unused, _)| *unused).find(|unused| *unused > id);
+        let damaged = self.damaged.iter().copied().filter(|damaged| *damaged > id);
+        let mut files: Vec<u64> = damaged.chain(next_unused(id)).chain(next_unused(self.last_begun())).collect();
+        files.dedup();
+        files
     }
 }
 
@@ -232,6 +284,7 @@ struct Walk<'a> {
     extents: Vec<Extent>,
     store: StoreId,
     tail: Tail,
+    last_group: Option<GroupHeader>,
     /// What is wrong behind the last whole group.
     tail_fault: Option<Fault>,
     cut: Option<Cut>,
@@ -254,6 +307,7 @@ impl<'a> Walk<'a> {
             extents: Vec::new(),
             store,
             tail: Tail::default(),
+            last_group: None,
             tail_fault: None,
             cut: None,
             begun: None,
@@ -275,7 +329,7 @@ impl<'a> Walk<'a> {
         };
         let start = self.before_closing_groups(start, covers);
         self.tail.next = used[start].first;
-        self.tail.digest = used[start].digest;
+        (self.tail.digest, self.tail.original_digest) = (used[start].digest, used[start].digest);
         if used[start].first == Lsn(1) && used[start].digest != Digest::default() {
             return Err(self.corrupt(used[start].origin.segment, 0, Fault::Chain, None));
         }
@@ -343,18 +397,20 @@ impl<'a> Walk<'a> {
     fn last(&mut self, header: &SegmentHeader) -> Result<(), OpenError> {
         let id = header.origin.segment;
         let name = FileName::Segment(id);
-        // What a killed process wrote may be in the page cache alone. It is made durable before it is believed, or a
-        // power cut could take back what was replayed and acted upon.
+        // Ends the write that a killed process may still have under way. It does not prove the last group durable: after a failed
+        // sync the kernel takes the pages for clean.
         self.files.sync(name).map_err(io_error(self.files, "sync", name))?;
         let bytes = Arc::new(self.load(id, u64::MAX)?);
         let (reached, fault) = self.groups(header, &bytes, bytes.len());
         let end = reached as usize;
+        if header.flags.is_copy() && end == BLOCK_BYTES {
+            return Err(self.changed(id, end));
+        }
         self.tail_fault = fault;
         if let Some(fault) = fault {
             if !self.cuts_damage {
                 let place = (self.files.display(name), reached);
-                let from = end + BLOCK_BYTES;
-                self.suspicions.push(Suspicion::of_this_use(header.origin, bytes.clone(), from, place, fault));
+                self.suspicions.push(Suspicion::of_this_use(header.origin, bytes.clone(), end, place, fault));
             }
             if was_begun(&bytes[end..], header.origin) {
                 let records = GroupHeader::read(&bytes, end, header.origin).map_or(0, |header| header.records);
@@ -370,6 +426,8 @@ impl<'a> Walk<'a> {
         let tail = &mut self.tail;
         let (reached, fault) = whole_groups(header.origin, bytes, end, (tail.next, tail.digest), |_, group| {
             (tail.next, tail.digest, tail.stamp) = (group.next(), group.digest, Some(group.stamp));
+            tail.original_digest = header.flags.copy_of.filter(|_| group.block == 1).unwrap_or(group.digest);
+            self.last_group = Some(*group);
             self.latest_time_ms = self.latest_time_ms.max(group.stamp.commit_time_ms);
             if group.last() > self.covers {
                 self.new_bytes += group.padded_bytes() as u64;
@@ -382,33 +440,101 @@ impl<'a> Walk<'a> {
 
     /// Looks into the files that may have been written after what was found.
     fn look_behind(&mut self) -> Result<(), OpenError> {
+        let segments = self.segments;
+        for copy in &segments.unfinished {
+            // Its write began when everything before the original was durable.
+            if (self.tail.segment, self.tail.end) < (copy.previous, copy.previous_end) {
+                return Err(self.ends_early(copy.origin.segment, 0));
+            }
+        }
+        segments.unfinished.iter().chain(&segments.superseded).try_for_each(|header| self.look_into_skipped(header))?;
         let files = self.segments.maybe_begun_after(self.tail.segment);
         files.into_iter().try_for_each(|id| self.look_into(id))
     }
 
+    /// A segment that is no part of the log never got a second group. If it has one, skipping it would lose acknowledged records.
+    fn look_into_skipped(&mut self, header: &SegmentHeader) -> Result<(), OpenError> {
+        let SegmentHeader { origin, first, digest, previous, previous_end, .. } = *header;
+        let bytes = Arc::new(self.load(origin.segment, u64::MAX)?);
+        let fault = GroupHeader::check(&bytes, BLOCK_BYTES, bytes.len(), origin, first, digest).err();
+        // The original is gone as well, so the operator is told.
+        if let Some(fault) = fault.filter(|_| header.flags.is_copy() && digest == self.tail.digest) {
+            let records = GroupHeader::read(&bytes, BLOCK_BYTES, origin).map_or(0, |group| group.records);
+            let file = self.files.display(FileName::Segment(origin.segment));
+            self.cut = Some(Cut { file, offset: BLOCK_BYTES as u64, records, fault });
+        }
+        let fault = fault.unwrap_or(Fault::SegmentChain { previous, previous_end });
+        let place = (self.files.display(FileName::Segment(origin.segment)), BLOCK_BYTES as u64);
+        self.suspicions.push(Suspicion::of_this_use(origin, bytes, BLOCK_BYTES, place, fault));
+        Ok(())
+    }
+
     /// A segment without a good first block. Its first write brings that block and one group, and began only when everything
-    /// before was durable: so that group must follow what was found, and a second one proves that the first block was good
-    /// once.
+    /// before was durable: so that group must follow what was found or be a copy of its end, and a second one proves
+    /// that the first block was good once.
     fn look_into(&mut self, id: u64) -> Result<(), OpenError> {
         let name = FileName::Segment(id);
         self.files.sync(name).map_err(io_error(self.files, "sync", name))?;
-        let bytes = Arc::new(self.load(id, u64::MAX)?);
-        let first = GroupHeader::read_any_salt(&bytes, BLOCK_BYTES, self.store, id);
+        let head = self.files.head(name, 2 * BLOCK_BYTES).map_err(io_error(self.files, "read", name))?;
+        let first = GroupHeader::read_any_salt(&head, BLOCK_BYTES, self.store, id);
+        let bytes = Arc::new(self.files.load_lazily(name).map_err(io_error(self.files, "read", name))?);
         let place = (self.files.display(name), 0);
-        let second = 2 * BLOCK_BYTES;
-        self.suspicions.push(Suspicion::of_any_use(self.store, id, bytes, second, place, Fault::SegmentHeader));
+        self.suspicions.push(Suspicion::of_any_use(self.store, id, bytes, BLOCK_BYTES, place, Fault::SegmentHeader));
+        let is_copy = |group: GroupHeader| {
+            group.first < self.tail.next || self.last_group.is_some_and(|last| last.previous == group.previous)
+        };
+        if first.is_some_and(is_copy) {
+            self.begun = self.begun.max(Some(id));
+            return Ok(());
+        }
         if first.is_some_and(|group| group.first != self.tail.next || group.previous != self.tail.digest) {
-            let successor = Successor { file: self.files.display(name), offset: BLOCK_BYTES as u64 };
-            let fault = self.tail_fault.unwrap_or(Fault::EndOfFile);
-            return Err(self.corrupt(self.tail.segment, u64::from(self.tail.end), fault, Some(successor)));
+            return Err(self.ends_early(id, BLOCK_BYTES as u64));
         }
         if first.is_some() || self.segments.damaged.contains(&id) {
             let file = self.files.display(name);
             let records = first.map_or(0, |group| group.records);
             self.cut = Some(Cut { file, offset: 0, records, fault: Fault::SegmentHeader });
-            self.begun = Some(id);
+            self.begun = self.begun.max(Some(id));
         }
         Ok(())
+    }
+
+    /// See [`Findings::proven`].
+    fn proven(&self) -> (u64, u32) {
+        let in_doubt = match self.last_group {
+            Some(group) if group.block > 1 => return (group.segment, group.block * BLOCK_BYTES as u32),
+            Some(group) => Some(group.segment),
+            None => self.extents.first().map(|extent| extent.origin.segment),
+        };
+        let header = self.segments.used.iter().find(|header| Some(header.origin.segment) == in_doubt);
+        header.map_or((0, 0), |header| (header.previous, header.previous_end))
+    }
+
+    /// Moves the last group from its extent into memory of its own, and checks it there.
+    fn detach_last_group(&mut self) -> Result<Option<(GroupHeader, Vec<u8>)>, OpenError> {
+        let Some(header) = self.last_group else { return Ok(None) };
+        let extent = self.extents.iter_mut().rfind(|extent| extent.origin.segment == header.segment);
+        let extent = extent.expect("the extent of a group that was read");
+        let offset = header.block as usize * BLOCK_BYTES;
+        extent.end = offset;
+        let payload = extent.bytes[offset + GROUP_HEADER_BYTES..][..header.payload_bytes as usize].to_vec();
+        if digest(&extent.bytes[offset..], &payload) != header.digest {
+            return Err(self.changed(header.segment, offset));
+        }
+        Ok(Some((header, payload)))
+    }
+
+    /// A group that existed in the page cache alone was evicted between two readings. The next start reads the medium.
+    fn changed(&self, segment: u64, offset: usize) -> OpenError {
+        let error = io::Error::other(format!("the group at byte {offset} changed while it was read"));
+        io_error(self.files, "read", FileName::Segment(segment))(error)
+    }
+
+    /// The bytes at `offset` of `segment` prove that the log went on behind the end that was found.
+    fn ends_early(&self, segment: u64, offset: u64) -> OpenError {
+        let successor = Successor { file: self.files.display(FileName::Segment(segment)), offset };
+        let fault = self.tail_fault.unwrap_or(Fault::EndOfFile);
+        self.corrupt(self.tail.segment, u64::from(self.tail.end), fault, Some(successor))
     }
 
     fn load(&mut self, id: u64, bytes_max: u64) -> Result<FileBytes, OpenError> {

@@ -1,6 +1,6 @@
 //! The first block of a segment: which part of the log it holds and what came before it.
 
-use crate::field::{BLOCK_BYTES, put_u16, put_u32, put_u64, put_u128, seal, u32_at, u64_at, u128_at};
+use crate::field::{BLOCK_BYTES, put_u16, put_u32, put_u64, put_u128, seal, u16_at, u32_at, u64_at, u128_at};
 use crate::group::Digest;
 use crate::identity::{FORMAT_VERSION, StoreId, Unreadable, check_header};
 use crate::lsn::Lsn;
@@ -9,6 +9,9 @@ const MAGIC: [u8; 8] = *b"SERIASEG";
 
 /// Bytes of the fields; the rest of the block is zero.
 pub(crate) const HEADER_BYTES: usize = 128;
+
+const FLAG_CONFIRMED: u16 = 1;
+const FLAG_COPY: u16 = 2;
 
 /// What every header within one use of a segment must say; anything else there is of another use or another store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -34,6 +37,22 @@ pub(crate) struct SegmentHeader {
     pub previous_end: u32,
     /// Digest of the last group before this segment.
     pub digest: Digest,
+    pub flags: SegmentFlags,
+}
+
+/// How a segment relates to the end of the log that its writer found; see [`crate::chain`].
+#[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
+pub(crate) struct SegmentFlags {
+    /// Its writer built on no group that may have been in the page cache alone.
+    pub is_confirmed: bool,
+    /// Its first group is a copy of the last group of an earlier run, which had this digest where it was first written.
+    pub copy_of: Option<Digest>,
+}
+
+impl SegmentFlags {
+    pub(crate) fn is_copy(&self) -> bool {
+        self.copy_of.is_some()
+    }
 }
 
 /// What the first block of a segment file shows.
@@ -53,6 +72,8 @@ impl SegmentHeader {
         block.fill(0);
         block[..8].copy_from_slice(&MAGIC);
         put_u16(block, 8, FORMAT_VERSION);
+        let SegmentFlags { is_confirmed, copy_of } = self.flags;
+        put_u16(block, 10, u16::from(is_confirmed) * FLAG_CONFIRMED + u16::from(copy_of.is_some()) * FLAG_COPY);
         put_u32(block, 12, self.previous_end);
         put_u128(block, 16, self.origin.store.0);
         put_u64(block, 32, self.origin.segment);
@@ -62,6 +83,7 @@ impl SegmentHeader {
         put_u64(block, 64, self.created_ms);
         put_u64(block, 72, self.previous);
         put_u128(block, 80, self.digest.0);
+        put_u128(block, 96, copy_of.unwrap_or_default().0);
         seal(&mut block[..HEADER_BYTES]);
     }
 
@@ -103,6 +125,10 @@ impl SegmentHeader {
             previous: u64_at(header, 72),
             previous_end: u32_at(header, 12),
             digest: Digest(u128_at(header, 80)),
+            flags: SegmentFlags {
+                is_confirmed: u16_at(header, 10) & FLAG_CONFIRMED != 0,
+                copy_of: (u16_at(header, 10) & FLAG_COPY != 0).then(|| Digest(u128_at(header, 96))),
+            },
         })
     }
 }
@@ -120,6 +146,7 @@ mod tests {
             previous: 3,
             previous_end: 8192,
             digest: Digest(2),
+            flags: SegmentFlags { is_confirmed: true, copy_of: Some(Digest(1)) },
         }
     }
 

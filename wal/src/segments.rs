@@ -7,7 +7,6 @@ use std::sync::Arc;
 use crate::field::BLOCK_BYTES;
 use crate::file_name::FileName;
 use crate::lsn::Lsn;
-use crate::recovery::Tail;
 use crate::storage::{Job, Source, Storage};
 
 /// Where a group goes.
@@ -20,6 +19,17 @@ pub(crate) struct Place {
     /// Set if this is the segment's first group, whose write brings the segment's first block: the segment before and
     /// its end.
     pub continues: Option<(u64, u32)>,
+}
+
+/// Where this run continues the log, and the cleanup that has to wait until its first group is durable.
+#[derive(Default)]
+pub(crate) struct Handover {
+    /// The segment before this run's first one, and its end; 0 and 0 if there is none.
+    pub continues: (u64, u32),
+    /// The length that this segment is cut to.
+    pub cut_to: Option<u64>,
+    /// Segments to remove.
+    pub superseded: Vec<u64>,
 }
 
 /// All segments of a directory.
@@ -41,8 +51,8 @@ pub(crate) struct Segments {
     failed: Option<u64>,
     shortage: Option<Arc<io::Error>>,
     next_id: u64,
-    /// The last segment of the process before and its end, until a group follows it durably.
-    before: Option<(u64, u32)>,
+    /// Empty once a group of this run is durable.
+    handover: Handover,
     /// How many of the last segments in use hold no durable group. They may be gone after a crash, first block and all, and
     /// the one before them is where the log ends.
     hollow: usize,
@@ -67,7 +77,7 @@ struct Preparing {
 }
 
 impl Segments {
-    pub(crate) fn new(bytes: u64, ahead: usize, tail: &Tail, pin: Arc<()>) -> Segments {
+    pub(crate) fn new(bytes: u64, ahead: usize, handover: Handover, pin: Arc<()>) -> Segments {
         Segments {
             bytes,
             ahead,
@@ -80,7 +90,7 @@ impl Segments {
             failed: None,
             shortage: None,
             next_id: 1,
-            before: (tail.segment > 0).then_some((tail.segment, tail.end)),
+            handover,
             hollow: 0,
             covered: Lsn::ZERO,
             pin,
@@ -122,7 +132,7 @@ impl Segments {
             storage.start(Job::Seal { segment: sealed.id, bytes: None });
         }
         let sealed = sealed.map(|active| (active.id, u32::try_from(active.end).expect("a segment within its limit")));
-        let continues = sealed.or(self.before).unwrap_or((0, 0));
+        let continues = sealed.unwrap_or(self.handover.continues);
         let offset = BLOCK_BYTES as u64;
         let salt = storage.random();
         self.active = Some(Active { id, salt, end: offset + padded });
@@ -152,8 +162,12 @@ impl Segments {
     /// A group is durable, so what an earlier process left behind its last group is dead and its room may go.
     pub(crate) fn on_durable(&mut self, storage: &mut dyn Storage) {
         self.hollow = 0;
-        if let Some((segment, end)) = self.before.take() {
-            storage.start(Job::Seal { segment, bytes: Some(u64::from(end)) });
+        let Handover { continues: (segment, _), cut_to, superseded } = std::mem::take(&mut self.handover);
+        if cut_to.is_some() {
+            storage.start(Job::Seal { segment, bytes: cut_to });
+        }
+        for segment in superseded {
+            storage.start(Job::Remove(FileName::Segment(segment)));
         }
     }
 
@@ -220,7 +234,7 @@ impl Segments {
         {
             let (id, _) = self.used.pop_front().expect("two segments in use");
             // The one before the first group of this process is still to be cut to its end.
-            if self.before.is_some_and(|(before, _)| before == id) {
+            if self.handover.continues.0 == id {
                 storage.start(Job::Remove(FileName::Segment(id)));
             } else {
                 self.spare.push_back(id);
@@ -232,6 +246,17 @@ impl Segments {
             let id = self.spare.pop_front().expect("more than none");
             storage.start(Job::Remove(FileName::Segment(id)));
         }
+    }
+
+    /// Removes a segment that images have made needless, to get space at a start; false if there is none. Unlike recycling,
+    /// removal does not disturb a mapping.
+    pub(crate) fn remove_needless(&mut self, storage: &mut dyn Storage) -> bool {
+        if self.used.len() <= 1 + self.hollow || self.used[1].1 > self.covered.plus(1) {
+            return false;
+        }
+        let (id, _) = self.used.pop_front().expect("two segments in use");
+        storage.start(Job::Remove(FileName::Segment(id)));
+        true
     }
 
     fn is_pinned(&self) -> bool {

@@ -13,10 +13,13 @@
 pub(crate) mod buffer;
 pub(crate) mod directory;
 pub(crate) mod disk;
+mod file_system;
 mod helper;
 mod log_thread;
 pub(crate) mod memory;
 mod probe;
+pub(crate) mod reading;
+mod reserve;
 mod ring;
 mod sparse;
 mod transfer;
@@ -55,14 +58,23 @@ pub trait Files {
     /// If it is not there or cannot be read.
     fn load(&mut self, file: FileName, bytes_max: u64) -> io::Result<FileBytes>;
 
+    /// As [`Files::load`] of a whole file, but it may leave the reading to the log's own later check of the bytes.
+    ///
+    /// # Errors
+    /// If it is not there or cannot be opened.
+    #[doc(hidden)]
+    fn load_lazily(&mut self, file: FileName) -> io::Result<FileBytes> {
+        self.load(file, u64::MAX)
+    }
+
     /// The first `bytes` of a file, or all of it if it is shorter.
     ///
     /// # Errors
     /// If it is not there or cannot be read.
     fn head(&mut self, file: FileName, bytes: usize) -> io::Result<Vec<u8>>;
 
-    /// Makes a file's present content durable, so that what is read from now on cannot be taken back by a power cut. Who
-    /// only looks, and acts on nothing, has no need of it.
+    /// Ends the writes that are under way to a file and syncs it. Bytes whose earlier sync failed may still be missing on the
+    /// medium. A reader that acts on nothing has no need of it.
     ///
     /// # Errors
     /// If it cannot be made durable.
@@ -97,6 +109,12 @@ pub trait Storage: Files + Send {
     /// Whether what was reported written outlives the process and a power cut.
     fn is_durable(&self) -> bool;
 
+    /// Whether reads may return bytes that the medium lacks because their sync failed. If so, the log writes its last group again
+    /// when it is opened. Default: every durable storage.
+    fn has_page_cache(&self) -> bool {
+        self.is_durable()
+    }
+
     /// Which way [`Storage::open_writer`] chose, for the operator.
     fn write_path(&self) -> String;
 
@@ -108,6 +126,18 @@ pub trait Storage: Files + Send {
     /// or it is not over. The buffer comes back when all its bytes are on the medium and stay there. After an error it
     /// does not: a device may still have it, and there is nothing more to write.
     fn written(&mut self, wait: Wait) -> Option<io::Result<Buffer>>;
+
+    /// Starts the write that has just failed for lack of space again, after a pause; [`Storage::written`] reports it. Every byte
+    /// has to be written again, since a second sync alone proves nothing. False, the default, if the storage cannot do that: then
+    /// the log is poisoned.
+    fn retry_write(&mut self) -> bool {
+        false
+    }
+
+    /// Whether the disk is too full for the space that this storage holds back for [`Storage::retry_write`]. Default: false.
+    fn lacks_reserve(&self) -> bool {
+        false
+    }
 
     /// Starts a job in the background. Jobs of a kind end in the order in which they were started.
     fn start(&mut self, job: Job);
@@ -140,6 +170,10 @@ impl<S: Files + ?Sized> Files for Box<S> {
         (**self).load(file, bytes_max)
     }
 
+    fn load_lazily(&mut self, file: FileName) -> io::Result<FileBytes> {
+        (**self).load_lazily(file)
+    }
+
     fn head(&mut self, file: FileName, bytes: usize) -> io::Result<Vec<u8>> {
         (**self).head(file, bytes)
     }
@@ -168,6 +202,18 @@ impl<S: Storage + ?Sized> Storage for Box<S> {
 
     fn is_durable(&self) -> bool {
         (**self).is_durable()
+    }
+
+    fn has_page_cache(&self) -> bool {
+        (**self).has_page_cache()
+    }
+
+    fn retry_write(&mut self) -> bool {
+        (**self).retry_write()
+    }
+
+    fn lacks_reserve(&self) -> bool {
+        (**self).lacks_reserve()
     }
 
     fn write_path(&self) -> String {
@@ -217,12 +263,31 @@ pub struct Listing {
     pub others: Vec<String>,
 }
 
+impl Listing {
+    /// The length of a file; 0 if it is not there.
+    pub(crate) fn bytes_of(&self, file: FileName) -> u64 {
+        self.files.binary_search_by_key(&file, |(name, _)| *name).map_or(0, |at| self.files[at].1)
+    }
+}
+
 /// The bytes of a file.
 pub struct FileBytes(pub(crate) Bytes);
 
 pub(crate) enum Bytes {
     Owned(Vec<u8>),
     Mapped(memmap2::Mmap),
+    /// A mapping whose pages have not been read yet, and its file.
+    Lazy(memmap2::Mmap, std::fs::File),
+}
+
+impl FileBytes {
+    /// Reads the pages that [`Files::load_lazily`] left unread.
+    pub(crate) fn fetch(&self) -> io::Result<()> {
+        match &self.0 {
+            Bytes::Lazy(map, file) => reading::populate(map, file),
+            Bytes::Owned(_) | Bytes::Mapped(_) => Ok(()),
+        }
+    }
 }
 
 impl From<Vec<u8>> for FileBytes {
@@ -237,14 +302,14 @@ impl Deref for FileBytes {
     fn deref(&self) -> &[u8] {
         match &self.0 {
             Bytes::Owned(bytes) => bytes,
-            Bytes::Mapped(map) => map,
+            Bytes::Mapped(map) | Bytes::Lazy(map, _) => map,
         }
     }
 }
 
 impl fmt::Debug for FileBytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let how = if matches!(self.0, Bytes::Mapped(_)) { "mapped" } else { "owned" };
+        let how = if matches!(self.0, Bytes::Owned(_)) { "owned" } else { "mapped" };
         write!(f, "{} bytes, {how}", self.len())
     }
 }

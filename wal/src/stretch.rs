@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use crate::archive::before;
+use crate::chain::take_superseded;
 use crate::error::OpenError;
 use crate::field::BLOCK_BYTES;
 use crate::file_name::FileName;
@@ -80,10 +81,11 @@ impl Inspection {
     pub fn stretches(&mut self) -> Result<Vec<Stretch>, OpenError> {
         let mut stretches: Vec<Stretch> = Vec::new();
         let mut before_bytes = 0;
-        for (name, bytes) in self.listing.files.clone() {
-            let FileName::Segment(segment) = name else { continue };
-            // One that does not read is a gap; `Inspection::faults` names it.
-            let FirstBlock::Used(header) = self.first_block(segment)? else { continue };
+        // One that does not read is a gap; `Inspection::faults` names it.
+        let mut used = self.used()?;
+        take_superseded(&mut used);
+        for header in used {
+            let bytes = self.listing.bytes_of(FileName::Segment(header.origin.segment));
             let goes_on = |stretch: &&mut Stretch| {
                 let last = stretch.segments.last().expect("a stretch has a segment");
                 header.previous == last.origin.segment && u64::from(header.previous_end) <= before_bytes
@@ -182,7 +184,18 @@ impl Inspection {
         }
         let (store, bad_images, cut, _pin) = (self.store, Vec::new(), None, Arc::new(()));
         let latest_time_ms = last_stamp.map_or(0, |stamp| stamp.commit_time_ms);
-        Ok(Recovered { store, image, bad_images, cut, durable, last_stamp, latest_time_ms, extents, _pin })
+        Ok(Recovered {
+            store,
+            image,
+            bad_images,
+            cut,
+            durable,
+            last_stamp,
+            latest_time_ms,
+            extents,
+            last_group: None,
+            _pin,
+        })
     }
 
     /// Reads every segment of an archive and names each that is damaged: its file, where, and what is wrong there. Images are

@@ -16,7 +16,7 @@ use crate::storage::FileBytes;
 /// Bytes that may hold a group which proves that a place before them is damaged.
 pub(crate) struct Suspicion {
     bytes: Arc<FileBytes>,
-    /// The first block that may hold it.
+    /// Where the log seems to end, which is the first block that may hold it.
     from: usize,
     group: Wanted,
     /// The file that is looked into.
@@ -35,7 +35,7 @@ enum Wanted {
 }
 
 impl Suspicion {
-    /// That a group of this use of a segment lies at block `from` or behind it.
+    /// That a group of this use of a segment was written for a block behind `from`.
     pub(crate) fn of_this_use(
         origin: Origin,
         bytes: Arc<FileBytes>,
@@ -59,9 +59,12 @@ impl Suspicion {
     }
 
     fn clear(self) -> Result<(), OpenError> {
+        self.bytes.fetch().map_err(|source| OpenError::Io { action: "read", file: self.file.clone(), source })?;
         let is_proof = |at: usize| match self.group {
-            Wanted::Of(origin) => GroupHeader::read(&self.bytes, at, origin).is_ok(),
-            Wanted::OfSegment(store, segment) => GroupHeader::read_any_salt(&self.bytes, at, store, segment).is_some(),
+            Wanted::Of(origin) => GroupHeader::is_successor(&self.bytes, at, origin, self.from),
+            Wanted::OfSegment(store, segment) => GroupHeader::salt_at(&self.bytes, at).is_some_and(|salt| {
+                GroupHeader::is_successor(&self.bytes, at, Origin { store, segment, salt }, self.from)
+            }),
         };
         match (self.from..self.bytes.len()).step_by(BLOCK_BYTES).find(|at| is_proof(*at)) {
             Some(found) => {

@@ -13,9 +13,11 @@ use seriatim_wal::{
 
 /// What goes wrong, and when.
 #[derive(Default)]
-struct Faults {
+pub struct Faults {
     /// Writes until one fails; 0 for never.
-    write_fails_at: AtomicU64,
+    pub write_fails_at: AtomicU64,
+    /// Writes find no space, as on a copy-on-write file system.
+    is_full: AtomicBool,
     prepare_fails: AtomicBool,
     save_fails: AtomicBool,
     sync_fails: AtomicBool,
@@ -36,7 +38,7 @@ impl Faults {
 }
 
 /// A storage with faults in front of it.
-struct Faulty {
+pub struct Faulty {
     under: MemoryStorage,
     faults: Arc<Faults>,
     finished: Vec<Finished>,
@@ -44,7 +46,7 @@ struct Faulty {
 }
 
 impl Faulty {
-    fn boxed(under: &MemoryStorage, faults: &Arc<Faults>) -> Box<dyn Storage> {
+    pub fn boxed(under: &MemoryStorage, faults: &Arc<Faults>) -> Box<dyn Storage> {
         Box::new(Faulty { under: under.clone(), faults: Arc::clone(faults), finished: Vec::new(), is_writing: false })
     }
 }
@@ -104,6 +106,14 @@ impl Storage for Faulty {
         self.under.is_durable()
     }
 
+    fn has_page_cache(&self) -> bool {
+        self.under.has_page_cache()
+    }
+
+    fn retry_write(&mut self) -> bool {
+        true
+    }
+
     fn write_path(&self) -> String {
         self.under.write_path()
     }
@@ -114,6 +124,9 @@ impl Storage for Faulty {
     }
 
     fn written(&mut self, wait: Wait) -> Option<io::Result<Buffer>> {
+        if self.is_writing && self.faults.is_full.load(Ordering::Relaxed) {
+            return Some(Err(io::ErrorKind::StorageFull.into()));
+        }
         // Whether the bytes of a write that fails are there is anybody's guess.
         let lands = !self.faults.fails_at.load(Ordering::Relaxed).is_multiple_of(2);
         let fails = self.is_writing && self.faults.operation().is_err();
@@ -206,6 +219,28 @@ fn a_full_disk_answers_and_passes_when_there_is_room() {
     let taken = writer.taken.clone();
     drop(writer);
     drop(Writer::reopen(Box::new(storage), small(), &taken));
+}
+
+#[test]
+fn full_copy_on_write_disk_does_not_poison_the_log() {
+    let (storage, faults) = (MemoryStorage::new(), Arc::new(Faults::default()));
+    let mut writer = Writer::reopen(Faulty::boxed(&storage, &faults), small(), &[]);
+    faults.is_full.store(true, Ordering::Relaxed);
+    writer.append(1, b"waits").unwrap();
+    writer.log.submit(&writer.stamp()).unwrap().unwrap();
+    for _ in 0..100 {
+        assert!(writer.log.poll().unwrap().is_none() && writer.log.wait_unless_full().unwrap().is_none());
+        assert!(writer.log.shortage().is_some() && writer.log.segment_failure().is_none());
+    }
+    faults.is_full.store(false, Ordering::Relaxed);
+    writer.flush();
+    assert!(writer.log.shortage().is_none());
+    // A caller that needs the group, as a start does, is not kept for ever.
+    faults.is_full.store(true, Ordering::Relaxed);
+    writer.log.close_group(&writer.stamp()).unwrap().unwrap();
+    assert_eq!(writer.log.wait().unwrap_err().error.kind(), io::ErrorKind::StorageFull);
+    drop(writer.log);
+    Writer::reopen(Box::new(storage), small(), &writer.taken);
 }
 
 #[test]
@@ -340,6 +375,7 @@ fn a_segment_that_cannot_be_made_for_another_reason_is_told_apart() {
     faults.prepare_fails.store(true, Ordering::Relaxed);
     let answer = fill(&mut writer);
     assert!(matches!(answer, AppendError::NoSegment(_)), "{answer}");
+    assert_eq!(writer.log.segment_failure().unwrap().raw_os_error(), Some(5));
     faults.prepare_fails.store(false, Ordering::Relaxed);
     writer.settle();
     writer.settle();
@@ -431,6 +467,7 @@ fn any_operation_may_fail_and_nothing_acknowledged_is_lost() {
     let (mut refused, mut poisoned) = (0, 0);
     for fails_at in 1..=160 {
         let (storage, faults) = (MemoryStorage::new(), Arc::new(Faults::default()));
+        storage.assume_page_cache();
         faults.fails_at.store(fails_at, Ordering::Relaxed);
         let (mut appended, mut durable) = (Vec::new(), 0);
         for life in 0..8 {

@@ -9,6 +9,7 @@ const IMAGE_EVERY: u64 = 256 << 10;
 /// Starts 100 times, writes `groups` groups of 8 KiB in each run, and returns the most bytes and files ever found.
 fn peak_over_restarts(groups: u64) -> (u64, usize) {
     let (mut storage, mut taken, mut peak) = (MemoryStorage::new(), Vec::new(), (0, 0));
+    storage.assume_page_cache();
     for run in 0..100 {
         let mut writer = Writer::reopen(Box::new(storage.clone()), small(), &taken);
         for _ in 0..groups {
@@ -36,7 +37,8 @@ fn log_size_stays_flat_over_restarts() {
 #[test]
 fn short_runs_do_not_pile_up_segments() {
     let (_, files) = peak_over_restarts(1);
-    assert!(files < 42, "{files} files");
+    // 16 behind each of two images, as many waiting to be recycled, and the files of every log.
+    assert!(files <= 3 * 16 + 6, "{files} files");
 }
 
 #[test]

@@ -7,5 +7,6 @@ mod crash;
 mod damage;
 mod directory;
 mod faults;
+mod page_cache;
 mod restarts;
 mod torn;

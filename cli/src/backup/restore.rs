@@ -288,7 +288,7 @@ fn write_directory(
     now_ms: u64,
 ) -> Result<(WritePointer, WritePointer), Box<dyn Error>> {
     let named = |error: io::Error| format!("write {}: {error}", to.display());
-    fs::create_dir_all(to).map_err(named)?;
+    seriatim_wal::create_directory(to).map_err(named)?;
     let part = tempfile::Builder::new().prefix("restore-").suffix(".part").tempdir_in(to).map_err(named)?;
     let excluded = state.restore(DiskStorage::new(part.path(), DiskOptions::default()), known, now_ms)?;
     // What was written is read as the server will read it.
@@ -311,9 +311,6 @@ fn write_directory(
     fs::rename(identity, to.join(FileName::Identity.to_string())).map_err(named)?;
     part.close().map_err(named)?;
     sync().map_err(named)?;
-    // Its own name as well, where it was just made.
-    let above = std::path::absolute(to).map_err(named)?.parent().map(File::open).transpose().map_err(named)?;
-    above.map_or(Ok(()), |above| above.sync_all()).map_err(named)?;
     Ok(excluded)
 }
 

@@ -2,13 +2,16 @@
 #![allow(unsafe_code)] // a mapping is only as constant as its file
 
 use std::fs::{File, OpenOptions, TryLockError};
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
+use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 use memmap2::Mmap;
 
 use crate::field::BLOCK_BYTES;
 use crate::file_name::{FileName, TEMPORARY_SUFFIX};
+use crate::storage::file_system::NETWORK_MARKER;
+use crate::storage::reading::read_front;
 use crate::storage::{Bytes, FileBytes, Listing, LockError};
 
 /// A shorter file is not worth a mapping.
@@ -40,7 +43,7 @@ impl Directory {
             let path = path.display().to_string();
             move |source| LockError::Io { action, path, source }
         };
-        make_directory(&self.path).map_err(error("make the directory", &self.path))?;
+        create_directory(&self.path).map_err(error("make the directory", &self.path))?;
         let foreign = self.foreign_file().map_err(error("list", &self.path))?;
         if let Some(file) = foreign {
             return Err(LockError::Occupied { file });
@@ -81,7 +84,7 @@ impl Directory {
             return Ok(None);
         }
         // A mount point brings its own directory, and a first start may have ended while it wrote the identity.
-        let allowed = ["lost+found", "identity.tmp"];
+        let allowed = ["lost+found", "identity.tmp", NETWORK_MARKER];
         let foreign = listing.others.into_iter().find(|name| !allowed.contains(&name.as_str()));
         Ok(foreign.map(|name| self.path.join(name).display().to_string()))
     }
@@ -123,31 +126,38 @@ impl Directory {
 
     /// See [`crate::Storage::load`].
     pub(crate) fn load(&self, file: FileName, bytes_max: u64) -> io::Result<FileBytes> {
+        let bytes = self.load_lazily(file, bytes_max)?;
+        bytes.fetch()?;
+        Ok(match bytes.0 {
+            // A long log would otherwise hold a descriptor for each segment.
+            Bytes::Lazy(map, _) => FileBytes(Bytes::Mapped(map)),
+            read => FileBytes(read),
+        })
+    }
+
+    /// See [`crate::Storage::load_lazily`].
+    pub(crate) fn load_lazily(&self, file: FileName, bytes_max: u64) -> io::Result<FileBytes> {
         let file = File::open(self.file_path(file))?;
         let bytes = file.metadata()?.len().min(bytes_max);
         let bytes = usize::try_from(bytes).map_err(|_| io::ErrorKind::FileTooLarge)?;
         if bytes < MAPPED_BYTES_MIN {
-            let mut copy = Vec::with_capacity(bytes);
-            file.take(bytes_max).read_to_end(&mut copy)?;
-            return Ok(copy.into());
+            return read_front(&file, bytes_max).map(FileBytes::from);
         }
         // SAFETY: the file has that length now, and nobody changes what is read of it while it is mapped. Other processes are
         // kept out by the lock, and what they had under way is over: recovery syncs a file first that may have been written to
         // when they ended. This process writes only to files that it made ready itself, and it makes none ready before
         // recovery has let go of those it found unused. It shortens the last segment it found to the end of its groups, and
         // no one reads beyond that then; others are recycled, and images removed, only when whoever has the mapping is done
-        // (`Segments::release` asks; removal leaves a mapped file in place). Should the medium fail to deliver a page, the
-        // process ends.
+        // (`Segments::release` asks; removal leaves a mapped file in place). The last group may change when its pages
+        // are evicted after a failed sync, so recovery copies it and checks the copy. `FileBytes::fetch` reports unreadable pages.
         let map = unsafe { memmap2::MmapOptions::new().len(bytes).map(&file)? };
         advise(&map);
-        Ok(FileBytes(Bytes::Mapped(map)))
+        Ok(FileBytes(Bytes::Lazy(map, file)))
     }
 
     /// See [`crate::Storage::head`].
     pub(crate) fn head(&self, file: FileName, bytes: usize) -> io::Result<Vec<u8>> {
-        let mut head = Vec::with_capacity(bytes);
-        File::open(self.file_path(file))?.take(bytes as u64).read_to_end(&mut head)?;
-        Ok(head)
+        read_front(&File::open(self.file_path(file))?, bytes as u64)
     }
 
     /// See [`crate::Storage::sync`].
@@ -172,15 +182,35 @@ fn advise(map: &Mmap) {
     let _ = map.advise(memmap2::Advice::WillNeed);
 }
 
-fn make_directory(path: &Path) -> io::Result<()> {
-    if path.is_dir() {
-        return Ok(());
-    }
+/// Creates a directory and its missing parents, and makes the name of each durable.
+///
+/// Directories that exist are synced into their parents too: a process may have been killed between creating and syncing them.
+///
+/// # Errors
+/// If a directory cannot be created or synced.
+pub fn create_directory(path: &Path) -> io::Result<()> {
+    create_directory_with(path, sync_directory)
+}
+
+fn create_directory_with(path: &Path, mut sync: impl FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
+    use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
+    let missing = std::path::absolute(path)?.ancestors().take_while(|path| !path.is_dir()).count();
     std::fs::create_dir_all(path)?;
-    match path.parent() {
-        Some(parent) if !parent.as_os_str().is_empty() => sync_directory(parent),
-        _ => sync_directory(Path::new(".")),
+    let path = path.canonicalize()?;
+    let device = path.metadata()?.dev();
+    let on_device = |parent: &&Path| parent.metadata().is_ok_and(|parent| parent.dev() == device);
+    for (level, parent) in path.ancestors().skip(1).take_while(on_device).enumerate() {
+        match sync(parent) {
+            // A parent that this process may not open. If it got a new entry, the whole file system is synced instead.
+            Err(error) if matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | InvalidInput) => {
+                if level < missing {
+                    rustix::fs::syncfs(File::open(&path)?)?;
+                }
+            }
+            synced => synced?,
+        }
     }
+    Ok(())
 }
 
 /// Waits for direct writes that a process before, though killed, still has under way: the kernel ends them in its own time,
@@ -218,4 +248,26 @@ pub(crate) fn make_file(
         let _ = std::fs::remove_file(&temporary);
     }
     made
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_new_directory_is_synced_into_its_parent() {
+        let root = tempfile::tempdir().unwrap();
+        let root = root.path().canonicalize().unwrap();
+        let data = root.join("new/newer/data");
+        // The first attempt leaves directories that exist and are not durable.
+        create_directory_with(&data, |_| Err(io::Error::from_raw_os_error(libc::EIO))).unwrap_err();
+        let mut synced = Vec::new();
+        let note = |parent: &Path| {
+            synced.push(parent.to_owned());
+            Ok(())
+        };
+        create_directory_with(&data, note).unwrap();
+        assert_eq!(synced[..3], [root.join("new/newer"), root.join("new"), root]);
+        create_directory_with(&data, |_| Err(io::ErrorKind::PermissionDenied.into())).unwrap();
+    }
 }

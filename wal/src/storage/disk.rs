@@ -10,9 +10,11 @@ use std::time::Duration;
 
 use crate::file_name::FileName;
 use crate::storage::directory::Directory;
-use crate::storage::helper::{Done, Helper};
+use crate::storage::file_system::FileSystem;
+use crate::storage::helper::{Done, Helper, RETRY};
 use crate::storage::log_thread::LogThread;
 use crate::storage::probe::{OpenWriter, faster_sync, open_flags};
+use crate::storage::reserve::Reserve;
 use crate::storage::wake::Wake;
 use crate::storage::writer::{Sync, Writer};
 use crate::storage::{Buffer, FileBytes, Files, Finished, Job, Listing, LockError, SegmentWrite, Storage, Wait};
@@ -55,6 +57,9 @@ pub struct DiskOptions {
 pub struct DiskStorage {
     // In this order they end: first the write in flight, then the helper, and the directory is given back last.
     writer: Option<Writer>,
+    /// Takes the place of `writer` while a write is tried again.
+    retrying: Option<Writer>,
+    reserve: Option<Reserve>,
     helper: Option<Helper>,
     /// Segments that are ready or being written.
     open: HashMap<u64, Arc<File>>,
@@ -63,6 +68,8 @@ pub struct DiskStorage {
     sync: Sync,
     write_path: String,
     directory: Directory,
+    /// See [`FileSystem::admit`].
+    network_lock: Option<File>,
 }
 
 enum Kind {
@@ -86,6 +93,8 @@ impl DiskStorage {
     fn of_kind(directory: &Path, kind: Kind) -> DiskStorage {
         DiskStorage {
             writer: None,
+            retrying: None,
+            reserve: None,
             helper: None,
             open: HashMap::new(),
             wake: None,
@@ -93,6 +102,7 @@ impl DiskStorage {
             sync: Sync::Buffered,
             write_path: String::new(),
             directory: Directory::new(directory),
+            network_lock: None,
         }
     }
 
@@ -155,6 +165,10 @@ impl Files for DiskStorage {
         self.directory.load(file, bytes_max)
     }
 
+    fn load_lazily(&mut self, file: FileName) -> io::Result<FileBytes> {
+        self.directory.load_lazily(file, u64::MAX)
+    }
+
     fn head(&mut self, file: FileName, bytes: usize) -> io::Result<Vec<u8>> {
         self.directory.head(file, bytes)
     }
@@ -166,6 +180,7 @@ impl Files for DiskStorage {
 
 impl Storage for DiskStorage {
     fn lock(&mut self) -> Result<(), LockError> {
+        self.network_lock = FileSystem::of(self.directory.path()).admit(self.directory.path())?;
         self.directory.lock()?;
         self.start_threads().map_err(|source| LockError::Io {
             action: "start the helper thread for",
@@ -188,7 +203,11 @@ impl Storage for DiskStorage {
     fn open_writer(&mut self, count: usize, bytes: usize) -> io::Result<Vec<Buffer>> {
         let buffers = (0..count).map(|index| Buffer::new(index, bytes)).collect::<io::Result<Vec<_>>>()?;
         let wake = self.wake.clone().expect(TOO_EARLY);
-        let (writer, sync, write_path) = self.choose_writer(&buffers, wake)?;
+        let (writer, sync, write_path) = self.choose_writer(&buffers, wake.clone())?;
+        if FileSystem::of(self.directory.path()) == FileSystem::MayCopyOnWrite {
+            // Enough for the group in flight and the open one.
+            self.reserve = Reserve::new(self.directory.path(), (count * bytes) as u64, wake)?;
+        }
         self.writer = Some(writer);
         self.sync = sync;
         self.write_path = write_path;
@@ -209,7 +228,29 @@ impl Storage for DiskStorage {
     }
 
     fn written(&mut self, wait: Wait) -> Option<io::Result<Buffer>> {
-        self.writer.as_mut().expect(TOO_EARLY).written(wait)
+        let written = self.retrying.as_mut().or(self.writer.as_mut()).expect(TOO_EARLY).written(wait)?;
+        if written.is_ok() {
+            self.retrying = None;
+        }
+        Some(written)
+    }
+
+    fn retry_write(&mut self) -> bool {
+        let Some(write) = self.retrying.as_mut().or(self.writer.as_mut()).and_then(Writer::take_failed) else {
+            return false;
+        };
+        self.reserve.iter().for_each(Reserve::release);
+        if self.retrying.is_none() {
+            self.retrying =
+                LogThread::pausing(RETRY, self.sync, self.wake.clone().expect(TOO_EARLY)).ok().map(Writer::Thread);
+        }
+        let Some(retrying) = &mut self.retrying else { return false };
+        retrying.write(Arc::clone(&self.open[&write.segment]), write);
+        true
+    }
+
+    fn lacks_reserve(&self) -> bool {
+        self.reserve.as_ref().is_some_and(Reserve::is_missing)
     }
 
     fn start(&mut self, job: Job) {
@@ -237,5 +278,35 @@ impl Storage for DiskStorage {
 
     fn clear_wake(&mut self) {
         self.wake.as_ref().expect(TOO_EARLY).clear();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::{Source, is_out_of_space};
+
+    #[test]
+    fn write_refused_for_space_is_retried_by_every_engine() {
+        for engine in [Engine::Uring, Engine::Thread] {
+            let directory = tempfile::tempdir().unwrap();
+            let mut storage = DiskStorage::new(directory.path(), DiskOptions { engine, sync: SyncMode::Buffered });
+            storage.lock().unwrap();
+            let mut buffer = storage.open_writer(1, 4096).unwrap().remove(0);
+            buffer.fill(7);
+            storage.start(Job::Prepare { segment: 1, bytes: 8192, source: Source::New, is_urgent: true, again: false });
+            storage.finished(Wait::Yes).unwrap();
+            let full = File::options().write(true).open("/dev/full").unwrap();
+            let segment = storage.open.insert(1, Arc::new(full)).unwrap();
+            storage.write(SegmentWrite { segment: 1, offset: 0, buffer, range: 0..4096 });
+            assert!(is_out_of_space(&storage.written(Wait::Yes).unwrap().unwrap_err()));
+            assert!(storage.retry_write());
+            assert!(is_out_of_space(&storage.written(Wait::Yes).unwrap().unwrap_err()));
+            storage.open.insert(1, segment);
+            assert!(storage.retry_write());
+            storage.written(Wait::Yes).unwrap().unwrap();
+            assert_eq!(storage.head(FileName::Segment(1), 4096).unwrap(), [7; 4096]);
+            assert!(!storage.retry_write() && storage.retrying.is_none());
+        }
     }
 }

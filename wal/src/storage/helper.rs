@@ -18,6 +18,7 @@ use rustix::io::Errno;
 use crate::field::BLOCK_BYTES;
 use crate::file_name::FileName;
 use crate::storage::directory::{await_direct_writes, make_file, sync_directory};
+use crate::storage::file_system::disable_copy_on_write;
 use crate::storage::wake::Wake;
 use crate::storage::{Content, Finished, Job, Source, Wait};
 
@@ -29,7 +30,7 @@ const CHUNK_BYTES: usize = 256 << 10;
 const URGENT_BYTES: usize = 8 << 20;
 
 /// How long to let a lack of room pass.
-const RETRY: Duration = Duration::from_millis(100);
+pub(crate) const RETRY: Duration = Duration::from_millis(100);
 
 /// The thread, its jobs and its results.
 pub(crate) struct Helper {
@@ -163,7 +164,10 @@ impl Worker {
         match source {
             Source::New => {
                 let directory = self.directory.clone();
-                drop(make_file(&directory, name, |file| self.fill(file, 0, bytes, sync_bytes))?);
+                drop(make_file(&directory, name, |file| {
+                    disable_copy_on_write(file);
+                    self.fill(file, 0, bytes, sync_bytes)
+                })?);
             }
             Source::Recycle(old) => self.recycle(FileName::Segment(old), name, bytes, sync_bytes)?,
             Source::Existing => self.check_unused(name)?,

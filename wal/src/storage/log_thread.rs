@@ -20,7 +20,9 @@ use crate::storage::{Buffer, SegmentWrite, Wait};
 pub(crate) struct LogThread {
     /// `None` when it is to end.
     writes: Option<Sender<(Arc<File>, SegmentWrite)>>,
-    results: Receiver<io::Result<Buffer>>,
+    results: Receiver<(io::Result<()>, SegmentWrite)>,
+    /// The write that failed last.
+    pub(crate) failed: Option<SegmentWrite>,
     is_busy: bool,
     thread: Option<JoinHandle<()>>,
     crash: Option<Arc<Crash>>,
@@ -29,9 +31,19 @@ pub(crate) struct LogThread {
 impl LogThread {
     /// A thread that makes writes durable.
     pub(crate) fn new(sync: Sync, wake: Wake) -> io::Result<LogThread> {
-        LogThread::spawn(wake, None, move |file, write| match sync {
-            Sync::Direct => write_direct(file, write),
-            Sync::Buffered => write_buffered(file, write),
+        LogThread::pausing(Duration::ZERO, sync, wake)
+    }
+
+    /// A thread that pauses before each write, for writes that are tried again.
+    pub(crate) fn pausing(pause: Duration, sync: Sync, wake: Wake) -> io::Result<LogThread> {
+        LogThread::spawn(wake, None, move |file, write| {
+            if !pause.is_zero() {
+                std::thread::sleep(pause);
+            }
+            match sync {
+                Sync::Direct => write_direct(file, write),
+                Sync::Buffered => write_buffered(file, write),
+            }
         })
     }
 
@@ -58,13 +70,13 @@ impl LogThread {
         let thread = std::thread::Builder::new().name("seriatim-log".into()).spawn(move || {
             for (file, write) in todo {
                 let result = perform(&file, &write);
-                if done.send(result.map(|()| write.buffer)).is_err() {
+                if done.send((result, write)).is_err() {
                     return;
                 }
                 wake.notify();
             }
         })?;
-        Ok(LogThread { writes: Some(writes), results, is_busy: false, thread: Some(thread), crash })
+        Ok(LogThread { writes: Some(writes), results, failed: None, is_busy: false, thread: Some(thread), crash })
     }
 
     pub(crate) fn write(&mut self, file: Arc<File>, write: SegmentWrite) {
@@ -78,17 +90,22 @@ impl LogThread {
         if !self.is_busy {
             return None;
         }
-        let gone = || Err(io::Error::other("the log thread has ended"));
-        let result = match wait {
-            Wait::Yes => self.results.recv().unwrap_or_else(|_| gone()),
+        let answer = match wait {
+            Wait::Yes => self.results.recv().ok(),
             Wait::No => match self.results.try_recv() {
-                Ok(result) => result,
                 Err(std::sync::mpsc::TryRecvError::Empty) => return None,
-                Err(std::sync::mpsc::TryRecvError::Disconnected) => gone(),
+                answer => answer.ok(),
             },
         };
         self.is_busy = false;
-        Some(result)
+        Some(match answer {
+            Some((Ok(()), write)) => Ok(write.buffer),
+            Some((Err(error), write)) => {
+                self.failed = Some(write);
+                Err(error)
+            }
+            None => Err(io::Error::other("the log thread has ended")),
+        })
     }
 }
 

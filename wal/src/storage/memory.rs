@@ -31,6 +31,7 @@ struct Directory {
     files: BTreeMap<FileName, SparseFile>,
     capacity_bytes: u64,
     locked: bool,
+    has_page_cache: bool,
     random: u64,
 }
 
@@ -64,6 +65,7 @@ impl MemoryStorage {
                 files: BTreeMap::new(),
                 capacity_bytes: u64::MAX,
                 locked: false,
+                has_page_cache: false,
                 random: seed,
             })),
             holds_lock: false,
@@ -75,6 +77,11 @@ impl MemoryStorage {
     /// From now on files may grow only up to this many bytes in sum.
     pub fn set_capacity_bytes(&self, bytes: u64) {
         self.shared().capacity_bytes = bytes;
+    }
+
+    /// From now on a log that is opened here writes its last group again, as on a disk: see [`Storage::has_page_cache`].
+    pub fn assume_page_cache(&self) {
+        self.shared().has_page_cache = true;
     }
 
     /// Bytes of all files.
@@ -102,6 +109,7 @@ impl MemoryStorage {
         let copy = MemoryStorage::with_seed(now.random ^ 0x5851_f42d_4c95_7f2d);
         copy.shared().files.clone_from(&now.files);
         copy.shared().capacity_bytes = now.capacity_bytes;
+        copy.shared().has_page_cache = now.has_page_cache;
         copy
     }
 
@@ -213,6 +221,10 @@ impl Storage for MemoryStorage {
 
     fn is_durable(&self) -> bool {
         false
+    }
+
+    fn has_page_cache(&self) -> bool {
+        self.shared().has_page_cache
     }
 
     fn write_path(&self) -> String {

@@ -12,12 +12,15 @@ use std::time::{Duration, Instant};
 
 use crate::field::BLOCK_BYTES;
 use crate::file_name::TEMPORARY_SUFFIX;
+use crate::storage::file_system::disable_copy_on_write;
 use crate::storage::wake::Wake;
 use crate::storage::writer::{Sync, Writer};
 use crate::storage::{Buffer, SegmentWrite, Wait, is_out_of_space};
 
 /// The file that is written to, without [`TEMPORARY_SUFFIX`].
 pub(crate) const NAME: &str = "probe";
+
+const NO_ROOM: &str = "not probed: no room for the probe";
 
 const ROUNDS: usize = 3;
 const WRITES_PER_ROUND: usize = 8;
@@ -35,7 +38,7 @@ pub(crate) fn faster_sync(directory: &Path, open: OpenWriter<'_>) -> io::Result<
         // Whatever is left of it is removed at the next start.
         let _ = std::fs::remove_file(&path);
         if is_out_of_space(&error) {
-            return Ok((Sync::Buffered, "not probed: no room for the probe".into()));
+            return Ok((Sync::Buffered, NO_ROOM.into()));
         }
         return Err(error);
     }
@@ -67,6 +70,7 @@ fn race(direct: io::Result<Candidate>, buffered: io::Result<Candidate>) -> io::R
         }
         (Ok(direct), Err(error)) => Ok((Sync::Direct, format!("probed: {direct:.0?}; buffered failed: {error}"))),
         (Err(error), Ok(buffered)) => Ok((Sync::Buffered, format!("probed: {buffered:.0?}; direct failed: {error}"))),
+        (Err(_), Err(error)) if is_out_of_space(&error) => Ok((Sync::Buffered, NO_ROOM.into())),
         (Err(error), Err(_)) => Err(error),
     }
 }
@@ -117,6 +121,7 @@ pub(crate) fn open_flags(sync: Sync) -> i32 {
 /// Written once and synced, like a segment made ready.
 fn make_probe_file(path: &Path) -> io::Result<()> {
     let file = OpenOptions::new().write(true).create(true).truncate(true).open(path)?;
+    disable_copy_on_write(&file);
     file.write_all_at(&[0; WRITES_PER_ROUND * BLOCK_BYTES], 0)?;
     file.sync_all()
 }

@@ -21,6 +21,8 @@ pub(crate) struct Uring<R: Ring = KernelRing> {
     ring: R,
     sync: Sync,
     flight: Option<Flight>,
+    /// The write that failed last, if the kernel has let go of it.
+    pub(crate) failed: Option<SegmentWrite>,
 }
 
 struct Flight {
@@ -51,7 +53,7 @@ impl Uring {
 
 impl<R: Ring> Uring<R> {
     fn over(ring: R, sync: Sync) -> Uring<R> {
-        Uring { ring, sync, flight: None }
+        Uring { ring, sync, flight: None, failed: None }
     }
 
     pub(crate) fn write(&mut self, file: Arc<File>, write: SegmentWrite) {
@@ -82,7 +84,7 @@ impl<R: Ring> Uring<R> {
                 Some(Next::Failed(error)) => {
                     // All answers are in, so the kernel has let go of the buffer.
                     let flight = self.flight.take().expect("a flight that was judged");
-                    drop(ManuallyDrop::into_inner(flight.write));
+                    self.failed = Some(ManuallyDrop::into_inner(flight.write));
                     return Some(Err(error));
                 }
                 Some(Next::Write) => self.queue(),

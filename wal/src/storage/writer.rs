@@ -52,6 +52,14 @@ impl Writer {
         }
     }
 
+    /// The write that has just failed, unless a device may still read its buffer.
+    pub(crate) fn take_failed(&mut self) -> Option<SegmentWrite> {
+        match self {
+            Writer::Uring(uring) => uring.failed.take(),
+            Writer::Thread(thread) => thread.failed.take(),
+        }
+    }
+
     /// See [`crate::Storage::written`].
     pub(crate) fn written(&mut self, wait: Wait) -> Option<io::Result<Buffer>> {
         match self {

@@ -1,0 +1,56 @@
+//! Selects the segments that form the log from all segments with a valid first block.
+//!
+//! Every start copies the last group to a fresh segment, whose first block says that the log before it ends where the original
+//! begins. Two kinds of segment are therefore no part of the log:
+//!
+//! - An *unfinished copy*: the first block reached the disk and the group did not. Believing that block would cut off the original,
+//!   which may have been acknowledged.
+//! - A *superseded* segment: it holds the original and nothing else, or no whole group, and a later segment goes on from before it.
+
+use std::io;
+
+use crate::field::BLOCK_BYTES;
+use crate::file_name::FileName;
+use crate::group::GroupHeader;
+use crate::segment::SegmentHeader;
+use crate::storage::Files;
+
+/// Takes the unfinished copies off the end of `used`, which is in order, and returns them.
+pub(crate) fn take_unfinished_copies(
+    files: &mut dyn Files,
+    used: &mut Vec<SegmentHeader>,
+) -> Result<Vec<SegmentHeader>, (FileName, io::Error)> {
+    let mut unfinished = Vec::new();
+    while let Some(last) = used.last().filter(|last| last.flags.is_copy()) {
+        let name = FileName::Segment(last.origin.segment);
+        if first_group_end(files, last).map_err(|error| (name, error))?.is_some() {
+            break;
+        }
+        unfinished.extend(used.pop());
+    }
+    Ok(unfinished)
+}
+
+/// Takes the superseded segments out of `used`, which is in order, and returns them.
+pub(crate) fn take_superseded(used: &mut Vec<SegmentHeader>) -> Vec<SegmentHeader> {
+    let (mut chain, mut superseded) = (Vec::<SegmentHeader>::new(), Vec::new());
+    for header in used.drain(..).rev() {
+        let skips_it = |next: &SegmentHeader| {
+            next.previous < header.origin.segment && (next.flags.is_confirmed || header.flags.is_copy())
+        };
+        if chain.last().is_some_and(skips_it) { superseded.push(header) } else { chain.push(header) }
+    }
+    used.extend(chain.into_iter().rev());
+    superseded
+}
+
+/// Where the first group of a segment ends; `None` if it is not whole.
+pub(crate) fn first_group_end(files: &mut dyn Files, header: &SegmentHeader) -> io::Result<Option<usize>> {
+    let name = FileName::Segment(header.origin.segment);
+    let Ok(group) = GroupHeader::read(&files.head(name, 2 * BLOCK_BYTES)?, BLOCK_BYTES, header.origin) else {
+        return Ok(None);
+    };
+    let end = BLOCK_BYTES + group.padded_bytes();
+    let bytes = files.head(name, end)?;
+    Ok(GroupHeader::check(&bytes, BLOCK_BYTES, end, header.origin, header.first, header.digest).ok().map(|_| end))
+}

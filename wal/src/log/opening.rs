@@ -1,0 +1,185 @@
+//! Opening a log: recovery, then a durable copy of the last group.
+//!
+//! After a failed sync Linux marks the pages clean. They still read as written, and a later sync succeeds without writing them.
+//! A group is written only when the one before is durable, so only the last group is in doubt, and only writing it again ends the
+//! doubt: a direct read may be served from the drive's volatile cache, and writing in place could tear an acknowledged group.
+//!
+//! | the process or the machine stops | the next start finds |
+//! |---|---|
+//! | before the copy is whole | the original, if the medium or the cache still has it; see [`crate::chain`] |
+//! | with the copy whole, durable or not | the copy as the last group, and copies that |
+//!
+//! No file that holds the original is cut or removed before the copy is durable.
+
+use std::io;
+use std::panic::resume_unwind;
+use std::sync::Arc;
+use std::thread;
+
+use super::{Log, Other, Stats};
+use crate::error::OpenError;
+use crate::field::BLOCK_BYTES;
+use crate::file_name::FileName;
+use crate::group::GroupHeader;
+use crate::open_group::OpenGroup;
+use crate::options::Options;
+use crate::ownership::{identify, io_error};
+use crate::recovered::Recovered;
+use crate::recovery::{Findings, recover};
+use crate::segments::{Handover, Segments};
+use crate::storage::{Buffer, Job, Storage, Wait, is_out_of_space};
+
+impl<S: Storage> Log<S> {
+    /// Opens the log in a directory, or makes it in an empty one, and reads what it remembers. All of that is durable when
+    /// this returns, even if a sync of an earlier process failed.
+    ///
+    /// # Errors
+    /// If the directory is taken, foreign, newer, damaged or unreadable, or its last group cannot be written again. See
+    /// [`OpenError`].
+    pub fn open(storage: S, options: Options) -> Result<(Log<S>, Recovered), OpenError> {
+        Log::open_with(storage, options, |_| ()).map(|(log, recovered, ())| (log, recovered))
+    }
+
+    /// The same, and has what it remembers replayed while another thread makes sure that nothing follows the end that was
+    /// found. That, and writing the last group again, can end in a refusal,
+    /// and what was replayed is dropped then: `replay` may do nothing that is seen outside.
+    ///
+    /// # Errors
+    /// As [`Log::open`].
+    pub fn open_with<T>(
+        mut storage: S,
+        options: Options,
+        replay: impl FnOnce(&Recovered) -> T,
+    ) -> Result<(Log<S>, Recovered, T), OpenError> {
+        options.check()?;
+        let (store, listing) = identify(&mut storage, options.store, options.created_ms)?;
+        let pin = Arc::new(());
+        let (mut findings, suspicions) = recover(&mut storage, store, &listing, &options, Arc::clone(&pin))?;
+        let replayed = thread::scope(|scope| {
+            let looking = scope.spawn(|| suspicions.clear());
+            let replayed = replay(&findings.recovered);
+            looking.join().unwrap_or_else(|panic| resume_unwind(panic)).map(|()| replayed)
+        })?;
+        let has_page_cache = storage.has_page_cache();
+        let handover = if has_page_cache { continue_at_proven(&mut findings) } else { continue_at_end(&mut findings) };
+        let Findings {
+            recovered,
+            tail,
+            used,
+            hollow,
+            ready,
+            waste,
+            overlong,
+            images,
+            next_segment,
+            backlog,
+            segment_bytes,
+            ..
+        } = findings;
+        for file in waste {
+            storage.start(Job::Remove(file));
+        }
+        for (segment, end) in overlong {
+            storage.start(Job::Seal { segment, bytes: Some(end) });
+        }
+        let in_doubt = recovered.last_group.as_ref().filter(|_| has_page_cache);
+        let copy_bytes = in_doubt.map_or(0, |(header, _)| BLOCK_BYTES + header.padded_bytes());
+        let buffers = storage.open_writer(2, options.buffer_bytes().max(copy_bytes));
+        let [open, other]: [Buffer; 2] = buffers
+            .and_then(|buffers| buffers.try_into().map_err(|_| io::ErrorKind::OutOfMemory.into()))
+            .map_err(|source| OpenError::Io { action: "open the writer of", file: storage.directory(), source })?;
+        let segments = Segments::new(segment_bytes, options.segments_ahead, handover, pin);
+        let durable = recovered.durable;
+        let mut log = Log {
+            segments: segments.with_found(used, hollow, ready, next_segment),
+            storage,
+            options,
+            store,
+            open: OpenGroup::new(open, None, durable.plus(1)),
+            other: Other::Durable(other, None),
+            durable,
+            digest: tail.digest,
+            durable_digest: tail.original_digest,
+            stamp: tail.stamp,
+            latest_time_ms: recovered.latest_time_ms,
+            backlog,
+            wants_closing: false,
+            images: images.into(),
+            bad_images: recovered.bad_images.iter().map(|bad| bad.covers).collect(),
+            saving: None,
+            saved: None,
+            poisoned: None,
+            refused: None,
+            no_reserve: io::Error::new(io::ErrorKind::StorageFull, "too little free space for the log's reserve"),
+            stats: Stats::default(),
+        };
+        log.cover();
+        log.await_segment();
+        if let Some((header, payload)) = in_doubt {
+            log.copy_last_group(header, payload)?;
+        }
+        Ok((log, recovered, replayed))
+    }
+
+    /// Waits until a segment is ready or none can be made.
+    fn await_segment(&mut self) {
+        self.segments.top_up(&mut self.storage);
+        while self.take_finished(Wait::Yes) {
+            let gives_up = match self.segments.shortage() {
+                Some(error) => !(is_out_of_space(error) && self.segments.remove_needless(&mut self.storage)),
+                None => false,
+            };
+            self.segments.top_up(&mut self.storage);
+            if gives_up || self.segments.has_place(0) {
+                return;
+            }
+        }
+    }
+
+    /// Writes the last group again, with its records, numbers and stamp, as the first group of a fresh segment.
+    fn copy_last_group(&mut self, header: &GroupHeader, payload: &[u8]) -> Result<(), OpenError> {
+        let unshared = |error: &Arc<io::Error>| io::Error::new(error.kind(), Arc::clone(error));
+        let Some(place) = self.segments.place(header.padded_bytes() as u64, header.first, &mut self.storage) else {
+            let source = self.segments.shortage().map_or_else(|| io::ErrorKind::WouldBlock.into(), unshared);
+            return Err(OpenError::Io { action: "make a segment in", file: self.storage.directory(), source });
+        };
+        self.open.fill_from(header, payload);
+        self.digest = header.previous;
+        let original = self.durable_digest;
+        self.write_open(&place, &header.stamp, Some(original));
+        while self.is_in_flight() {
+            let failed = io_error(&self.storage, "write the last group again to", FileName::Segment(place.segment));
+            self.wait().map_err(|poisoned| failed(unshared(&poisoned.error)))?;
+        }
+        // The caller gets this group from recovery, not as a group of its own run.
+        if let Other::Durable(buffer, copy) = &mut self.other {
+            buffer[..BLOCK_BYTES + header.padded_bytes()].fill(0);
+            *copy = None;
+        }
+        self.durable_digest = original;
+        self.wants_closing = false;
+        self.stats = Stats { untidy_files: self.stats.untidy_files, ..Stats::default() };
+        Ok(())
+    }
+}
+
+/// Continues the log behind its last group.
+fn continue_at_end(findings: &mut Findings) -> Handover {
+    let (segment, end) = (findings.tail.segment, findings.tail.end);
+    let superseded = std::mem::take(&mut findings.superseded);
+    Handover { continues: (segment, end), cut_to: (segment > 0).then_some(end.into()), superseded }
+}
+
+/// Continues the log before everything that is in doubt.
+fn continue_at_proven(findings: &mut Findings) -> Handover {
+    let (segment, end) = findings.proven;
+    let kept = findings.used.partition_point(|(id, _)| *id <= segment);
+    let mut superseded = std::mem::take(&mut findings.superseded);
+    superseded.extend(findings.used.drain(kept..).map(|(id, _)| id));
+    findings.hollow = 0;
+    findings.backlog.is_overdue |= findings.has_unconfirmed;
+    // These may hold the only durable original.
+    findings.overlong.retain(|(id, _)| *id < segment);
+    let cut_to = findings.used.last().filter(|(id, _)| *id == segment).map(|_| end.into());
+    Handover { continues: findings.proven, cut_to, superseded }
+}

@@ -1,0 +1,94 @@
+//! Reads files so that an unreadable sector is an error with its offset, and not `SIGBUS`.
+
+use std::fs::File;
+use std::io;
+use std::os::unix::fs::FileExt;
+
+use memmap2::{Advice, Mmap};
+
+/// Bytes read at a time where a mapping cannot be populated.
+const CHUNK_BYTES: usize = 1 << 20;
+
+/// The first `bytes_max` of a file, or all of it if it is shorter.
+pub(crate) fn read_front(file: &File, bytes_max: u64) -> io::Result<Vec<u8>> {
+    let bytes = usize::try_from(file.metadata()?.len().min(bytes_max)).map_err(|_| io::ErrorKind::FileTooLarge)?;
+    let mut front = vec![0; bytes];
+    let read = read_at(file, &mut front, 0)?;
+    front.truncate(read);
+    Ok(front)
+}
+
+/// Brings every page of a mapping of `file` into memory.
+pub(crate) fn populate(map: &Mmap, file: &File) -> io::Result<()> {
+    if map.advise(Advice::PopulateRead).is_ok() {
+        return Ok(());
+    }
+    // A page cannot be read, and the kernel does not say which; or it is older than 5.14.
+    let mut chunk = vec![0; CHUNK_BYTES];
+    for offset in (0..map.len()).step_by(CHUNK_BYTES) {
+        let wanted = CHUNK_BYTES.min(map.len() - offset);
+        let read = read_at(file, &mut chunk[..wanted], offset)?;
+        if read < wanted {
+            return Err(unreadable(offset + read, &io::ErrorKind::UnexpectedEof.into()));
+        }
+    }
+    Ok(())
+}
+
+/// Fills `out` unless the file ends. The kernel returns the bytes before a bad page first, so the offset of an error is exact.
+fn read_at(file: &impl FileExt, out: &mut [u8], offset: usize) -> io::Result<usize> {
+    let mut done = 0;
+    while done < out.len() {
+        match file.read_at(&mut out[done..], (offset + done) as u64) {
+            Ok(0) => break,
+            Ok(bytes) => done += bytes,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(unreadable(offset + done, &error)),
+        }
+    }
+    Ok(done)
+}
+
+fn unreadable(offset: usize, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("unreadable at byte {offset}: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::file_name::FileName;
+    use crate::storage::directory::Directory;
+
+    /// A page behind the end of its file raises `SIGBUS` as one on a bad sector does.
+    #[test]
+    fn unreadable_page_of_a_mapping_is_an_error_with_offset() {
+        let path = tempfile::tempdir().unwrap();
+        let (directory, name) = (Directory::new(path.path()), FileName::Segment(1));
+        let file = File::create(directory.file_path(name)).unwrap();
+        file.set_len(3 << 20).unwrap();
+        let bytes = directory.load_lazily(name, u64::MAX).unwrap();
+        bytes.fetch().unwrap();
+        file.set_len(1_114_112).unwrap();
+        let error = bytes.fetch().unwrap_err().to_string();
+        assert!(error.starts_with("unreadable at byte 1114112: "), "{error}");
+    }
+
+    #[test]
+    fn read_error_names_the_first_unreadable_byte() {
+        struct BadFrom(u64);
+        impl FileExt for BadFrom {
+            fn read_at(&self, out: &mut [u8], offset: u64) -> io::Result<usize> {
+                match self.0 - offset {
+                    0 => Err(io::Error::from_raw_os_error(libc::EIO)),
+                    good => Ok(out.len().min(good as usize)),
+                }
+            }
+
+            fn write_at(&self, _: &[u8], _: u64) -> io::Result<usize> {
+                Err(io::ErrorKind::ReadOnlyFilesystem.into())
+            }
+        }
+        let error = read_at(&BadFrom(8192), &mut [0; 10_000], 4096).unwrap_err().to_string();
+        assert!(error.starts_with("unreadable at byte 8192: "), "{error}");
+    }
+}

@@ -1,0 +1,102 @@
+//! Disk space held back for file systems on which overwriting a prepared segment can run out of space.
+//!
+//! The reserve is released when a write of the log finds the disk full, so that the decided commits can still be written. Until it
+//! is allocated again the log reports a shortage, and servers refuse new work. It is a file without a name: no snapshot or reflink
+//! keeps its blocks, and they are free for the next start however the process ends.
+
+use std::io;
+use std::os::fd::OwnedFd;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
+use std::thread::JoinHandle;
+
+use rustix::fs::{FallocateFlags, Mode, OFlags};
+
+use crate::storage::helper::RETRY;
+use crate::storage::is_out_of_space;
+use crate::storage::wake::Wake;
+
+/// The reserve, and the thread that releases and allocates it.
+pub(crate) struct Reserve {
+    /// `None` when the thread is to end.
+    releases: Option<Sender<()>>,
+    /// Relaxed: a hint that guards no other memory.
+    is_missing: Arc<AtomicBool>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl Reserve {
+    /// Holds `bytes` back, now or when there is space. `None` if the file system cannot preallocate a file without a name.
+    pub(crate) fn new(directory: &Path, bytes: u64, wake: Wake) -> io::Result<Option<Reserve>> {
+        let file = match allocate(directory, bytes) {
+            Err(error) if !is_out_of_space(&error) => return Ok(None),
+            allocated => allocated.ok(),
+        };
+        let (releases, released) = channel();
+        let is_missing = Arc::new(AtomicBool::new(file.is_none()));
+        let holder = Holder { directory: directory.to_owned(), bytes, file, is_missing: Arc::clone(&is_missing), wake };
+        let thread = std::thread::Builder::new().name("seriatim-space".into()).spawn(move || holder.run(&released))?;
+        Ok(Some(Reserve { releases: Some(releases), is_missing, thread: Some(thread) }))
+    }
+
+    /// Gives the space to the file system, in the background.
+    pub(crate) fn release(&self) {
+        // Fails only if the thread is gone, and the file with it.
+        let _ = self.releases.as_ref().map(|releases| releases.send(()));
+    }
+
+    pub(crate) fn is_missing(&self) -> bool {
+        self.is_missing.load(Ordering::Relaxed)
+    }
+}
+
+impl Drop for Reserve {
+    fn drop(&mut self) {
+        self.releases = None;
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+struct Holder {
+    directory: PathBuf,
+    bytes: u64,
+    file: Option<OwnedFd>,
+    is_missing: Arc<AtomicBool>,
+    wake: Wake,
+}
+
+impl Holder {
+    fn run(mut self, released: &Receiver<()>) {
+        loop {
+            // Longer than the pause before a retried write, which gets the space first.
+            let asked = if self.file.is_some() {
+                released.recv().map_err(Into::into)
+            } else {
+                released.recv_timeout(2 * RETRY)
+            };
+            let file = match asked {
+                Ok(()) => Err(io::ErrorKind::StorageFull.into()),
+                Err(RecvTimeoutError::Timeout) => allocate(&self.directory, self.bytes),
+                Err(RecvTimeoutError::Disconnected) => return,
+            };
+            let is_missing = file.as_ref().is_err_and(is_out_of_space);
+            if self.is_missing.swap(is_missing, Ordering::Relaxed) != is_missing {
+                self.wake.notify();
+            }
+            self.file = file.ok();
+        }
+    }
+}
+
+/// Allocates `bytes` if as much stays free, so that the space just released is not taken back at once.
+fn allocate(directory: &Path, bytes: u64) -> io::Result<OwnedFd> {
+    let space = rustix::fs::statvfs(directory)?;
+    if space.f_blocks > 0 && space.f_bavail.saturating_mul(space.f_frsize) < 2 * bytes {
+        return Err(io::ErrorKind::StorageFull.into());
+    }
+    let file = rustix::fs::open(directory, OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::WUSR)?;
+    rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, bytes)?;
+    Ok(file)
+}
