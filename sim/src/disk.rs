@@ -1,9 +1,13 @@
 //! A disk in virtual time: writes take time, stall, tear and fail; room runs out; a crash keeps what was synced.
 //!
-//! Files hold what is on the medium. A write under way is beside them until its time has come, and a crash lets any
+//! Files hold what a process reads, which after a failed sync is more than the medium has: see [`cache`]. Some disks copy on
+//! write, so that overwriting needs space too.
+//!
+//! A write under way is beside them until its time has come, and a crash lets any
 //! subset of its sectors through; a killed process's write is done all the same, at its time or when somebody syncs the file. Background jobs are whole or not at all, in their order, but for one: a recycled
 //! segment is zeroed at its front before it gets its new name.
 
+mod cache;
 mod storage;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -15,6 +19,7 @@ use seriatim_wal::{BLOCK_BYTES, FileName, Finished, Job, SegmentWrite, Source};
 pub(crate) use storage::SimStorage;
 
 use crate::clock::SimClock;
+use crate::plants::{PlantName, is_planted};
 
 /// What is written whole or not at all.
 const SECTOR_BYTES: usize = 512;
@@ -58,12 +63,33 @@ pub(crate) struct Disk {
     drawn: u64,
     pub refused_for_room: u64,
     pub recycled: u64,
+    /// What the medium holds where it differs from the page cache.
+    stale: Vec<Landed>,
+    /// Overwriting needs free space.
+    copies_on_write: bool,
+    /// What is left of the process's reserve, once it has released it.
+    released_bytes: Option<usize>,
+    /// The last write, if it found no space and is not being tried again.
+    refused: Option<SegmentWrite>,
+    pub seen: Seen,
+}
+
+/// Counts of the disk's rare states, for probes.
+#[derive(Clone, Copy, Default, Debug)]
+pub(crate) struct Seen {
+    pub cached_only: u64,
+    pub cache_lost: u64,
+    pub writes_refused: u64,
+    pub reserve_used: u64,
 }
 
 struct Writing {
     write: SegmentWrite,
     done_us: u64,
     fails: bool,
+    /// It fails for lack of space.
+    lacks_space: bool,
+    is_retry: bool,
     /// The time has come.
     is_done: bool,
 }
@@ -97,8 +123,9 @@ pub(crate) enum Torn {
 }
 
 impl Disk {
-    pub fn new(clock: SimClock, rng: fastrand::Rng, manners: Manners) -> Disk {
+    pub fn new(clock: SimClock, mut rng: fastrand::Rng, manners: Manners) -> Disk {
         Disk {
+            copies_on_write: rng.u8(..3) == 0,
             clock,
             rng,
             manners,
@@ -114,6 +141,10 @@ impl Disk {
             drawn: 0,
             refused_for_room: 0,
             recycled: 0,
+            stale: Vec::new(),
+            released_bytes: None,
+            refused: None,
+            seen: Seen::default(),
         }
     }
 
@@ -130,6 +161,29 @@ impl Disk {
     /// A write is over and its process does not know.
     pub fn is_written(&self) -> bool {
         self.writing.as_ref().is_some_and(|writing| writing.is_done)
+    }
+
+    /// The last write found no space, and its process gave up.
+    pub fn gave_up_for_space(&self) -> bool {
+        self.refused.is_some()
+    }
+
+    fn is_full_for(&self, bytes: usize) -> bool {
+        self.copies_on_write && self.used_bytes() + bytes as u64 > self.manners.capacity_bytes
+    }
+
+    /// Whether there is space to overwrite `bytes`, if need be from a released reserve.
+    fn take_space(&mut self, bytes: usize) -> bool {
+        if !self.is_full_for(bytes) {
+            self.released_bytes = None;
+        } else if let Some(left) = self.released_bytes.and_then(|released| released.checked_sub(bytes)) {
+            self.released_bytes = Some(left);
+            self.seen.reserve_used += 1;
+        } else {
+            self.seen.writes_refused += 1;
+            return false;
+        }
+        true
     }
 
     /// When the next thing happens here, if anything is under way.
@@ -149,9 +203,15 @@ impl Disk {
             writing.is_done = true;
             let landed = writing.landed();
             if writing.fails {
-                self.land_part();
+                self.fail_sync(&landed);
                 self.unsure = Some(landed);
             } else {
+                if writing.is_retry {
+                    self.unsure = None;
+                }
+                if !is_planted(PlantName::RetrySyncsOnly) {
+                    self.forget_stale(landed.segment, landed.offset);
+                }
                 self.land(&mut || true);
                 self.landed.push(landed);
             }
@@ -217,6 +277,7 @@ impl Disk {
             orphan.bytes.truncate(self.rng.usize(..=sectors) * SECTOR_BYTES);
             self.land_orphan(None);
         }
+        self.lose_cache();
         let torn = self.tear();
         self.drop_jobs();
         torn
@@ -311,6 +372,7 @@ impl Disk {
                 self.land_orphan(Some(segment));
                 if let (Some(bytes), Some(file)) = (bytes, self.files.get_mut(&FileName::Segment(segment))) {
                     file.truncate(bytes as usize);
+                    self.forget_stale(segment, bytes);
                 }
                 None
             }
@@ -332,9 +394,13 @@ impl Disk {
     fn prepare(&mut self, segment: u64, bytes: usize, source: Source) -> io::Result<()> {
         let target = FileName::Segment(segment);
         match source {
-            Source::New => self.put(target, vec![0; bytes]),
+            Source::New => {
+                self.forget_stale(segment, 0);
+                self.put(target, vec![0; bytes])
+            }
             Source::Recycle(old) => {
                 self.land_orphan(Some(old));
+                self.forget_stale(segment, 0);
                 self.recycled += 1;
                 let mut content = self.files.remove(&FileName::Segment(old)).ok_or(io::ErrorKind::NotFound)?;
                 content.resize(bytes, 0);

@@ -16,6 +16,10 @@ pub(crate) struct WrittenGroup<'a> {
     pub first_csn: u64,
     /// Commits up to and with it.
     pub commits: u64,
+    /// Wall clock.
+    pub commit_time_ms: u64,
+    /// Its segment's first block calls it a copy of the last group of an earlier run.
+    pub is_copy: bool,
     /// Sequencer time.
     pub sequencer_ms: u64,
     /// Number of records.
@@ -29,6 +33,7 @@ impl<'a> WrittenGroup<'a> {
     /// The group of a write, which may bring its segment's first block along.
     pub fn read(bytes: &'a [u8]) -> Option<WrittenGroup<'a>> {
         let header_at = if bytes.starts_with(b"SERIASEG") { BLOCK_BYTES } else { 0 };
+        let is_copy = header_at > 0 && bytes.get(10)? & 2 != 0;
         let bytes = bytes.get(header_at..)?;
         let header = bytes.get(..HEADER_BYTES)?;
         let u32_at = |at: usize| u32::from_le_bytes(header[at..at + 4].try_into().expect("four bytes"));
@@ -40,11 +45,21 @@ impl<'a> WrittenGroup<'a> {
             first_lsn: u64_at(56),
             first_csn: u64_at(64),
             commits: u64_at(72),
+            commit_time_ms: u64_at(80),
+            is_copy,
             sequencer_ms: u64_at(88),
             records: u32_at(100),
             header_at,
             payload: bytes.get(HEADER_BYTES..HEADER_BYTES + u32_at(96) as usize)?,
         })
+    }
+
+    /// Whether both have the same records, numbers and times.
+    pub fn is_same_as(&self, other: &WrittenGroup<'_>) -> bool {
+        let numbers = |group: &WrittenGroup<'_>| {
+            [group.first_lsn, group.first_csn, group.commits, group.commit_time_ms, group.sequencer_ms]
+        };
+        numbers(self) == numbers(other) && self.payload == other.payload
     }
 
     /// Where its records end in the write.

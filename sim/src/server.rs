@@ -9,13 +9,14 @@ use seriatim_wal::OpenError;
 use crate::clock::SimClock;
 use crate::disk::{SimStorage, Torn, lock};
 use crate::law;
+use crate::log_reader::WrittenGroup;
 use crate::network::{Sent, SimNetwork};
 use crate::overheard::Owed;
 use crate::plants::Planted;
 use crate::probes::Probe;
 use crate::queue::Event;
 use crate::verdict::{Judged, broken, hold};
-use crate::world::World;
+use crate::world::{Phase, World};
 
 /// A run of the server.
 pub(crate) struct Server {
@@ -78,8 +79,8 @@ impl World {
     }
 
     fn not_started(&mut self, error: &StartError) -> Judged {
-        let unsure = lock(&self.disk).forget_failure();
-        self.doubt_landed(unsure)?;
+        let has_failed = lock(&self.disk).has_failed;
+        self.doubt_last_write()?;
         let is_full = |kind| matches!(kind, std::io::ErrorKind::StorageFull);
         match error {
             StartError::Open(OpenError::Missing { .. }) if self.damaged.is_some_and(|damage| !damage.leaves_image) => {
@@ -104,6 +105,10 @@ impl World {
             StartError::Open(OpenError::Io { source, .. }) if is_full(source.kind()) => {
                 self.probes.hit(Probe::FirstGroupRefused);
             }
+            StartError::Open(OpenError::Io { .. }) if has_failed => {
+                self.note("failed at its copy", &[]);
+                self.probes.hit(Probe::CopyFailed);
+            }
             StartError::Log(_) => self.note("failed at its first group", &[]),
             error => {
                 let cause = std::error::Error::source(error).map(|source| format!(": {source}")).unwrap_or_default();
@@ -113,6 +118,15 @@ impl World {
         let at = self.within(self.knobs.down_us);
         self.queue.push(at, Event::Start);
         Ok(())
+    }
+
+    /// Notes the write that a process left in doubt. A disk that has failed often fails the next start as well.
+    fn doubt_last_write(&mut self) -> Judged {
+        let one_in = if lock(&self.disk).has_failed { 3 } else { 12 };
+        let unsure = lock(&self.disk).forget_failure();
+        lock(&self.disk).manners.fails_next = self.phase == Phase::Safety && self.once_in(one_in);
+        // A copy adds nothing to the doubt about its original.
+        self.doubt_landed(unsure.filter(|write| !WrittenGroup::read(&write.bytes).is_some_and(|group| group.is_copy)))
     }
 
     /// The server has a turn within this time, from now.
@@ -157,6 +171,7 @@ impl World {
         self.probes.hit_if(was_written && is_writing, Probe::GroupOverlapped);
         if let Err(failure) = result {
             hold(has_failed, law::DURABLE, || format!("the server ended by itself: {failure}"))?;
+            hold(!lock(&self.disk).gave_up_for_space(), law::LIVE, || "a full disk ended the server".to_owned())?;
             hold(!spoke, law::FAILED, || "replies left after a failed write".to_owned())?;
             self.note("server failed", &[("life", self.life)]);
             self.probes.hit(Probe::WriteFailed);
@@ -237,8 +252,7 @@ impl World {
     fn server_gone(&mut self) -> Judged {
         self.server = None;
         self.take_landed()?;
-        let unsure = lock(&self.disk).forget_failure();
-        self.doubt_landed(unsure)?;
+        self.doubt_last_write()?;
         for client in 0..self.clients.len() {
             if let Some(connection) = self.clients[client].connection() {
                 let late_us = if self.once_in(8) { 300_000 } else { 3_000 };

@@ -11,6 +11,7 @@ use crate::clock::SimClock;
 use crate::disk::{Disk, Landed, lock};
 use crate::knobs::Knobs;
 use crate::law;
+use crate::log_reader::WrittenGroup;
 use crate::mishaps::Damage;
 use crate::plants::{PlantName, is_planted};
 use crate::probes::{Probe, Probes};
@@ -20,7 +21,7 @@ use crate::reference::{Reference, Write};
 use crate::server::Server;
 use crate::store::Store;
 use crate::trace::Trace;
-use crate::verdict::{Judged, Violation, catch};
+use crate::verdict::{Judged, Violation, catch, hold};
 use crate::wires::Wire;
 
 /// What a run is asked for.
@@ -137,6 +138,11 @@ pub fn run(seed: u64, options: &RunOptions) -> Outcome {
     crate::plants::plant(options.plant);
     let mut world = World::new(seed, options);
     let judged = catch(|| world.go(options.events));
+    let seen = lock(&world.disk).seen;
+    world.probes.add(Probe::CachedOnly, seen.cached_only);
+    world.probes.add(Probe::CacheLost, seen.cache_lost);
+    world.probes.add(Probe::OverwriteRefused, seen.writes_refused);
+    world.probes.add(Probe::ReserveUsed, seen.reserve_used);
     Outcome {
         seed,
         hash: world.trace.hash(),
@@ -280,8 +286,35 @@ impl World {
     pub fn take_landed(&mut self) -> Judged {
         let landed = lock(&self.disk).take_landed();
         for landed in landed {
-            self.judge_landed(landed)?;
+            let group = WrittenGroup::read(&landed.bytes);
+            let last = self.landed.last().and_then(|last| WrittenGroup::read(&last.bytes));
+            if let Some((group, last)) = group.zip(last) {
+                let (time, before) = (group.commit_time_ms, last.commit_time_ms);
+                hold(time >= before, law::TIMES, || format!("a group of {time} follows one of {before}"))?;
+            }
+            if group.is_some_and(|group| group.is_copy) { self.judge_copy(landed)? } else { self.judge_landed(landed)? }
         }
+        Ok(())
+    }
+
+    /// A start has written its last group again: that has to be the write in doubt, or else the last durable group.
+    fn judge_copy(&mut self, copy: Landed) -> Judged {
+        let is_original = |other: Landed| {
+            let groups = WrittenGroup::read(&copy.bytes).zip(WrittenGroup::read(&other.bytes));
+            groups.is_some_and(|(copy, other)| copy.is_same_as(&other))
+        };
+        self.probes.hit(Probe::LastGroupCopied);
+        let was_unsure = std::mem::take(&mut self.was_unsure);
+        if self.unsure.take().is_some_and(is_original) {
+            self.probes.hit(Probe::UntoldTailKept);
+            return self.judge_landed(copy);
+        }
+        self.probes.hit_if(was_unsure, Probe::TornTailCut);
+        hold(self.landed.pop().is_some_and(is_original), law::DURABLE, || {
+            "a start goes on from another group than the last durable one".to_owned()
+        })?;
+        self.note("copied", &[("segment", copy.segment)]);
+        self.landed.push(copy);
         Ok(())
     }
 

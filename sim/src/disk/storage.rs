@@ -5,10 +5,14 @@ use std::os::fd::BorrowedFd;
 use std::sync::{Arc, Mutex, MutexGuard};
 
 use seriatim_wal::{
-    Buffer, FileBytes, FileName, Files, Finished, Job, Listing, LockError, SegmentWrite, Storage, Wait,
+    BLOCK_BYTES, Buffer, FileBytes, FileName, Files, Finished, Job, Listing, LockError, SegmentWrite, Storage, Wait,
 };
 
 use super::{Disk, Manners, Writing, lock};
+use crate::plants::{PlantName, is_planted};
+
+/// Pause before a write or a job is tried again.
+const RETRY_US: u64 = 100_000;
 
 /// See the head of this file.
 pub(crate) struct SimStorage {
@@ -66,6 +70,9 @@ impl Storage for SimStorage {
         if std::mem::replace(&mut disk.is_locked, true) {
             return Err(LockError::Held { directory: "disk".into() });
         }
+        if !disk.stale.is_empty() && disk.rng.u8(..4) == 0 {
+            disk.lose_cache();
+        }
         drop(disk);
         self.holds_lock = true;
         Ok(())
@@ -90,6 +97,10 @@ impl Storage for SimStorage {
         true
     }
 
+    fn has_page_cache(&self) -> bool {
+        !is_planted(PlantName::CacheBelieved)
+    }
+
     fn write_path(&self) -> String {
         "simulated".into()
     }
@@ -100,7 +111,30 @@ impl Storage for SimStorage {
         let Manners { write_us, stalled_to_us, .. } = disk.manners;
         let done_us = (disk.clock.now_us() + disk.rng.u64(write_us.0..=write_us.1)).max(stalled_to_us);
         let fails = std::mem::take(&mut disk.manners.fails_next);
-        disk.writing = Some(Writing { write, done_us, fails, is_done: false });
+        let lacks_space = !fails && !disk.take_space(write.range.len());
+        disk.writing =
+            Some(Writing { write, done_us, fails: fails || lacks_space, lacks_space, is_retry: false, is_done: false });
+    }
+
+    fn retry_write(&mut self) -> bool {
+        let mut disk = self.disk();
+        let Some(write) = disk.refused.take_if(|_| !is_planted(PlantName::FullDiskPoisons)) else { return false };
+        disk.has_failed = false;
+        // Other programs may be quicker to take the space.
+        let reserve = [0, 2, 16][disk.rng.usize(..3)] * BLOCK_BYTES;
+        disk.released_bytes.get_or_insert(reserve);
+        drop(disk);
+        self.write(write);
+        if let Some(writing) = &mut self.disk().writing {
+            writing.done_us = writing.done_us.saturating_add(RETRY_US);
+            writing.is_retry = true;
+        }
+        true
+    }
+
+    fn lacks_reserve(&self) -> bool {
+        let disk = self.disk();
+        disk.released_bytes.is_some() && disk.is_full_for(BLOCK_BYTES)
     }
 
     fn written(&mut self, wait: Wait) -> Option<io::Result<Buffer>> {
@@ -113,6 +147,10 @@ impl Storage for SimStorage {
         let writing = disk.writing.take_if(|writing| writing.is_done)?;
         if writing.fails {
             disk.has_failed = true;
+            if writing.lacks_space {
+                disk.refused = Some(writing.write);
+                return Some(Err(io::ErrorKind::StorageFull.into()));
+            }
             return Some(Err(io::Error::other("the medium failed")));
         }
         Some(Ok(writing.write.buffer))
@@ -121,7 +159,7 @@ impl Storage for SimStorage {
     fn start(&mut self, job: Job) {
         let mut disk = self.disk();
         let (from, to) = disk.manners.job_us;
-        let pause = if matches!(job, Job::Prepare { again: true, .. }) { 100_000 } else { 0 };
+        let pause = if matches!(job, Job::Prepare { again: true, .. }) { RETRY_US } else { 0 };
         let after = disk.jobs.back().map_or(disk.clock.now_us(), |(done_us, _)| *done_us);
         let done_us = after + pause + disk.rng.u64(from..=to);
         disk.jobs.push_back((done_us, job));
@@ -151,6 +189,7 @@ impl Drop for SimStorage {
             let mut disk = self.disk();
             disk.is_locked = false;
             disk.writing = None;
+            (disk.refused, disk.released_bytes) = (None, None);
             disk.jobs.clear();
             disk.finished.clear();
         }

@@ -1,0 +1,42 @@
+//! The page cache after a failed sync: the pages read as written and count as clean, so no later sync writes them. They are lost
+//! at a power cut or when the kernel evicts them.
+
+use seriatim_wal::FileName;
+
+use super::{Disk, Landed};
+
+impl Disk {
+    /// The write under way fails. A part of it reaches the medium; mostly all of it stays in the cache.
+    pub(super) fn fail_sync(&mut self, write: &Landed) {
+        self.land_part();
+        let is_known = self.stale.iter().any(|stale| (stale.segment, stale.offset) == (write.segment, write.offset));
+        if is_known || self.rng.u8(..3) == 0 {
+            return;
+        }
+        let Some(place) = self.place_of(write).filter(|place| **place != *write.bytes) else { return };
+        let medium = Landed { bytes: place.to_vec(), ..*write };
+        place.copy_from_slice(&write.bytes);
+        self.stale.push(medium);
+        self.seen.cached_only += 1;
+    }
+
+    /// From now on reads return what the medium has.
+    pub(super) fn lose_cache(&mut self) {
+        for medium in std::mem::take(&mut self.stale) {
+            if let Some(place) = self.place_of(&medium) {
+                place.copy_from_slice(&medium.bytes);
+                self.seen.cache_lost += 1;
+            }
+        }
+    }
+
+    /// A segment was written again or cut from `offset` on.
+    pub(super) fn forget_stale(&mut self, segment: u64, offset: u64) {
+        self.stale.retain(|stale| stale.segment != segment || stale.offset < offset);
+    }
+
+    fn place_of(&mut self, write: &Landed) -> Option<&mut [u8]> {
+        let file = self.files.get_mut(&FileName::Segment(write.segment))?;
+        file.get_mut(write.offset as usize..)?.get_mut(..write.bytes.len())
+    }
+}
