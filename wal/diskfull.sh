@@ -1,28 +1,74 @@
 #!/usr/bin/env bash
-# A full disk, and room again, on a real file system: wal/diskfull.sh [CYCLES [OPTION OF CHECK KILLS...]]
+# A full disk, and room again, on real file systems: [FILE_SYSTEMS="..."] wal/diskfull.sh [CYCLES [OPTION OF CHECK KILLS...]]
 #
-# Makes a small ext4 of its own. Each cycle loads a server on it, takes every free byte until the server refuses, gives the room
-# back until commits go on, takes it again, kills the server, and starts it four times without a free byte.
+# Makes a small file system of each kind. Each cycle loads a server on it, takes every free byte until the server refuses, gives
+# the room back until commits go on, takes it again, kills the server, and starts it four times without a free byte. With
+# xfs-reflink and btrfs-snapshot the log shares its blocks with a copy, so that even overwriting needs space.
 #
-# Needs root and a loop device; says so and is done where they are missing. Everything it made is gone when it ends.
+# Needs root, a loop device and each mkfs; says so and skips what it cannot run. Everything it made is gone when it ends.
 # SERIATIM_BIN names a program that is built already.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 
 cycles=${1:-50}
 shift $(($# < 1 ? 0 : 1))
-if [ "$(id -u)" != 0 ] || ! command -v mkfs.ext4 >/dev/null || ! losetup -f >/dev/null 2>&1; then
-    echo "skipped: root, mkfs.ext4 and a free loop device are needed"
+if [ "$(id -u)" != 0 ] || ! losetup -f >/dev/null 2>&1; then
+    echo "skipped: root and a free loop device are needed"
     exit 0
 fi
 
 seriatim=${SERIATIM_BIN:-$root/target/release/seriatim}
 [ -n "${SERIATIM_BIN:-}" ] || cargo build --release --quiet --manifest-path "$root/Cargo.toml" -p seriatim-cli
 directory=$(mktemp -d)
-trap 'umount -l "$directory/mount" 2>/dev/null || true; rm -rf "$directory"' EXIT
-mkdir "$directory/mount"
-truncate -s 1G "$directory/disk"
-# No blocks for root alone: full is to be full.
-mkfs.ext4 -q -F -m 0 "$directory/disk"
-mount -o loop "$directory/disk" "$directory/mount"
-"$seriatim" check kills --data "$directory/mount/data" --fill --cycles "$cycles" "$@"
+mount=$directory/mount under=$directory/under
+mkdir "$mount" "$under"
+
+unmount() {
+    umount -l "$mount" "$under" 2>/dev/null || true
+    rm -f "$directory/disk" "$directory/snapshot"
+}
+trap 'unmount; rm -rf "$directory"' EXIT
+
+# on_loop PLACE TYPE [OPTION OF MKFS...]
+on_loop() {
+    truncate -s 1G "$directory/disk" && "mkfs.$2" -q "${@:3}" "$directory/disk" >/dev/null && mount -o loop "$directory/disk" "$1"
+}
+
+# snapshot_with SCRIPT: it runs in the root of the file system.
+snapshot_with() {
+    printf '#!/usr/bin/env bash\ncd %q || exit\n%s\n' "$mount" "$1" >"$directory/snapshot" && chmod +x "$directory/snapshot"
+}
+
+make_file_system() {
+    case $1 in
+    # No blocks for root alone: full is to be full.
+    ext4) on_loop "$mount" ext4 -F -m 0 ;;
+    xfs | btrfs) on_loop "$mount" "$1" ;;
+    tmpfs) mount -t tmpfs -o size=512m tmpfs "$mount" ;;
+    overlayfs)
+        on_loop "$under" ext4 -F -m 0 && mkdir "$under"/{lower,upper,work} &&
+            mount -t overlay -o "lowerdir=$under/lower,upperdir=$under/upper,workdir=$under/work" overlay "$mount"
+        ;;
+    xfs-reflink)
+        # A segment may be recycled while it is copied.
+        on_loop "$mount" xfs -m reflink=1 && snapshot_with 'rm -rf copy; mkdir copy
+            for file in data/segment-*[0-9]; do cp --reflink=always "$file" copy || [ ! -e "$file" ] || exit; done'
+        ;;
+    btrfs-snapshot)
+        on_loop "$mount" btrfs && snapshot_with 'rm -rf copy; btrfs -q subvolume snapshot . copy && sync -f .'
+        ;;
+    *) echo "unknown file system: $1" >&2 && exit 2 ;;
+    esac
+}
+
+for kind in ${FILE_SYSTEMS:-ext4 xfs xfs-reflink btrfs btrfs-snapshot overlayfs tmpfs}; do
+    if make_file_system "$kind"; then
+        echo "$kind:" >&2
+        snapshot=()
+        [ ! -e "$directory/snapshot" ] || snapshot=(--snapshot "$directory/snapshot")
+        "$seriatim" check kills --data "$mount/data" --fill "${snapshot[@]}" --cycles "$cycles" "$@"
+    else
+        echo "skipped: $kind cannot be made or mounted here"
+    fi
+    unmount
+done

@@ -77,6 +77,9 @@ pub struct KillsArgs {
     /// Fill the disk under --data during each life, and during each kill and start. It has to be a small one
     #[arg(long, requires = "data")]
     fill: bool,
+    /// A command that takes a snapshot or a reflink copy of --data before each fill, so that overwriting the log needs space
+    #[arg(long, value_name = "COMMAND", requires = "fill")]
+    snapshot: Option<PathBuf>,
     /// Start a server with this bug: the check must fail
     #[arg(long, value_enum)]
     plant: Option<Planted>,
@@ -122,7 +125,7 @@ fn cycles(
     let mut random = fastrand::Rng::with_seed(seed);
     let mut ledger = Ledger::default();
     let mut report = Report::new(seed);
-    let mut full_disk = args.fill.then(|| FullDisk::beside(&data)).transpose()?;
+    let mut full_disk = args.fill.then(|| FullDisk::beside(&data, args.snapshot.clone())).transpose()?;
     let server = Server::start(ServerSetup {
         data,
         storage: args.storage,

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
+use std::process::Command;
 
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 use tempfile::NamedTempFile;
@@ -17,23 +18,31 @@ const LEAST_BYTES: u64 = 512;
 #[derive(Debug)]
 pub struct FullDisk {
     directory: PathBuf,
+    /// The command that is run before each fill.
+    snapshot: Option<PathBuf>,
     ballast: Option<NamedTempFile>,
 }
 
 impl FullDisk {
     /// For the file system on which a directory is; it takes nothing yet.
-    pub fn beside(data: &Path) -> Result<FullDisk, CheckError> {
+    pub fn beside(data: &Path, snapshot: Option<PathBuf>) -> Result<FullDisk, CheckError> {
         let directory = data.parent().unwrap_or(data);
         let system = statvfs(directory).map_err(|error| doing("look at the disk")(error.into()))?;
         let bytes = system.f_blocks * system.f_frsize;
         if bytes > DISK_BYTES_MAX {
             return Err(CheckError::DiskTooLarge { bytes, bytes_max: DISK_BYTES_MAX });
         }
-        Ok(FullDisk { directory: directory.to_owned(), ballast: None })
+        Ok(FullDisk { directory: directory.to_owned(), snapshot, ballast: None })
     }
 
     /// Takes all that is free, to the last block.
     pub fn fill(&mut self) -> Result<(), CheckError> {
+        if let Some(command) = &self.snapshot {
+            let check = |status: std::process::ExitStatus| {
+                status.success().then_some(()).ok_or_else(|| std::io::Error::other(status.to_string()))
+            };
+            Command::new(command).status().and_then(check).map_err(doing("take a snapshot"))?;
+        }
         let mut fill = || -> std::io::Result<()> {
             let ballast = self.ballast.insert(NamedTempFile::new_in(&self.directory)?);
             let file = ballast.as_file();
