@@ -376,7 +376,12 @@ fn a_gap_is_told_of_and_what_lies_behind_it_is_not_left_out_without_a_word() {
             Some(directory) => Served::start_in(directory, &[]),
             None => Served::start(&[]),
         };
-        served.connect().begin(BeginOptions::default()).unwrap().commit(&changes(key)).unwrap();
+        let client = served.connect();
+        client.begin(BeginOptions::default()).unwrap().commit(&changes(key)).unwrap();
+        // The next start moves the last group to its own segment: that is not to be the commit.
+        let last = client.begin(BeginOptions::default()).unwrap();
+        client.settle(last.write_pointer()).unwrap();
+        drop((last, client));
         if key == 2 {
             done(&["create", "--data", served.data().to_str().unwrap(), "--to", &archive]);
         }

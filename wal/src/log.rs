@@ -44,7 +44,7 @@ pub struct Log<S: Storage> {
     other: Other,
     durable: Lsn,
     /// Digest of the last group written.
-    digest: Digest,
+    chain_digest: Digest,
     /// Digest of the last durable group. Copying that group at a start does not change it.
     durable_digest: Digest,
     /// Stamp of the last group written.
@@ -315,7 +315,7 @@ impl<S: Storage> Log<S> {
 
     /// Digest of the last group that was written, durable or not.
     pub fn written_digest(&self) -> Digest {
-        if matches!(self.other, Other::Durable(..)) { self.durable_digest } else { self.digest }
+        if matches!(self.other, Other::Durable(..)) { self.durable_digest } else { self.chain_digest }
     }
 
     /// The store.
@@ -419,13 +419,13 @@ impl<S: Storage> Log<S> {
         };
         let origin = Origin { store: self.store, segment: place.segment, salt: place.salt };
         let flags = SegmentFlags { is_confirmed: self.storage.has_page_cache(), copy_of };
-        let (header, range) = self.open.seal(origin, place, stamp, self.digest, flags);
+        let (header, range) = self.open.seal(origin, place, stamp, self.chain_digest, flags);
         let offset = if range.start == 0 { 0 } else { place.offset };
         let buffer = self.open.hand_over(next_buffer, before);
         let bytes = range.len() as u64;
         self.storage.write(SegmentWrite { segment: place.segment, offset, buffer, range });
         self.other = Other::InFlight(header);
-        self.digest = header.digest;
+        self.chain_digest = header.digest;
         self.stamp = Some(*stamp);
         self.stats.written_bytes += bytes;
         Submitted { first: header.first, last: header.last(), bytes }

@@ -37,6 +37,8 @@ pub(crate) struct Handover {
 /// A segment is existing → ready → active → used → spare → ready …, each under a new number; or it is removed.
 pub(crate) struct Segments {
     bytes: u64,
+    /// The length of this run's first segment, until it is in use, if there is no space for a whole one.
+    short_bytes: Option<u64>,
     ahead: usize,
     active: Option<Active>,
     /// In use with their first records, in order; the active one is the last.
@@ -66,6 +68,7 @@ pub(crate) struct Segments {
 struct Active {
     id: u64,
     salt: u64,
+    bytes: u64,
     /// Where the next group goes.
     end: u64,
 }
@@ -80,6 +83,7 @@ impl Segments {
     pub(crate) fn new(bytes: u64, ahead: usize, handover: Handover, pin: Arc<()>) -> Segments {
         Segments {
             bytes,
+            short_bytes: None,
             ahead,
             active: None,
             used: VecDeque::new(),
@@ -135,7 +139,8 @@ impl Segments {
         let continues = sealed.unwrap_or(self.handover.continues);
         let offset = BLOCK_BYTES as u64;
         let salt = storage.random();
-        self.active = Some(Active { id, salt, end: offset + padded });
+        self.active =
+            Some(Active { id, salt, bytes: self.short_bytes.take().unwrap_or(self.bytes), end: offset + padded });
         self.used.push_back((id, first));
         self.hollow += 1;
         self.top_up(storage);
@@ -156,7 +161,7 @@ impl Segments {
     }
 
     fn fits_active(&self, padded: u64) -> bool {
-        self.active.as_ref().is_some_and(|active| active.end + padded <= self.bytes)
+        self.active.as_ref().is_some_and(|active| active.end + padded <= active.bytes)
     }
 
     /// A group is durable, so what an earlier process left behind its last group is dead and its room may go.
@@ -194,7 +199,8 @@ impl Segments {
         };
         self.preparing = Some(Preparing { id, source });
         let (is_urgent, again) = (self.ready.is_empty(), self.shortage.is_some());
-        storage.start(Job::Prepare { segment: id, bytes: self.bytes, source, is_urgent, again });
+        let bytes = self.short_bytes.filter(|_| self.ready.is_empty()).unwrap_or(self.bytes);
+        storage.start(Job::Prepare { segment: id, bytes, source, is_urgent, again });
     }
 
     /// The attempt to make a segment ready is over. [`Segments::top_up`] starts the next.
@@ -204,7 +210,7 @@ impl Segments {
         match result {
             Ok(()) => {
                 self.ready.push_back(segment);
-                self.shortage = None;
+                self.shortage.take_if(|_| self.short_bytes.is_none());
             }
             // A file that was there already is of no use then; the next one is made anew. Removing it gives its room back,
             // should that have been the matter.
@@ -257,6 +263,16 @@ impl Segments {
         let (id, _) = self.used.pop_front().expect("two segments in use");
         storage.start(Job::Remove(FileName::Segment(id)));
         true
+    }
+
+    /// Makes the next segment only `bytes` long; the caller places a group in it as soon as it is ready. False if that saves
+    /// nothing or was tried.
+    pub(crate) fn shorten_next(&mut self, bytes: u64) -> bool {
+        bytes < self.bytes && self.short_bytes.replace(bytes).is_none()
+    }
+
+    pub(crate) fn is_preparing(&self) -> bool {
+        self.preparing.is_some()
     }
 
     fn is_pinned(&self) -> bool {

@@ -187,6 +187,29 @@ fn start_without_space_for_the_copy_is_refused() {
 }
 
 #[test]
+fn start_on_a_nearly_full_disk_takes_a_short_segment() {
+    let (storage, mut taken, _) = written((3, false));
+    let options = Options { segment_bytes: 4 << 20, ..small() };
+    storage.set_capacity_bytes(2 << 20);
+    for run in 0..4 {
+        let mut writer = Writer::reopen(Box::new(storage.clone()), options.clone(), &taken);
+        assert!(writer.log.shortage().is_some());
+        while writer.append(1, &payload(run, 7000)).is_ok() {
+            writer.flush();
+        }
+        assert_eq!(writer.taken.len(), taken.len() + 32);
+        if run == 3 {
+            storage.set_capacity_bytes(u64::MAX);
+            (0..2).for_each(|_| writer.settle());
+            writer.append(1, &payload(run, 1 << 20)).unwrap();
+            writer.flush();
+        }
+        taken = writer.taken;
+    }
+    reopen(&storage, &taken);
+}
+
+#[test]
 fn start_on_a_full_disk_removes_covered_segments() {
     let (storage, taken, _) = written((20, false));
     // One of two images that are to be kept frees nothing yet.

@@ -22,6 +22,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 use std::time::{Duration, Instant};
 
+use rustix::process::Signal;
 use seriatim_client::{Client, ClientOptions, Error};
 use seriatim_core::{CommitNumber, Status, WritePointer};
 use seriatim_wire::ErrorCode;
@@ -140,7 +141,7 @@ fn cycles(
         let life = Duration::from_millis(random.u64(args.load_ms / 10..=args.load_ms));
         let seen = load::run(server.address(), args.threads, |progress| {
             thread::sleep(life);
-            let lived = full_disk.as_mut().map_or(Ok(()), |disk| run_full(disk, progress, &mut report));
+            let lived = full_disk.as_mut().map_or(Ok(()), |disk| run_full(disk, &server, progress, &mut report));
             power(args, "off")?;
             server.kill();
             lived
@@ -191,10 +192,12 @@ fn connect(address: &str) -> Result<Client, CheckError> {
 }
 
 /// The disk runs full until requests are refused, has room until commits go on, and is full again.
-fn run_full(disk: &mut FullDisk, progress: &Progress, report: &mut Report) -> Result<(), CheckError> {
+fn run_full(disk: &mut FullDisk, server: &Server, progress: &Progress, report: &mut Report) -> Result<(), CheckError> {
     disk.fill()?;
     let refused = progress.disk_full();
+    progress.set_heavy(true);
     wait_for(|| progress.disk_full() > refused, "a full disk refused nothing")?;
+    progress.set_heavy(false);
     disk.free()?;
     let freed = Instant::now();
     let acknowledged = progress.acknowledged();
@@ -203,7 +206,16 @@ fn run_full(disk: &mut FullDisk, progress: &Progress, report: &mut Report) -> Re
         "nothing was committed when the disk had room again",
     )?;
     report.resumed(freed.elapsed());
-    disk.fill()
+    if !disk.takes_snapshots() {
+        return disk.fill();
+    }
+    // The first fill also took the reserve that the server released. This one must not: a start has to write, and with shared
+    // blocks that needs space.
+    server.signal(Signal::STOP)?;
+    disk.fill()?;
+    let refused = progress.disk_full();
+    server.signal(Signal::CONT)?;
+    wait_for(|| progress.disk_full() > refused, "a full disk refused nothing")
 }
 
 fn wait_for(is_so: impl Fn() -> bool, nothing: &'static str) -> Result<(), CheckError> {

@@ -29,6 +29,10 @@ use crate::recovery::{Findings, recover};
 use crate::segments::{Handover, Segments};
 use crate::storage::{Buffer, Job, Storage, Wait, is_out_of_space};
 
+/// Space behind the copy in the short segment with which a log starts on a full disk. Every start uses up a segment, and on a
+/// copy-on-write file system cutting the one before may free nothing.
+const SHORT_SEGMENT_SPARE_BYTES: u64 = 256 << 10;
+
 impl<S: Storage> Log<S> {
     /// Opens the log in a directory, or makes it in an empty one, and reads what it remembers. All of that is durable when
     /// this returns, even if a sync of an earlier process failed.
@@ -98,7 +102,7 @@ impl<S: Storage> Log<S> {
             open: OpenGroup::new(open, None, durable.plus(1)),
             other: Other::Durable(other, None),
             durable,
-            digest: tail.digest,
+            chain_digest: tail.digest,
             durable_digest: tail.original_digest,
             stamp: tail.stamp,
             latest_time_ms: recovered.latest_time_ms,
@@ -114,23 +118,34 @@ impl<S: Storage> Log<S> {
             stats: Stats::default(),
         };
         log.cover();
-        log.await_segment();
+        log.await_segment(in_doubt.map(|_| copy_bytes as u64 + SHORT_SEGMENT_SPARE_BYTES));
+        if !log.segments.has_place(0) && (in_doubt.is_some() || log.segment_failure().is_some()) {
+            let source = log.segments.shortage().map_or_else(|| io::ErrorKind::WouldBlock.into(), unshared);
+            return Err(OpenError::Io { action: "make a segment in", file: log.storage.directory(), source });
+        }
         if let Some((header, payload)) = in_doubt {
             log.copy_last_group(header, payload)?;
         }
         Ok((log, recovered, replayed))
     }
 
-    /// Waits until a segment is ready or none can be made.
-    fn await_segment(&mut self) {
+    /// Waits until a segment is ready or none can be made. On a full disk it removes needless segments, and then tries one of
+    /// `short_bytes`.
+    fn await_segment(&mut self, short_bytes: Option<u64>) {
         self.segments.top_up(&mut self.storage);
         while self.take_finished(Wait::Yes) {
-            let gives_up = match self.segments.shortage() {
-                Some(error) => !(is_out_of_space(error) && self.segments.remove_needless(&mut self.storage)),
-                None => false,
+            let segments = &mut self.segments;
+            let goes_on = match segments.shortage() {
+                _ if segments.has_place(0) => false,
+                Some(error) if !segments.is_preparing() => {
+                    is_out_of_space(error)
+                        && (segments.remove_needless(&mut self.storage)
+                            || short_bytes.is_some_and(|bytes| segments.shorten_next(bytes)))
+                }
+                _ => true,
             };
-            self.segments.top_up(&mut self.storage);
-            if gives_up || self.segments.has_place(0) {
+            segments.top_up(&mut self.storage);
+            if !goes_on {
                 return;
             }
         }
@@ -138,13 +153,10 @@ impl<S: Storage> Log<S> {
 
     /// Writes the last group again, with its records, numbers and stamp, as the first group of a fresh segment.
     fn copy_last_group(&mut self, header: &GroupHeader, payload: &[u8]) -> Result<(), OpenError> {
-        let unshared = |error: &Arc<io::Error>| io::Error::new(error.kind(), Arc::clone(error));
-        let Some(place) = self.segments.place(header.padded_bytes() as u64, header.first, &mut self.storage) else {
-            let source = self.segments.shortage().map_or_else(|| io::ErrorKind::WouldBlock.into(), unshared);
-            return Err(OpenError::Io { action: "make a segment in", file: self.storage.directory(), source });
-        };
+        let place = self.segments.place(header.padded_bytes() as u64, header.first, &mut self.storage);
+        let place = place.expect("a segment that is ready");
         self.open.fill_from(header, payload);
-        self.digest = header.previous;
+        self.chain_digest = header.previous;
         let original = self.durable_digest;
         self.write_open(&place, &header.stamp, Some(original));
         while self.is_in_flight() {
@@ -161,6 +173,10 @@ impl<S: Storage> Log<S> {
         self.stats = Stats { untidy_files: self.stats.untidy_files, ..Stats::default() };
         Ok(())
     }
+}
+
+fn unshared(error: &Arc<io::Error>) -> io::Error {
+    io::Error::new(error.kind(), Arc::clone(error))
 }
 
 /// Continues the log behind its last group.
@@ -182,4 +198,30 @@ fn continue_at_proven(findings: &mut Findings) -> Handover {
     findings.overlong.retain(|(id, _)| *id < segment);
     let cut_to = findings.used.last().filter(|(id, _)| *id == segment).map(|_| end.into());
     Handover { continues: findings.proven, cut_to, superseded }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{MemoryStorage, Stamp};
+
+    #[test]
+    fn latest_time_is_found_in_a_log_whose_times_go_back() {
+        let storage = MemoryStorage::new();
+        storage.assume_page_cache();
+        let open = || Log::open(storage.clone(), Options { segment_bytes: 64 << 10, ..Options::default() }).unwrap();
+        let (mut log, _) = open();
+        for commit_time_ms in [500, 900, 100] {
+            // As an earlier version wrote them.
+            log.latest_time_ms = 0;
+            log.append(1, b"x").unwrap();
+            log.submit(&Stamp { commit_time_ms, ..Stamp::default() }).unwrap();
+            log.wait().unwrap();
+        }
+        drop(log);
+        for _ in 0..2 {
+            let (log, recovered) = open();
+            assert_eq!((recovered.latest_time_ms(), log.latest_time_ms()), (900, 900));
+        }
+    }
 }

@@ -31,6 +31,7 @@ struct Directory {
     files: BTreeMap<FileName, SparseFile>,
     capacity_bytes: u64,
     locked: bool,
+    prepare_error: Option<i32>,
     has_page_cache: bool,
     random: u64,
 }
@@ -65,6 +66,7 @@ impl MemoryStorage {
                 files: BTreeMap::new(),
                 capacity_bytes: u64::MAX,
                 locked: false,
+                prepare_error: None,
                 has_page_cache: false,
                 random: seed,
             })),
@@ -82,6 +84,11 @@ impl MemoryStorage {
     /// From now on a log that is opened here writes its last group again, as on a disk: see [`Storage::has_page_cache`].
     pub fn assume_page_cache(&self) {
         self.shared().has_page_cache = true;
+    }
+
+    /// From now on preparing a segment fails with this error number of the system, or with `None` works again.
+    pub fn set_prepare_error(&self, code: Option<i32>) {
+        self.shared().prepare_error = code;
     }
 
     /// Bytes of all files.
@@ -137,6 +144,9 @@ impl Directory {
     }
 
     fn prepare(&mut self, segment: u64, bytes: u64, source: Source) -> io::Result<()> {
+        if let Some(code) = self.prepare_error {
+            return Err(io::Error::from_raw_os_error(code));
+        }
         let target = FileName::Segment(segment);
         let from = match source {
             Source::Recycle(old) => FileName::Segment(old),

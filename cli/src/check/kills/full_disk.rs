@@ -35,6 +35,11 @@ impl FullDisk {
         Ok(FullDisk { directory: directory.to_owned(), snapshot, ballast: None })
     }
 
+    /// Whether the log shares its blocks with a snapshot while the disk is full.
+    pub fn takes_snapshots(&self) -> bool {
+        self.snapshot.is_some()
+    }
+
     /// Takes all that is free, to the last block.
     pub fn fill(&mut self) -> Result<(), CheckError> {
         if let Some(command) = &self.snapshot {

@@ -1,6 +1,6 @@
 //! Threads that begin and commit until the server is gone.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -17,15 +17,23 @@ use crate::output::chain;
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause of a thread that was refused for a full disk.
 const PAUSE_WHEN_FULL: Duration = Duration::from_millis(1);
+/// Keys of each transaction under heavy load: 32 KB of log.
+const HEAVY_KEYS: u64 = 4_000;
 
 /// What the load has met so far.
 #[derive(Debug, Default)]
 pub struct Progress {
     acknowledged: AtomicU64,
     disk_full: AtomicU64,
+    is_heavy: AtomicBool,
 }
 
 impl Progress {
+    /// Switches to large transactions, which use up a segment quickly even if syncs are slow, or back.
+    pub fn set_heavy(&self, is_heavy: bool) {
+        self.is_heavy.store(is_heavy, Ordering::Relaxed);
+    }
+
     /// Commits that were acknowledged.
     pub fn acknowledged(&self) -> u64 {
         self.acknowledged.load(Ordering::Relaxed)
@@ -78,6 +86,11 @@ fn work(client: &Client, number: u32, progress: &Progress) -> Seen {
         let tx = match client.begin(BeginOptions::default()) {
             Ok(tx) => tx,
             Err(error) if is_full(&error, progress) => continue,
+            // The window of pointers runs out while the disk is full, and is renewed a moment after it has space again.
+            Err(error) if error.retry_after().is_some() => {
+                thread::sleep(PAUSE_WHEN_FULL);
+                continue;
+            }
             Err(error) => {
                 seen.went_back = went_back(&error).then(|| chain(&error));
                 break;
@@ -86,7 +99,8 @@ fn work(client: &Client, number: u32, progress: &Progress) -> Seen {
         let pointer = tx.write_pointer();
         seen.begun.push(pointer);
         let key = |key: u64| [u64::from(number).to_le_bytes(), turn.to_le_bytes(), key.to_le_bytes()].concat();
-        let keys: Vec<_> = (0..=turn % 7).map(key).collect();
+        let count = if progress.is_heavy.load(Ordering::Relaxed) { HEAVY_KEYS } else { 1 + turn % 7 };
+        let keys: Vec<_> = (0..count).map(key).collect();
         match tx.commit(&ChangeSet::of_writes(keys.iter().map(Vec::as_slice))) {
             Ok(csn) => {
                 progress.acknowledged.fetch_add(1, Ordering::Relaxed);
