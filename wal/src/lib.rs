@@ -93,6 +93,7 @@ pub use record::{Record, Records};
 pub use recovered::{BadImage, Cut, Image, Recovered};
 pub use storage::directory::create_directory;
 pub use storage::disk::{DiskOptions, DiskStorage, Engine, SyncMode};
+pub use storage::file_system::NETWORK_MARKER;
 pub use storage::memory::MemoryStorage;
 pub use storage::{
     Buffer, Content, FileBytes, Files, Finished, Job, Listing, LockError, SegmentWrite, Source, Storage, Wait,

@@ -418,7 +418,8 @@ impl<S: Storage> Log<S> {
             unreachable!("nothing in flight was checked, and a lost buffer poisons");
         };
         let origin = Origin { store: self.store, segment: place.segment, salt: place.salt };
-        let flags = SegmentFlags { is_confirmed: self.storage.has_page_cache(), copy_of };
+        let copies_records = copy_of.is_some() && self.open.records() > 0;
+        let flags = SegmentFlags { is_confirmed: self.storage.has_page_cache(), copy_of, copies_records };
         let (header, range) = self.open.seal(origin, place, stamp, self.chain_digest, flags);
         let offset = if range.start == 0 { 0 } else { place.offset };
         let buffer = self.open.hand_over(next_buffer, before);

@@ -452,20 +452,28 @@ impl<'a> Walk<'a> {
         files.into_iter().try_for_each(|id| self.look_into(id))
     }
 
-    /// A segment that is no part of the log never got a second group. If it has one, skipping it would lose acknowledged records.
+    /// A segment that is no part of the log has at most one durable group, and a write behind it that was cut off. If it has more,
+    /// skipping it would lose acknowledged records.
     fn look_into_skipped(&mut self, header: &SegmentHeader) -> Result<(), OpenError> {
         let SegmentHeader { origin, first, digest, previous, previous_end, .. } = *header;
         let bytes = Arc::new(self.load(origin.segment, u64::MAX)?);
-        let fault = GroupHeader::check(&bytes, BLOCK_BYTES, bytes.len(), origin, first, digest).err();
+        let group = GroupHeader::check(&bytes, BLOCK_BYTES, bytes.len(), origin, first, digest);
+        let (end, fault) = (BLOCK_BYTES + group.map_or(0, |group| group.padded_bytes()), group.err());
         // The original is gone as well, so the operator is told.
         if let Some(fault) = fault.filter(|_| header.flags.is_copy() && digest == self.tail.digest) {
+            // The original was in the segment right before, which is cut only once the copy is durable.
+            let is_cut = |last: &Extent| (last.origin.segment, last.bytes.len()) == (previous, previous_end as usize);
+            if origin.segment == previous + 1 && self.extents.last().is_some_and(is_cut) && header.flags.copies_records
+            {
+                return Err(self.corrupt(origin.segment, BLOCK_BYTES as u64, fault, None));
+            }
             let records = GroupHeader::read(&bytes, BLOCK_BYTES, origin).map_or(0, |group| group.records);
             let file = self.files.display(FileName::Segment(origin.segment));
             self.cut = Some(Cut { file, offset: BLOCK_BYTES as u64, records, fault });
         }
         let fault = fault.unwrap_or(Fault::SegmentChain { previous, previous_end });
         let place = (self.files.display(FileName::Segment(origin.segment)), BLOCK_BYTES as u64);
-        self.suspicions.push(Suspicion::of_this_use(origin, bytes, BLOCK_BYTES, place, fault));
+        self.suspicions.push(Suspicion::of_this_use(origin, bytes, end, place, fault));
         Ok(())
     }
 

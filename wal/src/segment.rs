@@ -12,6 +12,9 @@ pub(crate) const HEADER_BYTES: usize = 128;
 
 const FLAG_CONFIRMED: u16 = 1;
 const FLAG_COPY: u16 = 2;
+/// Version of a first block whose copy holds records. A reader of version 1 alone would believe the block of an unfinished copy and
+/// drop the original, so it has to refuse the directory.
+const VERSION_COPIES_RECORDS: u16 = 2;
 
 /// What every header within one use of a segment must say; anything else there is of another use or another store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -47,6 +50,8 @@ pub(crate) struct SegmentFlags {
     pub is_confirmed: bool,
     /// Its first group is a copy of the last group of an earlier run, which had this digest where it was first written.
     pub copy_of: Option<Digest>,
+    /// That group is no closing group.
+    pub copies_records: bool,
 }
 
 impl SegmentFlags {
@@ -71,8 +76,8 @@ impl SegmentHeader {
         let block = &mut block[..BLOCK_BYTES];
         block.fill(0);
         block[..8].copy_from_slice(&MAGIC);
-        put_u16(block, 8, FORMAT_VERSION);
-        let SegmentFlags { is_confirmed, copy_of } = self.flags;
+        let SegmentFlags { is_confirmed, copy_of, copies_records } = self.flags;
+        put_u16(block, 8, if copies_records { VERSION_COPIES_RECORDS } else { FORMAT_VERSION });
         put_u16(block, 10, u16::from(is_confirmed) * FLAG_CONFIRMED + u16::from(copy_of.is_some()) * FLAG_COPY);
         put_u32(block, 12, self.previous_end);
         put_u128(block, 16, self.origin.store.0);
@@ -108,7 +113,11 @@ impl SegmentHeader {
     }
 
     fn decode(header: &[u8]) -> Result<SegmentHeader, Unreadable> {
-        check_header(header, MAGIC)?;
+        let is_copy = u16_at(header, 10) & FLAG_COPY != 0;
+        let copies_records = match check_header(header, MAGIC) {
+            Err(Unreadable::Version(VERSION_COPIES_RECORDS)) if is_copy => true,
+            checked => checked.map(|()| false)?,
+        };
         // Records count from 1.
         if !(1..Lsn::MAX.0).contains(&u64_at(header, 56)) {
             return Err(Unreadable::Damaged);
@@ -127,7 +136,8 @@ impl SegmentHeader {
             digest: Digest(u128_at(header, 80)),
             flags: SegmentFlags {
                 is_confirmed: u16_at(header, 10) & FLAG_CONFIRMED != 0,
-                copy_of: (u16_at(header, 10) & FLAG_COPY != 0).then(|| Digest(u128_at(header, 96))),
+                copy_of: is_copy.then(|| Digest(u128_at(header, 96))),
+                copies_records,
             },
         })
     }
@@ -146,7 +156,7 @@ mod tests {
             previous: 3,
             previous_end: 8192,
             digest: Digest(2),
-            flags: SegmentFlags { is_confirmed: true, copy_of: Some(Digest(1)) },
+            flags: SegmentFlags { is_confirmed: true, copy_of: Some(Digest(1)), copies_records: true },
         }
     }
 

@@ -13,7 +13,7 @@
 pub(crate) mod buffer;
 pub(crate) mod directory;
 pub(crate) mod disk;
-mod file_system;
+pub(crate) mod file_system;
 mod helper;
 mod log_thread;
 pub(crate) mod memory;

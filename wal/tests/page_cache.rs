@@ -153,6 +153,37 @@ fn damaged_copy_with_a_successor_is_refused() {
 }
 
 #[test]
+fn damaged_copy_whose_original_was_cut_is_refused() {
+    let (storage, taken, _) = written((3, false));
+    reopen(&storage, &taken);
+    edit(&storage, 2, |file| file[BLOCK_BYTES..].fill(0));
+    assert!(matches!(Log::open(storage, small()), Err(OpenError::Corrupt { offset: 4096, .. })));
+}
+
+#[test]
+fn superseded_segment_may_hold_a_torn_second_group() {
+    let (storage, mut taken, (segment, offset)) = written((9, false));
+    edit(&storage, segment, |file| file[offset + 512..].fill(0));
+    taken.pop();
+    let superseded = storage.file(FileName::Segment(segment));
+    let taken = go_on(&storage, &taken);
+    assert_eq!(storage.file(FileName::Segment(segment)), None);
+    // A crash undoes the removal.
+    storage.set_file(FileName::Segment(segment), superseded);
+    assert_tools_see(&storage, tempfile::tempdir().unwrap().path(), &taken);
+    reopen(&storage, &taken);
+}
+
+/// The first release would drop the original of an unfinished copy.
+#[test]
+fn only_a_copy_with_records_has_version_2() {
+    for (is_closed, version) in [(true, 1), (false, 2)] {
+        let (storage, ..) = written((3, is_closed));
+        assert_eq!(storage.file(FileName::Segment(fail_to_start(&storage, 1))).unwrap()[8], version);
+    }
+}
+
+#[test]
 fn later_header_at_the_apparent_end_is_damage() {
     let (storage, _, (segment, closing)) = written((3, true));
     // The closing group lands on the group before it.

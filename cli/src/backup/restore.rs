@@ -272,7 +272,7 @@ fn check_empty(directory: &Path) -> Result<(), Box<dyn Error>> {
             );
             return Err(why.into());
         }
-        if name != "lost+found" {
+        if name != "lost+found" && name != seriatim_wal::NETWORK_MARKER {
             return Err(format!("{} is not empty: name a new directory", directory.display()).into());
         }
     }
@@ -290,6 +290,8 @@ fn write_directory(
     let named = |error: io::Error| format!("write {}: {error}", to.display());
     seriatim_wal::create_directory(to).map_err(named)?;
     let part = tempfile::Builder::new().prefix("restore-").suffix(".part").tempdir_in(to).map_err(named)?;
+    // No other host knows this directory.
+    File::create(part.path().join(seriatim_wal::NETWORK_MARKER)).map_err(named)?;
     let excluded = state.restore(DiskStorage::new(part.path(), DiskOptions::default()), known, now_ms)?;
     // What was written is read as the server will read it.
     let replayed = SavedState::replay(&Inspection::open(part.path())?.recover()?, |_| {})?.published;

@@ -10,7 +10,7 @@ use rustix::fs::{IFlags, ioctl_getflags, ioctl_setflags};
 use crate::storage::LockError;
 
 /// A file with this name in the data directory allows serving it from a network file system.
-pub(crate) const NETWORK_MARKER: &str = "allow-network-file-system";
+pub const NETWORK_MARKER: &str = "allow-network-file-system";
 
 // Magic numbers of statfs(2).
 const EXT4: u32 = 0xef53;

@@ -35,7 +35,7 @@ impl Reserve {
             allocated => allocated.ok(),
         };
         let (releases, released) = channel();
-        let is_missing = Arc::new(AtomicBool::new(file.is_none()));
+        let is_missing = Arc::<AtomicBool>::default();
         let holder = Holder { directory: directory.to_owned(), bytes, file, is_missing: Arc::clone(&is_missing), wake };
         let thread = std::thread::Builder::new().name("seriatim-space".into()).spawn(move || holder.run(&released))?;
         Ok(Some(Reserve { releases: Some(releases), is_missing, thread: Some(thread) }))
@@ -81,7 +81,9 @@ impl Holder {
                 Err(RecvTimeoutError::Timeout) => allocate(&self.directory, self.bytes),
                 Err(RecvTimeoutError::Disconnected) => return,
             };
-            let is_missing = file.as_ref().is_err_and(is_out_of_space);
+            // Most disks overwrite in place, so a reserve that never fitted is no reason to refuse work.
+            let was_needed = asked.is_ok() || self.is_missing.load(Ordering::Relaxed);
+            let is_missing = was_needed && file.as_ref().is_err_and(is_out_of_space);
             if self.is_missing.swap(is_missing, Ordering::Relaxed) != is_missing {
                 self.wake.notify();
             }
@@ -99,4 +101,23 @@ fn allocate(directory: &Path, bytes: u64) -> io::Result<OwnedFd> {
     let file = rustix::fs::open(directory, OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::WUSR)?;
     rustix::fs::fallocate(&file, FallocateFlags::empty(), 0, bytes)?;
     Ok(file)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reserve_is_missed_only_after_a_refused_write() {
+        let directory = tempfile::tempdir().unwrap();
+        for is_released in [false, true] {
+            let reserve = Reserve::new(directory.path(), 1 << 60, Wake::new().unwrap()).unwrap().unwrap();
+            if is_released {
+                reserve.release();
+            }
+            let is_missing = reserve.is_missing.clone();
+            drop(reserve);
+            assert_eq!(is_missing.load(Ordering::Relaxed), is_released);
+        }
+    }
 }
