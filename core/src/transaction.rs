@@ -270,8 +270,8 @@ pub enum Full {
     /// As many transactions are invalid as may be; only LONG begins are refused for it.
     #[error("too many transactions are invalid")]
     Invalid = 4,
-    /// The log has no room for a further segment.
-    #[error("the log has no room for a further segment")]
+    /// The log has no room for a further segment, or its disk fails to make one; the server's log says which.
+    #[error("the log has no room for a further segment, or its disk fails")]
     Disk = 5,
     /// As many fences are waited for as may be.
     #[error("too many fences are waited for")]

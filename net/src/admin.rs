@@ -358,8 +358,13 @@ impl Site {
             return health;
         }
         let alarms = Alarms(self.counts.alarms.get());
-        let blocking =
-            [Alarm::DiskFull.into(), AlarmInfo::DISK_STALLED, Alarm::NoQuorum.into(), AlarmInfo::REPLICATION_STALLED];
+        let blocking = [
+            Alarm::DiskFull.into(),
+            AlarmInfo::DISK_FAILING,
+            AlarmInfo::DISK_STALLED,
+            Alarm::NoQuorum.into(),
+            AlarmInfo::REPLICATION_STALLED,
+        ];
         let in_the_way = blocking.into_iter().find(|alarm| alarms.contains(*alarm));
         if let Some(alarm) = in_the_way {
             return text(StatusCode::SERVICE_UNAVAILABLE, format!("{alarm}; {}\n", alarm.next_step()));

@@ -74,7 +74,7 @@ fn holding(counts: &Counts, wall_ms: u64) -> Alarms {
     // Each `StallAlarm` maintains its own bit.
     let stalls = Alarm::ALL.into_iter().fold(Alarms(counts.alarms.get()), |rest, alarm| rest.set(alarm.into(), false));
     stalls
-        .with(Alarm::DiskFull, counts.log_shortage.get() == 1)
+        .with(Alarm::DiskFull, counts.log_shortage.get() == 1 && !stalls.contains(AlarmInfo::DISK_FAILING))
         .with(Alarm::NoQuorum, counts.leaderless_ms.get() > LEADERLESS_MS)
         .with(Alarm::CertificateExpired, until > 0 && until <= now_s)
         .with(Alarm::CertificateExpires, until > now_s && until - now_s < RENEW_WITHIN_S)

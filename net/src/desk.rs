@@ -224,6 +224,11 @@ impl<S: Storage, P: Plant> Desk<S, P> {
     }
 
     fn refuse_for_space(&self, connection: &mut Connection, id: u64) {
+        if let Some(error) = self.publication.log().segment_failure() {
+            let message = format!("the log cannot make another segment: {error}; nothing was done");
+            let reply = ErrorReply::new(ErrorCode::Overloaded, &message).with_numbers(Full::Disk as u64, 0);
+            return reply.encode(&mut connection.output, id);
+        }
         let message = "the log has no room for another segment; nothing was done";
         ErrorReply::new(ErrorCode::DiskFull, message).encode(&mut connection.output, id);
     }

@@ -109,7 +109,8 @@ pub(crate) struct Publication<S: Storage, P> {
     no_room: bool,
     /// No further pointer is handed out in this run, and the log says so.
     has_accounted: bool,
-    said_shortage: bool,
+    /// The kind of the shortage that was logged last, while it lasts.
+    said_shortage: Option<std::io::ErrorKind>,
     expired: Notice,
     bounds: Bounds,
     pub(crate) appliers: Appliers,
@@ -164,7 +165,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
             durable_at: Duration::ZERO,
             no_room: false,
             has_accounted: false,
-            said_shortage: false,
+            said_shortage: None,
             expired: Notice::default(),
             appliers: Appliers::new(options),
             reset: None,
@@ -370,7 +371,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         }
         self.keep_window(now);
         let shortage = self.log().shortage().map(|error| std::io::Error::new(error.kind(), error.to_string()));
-        if shortage.is_some() != self.said_shortage && !self.no_room {
+        if !self.no_room {
             self.say_shortage(shortage.as_ref());
         }
         let (core, publisher, expired) = (&self.core, &mut self.publisher, &mut self.expired);
@@ -397,16 +398,19 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         self.say_statistics(now);
     }
 
-    /// Tells the operator, once, that the disk is full, and once that it no longer is.
+    /// Logs the start of a shortage, a change of its cause, and its end.
     fn say_shortage(&mut self, shortage: Option<&std::io::Error>) {
-        match (shortage, self.said_shortage) {
-            (Some(error), false) => {
+        let kind = shortage.map(std::io::Error::kind);
+        match (shortage, std::mem::replace(&mut self.said_shortage, kind)) {
+            (_, said) if said == kind => {}
+            (Some(error), _) if self.log().segment_failure().is_some() => {
+                tracing::error!(alarm = "disk_failing", "making a segment of the log fails, refusing new work: {error}")
+            }
+            (Some(error), _) => {
                 tracing::error!("no room for a further segment of the log, refusing until there is: {error}")
             }
-            (None, true) => tracing::warn!("there is room for the log again"),
-            _ => return,
+            (None, _) => tracing::warn!("there is room for the log again"),
         }
-        self.said_shortage = shortage.is_some();
     }
 
     fn keep_window(&mut self, now: Now) {

@@ -21,8 +21,8 @@ use crate::clock::{Clock, Now, START_AHEAD_MS_MAX, STEP_MS_MAX, Times};
 use crate::counts::Count;
 use crate::failure::{Failure, StartError};
 use crate::plant::Plant;
-use crate::replay::{apply_group, remember, remember_slices, replay_error};
 use crate::publication::{WINDOW_MS, window_ms};
+use crate::replay::{apply_group, remember, remember_slices, replay_error};
 
 /// How often a long replay says how far it is.
 const TELL_EVERY: Duration = Duration::from_secs(1);
@@ -140,7 +140,7 @@ pub(crate) fn recover<S: Storage, P: Plant>(
         replayed.history.take_memory();
     }
     // A member that has joined and was sent nothing yet knows no time.
-    let last_ms = recovered.last_stamp.map(|stamp| stamp.commit_time_ms).filter(|last_ms| *last_ms > 0);
+    let last_ms = Some(recovered.latest_time_ms()).filter(|last_ms| *last_ms > 0);
     let behind_ms = last_ms.map_or(0, |last_ms| last_ms.saturating_sub(clock.wall_ms()));
     if behind_ms > STEP_MS_MAX {
         let seconds = behind_ms / 1_000;

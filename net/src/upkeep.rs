@@ -6,7 +6,7 @@ use std::time::Duration;
 use seriatim_core::event::Event;
 use seriatim_core::{CommitNumber, Full, LABELS_MAX, Ticket, WritePointer};
 use seriatim_wal::Storage;
-use seriatim_wire::Fenced;
+use seriatim_wire::{AlarmInfo, Alarms, Fenced};
 
 use crate::clock::Now;
 use crate::counts::Counts;
@@ -87,6 +87,8 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         counts.outcomes.set(published.outcomes_len() as u64);
         counts.log_written_bytes.set(stats.written_bytes);
         counts.log_segments.set(stats.segments_used as u64);
+        let is_failing = self.log().segment_failure().is_some();
+        counts.alarms.set(Alarms(counts.alarms.get()).set(AlarmInfo::DISK_FAILING, is_failing).0);
         counts.log_shortage.set(u64::from(self.has_no_room()));
         counts.images.set(stats.images_saved);
         counts.leads.set(u64::from(self.following.is_none()));

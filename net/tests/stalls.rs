@@ -1,9 +1,9 @@
-//! A standalone server whose disk hangs or is slow.
+//! A standalone server whose disk hangs, is slow or fails.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use seriatim_wire::AlarmInfo;
+use seriatim_wire::{AlarmInfo, ErrorCode, Reply, request};
 
 use crate::common::house::Machine;
 
@@ -44,4 +44,37 @@ fn no_begin_is_refused_while_every_sync_takes_seconds() {
             server.turn();
         }
     }
+}
+
+#[test]
+fn io_error_of_a_new_segment_is_not_called_a_full_disk() {
+    const EIO: i32 = 5;
+    let machine = Machine::new();
+    machine.disk.set_prepare_error(Some(EIO));
+    let refused = machine.try_start::<seriatim_net::Honest>().err().unwrap().to_string();
+    assert!(refused.starts_with("cannot make a segment"), "{refused}");
+    machine.disk.set_prepare_error(None);
+    let mut server = machine.start();
+    let client = server.connect(7);
+    machine.disk.set_prepare_error(Some(EIO));
+    // Each new window of pointers takes a block of the segment.
+    for _ in 0..100_000 {
+        server.pass(Duration::from_secs(2));
+        let id = server.send(client, |out, id| request::timestamps(out, id, 1));
+        server.turn();
+        let refusal = server.reply(client, id, |reply| match reply {
+            Reply::Error(error) => Some((error.code, error.message.contains("os error 5"))),
+            _ => None,
+        });
+        if let Some(refusal) = refusal.flatten() {
+            assert_eq!(refusal, (ErrorCode::Overloaded, true));
+            break;
+        }
+    }
+    server.pass(Duration::from_millis(200));
+    assert_eq!(server.state(client).alarms.active().collect::<Vec<_>>(), [AlarmInfo::DISK_FAILING]);
+    machine.disk.set_prepare_error(None);
+    server.pass(Duration::from_secs(2));
+    assert_eq!(server.state(client).alarms.active().count(), 0);
+    server.begin(client);
 }

@@ -39,6 +39,15 @@ groups:
             New work is refused; what was acknowledged is safe. Free space on the disk of the data directory, but delete nothing
             in that directory. The server goes on by itself.
 
+      - alert: SeriatimDiskFailing
+        expr: seriatim_alarm{name="disk_failing"} == 1
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot make segments for its log"
+          description: >-
+            New work is refused, and not for lack of space. The server's log names the cause: check the disk (`dmesg`),
+            permissions and the limit of open files.
+
       # On an idle server with a slow disk the alarm ends between two writes, hence the window.
       - alert: SeriatimDiskStalled
         expr: max_over_time(seriatim_alarm{name="disk_stalled"}[30s]) == 1

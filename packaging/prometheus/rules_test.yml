@@ -79,6 +79,15 @@ tests:
             value: 1
       - {expr: ALERTS, eval_time: 4m, exp_samples: []}
 
+  - name: a disk that fails to make segments
+    interval: 15s
+    input_series:
+      - {series: 'seriatim_alarm{instance="a", name="disk_failing"}', values: 0 1x8}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{labels: '{alertname="SeriatimDiskFailing"}', value: 1}]
+
   - name: a disk that hangs, a leader that waits for it, and a disk that stalls once
     interval: 15s
     input_series:

@@ -7,7 +7,6 @@ use std::sync::Arc;
 use crate::field::BLOCK_BYTES;
 use crate::file_name::FileName;
 use crate::lsn::Lsn;
-use crate::recovery::Tail;
 use crate::storage::{Job, Source, Storage};
 
 /// Where a group goes.
@@ -22,11 +21,24 @@ pub(crate) struct Place {
     pub continues: Option<(u64, u32)>,
 }
 
+/// Where this run continues the log, and the cleanup that has to wait until its first group is durable.
+#[derive(Default)]
+pub(crate) struct Handover {
+    /// The segment before this run's first one, and its end; 0 and 0 if there is none.
+    pub continues: (u64, u32),
+    /// The length that this segment is cut to.
+    pub cut_to: Option<u64>,
+    /// Segments to remove.
+    pub superseded: Vec<u64>,
+}
+
 /// All segments of a directory.
 ///
 /// A segment is existing → ready → active → used → spare → ready …, each under a new number; or it is removed.
 pub(crate) struct Segments {
     bytes: u64,
+    /// The length of this run's first segment, until it is in use, if there is no space for a whole one.
+    short_bytes: Option<u64>,
     ahead: usize,
     active: Option<Active>,
     /// In use with their first records, in order; the active one is the last.
@@ -41,8 +53,8 @@ pub(crate) struct Segments {
     failed: Option<u64>,
     shortage: Option<Arc<io::Error>>,
     next_id: u64,
-    /// The last segment of the process before and its end, until a group follows it durably.
-    before: Option<(u64, u32)>,
+    /// Empty once a group of this run is durable.
+    handover: Handover,
     /// How many of the last segments in use hold no durable group. They may be gone after a crash, first block and all, and
     /// the one before them is where the log ends.
     hollow: usize,
@@ -56,6 +68,7 @@ pub(crate) struct Segments {
 struct Active {
     id: u64,
     salt: u64,
+    bytes: u64,
     /// Where the next group goes.
     end: u64,
 }
@@ -67,9 +80,10 @@ struct Preparing {
 }
 
 impl Segments {
-    pub(crate) fn new(bytes: u64, ahead: usize, tail: &Tail, pin: Arc<()>) -> Segments {
+    pub(crate) fn new(bytes: u64, ahead: usize, handover: Handover, pin: Arc<()>) -> Segments {
         Segments {
             bytes,
+            short_bytes: None,
             ahead,
             active: None,
             used: VecDeque::new(),
@@ -80,7 +94,7 @@ impl Segments {
             failed: None,
             shortage: None,
             next_id: 1,
-            before: (tail.segment > 0).then_some((tail.segment, tail.end)),
+            handover,
             hollow: 0,
             covered: Lsn::ZERO,
             pin,
@@ -122,10 +136,11 @@ impl Segments {
             storage.start(Job::Seal { segment: sealed.id, bytes: None });
         }
         let sealed = sealed.map(|active| (active.id, u32::try_from(active.end).expect("a segment within its limit")));
-        let continues = sealed.or(self.before).unwrap_or((0, 0));
+        let continues = sealed.unwrap_or(self.handover.continues);
         let offset = BLOCK_BYTES as u64;
         let salt = storage.random();
-        self.active = Some(Active { id, salt, end: offset + padded });
+        self.active =
+            Some(Active { id, salt, bytes: self.short_bytes.take().unwrap_or(self.bytes), end: offset + padded });
         self.used.push_back((id, first));
         self.hollow += 1;
         self.top_up(storage);
@@ -146,14 +161,18 @@ impl Segments {
     }
 
     fn fits_active(&self, padded: u64) -> bool {
-        self.active.as_ref().is_some_and(|active| active.end + padded <= self.bytes)
+        self.active.as_ref().is_some_and(|active| active.end + padded <= active.bytes)
     }
 
     /// A group is durable, so what an earlier process left behind its last group is dead and its room may go.
     pub(crate) fn on_durable(&mut self, storage: &mut dyn Storage) {
         self.hollow = 0;
-        if let Some((segment, end)) = self.before.take() {
-            storage.start(Job::Seal { segment, bytes: Some(u64::from(end)) });
+        let Handover { continues: (segment, _), cut_to, superseded } = std::mem::take(&mut self.handover);
+        if cut_to.is_some() {
+            storage.start(Job::Seal { segment, bytes: cut_to });
+        }
+        for segment in superseded {
+            storage.start(Job::Remove(FileName::Segment(segment)));
         }
     }
 
@@ -180,7 +199,8 @@ impl Segments {
         };
         self.preparing = Some(Preparing { id, source });
         let (is_urgent, again) = (self.ready.is_empty(), self.shortage.is_some());
-        storage.start(Job::Prepare { segment: id, bytes: self.bytes, source, is_urgent, again });
+        let bytes = self.short_bytes.filter(|_| self.ready.is_empty()).unwrap_or(self.bytes);
+        storage.start(Job::Prepare { segment: id, bytes, source, is_urgent, again });
     }
 
     /// The attempt to make a segment ready is over. [`Segments::top_up`] starts the next.
@@ -190,7 +210,7 @@ impl Segments {
         match result {
             Ok(()) => {
                 self.ready.push_back(segment);
-                self.shortage = None;
+                self.shortage.take_if(|_| self.short_bytes.is_none());
             }
             // A file that was there already is of no use then; the next one is made anew. Removing it gives its room back,
             // should that have been the matter.
@@ -220,7 +240,7 @@ impl Segments {
         {
             let (id, _) = self.used.pop_front().expect("two segments in use");
             // The one before the first group of this process is still to be cut to its end.
-            if self.before.is_some_and(|(before, _)| before == id) {
+            if self.handover.continues.0 == id {
                 storage.start(Job::Remove(FileName::Segment(id)));
             } else {
                 self.spare.push_back(id);
@@ -232,6 +252,27 @@ impl Segments {
             let id = self.spare.pop_front().expect("more than none");
             storage.start(Job::Remove(FileName::Segment(id)));
         }
+    }
+
+    /// Removes a segment that images have made needless, to get space at a start; false if there is none. Unlike recycling,
+    /// removal does not disturb a mapping.
+    pub(crate) fn remove_needless(&mut self, storage: &mut dyn Storage) -> bool {
+        if self.used.len() <= 1 + self.hollow || self.used[1].1 > self.covered.plus(1) {
+            return false;
+        }
+        let (id, _) = self.used.pop_front().expect("two segments in use");
+        storage.start(Job::Remove(FileName::Segment(id)));
+        true
+    }
+
+    /// Makes the next segment only `bytes` long; the caller places a group in it as soon as it is ready. False if that saves
+    /// nothing or was tried.
+    pub(crate) fn shorten_next(&mut self, bytes: u64) -> bool {
+        bytes < self.bytes && self.short_bytes.replace(bytes).is_none()
+    }
+
+    pub(crate) fn is_preparing(&self) -> bool {
+        self.preparing.is_some()
     }
 
     fn is_pinned(&self) -> bool {

@@ -116,9 +116,19 @@ impl AlarmInfo {
         next_step: "`seriatim cluster status` shows which members are behind: check their disks and the network",
     };
 
+    /// A further segment of the log cannot be made, and not for lack of space.
+    pub const DISK_FAILING: AlarmInfo = AlarmInfo {
+        bit: 9,
+        name: "disk_failing",
+        what: "making a further segment of the log fails, and not for lack of space: new work is refused",
+        next_step: "the server's log names the cause: check the disk (`dmesg`), permissions and the limit of open files",
+    };
+
     /// Every alarm, the most urgent first.
     pub fn all() -> impl Iterator<Item = AlarmInfo> {
-        [AlarmInfo::DISK_STALLED, AlarmInfo::REPLICATION_STALLED].into_iter().chain(Alarm::ALL.map(AlarmInfo::from))
+        [AlarmInfo::DISK_FAILING, AlarmInfo::DISK_STALLED, AlarmInfo::REPLICATION_STALLED]
+            .into_iter()
+            .chain(Alarm::ALL.map(AlarmInfo::from))
     }
 
     /// The name in metrics.

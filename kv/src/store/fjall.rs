@@ -37,7 +37,8 @@ impl FjallStore {
     /// If fjall cannot open it, for example because another process has.
     pub fn open(directory: impl AsRef<Path>, durability: Durability) -> Result<FjallStore, StoreError> {
         let open = || {
-            let database = Database::builder(directory).open()?;
+            let database = Database::builder(&directory).open()?;
+            sync_parents(directory.as_ref())?;
             let rows = database.keyspace(KEYSPACE, KeyspaceCreateOptions::default)?;
             Ok((database, rows))
         };
@@ -45,6 +46,18 @@ impl FjallStore {
             open().map_err(|source: fjall::Error| StoreError::Refused { action: "open", source: source.into() })?;
         Ok(FjallStore { database, rows, durability, syncs: SharedSync::default() })
     }
+}
+
+/// Makes the names of a directory and its parents durable; fjall syncs only what is inside it.
+fn sync_parents(directory: &Path) -> std::io::Result<()> {
+    use std::io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
+    directory.canonicalize()?.ancestors().skip(1).try_for_each(|parent| {
+        match std::fs::File::open(parent).and_then(|parent| parent.sync_all()) {
+            // A parent that is closed to this process, or read-only.
+            Err(error) if matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | InvalidInput) => Ok(()),
+            synced => synced,
+        }
+    })
 }
 
 impl Store for FjallStore {

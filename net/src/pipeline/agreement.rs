@@ -197,7 +197,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         if self.desk.publication.has_no_room() && now >= agreement.steps_aside_at {
             agreement.steps_aside_at = now + STEPS_ASIDE_EVERY;
             if let Ok(to) = self.desk.publication.member_mut().hand_over(None) {
-                tracing::warn!("no room for the log: member {to} is to lead");
+                tracing::warn!("the disk is full or fails: member {to} is to lead");
             }
         }
     }

@@ -41,7 +41,9 @@ impl<S: Storage> Raft<S> {
         // Who joins others has nothing yet, not even an epoch.
         let first = u64::from(members.iter().next().is_some());
         let ballot = Ballot { member: id, term: first, vote: 0, commit: first };
-        Raft::begin_at(log, Standpoint { ballot, members, applied: (first, first), tail: Tail::default() }, state)
+        // Commit times go on from those of the standalone server.
+        let tail = Tail { commit_time_ms: log.latest_time_ms(), ..Tail::default() };
+        Raft::begin_at(log, Standpoint { ballot, members, applied: (first, first), tail }, state)
     }
 
     /// Takes a member whose others are lost for good out of their cluster: it goes on alone, with all that it has, agreed or not.

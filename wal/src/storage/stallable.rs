@@ -65,6 +65,10 @@ impl<S: Files> Files for Stallable<S> {
         self.inner.load(file, bytes_max)
     }
 
+    fn load_lazily(&mut self, file: FileName) -> io::Result<FileBytes> {
+        self.inner.load_lazily(file)
+    }
+
     fn head(&mut self, file: FileName, bytes: usize) -> io::Result<Vec<u8>> {
         self.inner.head(file, bytes)
     }
@@ -94,6 +98,18 @@ impl<S: Storage> Storage for Stallable<S> {
 
     fn is_durable(&self) -> bool {
         self.inner.is_durable()
+    }
+
+    fn has_page_cache(&self) -> bool {
+        self.inner.has_page_cache()
+    }
+
+    fn retry_write(&mut self) -> bool {
+        self.inner.retry_write()
+    }
+
+    fn lacks_reserve(&self) -> bool {
+        self.inner.lacks_reserve()
     }
 
     fn write_path(&self) -> String {
