@@ -24,6 +24,8 @@ pub(crate) struct AppendGuard {
 impl AppendGuard {
     /// A guard for a log that is all published. Without `run_first` only a start or a window may come first.
     pub fn new(published: &Published, run_first: Option<WritePointer>, has_shadow: bool) -> AppendGuard {
+        // A run counts once its mark, with its first window, is published.
+        let run_first = run_first.filter(|first| *first < published.window_end());
         AppendGuard {
             run_first,
             reached: run_first.unwrap_or(published.first_free()),

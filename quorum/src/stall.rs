@@ -70,8 +70,12 @@ impl StallDetector {
     /// True from the moment an operation has taken [`STALLED_AFTER`] until a later one is quicker or none has run for 5 s.
     /// A run of slow operations is therefore one stall.
     pub fn is_stalled(&self) -> bool {
-        let is_idle = !self.activity.is_pending && self.unchanged >= IDLE_MAX;
-        !is_idle && self.pending_for().max(self.latency) >= STALLED_AFTER
+        !self.is_idle() && self.pending_for().max(self.latency) >= STALLED_AFTER
+    }
+
+    /// True when no operation has run for 5 s.
+    pub fn is_idle(&self) -> bool {
+        !self.activity.is_pending && self.unchanged >= IDLE_MAX
     }
 }
 

@@ -113,6 +113,7 @@ struct Cluster {
 /// Runs one seed.
 pub(crate) fn run(seed: u64, options: &RunOptions) -> Outcome {
     crate::plants::plant(options.plant);
+    crate::plants::slice_small_commits(options.plant.is_none() && seed.is_multiple_of(3));
     let mut cluster = Cluster::new(seed, options);
     let judged = catch(|| cluster.go());
     Outcome {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::{Begun, Snapshot, WritePointer};
-use seriatim_net::{BatchPlant, Plant};
+use seriatim_net::{BatchPlant, Plant, Slicing};
 use seriatim_quorum::raft::RaftPlant;
 
 macro_rules! plants {
@@ -136,6 +136,7 @@ const STALE_BEGINS: u32 = 5;
 
 #[derive(Default)]
 struct Memory {
+    slices_small_commits: bool,
     begins: u32,
     /// The run, and a pointer of it.
     kept: Option<(u64, WritePointer)>,
@@ -151,6 +152,11 @@ thread_local! {
 pub(crate) fn plant(name: Option<PlantName>) {
     PLANTED.set(name);
     MEMORY.with_borrow_mut(|memory| *memory = Memory::default());
+}
+
+/// Until the next [`plant`], ordinary commits are decided and logged like large ones, one id at a time.
+pub(crate) fn slice_small_commits(slices: bool) {
+    MEMORY.with_borrow_mut(|memory| memory.slices_small_commits = slices);
 }
 
 pub(crate) fn is_planted(name: PlantName) -> bool {
@@ -314,8 +320,14 @@ impl Plant for Planted {
     }
 
     fn shadow_replay() -> bool {
-        // A second state without the mark would run out of memory at the first begin, before the ledger sees the bug.
-        !is_planted(PlantName::MarkNotAwaited)
+        true
+    }
+
+    fn slicing() -> Slicing {
+        match MEMORY.with_borrow(|memory| memory.slices_small_commits) {
+            true => Slicing { large_ids: 1, step_ids: 1, group_ids: 1 },
+            false => Slicing::DEFAULT,
+        }
     }
 
     fn follower_publishes() -> bool {

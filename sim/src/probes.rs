@@ -122,6 +122,7 @@ OF_A_CLUSTER {
     LongWithoutLeader: "nobody led for more than 5 s",
     OpenAtTakeover: "a transaction was open when a leader took over",
     CommittedUnderNext: "a transaction committed under another leader than it began under",
+    SlicedCommit: "a commit was logged in slices",
     AcknowledgedByNext: "its client was told so by that one",
     CommitRepeatedElsewhere: "a commit was asked for again of another member",
     RepeatedCommit: "a repeated commit was told that it had committed",

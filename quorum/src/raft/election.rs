@@ -46,7 +46,10 @@ impl<S: Storage> Raft<S> {
             return is_due;
         }
         let late_vote = if core.state == StateRole::Candidate { election.late_vote } else { Duration::ZERO };
-        let delay = self.disk.latency().max(late_vote).min(DELAY_MAX);
+        // A slow write that is long past does not put off the first campaign.
+        let is_outdated = core.state == StateRole::Follower && self.disk.is_idle();
+        let latency = if is_outdated { Duration::ZERO } else { self.disk.latency() };
+        let delay = latency.max(late_vote).min(DELAY_MAX);
         if delay <= QUICK || self.voters == [self.id] {
             return false;
         }

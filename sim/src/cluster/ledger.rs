@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use rustc_hash::{FxHashMap, FxHashSet};
-use seriatim_core::event::{Event, PointerContext};
-use seriatim_core::{Published, Snapshot, Status, WritePointer};
+use seriatim_core::event::{Event, IdBytes, PointerContext};
+use seriatim_core::{Published, SliceAssembler, SliceRecord, Snapshot, Status, WritePointer};
 use seriatim_net::MemberId;
 use seriatim_wal::Group;
 use xxhash_rust::xxh3::xxh3_64;
@@ -39,6 +39,7 @@ pub(super) struct Ledger {
     pub told_pointer: u64,
     given: FxHashSet<u64>,
     snapshots: u64,
+    slices: SliceAssembler,
 }
 
 /// A transaction.
@@ -122,6 +123,10 @@ impl Ledger {
         })?;
         let mut context = PointerContext::default();
         for record in group.records() {
+            if let Ok(record) = SliceRecord::decode(record.kind, record.payload) {
+                self.judge_sliced(term, record, probes)?;
+                continue;
+            }
             let event = Event::decode(record.kind, record.payload, &mut context);
             let Ok(event) = event else { return broken(law::SAME_LOG, "a record that is no event was agreed on") };
             self.judge_event(term, &event, probes)?;
@@ -131,12 +136,18 @@ impl Ledger {
         })
     }
 
-    fn judge_event(
-        &mut self,
-        term: u64,
-        event: &Event<seriatim_core::event::IdBytes<'_>>,
-        probes: &mut Probes,
-    ) -> Judged {
+    fn judge_sliced(&mut self, term: u64, record: SliceRecord<'_>, probes: &mut Probes) -> Judged {
+        match (self.slices.take(record), record) {
+            (_, SliceRecord::Slice { .. }) => Ok(()),
+            (None, SliceRecord::Commit { tx, .. }) => broken(law::SAME_LOG, format!("{tx} commits without its slices")),
+            (Some(ids), SliceRecord::Commit { tx, .. }) => {
+                probes.hit(Probe::SlicedCommit);
+                self.judge_event(term, &Event::Commit { tx, stored: IdBytes::new(&ids) }, probes)
+            }
+        }
+    }
+
+    fn judge_event(&mut self, term: u64, event: &Event<IdBytes<'_>>, probes: &mut Probes) -> Judged {
         let (tx, fate) = match event {
             Event::Begin(begin) => {
                 for tx in begin.first.0..begin.first.0 + u64::from(begin.count) {

@@ -78,6 +78,10 @@ impl Peers for Post {
         come.into_iter().for_each(|(_, from, message)| each(from, message));
     }
 
+    fn all_read_slices(&self) -> bool {
+        true
+    }
+
     fn wake_fd(&self) -> Option<std::os::fd::RawFd> {
         None
     }
