@@ -188,6 +188,8 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         (self.publisher, self.following, self.prepared) = (publisher, following, None);
         self.recent = VecDeque::from([snapshot]);
         self.held.clear();
+        // Only an append clears this, and the events that found no space are gone.
+        self.no_room = false;
         (self.slices, self.has_backlog) = (LoggedSlices::default(), false);
         self.guard = AppendGuard::new(&self.published, first, P::shadow_replay() && first.is_some());
         (self.appended_to, self.submitted_to, self.released_to, self.awaited_to) = (0, 0, 0, 0);

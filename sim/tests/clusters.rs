@@ -46,10 +46,11 @@ fn a_seed_is_one_run() {
     assert_all_is_well(&Campaign { twice: true, ..campaign(1_000, 1, 3) });
 }
 
-/// What came of these once: a member that went on asking somebody who was gone, and one that took over a state too early.
+/// What came of these once: a member that went on asking somebody who was gone, one that took over a state too early, and
+/// one that took its disk for full for ever after it stepped down.
 #[test]
 fn seeds_that_found_something_find_it_no_more() {
-    for (seed, nodes) in [(5056, 3), (328, 5)] {
+    for (seed, nodes) in [(5056, 3), (328, 5), (373, 3)] {
         let run = RunOptions { nodes, ..RunOptions::default() };
         assert_all_is_well(&Campaign { run, ..campaign(seed, 1, nodes) });
     }

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 
 use seriatim_quorum::raft::Standing;
 use seriatim_wal::{Stall, Stallable, Wait};
-use seriatim_wire::{AlarmInfo, Alarms};
+use seriatim_wire::{Alarm, AlarmInfo, Alarms};
 
 use super::ledger::Told;
 use super::lifecycle::REDUNDANT;
@@ -15,7 +15,6 @@ use super::place::Place;
 use super::{Cluster, LIVENESS_US};
 use crate::disk::{SimStorage, lock};
 use crate::law;
-use crate::plants::{PlantName, is_planted};
 use crate::verdict::{Judged, hold};
 
 /// Duration of a write to a slow disk.
@@ -58,8 +57,12 @@ impl Place {
     }
 
     fn reports_stall(&self) -> bool {
+        self.has_alarm(AlarmInfo::DISK_STALLED)
+    }
+
+    fn has_alarm(&self, alarm: AlarmInfo) -> bool {
         let alarms = self.server.as_ref().map_or(0, |server| server.pipeline.counts().alarms.get());
-        Alarms(alarms).contains(AlarmInfo::DISK_STALLED)
+        Alarms(alarms).contains(alarm)
     }
 
     fn waits_for_segment(&self) -> bool {
@@ -75,12 +78,9 @@ impl Cluster {
     /// Chooses the duration of the writes that a member starts in its next turn. Some take no time: a process that is
     /// preempted after it has submitted a write finds the write complete within the same turn.
     pub fn choose_write_time(&mut self, place: usize) {
-        // The ledger has to see this bug before its first begin is published: a state without a mark would track every pointer
-        // since 1970 as skipped, and run out of memory.
-        let may_be_instant = !is_planted(PlantName::MarkNotAwaited);
         let write_us = match self.now() < self.places[place].stalls.slow_to_us {
             true => SLOW_US,
-            false if may_be_instant && self.rng.u8(..) < self.knobs.instant_writes => (0, 0),
+            false if self.rng.u8(..) < self.knobs.instant_writes => (0, 0),
             false => self.knobs.manners.write_us,
         };
         lock(&self.places[place].disk).manners.write_us = write_us;
@@ -91,6 +91,8 @@ impl Cluster {
         self.knobs.down_us = (1_000, 20_000);
         self.knobs.think_us = (20_000, 200_000);
         self.set_load(true);
+        let has_space = |cluster: &Cluster| !cluster.places.iter().any(|place| place.has_alarm(Alarm::DiskFull.into()));
+        self.run_until(law::LIVE, "a member with free space reports a full disk", LIVENESS_US, has_space)?;
         // Delayed messages and orders from the time of the faults may still change the leader.
         self.run_until(law::LIVE, "no stable leader", LIVENESS_US, |cluster| {
             cluster.now() > cluster.disturbed_to_us + REACTION_US / 2
