@@ -2,7 +2,7 @@
 
 use seriatim_core::event::{Event, EventError, EventKind, IdBytes, PointerContext};
 use seriatim_core::{Applied, CommitNumber, History, Published, SequencerTime, SliceRecord, WritePointer};
-use seriatim_wal::{Group, Lsn, Record};
+use seriatim_wal::{Group, Lsn, Records};
 
 use crate::failure::{ReplayError, StartError};
 
@@ -10,10 +10,7 @@ use crate::failure::{ReplayError, StartError};
 const EVENTS_AHEAD: usize = 64;
 
 /// Takes a group's time into the published state, and returns the records to apply.
-pub(crate) fn enter_group<'g>(
-    published: &mut Published,
-    group: &Group<'g>,
-) -> impl Iterator<Item = Record<'g>> + use<'g> {
+pub(crate) fn enter_group<'g>(published: &mut Published, group: &Group<'g>) -> Records<'g> {
     // Its events were decided at this time or before.
     published.set_time(SequencerTime(group.stamp().sequencer_time_ms));
     let stray = match group.stamp().token {
@@ -27,7 +24,9 @@ pub(crate) fn enter_group<'g>(
             "skipped a stray tick that an earlier release logged; no commit is lost"
         );
     }
-    group.records().skip(stray)
+    let mut records = group.records();
+    records.by_ref().take(stray).for_each(drop);
+    records
 }
 
 /// Applies a durable group to the published state and tells `each` what came of every event.
@@ -43,9 +42,12 @@ pub(crate) fn apply_group(
         while events.len() < EVENTS_AHEAD
             && let Some(record) = records.next()
         {
-            let event = decode(record.kind, record.payload, &mut context);
-            if let Some(event) = event.map_err(|error| (record.lsn, error.into()))? {
-                events.push((record.lsn, event));
+            match Event::decode(record.kind, record.payload, &mut context) {
+                Ok(event) => events.push((record.lsn, event)),
+                Err(error) => {
+                    let event = decode_sliced(error, record.payload).map_err(|error| (record.lsn, error.into()))?;
+                    events.extend(event.map(|event| (record.lsn, event)));
+                }
             }
         }
         if events.is_empty() {
@@ -65,20 +67,15 @@ pub(crate) fn apply_event(
     payload: &[u8],
     context: &mut PointerContext,
 ) -> Result<Applied, ReplayError> {
-    decode(kind, payload, context)?.map_or(Ok(Applied::Nothing), |event| Ok(published.apply(&event)?))
+    let event = Event::decode(kind, payload, context).map(Some).or_else(|error| decode_sliced(error, payload))?;
+    event.map_or(Ok(Applied::Nothing), |event| Ok(published.apply(&event)?))
 }
 
-/// The effect of a record on the published state.
-#[inline(always)]
-fn decode<'r>(
-    kind: u8,
-    payload: &'r [u8],
-    context: &mut PointerContext,
-) -> Result<Option<Event<IdBytes<'r>>>, EventError> {
-    match SliceRecord::has_kind(kind) {
-        true => SliceRecord::decode(kind, payload).map(SliceRecord::published_event),
-        false => Event::decode(kind, payload, context).map(Some),
-    }
+/// The effect on the published state of a record that is no event, if it is part of a sliced commit.
+#[cold]
+fn decode_sliced(error: EventError, payload: &[u8]) -> Result<Option<Event<IdBytes<'static>>>, EventError> {
+    let EventError::UnknownKind(kind) = error else { return Err(error) };
+    SliceRecord::decode(kind, payload).map(SliceRecord::published_event)
 }
 
 /// Adds the commits of a group to what later ones are checked against.
