@@ -643,7 +643,10 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         }
         self.kept_at = self.now.monotonic;
         self.keep_out();
-        self.disk.report(Activity::of_log(self.desk.publication.log()), self.now.monotonic, &self.desk.counts);
+        let mut writes = Activity::of_log(self.desk.publication.log());
+        // A write that waits for space is reported as a full disk.
+        writes.is_pending &= !self.desk.publication.has_no_room();
+        self.disk.report(writes, self.now.monotonic, &self.desk.counts);
         self.desk.keep(self.now);
         self.desk.counts.connections.set(self.connections.len() as u64);
         self.count_members();

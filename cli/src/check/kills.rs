@@ -193,10 +193,15 @@ fn connect(address: &str) -> Result<Client, CheckError> {
 
 /// The disk runs full until requests are refused, has room until commits go on, and is full again.
 fn run_full(disk: &mut FullDisk, server: &Server, progress: &Progress, report: &mut Report) -> Result<(), CheckError> {
+    // The load may have nothing but commits that wait for space, so another client asks as well.
+    let client = connect(server.address())?;
+    let refuses =
+        || matches!(client.settle(WritePointer(1)), Err(Error::Server(error)) if error.code == ErrorCode::DiskFull);
+    let has_snapshots = disk.takes_snapshots();
     disk.fill()?;
     let refused = progress.disk_full();
     progress.set_heavy(true);
-    wait_for(|| progress.disk_full() > refused, "a full disk refused nothing")?;
+    wait_for(|| progress.disk_full() > refused || (has_snapshots && refuses()), "a full disk refused nothing")?;
     progress.set_heavy(false);
     disk.free()?;
     let freed = Instant::now();
@@ -206,7 +211,7 @@ fn run_full(disk: &mut FullDisk, server: &Server, progress: &Progress, report: &
         "nothing was committed when the disk had room again",
     )?;
     report.resumed(freed.elapsed());
-    if !disk.takes_snapshots() {
+    if !has_snapshots {
         return disk.fill();
     }
     // The first fill also took the reserve that the server released. This one must not: a start has to write, and with shared
@@ -215,7 +220,7 @@ fn run_full(disk: &mut FullDisk, server: &Server, progress: &Progress, report: &
     disk.fill()?;
     let refused = progress.disk_full();
     server.signal(Signal::CONT)?;
-    wait_for(|| progress.disk_full() > refused, "a full disk refused nothing")
+    wait_for(|| progress.disk_full() > refused || refuses(), "a full disk refused nothing")
 }
 
 fn wait_for(is_so: impl Fn() -> bool, nothing: &'static str) -> Result<(), CheckError> {
