@@ -9,7 +9,7 @@ use crate::error::DecodeError;
 use crate::frame::Op;
 use crate::items::{put_commit_item, take_commit_item};
 use crate::outcome::{put_checkpoint, put_status, take_commit_error, take_status};
-use crate::stores::{take_bool, take_name};
+use crate::stores::{check_name, take_bool, take_name};
 
 /// A transaction to be recorded with its writes.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -94,6 +94,21 @@ impl<'a> BatchRequest<'a> {
             BatchRequest::Failed { .. } => Op::BatchFailed,
             BatchRequest::List { .. } => Op::ListBatches,
             BatchRequest::Manage { .. } => Op::ManageBatch,
+        }
+    }
+
+    /// Checks the names of its stores, as the server does when it decodes the request.
+    ///
+    /// # Errors
+    /// If a name is empty or too long, or there are too many.
+    pub fn check(&self) -> Result<(), DecodeError> {
+        match self {
+            BatchRequest::Record(record) => record.parts.iter().try_for_each(|(store, _)| check_name(store)),
+            BatchRequest::Lease { stores, .. } if stores.len() > STORES_MAX => {
+                Err(DecodeError::OutOfRange { what: "number of stores", value: stores.len() as u64 })
+            }
+            BatchRequest::Lease { stores, .. } => stores.iter().try_for_each(|store| check_name(store)),
+            _ => Ok(()),
         }
     }
 

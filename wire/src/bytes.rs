@@ -59,7 +59,7 @@ impl<'a> Reader<'a> {
     /// A varint that must fit 32 bits; `what` names it when it does not.
     pub fn varint_u32(&mut self, what: &'static str) -> Result<u32, DecodeError> {
         let value = self.varint()?;
-        u32::try_from(value).map_err(|_| DecodeError::OutOfRange { what, value })
+        u32::try_from(value).map_err(|_| DecodeError::CountTooLarge { what, value })
     }
 
     /// A number written as its zigzag distance from `base`.

@@ -65,6 +65,14 @@ pub enum DecodeError {
         /// What it holds.
         value: u64,
     },
+    /// A count that is encoded correctly and does not fit 32 bits. A server refuses the request and keeps the connection.
+    #[error("{what} is {value}, over the limit of {}", u32::MAX)]
+    CountTooLarge {
+        /// The field.
+        what: &'static str,
+        /// What it holds.
+        value: u64,
+    },
     /// Bytes that should be UTF-8 and are not.
     #[error("{what} is not UTF-8")]
     NotText {
@@ -104,6 +112,7 @@ impl DecodeError {
             DecodeError::FrameTooLarge { .. } => ErrorCode::FrameTooLarge,
             DecodeError::UnknownOp(_) => ErrorCode::UnknownOp,
             DecodeError::BadMagic(_) => ErrorCode::NotHello,
+            DecodeError::CountTooLarge { .. } => ErrorCode::LimitExceeded,
             _ => ErrorCode::Malformed,
         }
     }
@@ -113,6 +122,7 @@ impl DecodeError {
         match *self {
             DecodeError::FrameTooLarge { len, max } => (len, max),
             DecodeError::UnknownOp(op) => (u64::from(op), 0),
+            DecodeError::CountTooLarge { value, .. } => (value, u32::MAX.into()),
             _ => (0, 0),
         }
     }
@@ -141,7 +151,7 @@ pub enum ErrorCode {
     NotHello,
     /// The body is not what its operation asks for; nothing of the frame was done. Closes.
     Malformed,
-    /// A count is over a limit of the hello's reply; nothing was done. The connection stays.
+    /// A count is over its limit; nothing was done. The connection stays.
     LimitExceeded,
     /// Full for the moment; nothing was done. Repeat after a pause.
     Overloaded,

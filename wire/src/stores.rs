@@ -283,8 +283,12 @@ fn take_refusal(reader: &mut Reader<'_>) -> Result<Option<StoreRefusal>, DecodeE
 
 pub(crate) fn take_name<'a>(reader: &mut Reader<'a>) -> Result<&'a str, DecodeError> {
     let name = reader.text("name of a store")?;
+    check_name(name).map(|()| name)
+}
+
+pub(crate) fn check_name(name: &str) -> Result<(), DecodeError> {
     match name.len() {
-        1..=STORE_NAME_BYTES_MAX => Ok(name),
+        1..=STORE_NAME_BYTES_MAX => Ok(()),
         bytes => Err(too_long(bytes)),
     }
 }
