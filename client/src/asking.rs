@@ -136,7 +136,7 @@ pub(crate) async fn commit<'c>(
             (Ok(Done::Server(_)), Some(cause)) => return settle_doubt(line, tx, cause, deadline).await,
             (Ok(other), _) => return Err(other.unexpected()),
             (Err(Failure::Lost { cause, sent: true }), _) => {
-                if !attempts.again(cause.leader()) {
+                if matches!(cause, Cause::Forked) || !attempts.again(cause.leader()) {
                     return Err(Error::Unknown { tx, cause });
                 }
                 doubt = Some(cause);

@@ -91,7 +91,7 @@ impl AsyncClient {
     /// # Errors
     /// [`Error::Connect`] if the system has no two threads more.
     pub fn sharing(client: Client) -> Result<AsyncClient, Error> {
-        let hired = client.link().hire_hands();
+        let hired = client.serve_tasks();
         hired.map_err(|error| Error::Connect { addresses: client.link().addresses(), cause: error.into() })?;
         Ok(AsyncClient { client })
     }
@@ -271,7 +271,7 @@ impl AsyncClient {
 
     /// As [`Client::pipeline`].
     pub fn pipeline<'p>(&self) -> AsyncPipeline<'p> {
-        AsyncPipeline { client: self.clone(), pipeline: self.client.pipeline() }
+        AsyncPipeline { client: self.clone(), pipeline: self.client.pipeline(), committing: Vec::new() }
     }
 
     async fn ask(&self, call: Call<'_>) -> Result<Done, Error> {
@@ -294,6 +294,7 @@ impl AsyncClient {
 pub struct AsyncPipeline<'p> {
     client: AsyncClient,
     pipeline: Pipeline<'p>,
+    committing: Vec<&'p AsyncTx>,
 }
 
 impl<'p> AsyncPipeline<'p> {
@@ -304,12 +305,16 @@ impl<'p> AsyncPipeline<'p> {
 
     /// Commits a transaction, as [`AsyncTx::commit`].
     pub fn commit(&mut self, tx: &'p AsyncTx, changes: &'p ChangeSet) {
+        self.committing.push(tx);
         self.pipeline.commit(tx.inner(), changes);
     }
 
     /// Sends everything, and waits for all answers. Dropped before they are there, it leaves no transaction open that began
     /// for it.
     pub async fn send(self) -> Pipelined<AsyncTx> {
+        for tx in self.committing {
+            tx.finish_checkpoint().await;
+        }
         let Pipelined { begun, committed } = self.pipeline.send_by(&self.client.line()).await;
         let begun = begun.into_iter().map(|tx| tx.map(|tx| self.client.guard(tx))).collect();
         Pipelined { begun, committed }

@@ -1,6 +1,7 @@
 //! One transaction in the hands of tasks.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Snapshot, Status, WritePointer};
 
@@ -64,6 +65,8 @@ impl AsyncTx {
     pub async fn checkpoint(&self) -> Result<WritePointer, Error> {
         loop {
             let known = self.tx.checkpoints().len();
+            // Relaxed: a commit that has to see this is ordered after it by whatever dropped this future.
+            self.tx.checkpoint_asked.fetch_max(known as u32 + 1, Ordering::Relaxed);
             let pointer = self.client.checkpoint(self.id(), known as u32 + 1).await?;
             let mut checkpoints = self.tx.checkpoints();
             // Another task may have asked for the same number, and has been given the same pointer. It is that task's.
@@ -71,6 +74,15 @@ impl AsyncTx {
                 checkpoints.push(pointer);
                 return Ok(pointer);
             }
+        }
+    }
+
+    /// Completes a checkpoint whose future was dropped: the server may have counted it, and would refuse the commit.
+    pub(crate) async fn finish_checkpoint(&self) {
+        let asked = self.tx.checkpoint_asked.load(Ordering::Relaxed) as usize;
+        if asked > 0 && asked > self.tx.checkpoints().len() {
+            // The commit reports what is wrong.
+            let _ = self.checkpoint().await;
         }
     }
 
@@ -87,6 +99,7 @@ impl AsyncTx {
     /// # Errors
     /// As [`Tx::commit`].
     pub async fn commit(&self, changes: &ChangeSet) -> Result<CommitNumber, Error> {
+        self.finish_checkpoint().await;
         let result = self.client.commit(self.id(), self.tx.submission(changes)?).await;
         self.tx.learn_outcome(&result);
         result

@@ -1,16 +1,17 @@
 //! How long to wait before trying again, and the little randomness a client needs.
 
 use std::hash::{BuildHasher, RandomState};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 /// Pause after the first failure of several.
 const PAUSE_MIN: Duration = Duration::from_millis(5);
 /// No pause is longer.
 const PAUSE_MAX: Duration = Duration::from_secs(1);
 
-/// 64 random bits. The standard library keys its hashers with the system's randomness, anew for each.
+/// 64 random bits. The standard library keys its hashers with the system's randomness, anew for each; but forked
+/// processes inherit the keys, hence the process id and the time.
 pub(crate) fn random() -> u64 {
-    RandomState::new().hash_one(0u8)
+    RandomState::new().hash_one((std::process::id(), Instant::now()))
 }
 
 /// The pause after so many failures in a row: none after the first, then doubling up to a second, each taken at random

@@ -67,6 +67,12 @@ impl Writes {
         self
     }
 
+    fn digest(&self) -> u64 {
+        let pieces = self.parts().flat_map(|(store, writes)| [store.as_bytes(), writes]);
+        let sums: Vec<u8> = pieces.flat_map(|piece| ChangeId::of(piece).0.to_le_bytes()).collect();
+        ChangeId::of(&sums).0
+    }
+
     /// What a serializable transaction has read, and marks for those that read ranges; its writes are there already.
     pub fn changes_mut(&mut self) -> &mut ChangeSet {
         &mut self.changes
@@ -125,6 +131,7 @@ impl Client {
             let (bytes, parts, max) = (bytes as u64, parts as u64, max as u64);
             return Err(Error::Commit(CommitError::BatchSize { bytes, parts, max }));
         }
+        request.check().map_err(Error::InvalidArgument)?;
         at_once(asking::record(&**link, tx, &request, link.deadline()))
     }
 
@@ -189,6 +196,7 @@ impl Client {
     }
 
     fn ask_of_batch(&self, request: &BatchRequest<'_>) -> Result<BatchReply, Error> {
+        request.check().map_err(Error::InvalidArgument)?;
         match self.ask(Call::Batch(request))? {
             Done::Batch(reply) => Ok(reply),
             other => Err(other.unexpected()),
@@ -201,7 +209,7 @@ impl Tx {
     /// process again; others see them, all at once, when all are. Begin [`deferred`](BeginOptions::deferred).
     ///
     /// # Errors
-    /// As [`Client::record`].
+    /// As [`Client::record`]. It may be repeated with the same writes; others are [`Error::OtherWrites`].
     pub fn commit_with(&self, writes: &Writes) -> Result<RecordedBatch, Error> {
         self.record(writes, false)
     }
@@ -213,7 +221,8 @@ impl Tx {
         }
         let checkpoints = self.checkpoints().len() as u32;
         let (changes, parts) = (writes.changes.clone(), writes.parts().collect());
-        match client.record_as(RecordRequest { tx, blind, checkpoints, changes, parts }) {
+        let request = RecordRequest { tx, blind, checkpoints, changes, parts };
+        match self.record_once(writes.digest(), || client.record_as(request)) {
             Ok(recorded) => {
                 self.set_ended();
                 let (version, lease_ms) = (recorded.version, recorded.lease_ms);

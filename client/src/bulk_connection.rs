@@ -6,6 +6,7 @@ use seriatim_wire::HelloReply;
 
 use crate::address::{Address, Addresses, READ_BYTES, Stream, is_timeout};
 use crate::error::{Cause, Error};
+use crate::fork::Creator;
 use crate::options::ClientOptions;
 use crate::route::Route;
 use crate::session::{Answer, Session};
@@ -40,6 +41,9 @@ pub struct BulkConnection {
     options: ClientOptions,
     output: Vec<u8>,
     input: Vec<u8>,
+    creator: Creator,
+    /// In a forked process: why there is no connection.
+    failure: Option<Error>,
 }
 
 impl BulkConnection {
@@ -48,12 +52,39 @@ impl BulkConnection {
     /// # Errors
     /// [`Error::Connect`].
     pub fn connect(addresses: impl Into<Addresses>, options: &ClientOptions) -> Result<BulkConnection, Error> {
+        let options = &options.clone().with_finite_times();
         let mut route = Route::new(addresses.into());
         let (session, stream, hello) = route
             .open(options, route.has_others())
             .map_err(|cause| Error::Connect { addresses: route.addresses(), cause })?;
         let (address, input) = (route.current().clone(), vec![0; READ_BYTES]);
-        Ok(BulkConnection { session, stream, address, hello, options: options.clone(), output: Vec::new(), input })
+        Ok(BulkConnection {
+            session,
+            stream,
+            address,
+            hello,
+            options: options.clone(),
+            output: Vec::new(),
+            input,
+            creator: Creator::default(),
+            failure: None,
+        })
+    }
+
+    /// In a forked process, replaces the parent's connection, unless it has requests under way.
+    fn check_process(&mut self) -> Result<(), Error> {
+        if self.creator.is_other_process() && self.failure.is_none() {
+            let options = ClientOptions { store: Some(self.hello.store), ..self.options.with_new_session() };
+            let own = match self.session.in_flight() {
+                0 => BulkConnection::connect(self.address.clone(), &options),
+                _ => Err(Error::Lost(Cause::Forked)),
+            };
+            match own {
+                Ok(own) => *self = own,
+                Err(error) => self.failure = Some(error),
+            }
+        }
+        self.failure.clone().map_or(Ok(()), Err)
     }
 
     /// Where the server listens.
@@ -68,6 +99,8 @@ impl BulkConnection {
 
     /// Where to ask.
     pub fn session(&mut self) -> &mut Session {
+        // `send` reports a failure.
+        let _ = self.check_process();
         &mut self.session
     }
 
@@ -76,6 +109,7 @@ impl BulkConnection {
     /// # Errors
     /// [`Error::Lost`].
     pub fn send(&mut self) -> Result<(), Error> {
+        self.check_process()?;
         if self.session.has_output() {
             self.session.take_output(&mut self.output);
             self.stream.write_all(&self.output).map_err(|error| Error::Lost(error.into()))?;
@@ -102,6 +136,7 @@ impl BulkConnection {
     /// # Errors
     /// [`Error::Lost`].
     pub fn take_answer(&mut self) -> Result<Option<(u64, Answer<'_>)>, Error> {
+        self.check_process()?;
         self.session.next_answer().map_err(|error| Error::Lost(error.into()))
     }
 

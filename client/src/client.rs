@@ -1,9 +1,11 @@
 //! The blocking client: one connection, any number of callers.
 
-use std::io::Write;
+use std::io::{self, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use once_cell::race::OnceBox;
 use seriatim_core::{BeginOptions, ChangeSet, Changes, CommitNumber, HotId, Status, Submission, WritePointer};
 use seriatim_wire::{
     Block, Fenced, HelloReply, ImageRequest, ListRequest, Listed, Members, MembersChange, Op, State, StoreId, Truncated,
@@ -12,7 +14,7 @@ use seriatim_wire::{
 use crate::address::{Address, Addresses};
 use crate::asking::{self, at_once, error_of};
 use crate::bulk_connection::BulkConnection;
-use crate::clock::{Clock, SystemClock};
+use crate::clock::{Clock, SystemClock, deadline_after};
 use crate::endings::Endings;
 use crate::error::Error;
 use crate::link::{Call, Link};
@@ -28,6 +30,8 @@ use crate::waiters::Done;
 ///
 /// A call blocks until its answer is there, for at most [`ClientOptions::request_timeout`]. A lost connection is made
 /// again by the next call, and by the calls that were under way, as far as asking twice does no harm.
+///
+/// In a process made by `fork()` the client connects again by itself, with a session of its own.
 #[derive(Clone, Debug)]
 pub struct Client {
     inner: Arc<Inner>,
@@ -37,11 +41,35 @@ pub struct Client {
 pub(crate) struct Inner {
     link: Arc<Link>,
     numbers: Numbers,
+    /// Tasks share the link. Relaxed: read only by a process that was forked later.
+    serves_tasks: AtomicBool,
+    /// In a forked process: the state that replaces this one.
+    replacement: OnceBox<Arc<Inner>>,
+}
+
+impl Inner {
+    /// The state of one process, and whether its background threads have started.
+    fn start(link: Link, serves_tasks: bool) -> (Arc<Inner>, io::Result<()>) {
+        let (link, numbers) = (Arc::new(link), Numbers::default());
+        let inner = Arc::new(Inner { link, numbers, serves_tasks: serves_tasks.into(), replacement: OnceBox::new() });
+        let started = inner.link.endings().start(Arc::downgrade(&inner));
+        let started = started.and_then(|()| if serves_tasks { inner.link.hire_hands() } else { Ok(()) });
+        (inner, started)
+    }
+
+    #[cold]
+    fn replacement(&self) -> &Inner {
+        // Without threads, blocking calls still work, and dropped transactions are left to their deadlines.
+        let start = || Inner::start(self.link.for_forked_process(), self.serves_tasks.load(Ordering::Relaxed)).0;
+        self.replacement.get_or_init(|| Box::new(start()))
+    }
 }
 
 impl Drop for Inner {
     fn drop(&mut self) {
-        self.link.close();
+        if !self.link.is_inherited() {
+            self.link.close();
+        }
     }
 }
 
@@ -63,9 +91,9 @@ impl Client {
     pub fn connect(addresses: impl Into<Addresses>, options: ClientOptions) -> Result<Client, Error> {
         let addresses = addresses.into();
         let failed = |cause| Error::Connect { addresses: addresses.clone(), cause };
-        let link = Link::connect(addresses.clone(), options).map_err(failed)?;
-        let inner = Arc::new(Inner { link: Arc::new(link), numbers: Numbers::default() });
-        inner.link.endings().start(Arc::downgrade(&inner)).map_err(|error| failed(error.into()))?;
+        let link = Link::connect(addresses.clone(), options.with_finite_times()).map_err(failed)?;
+        let (inner, started) = Inner::start(link, false);
+        started.map_err(|error| failed(error.into()))?;
         Ok(Client { inner })
     }
 
@@ -75,22 +103,39 @@ impl Client {
     }
 
     pub(crate) fn link(&self) -> &Arc<Link> {
-        &self.inner.link
+        &self.local().link
+    }
+
+    /// The state that belongs to this process.
+    #[inline]
+    fn local(&self) -> &Inner {
+        let mut inner = &*self.inner;
+        while inner.link.is_inherited() {
+            inner = inner.replacement();
+        }
+        inner
+    }
+
+    /// Starts the threads that read and write for tasks, here and in processes forked from here on.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn serve_tasks(&self) -> io::Result<()> {
+        self.local().serves_tasks.store(true, Ordering::Relaxed);
+        self.link().hire_hands()
     }
 
     /// What the server said when the newest connection was made: its store, its limits.
     pub fn hello(&self) -> HelloReply {
-        self.inner.link.hello()
+        self.link().hello()
     }
 
     /// Where the server listens that it asks at this moment.
     pub fn address(&self) -> Address {
-        self.inner.link.address()
+        self.link().address()
     }
 
     /// Calls under way at this moment.
     pub fn in_flight(&self) -> usize {
-        self.inner.link.in_flight()
+        self.link().in_flight()
     }
 
     /// Begins a transaction, on a snapshot that holds every commit that was acknowledged to anybody before this call.
@@ -169,7 +214,7 @@ impl Client {
     }
 
     pub(crate) fn numbers(&self) -> &Numbers {
-        &self.inner.numbers
+        &self.local().numbers
     }
 
     /// Commits a transaction; durable when it returns. See [`Tx::commit`], which is the same for one begun here.
@@ -206,7 +251,7 @@ impl Client {
         submission: Submission<'c>,
         changes: Option<&'c ChangeSet>,
     ) -> Result<CommitNumber, Error> {
-        at_once(asking::commit(&*self.inner.link, tx, submission, changes, self.inner.link.deadline(), None))
+        at_once(asking::commit(&**self.link(), tx, submission, changes, self.link().deadline(), None))
     }
 
     /// Checks what a commit of these changes would come to now. Advice: it reserves nothing, and the commit is checked
@@ -256,7 +301,7 @@ impl Client {
     /// # Errors
     /// Those of the connection, and the server's.
     pub fn fence(&self, timeout: Duration) -> Result<Fenced, Error> {
-        let deadline = self.inner.link.deadline() + timeout;
+        let deadline = deadline_after(self.link().deadline(), timeout);
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         match self.ask_until(Call::Fence(timeout_ms), deadline)? {
             Done::Fenced(fenced) => Ok(fenced),
@@ -426,19 +471,18 @@ impl Client {
     /// # Errors
     /// [`Error::Connect`].
     pub fn bulk_connection(&self) -> Result<BulkConnection, Error> {
-        let options = self.inner.link.options();
-        let own = ClientOptions { session: ClientOptions::default().session, ..options.clone() };
-        BulkConnection::connect(self.inner.link.addresses(), &own)
+        let own = self.link().options().with_new_session();
+        BulkConnection::connect(self.link().addresses(), &own)
     }
 
     /// Waits until the ends of all transactions dropped so far have been sent and answered; false if they were not
     /// within the time. Worth a call before a process ends.
     pub fn flush(&self, time: Duration) -> bool {
-        self.inner.link.endings().flush(Instant::now() + time)
+        self.link().endings().flush(deadline_after(Instant::now(), time))
     }
 
     pub(crate) fn endings(&self) -> &Endings {
-        self.inner.link.endings()
+        self.link().endings()
     }
 
     /// Aborts or invalidates many at once, for the ends of dropped transactions.
@@ -455,10 +499,10 @@ impl Client {
 
     /// Makes a call that may be made twice without harm, and makes it again if the connection is lost.
     pub(crate) fn ask(&self, call: Call<'_>) -> Result<Done, Error> {
-        self.ask_until(call, self.inner.link.deadline())
+        self.ask_until(call, self.link().deadline())
     }
 
     fn ask_until(&self, call: Call<'_>, deadline: Instant) -> Result<Done, Error> {
-        at_once(asking::ask(&*self.inner.link, call, deadline, None))
+        at_once(asking::ask(&**self.link(), call, deadline, None))
     }
 }

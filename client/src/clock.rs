@@ -24,3 +24,13 @@ impl Clock for SystemClock {
         std::thread::sleep(time);
     }
 }
+
+/// `from + time`, cut to about 30 years: callers pass `Duration::MAX` for "no limit", which overflows an `Instant`.
+pub(crate) fn deadline_after(from: Instant, time: Duration) -> Instant {
+    from + finite(time)
+}
+
+/// A duration that can be added to an `Instant`.
+pub(crate) fn finite(time: Duration) -> Duration {
+    time.min(Duration::from_secs(1 << 30))
+}

@@ -21,6 +21,7 @@ use seriatim_core::{CommitNumber, TransactionView, Visibility, WritePointer};
 use self::ending::Decision;
 use crate::clock::{Clock, SystemClock};
 use crate::failure::{ContextError, Failure, Standing, Step};
+use crate::fork::Creator;
 use crate::participant::{BoxError, Participant};
 use crate::participants::Participants;
 use crate::service::TransactionService;
@@ -69,11 +70,12 @@ struct Open {
     tx: WritePointer,
     may_have_written: bool,
     ended: bool,
+    creator: Creator,
 }
 
 impl Drop for Open {
     fn drop(&mut self) {
-        if !self.ended {
+        if !self.ended && !self.creator.is_other_process() {
             self.service.abandon(self.tx, self.may_have_written);
         }
     }
@@ -154,7 +156,8 @@ impl TransactionContext {
             .map_err(|source| error(None, Standing::None, vec![Failure::Sequencer { step: Step::Begin, source }]))?
             .with_visibility(options.visibility);
         let service = Arc::clone(&self.service);
-        let mut open = Open { service, tx: view.id(), may_have_written: false, ended: false };
+        let mut open =
+            Open { service, tx: view.id(), may_have_written: false, ended: false, creator: Creator::default() };
         let mut failures = Vec::new();
         if self.participants.each(Step::Start, &mut failures, |_, one| one.start(&view)) {
             open.may_have_written = self.participants.len() > 0;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::{BeginError, CommitError, CommitNumber, Full, Status, WritePointer};
-use seriatim_wire::{ErrorCode, ErrorReply, MembersRefusal, Role, StoreRefusal};
+use seriatim_wire::{DecodeError, ErrorCode, ErrorReply, MembersRefusal, Role, StoreRefusal};
 
 use crate::address::Addresses;
 use crate::session::ProtocolError;
@@ -107,6 +107,15 @@ pub enum Error {
         /// Bytes that were read.
         read: u64,
     },
+    /// An earlier call committed or recorded the transaction with other writes, or may have. These were not sent.
+    #[error("transaction {tx} was already submitted with other writes: begin a new one for these")]
+    OtherWrites {
+        /// The transaction.
+        tx: WritePointer,
+    },
+    /// An argument that the protocol cannot carry. Nothing was sent.
+    #[error("invalid argument: {0}")]
+    InvalidArgument(DecodeError),
 }
 
 /// Why a connection ended, or was not made.
@@ -134,6 +143,9 @@ pub enum Cause {
     /// The server has forgotten how the transaction ended.
     #[error("the server has forgotten the transaction")]
     Forgotten,
+    /// The request was under way when this process was forked.
+    #[error("the request was made before this process was forked, and its answer goes to the parent")]
+    Forked,
 }
 
 impl From<io::Error> for Cause {
@@ -148,7 +160,7 @@ impl Cause {
         match self {
             Cause::Io(_) | Cause::Closed | Cause::Silent => true,
             Cause::Server(error) => error.code.is_retryable(),
-            Cause::Protocol(_) | Cause::OtherStore | Cause::Forgotten => false,
+            Cause::Protocol(_) | Cause::OtherStore | Cause::Forgotten | Cause::Forked => false,
         }
     }
 
@@ -235,6 +247,7 @@ impl Error {
             Error::ImageGone { .. } => true,
             Error::Unknown { .. } | Error::Service(_) | Error::KeysTooLarge { .. } => false,
             Error::Write(_) | Error::Store(_) | Error::Members(_) => false,
+            Error::OtherWrites { .. } | Error::InvalidArgument(_) => false,
         }
     }
 
@@ -278,9 +291,11 @@ impl Error {
                 | CommitError::Expired { .. },
             )
             | Error::NotCommitted { .. } => Outcome::NotCommitted,
-            Error::Unknown { .. } | Error::Service(_) | Error::Lost(_) | Error::TimedOut { sent: true, .. } => {
-                Outcome::Unknown
-            }
+            Error::Unknown { .. }
+            | Error::OtherWrites { .. }
+            | Error::Service(_)
+            | Error::Lost(_)
+            | Error::TimedOut { sent: true, .. } => Outcome::Unknown,
             Error::Commit(
                 CommitError::ChangeSetTooLarge { .. }
                 | CommitError::BatchSize { .. }
@@ -300,6 +315,7 @@ impl Error {
             | Error::Write(_)
             | Error::Store(_)
             | Error::Members(_)
+            | Error::InvalidArgument(_)
             | Error::ImageGone { .. } => Outcome::Undecided,
         }
     }

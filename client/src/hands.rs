@@ -23,6 +23,7 @@ use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashMap;
 
+use crate::error::Cause;
 use crate::link::{Call, Link, State};
 use crate::waiters::{Done, Failure};
 
@@ -59,9 +60,9 @@ impl Link {
     pub fn dismiss_hands(&self) {
         let mut state = self.lock();
         state.hands.dismissed = true;
+        // A thread may be reading, and a forked process may hold the socket open.
+        state.stream.iter().for_each(|stream| stream.shutdown());
         if state.hands.hired {
-            // One may be reading.
-            state.stream.iter().for_each(|stream| stream.shutdown());
             [&self.connected, &self.writer_wake, &self.reader_wake].iter().for_each(|wake| wake.notify_all());
         }
     }
@@ -156,8 +157,14 @@ impl Future for Asking<'_, '_> {
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let (this, task) = (self.get_mut(), context.waker());
+        if this.link.is_inherited() {
+            let lost = |_| Err(Failure::Lost { cause: Cause::Forked, sent: true });
+            return Poll::Ready(this.calls.iter().map(lost).collect());
+        }
         let mut state = this.link.lock();
         if this.callers.is_empty() {
+            state.time_out_cancelled(this.link.options().request_timeout);
+            state = this.link.tell(state);
             if state.stream.is_none() {
                 let State { hands, refusals, refusal, .. } = &mut *state;
                 let (number, refused_before) = *this.unconnected.get_or_insert_with(|| {
@@ -193,7 +200,7 @@ impl Future for Asking<'_, '_> {
 
 impl Drop for Asking<'_, '_> {
     fn drop(&mut self) {
-        if self.unconnected.is_none() && self.callers.is_empty() {
+        if (self.unconnected.is_none() && self.callers.is_empty()) || self.link.is_inherited() {
             return;
         }
         let mut state = self.link.lock();
@@ -202,6 +209,7 @@ impl Drop for Asking<'_, '_> {
         }
         for me in self.callers.drain(..).flatten() {
             state.waiters.leave(me);
+            state.note_cancelled(self.asked);
         }
         drop(self.link.tell(state));
     }

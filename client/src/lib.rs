@@ -136,6 +136,7 @@ mod endings;
 mod error;
 mod executor;
 mod failure;
+mod fork;
 mod hands;
 mod keyed_changes;
 mod link;

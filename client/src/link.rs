@@ -20,7 +20,6 @@
 
 use std::mem::take;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
-use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use seriatim_core::{BeginOptions, ChangeSet, CommitError, Submission, WritePointer};
@@ -33,8 +32,10 @@ use crate::address::{Address, Addresses, READ_BYTES, Stream, is_timeout};
 use crate::backoff::random;
 use crate::endings::Endings;
 use crate::error::{Cause, ServerError};
+use crate::fork::Creator;
 use crate::hands::Hands;
 use crate::options::ClientOptions;
+use crate::panic::caught;
 use crate::route::Route;
 use crate::session::{Answer, AnswerPlace, Session};
 use crate::waiters::{Done, Failure, Waiters};
@@ -68,6 +69,9 @@ pub(crate) enum Call<'c> {
 #[derive(Debug)]
 pub(crate) struct Link {
     options: ClientOptions,
+    /// The addresses and the hello that it started with, for a forked process that cannot take the lock.
+    origin: (Addresses, HelloReply),
+    creator: Creator,
     endings: Arc<Endings>,
     state: Mutex<State>,
     /// A connection was made, or could not be.
@@ -99,6 +103,8 @@ pub(crate) struct State {
     /// and why the last one ended, or was not made.
     ended: Option<Cause>,
     last_received: Instant,
+    /// When the first call was made that was cancelled since the server last sent anything.
+    cancelled_at: Option<Instant>,
     /// Where there are other servers: since when this one owes an answer and says nothing,
     silent_since: Instant,
     /// and whether it was asked if it is there.
@@ -117,10 +123,36 @@ impl Link {
     pub fn connect(addresses: Addresses, options: ClientOptions) -> Result<Link, Cause> {
         let mut route = Route::new(addresses);
         let (session, stream, hello) = route.open(&options, false)?;
+        Ok(Link::new(route, options, session, Some(stream), hello))
+    }
+
+    /// True if it belongs to a process that this one was forked from.
+    #[inline]
+    pub fn is_inherited(&self) -> bool {
+        self.creator.is_other_process()
+    }
+
+    /// In a forked process: a link to the same sequencer, with a session of its own, that connects on first use.
+    pub fn for_forked_process(&self) -> Link {
+        let (addresses, hello) = match self.state.try_lock() {
+            Ok(mut state) => {
+                // Closed, not shut down: the parent keeps its connection, and the server notices when the parent dies.
+                state.stream = None;
+                (state.route.addresses(), state.hello)
+            }
+            Err(_) => self.origin.clone(),
+        };
+        let options = self.options.with_new_session();
+        let session = Session::new(&options.hello(Some(hello.store)));
+        Link::new(Route::new(addresses), options, session, None, hello)
+    }
+
+    fn new(route: Route, options: ClientOptions, session: Session, stream: Option<Stream>, hello: HelloReply) -> Link {
+        let origin = (route.addresses(), hello);
         let now = Instant::now();
         let state = State {
             session,
-            stream: Some(Arc::new(stream)),
+            stream: stream.map(Arc::new),
             generation: 1,
             hello,
             writing: false,
@@ -134,6 +166,7 @@ impl Link {
             retry_at: now,
             ended: None,
             last_received: now,
+            cancelled_at: None,
             silent_since: now,
             is_doubted: false,
             read_timeout: Duration::MAX,
@@ -142,7 +175,8 @@ impl Link {
         };
         let endings = Endings::new(options.calls_max);
         let [connected, writer_wake, reader_wake] = Default::default();
-        Ok(Link { options, endings, state: Mutex::new(state), connected, writer_wake, reader_wake })
+        let creator = Creator::default();
+        Link { options, origin, creator, endings, state: Mutex::new(state), connected, writer_wake, reader_wake }
     }
 
     /// Where the server at hand listens.
@@ -400,7 +434,8 @@ impl Link {
         }
         let (woken, orphans) = (take(&mut state.waiters.woken), take(&mut state.waiters.orphans));
         drop(state);
-        woken.into_iter().for_each(Waker::wake);
+        // A waker is foreign code: its panic must not end the thread that reads for all other tasks.
+        woken.into_iter().for_each(|task| drop(caught(|| task.wake())));
         orphans.into_iter().for_each(|tx| self.endings.push_orphan(tx));
         self.lock()
     }
@@ -482,6 +517,21 @@ impl Call<'_> {
 }
 
 impl State {
+    /// A task has dropped a call that it made at this time.
+    pub(crate) fn note_cancelled(&mut self, asked: Instant) {
+        if self.stream.is_some() && self.last_received < asked && self.waiters.expect_answers() {
+            self.cancelled_at.get_or_insert(asked);
+        }
+    }
+
+    /// Drops the connection if a cancelled call would have timed out by now. Tasks with shorter timeouts of their own would
+    /// otherwise stay on a dead connection for ever.
+    pub(crate) fn time_out_cancelled(&mut self, request_timeout: Duration) {
+        if self.cancelled_at.is_some_and(|asked| asked.elapsed() >= request_timeout) {
+            self.lose(Cause::Silent);
+        }
+    }
+
     fn receive(&mut self, bytes: &[u8]) {
         let State { session, waiters, .. } = self;
         session.receive(bytes);
@@ -500,7 +550,7 @@ impl State {
                 Err(error) => break Some(error.into()),
             }
         };
-        self.last_received = Instant::now();
+        (self.last_received, self.cancelled_at) = (Instant::now(), None);
         (self.silent_since, self.is_doubted) = (self.last_received, false);
         match broken {
             None => self.route.answered(),
@@ -513,6 +563,7 @@ impl State {
         let Some(stream) = self.stream.take() else { return };
         stream.shutdown();
         self.generation += 1;
+        self.cancelled_at = None;
         (self.writing, self.reading) = (false, false);
         let State { session, waiters, .. } = self;
         waiters.fail_all(&cause, |request| session.is_unsent(request));

@@ -5,6 +5,7 @@ use std::time::Duration;
 use seriatim_wire::{Hello, StoreId};
 
 use crate::backoff::random;
+use crate::clock::finite;
 #[cfg(feature = "tls")]
 use crate::tls::Tls;
 use crate::token::Token;
@@ -26,7 +27,8 @@ pub struct ClientOptions {
     /// Calls under way at once; more are answered [`Error::QueueFull`](crate::Error::QueueFull). Default 65 536. As
     /// many ends of dropped transactions may wait besides; further ones are left to the server's deadline.
     pub calls_max: usize,
-    /// Names this client to the server over all its connections, and owns its transactions. Default random.
+    /// Names this client to the server over all its connections, and owns its transactions. Default random. A forked
+    /// process takes a random one.
     pub session: u64,
     /// The store to insist on; a server of another one is an error. Default none: the first one's is kept.
     pub store: Option<StoreId>,
@@ -58,6 +60,19 @@ impl Default for ClientOptions {
 }
 
 impl ClientOptions {
+    /// The same options with times that no deadline overflows with.
+    pub(crate) fn with_finite_times(mut self) -> ClientOptions {
+        for time in [&mut self.connect_timeout, &mut self.request_timeout, &mut self.silence_max] {
+            *time = finite(*time);
+        }
+        self
+    }
+
+    /// The same options for a connection that owns its transactions by itself.
+    pub(crate) fn with_new_session(&self) -> ClientOptions {
+        ClientOptions { session: random(), ..self.clone() }
+    }
+
     /// The hello of a connection with these options.
     pub(crate) fn hello(&self, store: Option<StoreId>) -> Hello<'_> {
         let credentials = self.token.as_ref().map_or(&[][..], Token::bytes);

@@ -1,7 +1,7 @@
 //! One transaction in the hands of its caller.
 
 use std::fmt;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use seriatim_core::{
@@ -11,6 +11,7 @@ use seriatim_core::{
 use crate::client::Client;
 use crate::endings::Ending;
 use crate::error::{Error, Outcome};
+use crate::fork::Creator;
 
 /// A transaction that has begun. Ends at the latest when it is dropped:
 ///
@@ -18,7 +19,8 @@ use crate::error::{Error, Outcome};
 ///   then no write of it stands in any store;
 /// - otherwise as invalid, since nobody has said that its writes were rolled back.
 ///
-/// Dropping neither blocks nor panics: the end is queued and sent by another thread.
+/// Dropping neither blocks nor panics: the end is queued and sent by another thread. A copy that a forked process drops
+/// ends nothing.
 pub struct Tx {
     client: Client,
     pointer: WritePointer,
@@ -30,7 +32,17 @@ pub struct Tx {
     ended: AtomicBool,
     /// Its further pointers, ascending.
     checkpoints: Mutex<Vec<WritePointer>>,
+    /// The highest number of a checkpoint that a task has asked for.
+    #[cfg(feature = "tokio")]
+    pub(crate) checkpoint_asked: std::sync::atomic::AtomicU32,
+    /// What the server may have accepted: [`NOTHING`], [`PLAIN_COMMIT`] or the digest of recorded writes. Relaxed: it guards
+    /// no other memory.
+    submitted: AtomicU64,
+    creator: Creator,
 }
+
+const NOTHING: u64 = 0;
+const PLAIN_COMMIT: u64 = 1;
 
 impl Tx {
     pub(crate) fn new(client: Client, pointer: WritePointer, snapshot: Arc<Snapshot>, options: BeginOptions) -> Tx {
@@ -42,6 +54,10 @@ impl Tx {
             dirty: AtomicBool::new(false),
             ended: AtomicBool::new(false),
             checkpoints: Mutex::default(),
+            #[cfg(feature = "tokio")]
+            checkpoint_asked: 0.into(),
+            submitted: NOTHING.into(),
+            creator: Creator::default(),
         }
     }
 
@@ -130,8 +146,26 @@ impl Tx {
         Ok(Submission { changes: Changes::Given(changes), checkpoints: self.checkpoints().len() as u32 })
     }
 
+    /// Runs `record`, unless the server may have accepted other writes than those with this digest. Once a batch is committed
+    /// the server no longer knows its writes, and answers any repetition with the commit.
+    pub(crate) fn record_once<T>(&self, digest: u64, record: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+        let digest = digest.max(PLAIN_COMMIT + 1);
+        let claimed = self.submitted.compare_exchange(NOTHING, digest, Ordering::Relaxed, Ordering::Relaxed);
+        if claimed.is_err_and(|earlier| earlier != digest) {
+            return Err(Error::OtherWrites { tx: self.pointer });
+        }
+        let result = record();
+        if claimed.is_ok() && !may_have_committed(&result) {
+            self.submitted.store(NOTHING, Ordering::Relaxed);
+        }
+        result
+    }
+
     /// Remembers whether it has ended, by the answer to its commit.
     pub(crate) fn learn_outcome(&self, result: &Result<CommitNumber, Error>) {
+        if may_have_committed(result) {
+            self.submitted.fetch_max(PLAIN_COMMIT, Ordering::Relaxed);
+        }
         match result {
             Ok(_) => self.set_ended(),
             Err(error) => match (error.outcome(), error) {
@@ -189,9 +223,13 @@ impl Tx {
     }
 }
 
+fn may_have_committed<T>(result: &Result<T, Error>) -> bool {
+    !result.as_ref().is_err_and(|error| matches!(error.outcome(), Outcome::Undecided | Outcome::NotCommitted))
+}
+
 impl Drop for Tx {
     fn drop(&mut self) {
-        if !*self.ended.get_mut() {
+        if !*self.ended.get_mut() && !self.creator.is_other_process() {
             let clean = self.options.deferred || !*self.dirty.get_mut();
             let ending = if clean { Ending::Abort } else { Ending::Invalidate };
             self.client.endings().push(&self.client, self.pointer, ending);

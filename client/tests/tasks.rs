@@ -488,3 +488,70 @@ fn the_connection_ends_with_the_last_clone_and_what_was_dropped_has_ended_before
     until("the connection has ended", || fake.sequencer.lock().unwrap().ended == 1);
     assert_eq!(fake.status_of(id), ASKED);
 }
+
+#[test]
+fn cancelled_calls_still_time_out_a_dead_connection() {
+    let fake = Fake::with(|sequencer, request, _, _| match request {
+        Request::Snapshot { .. } if sequencer.connections == 1 => Verdict::Done,
+        _ => Verdict::Serve,
+    });
+    let runtime = Runtime::new().unwrap();
+    let options = ClientOptions { request_timeout: Duration::from_millis(200), ..ClientOptions::default() };
+    let client = runtime.block_on(AsyncClient::connect(fake.address(), options)).unwrap();
+    let impatient = async || tokio::time::timeout(Duration::from_millis(20), client.snapshot()).await;
+    until("a call gets through", || matches!(runtime.block_on(impatient()), Ok(Ok(_))));
+}
+
+#[test]
+fn commit_counts_a_checkpoint_whose_future_was_dropped() {
+    let fake = Fake::with(|_, request, id, out| match request {
+        Request::Checkpoint(items) => {
+            reply::checkpoint(out, id, items.clone().map(|(tx, _)| Ok(WritePointer(tx.0 + 1_000))));
+            Verdict::Done
+        }
+        _ => Verdict::Serve,
+    });
+    Runtime::new().unwrap().block_on(async {
+        let tx = connect(&fake).await.begin(SHORT).await.unwrap();
+        assert!(pin!(tx.checkpoint()).poll(&mut Context::from_waker(Waker::noop())).is_pending());
+        tx.commit(&changes()).await.unwrap();
+        assert_eq!(tx.checkpoint_pointers(), [WritePointer(tx.id().0 + 1_000)]);
+    });
+}
+
+#[test]
+fn panic_in_a_waker_or_a_closure_leaves_the_client_usable() {
+    struct Panics;
+    impl Wake for Panics {
+        fn wake(self: Arc<Self>) {
+            panic!("in a waker");
+        }
+    }
+    let fake = Fake::tcp();
+    Runtime::new().unwrap().block_on(async {
+        let client = connect(&fake).await;
+        let mut call = pin!(client.snapshot());
+        assert!(call.as_mut().poll(&mut Context::from_waker(&Arc::new(Panics).into())).is_pending());
+        let spawned = client.clone();
+        let panics = async |_: AsyncTx| -> Result<((), ChangeSet), Error> { panic!("in a closure") };
+        assert!(tokio::spawn(async move { spawned.run(panics).await }).await.unwrap_err().is_panic());
+        client.begin(SHORT).await.unwrap().commit(&changes()).await.unwrap();
+        until("all have ended", || fake.open_transactions() == 0);
+    });
+}
+
+#[test]
+fn client_outlives_its_runtime_and_takes_endless_timeouts() {
+    let (fake, endless) = (Fake::tcp(), Duration::MAX);
+    let options = ClientOptions {
+        request_timeout: endless,
+        connect_timeout: endless,
+        silence_max: endless,
+        ..Default::default()
+    };
+    let client = Runtime::new().unwrap().block_on(AsyncClient::connect(fake.address(), options)).unwrap();
+    for _ in 0..2 {
+        Runtime::new().unwrap().block_on(client.run(async |_: AsyncTx| Ok::<_, Error>(((), changes())))).unwrap();
+    }
+    assert!(client.blocking().flush(endless));
+}

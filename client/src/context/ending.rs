@@ -8,6 +8,7 @@ use seriatim_core::{ChangeId, CommitError, CommitNumber, Kind, Status, WritePoin
 
 use super::{Active, Open, TransactionContext, error};
 use crate::backoff::{pause, random};
+use crate::clock::deadline_after;
 use crate::error::{Error, Outcome};
 use crate::failure::{Conflict, ConflictKey, ContextError, Failure, Standing, Step};
 use crate::keyed_changes::KeyedChanges;
@@ -112,7 +113,7 @@ impl TransactionContext {
 
     /// Asks how a commit without an answer ended, for as long as it may.
     fn settle(&self, tx: WritePointer, unanswered: Error, failures: &mut Vec<Failure>) -> Decision {
-        let give_up = self.clock.now() + self.settle_for;
+        let give_up = deadline_after(self.clock.now(), self.settle_for);
         let mut asked = 0;
         let last = loop {
             asked += 1;
