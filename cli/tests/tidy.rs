@@ -20,7 +20,9 @@ const ROOMS: [(&str, &[&str]); 12] = [
 ];
 
 /// The only files with unsafe code. A further one is a decision of its own: say here why safe code cannot do it.
-const UNSAFE: [&str; 9] = [
+const UNSAFE: [&str; 10] = [
+    // A real fork.
+    "cli/tests/fork.rs",
     // A snapshot read while it is being replaced.
     "core/src/current.rs",
     // Zeroed memory that is touched when it is used, and prefetching.

@@ -17,6 +17,7 @@
 //! there; but where a store has cleaned away what stood above them they would come back to life. So how far stores may clean stays below a
 //! batch until the last lease that may have been given on it is over.
 
+use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustc_hash::FxHashMap;
@@ -71,6 +72,12 @@ impl Batch {
         const BATCH: usize = 512;
         const ID: usize = 64;
         BATCH + self.bytes() + ID * self.changes.len()
+    }
+
+    /// True if both have the same parts in the same order, and the same ids in any order.
+    pub fn has_same_writes(&self, other: &Batch) -> bool {
+        let ids = |batch: &Batch| batch.held().map(|(id, used)| (id.0, used as u8)).collect::<BTreeSet<_>>();
+        self.parts == other.parts && (self.changes == other.changes || ids(self) == ids(other))
     }
 
     /// Its ids, and what it does with each.

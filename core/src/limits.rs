@@ -150,6 +150,18 @@ impl Limits {
         }
     }
 
+    /// Bytes of address space that a sequencer reserves for its conflict index.
+    pub fn index_bytes(&self) -> usize {
+        1 << self.conflict_index_bytes.max(1).ilog2()
+    }
+
+    /// Bytes of address space that it reserves besides: for open transactions, events and recent commits.
+    pub fn table_bytes(&self) -> usize {
+        // The table has two entries of 44.5 bytes for each transaction, rounded up to a power of two.
+        let open = 89 * (self.open_max as usize).next_power_of_two();
+        open + 128 * self.event_ring_slots as usize + 12 * self.winners as usize
+    }
+
     /// When a transaction that begins now with these options expires.
     pub(crate) fn deadline(&self, now: SequencerTime, options: &BeginOptions) -> Result<SequencerTime, BeginError> {
         let after_ms = match (options.kind, options.timeout_ms) {

@@ -102,6 +102,10 @@ pub enum Status {
     Forgotten,
 }
 
+fn hint(ended: &Status) -> &'static str {
+    if *ended == Status::Recorded { " with other writes, which will commit; this request changed nothing" } else { "" }
+}
+
 /// Why a commit did not commit, or a check or a checkpoint was refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CommitError {
@@ -148,7 +152,7 @@ pub enum CommitError {
         tx: WritePointer,
     },
     /// The transaction is not open. Do not repeat.
-    #[error("transaction {tx} is not in progress: {ended:?}")]
+    #[error("transaction {tx} is not in progress: {ended:?}{}", hint(ended))]
     NotInProgress {
         /// The transaction that was named.
         tx: WritePointer,

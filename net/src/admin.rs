@@ -76,6 +76,7 @@ const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
 pub struct Admin {
     listener: TcpListener,
     address: SocketAddr,
+    dropped_log_lines: fn() -> u64,
 }
 
 impl Admin {
@@ -90,7 +91,13 @@ impl Admin {
         let listener = outlasting_a_dying_server(|| TcpListener::bind(address).map_err(failed))?;
         listener.set_nonblocking(true).map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
-        Ok(Admin { listener, address })
+        Ok(Admin { listener, address, dropped_log_lines: || 0 })
+    }
+
+    /// Sets the source of the metric `seriatim_dropped_log_lines`: the program decides where log lines go.
+    #[must_use]
+    pub fn with_dropped_log_lines(self, dropped_log_lines: fn() -> u64) -> Admin {
+        Admin { dropped_log_lines, ..self }
     }
 
     /// Whether it may listen there.
@@ -129,7 +136,7 @@ impl Admin {
             durable: server.is_durable(),
             asks_for_tokens: inside.asks_for_tokens,
         };
-        let (registry, started) = (metrics::registry(server, revision), Instant::now());
+        let (registry, started) = (metrics::registry(server, revision, self.dropped_log_lines), Instant::now());
         let site = Arc::new(Site {
             registry,
             counts,
@@ -241,7 +248,8 @@ const PAGE: [(&str, &str, &str); 6] = [
 impl Site {
     async fn answer(&self, request: Request<Incoming>) -> Reply {
         if self.on_loopback && !names_an_address(&request) {
-            return text(StatusCode::MISDIRECTED_REQUEST, "ask by address, or as localhost\n");
+            let why = "ask by address, or as localhost; a proxy has to send `Host: localhost`, not its client's Host\n";
+            return text(StatusCode::MISDIRECTED_REQUEST, why);
         }
         let path = request.uri().path();
         if let Some(tx) = status::to_be_aborted(path) {
@@ -254,8 +262,9 @@ impl Site {
         let page = PAGE.iter().find(|(name, ..)| *name == path);
         let is_known = page.is_some()
             || matches!(path, "/metrics" | "/status" | "/transactions" | "/conflicts" | "/healthz" | "/readyz");
-        if is_known && request.method() != Method::GET {
-            return only("GET");
+        // hyper leaves out the body of a reply to HEAD.
+        if is_known && !matches!(*request.method(), Method::GET | Method::HEAD) {
+            return only("GET, HEAD");
         }
         if let Some((_, kind, content)) = page {
             return file(kind, content);

@@ -127,8 +127,8 @@ impl Appliers {
 pub(crate) enum Said {
     /// This.
     Known(BatchReply),
-    /// Whether this transaction is recorded, as the published state has it then.
-    WhetherRecorded(WritePointer),
+    /// Whether this transaction is recorded with these writes, as the published state has it then.
+    WhetherRecorded(WritePointer, Arc<Batch>),
     /// How this transaction stands then.
     Standing(fn(Status) -> BatchReply, WritePointer),
 }
@@ -138,9 +138,11 @@ impl Said {
         match self {
             Said::Known(reply) => reply,
             Said::Standing(reply, tx) => reply(published.status(tx)),
-            Said::WhetherRecorded(tx) => BatchReply::Recorded(match published.batch(tx) {
-                Some(recorded) => Ok(Recorded { version: recorded.version, lease_ms: 0 }),
-                None => Err(CommitError::NotInProgress { tx, ended: published.status(tx) }),
+            Said::WhetherRecorded(tx, batch) => BatchReply::Recorded(match published.batch(tx) {
+                Some(recorded) if recorded.batch.has_same_writes(&batch) => {
+                    Ok(Recorded { version: recorded.version, lease_ms: 0 })
+                }
+                _ => Err(CommitError::NotInProgress { tx, ended: published.status(tx) }),
             }),
         }
     }
@@ -175,15 +177,15 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         let RecordRequest { tx, blind, checkpoints, changes, parts } = request;
         // Its writes are copied meanwhile.
         self.core().prefetch(tx, Changes::Given(&changes));
+        let part = |(store, writes): (&str, &[u8])| BatchPart { store: name(store), writes: writes.into() };
+        let batch = Arc::new(Batch { changes, parts: parts.into_iter().map(part).collect(), at_ms: now.wall_ms });
         if self.published().batch(tx).is_some() {
             // Asked again after a lost answer: whatever is full by now does not matter.
-            return (Said::WhetherRecorded(tx), self.last_ticket());
+            return (Said::WhetherRecorded(tx, batch), self.last_ticket());
         }
         if self.has_no_room() {
             return refused(CommitError::Overloaded(Full::Disk), None);
         }
-        let part = |(store, writes): (&str, &[u8])| BatchPart { store: name(store), writes: writes.into() };
-        let batch = Batch { changes, parts: parts.into_iter().map(part).collect(), at_ms: now.wall_ms };
         let (core, bytes, parts) = (self.core().clone(), batch.bytes(), batch.parts.len());
         let max = core.limits().batch_bytes_max;
         if bytes > max || !(1..=BATCH_PARTS_MAX).contains(&parts) {
@@ -192,7 +194,6 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         if self.published().batches_bytes() + batch.cost() > core.limits().batches_bytes_max {
             return refused(CommitError::Overloaded(Full::Batches), None);
         }
-        let batch = Arc::new(batch);
         match core.record(now.sequencer, tx, checkpoints, &batch, blind, scratch) {
             Ok((version, ticket)) => {
                 if self.for_batches().1.plant == Some(BatchPlant::HalfBatch) {
@@ -207,8 +208,8 @@ impl<S: Storage, P: Plant> Publication<S, P> {
             }
             Err(Decision::Refused { error, ticket }) => refused(error, Some(ticket)),
             Err(Decision::Denied(error)) => refused(error, None),
-            Err(Decision::Ending { ticket }) => (Said::WhetherRecorded(tx), Some(ticket)),
-            Err(Decision::Unknown) => (Said::WhetherRecorded(tx), self.last_ticket()),
+            Err(Decision::Ending { ticket }) => (Said::WhetherRecorded(tx, batch), Some(ticket)),
+            Err(Decision::Unknown) => (Said::WhetherRecorded(tx, batch), self.last_ticket()),
             Err(Decision::Committed { .. }) => unreachable!("what is recorded commits later"),
         }
     }

@@ -297,6 +297,13 @@ impl<S: Storage, P: Plant> Desk<S, P> {
         }
     }
 
+    /// Refuses a begin of more transactions than a request can hold.
+    pub fn refuse_block(&self, connection: &mut Connection, id: u64, asked: u64) {
+        let max = self.publication.core().limits().block_max.into();
+        self.counts.begins_refused.add(1);
+        reply::begin_refused(&mut connection.output, id, &BeginError::BlockSize { asked, max });
+    }
+
     fn timestamps(&mut self, connection: &mut Connection, id: u64, count: u64, now: Now) {
         let max = u64::from(self.publication.core().limits().block_max);
         let block = match u32::try_from(count) {

@@ -47,6 +47,8 @@ const NEWS_WITHIN: Duration = Duration::from_secs(1);
 const LOOKS: u32 = 40;
 
 /// A sequencer inside this process; see the head of this file. Cheap to clone; the last clone stops it cleanly.
+///
+/// In a process made by `fork()`, every call that can fail returns [`Failure::Forked`].
 #[derive(Clone)]
 pub struct Embedded {
     house: Arc<House>,
@@ -59,6 +61,7 @@ struct House {
 
 struct Shared {
     core: Arc<Sequencer>,
+    fork: forkguard::Guard,
     /// Sequencer time at a moment of this run.
     started: (Instant, SequencerTime),
     /// For how long a snapshot may be read through without a transaction.
@@ -118,6 +121,7 @@ impl Embedded {
         let looks = if half.log().wake_fd().is_none() { LOOKS } else { 0 };
         let shared = Arc::new(Shared {
             core: half.core().clone(),
+            fork: forkguard::new(),
             started,
             snapshot_age: Duration::from_millis(u64::from(options.snapshot_age_ms)),
             released_to: AtomicU64::new(0),
@@ -159,12 +163,12 @@ impl Embedded {
     /// # Errors
     /// See [`BeginError`].
     pub fn begin_as(&self, options: &BeginOptions, label: &str) -> Result<Begun, EmbeddedError<BeginError>> {
-        let label = self.house.shared.core.label_id(label);
+        let label = self.house.shared.check_process()?.core.label_id(label);
         self.begin_for(options, 1, Owner { session: 0, label })
     }
 
     fn begin_for(&self, options: &BeginOptions, count: u32, owner: Owner) -> Result<Begun, EmbeddedError<BeginError>> {
-        let shared = &self.house.shared;
+        let shared = self.house.shared.check_process()?;
         if shared.is_short.load(Ordering::Relaxed) {
             return Err(EmbeddedError::Refused(BeginError::Overloaded(Full::Disk)));
         }
@@ -202,7 +206,7 @@ impl Embedded {
         commits: impl IntoIterator<Item = (WritePointer, C)>,
         scratch: &mut Scratch,
     ) -> Result<Vec<Result<CommitNumber, CommitError>>, Failure> {
-        let shared = &self.house.shared;
+        let shared = self.house.shared.check_process()?;
         let now = shared.now();
         let mut latest = None;
         let mut undecided = Vec::new();
@@ -252,7 +256,7 @@ impl Embedded {
     /// # Errors
     /// As a commit would; the transaction stays as it is. After a conflict the winner is visible.
     pub fn can_commit(&self, tx: WritePointer, changes: &ChangeSet) -> Result<(), EmbeddedError<CommitError>> {
-        let shared = &self.house.shared;
+        let shared = self.house.shared.check_process()?;
         shared.note_large(tx, changes);
         let error = match shared.can_commit(tx, changes) {
             Advice::Passes { .. } => return Ok(()),
@@ -281,7 +285,7 @@ impl Embedded {
     /// # Errors
     /// If the transaction is not open, or has fewer than `number - 1` or too many, or the log failed or is full.
     pub fn checkpoint(&self, tx: WritePointer, number: u32) -> Result<WritePointer, EmbeddedError<CommitError>> {
-        let shared = &self.house.shared;
+        let shared = self.house.shared.check_process()?;
         if shared.is_short.load(Ordering::Relaxed) {
             return Err(EmbeddedError::Refused(CommitError::Overloaded(Full::Disk)));
         }
@@ -324,7 +328,7 @@ impl Embedded {
     /// # Errors
     /// If the log failed or is full.
     pub fn abort(&self, tx: WritePointer) -> Result<Status, EmbeddedError<Full>> {
-        let shared = &self.house.shared;
+        let shared = self.house.shared.check_process()?;
         match shared.core.abort(tx) {
             End::Unknown => {
                 let pushed = shared.leader()?.half.abort_invalid(tx);
@@ -343,7 +347,7 @@ impl Embedded {
     /// # Errors
     /// If the log failed or is full.
     pub fn invalidate(&self, tx: WritePointer) -> Result<bool, EmbeddedError<Full>> {
-        let shared = &self.house.shared;
+        let shared = self.house.shared.check_process()?;
         match shared.core.invalidate(tx, InvalidCause::Asked) {
             End::Unknown => Ok(false),
             end => {
@@ -358,7 +362,7 @@ impl Embedded {
     /// # Errors
     /// If the log failed or is full.
     pub fn settle(&self, tx: WritePointer) -> Result<Status, EmbeddedError<Full>> {
-        let shared = &self.house.shared;
+        let shared = self.house.shared.check_process()?;
         if shared.core.look(tx) == Some(Status::Refused) {
             // Refused for good, and its client may still roll it back. The refusal may be younger than the group in
             // flight, so everything decided so far is waited for.
@@ -377,7 +381,7 @@ impl Embedded {
     /// Ends a transaction that its owner has let go of, without waiting for the disk: as aborted if nothing of it was
     /// written anywhere, else as invalid. If there is no room for that now, its deadline ends it.
     pub fn abandon(&self, tx: WritePointer, may_have_written: bool) {
-        let core = &self.house.shared.core;
+        let Ok(Shared { core, .. }) = self.house.shared.check_process() else { return };
         // Nobody hears how it ended; the keeper carries the end to the disk.
         let _ = match may_have_written {
             true => core.invalidate(tx, InvalidCause::Asked),
@@ -400,7 +404,7 @@ impl Embedded {
     /// # Errors
     /// See [`BeginError`].
     pub fn timestamps(&self, count: u32) -> Result<WritePointer, EmbeddedError<BeginError>> {
-        let shared = &self.house.shared;
+        let shared = self.house.shared.check_process()?;
         if shared.is_short.load(Ordering::Relaxed) {
             return Err(EmbeddedError::Refused(BeginError::Overloaded(Full::Disk)));
         }
@@ -421,6 +425,13 @@ pub enum EmbeddedError<E: std::error::Error + 'static> {
 }
 
 impl Shared {
+    /// Refuses a forked process: its copy would hand out the parent's pointers, and write over the parent's log.
+    #[inline]
+    fn check_process(&self) -> Result<&Shared, Failure> {
+        // A guard reports a fork once, so a copy is asked.
+        if self.fork.clone().detected_fork() { Err(Failure::Forked) } else { Ok(self) }
+    }
+
     fn now(&self) -> SequencerTime {
         let (at, time) = self.started;
         time.plus_ms(at.elapsed().as_millis() as u64)
@@ -436,6 +447,7 @@ impl Shared {
 
     /// Takes the lead, waiting for whoever has it.
     fn leader(&self) -> Result<Leader<'_>, Failure> {
+        self.check_process()?;
         let leader = Leader::new(self, self.lead.lock());
         leader.check()?;
         Ok(leader)
@@ -572,6 +584,10 @@ impl Shared {
 
 impl Drop for House {
     fn drop(&mut self) {
+        if self.shared.check_process().is_err() {
+            // The threads and the log are the parent's.
+            return std::mem::forget((self.keeper.take(), self.shared.clone()));
+        }
         *self.shared.stopping.lock().unwrap_or_else(PoisonError::into_inner) = true;
         self.shared.rest.notify_all();
         if let Some(keeper) = self.keeper.take() {

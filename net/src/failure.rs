@@ -65,6 +65,19 @@ pub enum StartError {
     /// Limits that contradict each other.
     #[error(transparent)]
     Limits(#[from] LimitsError),
+    /// The process may not have as much memory as the limits take.
+    #[error(
+        "not enough memory for a conflict index of {index_mib} MiB and {tables_mib} MiB of transaction tables: lower \
+         conflict-index-mb or open-max, or allow the process more memory"
+    )]
+    Memory {
+        /// Size of the conflict index.
+        index_mib: usize,
+        /// Size of the other fixed tables.
+        tables_mib: usize,
+        /// Which limit is in the way.
+        source: io::Error,
+    },
     /// The first record was not taken: most likely there is no room on the disk.
     #[error("the log has no room for its first record: make {needed_bytes} bytes of room on its disk and start again")]
     FirstGroup {
@@ -163,6 +176,12 @@ pub enum Failure {
     /// The system's event loop failed.
     #[error("wait for events: {0}")]
     Poll(String),
+    /// An embedded sequencer was called in a forked process. The parent's is not affected.
+    #[error("an embedded sequencer belongs to the process that opened it: open it after the fork, or run a server")]
+    Forked,
+    /// An embedded sequencer was called with an argument that no request can have. Only this call failed.
+    #[error("invalid argument: {0}")]
+    InvalidArgument(seriatim_wire::DecodeError),
 }
 
 impl From<CommitError> for Failure {

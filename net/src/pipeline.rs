@@ -46,6 +46,7 @@ use crate::notice::Notice;
 use crate::plant::Plant;
 use crate::publication::Publication;
 use crate::recovery::{Options, RecoveryReport, recover};
+use crate::rejections::Rejection;
 use crate::sessions::Sessions;
 use admission::Admission;
 use agreement::Agreement;
@@ -564,6 +565,9 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             (Phase::New, Err(error)) => {
                 self.not_hello(connection, frame, &format!("a connection starts with a hello: {error}"))
             }
+            (_, Err(DecodeError::CountTooLarge { value, .. })) if frame.op == Op::Begin as u8 => {
+                self.desk.refuse_block(connection, frame.id, value)
+            }
             (_, Err(error)) => self.refuse(connection, frame.id, &error),
             (Phase::New, Ok(Request::Hello(hello))) => self.hello(connection, frame.id, &hello),
             (Phase::New, _) => self.not_hello(connection, frame, "a connection starts with a hello"),
@@ -608,6 +612,15 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         let closes = reply.closes || connection.phase == Phase::New;
         ErrorReply { closes, ..reply }.encode(&mut connection.output, id);
         if closes {
+            let rejection = match reply.code {
+                ErrorCode::Unauthorized => Some(Rejection::Unauthorized),
+                // Clients are sent elsewhere as a matter of course.
+                code if code.is_retryable() => None,
+                _ => Some(Rejection::Protocol),
+            };
+            if let Some(rejection) = rejection {
+                self.admission.rejections.note(rejection, self.now.monotonic, reply.message);
+            }
             self.end(connection);
         }
     }
@@ -660,7 +673,8 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
                 connection.input.release();
             }
             if self.room.is_overdue(connection) {
-                tracing::info!("closed a connection that kept others waiting for room");
+                let why = "it sends a large frame too slowly while others wait for buffer space";
+                self.admission.rejections.note(Rejection::Slow, self.now.monotonic, why);
                 connection.is_broken = true;
                 self.touched.insert(connection.id);
             }
@@ -668,7 +682,8 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
                 connection.full_since = None;
             } else if self.now.monotonic - *connection.full_since.get_or_insert(self.now.monotonic) > SLOW_READER_AFTER
             {
-                tracing::warn!("closed a connection that does not read: {} bytes wait for it", connection.unsent());
+                let why = format!("it does not read: {} bytes wait for it", connection.unsent());
+                self.admission.rejections.note(Rejection::Slow, self.now.monotonic, why);
                 connection.is_broken = true;
                 self.touched.insert(connection.id);
             }

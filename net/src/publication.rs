@@ -387,7 +387,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
                 // It keeps its place until its end is published.
                 let label = core.view(open.tx).and_then(|open| core.label(open.label));
                 let (tx, label) = (open.tx.0, label.as_deref().unwrap_or("-"));
-                tracing::warn!(tx, label, others, "a transaction was not ended within its time, and is invalid");
+                tracing::warn!(tx, tx_str = %tx, label, others, "a transaction was not ended within its time, and is invalid");
             }
             if P::expiry_during_commit() && matches!(end, End::Ending { .. }) {
                 let _ = publisher.push(Event::Invalidated { tx: open.tx, cause: InvalidCause::Expired });

@@ -20,6 +20,7 @@ use crate::batches::BatchPlant;
 use crate::clock::{Clock, Now, START_AHEAD_MS_MAX, STEP_MS_MAX, Times};
 use crate::counts::Count;
 use crate::failure::{Failure, StartError};
+use crate::memory_check;
 use crate::plant::Plant;
 use crate::publication::{WINDOW_MS, window_ms};
 use crate::replay::{apply_group, remember, remember_slices, replay_error};
@@ -129,6 +130,7 @@ pub(crate) fn recover<S: Storage, P: Plant>(
     clock: &impl Clock,
 ) -> Result<Ready<S>, StartError> {
     options.limits.check()?;
+    memory_check::check_all(&options.limits)?;
     let boot = storage.random().max(1);
     let mut log_options = options.log.clone();
     log_options.created_ms = clock.wall_ms();
@@ -157,6 +159,7 @@ pub(crate) fn recover<S: Storage, P: Plant>(
     drop(recovered);
     #[cfg(feature = "cluster")]
     if crate::cluster::is_member(&replayed, options)? {
+        memory_check::check_tables(&options.limits)?;
         return crate::cluster::take_part(log, replayed, store, options, clock);
     }
     let Replayed { mut published, history, report, .. } = replayed;
@@ -180,6 +183,7 @@ pub(crate) fn recover<S: Storage, P: Plant>(
     };
 
     let next = if P::window_reused() { WritePointer::at_ms(now.wall_ms) } else { mark.first };
+    memory_check::check_tables(&options.limits)?;
     let run = mark.serve(&mut published, next, options.limits.clone(), history);
     Ok(Ready { run, published, log: Quorum::Solo(Solo::new(log)), times: Some(times), store, report })
 }
@@ -281,6 +285,8 @@ pub(crate) fn replay<P: Plant>(
     let is_member = memory.member()?.is_some();
     #[cfg(not(feature = "cluster"))]
     let is_member = false;
+    // The state and the mapped log have taken their share now.
+    memory_check::check_all(&options.limits)?;
     let history = match is_member {
         // What was agreed after the image is still to come.
         true => History::new(&options.limits, if P::image_without_floor() { CommitNumber(0) } else { published.csn() }),

@@ -22,6 +22,7 @@ use crate::peers::{MemberId, PeerOptions, PeerSockets, Peers};
 use crate::pipeline::{CoreNow, Pipeline, ServerLimits};
 use crate::plant::{Honest, Named, Plant, Planted};
 use crate::recovery::{Options, RecoveryReport};
+use crate::rejections::RejectionCounts;
 use crate::sockets::{Door, Sockets, Stop};
 #[cfg(feature = "tls")]
 use crate::tls::Identity;
@@ -155,6 +156,7 @@ pub(crate) struct Inside {
     pub secret: [u8; 32],
     /// Others have to bring a token.
     pub asks_for_tokens: bool,
+    pub rejections: RejectionCounts,
 }
 
 /// A server that has recovered and listens, and serves once it is run.
@@ -261,7 +263,7 @@ impl Server {
             None => None,
         };
         let asks_for_tokens = options.gate.is_some();
-        let inside = Inside { door, secret: random(), asks_for_tokens };
+        let inside = Inside { door, secret: random(), asks_for_tokens, rejections: pipeline.rejections() };
         pipeline.trust(inside.secret);
         options.gate.into_iter().for_each(|gate| pipeline.ask_for_tokens(gate));
         let (write_path, durable) = (pipeline.write_path(), pipeline.is_durable());

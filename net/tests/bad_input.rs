@@ -451,3 +451,29 @@ fn labels_and_names_of_stores_that_are_no_text_are_malformed() {
         assert_eq!(refused.code, ErrorCode::Malformed);
     });
 }
+
+#[test]
+fn count_beyond_32_bits_is_refused_on_a_live_connection() {
+    beside_a_bystander(Running::connect, |raw| {
+        for asked in [1 << 32, u64::MAX] {
+            let with_count = |op, zeroes_before| {
+                move |out: &mut Vec<u8>, id| {
+                    let mut frame = FrameWriter::request(out, op, id);
+                    frame.body().extend(vec![0; zeroes_before]);
+                    seriatim_core::event::put_varint(frame.body(), asked);
+                    frame.finish();
+                }
+            };
+            let refusal = raw.ask(with_count(Op::Begin, 1), |reply| match reply {
+                Reply::Begin(Err(error)) => error,
+                other => panic!("{other:?}"),
+            });
+            assert_eq!(refusal.unwrap(), BeginError::BlockSize { asked, max: small().limits.block_max.into() });
+            for (op, zeroes_before) in [(Op::Checkpoint, 8), (Op::LeaseBatches, 0), (Op::ListBatches, 8)] {
+                let refused = raw.ask(with_count(op, zeroes_before), |reply| panic!("{reply:?}")).unwrap_err();
+                assert_eq!((refused.code, refused.closes, refused.asked), (ErrorCode::LimitExceeded, false, asked));
+            }
+        }
+        raw.begin_as(&BeginOptions::default(), 1).expect("the connection lives");
+    });
+}

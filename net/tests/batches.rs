@@ -7,7 +7,7 @@ use crate::common::house::{House, Machine};
 use seriatim_core::{
     BATCH_PARTS_MAX, BeginOptions, ChangeId, ChangeSet, CommitError, InvalidCause, Status, WritePointer,
 };
-use seriatim_net::{ConnectionId, Options};
+use seriatim_net::{ConnectionId, Embedded, EmbeddedError, Failure, Options};
 use seriatim_wire::{
     BatchAct, BatchLine, BatchReply, BatchRequest, CleanHolder, Op, RecordRequest, Recorded, Reply, Writes, put_write,
     request,
@@ -464,4 +464,39 @@ fn a_batch_over_the_limits_is_refused_before_anything_is_written() {
     }
     assert!(list(&mut house, client).is_empty());
     assert_eq!(house.status_by(client, Op::Status, tx), Status::Open);
+}
+
+#[test]
+fn record_repeated_with_other_writes_is_refused() {
+    let machine = Machine::new();
+    let mut house = machine.start();
+    let mut client = house.connect(7);
+    let (tx, _) = house.begin(client);
+    let with = |keys, store, writes: &'static str| to_record(tx, keys, vec![(store, writes.as_bytes())]);
+    // The first repetition arrives before the record is durable; the second round follows a restart.
+    let first = BatchRequest::Record(Box::new(with(&["a", "b"], "bern", "x")));
+    house.send(client, |out, id| request::batch(out, id, &first));
+    for _ in 0..2 {
+        for other in [with(&["a", "b"], "bern", "y"), with(&["a", "b"], "rome", "x"), with(&["a"], "bern", "x")] {
+            let refused = CommitError::NotInProgress { tx, ended: Status::Recorded };
+            assert_eq!(record_as(&mut house, client, other), Err(refused));
+        }
+        assert_eq!(record_as(&mut house, client, with(&["b", "a"], "bern", "x")).unwrap().version, tx);
+        drop(house);
+        house = machine.start();
+        client = house.connect(7);
+    }
+    house.pass(5 * SECOND);
+    assert_eq!(lease(&mut house, client, &BOTH)[0].parts[0].writes.as_deref(), Some(&b"x"[..]));
+}
+
+#[test]
+fn embedded_refuses_bad_store_names_and_other_writes() {
+    let embedded = Embedded::in_memory(&crate::common::small()).unwrap();
+    let tx = embedded.begin(&BeginOptions::default()).unwrap().first;
+    let record = |store| embedded.batch(BatchRequest::Record(Box::new(to_record(tx, &["a"], vec![(store, b"x")]))));
+    assert!(matches!(record(""), Err(EmbeddedError::Failed(Failure::InvalidArgument(_)))));
+    assert!(matches!(record("bern"), Ok(BatchReply::Recorded(Ok(_)))));
+    let refused = CommitError::NotInProgress { tx, ended: Status::Recorded };
+    assert_eq!(record("rome").unwrap(), BatchReply::Recorded(Err(refused)));
 }

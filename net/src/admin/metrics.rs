@@ -15,10 +15,11 @@ use seriatim_wire::{AlarmInfo, Alarms};
 
 use crate::clock::{Clock, SystemClock};
 use crate::counts::{Counts, Histogram, REFUSALS};
+use crate::rejections::{REASONS, RejectionCounts};
 use crate::server::Server;
 
 /// All that a server tells, under its prefix.
-pub(super) fn registry(server: &Server, revision: &str) -> Registry {
+pub(super) fn registry(server: &Server, revision: &str, dropped_log_lines: fn() -> u64) -> Registry {
     let mut registry = Registry::with_prefix("seriatim");
     let about = [
         ("version", env!("CARGO_PKG_VERSION").to_owned()),
@@ -28,12 +29,15 @@ pub(super) fn registry(server: &Server, revision: &str) -> Registry {
     ];
     registry.register("server", "The server that tells this", Info::new(about.to_vec()));
     let started_s = SystemClock::default().wall_ms() / 1000;
-    registry.register_collector(Box::new(Told { counts: server.counts(), started_s }));
+    let (counts, rejections) = (server.counts(), server.inside().rejections);
+    registry.register_collector(Box::new(Told { counts, rejections, dropped_log_lines, started_s }));
     registry
 }
 
 struct Told {
     counts: Arc<Counts>,
+    rejections: RejectionCounts,
+    dropped_log_lines: fn() -> u64,
     started_s: u64,
 }
 
@@ -53,6 +57,7 @@ impl Collector for Told {
             ("aborted_transactions", "Transactions that their clients aborted since the start", counts.aborted.get()),
             ("committed_transactions", "Transactions committed in this store, durably", counts.commits.get()),
             ("log_images", "Images of the published state saved since the start", counts.images.get()),
+            ("dropped_log_lines", "Log lines that stderr did not take, since the start", (self.dropped_log_lines)()),
         ] {
             let counter = ConstCounter::new(value);
             counter.encode(out.encode_descriptor(name, help, None, MetricType::Counter)?)?;
@@ -60,6 +65,12 @@ impl Collector for Told {
         let written = ConstCounter::new(counts.log_written_bytes.get());
         let help = "Bytes written to the log since the start, padding included";
         written.encode(out.encode_descriptor("log_written", help, Some(&Unit::Bytes), MetricType::Counter)?)?;
+
+        let help = "Client connections refused or closed by the server since the start, by reason";
+        let mut rejected = out.encode_descriptor("rejected_connections", help, None, MetricType::Counter)?;
+        for (reason, count) in REASONS.iter().zip(&*self.rejections) {
+            ConstCounter::new(count.get()).encode(rejected.encode_family(&[("reason", *reason)])?)?;
+        }
 
         let help = "Commits refused since the start, by reason";
         let mut refused = out.encode_descriptor("refused_commits", help, None, MetricType::Counter)?;

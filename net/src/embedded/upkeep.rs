@@ -134,6 +134,7 @@ impl Embedded {
     /// If the log failed or is full.
     pub fn batch(&self, request: BatchRequest<'_>) -> Result<BatchReply, EmbeddedError<Full>> {
         let shared = &self.house.shared;
+        request.check().map_err(Failure::InvalidArgument)?;
         // What was recorded may be applied, and so end, while there is no room for more.
         let mut leader = match request {
             BatchRequest::Manage { .. } => self.lead_to_change()?,

@@ -19,6 +19,7 @@ use crate::clock::Clock;
 use crate::connection::{Connection, Phase};
 use crate::network::{ConnectionId, Network};
 use crate::plant::Plant;
+use crate::rejections::{Rejection, RejectionCounts, Rejections};
 use crate::tokens::{Gate, Pass};
 
 /// Connections without a hello that are read from in one turn. Under TLS each may take a handshake, which costs as much as a
@@ -37,6 +38,7 @@ pub(super) struct Admission {
     strangers: BTreeSet<(Duration, ConnectionId)>,
     /// Those of them who have something to say, and some who have gone, in the order in which they will be heard.
     callers: VecDeque<ConnectionId>,
+    pub rejections: Rejections,
 }
 
 impl Admission {
@@ -86,6 +88,10 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         self.admission.own_secret = Some(secret);
     }
 
+    pub(crate) fn rejections(&self) -> RejectionCounts {
+        self.admission.rejections.counts.clone()
+    }
+
     /// What a hello's credentials are worth.
     fn pass(&self, credentials: &[u8]) -> Option<Pass> {
         let Admission { gate, own_secret, .. } = &self.admission;
@@ -109,6 +115,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         let limit = self.limits.connections_max as u64;
         let message = format!("{limit} connections are open, which is the limit");
         let reply = ErrorReply::new(ErrorCode::TooManyConnections, &message).with_numbers(limit, limit);
+        self.admission.rejections.note(Rejection::Limit, self.now.monotonic, &message);
         reply.encode(&mut connection.output, 0);
         connection.send(&mut self.network);
         self.let_go(connection);
@@ -198,6 +205,11 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         {
             self.admission.strangers.pop_first();
             if let Some(connection) = self.connections.get_mut(&id) {
+                self.admission.rejections.note(
+                    Rejection::HelloTimeout,
+                    now,
+                    format_args!("no hello within {within:?}"),
+                );
                 connection.is_broken = true;
                 self.touched.insert(id);
             }
@@ -217,6 +229,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         }
         for id in revoked {
             let mut connection = self.connections.remove(&id).expect("it was just there");
+            self.admission.rejections.note(Rejection::Unauthorized, now, "its token was revoked");
             self.end(&mut connection);
             self.connections.insert(id, connection);
             self.touched.insert(id);

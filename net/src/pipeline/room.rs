@@ -22,6 +22,7 @@ use crate::clock::Clock;
 use crate::connection::{Connection, Phase, TURN_BYTES};
 use crate::network::{ConnectionId, Network};
 use crate::plant::Plant;
+use crate::rejections::Rejection;
 
 /// A frame beyond this needs room, and so much is read in one turn from everybody who has sent something: 64 KiB.
 const SMALL_BYTES: usize = 64 << 10;
@@ -164,7 +165,8 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             if !is_deaf(most) && self.room.unsent <= 2 * max {
                 return;
             }
-            tracing::info!("closed a connection that reads too little: {} bytes waited for it", most.unsent());
+            let why = format!("it reads too little: {} bytes waited for it", most.unsent());
+            self.admission.rejections.note(Rejection::Slow, now, why);
             self.end_now(most.id);
         }
     }

@@ -1,0 +1,135 @@
+//! Clients and embedded sequencers across a real `fork()`.
+//!
+//! One test in a binary of its own: a child would keep the sockets and directory locks of concurrent tests open.
+
+mod common;
+
+use std::collections::BTreeSet;
+use std::io::{Read, Write};
+use std::panic::{AssertUnwindSafe, catch_unwind};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
+
+use common::Served;
+use seriatim_client::{Answer, Cause, Client, ClientOptions, Error, StartOptions, TransactionContext};
+use seriatim_core::{BeginOptions, ChangeSet, Status};
+use seriatim_net::{Embedded, EmbeddedError, Failure, Options};
+
+/// Runs `work` in a child. The returned closure waits for the child, and yields the numbers that it returned.
+fn fork(work: &mut dyn FnMut() -> Vec<u64>) -> impl FnOnce() -> Vec<u64> + use<> {
+    let (mut reader, mut writer) = std::io::pipe().unwrap();
+    // SAFETY: the child calls only the allocator, which glibc keeps usable, and the code under test.
+    let child = unsafe { libc::fork() };
+    if child == 0 {
+        // SAFETY: no preconditions. A child that hangs fails the test.
+        unsafe { libc::alarm(60) };
+        let result = catch_unwind(AssertUnwindSafe(work)).map_err(|panic| panic.downcast_ref::<String>().cloned());
+        let _ = writer.write_all(serde_json::json!(result).to_string().as_bytes());
+        // SAFETY: no preconditions.
+        unsafe { libc::_exit(0) };
+    }
+    move || {
+        let mut result = String::new();
+        reader.read_to_string(&mut result).unwrap();
+        // SAFETY: a null status is allowed.
+        assert_eq!(unsafe { libc::waitpid(child, std::ptr::null_mut(), 0) }, child);
+        serde_json::from_str::<Result<Vec<u64>, Option<String>>>(&result).expect("the child has finished").unwrap()
+    }
+}
+
+/// Wins and loses conflicts; returns every number that has to be unique across processes.
+fn win_and_lose(client: &Client) -> Vec<u64> {
+    let changes = ChangeSet::of_writes([&std::process::id().to_le_bytes()[..]]);
+    let mut numbers = vec![ClientOptions::default().session, client.timestamp().unwrap().0];
+    for _ in 0..20 {
+        let [winner, loser] = [(); 2].map(|()| client.begin(BeginOptions::default()).unwrap());
+        let csn = winner.commit(&changes).unwrap();
+        assert!(loser.commit(&changes).unwrap_err().to_string().contains("conflicts"));
+        assert_eq!(client.status(winner.id()).unwrap(), Status::Committed(csn));
+        let lost = loser.id();
+        drop(loser);
+        assert!(client.flush(Duration::MAX));
+        assert_eq!(client.status(lost).unwrap(), Status::Aborted);
+        numbers.extend([winner.id().0, lost.0]);
+    }
+    numbers
+}
+
+fn each_process_gets_its_own_answers(client: &Client) {
+    let mut numbers = win_and_lose(client);
+    let (busy, stop) = (client.clone(), Arc::new(AtomicBool::new(false)));
+    let (stopped, (running, has_started)) = (stop.clone(), std::sync::mpsc::channel());
+    let pinger = std::thread::spawn(move || {
+        running.send(()).unwrap();
+        while !stopped.load(Ordering::Relaxed) {
+            busy.ping().unwrap();
+        }
+    });
+    has_started.recv().unwrap();
+    let with_grandchild = &mut || [win_and_lose(client), fork(&mut || win_and_lose(client))()].concat();
+    let children = [(); 4].map(|()| fork(with_grandchild));
+    numbers.extend(win_and_lose(client));
+    numbers.extend(children.into_iter().flat_map(|wait| wait()));
+    stop.store(true, Ordering::Relaxed);
+    pinger.join().unwrap();
+    assert_eq!(numbers.iter().collect::<BTreeSet<_>>().len(), 10 * 42);
+}
+
+fn child_that_drops_transactions_ends_none(client: &Client) {
+    let mut context = TransactionContext::new(Arc::new(client.clone()), []);
+    context.start(StartOptions::default()).unwrap();
+    let mut open = Some((client.begin(BeginOptions::default()).unwrap(), context));
+    fork(&mut || {
+        open = None;
+        assert!(client.flush(Duration::MAX));
+        Vec::new()
+    })();
+    let (tx, mut context) = open.unwrap();
+    tx.commit(&ChangeSet::default()).unwrap();
+    context.finish().unwrap();
+}
+
+fn bulk_connection_reconnects_unless_it_has_requests(client: &Client) {
+    let [mut idle, mut waiting] = [(); 2].map(|()| client.bulk_connection().unwrap());
+    waiting.session().ping(b"parent");
+    waiting.send().unwrap();
+    fork(&mut || {
+        assert!(matches!(waiting.next_answer(), Err(Error::Lost(Cause::Forked))));
+        idle.session().ping(b"child");
+        assert!(matches!(idle.next_answer(), Ok((_, Answer::Pong(b"child")))));
+        idle.session().ping(b"never read");
+        idle.send().unwrap();
+        Vec::new()
+    })();
+    idle.session().ping(b"parent");
+    for bulk in [&mut idle, &mut waiting] {
+        assert!(matches!(bulk.next_answer(), Ok((_, Answer::Pong(b"parent")))));
+    }
+}
+
+fn embedded_sequencer_refuses_the_child() {
+    let directory = tempfile::tempdir().unwrap();
+    let open = || Embedded::open(directory.path().join("log"), &Options::default()).unwrap();
+    let mut embedded = Some(open());
+    let tx = embedded.as_ref().unwrap().begin(&BeginOptions::default()).unwrap().first;
+    fork(&mut || {
+        let embedded = embedded.take().unwrap();
+        assert!(matches!(embedded.timestamps(1), Err(EmbeddedError::Failed(Failure::Forked))));
+        assert!(matches!(embedded.begin(&BeginOptions::default()), Err(EmbeddedError::Failed(Failure::Forked))));
+        assert!(matches!(embedded.commit(tx, &ChangeSet::default()), Err(EmbeddedError::Failed(Failure::Forked))));
+        Vec::new()
+    })();
+    let csn = embedded.unwrap().commit(tx, &ChangeSet::default()).unwrap();
+    assert_eq!(open().status(tx), Status::Committed(csn));
+}
+
+#[test]
+fn forked_process_shares_nothing_with_its_parent() {
+    let served = Served::start(&[]);
+    let client = served.connect();
+    each_process_gets_its_own_answers(&client);
+    child_that_drops_transactions_ends_none(&client);
+    bulk_connection_reconnects_unless_it_has_requests(&client);
+    embedded_sequencer_refuses_the_child();
+}

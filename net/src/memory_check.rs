@@ -1,0 +1,84 @@
+//! Checks at the start that the fixed tables fit into the memory that the process may have.
+//!
+//! A limit on address space (`ulimit -v`, strict overcommit) makes a mapping fail, so it is found by trying one. A cgroup lets the
+//! mapping succeed and kills the process without a message when it touches the pages, so its limit is read.
+
+use std::io;
+use std::path::Path;
+
+use memmap2::MmapOptions;
+use seriatim_core::Limits;
+
+use crate::failure::StartError;
+
+/// Memory that a sequencer needs beside its tables in order to start: stacks, buffers of the log, code.
+const OTHER_BYTES: usize = 24 << 20;
+
+/// Before anything is allocated.
+pub(crate) fn check_all(limits: &Limits) -> Result<(), StartError> {
+    try_mapping(limits, &[limits.index_bytes(), limits.table_bytes() + OTHER_BYTES])?;
+    // Only an index in large pages is touched at the start.
+    match limits.large_pages.then(|| resident_limit(Path::new("/"))).flatten() {
+        Some(limit) if limit < (limits.index_bytes() + OTHER_BYTES) as u64 => {
+            Err(too_little(limits, io::Error::other(format!("the machine or cgroup has {} MiB", limit >> 20))))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// When the index is allocated and the other tables are not. Threads of the log have taken their share by then.
+pub(crate) fn check_tables(limits: &Limits) -> Result<(), StartError> {
+    try_mapping(limits, &[limits.table_bytes() + OTHER_BYTES])
+}
+
+fn try_mapping(limits: &Limits, sizes: &[usize]) -> Result<(), StartError> {
+    let mapped: io::Result<Vec<_>> = sizes.iter().map(|bytes| MmapOptions::new().len(*bytes).map_anon()).collect();
+    mapped.map(drop).map_err(|source| too_little(limits, source))
+}
+
+fn too_little(limits: &Limits, source: io::Error) -> StartError {
+    StartError::Memory { index_mib: limits.index_bytes() >> 20, tables_mib: limits.table_bytes() >> 20, source }
+}
+
+/// The memory of the machine or of the tightest cgroup above this process, plus the machine's swap, in bytes.
+fn resident_limit(root: &Path) -> Option<u64> {
+    let read = |path: &Path| std::fs::read_to_string(root.join(path)).unwrap_or_default();
+    let machine = read("proc/meminfo".as_ref());
+    let total = |name: &str| {
+        let kib = machine.lines().find_map(|line| line.strip_prefix(name))?.trim_end_matches("kB");
+        Some(kib.trim().parse::<u64>().ok()? << 10)
+    };
+    let mut limit = total("MemTotal:")?;
+    for line in read("proc/self/cgroup".as_ref()).lines() {
+        let (mount, file, group) = match line.split_once(':')?.1.split_once(':')? {
+            ("", group) => ("sys/fs/cgroup", "memory.max", group),
+            ("memory", group) => ("sys/fs/cgroup/memory", "memory.limit_in_bytes", group),
+            _ => continue,
+        };
+        for group in Path::new(group.trim_start_matches('/')).ancestors() {
+            limit = limit.min(read(&Path::new(mount).join(group).join(file)).trim().parse().unwrap_or(u64::MAX));
+        }
+    }
+    Some(limit + total("SwapTotal:").unwrap_or(0))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limit_is_that_of_the_tightest_cgroup_plus_swap() {
+        let root = tempfile::tempdir().unwrap();
+        let limit_with = |path: &str, text: &str| {
+            let path = root.path().join(path);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+            resident_limit(root.path())
+        };
+        assert_eq!(limit_with("proc/self/cgroup", "4:memory:/docker/a\n1:cpu:/\n0::/pod/server\n"), None);
+        assert_eq!(limit_with("proc/meminfo", "MemTotal:  1000 kB\nSwapTotal:  1 kB\n"), Some(1001 << 10));
+        assert_eq!(limit_with("sys/fs/cgroup/pod/server/memory.max", "max\n"), Some(1001 << 10));
+        assert_eq!(limit_with("sys/fs/cgroup/pod/memory.max", "8192\n"), Some(9 << 10));
+        assert_eq!(limit_with("sys/fs/cgroup/memory/memory.limit_in_bytes", "4096\n"), Some(5 << 10));
+    }
+}
