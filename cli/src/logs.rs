@@ -1,7 +1,13 @@
 //! Where what happens is written: to stderr, as text on a terminal and as JSON for whoever collects it.
 
-use std::io::{self, IsTerminal};
+mod queue;
+
+use std::fs::File;
+use std::io::{self, IsTerminal, Write};
+use std::os::fd::AsFd;
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Duration;
 
 use clap::ValueEnum;
 use tracing_subscriber::filter::{LevelFilter, Targets};
@@ -9,10 +15,49 @@ use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::util::SubscriberInitExt;
 use tracing_subscriber::{Layer, fmt};
 
+use queue::LogQueue;
+
 /// What is written, from which level on: `warn`, or `info,seriatim_net=debug`.
 const FILTER_VARIABLE: &str = "SERIATIM_LOG";
 
 static AS_JSON: AtomicBool = AtomicBool::new(false);
+static QUEUE: OnceLock<&LogQueue> = OnceLock::new();
+
+/// How long a process that exits waits for stderr to take its last lines.
+const DRAIN_WITHIN: Duration = Duration::from_secs(1);
+
+/// From here on a thread of its own writes to stderr, and logging never blocks. Call [`drain`] before the process exits.
+pub fn write_in_background() -> io::Result<()> {
+    // A descriptor of its own, so that a blocked write does not hold the lock of `io::stderr`.
+    let out = File::from(io::stderr().as_fd().try_clone_to_owned()?);
+    let queue: &LogQueue = Box::leak(Box::default());
+    let report = |dropped| tracing::warn!(dropped, "log lines were dropped because stderr did not take them");
+    std::thread::Builder::new().name("stderr".to_owned()).spawn(move || queue.write_to(out, report))?;
+    QUEUE.get_or_init(|| queue);
+    Ok(())
+}
+
+/// Writes a line to stderr, in order with the log. A stderr that fails has no way to report that.
+pub fn write_line(line: &str) {
+    let _ = stderr().write_all(format!("{line}\n").as_bytes());
+}
+
+fn stderr() -> Box<dyn Write> {
+    match QUEUE.get() {
+        Some(queue) => Box::new(*queue),
+        None => Box::new(io::stderr()),
+    }
+}
+
+/// Waits briefly until queued lines are written.
+pub fn drain() {
+    QUEUE.get().inspect(|queue| queue.drain(DRAIN_WITHIN));
+}
+
+/// Lines that stderr did not take.
+pub fn dropped_lines() -> u64 {
+    QUEUE.get().map_or(0, |queue| queue.dropped())
+}
 
 /// True if whoever reads stderr expects one JSON object on each line.
 pub fn as_json() -> bool {
@@ -43,7 +88,8 @@ pub fn start(level: &str, format: LogFormat) {
     let is_terminal = io::stderr().is_terminal();
     let as_json = format == LogFormat::Json || (format == LogFormat::Auto && !is_terminal);
     AS_JSON.store(as_json, Ordering::Relaxed);
-    let lines = fmt::layer().with_writer(io::stderr);
+    // Its own report of a failed write would go to the same stderr, and panic there.
+    let lines = fmt::layer().log_internal_errors(false).with_writer(stderr);
     let layer = match as_json {
         true => lines.json().flatten_event(true).with_span_list(false).with_current_span(false).boxed(),
         // By convention no colours for who has NO_COLOR.

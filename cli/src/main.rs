@@ -177,6 +177,13 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
+    // Others wait for these two, so they must not wait for a log collector.
+    if matches!(command, Command::Serve(_) | Command::Replay(_))
+        && let Err(error) = logs::write_in_background()
+    {
+        logs::write_line(&format!("seriatim: start a thread: {error}"));
+        return ExitCode::from(1);
+    }
     match &command {
         // A server says how it is, to whoever collects that; others what went wrong, to whoever has called them.
         Command::Serve(args) => logs::start("info", args.log_format()),
@@ -208,10 +215,12 @@ fn main() -> ExitCode {
         Command::Man(args) => guide::man(&args, Arguments::command()),
         Command::Parse(args) => guide::parse(&args, Arguments::command()),
     };
-    outcome.unwrap_or_else(|error| {
+    let code = outcome.unwrap_or_else(|error| {
         output::print_error(error.as_ref());
         ExitCode::from(1)
-    })
+    });
+    logs::drain();
+    code
 }
 
 /// The arguments; those of a server with what the environment and its file say before them. Usage errors end the process.

@@ -56,7 +56,7 @@ impl OutputArgs {
 
 /// Prints an error and its causes as one line on stderr.
 pub fn print_error(error: &dyn Error) {
-    eprintln!("seriatim: {}", chain(error));
+    crate::logs::write_line(&format!("seriatim: {}", chain(error)));
 }
 
 /// An error and what caused it, in one line.

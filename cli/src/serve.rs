@@ -404,6 +404,7 @@ fn hear_signals(stop: Stop, reload: Reload) -> io::Result<()> {
                     tracing::error!(
                         "the server did not stop within {STOP_WITHIN:?}, and ends; what was acknowledged stands"
                     );
+                    crate::logs::drain();
                     std::process::exit(NOT_STOPPED);
                 }
             }
@@ -415,6 +416,7 @@ fn hear_signals(stop: Stop, reload: Reload) -> io::Result<()> {
 /// Starts the admin port and writes the addresses down.
 fn announce(args: &ServeArgs, server: &Server, admin: Option<Admin>) -> Result<Option<AdminThread>, Box<dyn Error>> {
     let address = admin.as_ref().map(Admin::address);
+    let admin = admin.map(|admin| admin.with_dropped_log_lines(crate::logs::dropped_lines));
     let admin = admin.map(|admin| admin.serve(server, crate::REVISION)).transpose()?;
     if let Some(file) = &args.ports_file {
         write_ports(file, server, address)

@@ -1,5 +1,6 @@
 //! A server that panics ends, and leaves word in its directory: the next one there tells of it.
 
+use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
@@ -13,19 +14,23 @@ const PANICKED: i32 = 101;
 
 /// A server that has lost a thread is half alive, and whoever watches it would not know: it ends. What it says is kept.
 pub fn end_on_panic(directory: Option<PathBuf>) {
-    let tell = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |panic| {
         match logs::as_json() {
             true => {
                 tracing::error!(panic = %panic, "a thread panicked, and the server ends; what was acknowledged stands")
             }
             false => {
-                tell(panic);
+                // The default hook would block on a full pipe.
+                logs::write_line(&panic.to_string());
+                let trace = Backtrace::capture();
+                if trace.status() == BacktraceStatus::Captured {
+                    logs::write_line(&trace.to_string());
+                }
                 tracing::error!("a thread panicked, and the server ends; what was acknowledged stands");
             }
         }
         if let Some(directory) = &directory {
-            let trace = std::backtrace::Backtrace::force_capture();
+            let trace = Backtrace::force_capture();
             let thread = std::thread::current();
             let thread = thread.name().unwrap_or("without a name");
             let said = format!("seriatim {}\nthread {thread}: {panic}\n\n{trace}", crate::VERSION);
@@ -33,6 +38,7 @@ pub fn end_on_panic(directory: Option<PathBuf>) {
                 tracing::error!("write down why: {error}");
             }
         }
+        logs::drain();
         std::process::exit(PANICKED);
     }));
 }

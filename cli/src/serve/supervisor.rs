@@ -1,5 +1,8 @@
 //! What is told to the service manager that started a server, if one did: that it is ready, how it is, that it lives.
 
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::ffi::OsStrExt;
+use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 use std::{io, thread};
@@ -16,7 +19,7 @@ pub fn start(counts: Arc<Counts>) -> io::Result<()> {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return Ok(());
     }
-    if let Err(error) = sd_notify::notify(&[NotifyState::Ready]) {
+    if let Err(error) = notify(&[NotifyState::Ready]) {
         tracing::warn!("NOTIFY_SOCKET leads to nobody, who would be told that the server is ready: {error}");
         return Ok(());
     }
@@ -34,7 +37,7 @@ pub fn start(counts: Arc<Counts>) -> io::Result<()> {
             let role = if counts.leads.get() == 1 { "decides" } else { "follows another member" };
             let status = format!("{role}, {rate:.0} commits/s, {} open", counts.open.get());
             // Nobody there any more: nothing to be done about it here.
-            let _ = sd_notify::notify(&[NotifyState::Watchdog, NotifyState::Status(&status)]);
+            let _ = notify(&[NotifyState::Watchdog, NotifyState::Status(&status)]);
             (turned, commits, looked) = (now_turned, now_commits, Instant::now());
         }
     })?;
@@ -43,13 +46,26 @@ pub fn start(counts: Arc<Counts>) -> io::Result<()> {
 
 /// Tells that the server ends because it was asked to.
 pub fn stopping() {
-    let _ = sd_notify::notify(&[NotifyState::Stopping]);
+    let _ = notify(&[NotifyState::Stopping]);
 }
 
 /// Tells that it reads its files again, and that it has.
 pub fn reloading(read: impl FnOnce()) {
     let started = NotifyState::monotonic_usec_now().map(|now| [NotifyState::Reloading, now]);
-    let _ = started.and_then(|started| sd_notify::notify(&started));
+    let _ = started.and_then(|started| notify(&started));
     read();
-    let _ = sd_notify::notify(&[NotifyState::Ready]);
+    let _ = notify(&[NotifyState::Ready]);
+}
+
+/// Sends one message. `sd_notify::notify` takes an abstract name for a path, and waits for ever if the receiver's queue is full.
+fn notify(states: &[NotifyState<'_>]) -> io::Result<()> {
+    let Some(name) = std::env::var_os("NOTIFY_SOCKET") else { return Ok(()) };
+    let address = match name.as_bytes() {
+        [b'@', name @ ..] => SocketAddr::from_abstract_name(name)?,
+        _ => SocketAddr::from_pathname(&name)?,
+    };
+    let message: String = states.iter().map(|state| format!("{state}\n")).collect();
+    let socket = UnixDatagram::unbound()?;
+    socket.set_write_timeout(Some(Duration::from_secs(1)))?;
+    socket.send_to_addr(message.as_bytes(), &address).map(drop)
 }
