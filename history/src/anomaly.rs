@@ -126,7 +126,7 @@ pub struct Member {
 
 impl fmt::Display for Member {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match (&self.label, self.tx) {
+        match (self.label.as_deref().map(str::escape_debug), self.tx) {
             (Some(label), Some(tx)) => write!(f, "{label} ({tx})"),
             (Some(label), None) => write!(f, "{label} (row {})", self.row),
             (None, Some(tx)) => write!(f, "{tx}"),

@@ -45,6 +45,7 @@ mod cycles;
 mod findings;
 mod graph;
 mod history;
+mod number;
 mod reader;
 mod reads;
 mod real_time;

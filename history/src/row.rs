@@ -1,6 +1,8 @@
 //! A row of a history: one transaction as whoever ran it saw it. `FORMAT.md` gives every field.
 
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Deserializer, Serialize};
+
+use crate::number::{self, Number};
 
 /// One transaction, as one line of JSON.
 ///
@@ -10,10 +12,10 @@ use serde::{Deserialize, Serialize};
 pub struct Row {
     /// Write pointer: the transaction's id, and the version of everything it wrote. Only a transaction that wrote
     /// nothing may be without.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "number::optional")]
     pub tx: Option<u64>,
     /// Who ran it. The rows of one session stand in the order in which they ran, one after the other.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "number::optional")]
     pub session: Option<u64>,
     /// A name for people.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -42,7 +44,7 @@ pub struct Row {
     /// How it ended, as far as was heard.
     pub outcome: Outcome,
     /// Commit number; only where the outcome is `committed`.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "number::optional")]
     pub csn: Option<u64>,
     /// When its end was asked for and answered.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -85,13 +87,20 @@ pub enum Outcome {
 
 /// From the moment a request was sent to that of its answer, `[sent, answered]`, in ns of one clock that all rows share;
 /// `null` for an answer that never came.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(from = "(u64, Option<u64>)", into = "(u64, Option<u64>)")]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(into = "(u64, Option<u64>)")]
 pub struct Interval {
     /// Not before this.
     pub sent: u64,
     /// Not after this, if an answer came.
     pub answered: Option<u64>,
+}
+
+impl<'de> Deserialize<'de> for Interval {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Interval, D::Error> {
+        let (sent, answered) = <(Number, Option<Number>)>::deserialize(deserializer)?;
+        Ok(Interval { sent: sent.0, answered: answered.map(|time| time.0) })
+    }
 }
 
 impl From<(u64, Option<u64>)> for Interval {
@@ -111,10 +120,10 @@ impl From<Interval> for (u64, Option<u64>) {
 #[serde(deny_unknown_fields)]
 pub struct SnapshotPoint {
     /// No version above this may be read.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "number::optional")]
     pub read_pointer: Option<u64>,
     /// It holds exactly the commits up to this number.
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "number::optional")]
     pub csn: Option<u64>,
 }
 
@@ -125,7 +134,7 @@ pub struct Read {
     /// The key.
     pub key: String,
     /// Write pointer of the version that was returned; `null` or missing if nothing was.
-    #[serde(default)]
+    #[serde(default, deserialize_with = "number::optional")]
     pub writer: Option<u64>,
     /// Which of the writer's writes of this key was returned, from 1; missing stands for its last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -139,5 +148,6 @@ pub struct Overwrite {
     /// The key, which the row must have written.
     pub key: String,
     /// Write pointer of the version that was there.
+    #[serde(deserialize_with = "number::required")]
     pub writer: u64,
 }
