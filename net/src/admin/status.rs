@@ -81,6 +81,7 @@ fn cluster(members: &Members, counts: &Counts) -> Value {
     let line = |line: &seriatim_wire::MemberLine| {
         json!({
             "id": line.id,
+            "id_str": line.id.to_string(),
             "client": line.client,
             "peer": line.peer,
             "role": line.role.name(),
@@ -92,6 +93,7 @@ fn cluster(members: &Members, counts: &Counts) -> Value {
     };
     json!({
         "me": members.me,
+        "me_str": members.me.to_string(),
         "leads": counts.leads.get() == 1,
         "token": members.token,
         "voters": counts.voters.get(),
@@ -104,6 +106,7 @@ fn cluster(members: &Members, counts: &Counts) -> Value {
 pub(super) fn transaction(listed: &Listed, wall_ms: u64) -> Value {
     json!({
         "tx": listed.tx.0.to_string(),
+        "tx_str": listed.tx.0.to_string(),
         "label": listed.label.as_deref(),
         "kind": kind(listed),
         "age_ms": wall_ms.saturating_sub(listed.tx.ms_since_epoch()),
@@ -132,8 +135,9 @@ pub(super) fn name(status: Status) -> &'static str {
     }
 }
 
-/// The transaction that a path names: `/transactions/TX/abort`.
+/// The transaction that a path names: `/transactions/TX/invalidate`, or its alias `/transactions/TX/abort`.
 pub(super) fn to_be_aborted(path: &str) -> Option<Option<WritePointer>> {
-    let named = path.strip_prefix("/transactions/")?.strip_suffix("/abort")?;
+    let named = path.strip_prefix("/transactions/")?;
+    let named = named.strip_suffix("/invalidate").or_else(|| named.strip_suffix("/abort"))?;
     Some(named.parse().ok().map(WritePointer))
 }

@@ -225,8 +225,13 @@ class Chart {
 
 // ---- Tables ----
 
+/** Control, bidi and invisible characters: those of `needs_escape` in core/src/text.rs. */
+const NEEDS_ESCAPE = /[\p{Cc}\u061c\u200b\u200e\u200f\u2028-\u202e\u2060-\u2064\u2066-\u206f\ufeff\u{e0000}-\u{e007f}]/gu;
+const escaped = (text) => String(text).replace(NEEDS_ESCAPE, (found) => `\\u{${found.codePointAt(0).toString(16)}}`);
+
 const setText = (element, text) => {
-  if (element.textContent !== text) element.textContent = text;
+  const shown = escaped(text);
+  if (element.textContent !== shown) element.textContent = shown;
 };
 
 /** A row with as many empty cells as the table has columns, which look like their heads. */
@@ -249,7 +254,7 @@ function fillTable(section, items, { key, texts, finish = () => {} }) {
     row.dataset.key = key(item);
     texts(item).forEach((text, cell) => {
       setText(row.cells[cell], text);
-      row.cells[cell].title = text;
+      row.cells[cell].title = escaped(text);
     });
     return row;
   });
@@ -267,15 +272,15 @@ function showList(section, items, description, none) {
 }
 
 const TRANSACTIONS = {
-  key: ({ tx }) => tx,
-  texts: ({ tx, label, age_ms, remaining_ms }) => [
-    span(age_ms), label || "–", tx, remaining_ms === null ? "no limit" : span(remaining_ms),
+  key: ({ tx_str }) => tx_str,
+  texts: ({ tx_str, label, age_ms, remaining_ms }) => [
+    span(age_ms), label || "–", tx_str, remaining_ms === null ? "no limit" : span(remaining_ms),
   ],
   finish(row, transaction) {
     const button = document.createElement("button");
-    button.textContent = "Abort";
-    button.setAttribute("aria-label", `Abort transaction ${transaction.tx} of ${transaction.label || "no label"}`);
-    button.addEventListener("click", () => askToAbort(transaction));
+    button.textContent = "Invalidate";
+    button.setAttribute("aria-label", `Invalidate transaction ${transaction.tx_str} of ${escaped(transaction.label || "no label")}`);
+    button.addEventListener("click", () => askToInvalidate(transaction));
     row.cells[4].append(button);
   },
 };
@@ -286,9 +291,9 @@ const CONFLICTS = {
 };
 
 const MEMBERS = {
-  key: ({ id }) => id,
-  texts: ({ id, client, rack, role, leads, behind }) => [
-    String(id), client, rack || "–", role, leads ? "leads" : behindText(behind),
+  key: ({ id_str }) => id_str,
+  texts: ({ id_str, client, rack, role, leads, behind }) => [
+    id_str, client, rack || "–", role, leads ? "leads" : behindText(behind),
   ],
 };
 
@@ -305,26 +310,26 @@ function behindText(records) {
 
 // ---- Ending a transaction ----
 
-let abortAsked = null;
+let toInvalidate = null;
 
-function askToAbort(transaction) {
-  abortAsked = transaction;
+function askToInvalidate(transaction) {
+  toInvalidate = transaction;
   setText(byId("abort-label"), transaction.label || "–");
-  setText(byId("abort-tx"), transaction.tx);
+  setText(byId("abort-tx"), transaction.tx_str);
   setText(byId("abort-error"), "");
   byId("abort").showModal();
 }
 
 /** The token stays in its field, for the next time, and nowhere else. */
-async function abort(event) {
+async function invalidate(event) {
   event.preventDefault();
-  const transaction = abortAsked;
+  const transaction = toInvalidate;
   const token = byId("abort").querySelector("input").value;
   const headers = { "x-seriatim": "1", ...(token && { authorization: `Bearer ${token}` }) };
   try {
-    const { status } = await ask(`/transactions/${transaction.tx}/abort`, { method: "POST", headers });
+    const { status } = await ask(`/transactions/${transaction.tx_str}/invalidate`, { method: "POST", headers });
     byId("abort").close();
-    setText(byId("ended"), `${transaction.label || transaction.tx} is ${status}`);
+    setText(byId("ended"), `${transaction.label || transaction.tx_str} is ${status}`);
     setTimeout(() => setText(byId("ended"), ""), ENDED_SHOWN_MS);
   } catch (error) {
     setText(byId("abort-error"), error.message);
@@ -347,9 +352,9 @@ async function ask(path, options = {}) {
 
 function roleOf(cluster) {
   if (!cluster) return "single server";
-  if (cluster.leads) return `member ${cluster.me}, leads`;
+  if (cluster.leads) return `member ${cluster.me_str}, leads`;
   const leader = cluster.members.find((member) => member.leads);
-  return `member ${cluster.me}, ${leader ? `follows ${leader.id}` : "nobody leads"}`;
+  return `member ${cluster.me_str}, ${leader ? `follows ${leader.id_str}` : "nobody leads"}`;
 }
 
 function showFacts({ version, revision, address, uptime_ms, storage, durable, gauges, cluster, alarms }) {
@@ -445,6 +450,6 @@ async function poll() {
 
 charts = CHARTS.map((description) => new Chart(description));
 matchMedia("(prefers-color-scheme: dark)").addEventListener("change", () => charts.forEach(({ plot }) => plot.redraw()));
-byId("abort").querySelector("form").addEventListener("submit", abort);
+byId("abort").querySelector("form").addEventListener("submit", invalidate);
 byId("abort-keep").addEventListener("click", () => byId("abort").close());
 poll();

@@ -71,6 +71,8 @@ def end_in_page(browser: Browser, pointer: str, token: str) -> None:
     browser.click(f'#transactions tr[data-key="{pointer}"] button')
     asked_about = browser.run('return document.querySelector("#abort-tx").textContent')
     assert asked_about == pointer, f"the page asks about transaction {asked_about}"
+    button = browser.run('return document.querySelector("#abort .danger").textContent')
+    assert button == "Invalidate it", f"the button says {button}"
     if token:
         browser.write("#abort input", token)
     browser.click("#abort .danger")
@@ -151,7 +153,7 @@ def main() -> int:
         browser.call("POST", "/url", {"url": arguments.url})
         checks: dict[str, Callable[[], None]] = {
             "charts move under load": lambda: check_charts_move(browser),
-            "the abort button ends a transaction": lambda: check_abort(browser, client, arguments.token),
+            "the button invalidates a transaction": lambda: check_abort(browser, client, arguments.token),
             "nothing jumps": lambda: check_nothing_jumps(browser),
             "a phone does not scroll sideways": lambda: check_narrow(browser),
             "no errors on the console": lambda: check_console(browser),
