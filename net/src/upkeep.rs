@@ -28,6 +28,8 @@ pub(crate) struct Statistics {
     next: WritePointer,
     /// That there is no room for further labels was said.
     said_labels: bool,
+    /// A truncation ahead of a store was logged in this period.
+    warned_of_truncation: bool,
 }
 
 impl<S: Storage, P: Plant> Publication<S, P> {
@@ -36,7 +38,9 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         if !self.published().may_truncate(tx) {
             return Ok(None);
         }
-        self.push(Event::Truncate { tx }).map(Some)
+        let ticket = self.push(Event::Truncate { tx })?;
+        self.warn_of_uncleaned_store();
+        Ok(Some(ticket))
     }
 
     /// Forgets every invalid transaction below a pointer: how many there are. If one that began below it is open, this is
@@ -48,7 +52,25 @@ impl<S: Storage, P: Plant> Publication<S, P> {
             return Ok(Err(oldest));
         }
         let forgotten = self.published().invalid_before(bound);
-        Ok(Ok((forgotten, self.push(Event::TruncateBefore { bound })?)))
+        let ticket = self.push(Event::TruncateBefore { bound })?;
+        if forgotten > 0 {
+            self.warn_of_uncleaned_store();
+        }
+        Ok(Ok((forgotten, ticket)))
+    }
+
+    /// Logs a truncation while a store is registered, at most once in each period of statistics. A transaction that every store
+    /// has cleaned is forgotten already, so the slowest store has not cleaned the truncated one.
+    fn warn_of_uncleaned_store(&mut self) {
+        if !self.statistics.warned_of_truncation
+            && let Some((name, _)) = self.published().stores().iter().min_by_key(|(_, store)| store.bound)
+        {
+            tracing::warn!(
+                store = name.as_str(),
+                "invalid transactions were truncated before a store had cleaned them"
+            );
+            self.statistics.warned_of_truncation = true;
+        }
     }
 
     /// Raises a fence at this moment; see `fences.rs`.
@@ -111,7 +133,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         };
         let (csn, next) = (self.published().csn(), self.next_pointer());
         let said_labels = self.core().labels_are_full();
-        let said = Statistics { said_at: Some(now.monotonic), csn, next, said_labels };
+        let said = Statistics { said_at: Some(now.monotonic), csn, next, said_labels, warned_of_truncation: false };
         let before = std::mem::replace(&mut self.statistics, said);
         if said_labels && !before.said_labels {
             tracing::warn!(

@@ -50,6 +50,9 @@ impl Embedded {
     /// [unaccounted](seriatim_core::InvalidCause::Unaccounted): that goes by [`Embedded::truncate_before`], or when every
     /// registered store is clean of it. Waits until that is durable.
     ///
+    /// This overrides the registered stores, with a warning in the log: writes that one has not cleaned become visible.
+    /// [`Embedded::pruning`] lists the stores.
+    ///
     /// # Errors
     /// If the log failed or is full.
     pub fn truncate(&self, tx: WritePointer) -> Result<bool, EmbeddedError<Full>> {
