@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use clap::{Parser, Subcommand, ValueEnum};
 use serde::Serialize;
+use seriatim_core::text::escape;
 use seriatim_perf::Error;
 use seriatim_perf::bars::{Bar, Outcome, Sizes, bars, measure, write_table};
 use seriatim_perf::peers::{Peer, PeerSizes, Shape, compare, write_comparisons};
@@ -115,6 +116,7 @@ enum Format {
 struct Report<'r> {
     bars: &'r [Outcome],
     seed: u64,
+    seed_str: String,
     full: bool,
     seconds: f64,
 }
@@ -130,7 +132,7 @@ fn main() -> ExitCode {
         // Whoever reads has seen enough.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(error) => {
-            eprintln!("error: {error}");
+            let _ = writeln!(io::stderr(), "error: {}", escape(&error.to_string()));
             ExitCode::FAILURE
         }
     }
@@ -139,7 +141,7 @@ fn main() -> ExitCode {
 fn run_bars(args: &BarsArgs) -> io::Result<ExitCode> {
     let all = bars();
     if let Some(unknown) = args.only.iter().find(|name| !all.iter().any(|bar| bar.is_called(name))) {
-        eprintln!("error: {unknown} is no bar: P1 to P13 are");
+        let _ = writeln!(io::stderr(), "error: {unknown} is no bar: P1 to P13 are");
         return Ok(ExitCode::from(2));
     }
     let started = Instant::now();
@@ -149,11 +151,11 @@ fn run_bars(args: &BarsArgs) -> io::Result<ExitCode> {
     let chosen: Vec<Bar> = all.into_iter().filter(is_chosen).collect();
     let measured = measure(&chosen, &sizes, &mut |bar, round, ratio| {
         if io::stderr().is_terminal() {
-            eprint!("\r\x1b[K{} round {round}: {ratio:.3}", bar.id);
+            let _ = write!(io::stderr(), "\r\x1b[K{} round {round}: {ratio:.3}", bar.id);
         }
     });
     if io::stderr().is_terminal() {
-        eprint!("\r\x1b[K");
+        let _ = write!(io::stderr(), "\r\x1b[K");
     }
     let outcomes = measured.map_err(|error| io::Error::other(chain(&error)))?;
     let mut out = io::stdout().lock();
@@ -161,7 +163,8 @@ fn run_bars(args: &BarsArgs) -> io::Result<ExitCode> {
         Format::Table => write_table(&outcomes, &mut out)?,
         Format::Json => {
             let seconds = started.elapsed().as_secs_f64();
-            let report = Report { bars: &outcomes, seed: args.seed, full: args.full, seconds };
+            let report =
+                Report { bars: &outcomes, seed: args.seed, seed_str: args.seed.to_string(), full: args.full, seconds };
             serde_json::to_writer_pretty(&mut out, &report)?;
             writeln!(out)?;
         }
@@ -179,11 +182,11 @@ fn run_peers(args: &PeersArgs) -> io::Result<ExitCode> {
     let (rounds, side, shapes) = (args.rounds, Duration::from_millis(args.side_ms), args.shapes.clone());
     let compared = compare(peer, &PeerSizes { rounds, side, shapes, seed: args.seed }, &mut |what, round, ratio| {
         if io::stderr().is_terminal() {
-            eprint!("\r\x1b[K{what} round {round} of {rounds}: {ratio:.3}");
+            let _ = write!(io::stderr(), "\r\x1b[K{what} round {round} of {rounds}: {ratio:.3}");
         }
     });
     if io::stderr().is_terminal() {
-        eprint!("\r\x1b[K");
+        let _ = write!(io::stderr(), "\r\x1b[K");
     }
     let mut out = io::stdout().lock();
     match (compared, args.output) {

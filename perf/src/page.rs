@@ -6,6 +6,7 @@ mod chart;
 use std::collections::BTreeMap;
 
 use maud::{DOCTYPE, Markup, PreEscaped, html};
+use seriatim_core::text::escape;
 
 use crate::load::Kind;
 use crate::report::{Latency, Report};
@@ -44,9 +45,9 @@ pub fn page(runs: &[Report]) -> Result<String, PageError> {
     let body = html! {
         h1 { "Seriatim under load" }
         p {
-            (runs.len()) " runs, " (first.server.storage) ". Seriatim " (first.server.version)
-            @if !first.run.commit.is_empty() { ", built from " (first.run.commit) }
-            ", on " (machine.processors) " processors (" (machine.processor) "), " (machine.kernel) "."
+            (runs.len()) " runs, " (escape(&first.server.storage)) ". Seriatim " (escape(&first.server.version))
+            @if !first.run.commit.is_empty() { ", built from " (escape(&first.run.commit)) }
+            ", on " (machine.processors) " processors (" (escape(&machine.processor)) "), " (escape(&machine.kernel)) "."
         }
         @for (svg, chart, left_out) in &pictures {
             figure {
@@ -63,7 +64,7 @@ pub fn page(runs: &[Report]) -> Result<String, PageError> {
         }
         (table(&named))
         h2 { "To run them again" }
-        @for run in &named { pre { (run.report.run.command.join(" ")) } }
+        @for run in &named { pre { (escape(&run.report.run.command.join(" "))) } }
     };
     let page = html! {
         (DOCTYPE)
@@ -140,8 +141,8 @@ fn settings(report: &Report) -> Vec<(&'static str, String)> {
         ("think ms", report.think_ms.to_string()),
         ("open", (report.held + report.rolling).to_string()),
         ("invalid", report.invalidated.to_string()),
-        ("version", report.server.version.clone()),
-        ("commit", report.run.commit.clone()),
+        ("version", escape(&report.server.version).into_owned()),
+        ("commit", escape(&report.run.commit).into_owned()),
         ("seed", report.seed.to_string()),
     ]
 }
@@ -247,7 +248,7 @@ fn table(runs: &[Named<'_>]) -> Markup {
                     ] { th { (name) } }
                 }
                 @for Named { report, name, .. } in runs {
-                    tr.not-valid[!report.valid] title=[(!report.valid).then(|| report.invalid_because.join("; "))] {
+                    tr.not-valid[!report.valid] title=[(!report.valid).then(|| escape(&report.invalid_because.join("; ")).into_owned())] {
                         td { (name) @if !report.valid { " (not valid)" } @if !report.complete { " (broken off)" } }
                         td { (report.connections) }
                         td { (report.depth) }
