@@ -15,7 +15,7 @@ use seriatim_net::SavedState;
 use seriatim_wal::{Inspection, Lsn, OpenError, Stretch, archive};
 
 use crate::moment::utc;
-use crate::output::{EXIT_FAILED, Outcome, OutputArgs, chain};
+use crate::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape};
 use crate::wal::be_there;
 
 /// Copies of a data directory, also while its server runs, and new directories from them
@@ -217,7 +217,7 @@ fn create(args: &CreateArgs) -> Outcome {
         let Created { copied_segments, copied_images, copied_bytes, notes, contents } = created;
         let megabytes = *copied_bytes as f64 / 1e6;
         writeln!(out, "copied {copied_segments} segments and {copied_images} images, {megabytes:.1} MB")?;
-        notes.iter().try_for_each(|note| writeln!(out, "note: {note}"))?;
+        notes.iter().try_for_each(|note| writeln!(out, "note: {}", escape(note)))?;
         contents.text(out)
     })?;
     Ok(ExitCode::SUCCESS)
@@ -270,7 +270,7 @@ fn verify(args: &ArchiveArgs) -> Outcome {
         verified.contents.text(out)?;
         for Damage { file, offset, what } in &verified.damaged {
             let at = offset.map_or(String::new(), |offset| format!(" at byte {offset}"));
-            writeln!(out, "DAMAGED: {file}{at}: {what}")?;
+            writeln!(out, "DAMAGED: {}{at}: {}", escape(file), escape(what))?;
         }
         if verified.ok {
             return writeln!(out, "every byte is what was written");

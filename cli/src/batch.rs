@@ -10,7 +10,7 @@ use seriatim_core::{Status, WritePointer};
 use seriatim_wire::{BatchAct, BatchLine, Writes};
 
 use crate::consent::ConsentArgs;
-use crate::output::{Outcome, OutputArgs};
+use crate::output::{Outcome, OutputArgs, escape};
 use crate::status::duration;
 use crate::target::TargetArgs;
 use crate::tx::{OneArgs, StatusReport, pointer};
@@ -54,7 +54,7 @@ pub struct ListArgs {
 #[derive(Args)]
 #[command(group = clap::ArgGroup::new("which").required(true))]
 pub struct RetryArgs {
-    /// The transaction: its write pointer
+    /// The transaction: its write pointer, `tx_str` in JSON output
     #[arg(value_name = "TX", value_parser = pointer, group = "which")]
     tx: Option<u64>,
     /// All that wait for an operator
@@ -115,6 +115,9 @@ struct Written {
     key: String,
     /// `None` if the key is deleted.
     value: Option<String>,
+    /// The line for people, in which UTF-8 stays readable.
+    #[serde(skip)]
+    line: String,
 }
 
 /// Runs a command.
@@ -176,8 +179,8 @@ fn show(args: &OneArgs) -> Outcome {
         writeln!(out, "{} is {state}; its writes are put under {}", row.tx, row.version)?;
         for part in &row.parts {
             writeln!(out, "{}", part.brief())?;
-            for Written { key, value } in part.writes.iter().flatten() {
-                writeln!(out, "  {key} {}", value.as_ref().map_or("deleted".into(), |value| format!("= {value}")))?;
+            for written in part.writes.iter().flatten() {
+                writeln!(out, "  {}", written.line)?;
             }
         }
         Ok(())
@@ -220,7 +223,7 @@ fn retry(args: &RetryArgs) -> Outcome {
     }
     args.output.print(&Retried { retried }, |_, out| match (retried, &args.store) {
         (0, None) => writeln!(out, "none waits for an operator"),
-        (0, Some(store)) => writeln!(out, "none that writes to {store} waits for an operator"),
+        (0, Some(store)) => writeln!(out, "none that writes to {} waits for an operator", escape(store)),
         _ => writeln!(out, "{retried} batches are handed out again from now on"),
     })?;
     Ok(ExitCode::SUCCESS)
@@ -247,8 +250,8 @@ fn row(line: &BatchLine) -> Row {
         bytes: part.bytes,
         applied: line.applied >> number & 1 == 1,
         writes: part.writes.as_ref().map(|writes| match Writes::new(writes) {
-            Ok(writes) => writes.map(|(key, value)| Written { key: shown(key), value: value.map(shown) }).collect(),
-            Err(_) => vec![Written { key: "(unreadable)".into(), value: Some(shown(writes)) }],
+            Ok(writes) => writes.map(|(key, value)| Written::new(key, value)).collect(),
+            Err(_) => vec![Written::new(b"(unreadable)", Some(writes))],
         }),
     };
     Row {
@@ -266,9 +269,26 @@ fn shown(bytes: &[u8]) -> String {
     format!("{}{more}", bytes[..bytes.len().min(SHOWN_BYTES)].escape_ascii())
 }
 
+/// As [`shown`], but text stays text.
+fn readable(bytes: &[u8]) -> String {
+    let Ok(text) = str::from_utf8(bytes) else { return shown(bytes) };
+    if text.is_ascii() {
+        return shown(bytes);
+    }
+    let more = if text.len() > SHOWN_BYTES { "…" } else { "" };
+    format!("{}{more}", escape(&text[..text.floor_char_boundary(SHOWN_BYTES)].replace('\\', "\\\\")))
+}
+
+impl Written {
+    fn new(key: &[u8], value: Option<&[u8]>) -> Written {
+        let change = value.map_or("deleted".into(), |value| format!("= {}", readable(value)));
+        Written { key: shown(key), value: value.map(shown), line: format!("{} {change}", readable(key)) }
+    }
+}
+
 impl Part {
     fn brief(&self) -> String {
         let Part { store, bytes, applied, .. } = self;
-        format!("{store} {}", if *applied { "applied".to_owned() } else { format!("{bytes} bytes") })
+        format!("{} {}", escape(store), if *applied { "applied".to_owned() } else { format!("{bytes} bytes") })
     }
 }

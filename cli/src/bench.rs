@@ -13,7 +13,7 @@ use clap::Subcommand;
 use seriatim_net::Options;
 use seriatim_perf::{EmbeddedTarget, Error, Failed, Kind, Load, Moment, Report, drive_embedded, drive_server};
 
-use crate::output::{Outcome, OutputArgs, print_error};
+use crate::output::{EXIT_FAILED, Outcome, OutputArgs, note, print_error};
 use crate::workload::{self, WorkloadCommand};
 use args::{BeginArgs, LoadArgs, Storage, TsoArgs, TxArgs};
 use text::{Progress, write_text};
@@ -21,11 +21,13 @@ use text::{Progress, write_text};
 /// In flight on each connection of a closed loop, and the most of an open one, if nothing else is asked for.
 const DEPTH_CLOSED: u32 = 64;
 const DEPTH_OPEN: u32 = 16_384;
+/// The size of the key space is no id, but may be above 2^53 too.
+const WIDE_KEYS: &[&str] = &["keys"];
 
 /// Measure a server, or the sequencer in this process
 #[derive(Subcommand)]
 pub enum BenchCommand {
-    /// Begin and commit transactions with random keys, as many as come back, or at a rate
+    /// Begin and commit transactions with random keys, as many as come back, or at a rate; exit code 3 if the run is NOT VALID
     Tx(TxArgs),
     /// Begin transactions; the aborts that empty the table are not waited for
     Begin(BeginArgs),
@@ -112,17 +114,24 @@ fn tx_load(args: &TxArgs) -> Load {
 fn print(result: Result<Report, Failed>, output: OutputArgs) -> Outcome {
     match result {
         Ok(report) => {
-            output.print(&report, write_text)?;
-            Ok(ExitCode::SUCCESS)
+            output.print_with_ids(&report, WIDE_KEYS, write_text)?;
+            Ok(exit_code(&[report]))
         }
         Err(Failed { error, partial }) => {
             if let Some(report) = partial {
-                output.print(&*report, write_text)?;
+                output.print_with_ids(&*report, WIDE_KEYS, write_text)?;
             }
             print_error(&error);
             Ok(ExitCode::from(1))
         }
     }
+}
+
+/// Exit code 3 if a run is not valid. The reason goes to stderr too, because stdout is often a file.
+fn exit_code(runs: &[Report]) -> ExitCode {
+    let Some(run) = runs.iter().find(|run| !run.valid) else { return ExitCode::SUCCESS };
+    note!("seriatim: a run is not valid: {}; lower --rate, or use an idle machine", run.invalid_because.join("; "));
+    ExitCode::from(EXIT_FAILED)
 }
 
 fn embedded(args: &TxArgs, load: &Load, watch: &mut dyn FnMut(&Moment)) -> io::Result<Result<Report, Failed>> {

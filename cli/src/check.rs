@@ -36,7 +36,7 @@ use seriatim_client::{Cause, ProtocolError};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use self::error::{CheckError, doing};
-use crate::output::{EXIT_FAILED, Outcome, OutputArgs, chain};
+use crate::output::{EXIT_FAILED, Outcome, OutputArgs, chain, note};
 use crate::workload::{self, WorkloadCommand};
 
 /// Exit code of a usage that cannot be carried out.
@@ -207,7 +207,7 @@ fn interruption() -> Result<Arc<AtomicBool>, CheckError> {
 /// The seed of a run, which is told before anything can go wrong.
 fn say_seed(given: Option<u64>) -> u64 {
     let seed = given.unwrap_or_else(|| fastrand::u64(..));
-    eprintln!("seed {seed}");
+    note!("seed {seed}");
     seed
 }
 

@@ -12,7 +12,7 @@ use seriatim_client::Client;
 use seriatim_wire::{MemberLine, MemberRole, Members, MembersChange};
 
 use crate::consent::ConsentArgs;
-use crate::output::{Outcome, OutputArgs};
+use crate::output::{Outcome, OutputArgs, escape, parse_id};
 use crate::status::duration;
 use crate::target::TargetArgs;
 
@@ -56,7 +56,8 @@ pub struct PlainArgs {
 /// Which member.
 #[derive(Args)]
 pub struct MemberArgs {
-    /// The member's id
+    /// The member's id, `id_str` in JSON output
+    #[arg(value_parser = parse_id)]
     id: u64,
     #[command(flatten)]
     plain: PlainArgs,
@@ -171,16 +172,30 @@ fn change(args: &PlainArgs, change: MembersChange<'_>, done: &'static str, next:
 
 /// What the members are, as their leader tells it if it can be asked.
 pub fn look(target: &TargetArgs, client: &Client) -> Result<Report, Box<dyn Error>> {
-    let mut members = client.members()?;
-    // Only who leads knows how the others do. If it cannot be asked, what is known is better than nothing.
-    if members.me != members.leader
-        && let Some(leader) = members.leading()
-        && let Ok(client) = target.connect_to(&leader.client)
-        && let Ok(told) = client.members()
-    {
-        members = told;
+    let (first, asked) = (client.members()?, client.address().to_string());
+    let others: Vec<&str> = target.server.addr.split(',').map(str::trim).filter(|address| *address != asked).collect();
+    Ok(best_view(first, &others, &mut |address| target.connect_to(address).ok()?.members().ok()).into())
+}
+
+/// The leader's view, which alone has the lag of the others; else that of a member that knows a leader; else the first.
+/// Each address is asked at most once.
+fn best_view(first: Members, others: &[&str], ask: &mut dyn FnMut(&str) -> Option<Members>) -> Members {
+    let (mut best, mut asked) = (first, Vec::new());
+    while best.me != best.leader {
+        let mut addresses =
+            best.leading().map(|leader| leader.client.as_str()).into_iter().chain(others.iter().copied());
+        let Some(address) = addresses.find(|address| !asked.iter().any(|old| old == address)).map(str::to_owned) else {
+            break;
+        };
+        // A member that denies being the leader is believed as well.
+        let is_better =
+            |view: &Members| view.token >= best.token && view.me != 0 && (view.leader != 0 || view.me == best.leader);
+        if let Some(view) = ask(&address).filter(is_better) {
+            best = view;
+        }
+        asked.push(address);
     }
-    Ok(Report::from(members))
+    best
 }
 
 impl Report {
@@ -238,7 +253,7 @@ fn text(report: &Report, out: &mut dyn Write) -> io::Result<()> {
     )?;
     for row in &report.members {
         // Names are anybody's choice, and must not act on the operator's terminal.
-        let [client, peer, rack] = [&row.client, &row.peer, &row.rack].map(|text| text.escape_debug().to_string());
+        let [client, peer, rack] = [&row.client, &row.peer, &row.rack].map(|text| escape(text));
         let role = if row.leads { "leader" } else { row.role };
         let behind = row.matched.map_or("?".to_owned(), |matched| report.committed.saturating_sub(matched).to_string());
         let heard = match row.heard_ms {
@@ -269,6 +284,20 @@ mod tests {
         let mut out = Vec::new();
         text(&members.into(), &mut out).unwrap();
         String::from_utf8(out).unwrap()
+    }
+
+    #[test]
+    fn other_members_are_asked_if_the_first_knows_no_leader() {
+        let lines: Vec<_> = (1..=3).map(|id| line(id, MemberRole::Voter, 0, None)).collect();
+        let view = |me, leader, token| Members { me, leader, token, lines: lines.clone(), ..Members::default() };
+        let mut ask = |address: &str| match address {
+            "host2:7600" => Some(view(2, 3, 7)),
+            "host3:7600" => Some(view(3, 3, 7)),
+            _ => None,
+        };
+        assert_eq!(best_view(view(1, 0, 7), &["down:7600", "host2:7600"], &mut ask).me, 3);
+        assert_eq!(best_view(view(1, 0, 7), &["down:7600"], &mut ask).leader, 0);
+        assert_eq!(best_view(view(1, 0, 8), &["host2:7600"], &mut ask).leader, 0, "a leader of an older term");
     }
 
     #[test]

@@ -11,7 +11,7 @@ use serde::Serialize;
 use seriatim_core::{ChangeId, HotId};
 use seriatim_kv::{TABLE_BYTES_MAX, Table};
 
-use crate::output::{Outcome, OutputArgs};
+use crate::output::{Outcome, OutputArgs, quoted};
 use crate::target::TargetArgs;
 
 /// Which keys to recognise.
@@ -82,8 +82,8 @@ fn text(report: &Report, out: &mut dyn Write) -> io::Result<()> {
     }
     writeln!(out, "{:<18} {:>10} {:>12}  last won by", "change id", "conflicts", "too many by")?;
     for row in &report.change_ids {
-        let winner = row.label.as_ref().map_or("-".to_owned(), |label| format!("{label:?}"));
-        let key = row.key.as_ref().map_or(String::new(), |key| format!("  key {key:?}"));
+        let winner = row.label.as_ref().map_or("-".to_owned(), |label| quoted(label));
+        let key = row.key.as_ref().map_or(String::new(), |key| format!("  key {}", quoted(key)));
         writeln!(out, "{:<18} {:>10} {:>12}  {winner}{key}", row.change_id, row.conflicts, row.overestimate)?;
     }
     if report.change_ids.iter().all(|row| row.key.is_none()) {

@@ -8,6 +8,13 @@ use seriatim_core::{Kind, SequencerTime, SliceRecord};
 use seriatim_quorum::raft::MemberRecord;
 use seriatim_wal::{Group, GroupHeader, StoreId};
 
+use crate::output::escape;
+
+/// Keys of records that hold 64-bit values, besides those of every output.
+pub const ID_KEYS: &[&str] = &["end", "floor", "for", "new_start", "next", "old_end", "parts", "pointer", "settled"];
+/// Text shows lists of at most 8 items, and the length of longer ones.
+const ITEMS_SHOWN: usize = 8;
+
 /// A record of the log, for people and programs.
 pub struct Row {
     /// Its number in the log.
@@ -58,12 +65,22 @@ impl fmt::Display for Row {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let mut line = format!("{:>12}  {:<16}", self.lsn, self.what);
         for (name, value) in &self.fields {
-            match value {
-                Value::Array(items) if items.len() > 8 => write!(line, " {name}=[{} of them]", items.len())?,
-                value => write!(line, " {name}={value}")?,
-            }
+            write!(line, " {name}={}", abridged(value))?;
         }
-        f.write_str(line.trim_end())
+        f.write_str(&escape(line.trim_end()))
+    }
+}
+
+/// A value as text, with long lists counted at every depth: the entries of members hold whole events.
+fn abridged(value: &Value) -> String {
+    match value {
+        Value::Array(items) if items.len() > ITEMS_SHOWN => format!("[{} of them]", items.len()),
+        Value::Array(items) => format!("[{}]", items.iter().map(abridged).collect::<Vec<_>>().join(",")),
+        Value::Object(fields) => {
+            let fields: Vec<_> = fields.iter().map(|(name, value)| format!("{name:?}:{}", abridged(value))).collect();
+            format!("{{{}}}", fields.join(","))
+        }
+        value => value.to_string(),
     }
 }
 

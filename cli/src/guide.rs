@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use clap::{Args, Command};
 use clap_complete::Shell;
 
-use crate::output::Outcome;
+use crate::output::{Outcome, stdout_result};
 
 /// Print what a shell needs to complete the commands
 #[derive(Args)]
@@ -43,10 +43,8 @@ pub fn completions(args: &CompletionsArgs, mut command: Command) -> Outcome {
     let hide = |arg: clap::Arg| if arg.is_hide_set() { arg.value_parser(clap::value_parser!(String)) } else { arg };
     command = command.mut_subcommand("serve", |serve| serve.mut_args(hide));
     clap_complete::generate(args.shell, &mut command, "seriatim", &mut script);
-    match io::Write::write_all(&mut io::stdout(), &script) {
-        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => Err(error.into()),
-        _ => Ok(ExitCode::SUCCESS),
-    }
+    stdout_result(io::Write::write_all(&mut io::stdout(), &script))?;
+    Ok(ExitCode::SUCCESS)
 }
 
 /// Runs `man`.

@@ -14,7 +14,7 @@ use seriatim_client::Client;
 use seriatim_net::SavedState;
 use seriatim_wal::FoundImage;
 
-use crate::output::{EXIT_FAILED, Outcome, OutputArgs};
+use crate::output::{EXIT_FAILED, Outcome, OutputArgs, escape};
 use crate::status::duration;
 use crate::target::TargetArgs;
 use crate::wal::{DirectoryArgs, look};
@@ -121,6 +121,7 @@ impl ImageRow {
 impl fmt::Display for ImageRow {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ImageRow { file, record, bytes, .. } = self;
+        let file = escape(file);
         match &self.error {
             None => write!(f, "{file}: whole, up to record {record}, {bytes} bytes"),
             Some(error) => write!(f, "{file}: DAMAGED, {bytes} bytes: {error}"),
@@ -201,7 +202,7 @@ fn dump(args: &DumpArgs) -> Outcome {
     let directory = to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     // Removed again if anything fails on the way.
     let part =
-        tempfile::Builder::new().prefix(".image-").suffix(".part").permissions(world_readable()).tempfile_in(directory);
+        tempfile::Builder::new().prefix(".image-").suffix(".part").permissions(owner_only()).tempfile_in(directory);
     let mut out = BufWriter::new(part.map_err(named)?);
     origin.dump(&mut out)?;
     let part = out.into_inner().map_err(|error| named(error.into_error()))?;
@@ -210,9 +211,9 @@ fn dump(args: &DumpArgs) -> Outcome {
     Ok(ExitCode::SUCCESS)
 }
 
-/// As files are made everywhere, less what the user's mask takes away.
-fn world_readable() -> fs::Permissions {
-    fs::Permissions::from_mode(0o666)
+/// An image holds the values of recorded batches.
+fn owner_only() -> fs::Permissions {
+    fs::Permissions::from_mode(0o600)
 }
 
 fn show(args: &ShowArgs) -> Outcome {

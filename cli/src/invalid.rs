@@ -1,17 +1,19 @@
 //! `seriatim invalid`: the invalid transactions, who keeps them, and how to forget them by hand.
 
+pub mod guard;
+
 use std::io::{self, Write};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use seriatim_client::Client;
-use seriatim_core::WritePointer;
+use seriatim_core::{InvalidCause, Status, WritePointer};
 use seriatim_wire::{CleanHolder, ListKind, ListRequest, PruneReport, Truncated};
 
 use crate::consent::ConsentArgs;
 use crate::moment::{Moment, utc};
-use crate::output::{Outcome, OutputArgs};
+use crate::output::{Outcome, OutputArgs, quoted};
 use crate::status::duration;
 use crate::store::{Bounds, StoreRow, bounds_text, stores_text};
 use crate::target::TargetArgs;
@@ -43,12 +45,15 @@ pub struct PlainArgs {
 #[derive(Args)]
 #[command(group = clap::ArgGroup::new("which").required(true))]
 pub struct TruncateArgs {
-    /// The transactions: their write pointers
+    /// The transactions: their write pointers, `tx_str` in JSON output
     #[arg(value_name = "TX", value_parser = pointer, group = "which")]
     transactions: Vec<u64>,
     /// All that began before this moment: now-7d, now-1h30m (d, h, m, s), 2026-12-18T21:00:00Z, or milliseconds since 1970
     #[arg(long, value_name = "TIME", group = "which")]
     before: Option<Moment>,
+    /// Forget them although a registered store has not cleaned them: writes that remain there become visible
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     consent: ConsentArgs,
     #[command(flatten)]
@@ -97,6 +102,8 @@ struct Forgotten {
     left: Vec<u64>,
     /// Where everything before a moment was asked for: its first pointer.
     before: Option<u64>,
+    /// Registered stores that have not cleaned all of them.
+    uncleaned_stores: Vec<String>,
 }
 
 /// Runs a command.
@@ -158,7 +165,7 @@ fn blocked_text(blocked: &Blocked, out: &mut dyn Write) -> io::Result<()> {
     match &blocked.holder {
         Holder::Nothing => writeln!(out, "stores may clean up to the newest transaction that has finished")?,
         Holder::Open { tx, kind, remaining_ms, session, label } => {
-            let label = label.as_ref().map_or(String::new(), |label| format!(" {label:?}"));
+            let label = label.as_ref().map_or(String::new(), |label| format!(" {}", quoted(label)));
             let expires = remaining_ms.map_or("never expires".to_owned(), |ms| format!("expires in {}", duration(ms)));
             writeln!(
                 out,
@@ -185,7 +192,7 @@ fn blocked_text(blocked: &Blocked, out: &mut dyn Write) -> io::Result<()> {
     }
     stores_text(&blocked.stores, blocked.server_time_ms, out)?;
     match &blocked.slowest {
-        Some(slowest) => writeln!(out, "what {slowest:?} has not cleaned is kept"),
+        Some(slowest) => writeln!(out, "what {} has not cleaned is kept", quoted(slowest)),
         None => Ok(()),
     }
 }
@@ -196,60 +203,131 @@ fn truncate(args: &TruncateArgs) -> Outcome {
         Some(moment) => Some(moment.pointer(client.state()?.server_time_ms)),
         None => None,
     };
-    let report = match (before, args.consent.yes) {
-        (Some(bound), false) => {
-            Forgotten { done: false, forgotten: count_before(&client, bound)?, left: Vec::new(), before: Some(bound.0) }
-        }
-        (Some(bound), true) => match client.truncate_before(bound)? {
-            Truncated::Done(forgotten) => Forgotten { done: true, forgotten, left: Vec::new(), before: Some(bound.0) },
-            Truncated::InProgress(open) => {
-                let message = format!("nothing was done: {open} began before, is open, and may still become invalid");
-                return Err(message.into());
-            }
-        },
-        (None, false) => {
-            Forgotten { done: false, forgotten: args.transactions.len() as u64, left: Vec::new(), before: None }
-        }
-        (None, true) => {
-            let mut left = Vec::new();
-            for tx in &args.transactions {
-                if !client.truncate(WritePointer(*tx))? {
-                    left.push(*tx);
-                }
-            }
-            Forgotten { done: true, forgotten: (args.transactions.len() - left.len()) as u64, left, before: None }
-        }
+    let (selected, left) = match before {
+        Some(bound) => (select_before(&client, bound)?, Vec::new()),
+        None => select_named(&client, &args.transactions)?,
     };
+    let stores = guard::uncleaned_stores(&client, selected.last)?;
+    let is_guarded = !stores.is_empty() && !args.force;
+    let refusal = (is_guarded && selected.count > 0).then(|| guard::refusal(&stores, &selected.to_string()));
+    let mut report = Forgotten {
+        done: args.consent.yes,
+        forgotten: selected.count,
+        left,
+        before: before.map(|bound| bound.0),
+        uncleaned_stores: if selected.count > 0 { stores } else { Vec::new() },
+    };
+    if args.consent.yes {
+        if let Some(refusal) = refusal {
+            return Err(format!("nothing was done: {refusal}").into());
+        }
+        if !is_guarded {
+            (report.forgotten, report.left) = forget(&client, before, &args.transactions)?;
+        }
+    }
     let is_whole = report.done && report.left.is_empty();
-    args.plain.output.print(&report, |report, out| {
-        for tx in &report.left {
-            writeln!(out, "{tx} is not invalid, or was lost in a crash and goes by --before")?;
-        }
-        // A moment may be meant otherwise than it was read.
-        let before = report
-            .before
-            .map_or(String::new(), |bound| format!(" from before {}", utc(WritePointer(bound).ms_since_epoch())));
-        if report.done {
-            return writeln!(out, "forgot {}{before}", report.forgotten);
-        }
-        writeln!(out, "would forget up to {}{before}; nothing was done", report.forgotten)?;
-        writeln!(
-            out,
-            "if nothing of them stands in any store, say so with --yes: what does would be read as if it had committed"
-        )
-    })?;
+    args.plain
+        .output
+        .print_with_ids(&report, &["left"], |report, out| forgotten_text(report, refusal.as_deref(), out))?;
     Ok(if is_whole || args.consent.dry_run { ExitCode::SUCCESS } else { ExitCode::from(1) })
 }
 
-/// How many invalid transactions and intervals begin before a pointer.
-fn count_before(client: &Client, bound: WritePointer) -> Result<u64, seriatim_client::Error> {
-    let (mut count, mut after, mut more) = (0, WritePointer(0), true);
-    while more {
-        let page = client.list(ListRequest { kind: ListKind::Invalid, after, max: 10_000 })?;
-        let below = page.entries.iter().take_while(|entry| entry.tx < bound).count();
-        count += below as u64;
-        after = page.entries.last().map_or(after, |entry| entry.tx);
-        more = page.more && below == page.entries.len();
+/// Truncates. Returns how many transactions were forgotten, and the named ones that were not.
+fn forget(
+    client: &Client,
+    before: Option<WritePointer>,
+    named: &[u64],
+) -> Result<(u64, Vec<u64>), Box<dyn std::error::Error>> {
+    if let Some(bound) = before {
+        return match client.truncate_before(bound)? {
+            Truncated::Done(forgotten) => Ok((forgotten, Vec::new())),
+            Truncated::InProgress(open) => {
+                Err(format!("nothing was done: {open} began before, is open, and may still become invalid").into())
+            }
+        };
     }
-    Ok(count)
+    let mut left = Vec::new();
+    for tx in named {
+        if !client.truncate(WritePointer(*tx))? {
+            left.push(*tx);
+        }
+    }
+    Ok(((named.len() - left.len()) as u64, left))
+}
+
+fn forgotten_text(report: &Forgotten, refusal: Option<&str>, out: &mut dyn Write) -> io::Result<()> {
+    for tx in &report.left {
+        writeln!(out, "{tx} is not invalid, or was lost in a crash and goes by --before")?;
+    }
+    // A moment may be meant otherwise than it was read.
+    let before = report
+        .before
+        .map_or(String::new(), |bound| format!(" from before {}", utc(WritePointer(bound).ms_since_epoch())));
+    if report.forgotten == 0 {
+        return writeln!(out, "nothing was done: no invalid transaction{before} matched");
+    }
+    if report.done {
+        writeln!(out, "forgot {}{before}", report.forgotten)?;
+        let mut stores = report.uncleaned_stores.iter();
+        return stores
+            .try_for_each(|name| writeln!(out, "writes that remain in store {} are visible now", quoted(name)));
+    }
+    writeln!(out, "would forget up to {}{before}; nothing was done", report.forgotten)?;
+    match refusal {
+        Some(refusal) => writeln!(out, "with --yes: refused: {refusal}"),
+        None => writeln!(
+            out,
+            "if nothing of them stands in any store, say so with --yes: what does would be read as if it had committed"
+        ),
+    }
+}
+
+/// The invalid transactions and intervals that a command would forget.
+#[derive(Default)]
+pub struct Selection {
+    pub count: u64,
+    /// The highest pointer among them, without checkpoints.
+    last: WritePointer,
+}
+
+impl Selection {
+    fn add(&mut self, last: WritePointer) {
+        self.count += 1;
+        self.last = self.last.max(last);
+    }
+}
+
+impl std::fmt::Display for Selection {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.count {
+            1 => write!(f, "transaction {}", self.last),
+            count => write!(f, "all of {count} transactions up to {}", self.last),
+        }
+    }
+}
+
+/// The named transactions that can be forgotten by name, and the others.
+fn select_named(client: &Client, named: &[u64]) -> Result<(Selection, Vec<u64>), seriatim_client::Error> {
+    let (mut selected, mut left) = (Selection::default(), Vec::new());
+    for tx in named {
+        match tx::find(client, ListKind::Invalid, WritePointer(*tx))? {
+            Some(entry) if entry.status != Status::Invalid(InvalidCause::Unaccounted) => selected.add(entry.tx),
+            _ => left.push(*tx),
+        }
+    }
+    Ok((selected, left))
+}
+
+/// The invalid transactions and intervals that begin before a pointer.
+pub fn select_before(client: &Client, bound: WritePointer) -> Result<Selection, seriatim_client::Error> {
+    let (mut selected, mut after, mut more) = (Selection::default(), WritePointer(0), true);
+    while more && after < bound {
+        let page = client.list(ListRequest { kind: ListKind::Invalid, after, max: 10_000 })?;
+        for entry in page.entries.iter().take_while(|entry| entry.tx < bound) {
+            selected.add(WritePointer(entry.tx.0.saturating_add(entry.count).min(bound.0).saturating_sub(1)));
+        }
+        after = page.entries.last().map_or(after, |entry| entry.tx);
+        more = page.more;
+    }
+    Ok(selected)
 }

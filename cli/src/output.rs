@@ -1,11 +1,23 @@
 //! How commands speak: tables for people, JSON for programs, errors with their causes.
 
+mod id;
+pub mod json;
+
 use std::error::Error;
 use std::io::{self, Write};
 use std::process::ExitCode;
 
 use clap::ValueEnum;
 use serde::Serialize;
+pub use seriatim_core::text::escape;
+
+pub use id::parse_id;
+
+/// `eprintln!` with escaping, and without its panic when stderr is closed or full.
+macro_rules! note {
+    ($($argument:tt)*) => { $crate::output::print_note(&format!($($argument)*)) };
+}
+pub(crate) use note;
 
 /// What a command comes to: an exit code, or an error that is printed with its causes.
 pub type Outcome = Result<ExitCode, Box<dyn Error>>;
@@ -20,7 +32,7 @@ pub enum Format {
     #[default]
     #[value(name = "table", alias = "text")]
     Text,
-    /// One JSON value on one line.
+    /// One JSON value on one line. Read ids from the keys that end in _str: jq and JavaScript round large numbers.
     Json,
 }
 
@@ -39,24 +51,71 @@ impl OutputArgs {
         value: &T,
         text: impl FnOnce(&T, &mut dyn Write) -> io::Result<()>,
     ) -> Result<(), Box<dyn Error>> {
+        self.print_with_ids(value, &[], text)
+    }
+
+    /// The same for a result with ids under further keys; see [`json::write_line`].
+    pub fn print_with_ids<T: Serialize>(
+        self,
+        value: &T,
+        id_keys: &[&str],
+        text: impl FnOnce(&T, &mut dyn Write) -> io::Result<()>,
+    ) -> Result<(), Box<dyn Error>> {
         let mut out = io::BufWriter::new(io::stdout().lock());
         let written = match self.format {
-            Format::Json => {
-                serde_json::to_writer(&mut out, value).map_err(io::Error::from).and_then(|()| writeln!(out))
-            }
-            Format::Text => text(value, &mut out),
+            Format::Json => json::write_line(&mut out, value, id_keys),
+            Format::Text => text(value, &mut Escaping(&mut out)),
         };
-        match written.and_then(|()| out.flush()) {
-            // Whoever read has seen enough.
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
-            written => Ok(written?),
-        }
+        stdout_result(written.and_then(|()| out.flush()))
     }
 }
 
-/// Prints an error and its causes as one line on stderr.
+/// The result of a write to stdout. A closed pipe is no error; other errors name the stream, so that no disk is suspected.
+pub fn stdout_result(written: io::Result<()>) -> Result<(), Box<dyn Error>> {
+    match written {
+        Err(error) if error.kind() != io::ErrorKind::BrokenPipe => {
+            Err(format!("write to standard output: {error}").into())
+        }
+        _ => Ok(()),
+    }
+}
+
+/// A writer that escapes all text but line ends. It cannot tell whose a line end is, so fields still go through [`escape`].
+struct Escaping<W>(W);
+
+impl<W: Write> Write for Escaping<W> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.0.write_all(escape_lines(&String::from_utf8_lossy(bytes), "\n").as_bytes())?;
+        Ok(bytes.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.0.flush()
+    }
+}
+
+fn escape_lines(text: &str, separator: &str) -> String {
+    text.split('\n').map(escape).collect::<Vec<_>>().join(separator)
+}
+
+/// Untrusted text, escaped and in quotes. Unlike `{:?}` this leaves combining marks readable.
+pub fn quoted(text: &str) -> String {
+    format!("\"{}\"", escape(&text.replace('\\', "\\\\").replace('"', "\\\"")))
+}
+
+/// Writes to stderr without escaping, for progress lines. A failure is ignored: there is no place left to report it.
+pub fn write_stderr(text: &str) {
+    let _ = io::stderr().write_all(text.as_bytes());
+}
+
+/// Prints escaped text and a line end on stderr.
+pub fn print_note(text: &str) {
+    write_stderr(&(escape_lines(text, "\n") + "\n"));
+}
+
+/// Prints an error and its causes on stderr. Further lines of it are marked, so that none passes for a message of its own.
 pub fn print_error(error: &dyn Error) {
-    eprintln!("seriatim: {}", chain(error));
+    note!("seriatim: {}", escape_lines(chain(error).trim_end(), "\n  > "));
 }
 
 /// An error and what caused it, in one line.

@@ -17,7 +17,7 @@ use seriatim_kv::{AnyStore, Db, Durability, Replayed, StoreName};
 use seriatim_wire::BatchLine;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-use crate::output::{Outcome, OutputArgs, chain};
+use crate::output::{Outcome, OutputArgs, chain, escape};
 use crate::small_file;
 use crate::target::TargetArgs;
 
@@ -82,7 +82,7 @@ fn stores_in(file: &Path) -> Result<Vec<(StoreName, String)>, Box<dyn Error>> {
         (Ok(name), toml::Value::String(address)) => Ok((name, address)),
         (Err(error), _) => Err(format!("{}: {error}", file.display()).into()),
         (Ok(_), _) => {
-            let like = format!("{name} = \"redis://127.0.0.1:6379\"");
+            let like = format!("{} = \"redis://127.0.0.1:6379\"", escape(&name));
             Err(format!("{}: a store is a name and its address, as in {like}", file.display()).into())
         }
     };
@@ -115,7 +115,7 @@ pub fn run(args: &ReplayArgs) -> Outcome {
             Ok(replayed) => replayed,
             Err(error) if args.once => return Err(error.into()),
             Err(error) => {
-                tracing::warn!("{}", chain(&error));
+                tracing::warn!("{}", escape(&chain(&error)));
                 Replayed::default()
             }
         };
@@ -152,7 +152,7 @@ fn reach(stores: &[(StoreName, String)], args: &ReplayArgs, client: &Client) -> 
             Ok(store) => reached.push((name.clone(), store)),
             Err(error) => {
                 // Its address may hold a password.
-                let why = format!("store {name}: {}", chain(&error));
+                let why = escape(&format!("store {name}: {}", chain(&error))).into_owned();
                 tracing::warn!("{why}");
                 failed = Some(why);
             }

@@ -10,7 +10,7 @@ use seriatim_core::WritePointer;
 use seriatim_wire::{ListKind, ListRequest};
 
 use crate::cluster;
-use crate::output::{Outcome, OutputArgs};
+use crate::output::{Outcome, OutputArgs, escape, quoted};
 use crate::target::TargetArgs;
 use crate::tx::kind_name;
 
@@ -124,16 +124,22 @@ fn oldest(client: &Client, now_ms: u64) -> Option<Oldest> {
 
 fn text(report: &Report, out: &mut dyn Write) -> io::Result<()> {
     let durable = if report.durable { "durable" } else { "NOT durable" };
-    writeln!(out, "seriatim {} at {}, up {}", report.version, report.address, duration(report.uptime_ms))?;
+    writeln!(
+        out,
+        "seriatim {} at {}, up {}",
+        escape(&report.version),
+        escape(&report.address),
+        duration(report.uptime_ms)
+    )?;
     writeln!(out, "store          {}", report.store)?;
-    writeln!(out, "log            {durable}: {}", report.storage)?;
+    writeln!(out, "log            {durable}: {}", escape(&report.storage))?;
     if let Some(cluster) = &report.cluster {
         writeln!(out, "cluster        {}", cluster.summary())?;
     }
     writeln!(out, "commits        {}", report.commit_number)?;
     writeln!(out, "open           {}", report.open)?;
     if let Some(Oldest { tx, age_ms, kind, session, label }) = &report.oldest {
-        let whose = label.as_ref().map_or_else(|| format!("session {session:016x}"), |label| format!("{label:?}"));
+        let whose = label.as_ref().map_or_else(|| format!("session {session:016x}"), |label| quoted(label));
         writeln!(out, "oldest         {tx}, {kind}, begun {} ago by {whose}", duration(*age_ms))?;
     }
     writeln!(out, "invalid        {}", report.invalid)?;

@@ -6,11 +6,13 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
+use seriatim_client::Client;
 use seriatim_core::{RegisteredStore, StoreName, WritePointer};
 use seriatim_wire::CleanBound;
 
 use crate::consent::ConsentArgs;
-use crate::output::{Outcome, OutputArgs};
+use crate::invalid::{guard, select_before};
+use crate::output::{Outcome, OutputArgs, escape, parse_id, quoted};
 use crate::status::duration;
 use crate::target::TargetArgs;
 
@@ -53,6 +55,9 @@ pub struct NameArgs {
 pub struct RemoveArgs {
     #[command(flatten)]
     store: NameArgs,
+    /// Remove it although invalid transactions that only this store has not cleaned are then forgotten
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     consent: ConsentArgs,
 }
@@ -63,7 +68,8 @@ pub struct AckArgs {
     /// The store's name
     #[arg(value_parser = name)]
     name: StoreName,
-    /// The bound that `clean-bound` showed before the store was cleaned: a write pointer
+    /// The bound that `clean-bound` showed before the store was cleaned: a write pointer, `clean_bound_str` in JSON output
+    #[arg(value_parser = parse_id)]
     bound: u64,
     #[command(flatten)]
     plain: PlainArgs,
@@ -134,8 +140,10 @@ pub fn run(command: &StoreCommand) -> Outcome {
             let changed = args.plain.target.connect()?.register_store(&args.name)?;
             let report = Changed { name: args.name.to_string(), changed };
             args.plain.output.print(&report, |report, out| match report.changed {
-                true => writeln!(out, "registered {:?}; nothing is forgotten until it acknowledges", report.name),
-                false => writeln!(out, "{:?} was registered before", report.name),
+                true => {
+                    writeln!(out, "registered {}; nothing is forgotten until it acknowledges", quoted(&report.name))
+                }
+                false => writeln!(out, "{} was registered before", quoted(&report.name)),
             })?;
             Ok(ExitCode::SUCCESS)
         }
@@ -160,26 +168,47 @@ fn list(args: &PlainArgs) -> Outcome {
 
 fn remove(args: &RemoveArgs) -> Outcome {
     let (name, plain) = (&args.store.name, &args.store.plain);
-    let what = format!(
-        "what {:?} has not cleaned may be forgotten, and would be read there as if it had committed: right if its data is gone",
-        name.as_str()
+    let client = plain.target.connect()?;
+    let mut what = format!(
+        "what {} has not cleaned may be forgotten, and would be read there as if it had committed: right if its data is gone",
+        quoted(name.as_str())
     );
+    if !args.force
+        && let Some(refusal) = removal_refusal(&client, name)?
+    {
+        if !args.consent.dry_run {
+            return Err(format!("nothing was done: {refusal}").into());
+        }
+        what = format!("refused: {refusal}");
+    }
     if let Some(outcome) = args.consent.withheld(&what, plain.output) {
         return outcome;
     }
-    let changed = plain.target.connect()?.remove_store(name)?;
+    let changed = client.remove_store(name)?;
     let report = Changed { name: name.to_string(), changed };
     plain.output.print(&report, |report, out| match report.changed {
-        true => writeln!(out, "took {:?} out", report.name),
-        false => writeln!(out, "{:?} was not registered", report.name),
+        true => writeln!(out, "took {} out", quoted(&report.name)),
+        false => writeln!(out, "nothing was done: {} was not registered", quoted(&report.name)),
     })?;
     Ok(ExitCode::SUCCESS)
 }
 
+/// The reason against a removal after which the server would at once forget transactions that only this store holds back.
+fn removal_refusal(client: &Client, name: &StoreName) -> Result<Option<String>, seriatim_client::Error> {
+    let (removed, others): (Vec<_>, Vec<_>) =
+        client.pruning()?.stores.into_iter().partition(|(other, _)| other == name);
+    let cleaned = others.iter().map(|(_, store)| store.bound).min();
+    let Some(cleaned) = cleaned.filter(|cleaned| removed.iter().any(|(_, store)| store.bound < *cleaned)) else {
+        return Ok(None);
+    };
+    let selected = select_before(client, WritePointer(cleaned.0.saturating_add(1)))?;
+    Ok((selected.count > 0).then(|| guard::refusal(&[name.to_string()], &selected.to_string())))
+}
+
 fn acknowledge(args: &AckArgs) -> Outcome {
     let what = format!(
-        "what {:?} still holds of invalid transactions up to {} would be read as if it had committed: right if it was cleaned",
-        args.name.as_str(),
+        "what {} still holds of invalid transactions up to {} would be read as if it had committed: right if it was cleaned",
+        quoted(args.name.as_str()),
         args.bound
     );
     if let Some(outcome) = args.consent.withheld(&what, args.plain.output) {
@@ -187,12 +216,12 @@ fn acknowledge(args: &AckArgs) -> Outcome {
     }
     let client = args.plain.target.connect()?;
     let acknowledged = client.store_cleaned(&args.name, WritePointer(args.bound));
-    acknowledged.map_err(|error| -> Box<dyn Error> { format!("{:?}: {error}", args.name.as_str()).into() })?;
+    acknowledged.map_err(|error| -> Box<dyn Error> { format!("{}: {error}", quoted(args.name.as_str())).into() })?;
     let report = client.pruning()?;
     let bound = report.stores.iter().find(|(name, _)| *name == args.name).map_or(0, |(_, store)| store.bound.0);
     let report = Acknowledged { name: args.name.to_string(), bound, invalid: report.invalid };
     args.plain.output.print(&report, |report, out| {
-        writeln!(out, "{:?} is clean up to {}; {} left invalid", report.name, report.bound, report.invalid)
+        writeln!(out, "{} is clean up to {}; {} left invalid", quoted(&report.name), report.bound, report.invalid)
     })?;
     Ok(ExitCode::SUCCESS)
 }
@@ -213,7 +242,7 @@ pub fn stores_text(stores: &[StoreRow], now_ms: u64, out: &mut dyn Write) -> io:
     for row in stores {
         let acknowledged = row.acknowledged_ms.map_or("never".to_owned(), ago);
         // A name is anybody's choice, and must not act on the operator's terminal.
-        let name = row.name.escape_debug().to_string();
+        let name = escape(&row.name);
         writeln!(out, "{name:<24} {:<20} {:<18} {acknowledged}", row.bound, ago(row.registered_ms))?;
     }
     Ok(())

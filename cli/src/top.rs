@@ -2,6 +2,7 @@
 
 mod reading;
 mod screen;
+mod source;
 
 use std::error::Error;
 use std::io::{self, IsTerminal, Write};
@@ -10,24 +11,32 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
-use serde::de::DeserializeOwned;
 
-use crate::output::{Outcome, chain};
-use reading::{Oldest, Reading, Status};
+use crate::output::{Outcome, escape, stdout_result};
+use crate::target::TargetArgs;
+use reading::{Reading, Status};
 use screen::Screen;
+use source::Source;
 
-/// How long the server may take to tell how it is: 3 s.
-const ANSWER_WITHIN: Duration = Duration::from_secs(3);
+/// The ports that are tried, in this order, if none is given.
+const ADMIN_DEFAULT: &str = "127.0.0.1:7601";
+const ADDR_DEFAULT: &str = "127.0.0.1:7600";
 
 /// Watch a server, live
 ///
 /// Shows rates, latencies, syncs, what is open and for how long, and what somebody has to look after. `q` ends it. Where the output
 /// is no terminal, a line is printed for each look.
+///
+/// Latencies, syncs and conflicts come from the admin port only. Without --addr and --admin it tries 127.0.0.1:7601, then
+/// 127.0.0.1:7600.
 #[derive(Args)]
+#[command(mut_arg("addr", |addr| addr.default_value("").hide_default_value(true)))]
 pub struct TopArgs {
-    /// The server's admin port, HOST:PORT: `seriatim serve` prints it
-    #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7601")]
-    admin: String,
+    #[command(flatten)]
+    target: TargetArgs,
+    /// The server's admin port, HOST:PORT, in place of --addr: adds latencies, syncs and conflicts. `seriatim serve` prints it
+    #[arg(long, value_name = "ADDR")]
+    admin: Option<String>,
     /// Seconds between two looks
     #[arg(long, value_name = "S", default_value_t = 1.0, value_parser = seconds)]
     every_secs: f64,
@@ -43,53 +52,41 @@ fn seconds(text: &str) -> Result<f64, String> {
     }
 }
 
-/// Asks the admin port.
-struct Source {
-    agent: ureq::Agent,
-    admin: String,
-}
-
-impl Source {
-    fn new(admin: &str) -> Source {
-        let config = ureq::Agent::config_builder().timeout_global(Some(ANSWER_WITHIN)).proxy(None).build();
-        Source { agent: config.into(), admin: admin.trim_start_matches("http://").trim_end_matches('/').to_owned() }
+/// The source that the arguments name, and its first sample.
+fn open(args: &TopArgs) -> Result<(Source<'_>, Status), String> {
+    fn sampled(mut source: Source<'_>) -> Result<(Source<'_>, Status), String> {
+        source.look().map(|(status, _)| (source, status))
     }
-
-    fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Box<dyn Error>> {
-        let mut reply = self.agent.get(format!("http://{}{path}", self.admin)).call()?;
-        Ok(serde_json::from_str(&reply.body_mut().read_to_string()?)?)
-    }
-
-    fn look(&self) -> Result<(Status, Vec<Oldest>), String> {
-        let told: Status = self.get("/status").map_err(|error| format!("{}: {}", self.admin, chain(error.as_ref())))?;
-        // A member that follows knows of none.
-        let oldest: reading::Transactions = self.get("/transactions").unwrap_or_default();
-        Ok((told, oldest.transactions))
+    match (&args.admin, args.target.server.addr.as_str()) {
+        (Some(admin), _) => sampled(Source::admin(admin)).map_err(|error| {
+            format!("{error}; is this the admin port that `seriatim serve` prints? The client address goes with --addr")
+        }),
+        (None, "") => {
+            sampled(Source::admin(ADMIN_DEFAULT)).or_else(|_| sampled(Source::client(ADDR_DEFAULT, &args.target)))
+        }
+        (None, address) => sampled(Source::client(address, &args.target)),
     }
 }
 
 /// Runs the command.
 pub fn run(args: &TopArgs) -> Outcome {
-    let source = Source::new(&args.admin);
-    let (first, _) = source.look().map_err(|error| {
-        format!("{error}; is this the admin port that `seriatim serve` prints? It is not told with --admin off")
-    })?;
+    let (mut source, first) = open(args)?;
     let every = Duration::from_secs_f64(args.every_secs);
     match io::stdout().is_terminal() {
-        true => ratatui::run(|terminal| watch(args, &source, first, every, terminal))?,
-        false => print_lines(args, &source, first, every)?,
+        true => ratatui::run(|terminal| watch(args, &mut source, first, every, terminal))?,
+        false => print_lines(args, &mut source, first, every)?,
     }
     Ok(ExitCode::SUCCESS)
 }
 
 fn watch(
     args: &TopArgs,
-    source: &Source,
+    source: &mut Source<'_>,
     first: Status,
     every: Duration,
     terminal: &mut ratatui::DefaultTerminal,
 ) -> io::Result<()> {
-    let (mut screen, mut before, mut looks) = (Screen::new(&args.admin), (first, Instant::now()), 0);
+    let (mut screen, mut before, mut looks) = (Screen::new(source.address), (first, Instant::now()), 0);
     // The first one has nothing to be compared with: the next comes soon.
     let mut due = Instant::now() + every.min(Duration::from_millis(300));
     loop {
@@ -119,16 +116,15 @@ fn watch(
     }
 }
 
-fn print_lines(args: &TopArgs, source: &Source, first: Status, every: Duration) -> Result<(), Box<dyn Error>> {
+fn print_lines(args: &TopArgs, source: &mut Source<'_>, first: Status, every: Duration) -> Result<(), Box<dyn Error>> {
     let (mut before, mut at) = (first, Instant::now());
     for _ in 0..args.looks.unwrap_or(u64::MAX) {
         std::thread::sleep(every);
         let (told, _) = source.look()?;
         let reading = Reading::between(&before, &told, at.elapsed());
         (before, at) = (told, Instant::now());
-        match writeln!(io::stdout(), "{}", reading.line(&before)) {
-            Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
-            written => written?,
+        if let Err(error) = writeln!(io::stdout(), "{}", escape(&reading.line(&before))) {
+            return stdout_result(Err(error));
         }
     }
     Ok(())

@@ -9,7 +9,7 @@ use seriatim_core::{POINTERS_PER_MS, WritePointer};
 use seriatim_net::{Clock, SystemClock};
 
 use crate::moment::Moment;
-use crate::output::{Outcome, OutputArgs};
+use crate::output::{Outcome, OutputArgs, parse_id};
 use crate::target::TargetArgs;
 
 /// Timestamps: numbers that are unique, grow, and tell when they were taken
@@ -39,7 +39,7 @@ pub struct GetArgs {
 #[derive(Args)]
 pub struct DecodeArgs {
     /// The number
-    #[arg(value_name = "TS", value_parser = clap::value_parser!(u64).range(..=i64::MAX as u64))]
+    #[arg(value_name = "TS", value_parser = timestamp)]
     timestamp: u64,
     #[command(flatten)]
     output: OutputArgs,
@@ -88,6 +88,10 @@ impl Decoded {
         })?;
         Ok(ExitCode::SUCCESS)
     }
+}
+
+fn timestamp(text: &str) -> Result<u64, String> {
+    Some(parse_id(text)?).filter(|id| *id <= i64::MAX as u64).ok_or_else(|| "timestamps are below 2^63".to_owned())
 }
 
 /// Runs a command.

@@ -12,7 +12,8 @@ use seriatim_wire::{ListKind, ListRequest, Listed};
 
 use crate::conflicts::{self, ConflictsArgs};
 use crate::consent::ConsentArgs;
-use crate::output::{Outcome, OutputArgs};
+use crate::invalid::guard;
+use crate::output::{Outcome, OutputArgs, parse_id, quoted};
 use crate::status::duration;
 use crate::target::TargetArgs;
 
@@ -25,8 +26,8 @@ pub enum TxCommand {
     Show(OneArgs),
     /// Show which change ids most conflicts are about
     Conflicts(ConflictsArgs),
-    /// Abort a transaction whose writes were rolled back, or that wrote nothing
-    Abort(EndArgs),
+    /// Abort a transaction whose writes were rolled back, or that wrote nothing: writes that remain become visible. If in doubt, invalidate
+    Abort(AbortArgs),
     /// Invalidate a transaction whose writes may stand: they stay excluded
     Invalidate(EndArgs),
 }
@@ -47,7 +48,7 @@ pub struct PageArgs {
     #[command(flatten)]
     target: TargetArgs,
     /// Start behind this transaction
-    #[arg(long, value_name = "TX", default_value_t = 0)]
+    #[arg(long, value_name = "TX", default_value_t = 0, value_parser = parse_id)]
     after: u64,
     /// List no more than this many
     #[arg(long, value_name = "N", default_value_t = 1000)]
@@ -59,7 +60,7 @@ pub struct PageArgs {
 /// Which transaction.
 #[derive(Args)]
 pub struct OneArgs {
-    /// The transaction: its write pointer
+    /// The transaction: its write pointer, `tx_str` in JSON output
     #[arg(value_parser = pointer)]
     pub tx: u64,
     #[command(flatten)]
@@ -75,6 +76,16 @@ pub struct EndArgs {
     one: OneArgs,
     #[command(flatten)]
     consent: ConsentArgs,
+}
+
+/// Which transaction to abort.
+#[derive(Args)]
+pub struct AbortArgs {
+    #[command(flatten)]
+    end: EndArgs,
+    /// Abort it although a registered store has not cleaned it
+    #[arg(long)]
+    force: bool,
 }
 
 #[derive(Serialize)]
@@ -102,6 +113,8 @@ struct One {
     #[serde(flatten)]
     status: StatusReport,
     born_ms: u64,
+    /// False if the transaction had ended before.
+    changed: bool,
 }
 
 #[derive(Serialize)]
@@ -182,8 +195,8 @@ pub fn kind_name(kind: Kind) -> &'static str {
 
 /// Reads a write pointer.
 pub fn pointer(text: &str) -> Result<u64, String> {
-    match text.parse() {
-        Ok(pointer) if pointer > 0 => Ok(pointer),
+    match parse_id(text)? {
+        pointer @ 1.. => Ok(pointer),
         _ => Err("a transaction is named by its write pointer, a number like 1796079087692000000".to_owned()),
     }
 }
@@ -197,12 +210,12 @@ pub fn run(command: &TxCommand) -> Outcome {
         TxCommand::Abort(args) => {
             let what =
                 "what it wrote would be read as if it had committed: right if that was rolled back, or is nothing";
-            end(args, what, |client, tx| client.abort(tx))
+            end(&args.end, what, !args.force, |client, tx| client.abort(tx))
         }
         TxCommand::Invalidate(args) => {
             let what =
                 "it could not commit any more, and what it wrote would stay excluded until all stores have cleaned";
-            end(args, what, |client, tx| {
+            end(args, what, false, |client, tx| {
                 client.invalidate(tx)?;
                 client.status(tx)
             })
@@ -233,9 +246,7 @@ fn show(args: &OneArgs) -> Outcome {
     be_handed_out(&client, tx, status)?;
     let mut shown = Shown { tx: tx.0, status: status.into(), born_ms: tx.ms_since_epoch(), open: None };
     if matches!(status, Status::Open | Status::Refused) {
-        let after = WritePointer(tx.0 - 1);
-        let page = client.list(ListRequest { kind: ListKind::Open, after, max: 1 })?;
-        shown.open = page.entries.first().filter(|entry| entry.tx == tx).map(|entry| row(entry).open);
+        shown.open = find(&client, ListKind::Open, tx)?.map(|entry| row(&entry).open);
     }
     args.output.print(&shown, |shown, out| {
         writeln!(out, "{} is {}", shown.tx, shown.status)?;
@@ -249,7 +260,7 @@ fn show(args: &OneArgs) -> Outcome {
         if open.checkpoints > 0 {
             writeln!(out, "{} checkpoints", open.checkpoints)?;
         }
-        open.label.as_ref().map_or(Ok(()), |label| writeln!(out, "label {label:?}"))
+        open.label.as_ref().map_or(Ok(()), |label| writeln!(out, "label {}", quoted(label)))
     })?;
     Ok(ExitCode::SUCCESS)
 }
@@ -281,7 +292,7 @@ fn list_text(list: &List, invalid: bool, out: &mut dyn Write) -> io::Result<()> 
     for row in &list.transactions {
         let expires = row.open.remaining_ms.map_or("-".to_owned(), duration);
         let more = if row.count > 1 { format!(" and {} more", row.count - 1) } else { String::new() };
-        let label = row.open.label.as_ref().map_or(String::new(), |label| format!(", label {label:?}"));
+        let label = row.open.label.as_ref().map_or(String::new(), |label| format!(", label {}", quoted(label)));
         writeln!(out, "{:<20} {:<6} {:<12} {}{more}{label}", row.tx, row.open.kind, expires, row.status)?;
     }
     if list.more {
@@ -298,10 +309,35 @@ fn be_handed_out(client: &Client, tx: WritePointer, status: Status) -> Result<()
     }
 }
 
+/// The reason against an abort that could expose writes in a registered store.
+fn abort_refusal(client: &Client, tx: WritePointer, status: Status) -> Result<Option<String>, Box<dyn Error>> {
+    if matches!(status, Status::Aborted | Status::Forgotten) {
+        return Ok(None);
+    }
+    let stores = guard::uncleaned_stores(client, tx)?;
+    if stores.is_empty() {
+        return Ok(None);
+    }
+    let refusal = guard::refusal(&stores, &format!("transaction {tx}"));
+    Ok(match find(client, ListKind::Open, tx)? {
+        // A deferred transaction has written nothing, and an aborted LONG one stays excluded.
+        Some(open) if open.deferred || open.kind == Kind::Long => None,
+        Some(_) => Some(format!("{refusal}. `seriatim tx invalidate {tx}` ends it safely")),
+        None => Some(refusal),
+    })
+}
+
+/// The entry of a transaction in a list.
+pub fn find(client: &Client, kind: ListKind, tx: WritePointer) -> Result<Option<Listed>, seriatim_client::Error> {
+    let page = client.list(ListRequest { kind, after: WritePointer(tx.0 - 1), max: 1 })?;
+    Ok(page.entries.into_iter().find(|entry| entry.tx == tx))
+}
+
 /// Ends a transaction on an operator's word. Exit code 1 if it had committed: then there is nothing to end.
 fn end(
     args: &EndArgs,
     what: &str,
+    checks_stores: bool,
     ask: impl FnOnce(&Client, WritePointer) -> Result<Status, seriatim_client::Error>,
 ) -> Outcome {
     let OneArgs { tx, target, output } = &args.one;
@@ -310,8 +346,15 @@ fn end(
     let has_committed = |status| matches!(status, Status::Committed(_) | Status::Recorded);
     let mut status = client.status(tx)?;
     be_handed_out(&client, tx, status)?;
+    let before = status;
     if !has_committed(status) {
-        let what = format!("{tx} is {}; {what}", StatusReport::from(status));
+        let mut what = format!("{tx} is {}; {what}", StatusReport::from(status));
+        if checks_stores && let Some(refusal) = abort_refusal(&client, tx, status)? {
+            if !args.consent.dry_run {
+                return Err(format!("nothing was done: {refusal}").into());
+            }
+            what = format!("refused: {refusal}");
+        }
         if let Some(outcome) = args.consent.withheld(&what, *output) {
             return outcome;
         }
@@ -319,9 +362,10 @@ fn end(
         status = ask(&client, tx)?;
     }
     let is_late = has_committed(status);
-    let report = One { tx: tx.0, status: status.into(), born_ms: tx.ms_since_epoch() };
+    let report =
+        One { tx: tx.0, status: status.into(), born_ms: tx.ms_since_epoch(), changed: !is_late && status != before };
     output.print(&report, |report, out| {
-        let late = if is_late { "nothing was done: " } else { "" };
+        let late = if report.changed { "" } else { "nothing was done: " };
         writeln!(out, "{late}{} is {}", report.tx, report.status)
     })?;
     Ok(if is_late { ExitCode::from(1) } else { ExitCode::SUCCESS })

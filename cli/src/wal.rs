@@ -11,9 +11,10 @@ use serde_json::json;
 use seriatim_net::SavedState;
 use seriatim_wal::{Group, Inspection, OpenError, Recovered, SegmentFile, SegmentState};
 
-use crate::event::Row;
+use crate::event::{ID_KEYS, Row};
 use crate::image::ImageRow;
-use crate::output::{EXIT_FAILED, Format, Outcome, OutputArgs, chain};
+use crate::output::json::write_line;
+use crate::output::{EXIT_FAILED, Format, Outcome, OutputArgs, chain, escape, stdout_result};
 
 /// The log of a data directory that nobody serves, or of a copy
 #[derive(Subcommand)]
@@ -108,12 +109,11 @@ pub fn look(directory: &Path) -> Result<Inspection, Box<dyn Error>> {
 fn lines(write: impl FnOnce(&mut dyn Write) -> Result<(), Box<dyn Error>>) -> Outcome {
     let mut out = BufWriter::new(io::stdout().lock());
     let written = write(&mut out).and_then(|()| Ok(out.flush()?));
-    match written {
-        Err(error) if error.downcast_ref::<io::Error>().is_some_and(|io| io.kind() == io::ErrorKind::BrokenPipe) => {
-            Ok(ExitCode::SUCCESS)
-        }
-        written => written.map(|()| ExitCode::SUCCESS),
+    if let Err(error) = written {
+        // Errors of the log have a type of their own.
+        stdout_result(Err(*error.downcast::<io::Error>()?))?;
     }
+    Ok(ExitCode::SUCCESS)
 }
 
 #[derive(Serialize)]
@@ -256,7 +256,7 @@ fn write_group(
             if args.records {
                 value["events"] = rows.iter().map(Row::json).collect();
             }
-            writeln!(out, "{value}")?;
+            write_line(out, &value, ID_KEYS)?;
         }
         Format::Text => {
             let kind = if header.records == 0 { "closing group" } else { "group" };
@@ -293,7 +293,7 @@ fn tail(args: &TailArgs) -> Outcome {
     lines(|out| {
         for row in rows {
             match args.output.format {
-                Format::Json => writeln!(out, "{}", row.json())?,
+                Format::Json => write_line(out, &row.json(), ID_KEYS)?,
                 Format::Text => writeln!(out, "{row}")?,
             }
         }
@@ -307,6 +307,8 @@ struct Verified {
     store: String,
     /// Whether a start would be served.
     ok: bool,
+    /// True for a backup archive, which is restored and not served.
+    archive: bool,
     /// Why not: file, offset, reason, next step.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     refusals: Vec<String>,
@@ -337,6 +339,7 @@ fn verify(args: &DirectoryArgs) -> Outcome {
     let mut verified = Verified {
         store: inspection.store().to_string(),
         ok: true,
+        archive: false,
         refusals: Vec::new(),
         notes: Vec::new(),
         images: inspection.images()?.iter().map(ImageRow::of).collect(),
@@ -363,6 +366,7 @@ fn verify(args: &DirectoryArgs) -> Outcome {
         }
         Err(error) => verified.refuse(&error),
     }
+    verified.archive = verified.groups > 0 && inspection.was_served().is_ok_and(|served| !served);
     args.output.print(&verified, Verified::text)?;
     Ok(if verified.ok { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
 }
@@ -386,8 +390,8 @@ impl Verified {
             writeln!(out, "{image}")?;
         }
         writeln!(out, "{} records in {} whole groups", self.records, self.groups)?;
-        self.notes.iter().try_for_each(|note| writeln!(out, "note: {note}"))?;
-        self.refusals.iter().try_for_each(|refusal| writeln!(out, "REFUSED: {refusal}"))?;
+        self.notes.iter().try_for_each(|note| writeln!(out, "note: {}", escape(note)))?;
+        self.refusals.iter().try_for_each(|refusal| writeln!(out, "REFUSED: {}", escape(refusal)))?;
         if let Some(state) = &self.state {
             let from = state.image_commits.map_or(String::new(), |commits| format!(", {commits} of them in the image"));
             let stop = if state.stopped_cleanly { "clean stop" } else { "crash" };
@@ -396,6 +400,12 @@ impl Verified {
                 "{} commits{from}; {} open, {} invalid; after a {stop}",
                 state.commits, state.open, state.invalid
             )?;
+        }
+        if self.archive {
+            return writeln!(
+                out,
+                "this looks like a backup archive, not a data directory: use `seriatim backup verify` and `backup restore`"
+            );
         }
         writeln!(out, "{}", if self.ok { "a server would start from it" } else { "a server would refuse it" })
     }

@@ -28,7 +28,7 @@ use seriatim_kv::{
 };
 use seriatim_net::{Embedded, Options};
 
-use crate::output::{Outcome, OutputArgs, chain};
+use crate::output::{Outcome, OutputArgs, chain, parse_id};
 use crate::target::ServerArgs;
 
 /// Exit code if the tables do not hold what was committed.
@@ -85,7 +85,7 @@ pub struct RunArgs {
     #[arg(long)]
     serializable: bool,
     /// Chooses keys and transactions; random if not given
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = parse_id)]
     seed: Option<u64>,
     #[command(flatten)]
     output: OutputArgs,

@@ -2,6 +2,10 @@
 //! codes, text and JSON.
 
 mod common;
+#[path = "manage/output.rs"]
+mod output;
+#[path = "manage/uncleaned.rs"]
+mod uncleaned;
 
 use std::io::Write;
 use std::process::{Command, Output, Stdio};

@@ -24,17 +24,18 @@ fn a_sweep_runs_every_combination_and_its_page_needs_nothing_else() {
     assert_eq!((shapes[0], shapes[15]), ([&1.into(), &0.into(), &1.into()], [&2.into(), &100.into(), &8.into()]));
 
     let (code, output) = served.ask(&[&["bench", "tx", "--rate", "1000", "--secs", "2.1"][..], &QUICK[2..]].concat());
-    assert_eq!(code, 0);
+    // On a busy machine the generator is late.
+    assert_eq!(code, if String::from_utf8_lossy(&output.stdout).contains("NOT VALID") { 3 } else { 0 });
     assert!(String::from_utf8_lossy(&output.stdout).contains("transactions"));
     let (code, single) = served.json(&[&["bench", "tx", "--rate", "1000", "--secs", "2.1"][..], &QUICK[2..]].concat());
-    assert_eq!(code, 0);
+    assert_eq!(code, if single["valid"] == true { 0 } else { 3 });
 
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
     fs::write(path("sweep.json"), swept.to_string()).unwrap();
     // A command with anything in it is shown, not run.
     let mut evil = single.clone();
-    evil["run"]["command"] = serde_json::json!(["seriatim", "<script>alert(1)</script>", "a & b"]);
+    evil["run"]["command"] = serde_json::json!(["seriatim", "<script>alert(1)</script>", "a & b\u{202e}"]);
     fs::write(path("two.json"), format!("{single}\n{evil}\n")).unwrap();
     let report = |files: &[&str]| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
@@ -60,6 +61,7 @@ fn a_sweep_runs_every_combination_and_its_page_needs_nothing_else() {
     }
     assert_eq!(page.matches("<tr").count(), 19, "a line for each run, and one of names");
     assert!(page.contains("&lt;script&gt;") && !page.contains("<script"), "what was read is text");
+    assert!(page.contains(r"b\u{202e}"), "bidi overrides are escaped");
     let outside = ["src=", "href=", "@import", "url("];
     assert!(outside.iter().all(|word| !page.contains(word)), "the page needs something that is not in it");
 

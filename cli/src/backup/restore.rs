@@ -17,7 +17,7 @@ use seriatim_wal::{DiskOptions, DiskStorage, FileName, Inspection, Lsn, OpenErro
 
 use super::{Part, look, utc};
 use crate::moment::{Moment, MomentError};
-use crate::output::{Outcome, OutputArgs, chain};
+use crate::output::{Outcome, OutputArgs, chain, escape, parse_id};
 
 /// From where, where to, and as of when.
 #[derive(Args)]
@@ -60,7 +60,7 @@ impl FromStr for Goal {
 
     fn from_str(text: &str) -> Result<Goal, GoalError> {
         let Some(number) = text.strip_prefix("commit:") else { return Ok(Goal::Moment(text.parse()?)) };
-        let commit = number.parse().ok().filter(|number| *number > 0);
+        let commit = parse_id(number).ok().filter(|number| *number > 0);
         commit.map(Goal::Commit).ok_or_else(|| GoalError::Commit(number.to_owned()))
     }
 }
@@ -124,7 +124,7 @@ pub fn run(args: &RestoreArgs) -> Outcome {
         written: !args.dry_run,
         notes,
     };
-    args.output.print(&report, |report, out| text(report, args, out))?;
+    args.output.print_with_ids(&report, &["excluded"], |report, out| text(report, args, out))?;
     Ok(ExitCode::SUCCESS)
 }
 
@@ -139,7 +139,7 @@ fn text(report: &Report, args: &RestoreArgs, out: &mut dyn Write) -> io::Result<
     if *batches > 0 {
         writeln!(out, "{batches} recorded batches wait to be applied again")?;
     }
-    notes.iter().try_for_each(|note| writeln!(out, "note: {note}"))?;
+    notes.iter().try_for_each(|note| writeln!(out, "note: {}", escape(note)))?;
     if !written {
         return writeln!(out, "nothing was written");
     }

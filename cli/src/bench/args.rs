@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use seriatim_perf::Arrival;
 
-use crate::output::OutputArgs;
+use crate::output::{OutputArgs, parse_id};
 use crate::target::ServerArgs;
 
 /// What every load has
@@ -46,7 +46,7 @@ pub struct LoadArgs {
     #[arg(long, value_name = "N")]
     pub count: Option<u64>,
     /// Start of the random numbers [default: another one every time]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = parse_id)]
     pub seed: Option<u64>,
     #[command(flatten)]
     pub output: OutputArgs,

@@ -9,8 +9,8 @@ use seriatim_perf::{Failed, Kind, Latency, Load, Report, Sweep, drive_server};
 
 use super::args::seconds;
 use super::text::{Progress, thousands};
-use super::{DEPTH_OPEN, seed};
-use crate::output::{Outcome, OutputArgs, print_error};
+use super::{DEPTH_OPEN, WIDE_KEYS, exit_code, seed};
+use crate::output::{Outcome, OutputArgs, parse_id, print_error};
 use crate::target::ServerArgs;
 
 /// Runs that one sweep makes at most.
@@ -63,7 +63,7 @@ pub struct SweepArgs {
     #[arg(long, value_name = "S", default_value = "1", value_parser = seconds)]
     warmup_secs: Duration,
     /// Start of the random numbers, the same for every run [default: another one every time]
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = parse_id)]
     seed: Option<u64>,
     #[command(flatten)]
     output: OutputArgs,
@@ -147,9 +147,9 @@ pub fn run(args: &SweepArgs) -> Outcome {
             }
         }
     }
-    args.output.print(&sweep, write_text)?;
+    args.output.print_with_ids(&sweep, WIDE_KEYS, write_text)?;
     match failed {
-        None => Ok(ExitCode::SUCCESS),
+        None => Ok(exit_code(&sweep.runs)),
         Some(error) => {
             print_error(&error);
             Ok(ExitCode::from(1))

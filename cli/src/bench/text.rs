@@ -5,6 +5,8 @@ use std::time::Duration;
 
 use seriatim_perf::{Kind, Latency, Moment, Phase, Report};
 
+use crate::output::{escape, write_stderr};
+
 /// One line on the terminal that is written again every second.
 pub struct Progress {
     is_shown: bool,
@@ -41,14 +43,14 @@ impl Progress {
         let (conflicts, errors) = (moment.conflicts, moment.errors);
         let slow = moment.p99_us.map(|us| format!("p99 {us:.0} us  ")).unwrap_or_default();
         let run = self.run.map(|(run, runs)| format!("run {run} of {runs}  ")).unwrap_or_default();
-        eprint!(
+        write_stderr(&format!(
             "\r\x1b[K{run}{elapsed:4} s {percent:3.0} %  {rate}/s  {slow}{conflicts} conflicts  {errors} errors{phase}"
-        );
+        ));
     }
 
     pub fn clear(&self) {
         if self.is_shown && self.last.0 > Duration::ZERO {
-            eprint!("\r\x1b[K");
+            write_stderr("\r\x1b[K");
         }
     }
 }
@@ -62,7 +64,8 @@ pub fn write_text(report: &Report, out: &mut dyn Write) -> io::Result<()> {
     writeln!(
         out,
         "seriatim {}, {}, {durable}; {measured_secs:.2} s measured{broken_off}",
-        server.version, server.storage
+        escape(&server.version),
+        escape(&server.storage)
     )?;
     for reason in &report.invalid_because {
         writeln!(out, "NOT VALID: {reason}")?;

@@ -25,7 +25,7 @@ use super::error::CheckError;
 use super::run_directory::RunDirectory;
 use super::server::{Planted, StorageKind};
 use super::{EXIT_USAGE, interruption, say_seed, tell};
-use crate::output::{Outcome, OutputArgs};
+use crate::output::{Outcome, OutputArgs, note, parse_id};
 
 /// Bounds and choices of the check.
 #[derive(Clone, Debug, clap::Args)]
@@ -46,7 +46,7 @@ pub struct AnomaliesArgs {
     #[arg(long, value_enum)]
     plant: Option<Planted>,
     /// Chooses transactions, victims and moments; random if not given
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = parse_id)]
     seed: Option<u64>,
     /// An empty or new directory for everything, the histories among it; kept. By default a temporary one, kept only if
     /// something went wrong and no bug was planted
@@ -59,7 +59,7 @@ pub struct AnomaliesArgs {
 /// Carries the check out, and prints what it found.
 pub fn run(args: &AnomaliesArgs) -> Outcome {
     if args.storage == StorageKind::Memory {
-        eprintln!("seriatim: a server in memory forgets everything when it is killed: take --storage disk or lossy");
+        note!("seriatim: a server in memory forgets everything when it is killed: take --storage disk or lossy");
         return Ok(ExitCode::from(EXIT_USAGE));
     }
     tell(args.output, check(args), |report| report.failed)
@@ -80,7 +80,7 @@ fn check(args: &AnomaliesArgs) -> Result<Report, CheckError> {
     let rounds = (1..=args.rounds).try_for_each(|round| {
         let directory = directory.path().join(format!("round-{round}"));
         nemesis::run_round(args, &directory, random.fork(), &interrupted, &mut report)?;
-        eprintln!(
+        note!(
             "round {round} of {}: {} transactions so far, {} anomalies",
             args.rounds,
             report.committed,

@@ -25,7 +25,7 @@ use std::process::ExitCode;
 
 use super::server::{Planted, StorageKind};
 use super::{EXIT_USAGE, tell};
-use crate::output::{Outcome, OutputArgs};
+use crate::output::{Outcome, OutputArgs, note, parse_id};
 
 pub use client::BankClientArgs;
 
@@ -51,7 +51,7 @@ pub struct BankArgs {
     #[arg(long, value_enum)]
     plant: Option<Planted>,
     /// Chooses transfers and victims; random if not given
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = parse_id)]
     seed: Option<u64>,
     /// An empty or new directory for everything; kept. By default a temporary one, kept only if something went
     /// wrong and no bug was planted
@@ -67,7 +67,7 @@ pub struct BankArgs {
 /// Carries the check out, and prints what it found.
 pub fn run(args: &BankArgs) -> Outcome {
     if args.storage == StorageKind::Memory && args.kill_every > 0 {
-        eprintln!("seriatim: a server in memory forgets everything when it is killed: give --kill-every 0 as well");
+        note!("seriatim: a server in memory forgets everything when it is killed: give --kill-every 0 as well");
         return Ok(ExitCode::from(EXIT_USAGE));
     }
     tell(args.output, run::run(args), |report| report.failed)

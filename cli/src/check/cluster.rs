@@ -29,7 +29,7 @@ use super::kills::Durations;
 use super::server::{StorageKind, connect};
 use super::stage::{self, Contradictions, Needs, RaiseOnDrop, Stage, StageArgs, write_counts};
 use super::{once, pointers};
-use crate::output::Outcome;
+use crate::output::{Outcome, note};
 
 /// Threads that take numbers, and threads that commit, beside the client processes.
 const THREADS: u32 = 2;
@@ -119,12 +119,9 @@ fn check(args: &ClusterArgs, stage: &Stage, against: &mut Contradictions) -> Res
         found.unknown += played.judged.unknown;
         found.numbers += numbers.iter().map(|block| block.last - block.first + 1).sum::<u64>();
         found.asked += told.len() as u64;
-        eprintln!(
-            "round {round} of {}: {} transactions, {} contradictions",
-            args.rounds,
-            found.committed,
-            against.count()
-        );
+        let name =
+            if round == RESIZE_ROUND { "resize round".to_owned() } else { format!("round {round} of {}", args.rounds) };
+        note!("{name}: {} transactions, {} contradictions", found.committed, against.count());
     }
     for _ in found.handovers.iter().filter(|took| **took >= HANDOVER_TIMEOUT) {
         against.add(|| format!("the leader's disk hung for {HANDOVER_TIMEOUT:?}, and no other member served"));

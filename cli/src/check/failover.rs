@@ -18,7 +18,7 @@ use super::network::Way;
 use super::once;
 use super::server::connect;
 use super::stage::{self, Contradictions, Needs, RaiseOnDrop, Stage, StageArgs};
-use crate::output::Outcome;
+use crate::output::{Outcome, note};
 
 /// Clients, each with a connection of its own.
 const CLIENTS: u32 = 4;
@@ -148,7 +148,7 @@ fn time_all(args: &FailoverArgs, stage: &Stage, watch: &Mutex<Watch>, found: &mu
             found.rounds += 1;
         }
         found.unserved_ms.insert(*end, Durations::of(&mut took));
-        eprintln!("{end}: {}", found.unserved_ms[end]);
+        note!("{end}: {}", found.unserved_ms[end]);
     }
     found.chosen_ms = Durations::of(&mut chosen);
     Ok(())

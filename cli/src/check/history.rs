@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use seriatim_history::{History, ReadError};
 
 use super::EXIT_FAILED;
-use crate::output::{Outcome, OutputArgs};
+use crate::output::{Outcome, OutputArgs, chain, escape, note};
 
 /// Rows after which the reader says how far it is.
 const PROGRESS_ROWS: u64 = 1_000_000;
@@ -57,7 +57,7 @@ pub fn run(args: &HistoryArgs) -> Outcome {
         Box::new(File::open(&args.file).map_err(|source| OpenError { file: args.file.clone(), source })?)
     };
     let history = History::read(BufReader::with_capacity(1 << 20, input), say_progress)
-        .map_err(|source| HistoryError { file: args.file.clone(), source })?;
+        .map_err(|source| escape(&chain(&HistoryError { file: args.file.clone(), source })).into_owned())?;
     if history.is_empty() {
         return Err(EmptyError { file: args.file.clone() }.into());
     }
@@ -68,6 +68,6 @@ pub fn run(args: &HistoryArgs) -> Outcome {
 
 fn say_progress(rows: u64) {
     if rows.is_multiple_of(PROGRESS_ROWS) && io::stderr().is_terminal() {
-        eprintln!("{rows} transactions read");
+        note!("{rows} transactions read");
     }
 }

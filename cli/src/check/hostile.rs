@@ -28,7 +28,7 @@ use super::error::{CheckError, doing};
 use super::run_directory::RunDirectory;
 use super::{EXIT_FAILED, EXIT_INTERRUPTED, interruption, say_seed};
 use crate::open_files::raise_limit;
-use crate::output::{Outcome, OutputArgs};
+use crate::output::{Outcome, OutputArgs, note, parse_id};
 
 /// Exit code if a scenario that was asked for cannot be played.
 const EXIT_COULD_NOT: u8 = 1;
@@ -88,7 +88,7 @@ pub struct HostileArgs {
     #[arg(long)]
     untimed: bool,
     /// Chooses what is sent; random if not given
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = parse_id)]
     seed: Option<u64>,
     #[command(flatten)]
     output: OutputArgs,
@@ -205,6 +205,6 @@ fn play(scenario: Scenario, stage: &Stage<'_>) -> Result<Verdict, CheckError> {
         return Err(CheckError::Interrupted);
     }
     let verdict = Verdict::new(scenario, findings, played, started.elapsed());
-    eprintln!("{verdict}");
+    note!("{verdict}");
     Ok(verdict)
 }

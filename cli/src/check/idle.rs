@@ -16,7 +16,7 @@ use super::process::{cpu_share, median, resident_bytes};
 use super::server::{Server, ServerSetup};
 use super::{EXIT_FAILED, EXIT_USAGE, raw};
 use crate::open_files::raise_limit;
-use crate::output::{Outcome, OutputArgs};
+use crate::output::{Outcome, OutputArgs, note};
 
 /// What an idle connection may cost of the server's memory: 4 KiB.
 const BYTES_MAX: f64 = 4096.0;
@@ -70,7 +70,7 @@ pub fn run(args: &IdleArgs) -> Outcome {
     let wanted = u64::from(args.connections) + OTHERS;
     let limit = raise_limit();
     if limit < wanted {
-        eprintln!(
+        note!(
             "seriatim: {wanted} files have to be open, and {limit} may be: raise the hard limit (ulimit -Hn {wanted})"
         );
         return Ok(ExitCode::from(EXIT_USAGE));

@@ -37,7 +37,7 @@ use super::error::{CheckError, doing};
 use super::run_directory::RunDirectory;
 use super::server::{Planted, Server, ServerSetup, StorageKind};
 use super::{EXIT_USAGE, interruption, say_seed, tell};
-use crate::output::{Outcome, OutputArgs};
+use crate::output::{Outcome, OutputArgs, note, parse_id};
 
 /// How long a question about a commit may take.
 const ASK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -85,7 +85,7 @@ pub struct KillsArgs {
     #[arg(long, value_enum)]
     plant: Option<Planted>,
     /// Chooses the moments; random if not given
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = parse_id)]
     seed: Option<u64>,
     #[command(flatten)]
     output: OutputArgs,
@@ -94,7 +94,7 @@ pub struct KillsArgs {
 /// Carries the check out, and prints what it found.
 pub fn run(args: &KillsArgs) -> Outcome {
     if args.storage == StorageKind::Memory {
-        eprintln!("seriatim: a server in memory forgets everything when it is killed: take --storage disk or lossy");
+        note!("seriatim: a server in memory forgets everything when it is killed: take --storage disk or lossy");
         return Ok(ExitCode::from(EXIT_USAGE));
     }
     tell(args.output, check(args), |report| report.failed)

@@ -18,6 +18,7 @@ use std::sync::{Mutex, PoisonError};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
 use super::error::{CheckError, doing};
+use crate::output::note;
 
 /// What a shell says when it has carried an order out, before the exit code.
 const DONE: &str = "done ";
@@ -54,7 +55,7 @@ impl Network {
              nftables",
         );
         Network::build(hosts).map_err(|error| {
-            eprintln!("seriatim: no network of its own: {error}");
+            note!("seriatim: no network of its own: {error}");
             impossible
         })
     }

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use super::error::{CheckError, doing};
+use crate::output::note;
 
 /// See the head of this file.
 pub enum RunDirectory {
@@ -37,7 +38,7 @@ impl RunDirectory {
 
     fn keep(self) {
         if let RunDirectory::Temporary(directory) = self {
-            eprintln!("everything of this run is kept in {}", directory.keep().display());
+            note!("everything of this run is kept in {}", directory.keep().display());
         }
     }
 

@@ -17,7 +17,7 @@ use super::run_directory::RunDirectory;
 use super::server::{Planted, StorageKind};
 use super::servers::{Servers, ServersSetup};
 use super::{interruption, say_seed, tell};
-use crate::output::{Outcome, OutputArgs};
+use crate::output::{Outcome, OutputArgs, parse_id};
 
 /// Contradictions that are put into words.
 const EXAMPLES_MAX: usize = 10;
@@ -37,7 +37,7 @@ pub struct StageArgs {
     #[arg(long, value_enum)]
     plant: Option<Planted>,
     /// Chooses what is left to chance; random if not given
-    #[arg(long, value_name = "N")]
+    #[arg(long, value_name = "N", value_parser = parse_id)]
     seed: Option<u64>,
     #[command(flatten)]
     output: OutputArgs,

@@ -20,6 +20,13 @@ pub struct Status {
     pub cluster: Option<Cluster>,
 }
 
+impl Status {
+    /// False for a sample of the client port, which counts commits only.
+    pub fn has_metrics(&self) -> bool {
+        !self.histograms.is_empty()
+    }
+}
+
 #[derive(Clone, Deserialize, Debug)]
 pub struct Alarm {
     pub what: String,
@@ -114,6 +121,13 @@ impl Reading {
         let [half, most, _] = self.commit_us.map(time);
         let gauge = |name: &str| told.gauges.get(name).copied().unwrap_or_default();
         let alarms: String = told.alarms.iter().map(|alarm| format!("  ALARM {}", alarm.what)).collect();
+        if !told.has_metrics() {
+            let [open, invalid, connections] = ["open", "invalid", "connections"].map(gauge);
+            let commits = rate(self.commits);
+            return format!(
+                "{commits:>9} commits/s  open {open}  invalid {invalid}  connections {connections}{alarms}"
+            );
+        }
         format!(
             "{:>9} commits/s  p50 {half:>7}  p99 {most:>7}  sync p99 {:>7}  {:>7} conflicts/s  open {}  invalid {}{alarms}",
             rate(self.commits),

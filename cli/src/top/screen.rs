@@ -9,6 +9,7 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Paragraph, Row, Sparkline, Table, Wrap};
 
 use super::reading::{Oldest, Reading, Status, rate, time};
+use crate::output::escape;
 use crate::status::duration;
 
 /// Readings that are kept: as many as a wide terminal has columns.
@@ -67,10 +68,15 @@ impl Screen {
         .areas(frame.area());
         frame.render_widget(Paragraph::new(heading(told)), head);
         frame.render_widget(Paragraph::new(warnings).wrap(Wrap { trim: true }), alarms);
-        self.draw_charts(frame, charts);
+        self.draw_charts(frame, charts, told);
         draw_members(frame, cluster, told);
-        self.draw_oldest(frame, oldest);
-        frame.render_widget(Paragraph::new("times are p50, p99 and p99.9; q ends this").dim(), foot);
+        self.draw_oldest(frame, oldest, told);
+        let hint = if told.has_metrics() {
+            "times are p50, p99 and p99.9"
+        } else {
+            "--admin adds latencies, syncs and conflicts"
+        };
+        frame.render_widget(Paragraph::new(format!("{hint}; q ends this")).dim(), foot);
     }
 
     fn colour(&self, colour: Color) -> Style {
@@ -81,16 +87,19 @@ impl Screen {
         let missed = self.missed.iter().map(|why| (why.clone(), "what follows is older".to_owned()));
         let alarms = told.alarms.iter().map(|alarm| (alarm.what.clone(), alarm.next.clone()));
         let line = |(what, next): (String, String)| {
-            Line::from(vec![Span::styled(what, self.colour(Color::Red).bold()), Span::raw(format!("; {next}"))])
+            Line::from(vec![
+                Span::styled(escape(&what).into_owned(), self.colour(Color::Red).bold()),
+                Span::raw(format!("; {}", escape(&next))),
+            ])
         };
         missed.chain(alarms).map(line).collect()
     }
 
-    fn draw_charts(&self, frame: &mut Frame<'_>, area: Rect) {
+    fn draw_charts(&self, frame: &mut Frame<'_>, area: Rect, told: &Status) {
         let latest = self.readings.back().cloned().unwrap_or_default();
         let [half, most, nearly_all] = latest.commit_us.map(time);
         let [sync_half, sync_most, _] = latest.sync_us.map(time);
-        let charts: [Chart; 4] = [
+        let mut charts: Vec<Chart> = vec![
             (
                 format!("{} commits/s, {} begins/s", rate(latest.commits), rate(latest.begins)),
                 Color::Green,
@@ -106,9 +115,13 @@ impl Screen {
             ),
             (format!("{} conflicts/s", rate(latest.conflicts)), Color::Yellow, |reading| reading.conflicts as u64),
         ];
-        let rows = Layout::vertical([Constraint::Fill(1), Constraint::Fill(1)]).split(area);
+        if !told.has_metrics() {
+            charts.truncate(1);
+            charts[0].0 = format!("{} commits/s", rate(latest.commits));
+        }
+        let rows = Layout::vertical(vec![Constraint::Fill(1); charts.len().div_ceil(2)]).split(area);
         for (row, pair) in rows.iter().zip(charts.chunks(2)) {
-            let places = Layout::horizontal([Constraint::Fill(1), Constraint::Fill(1)]).spacing(2).split(*row);
+            let places = Layout::horizontal(vec![Constraint::Fill(1); pair.len()]).spacing(2).split(*row);
             for (place, (title, colour, value)) in places.iter().zip(pair) {
                 // The latest stands at the right.
                 let width = usize::from(place.width);
@@ -121,18 +134,26 @@ impl Screen {
         }
     }
 
-    fn draw_oldest(&self, frame: &mut Frame<'_>, area: Rect) {
+    fn draw_oldest(&self, frame: &mut Frame<'_>, area: Rect, told: &Status) {
         let row = |open: &Oldest| {
             let label = open.label.clone().unwrap_or_else(|| "-".to_owned());
-            Row::new([open.tx.clone(), duration(open.age_ms), open.kind.clone(), label])
+            escaped_row([open.tx.clone(), duration(open.age_ms), open.kind.clone(), label])
         };
         let widths = [Constraint::Length(20), Constraint::Length(12), Constraint::Length(6), Constraint::Min(10)];
-        let title = if self.oldest.is_empty() { "nothing is open" } else { "open for longest" };
+        let title = match (self.oldest.is_empty(), told.gauges.get("open")) {
+            (false, _) => "open for longest",
+            (true, Some(1..)) => "none listed: the list takes the leader and the role admin",
+            (true, _) => "nothing is open",
+        };
         let table = Table::new(self.oldest.iter().map(row), widths)
             .header(Row::new(["transaction", "age", "kind", "label"]).dim())
             .block(Block::new().title(title.bold()));
         frame.render_widget(table, area);
     }
+}
+
+fn escaped_row<const N: usize>(cells: [String; N]) -> Row<'static> {
+    Row::new(cells.map(|cell| escape(&cell).into_owned()))
 }
 
 fn heading(told: &Status) -> Vec<Line<'static>> {
@@ -143,16 +164,16 @@ fn heading(told: &Status) -> Vec<Line<'static>> {
         Some(cluster) => format!(", member {} follows", cluster.me),
     };
     let durable = if told.durable { "" } else { "NOT DURABLE, " };
-    let (version, address, up) = (&told.version, &told.address, duration(told.uptime_ms));
+    let (version, address, up) = (escape(&told.version), escape(&told.address), duration(told.uptime_ms));
+    let segments = told.gauges.get("log_segments").map_or(String::new(), |count| format!("segments {count}  "));
     vec![
         Line::from(format!("seriatim {version} at {address}, up {up}{role}")).bold(),
         Line::from(format!(
-            "open {}  invalid {}  connections {}  segments {}  {durable}{}",
+            "open {}  invalid {}  connections {}  {segments}{durable}{}",
             gauge("open"),
             gauge("invalid"),
             gauge("connections"),
-            gauge("log_segments"),
-            told.storage
+            escape(&told.storage)
         )),
     ]
 }
@@ -162,7 +183,7 @@ fn draw_members(frame: &mut Frame<'_>, area: Rect, told: &Status) {
     let row = |member: &super::reading::Member| {
         let behind = member.behind.map_or("-".to_owned(), |records| records.to_string());
         let leads = if member.leads { "leads" } else { "" };
-        Row::new([member.id.to_string(), member.client.clone(), member.role.clone(), leads.to_owned(), behind])
+        escaped_row([member.id.to_string(), member.client.clone(), member.role.clone(), leads.to_owned(), behind])
     };
     let widths = [20, 24, 8, 6, 10].map(Constraint::Length);
     let table = Table::new(cluster.members.iter().map(row), widths)
@@ -186,8 +207,12 @@ mod tests {
         let mut after = status(50_000, &[(Some(400), 50_000), (None, 0)]);
         after.alarms.push(Alarm { what: "the disk has no room".to_owned(), next: "free space".to_owned() });
         let mut screen = Screen::new("127.0.0.1:7601");
-        let old =
-            Oldest { tx: "17".to_owned(), label: Some("nightly".to_owned()), kind: "long".to_owned(), age_ms: 65_000 };
+        let old = Oldest {
+            tx: "17".to_owned(),
+            label: Some("nightly\u{1b}".to_owned()),
+            kind: "long".to_owned(),
+            age_ms: 65_000,
+        };
         screen.show(Reading::between(&before, &after, Duration::from_secs(1)), &after, vec![old]);
         screen.miss("no answer".to_owned());
         let mut terminal = Terminal::new(TestBackend::new(80, 24)).unwrap();
@@ -198,7 +223,7 @@ mod tests {
             "commit 400 µs, 400 µs",
             "the disk has no room; free space",
             "no answer",
-            "nightly",
+            r"nightly\u{1b}",
             "1 min 5 s",
             "open 3",
         ] {

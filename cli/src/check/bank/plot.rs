@@ -13,6 +13,7 @@ use super::run::lock;
 use crate::check::clients::{Crew, LOOK_EVERY};
 use crate::check::error::CheckError;
 use crate::check::server::Server;
+use crate::output::{note, write_stderr};
 
 /// A client is killed this often.
 const CLIENT_KILL_EVERY: Duration = Duration::from_secs(1);
@@ -153,12 +154,12 @@ impl Progress {
             "{second:>4} s  {transfers} transfers, {audits} audits, {restarts} restarts, {kills} clients killed, \
              {wrong} wrong sums, {back} reads taken back"
         );
-        if std::io::stderr().is_terminal() { eprint!("\r{line}\x1b[K") } else { eprintln!("{line}") }
+        if std::io::stderr().is_terminal() { write_stderr(&format!("\r{line}\x1b[K")) } else { note!("{line}") }
     }
 
     fn done(&self) {
         if std::io::stderr().is_terminal() {
-            eprintln!();
+            write_stderr("\n");
         }
     }
 }

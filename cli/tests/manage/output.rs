@@ -1,0 +1,238 @@
+//! Rules for the output of every command: ids as strings, escaped text, broken streams, exit codes.
+
+use std::fs::{self, File};
+use std::io::{Read, Write};
+use std::net::TcpStream;
+use std::process::{Command, Stdio};
+
+use serde_json::{Value, json};
+use seriatim_client::Writes;
+use seriatim_core::{BeginOptions, ChangeSet, Status, StoreName};
+
+use crate::changes;
+use crate::common::Served;
+
+/// Text with a colour code, C1, a bidi override and a forged line.
+const NAME: &str = "東京\u{1b}[31m\u{9b}\u{202e}\nFAKE";
+const LARGE: &str = "18446744073709551557";
+
+fn command(line: &str) -> Command {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
+    command.args(line.split(' '));
+    command
+}
+
+/// Exit code, stdout and stderr.
+fn run(line: &str) -> (i32, String, String) {
+    let output = command(line).output().unwrap();
+    (
+        output.status.code().unwrap(),
+        String::from_utf8(output.stdout).unwrap(),
+        String::from_utf8(output.stderr).unwrap(),
+    )
+}
+
+fn http(served: &Served, request: &str) -> Value {
+    let mut stream = TcpStream::connect(served.admin.as_ref().unwrap()).unwrap();
+    stream.write_all(format!("{request} HTTP/1.1\r\nHost: localhost\r\nx-seriatim: 1\r\n\r\n").as_bytes()).unwrap();
+    let mut reply = String::new();
+    stream.read_to_string(&mut reply).unwrap();
+    assert!(reply.starts_with("HTTP/1.1 200"), "{request}: {reply}");
+    serde_json::from_str(reply.split_once("\r\n\r\n").unwrap().1).unwrap()
+}
+
+fn is_large(value: &Value) -> bool {
+    value.as_u64() > Some(1 << 53) || value.as_array().is_some_and(|items| items.iter().any(is_large))
+}
+
+fn as_strings(value: &Value) -> Value {
+    match value {
+        Value::Number(number) => number.to_string().into(),
+        Value::Array(items) => items.iter().map(as_strings).collect(),
+        other => other.clone(),
+    }
+}
+
+fn assert_id_strings(value: &Value, source: &str) {
+    value.as_array().into_iter().flatten().for_each(|item| assert_id_strings(item, source));
+    for (key, field) in value.as_object().into_iter().flatten() {
+        let string = value.get(format!("{key}_str"));
+        if is_large(field) || string.is_some() {
+            assert_eq!(string, Some(&as_strings(field)), "{source}: {key} in {value}");
+        }
+        assert_id_strings(field, source);
+    }
+}
+
+fn assert_escaped(text: &str, source: &str) {
+    assert!(!text.contains(['\u{1b}', '\u{9b}', '\u{202e}']) && !text.contains("\nFAKE"), "{source}: {text:?}");
+    assert_eq!(text.contains("FAKE"), text.contains("東京"), "{source}: {text:?}");
+}
+
+fn check_json(line: &str) {
+    let (_, out, error) = run(&format!("{line} -o json"));
+    assert!(!out.is_empty() && !out.contains(['\u{9b}', '\u{202e}']), "{line}: {out:?} {error}");
+    out.lines().for_each(|value| assert_id_strings(&serde_json::from_str(value).unwrap(), line));
+}
+
+/// Checks both formats, and returns the text.
+fn check(line: &str) -> String {
+    check_json(line);
+    let (_, out, error) = run(line);
+    assert_escaped(&format!("{out}{error}"), line);
+    out
+}
+
+fn check_server_and_its_files(arguments: &[&str]) {
+    let served = Served::start(arguments);
+    let client = served.connect();
+    let begin =
+        || client.begin_as(BeginOptions { timeout_ms: Some(300_000), ..BeginOptions::default() }, NAME).unwrap();
+    let (open, invalid, winner, loser) = (begin().leave_open(), begin().leave_open(), begin(), begin());
+    winner.commit(&changes("k")).unwrap();
+    assert_escaped(&loser.commit(&changes("k")).unwrap_err().to_string(), "a conflict");
+    let keys: Vec<_> = (0..500).map(u32::to_le_bytes).collect();
+    begin().commit(&ChangeSet::of_writes(keys.iter().map(|key| &key[..]))).unwrap();
+    client.checkpoint(open, 1).unwrap();
+    client.register_store(&StoreName::new(NAME).unwrap()).unwrap();
+    let mut writes = Writes::new();
+    writes.put(NAME, NAME.as_bytes(), NAME.as_bytes());
+    let (batch, bound) = (client.record(&writes).unwrap().tx, client.clean_bound().unwrap().clean);
+    for request in
+        ["GET /status", "GET /transactions", "GET /conflicts", &format!("POST /transactions/{invalid}/invalidate")]
+    {
+        assert_id_strings(&http(&served, request), request);
+    }
+    let at = format!("--addr {}", served.address);
+    let with_names = format!(
+        "status; tx ls; tx show {open}; tx conflicts; invalid blocked; invalid truncate {invalid} {open} --dry-run; store ls; \
+         store register {NAME}; store ack {NAME} {bound} --yes; store remove {NAME} --dry-run; batch ls; batch show {batch}; \
+         batch retry --store {NAME}"
+    );
+    for line in with_names.split("; ") {
+        assert!(check(&format!("{line} {at}")).contains("東京"), "{line}");
+    }
+    let others = format!(
+        "cluster status; ts get; invalid ls; invalid size; store clean-bound; fence --wait-secs 0; batch quarantine {batch}; \
+         batch discard {batch} --yes; tx invalidate {open} --yes; invalid truncate {open} --yes --force; \
+         invalid truncate --before now-1h --yes --force; bench tx --connections 1 --count 2 --seed {LARGE} --keys {open}"
+    );
+    others.split("; ").for_each(|line| drop(check(&format!("{line} {at}"))));
+    let directory = served.kill();
+    let root = directory.path().display();
+    assert_eq!(run(&format!("image dump {root}/image --data {root}/data")).0, 0);
+    let offline = format!(
+        "wal ls {root}/data; wal tail {root}/data -n 99; image ls {root}/data; image show {root}/image; image verify {root}/image; \
+         backup create --data {root}/data --to {root}/archive; backup verify {root}/archive; \
+         backup restore {root}/archive --to {root}/new"
+    );
+    offline.split("; ").for_each(|line| drop(check(line)));
+    let records = check(&format!("wal inspect {root}/data --records"));
+    assert!(records.contains("東京") && records.lines().all(|line| line.len() < 4_000), "{records}");
+    for (name, verdict) in [("data", "would start"), ("new", "would start"), ("archive", "backup archive")] {
+        let text = check(&format!("wal verify {root}/{name}"));
+        assert!(text.contains(verdict), "{name}: {text}");
+    }
+}
+
+#[test]
+fn server_output_has_id_strings_and_is_escaped() {
+    check_server_and_its_files(&[]);
+}
+
+#[test]
+fn member_output_has_id_strings_and_is_escaped() {
+    check_server_and_its_files(&["--cluster-init", "--peers", "127.0.0.1:0", "--rack", NAME]);
+}
+
+#[test]
+fn reports_have_id_strings_and_are_escaped() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let line = format!("check history {}", file.path().display());
+    let row = json!({ "tx": LARGE, "label": NAME, "outcome": "committed", "reads": [{ "key": NAME, "writer": "7" }] });
+    fs::write(&file, row.to_string()).unwrap();
+    assert!(check(&line).contains(LARGE));
+    fs::write(&file, json!({ NAME: 1 }).to_string()).unwrap();
+    let (code, _, error) = run(&line);
+    assert_eq!((code, error.lines().count()), (1, 1), "{error}");
+    assert_escaped(&error, &line);
+    assert_escaped(&run(&format!("image show {}{NAME}", file.path().display())).2, "a file name");
+    check("ts encode now");
+    check_json(&format!("check storm --rounds 1 --seed \"{LARGE}\""));
+}
+
+#[test]
+fn quoted_ids_are_accepted_and_rounded_ones_refused() {
+    for line in
+        ["tx show", "tx ls --after", "batch show", "invalid truncate", "store ack a", "cluster remove", "ts decode"]
+    {
+        assert_eq!(run(&format!("parse {line} \"1796079087692000001\"")).0, 0, "{line}");
+        for rounded in ["1.8e18", "1.796079087692e+18"] {
+            let (code, _, error) = run(&format!("parse {line} {rounded}"));
+            assert!(code == 2 && error.contains("rounded") && error.contains("tx_str"), "{line}: {error}");
+        }
+    }
+    let served = Served::start(&["--dev"]);
+    let client = served.connect();
+    let open = [(); 3].map(|()| client.begin(BeginOptions::default()).unwrap().leave_open());
+    let second = served.json(&["tx", "ls"]).1["transactions"][1]["tx_str"].to_string();
+    assert_eq!(served.ask(&["tx", "invalidate", &second, "--yes"]).0, 0);
+    assert_eq!(open.map(|tx| client.status(tx).unwrap() == Status::Open), [true, false, true]);
+}
+
+#[test]
+fn closed_or_full_streams_cause_no_panic() {
+    let served = Served::start(&["--dev"]);
+    let at = format!("--addr {}", served.address);
+    let closed = || Stdio::from(std::io::pipe().unwrap().1);
+    let full = || Stdio::from(File::options().write(true).open("/dev/full").unwrap());
+    for (line, codes) in [
+        (format!("status {at}"), [0, 1]),
+        (format!("top --every-secs 0.1 {at}"), [0, 1]),
+        (format!("batch show 1 {at}"), [1, 1]),
+        ("config default".to_owned(), [0, 1]),
+        ("check kills --storage memory".to_owned(), [2, 2]),
+    ] {
+        let code =
+            |stream: &dyn Fn() -> Stdio| command(&line).stdout(stream()).stderr(stream()).status().unwrap().code();
+        assert_eq!([code(&closed), code(&full)], codes.map(Some), "{line}");
+    }
+    let error = command("ts encode now").stdout(full()).output().unwrap().stderr;
+    assert!(String::from_utf8_lossy(&error).contains("standard output"));
+}
+
+#[test]
+fn top_works_on_the_client_port_with_tls_and_a_token() {
+    let made: Value = serde_json::from_str(&run("token new --role client --name top -o json").1).unwrap();
+    let tokens = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&tokens, made["line"].as_str().unwrap()).unwrap();
+    let (certificate, key) = ("tests/certificates/first.pem", "tests/certificates/key.pem");
+    let served = Served::start(&[
+        "--dev",
+        "--tokens",
+        tokens.path().to_str().unwrap(),
+        "--tls-cert",
+        certificate,
+        "--tls-key",
+        key,
+    ]);
+    let top = "top --looks 2 --every-secs 0.1";
+    let mut by_addr = command(&format!("{top} --addr {} --tls-ca {certificate}", served.address));
+    let output = by_addr.env("SERIATIM_TOKEN", made["token"].as_str().unwrap()).output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert_eq!(text.matches("commits/s  open 0  invalid 0  connections 1").count(), 2, "{output:?}");
+    assert!(run(&format!("{top} --admin {}", served.admin.as_ref().unwrap())).1.contains("sync p99"));
+}
+
+/// Whether the generator falls behind depends on the machine; at this rate it nearly always does.
+#[test]
+fn bench_exits_with_3_exactly_if_a_run_is_not_valid() {
+    let served = Served::start(&["--dev"]);
+    for load in ["tso", "sweep --load tso"] {
+        let line =
+            format!("bench {load} --connections 1 --rate 5000000 --secs 0.1 --warmup-secs 0 --addr {}", served.address);
+        let (code, out, error) = run(&line);
+        println!("{load}: exit code {code}");
+        assert_eq!(code, if out.contains("NOT VALID") { 3 } else { 0 }, "{out}{error}");
+    }
+}

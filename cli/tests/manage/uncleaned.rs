@@ -1,0 +1,75 @@
+//! Commands that would expose writes that a registered store has not cleaned.
+
+use seriatim_client::Client;
+use seriatim_core::{BeginOptions, StoreName, WritePointer};
+
+use crate::changes;
+use crate::common::{Served, until};
+
+/// Exit code, and stdout with stderr.
+fn ask(served: &Served, line: &str) -> (i32, String) {
+    let (code, output) = served.ask(&line.split(' ').collect::<Vec<_>>());
+    (code, String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+}
+
+/// An invalid transaction that the store rome has cleaned, and bern has not.
+fn half_cleaned(client: &Client) -> WritePointer {
+    let [bern, rome] = ["bern", "rome"].map(|name| StoreName::new(name).unwrap());
+    client.register_store(&bern).unwrap();
+    client.register_store(&rome).unwrap();
+    let tx = client.begin(BeginOptions { timeout_ms: Some(1), ..BeginOptions::default() }).unwrap().leave_open();
+    client.invalidate(tx).unwrap();
+    client.begin(BeginOptions::default()).unwrap().commit(&changes("k")).unwrap();
+    let bound = until("the clean bound", || Some(client.clean_bound().unwrap().clean).filter(|bound| *bound >= tx));
+    client.store_cleaned(&rome, bound).unwrap();
+    tx
+}
+
+#[test]
+fn forgetting_an_uncleaned_transaction_takes_force() {
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let arguments = ["--write-delay-secs", "0"];
+    let served = Served::start_telling(tempfile::tempdir().unwrap(), &arguments, log.reopen().unwrap().into());
+    let client = served.connect();
+    for line in ["invalid truncate TX", "invalid truncate --before now+1h", "tx abort TX", "store remove bern"] {
+        let line = line.replace("TX", &half_cleaned(&client).to_string());
+        for (consent, expected) in [("--dry-run", 0), ("--yes", 1)] {
+            let (code, text) = ask(&served, &format!("{line} {consent}"));
+            assert!(text.contains("store \"bern\" has not cleaned") && text.contains("--force"), "{line}: {text}");
+            assert_eq!(code, expected, "{line}: {text}");
+        }
+        assert_eq!((ask(&served, &format!("{line} --force")).0, client.state().unwrap().invalid), (1, 1), "{line}");
+        assert_eq!(
+            (ask(&served, &format!("{line} --force --yes")).0, client.state().unwrap().invalid),
+            (0, 0),
+            "{line}"
+        );
+    }
+    until("a warning", || std::fs::read_to_string(&log).unwrap().find("truncated before a store had cleaned"));
+}
+
+#[test]
+fn aborting_a_possible_writer_takes_force() {
+    let served = Served::start(&["--dev"]);
+    let client = served.connect();
+    ask(&served, "store register bern");
+    for deferred in [false, true] {
+        let tx = client.begin(BeginOptions { deferred, ..BeginOptions::default() }).unwrap().leave_open();
+        let (code, text) = ask(&served, &format!("tx abort {tx} --yes"));
+        assert_eq!((code == 0, text.contains("tx invalidate")), (deferred, !deferred), "{text}");
+    }
+}
+
+#[test]
+fn commands_that_match_nothing_say_so() {
+    let served = Served::start(&["--dev"]);
+    let client = served.connect();
+    let tx = client.begin(BeginOptions::default()).unwrap().leave_open();
+    client.abort(tx).unwrap();
+    for line in
+        ["invalid truncate TX", "invalid truncate --before now", "tx invalidate TX", "tx abort TX", "store remove a"]
+    {
+        let (_, text) = ask(&served, &format!("{} --yes", line.replace("TX", &tx.to_string())));
+        assert!(text.contains("nothing was done: "), "{line}: {text}");
+    }
+}
