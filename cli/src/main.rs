@@ -2,6 +2,8 @@
 //!
 //! Exit codes: 0 done, 1 error, 2 wrong usage, 3 a check failed, 101 a panic, 130 a check was interrupted.
 #![forbid(unsafe_code)]
+// These macros panic on a closed or full stream; `output` has the replacements.
+#![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
 mod backup;
 mod batch;
@@ -76,7 +78,9 @@ enum Command {
     )]
     Status(status::StatusArgs),
     /// Watch a server, live
-    #[command(after_help = "Examples:\n  seriatim top\n  seriatim top --admin 127.0.0.1:7601 --looks 10 > readings")]
+    #[command(
+        after_help = "Examples:\n  seriatim top\n  seriatim top --addr db.example:7600 --tls-ca ca.pem\n  seriatim top --admin 127.0.0.1:7601 --looks 10 > readings"
+    )]
     Top(top::TopArgs),
     /// Measure a server, or the sequencer in this process
     #[command(
@@ -87,7 +91,7 @@ enum Command {
     /// Look at transactions, and end them
     #[command(
         subcommand,
-        after_help = "Examples:\n  seriatim tx ls\n  seriatim tx show 1797628749706000000\n  seriatim tx invalidate 1797628749706000000 --dry-run\n  seriatim tx conflicts --key alice"
+        after_help = "Examples:\n  seriatim tx ls\n  seriatim tx ls -o json  | jq -r '.transactions[].tx_str'\n  seriatim tx show 1797628749706000000\n  seriatim tx invalidate 1797628749706000000 --dry-run\n  seriatim tx conflicts --key alice"
     )]
     Tx(tx::TxCommand),
     /// Timestamps: take some, and say when one was handed out
@@ -236,7 +240,7 @@ fn read_arguments(mut given: Vec<OsString>) -> Result<Arguments, Box<dyn std::er
     Arguments::try_parse_from(given).or_else(|error| {
         let blamed = layers.blamed(&error.render().to_string());
         let _ = error.print();
-        eprint!("{blamed}");
+        output::write_stderr(&blamed);
         std::process::exit(error.exit_code())
     })
 }

@@ -277,6 +277,9 @@ impl Client {
     /// [unaccounted](seriatim_core::InvalidCause::Unaccounted): that goes by [`Client::truncate_before`], or when every
     /// registered store is clean of it. Durable when it returns.
     ///
+    /// This overrides the registered stores, with a warning in the server's log: writes that one has not cleaned become visible.
+    /// [`Client::pruning`] lists the stores.
+    ///
     /// # Errors
     /// Those of the connection, and the server's.
     pub fn truncate(&self, tx: WritePointer) -> Result<bool, Error> {

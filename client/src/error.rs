@@ -5,6 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use seriatim_core::text::escape;
 use seriatim_core::{BeginError, CommitError, CommitNumber, Full, Status, WritePointer};
 use seriatim_wire::{DecodeError, ErrorCode, ErrorReply, MembersRefusal, Role, StoreRefusal};
 
@@ -189,9 +190,9 @@ impl fmt::Display for ServerError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let ServerError { code, message, .. } = self;
         match self.leader() {
-            None => write!(f, "the server answered {code:?}: {message}"),
+            None => write!(f, "the server answered {code:?}: {}", escape(message)),
             Some("") => f.write_str("no member of the cluster leads: it takes a majority of them to be up"),
-            Some(leader) => write!(f, "another member of the cluster leads: {leader}"),
+            Some(leader) => write!(f, "another member of the cluster leads: {}", escape(leader)),
         }
     }
 }

@@ -37,6 +37,7 @@ mod snapshot;
 mod stores;
 mod sync;
 mod table;
+pub mod text;
 mod transaction;
 mod turn;
 mod view;

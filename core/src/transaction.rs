@@ -219,7 +219,7 @@ fn named(winner: &Option<WritePointer>, label: &Option<Arc<str>>) -> String {
     match (winner, label) {
         (None, _) => "a transaction that is forgotten".to_owned(),
         (Some(winner), None) => winner.to_string(),
-        (Some(winner), Some(label)) => format!("{winner} ({label})"),
+        (Some(winner), Some(label)) => format!("{winner} ({})", crate::text::escape(label)),
     }
 }
 

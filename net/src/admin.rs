@@ -9,7 +9,7 @@
 //! | `GET /metrics` | for Prometheus: OpenMetrics, or its older text for who does not ask for that |
 //! | `GET /status` | all of it as JSON, with what somebody has to look after |
 //! | `GET /transactions` | the ten oldest that are open |
-//! | `POST /transactions/TX/abort` | ends one: it becomes invalid |
+//! | `POST /transactions/TX/invalidate` | ends one: it becomes invalid. `/abort` is an alias |
 //! | `GET /conflicts` | the change ids that conflict most |
 //! | `GET /healthz` | `ok` while the pipeline turns |
 //! | `GET /readyz` | `ok` while it takes work; with `?write=1` after a commit |

@@ -10,7 +10,7 @@ use serde::Deserialize;
 use seriatim_perf::page::page;
 use seriatim_perf::{Report, Sweep};
 
-use crate::output::Outcome;
+use crate::output::{Outcome, note};
 
 /// Draw runs as one self-contained page: throughput against latency, percentiles, what is open and invalid
 #[derive(Args)]
@@ -32,7 +32,7 @@ pub fn run(args: &ReportArgs) -> Outcome {
     }
     let page = page(&runs)?;
     fs::write(&args.html, page).map_err(|error| format!("write {}: {error}", args.html.display()))?;
-    eprintln!("wrote {} with {} runs", args.html.display(), runs.len());
+    note!("wrote {} with {} runs", args.html.display(), runs.len());
     Ok(ExitCode::SUCCESS)
 }
 

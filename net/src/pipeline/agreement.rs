@@ -258,7 +258,8 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         agreement.role = Role::Follows;
         self.answer_changes(agreement);
         let leader = self.address_of_leader();
-        tracing::warn!("leads no more; {}", if leader.is_empty() { "nobody does that it knows of" } else { &leader });
+        let shown = seriatim_core::text::escape(&leader);
+        tracing::warn!("leads no more; {}", if leader.is_empty() { "nobody does that it knows of" } else { &shown });
         self.end_sliced();
         self.desk.publication.stand_down(&agreement.options, |core| self.core_now.set(core));
         self.begin_run(&leader);

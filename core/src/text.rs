@@ -1,0 +1,45 @@
+//! Escaping of untrusted text (labels, store names, messages of servers) for terminals, logs and pages.
+
+use std::borrow::Cow;
+
+/// Whether a character can control a terminal, break a line, reorder the text around it or hide in it.
+///
+/// Joiners, combining marks and variation selectors are not among them: scripts and emoji need those.
+pub fn needs_escape(character: char) -> bool {
+    let is_bidi =
+        matches!(character, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{206f}');
+    let is_invisible =
+        matches!(character, '\u{200b}' | '\u{2060}'..='\u{2064}' | '\u{feff}' | '\u{e0000}'..='\u{e007f}');
+    character.is_control() || matches!(character, '\u{2028}' | '\u{2029}') || is_bidi || is_invisible
+}
+
+/// The text on one line, with every character that [`needs_escape`] written like `\n` or `\u{1b}`.
+///
+/// Backslashes stay, so escaping twice changes nothing and each layer may escape what passes through it.
+pub fn escape(text: &str) -> Cow<'_, str> {
+    if !text.contains(needs_escape) {
+        return Cow::Borrowed(text);
+    }
+    let mut escaped = String::with_capacity(text.len());
+    for character in text.chars() {
+        match needs_escape(character) {
+            true => escaped.extend(character.escape_default()),
+            false => escaped.push(character),
+        }
+    }
+    Cow::Owned(escaped)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn controls_are_escaped_once_and_scripts_stay() {
+        let escaped = escape("a\r\n\u{1b}[1m\u{7f}\u{9b}\u{202e}\u{2066}\u{2028}");
+        assert_eq!(escaped, r"a\r\n\u{1b}[1m\u{7f}\u{9b}\u{202e}\u{2066}\u{2028}");
+        assert_eq!(escape(&escaped), escaped);
+        let readable = "Zu\u{308}rich 東京 हिन्दी שלום 👩\u{200d}💻 it's";
+        assert_eq!(escape(readable), readable);
+    }
+}
