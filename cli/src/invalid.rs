@@ -284,8 +284,8 @@ fn forgotten_text(report: &Forgotten, refusal: Option<&str>, out: &mut dyn Write
 
 /// The invalid transactions and intervals that a command would forget.
 #[derive(Default)]
-pub struct Selection {
-    pub count: u64,
+struct Selection {
+    count: u64,
     /// The highest pointer among them, without checkpoints.
     last: WritePointer,
 }
@@ -319,7 +319,7 @@ fn select_named(client: &Client, named: &[u64]) -> Result<(Selection, Vec<u64>),
 }
 
 /// The invalid transactions and intervals that begin before a pointer.
-pub fn select_before(client: &Client, bound: WritePointer) -> Result<Selection, seriatim_client::Error> {
+fn select_before(client: &Client, bound: WritePointer) -> Result<Selection, seriatim_client::Error> {
     let (mut selected, mut after, mut more) = (Selection::default(), WritePointer(0), true);
     while more && after < bound {
         let page = client.list(ListRequest { kind: ListKind::Invalid, after, max: 10_000 })?;

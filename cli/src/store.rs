@@ -6,12 +6,10 @@ use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
-use seriatim_client::Client;
 use seriatim_core::{RegisteredStore, StoreName, WritePointer};
 use seriatim_wire::CleanBound;
 
 use crate::consent::ConsentArgs;
-use crate::invalid::{guard, select_before};
 use crate::output::{Outcome, OutputArgs, escape, parse_id, quoted};
 use crate::status::duration;
 use crate::target::TargetArgs;
@@ -55,9 +53,6 @@ pub struct NameArgs {
 pub struct RemoveArgs {
     #[command(flatten)]
     store: NameArgs,
-    /// Remove it although invalid transactions that only this store has not cleaned are then forgotten
-    #[arg(long)]
-    force: bool,
     #[command(flatten)]
     consent: ConsentArgs,
 }
@@ -168,41 +163,20 @@ fn list(args: &PlainArgs) -> Outcome {
 
 fn remove(args: &RemoveArgs) -> Outcome {
     let (name, plain) = (&args.store.name, &args.store.plain);
-    let client = plain.target.connect()?;
-    let mut what = format!(
+    let what = format!(
         "what {} has not cleaned may be forgotten, and would be read there as if it had committed: right if its data is gone",
         quoted(name.as_str())
     );
-    if !args.force
-        && let Some(refusal) = removal_refusal(&client, name)?
-    {
-        if !args.consent.dry_run {
-            return Err(format!("nothing was done: {refusal}").into());
-        }
-        what = format!("refused: {refusal}");
-    }
     if let Some(outcome) = args.consent.withheld(&what, plain.output) {
         return outcome;
     }
-    let changed = client.remove_store(name)?;
+    let changed = plain.target.connect()?.remove_store(name)?;
     let report = Changed { name: name.to_string(), changed };
     plain.output.print(&report, |report, out| match report.changed {
         true => writeln!(out, "took {} out", quoted(&report.name)),
         false => writeln!(out, "nothing was done: {} was not registered", quoted(&report.name)),
     })?;
     Ok(ExitCode::SUCCESS)
-}
-
-/// The reason against a removal after which the server would at once forget transactions that only this store holds back.
-fn removal_refusal(client: &Client, name: &StoreName) -> Result<Option<String>, seriatim_client::Error> {
-    let (removed, others): (Vec<_>, Vec<_>) =
-        client.pruning()?.stores.into_iter().partition(|(other, _)| other == name);
-    let cleaned = others.iter().map(|(_, store)| store.bound).min();
-    let Some(cleaned) = cleaned.filter(|cleaned| removed.iter().any(|(_, store)| store.bound < *cleaned)) else {
-        return Ok(None);
-    };
-    let selected = select_before(client, WritePointer(cleaned.0.saturating_add(1)))?;
-    Ok((selected.count > 0).then(|| guard::refusal(&[name.to_string()], &selected.to_string())))
 }
 
 fn acknowledge(args: &AckArgs) -> Outcome {

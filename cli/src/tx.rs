@@ -13,7 +13,7 @@ use seriatim_wire::{ListKind, ListRequest, Listed};
 use crate::conflicts::{self, ConflictsArgs};
 use crate::consent::ConsentArgs;
 use crate::invalid::guard;
-use crate::output::{Outcome, OutputArgs, parse_id, quoted};
+use crate::output::{Outcome, OutputArgs, note, parse_id, quoted};
 use crate::status::duration;
 use crate::target::TargetArgs;
 
@@ -83,7 +83,7 @@ pub struct EndArgs {
 pub struct AbortArgs {
     #[command(flatten)]
     end: EndArgs,
-    /// Abort it although a registered store has not cleaned it
+    /// Abort an invalid transaction although a registered store has not cleaned it
     #[arg(long)]
     force: bool,
 }
@@ -309,22 +309,28 @@ fn be_handed_out(client: &Client, tx: WritePointer, status: Status) -> Result<()
     }
 }
 
-/// The reason against an abort that could expose writes in a registered store.
+/// The reason against aborting an invalid transaction, which forgets it as a truncation does. An open one gets only a warning:
+/// no store can have cleaned it, and to abort it is the normal end after a rollback.
 fn abort_refusal(client: &Client, tx: WritePointer, status: Status) -> Result<Option<String>, Box<dyn Error>> {
     if matches!(status, Status::Aborted | Status::Forgotten) {
         return Ok(None);
     }
-    let stores = guard::uncleaned_stores(client, tx)?;
+    let stores = match guard::uncleaned_stores(client, tx) {
+        // The role client may abort, but not list the stores.
+        Err(seriatim_client::Error::Server(error)) if error.missing_role().is_some() => Vec::new(),
+        stores => stores?,
+    };
     if stores.is_empty() {
         return Ok(None);
     }
-    let refusal = guard::refusal(&stores, &format!("transaction {tx}"));
-    Ok(match find(client, ListKind::Open, tx)? {
-        // A deferred transaction has written nothing, and an aborted LONG one stays excluded.
-        Some(open) if open.deferred || open.kind == Kind::Long => None,
-        Some(_) => Some(format!("{refusal}. `seriatim tx invalidate {tx}` ends it safely")),
-        None => Some(refusal),
-    })
+    let Some(open) = find(client, ListKind::Open, tx)? else {
+        return Ok(Some(guard::refusal(&stores, &format!("transaction {tx}"))));
+    };
+    // A deferred transaction has written nothing, and an aborted LONG one stays excluded.
+    if !open.deferred && open.kind == Kind::Short {
+        note!("warning: an abort makes writes of {tx} visible if any remain in {}", guard::names(&stores));
+    }
+    Ok(None)
 }
 
 /// The entry of a transaction in a list.

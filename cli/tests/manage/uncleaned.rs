@@ -31,7 +31,7 @@ fn forgetting_an_uncleaned_transaction_takes_force() {
     let arguments = ["--write-delay-secs", "0"];
     let served = Served::start_telling(tempfile::tempdir().unwrap(), &arguments, log.reopen().unwrap().into());
     let client = served.connect();
-    for line in ["invalid truncate TX", "invalid truncate --before now+1h", "tx abort TX", "store remove bern"] {
+    for line in ["invalid truncate TX", "invalid truncate --before now+1h", "tx abort TX"] {
         let line = line.replace("TX", &half_cleaned(&client).to_string());
         for (consent, expected) in [("--dry-run", 0), ("--yes", 1)] {
             let (code, text) = ask(&served, &format!("{line} {consent}"));
@@ -49,14 +49,14 @@ fn forgetting_an_uncleaned_transaction_takes_force() {
 }
 
 #[test]
-fn aborting_a_possible_writer_takes_force() {
+fn aborting_an_open_writer_names_the_stores() {
     let served = Served::start(&["--dev"]);
     let client = served.connect();
     ask(&served, "store register bern");
     for deferred in [false, true] {
         let tx = client.begin(BeginOptions { deferred, ..BeginOptions::default() }).unwrap().leave_open();
         let (code, text) = ask(&served, &format!("tx abort {tx} --yes"));
-        assert_eq!((code == 0, text.contains("tx invalidate")), (deferred, !deferred), "{text}");
+        assert_eq!((code, text.contains("remain in store \"bern\"")), (0, !deferred), "{text}");
     }
 }
 
