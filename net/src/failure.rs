@@ -176,6 +176,9 @@ pub enum Failure {
     /// The system's event loop failed.
     #[error("wait for events: {0}")]
     Poll(String),
+    /// A member was elected, and has no memory for its tables.
+    #[error("become the leader: {0}")]
+    Memory(String),
     /// An embedded sequencer was called in a forked process. The parent's is not affected.
     #[error("an embedded sequencer belongs to the process that opened it: open it after the fork, or run a server")]
     Forked,

@@ -14,9 +14,9 @@ use crate::failure::StartError;
 /// Memory that a sequencer needs beside its tables in order to start: stacks, buffers of the log, code.
 const OTHER_BYTES: usize = 24 << 20;
 
-/// Before anything is allocated.
-pub(crate) fn check_all(limits: &Limits) -> Result<(), StartError> {
-    try_mapping(limits, &[limits.index_bytes(), limits.table_bytes() + OTHER_BYTES])?;
+/// Before the tables are allocated. `log_bytes` are still to be taken by a log in memory.
+pub(crate) fn check_all(limits: &Limits, log_bytes: usize) -> Result<(), StartError> {
+    try_mapping(limits, &[limits.index_bytes(), log_bytes.saturating_add(limits.table_bytes() + OTHER_BYTES)])?;
     // Only an index in large pages is touched at the start.
     match limits.large_pages.then(|| resident_limit(Path::new("/"))).flatten() {
         Some(limit) if limit < (limits.index_bytes() + OTHER_BYTES) as u64 => {
@@ -28,7 +28,7 @@ pub(crate) fn check_all(limits: &Limits) -> Result<(), StartError> {
 
 /// When the index is allocated and the other tables are not. Threads of the log have taken their share by then.
 pub(crate) fn check_tables(limits: &Limits) -> Result<(), StartError> {
-    try_mapping(limits, &[limits.table_bytes() + OTHER_BYTES])
+    try_mapping(limits, &[limits.table_bytes() + OTHER_BYTES / 2])
 }
 
 fn try_mapping(limits: &Limits, sizes: &[usize]) -> Result<(), StartError> {

@@ -130,7 +130,9 @@ pub(crate) fn recover<S: Storage, P: Plant>(
     clock: &impl Clock,
 ) -> Result<Ready<S>, StartError> {
     options.limits.check()?;
-    memory_check::check_all(&options.limits)?;
+    let segments_in_memory = if storage.is_durable() { 0 } else { options.log.segments_ahead + 1 };
+    let log_bytes = segments_in_memory.saturating_mul(options.log.segment_bytes as usize);
+    memory_check::check_all(&options.limits, log_bytes)?;
     let boot = storage.random().max(1);
     let mut log_options = options.log.clone();
     log_options.created_ms = clock.wall_ms();
@@ -286,7 +288,7 @@ pub(crate) fn replay<P: Plant>(
     #[cfg(not(feature = "cluster"))]
     let is_member = false;
     // The state and the mapped log have taken their share now.
-    memory_check::check_all(&options.limits)?;
+    memory_check::check_all(&options.limits, 0)?;
     let history = match is_member {
         // What was agreed after the image is still to come.
         true => History::new(&options.limits, if P::image_without_floor() { CommitNumber(0) } else { published.csn() }),

@@ -225,6 +225,8 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
                     }
                     return Ok(());
                 }
+                crate::memory_check::check_tables(&agreement.options.limits)
+                    .map_err(|error| Failure::Memory(error.to_string()))?;
                 publication.lead(mark, &agreement.options);
                 tracing::info!("leads, token {token}");
                 agreement.role = Role::Leads(token);
