@@ -7,7 +7,7 @@ accounts = {"alice": {0: 10}, "bob": {0: 0}}  # your store: for every key its ve
 
 
 @client.transactional()
-def pay(tx, payer, payee, amount):
+def pay(tx: seriatim.Transaction, payer: str, payee: str, amount: int) -> None:
     for name, change in ((payer, -amount), (payee, amount)):
         versions = accounts[name]
         newest = max(version for version in versions if tx.is_visible(version))

@@ -6,7 +6,9 @@ from .errors import (
     CommitRefused,
     Conflict,
     Expired,
+    Forked,
     Held,
+    InvalidArgument,
     NotInProgress,
     Outcome,
     Overloaded,
@@ -20,6 +22,7 @@ from .errors import (
     UnknownOutcome,
     Untrusted,
     WentBack,
+    WrongType,
 )
 from .messages import Batch, Cause, CleanBound, HotId, ServerState, State, Status
 from .snapshot import Snapshot
@@ -34,8 +37,10 @@ __all__ = [
     "CommitRefused",
     "Conflict",
     "Expired",
+    "Forked",
     "Held",
     "HotId",
+    "InvalidArgument",
     "NotInProgress",
     "Outcome",
     "Overloaded",
@@ -54,6 +59,7 @@ __all__ = [
     "UnknownOutcome",
     "Untrusted",
     "WentBack",
+    "WrongType",
     "change_id",
     "connect",
 ]

@@ -3,146 +3,33 @@
 from __future__ import annotations
 
 import asyncio
+import contextlib
+import copy
 import functools
 import inspect
-import itertools
-import ssl
 import time
-from collections.abc import Awaitable, Generator, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Coroutine, Generator, Iterable, Mapping, Sequence
 from types import TracebackType
-from typing import Any, Callable, Optional, TypeVar, Union
+from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar, Union
 
-from .client import log
-from .errors import Late, Lost, SeriatimError, ServerError, Unavailable, Untrusted
-from .messages import Batch, Begin, CleanBound, HotId, Op, ServerState, Status, read_error
-from .route import Route, parse_address
-from .session import Ask, Pause, Session, Steps, pauses
+from . import arguments
+from .aio_link import Link, open_link
+from .base import BaseClient, log
+from .errors import Interrupted, Late, Lost, SeriatimError, Unavailable, WrongType
+from .interrupts import from_handler, reraise_interrupt
+from .messages import Batch, Begin, CleanBound, HotId, ServerState, Status, begin_options
+from .session import Ask, Pause, Session, Steps, jitter, pauses
 from .snapshot import Snapshot
+from .tls import Tls
 from .transaction import Changes
-from .wire import ERROR, Frame, Frames, Reader, frame
+from .wire import Reader
+
+if TYPE_CHECKING:
+    from typing_extensions import Concatenate, ParamSpec
+
+    P = ParamSpec("P")
 
 T = TypeVar("T")
-
-
-class Link(asyncio.Protocol):
-    """One connection. Replies find their callers by the id of the request."""
-
-    def __init__(self, silence: Optional[float] = None) -> None:
-        """`silence`: after so many seconds without a word a server that owes a reply is asked whether it is there."""
-        self._silence = silence
-        self._silent_since = 0.0
-        self._doubted = False
-        self._watch: Optional[asyncio.TimerHandle] = None
-        self._loop = asyncio.get_running_loop()
-        self._frames = Frames()
-        self._ids = itertools.count(1)
-        self._callers: dict[int, asyncio.Future[Frame]] = {}
-        self._gone: dict[int, Callable[[Reader], Optional[Ask]]] = {}
-        self._unsent: list[bytes] = []
-        self._transport: Optional[asyncio.Transport] = None
-        self.lost: Optional[BaseException] = None
-
-    def connection_made(self, transport: asyncio.BaseTransport) -> None:
-        assert isinstance(transport, asyncio.Transport)
-        self._transport = transport
-
-    def connection_lost(self, error: Optional[Exception]) -> None:
-        self.close(error or ConnectionError("the server closed the connection"))
-
-    def close(self, why: BaseException) -> None:
-        if self.lost is None:
-            self.lost = why
-            if self._watch is not None:
-                self._watch.cancel()
-            if self._transport is not None:
-                self._transport.abort()
-            for caller in self._callers.values():
-                if not caller.done():
-                    caller.set_exception(Lost(why, sent=True))
-
-    def _listen(self, silence: float) -> None:
-        """Asks a silent server whether it is there, and gives it up if it does not say so in time."""
-        self._watch = None
-        if self.lost is not None or not self._callers:
-            return
-        left = self._silent_since + silence - self._loop.time()
-        if left <= 0:
-            if self._doubted:
-                self.close(TimeoutError("the server fell silent"))
-                return
-            self._silent_since, self._doubted, left = self._loop.time(), True, silence
-            self._send(frame(Op.PING, next(self._ids), b""))
-        self._watch = self._loop.call_later(left, self._listen, silence)
-
-    def data_received(self, data: bytes) -> None:
-        self._silent_since, self._doubted = self._loop.time(), False
-        try:
-            for reply in self._frames.feed(data):
-                self._deliver(reply)
-        except SeriatimError as error:
-            self.close(error)
-
-    def _deliver(self, reply: Frame) -> None:
-        caller = self._callers.get(reply.id)
-        if caller is not None and not caller.done():
-            caller.set_result(reply)
-        else:
-            self._follow_up(reply)
-        if reply.op == ERROR:
-            error = read_error(Reader(reply.body))
-            if error.closes or reply.id == 0:
-                self.close(error)
-
-    def _follow_up(self, reply: Frame) -> None:
-        """Does what a reply asks for whose caller is gone."""
-        late = self._gone.pop(reply.id, None)
-        follow = None if late is None or reply.op == ERROR else late(Reader(reply.body))
-        if follow is not None:
-            self._send(frame(follow.op, next(self._ids), follow.body))
-
-    def _send(self, data: bytes) -> None:
-        """What callers ask for in one turn of the loop leaves together."""
-        if not self._unsent:
-            self._loop.call_soon(self._flush)
-        self._unsent.append(data)
-
-    def _flush(self) -> None:
-        unsent, self._unsent = self._unsent, []
-        if self.lost is None and self._transport is not None:
-            self._transport.write(b"".join(unsent))
-
-    async def ask(self, ask: Ask, seconds: float) -> Reader:
-        if self.lost is not None:
-            raise Lost(self.lost, sent=False)
-        request_id = next(self._ids)
-        if self._silence is not None and not self._callers:
-            self._silent_since, self._doubted = self._loop.time(), False
-            self._watch = self._watch or self._loop.call_later(self._silence, self._listen, self._silence)
-        caller = self._callers[request_id] = self._loop.create_future()
-        if ask.late is not None:
-            self._gone[request_id] = ask.late
-        timer = self._loop.call_later(seconds, _be_late, caller)
-        self._send(frame(ask.op, request_id, ask.body))
-        answered = False
-        try:
-            reply = await caller
-            answered = True
-        finally:
-            timer.cancel()
-            del self._callers[request_id]
-            if answered:
-                self._gone.pop(request_id, None)
-            elif caller.done() and not caller.cancelled() and caller.exception() is None:
-                # The reply came in the very turn in which its task was cancelled.
-                self._follow_up(caller.result())
-        if reply.op == ERROR:
-            raise read_error(Reader(reply.body))
-        return Reader(reply.body)
-
-
-def _be_late(caller: asyncio.Future[Frame]) -> None:
-    if not caller.done():
-        caller.set_exception(Late(sent=True))
 
 
 class Transaction(Changes):
@@ -153,23 +40,21 @@ class Transaction(Changes):
         self._client = client
 
     async def __aenter__(self) -> Transaction:
-        await self._client._run(self._begin())
+        await self._client._run(self._begin(self._client._session))
         return self
 
     async def __aexit__(
         self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]
     ) -> None:
-        if self._ended:
-            return
-        if error is not None or self._refused:
-            await self._roll_back()
-            return
         try:
-            await self.commit()
-        except BaseException:
-            if not self._ended:
+            if error is None and not self._refused and self._must_end(None):
+                await self.commit()
+        except BaseException as failure:
+            if self._must_end(failure):
                 await self._roll_back()
             raise
+        if self._must_end(error):
+            await self._roll_back()
 
     async def commit(self, timeout: Optional[float] = None) -> int:
         """Commits now, and returns the commit number. What is refused can still be rolled back, and aborted."""
@@ -193,62 +78,113 @@ class Transaction(Changes):
         return await self._client._run(self._invalidate(), timeout)
 
     async def _roll_back(self) -> None:
-        if not await self._client._run(self._may_roll_back()):
+        try:
+            if not await self._client._run(self._may_roll_back()):
+                return
+            undone = bool(self._rollbacks)
+            for function in reversed(self._rollbacks):
+                try:
+                    result = function()
+                    if inspect.isawaitable(result):
+                        await result
+                except Exception as error:
+                    if from_handler(error):
+                        raise
+                    log.exception("a rollback failed: transaction %s becomes invalid", self._pointer)
+                    undone = False
+            await self._client._run(self._leave(undone))
+        finally:
+            self._abandon()
+            self._client._send_cleanups()
+
+
+class _Connection:
+    """The connection of one event loop."""
+
+    def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
+        self.loop = loop
+        self.link: Optional[Link] = None
+        self.connecting: Optional[asyncio.Task[Link]] = None
+        self.connecting_until = 0.0
+        self.waiters = 0
+        self.lifetime = self._lifetime()
+
+    async def _lifetime(self) -> AsyncGenerator[None, None]:
+        """A loop has no shutdown hook, but `asyncio.run` closes the asynchronous generators that were started in it."""
+        try:
+            yield
+        finally:
+            self.close()
+
+    def close(self) -> None:
+        """Callable from any thread, also after the loop was closed."""
+        if _running_loop() is not self.loop:
+            with contextlib.suppress(RuntimeError):  # The loop is closed.
+                self.loop.call_soon_threadsafe(self.close)
+            if self.link is not None and not self.loop.is_running():
+                self.link.disconnect()
             return
-        undone = bool(self._rollbacks)
-        for function in reversed(self._rollbacks):
-            try:
-                result = function()
-                if inspect.isawaitable(result):
-                    await result
-            except Exception:
-                log.exception("a rollback failed: transaction %s becomes invalid", self._pointer)
-                undone = False
-        await self._client._run(self._leave(undone))
+        if self.connecting is not None:
+            self.connecting.cancel()
+            self.connecting = None
+        if self.link is not None:
+            self.link.close(ConnectionError("the client closed it"))
 
 
-class Client:
-    """As the blocking `seriatim.Client`, for the tasks of one event loop."""
+_Loops = dict[asyncio.AbstractEventLoop, _Connection]
 
-    def __init__(
-        self,
-        address: Union[str, Sequence[str]],
-        *,
-        label: str = "",
-        timeout: float = 10.0,
-        reply_timeout: float = 5.0,
-        silence_timeout: float = 1.0,
-        store: Optional[bytes] = None,
-        token: Optional[str] = None,
-        tls: Optional[ssl.SSLContext] = None,
-    ) -> None:
-        self._route = Route(address)
-        self._timeout = timeout
-        self._reply_timeout = reply_timeout
-        self._silence_timeout = silence_timeout
-        self._session = Session(label, store, token)
-        self._tls = tls
-        self._link: Optional[Link] = None
-        self._connecting: Optional[asyncio.Task[Link]] = None
-        self._closed = False
+
+def _running_loop() -> Optional[asyncio.AbstractEventLoop]:
+    try:
+        return asyncio.get_running_loop()
+    except RuntimeError as error:
+        reraise_interrupt(error)
+        return None
+
+
+class Client(BaseClient[_Loops]):
+    """As the blocking `seriatim.Client`. Each event loop that uses it gets its own connection, under the same session."""
+
+    def _new_connections(self) -> _Loops:
+        return {}
+
+    @property
+    def _connection(self) -> Optional[_Connection]:
+        loop = _running_loop()
+        return None if loop is None else self._local()[1].get(loop)
+
+    @property
+    def _link(self) -> Optional[Link]:
+        connection = self._connection
+        return None if connection is None else connection.link
 
     def __await__(self) -> Generator[Any, None, Client]:
         return self.__aenter__().__await__()
 
     async def __aenter__(self) -> Client:
-        await self.ping()
+        unused = self._link is None
+        try:
+            await self.ping()
+        except BaseException as error:
+            # The caller gets no client to close. Other tasks may have begun to use this one, though.
+            connection, link = self._connection, self._link
+            if unused and connection is not None and not connection.waiters and (link is None or link.only_greeted()):
+                connection.close()
+            if isinstance(error, SeriatimError) and not from_handler(error):
+                raise error.with_traceback(None) from None
+            raise
         return self
 
     async def __aexit__(self, *error: object) -> None:
         await self.close()
 
     async def close(self) -> None:
-        """Ends the connection. What is still open ends when the server's grace for a lost client is over."""
+        """Ends the connections. What is still open ends when the server's grace for a lost client is over."""
         self._closed = True
-        if self._connecting is not None:
-            self._connecting.cancel()
-        if self._link is not None:
-            self._link.close(ConnectionError("the client closed it"))
+        for connection in self._local()[1].copy().values():
+            connection.close()
+        if self._connection is not None:
+            await self._connection.lifetime.aclose()
             await asyncio.sleep(0)  # The loop closes the socket in its next turn.
 
     def transaction(
@@ -261,34 +197,64 @@ class Client:
         detached: bool = False,
     ) -> Transaction:
         """A transaction for an `async with` block; the options are those of the blocking client."""
-        return Transaction(self, Begin(long, deferred, detached, timeout, label))
+        return Transaction(self, begin_options(label, timeout, long, deferred, detached))
 
-    async def run(self, function: Callable[[Transaction], Awaitable[T]], *, retries: int = 10, **options: Any) -> T:
+    async def run(
+        self,
+        function: Callable[[Transaction], Awaitable[T]],
+        *,
+        retries: int = 10,
+        label: Optional[str] = None,
+        timeout: Optional[float] = None,
+        long: bool = False,
+        deferred: bool = False,
+        detached: bool = False,
+    ) -> T:
         """What `function` returns, once its transaction is committed. On a conflict it runs again, at most `retries` times.
 
-        `options` are those of `transaction`. Whatever `function` does besides may be done several times.
+        The other arguments are those of `transaction`. Whatever `function` does besides may be done several times.
         """
+        arguments.function(function)
+        arguments.retries(retries)
         for attempt, pause in enumerate(pauses()):
+            tx = self.transaction(label=label, timeout=timeout, long=long, deferred=deferred, detached=detached)
             try:
-                async with self.transaction(**options) as tx:
-                    result = await function(tx)
+                async with tx:
+                    pending = function(tx)
+                    if not inspect.isawaitable(pending):
+                        raise WrongType("the asyncio client needs an async function")
+                    result = await pending
                 return result
             except SeriatimError as error:
-                # The client has repeated what was unavailable until the deadline already.
-                if not error.retryable or isinstance(error, Unavailable) or attempt >= retries:
+                if attempt >= retries or not tx._may_retry(error):
                     raise
-            await asyncio.sleep(pause)
+            await asyncio.sleep(jitter(pause))
         raise AssertionError("pauses do not end")
 
     def transactional(
-        self, *, retries: int = 10, **options: Any
-    ) -> Callable[[Callable[..., Awaitable[T]]], Callable[..., Awaitable[T]]]:
+        self,
+        *,
+        retries: int = 10,
+        label: Optional[str] = None,
+        timeout: Optional[float] = None,
+        long: bool = False,
+        deferred: bool = False,
+        detached: bool = False,
+    ) -> Callable[[Callable[Concatenate[Transaction, P], Awaitable[T]]], Callable[P, Coroutine[Any, Any, T]]]:
         """Decorates a function that takes a transaction first: its callers leave that out, and it runs as in `run`."""
 
-        def decorate(function: Callable[..., Awaitable[T]]) -> Callable[..., Awaitable[T]]:
+        def decorate(function: Callable[Concatenate[Transaction, P], Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
             @functools.wraps(function)
-            async def call(*args: Any, **named: Any) -> T:
-                return await self.run(lambda tx: function(tx, *args, **named), retries=retries, **options)
+            async def call(*args: P.args, **named: P.kwargs) -> T:
+                return await self.run(
+                    lambda tx: function(tx, *args, **named),
+                    retries=retries,
+                    label=label,
+                    timeout=timeout,
+                    long=long,
+                    deferred=deferred,
+                    detached=detached,
+                )
 
             return call
 
@@ -362,31 +328,54 @@ class Client:
         """A batch could not be applied, and comes again. If its writes do not read, an operator has to look."""
         return await self._run(self._session.batch_failed(pointer, unreadable), timeout)
 
+    def _send_cleanups(self) -> None:
+        link = self._link
+        if link is not None:
+            link.send_cleanups()
+
     async def _run(self, steps: Steps[T], timeout: Optional[float] = None) -> T:
-        deadline = time.monotonic() + (self._timeout if timeout is None else timeout)
+        start = time.monotonic()
+        deadline = self._deadline(start, timeout)
+        session, loops = self._local()
+        answered: Optional[tuple[Ask, Reader]] = None
         try:
             step = next(steps)
             while True:
                 try:
-                    reply = await self._do(step, deadline)
+                    reply = await self._do(session, loops, step, deadline)
                 except SeriatimError as error:
+                    reraise_interrupt(error)
+                    self._fail_if_missing(error, start, timeout)
                     step = steps.throw(error)
                 else:
+                    answered = (step, reply) if isinstance(step, Ask) else None
                     step = steps.send(reply)
         except StopIteration as end:
+            if from_handler(end):
+                raise
             result: T = end.value
             return result
+        except SeriatimError as error:
+            reraise_interrupt(error)
+            error._reported = True
+            # The frames of the retry loop tell the caller nothing.
+            raise error.with_traceback(None) from (None if isinstance(error, Unavailable) else error.__cause__)
+        except BaseException:
+            if answered is not None and answered[0].late is not None:
+                session.clean_up(answered[0].late(answered[1].from_start()))
+            raise
 
-    async def _do(self, step: Union[Ask, Pause], deadline: float) -> Reader:
+    async def _do(self, session: Session, loops: _Loops, step: Union[Ask, Pause], deadline: float) -> Reader:
         now = time.monotonic()
         if isinstance(step, Pause):
             if now + step.seconds > deadline:
                 raise Late(sent=False)
             await asyncio.sleep(step.seconds)
             return Reader(b"")
-        link = self._link
-        if link is None or link.lost is not None:
-            link = await self._connected(deadline - now)
+        connection = loops.get(asyncio.get_running_loop())
+        link = None if connection is None else connection.link
+        if link is None or link.lost is not None or self._closed:
+            link = await self._connected(session, loops, deadline - now)
         seconds = deadline - time.monotonic()
         if seconds <= 0:
             raise Late(sent=False)
@@ -395,68 +384,89 @@ class Client:
             self._route.answered()
             return reply
         except Late as late:
+            reraise_interrupt(late)
             if seconds <= self._reply_timeout:
                 raise
             link.close(late)
             raise Lost(f"no reply in {self._reply_timeout} s", sent=True) from None
 
-    async def _connected(self, seconds: float) -> Link:
+    async def _connected(self, session: Session, loops: _Loops, seconds: float) -> Link:
         """The new connection, which all callers wait for, and which none of them takes along when it goes."""
+        session.check_process()
         if self._closed:
             raise Unavailable("the client is closed")
-        if self._connecting is None or self._connecting.done():
-            self._connecting = asyncio.ensure_future(self._connect())
+        loop = asyncio.get_running_loop()
+        connection = loops.get(loop)
+        if connection is None:
+            for other in loops.copy():
+                if other.is_closed() and (ended := loops.pop(other, None)) is not None:
+                    ended.close()
+            connection = loops[loop] = _Connection(loop)
+            await connection.lifetime.asend(None)
+        connecting = connection.connecting
+        # An interrupt inside the event loop can lose a task's wake-up, so an overdue attempt is replaced.
+        if connecting is None or connecting.done() or loop.time() > connection.connecting_until:
+            if connecting is not None:
+                connecting.cancel()
+            connection.connecting_until = loop.time() + 3 * self._reply_timeout
+            connecting = connection.connecting = loop.create_task(self._connect(session, connection))
             # Its callers may all have gone when it fails: then nobody need hear of it.
-            self._connecting.add_done_callback(lambda task: task.cancelled() or task.exception())
-        connecting = self._connecting
-        done, _ = await asyncio.wait([connecting], timeout=max(seconds, 0))
+            connecting.add_done_callback(lambda task: task.cancelled() or task.exception())
+        connection.waiters += 1
+        try:
+            done, _ = await asyncio.wait([connecting], timeout=max(seconds, 0))
+        finally:
+            connection.waiters -= 1
         if not done:
             raise Late(sent=False)
         if connecting.cancelled():
-            raise Unavailable("the client is closed")
+            raise Lost("the attempt to connect was cancelled", sent=False)
+        error = connecting.exception()
+        if isinstance(error, SeriatimError):
+            raise copy.copy(error)  # Each waiter gets its own traceback.
         return connecting.result()
 
-    async def _connect(self) -> Link:
-        if self._link is not None:
-            self._route.go_on(self._link.lost)
-            self._link = None
+    async def _connect(self, session: Session, connection: _Connection) -> Link:
+        link, connection.link = connection.link, None
+        if link is not None:
+            link.close(Interrupted())
+            self._route.failed(link.address, link.lost)
+        address, (seconds, silence) = self._route.address, self._connect_limits()
         try:
-            self._link = await self._connect_to(self._route.address)
-            return self._link
-        except Lost as lost:
-            self._route.go_on(lost)
-            if self._route.has_others:
-                raise Lost(f"{lost}; the servers are {self._route}", sent=False) from lost
-            raise
-
-    async def _connect_to(self, address: str) -> Link:
-        loop, place = asyncio.get_running_loop(), parse_address(address)
-        silence = self._silence_timeout if self._route.has_others else None
-        seconds = self._reply_timeout if silence is None else min(silence, self._reply_timeout)
-
-        def make() -> Link:
-            return Link(silence)
-
-        try:
-            if isinstance(place, str):
-                made = loop.create_unix_connection(make, place)
-            else:
-                made = loop.create_connection(make, *place, ssl=self._tls)
-            _, link = await asyncio.wait_for(made, seconds)
-        except ssl.SSLCertVerificationError as error:
-            raise Untrusted(f"{address}: {error.verify_message}") from error
-        except (OSError, asyncio.TimeoutError) as error:
-            raise Lost(f"connect to {address}: {error}", sent=False) from error
-        try:
-            self._session.welcome(await link.ask(self._session.hello(), seconds))
+            link = await open_link(session, address, seconds, self._tls, silence)
+            session.welcome(await link.ask(session.hello(), seconds))
+            if self._closed:
+                raise Unavailable("the client is closed")
+            connection.link = link
+            return link
         except BaseException as error:
-            link.close(error)
-            if isinstance(error, Unavailable) or isinstance(error, ServerError) and error.passes:
-                raise Lost(error, sent=False) from error
-            raise
-        return link
+            if link is not None:
+                link.close(Interrupted())
+            reraise_interrupt(error)
+            if not isinstance(error, (OSError, SeriatimError)):
+                raise
+            raise self._connect_error(address, error) from None
 
 
-def connect(address: Union[str, Sequence[str]], **options: Any) -> Client:
+def connect(
+    address: Union[str, Sequence[str]],
+    *,
+    label: str = "",
+    timeout: Optional[float] = None,
+    reply_timeout: float = 5.0,
+    silence_timeout: float = 1.0,
+    store: Optional[bytes] = None,
+    token: Optional[str] = None,
+    tls: Tls = None,
+) -> Client:
     """A client to `await`, or for an `async with` block; the arguments are those of `seriatim.connect`."""
-    return Client(address, **options)
+    return Client(
+        address,
+        label=label,
+        timeout=timeout,
+        reply_timeout=reply_timeout,
+        silence_timeout=silence_timeout,
+        store=store,
+        token=token,
+        tls=tls,
+    )

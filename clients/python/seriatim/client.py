@@ -1,27 +1,36 @@
-"""The blocking client. Threads may share one."""
+"""The blocking client. Threads, forked processes and signal handlers may share one."""
 
 from __future__ import annotations
 
 import functools
-import logging
-import ssl
+import inspect
 import threading
 import time
 from collections.abc import Iterable, Mapping, Sequence
 from types import TracebackType
-from typing import Any, Callable, Optional, TypeVar, Union
+from typing import TYPE_CHECKING, Callable, Optional, TypeVar, Union
 
-from .errors import Late, Lost, SeriatimError, ServerError, Unavailable
+from . import arguments
+from .base import BaseClient, log
+from .errors import Late, Lost, SeriatimError, Unavailable, WrongType
+from .interrupts import from_handler, reraise_interrupt
 from .link import Link
-from .messages import Batch, Begin, CleanBound, HotId, ServerState, Status
-from .route import Route
-from .session import Ask, Pause, Session, Steps, pauses
+from .messages import Batch, Begin, CleanBound, HotId, ServerState, Status, begin_options
+from .session import Ask, Pause, Session, Steps, jitter, pauses
 from .snapshot import Snapshot
+from .tls import Tls
 from .transaction import Changes
 from .wire import Reader
 
+if TYPE_CHECKING:
+    from typing_extensions import Concatenate, ParamSpec
+
+    P = ParamSpec("P")
+
 T = TypeVar("T")
-log = logging.getLogger("seriatim")
+
+_CONNECT_ALONE_SECONDS = 0.25
+"""How long other threads wait for a thread that connects. It may have been interrupted, so then the next one tries too."""
 
 
 class Transaction(Changes):
@@ -32,23 +41,21 @@ class Transaction(Changes):
         self._client = client
 
     def __enter__(self) -> Transaction:
-        self._client._run(self._begin())
+        self._client._run(self._begin(self._client._session))
         return self
 
     def __exit__(
         self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]
     ) -> None:
-        if self._ended:
-            return
-        if error is not None or self._refused:
-            self._roll_back()
-            return
         try:
-            self.commit()
-        except BaseException:
-            if not self._ended:
+            if error is None and not self._refused and self._must_end(None):
+                self.commit()
+        except BaseException as failure:
+            if self._must_end(failure):
                 self._roll_back()
             raise
+        if self._must_end(error):
+            self._roll_back()
 
     def commit(self, timeout: Optional[float] = None) -> int:
         """Commits now, and returns the commit number. What is refused can still be rolled back, and aborted."""
@@ -72,50 +79,54 @@ class Transaction(Changes):
         return self._client._run(self._invalidate(), timeout)
 
     def _roll_back(self) -> None:
-        if not self._client._run(self._may_roll_back()):
-            return
-        undone = bool(self._rollbacks)
-        for function in reversed(self._rollbacks):
-            try:
-                function()
-            except Exception:
-                log.exception("a rollback failed: transaction %s becomes invalid", self._pointer)
-                undone = False
-        self._client._run(self._leave(undone))
+        try:
+            if not self._client._run(self._may_roll_back()):
+                return
+            undone = bool(self._rollbacks)
+            for function in reversed(self._rollbacks):
+                try:
+                    _not_async(function())
+                except Exception as error:
+                    if from_handler(error):
+                        raise
+                    log.exception("a rollback failed: transaction %s becomes invalid", self._pointer)
+                    undone = False
+            self._client._run(self._leave(undone))
+        finally:
+            self._abandon()
 
 
-class Client:
+def _not_async(result: T) -> T:
+    if inspect.iscoroutine(result):
+        result.close()
+        raise WrongType("the blocking client cannot run an async function: use seriatim.aio")
+    return result
+
+
+class _Connection:
+    """The connection of one process."""
+
+    link: Optional[Link] = None
+    failed: Optional[Link] = None
+    """The last link whose loss was reported to the route."""
+    connecting = (0, 0.0)
+    """The thread that connects, and until when others wait for it."""
+
+
+class Client(BaseClient[_Connection]):
     """A connection to a server, made again whenever it is lost.
 
-    Every call has a deadline: `timeout` seconds, the client's own if none is given. Until then the client repeats what a lost
-    connection or an overloaded server left undone. `token` is for a server that asks for one; `tls` for one that encrypts:
-    `ssl.create_default_context(cafile=…)` trusts what the file holds.
+    Every call has a deadline: its own `timeout`, else the client's, else 10 s. Until then the client repeats requests after a
+    lost connection or an overload. Without any `timeout`, a client that has never reached a server gives up after 1 s if
+    nothing listens. `token` authenticates the client. `tls` is an `ssl.SSLContext`, the path of a CA file, or True for the
+    system's certificates.
 
     A cluster is given by the addresses of its members, with commas or as a list: the client finds the one that leads, and the next
     one when that fails. One that owes a reply and says nothing for `silence_timeout` seconds is asked whether it is there.
     """
 
-    def __init__(
-        self,
-        address: Union[str, Sequence[str]],
-        *,
-        label: str = "",
-        timeout: float = 10.0,
-        reply_timeout: float = 5.0,
-        silence_timeout: float = 1.0,
-        store: Optional[bytes] = None,
-        token: Optional[str] = None,
-        tls: Optional[ssl.SSLContext] = None,
-    ) -> None:
-        self._route = Route(address)
-        self._timeout = timeout
-        self._reply_timeout = reply_timeout
-        self._silence_timeout = silence_timeout
-        self._session = Session(label, store, token)
-        self._tls = tls
-        self._link: Optional[Link] = None
-        self._connecting = threading.Lock()
-        self._closed = False
+    def _new_connections(self) -> _Connection:
+        return _Connection()
 
     def __enter__(self) -> Client:
         return self
@@ -126,8 +137,9 @@ class Client:
     def close(self) -> None:
         """Ends the connection. What is still open ends when the server's grace for a lost client is over."""
         self._closed = True
-        if self._link is not None:
-            self._link.close()
+        link = self._local()[1].link
+        if link is not None:
+            link.close()
 
     def transaction(
         self,
@@ -143,32 +155,61 @@ class Client:
         `deferred` promises that nothing is written to any store before the commit. A `long` one takes part in no conflict
         detection. A `detached` one outlives this client.
         """
-        return Transaction(self, Begin(long, deferred, detached, timeout, label))
+        return Transaction(self, begin_options(label, timeout, long, deferred, detached))
 
-    def run(self, function: Callable[[Transaction], T], *, retries: int = 10, **options: Any) -> T:
+    def run(
+        self,
+        function: Callable[[Transaction], T],
+        *,
+        retries: int = 10,
+        label: Optional[str] = None,
+        timeout: Optional[float] = None,
+        long: bool = False,
+        deferred: bool = False,
+        detached: bool = False,
+    ) -> T:
         """What `function` returns, once its transaction is committed. On a conflict it runs again, at most `retries` times.
 
-        `options` are those of `transaction`. Whatever `function` does besides may be done several times.
+        The other arguments are those of `transaction`. Whatever `function` does besides may be done several times.
         """
+        arguments.function(function)
+        arguments.retries(retries)
         for attempt, pause in enumerate(pauses()):
+            tx = self.transaction(label=label, timeout=timeout, long=long, deferred=deferred, detached=detached)
             try:
-                with self.transaction(**options) as tx:
-                    result = function(tx)
+                with tx:
+                    result = _not_async(function(tx))
                 return result
             except SeriatimError as error:
-                # The client has repeated what was unavailable until the deadline already.
-                if not error.retryable or isinstance(error, Unavailable) or attempt >= retries:
+                if attempt >= retries or not tx._may_retry(error):
                     raise
-            time.sleep(pause)
+            time.sleep(jitter(pause))
         raise AssertionError("pauses do not end")
 
-    def transactional(self, *, retries: int = 10, **options: Any) -> Callable[[Callable[..., T]], Callable[..., T]]:
+    def transactional(
+        self,
+        *,
+        retries: int = 10,
+        label: Optional[str] = None,
+        timeout: Optional[float] = None,
+        long: bool = False,
+        deferred: bool = False,
+        detached: bool = False,
+    ) -> Callable[[Callable[Concatenate[Transaction, P], T]], Callable[P, T]]:
         """Decorates a function that takes a transaction first: its callers leave that out, and it runs as in `run`."""
 
-        def decorate(function: Callable[..., T]) -> Callable[..., T]:
+        def decorate(function: Callable[Concatenate[Transaction, P], T]) -> Callable[P, T]:
             @functools.wraps(function)
-            def call(*args: Any, **named: Any) -> T:
-                return self.run(lambda tx: function(tx, *args, **named), retries=retries, **options)
+            def call(*args: P.args, **named: P.kwargs) -> T:
+                return self.run(
+                    lambda tx: function(tx, *args, **named),
+                    retries=retries,
+                    label=label,
+                    timeout=timeout,
+                    long=long,
+                    deferred=deferred,
+                    detached=detached,
+                )
 
             return call
 
@@ -243,21 +284,38 @@ class Client:
         return self._run(self._session.batch_failed(pointer, unreadable), timeout)
 
     def _run(self, steps: Steps[T], timeout: Optional[float] = None) -> T:
-        deadline = time.monotonic() + (self._timeout if timeout is None else timeout)
+        start = time.monotonic()
+        deadline = self._deadline(start, timeout)
+        session, connection = self._local()
+        answered: Optional[tuple[Ask, Reader]] = None
         try:
             step = next(steps)
             while True:
                 try:
-                    reply = self._do(step, deadline)
+                    reply = self._do(session, connection, step, deadline)
                 except SeriatimError as error:
+                    reraise_interrupt(error)
+                    self._fail_if_missing(error, start, timeout)
                     step = steps.throw(error)
                 else:
+                    answered = (step, reply) if isinstance(step, Ask) else None
                     step = steps.send(reply)
         except StopIteration as end:
+            if from_handler(end):
+                raise
             result: T = end.value
             return result
+        except SeriatimError as error:
+            reraise_interrupt(error)
+            error._reported = True
+            # The frames of the retry loop tell the caller nothing.
+            raise error.with_traceback(None) from (None if isinstance(error, Unavailable) else error.__cause__)
+        except BaseException:
+            if answered is not None and answered[0].late is not None:
+                session.clean_up(answered[0].late(answered[1].from_start()))
+            raise
 
-    def _do(self, step: Union[Ask, Pause], deadline: float) -> Reader:
+    def _do(self, session: Session, connection: _Connection, step: Union[Ask, Pause], deadline: float) -> Reader:
         now = time.monotonic()
         if isinstance(step, Pause):
             if now + step.seconds > deadline:
@@ -266,62 +324,98 @@ class Client:
             return Reader(b"")
         if now >= deadline:
             raise Late(sent=False)
-        link = self._connected(deadline)
+        link = connection.link
+        if link is None or not link.usable() or self._closed:
+            link = self._connected(session, connection, deadline)
         until = min(deadline, time.monotonic() + self._reply_timeout)
         try:
             reply = link.ask(step, until)
             self._route.answered()
             return reply
         except Late as late:
+            reraise_interrupt(late)
             if until == deadline:
                 raise
             link.close(late)
             raise Lost(f"no reply in {self._reply_timeout} s", sent=True) from None
 
-    def _connected(self, deadline: float) -> Link:
-        """The connection that all threads share. One of them makes it, with a hello."""
-        if not self._connecting.acquire(timeout=max(deadline - time.monotonic(), 0)):
-            raise Late(sent=False)
-        try:
+    def _connected(self, session: Session, connection: _Connection, deadline: float) -> Link:
+        """The connection that all threads share. No lock is taken: if two threads connect, one connection is discarded."""
+        while True:
+            session.check_process()
+            link, now = connection.link, time.monotonic()
             if self._closed:
+                self.close()
                 raise Unavailable("the client is closed")
-            if self._link is None or self._link.lost is not None:
-                if self._link is not None:
-                    self._route.go_on(self._link.lost)
-                    self._link = None
-                try:
-                    self._link = self._connect(deadline)
-                except Lost as lost:
-                    self._route.go_on(lost)
-                    if self._route.has_others:
-                        raise Lost(f"{lost}; the servers are {self._route}", sent=False) from lost
-                    raise
-            return self._link
-        finally:
-            self._connecting.release()
+            if link is not None and link.usable():
+                return link
+            if now >= deadline:
+                raise Late(sent=False)
+            thread, until = connection.connecting
+            if now < until and thread != threading.get_ident():
+                time.sleep(0.002)
+                continue
+            try:
+                connection.connecting = threading.get_ident(), now + _CONNECT_ALONE_SECONDS
+                if link is not None and link is not connection.failed:
+                    connection.failed = link
+                    self._route.failed(link.address, link.lost)
+                new = self._connect(session, deadline)
+                if connection.link is link:
+                    connection.link = new
+                    if link is not None:
+                        link.close()
+                    if not self._closed:
+                        return new
+                else:
+                    new.close()
+            finally:
+                connection.connecting = 0, 0.0
 
-    def _connect(self, deadline: float) -> Link:
-        silence = self._silence_timeout if self._route.has_others else None
-        now = time.monotonic()
-        until = min(deadline, now + (self._reply_timeout if silence is None else min(silence, self._reply_timeout)))
-        link = Link(self._route.address, max(until - now, 0.001), self._tls, silence)
+    def _connect(self, session: Session, deadline: float) -> Link:
+        address, (seconds, silence) = self._route.address, self._connect_limits()
+        link = None
         try:
-            self._session.welcome(link.ask(self._session.hello(), until))
-        except SeriatimError as error:
-            link.close(error)
-            if isinstance(error, Unavailable) or isinstance(error, ServerError) and error.passes:
-                raise Lost(error, sent=False) from error
-            raise
-        return link
+            link = Link(session, address, min(deadline, time.monotonic() + seconds), self._tls, silence)
+            session.check_process()
+            session.welcome(link.ask(session.hello(), min(deadline, time.monotonic() + seconds)))
+            return link
+        except BaseException as error:
+            if link is not None:
+                link.close()
+            reraise_interrupt(error)
+            if not isinstance(error, (OSError, SeriatimError)):
+                raise
+            raise self._connect_error(address, error) from None
 
 
-def connect(address: Union[str, Sequence[str]], **options: Any) -> Client:
-    """A client of the server at `host:port`, or at the path of a Unix socket, or of the cluster of several. `options` are those
-    of `Client`."""
-    client = Client(address, **options)
+def connect(
+    address: Union[str, Sequence[str]],
+    *,
+    label: str = "",
+    timeout: Optional[float] = None,
+    reply_timeout: float = 5.0,
+    silence_timeout: float = 1.0,
+    store: Optional[bytes] = None,
+    token: Optional[str] = None,
+    tls: Tls = None,
+) -> Client:
+    """Connects to `host:port`, to the path of a Unix socket, or to a cluster. The arguments are those of `Client`."""
+    client = Client(
+        address,
+        label=label,
+        timeout=timeout,
+        reply_timeout=reply_timeout,
+        silence_timeout=silence_timeout,
+        store=store,
+        token=token,
+        tls=tls,
+    )
     try:
         client.ping()
-    except BaseException:
+    except BaseException as error:
         client.close()
+        if isinstance(error, SeriatimError) and not from_handler(error):
+            raise error.with_traceback(None) from None
         raise
     return client

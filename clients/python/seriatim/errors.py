@@ -7,7 +7,7 @@ commit that raised it (`outcome`).
 from __future__ import annotations
 
 from enum import Enum
-from typing import TYPE_CHECKING, NamedTuple, Optional, Union
+from typing import TYPE_CHECKING, Any, NamedTuple, Optional, Union
 
 if TYPE_CHECKING:
     from .messages import Status
@@ -26,6 +26,32 @@ class SeriatimError(Exception):
 
     retryable = False
     outcome = Outcome.NOT_COMMITTED
+    _reported = False
+    """A call has raised it to its caller, so it is not the result of any other call."""
+
+    def __reduce__(self) -> tuple[Any, ...]:
+        """Process pools pickle errors. The default would pass the message to constructors that take other arguments."""
+        return _restore, (type(self), self.args), self.__dict__
+
+
+def _restore(kind: type[SeriatimError], args: tuple[Any, ...]) -> SeriatimError:
+    error = Late(sent=False) if kind is Late else kind.__new__(kind)  # Late has the memory layout of OSError.
+    error.args = args
+    return error
+
+
+class WrongType(SeriatimError, TypeError):
+    """An argument has the wrong type. Nothing was sent."""
+
+
+class InvalidArgument(SeriatimError, ValueError):
+    """An argument has an impossible value. Nothing was sent."""
+
+
+class Forked(SeriatimError, RuntimeError):
+    """A child process used a transaction that its parent began. Only the parent can end it and knows its outcome."""
+
+    outcome = Outcome.UNKNOWN
 
 
 class Conflict(SeriatimError):
@@ -158,6 +184,7 @@ class ServerError(SeriatimError):
         self.name, self.passes = CODES.get(code, Code(f"error {code}", False))
         self.retryable = self.passes or self.name == "DiskFull"
         self.text = text
+        text = "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)
         if self.name == "NotLeader":  # Its text is where to go.
             text = f"{text} leads" if text else "no member of the cluster leads"
         super().__init__(f"{self.name}: {text}" if text else self.name)
@@ -177,3 +204,10 @@ class Late(Unavailable, TimeoutError):
     def __init__(self, sent: bool) -> None:
         super().__init__("no answer until the deadline")
         self.sent = sent
+
+
+class Interrupted(Exception):
+    """The reason for replacing a connection whose byte stream an interrupt left in an unknown state."""
+
+    def __str__(self) -> str:
+        return "a call on the connection was interrupted"

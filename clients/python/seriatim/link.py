@@ -1,196 +1,308 @@
-"""One connection that threads share: each sends its own request, and one of those who wait reads for all."""
+"""One connection that threads share, and that an exception at any bytecode cannot corrupt or block.
+
+A signal handler may raise anywhere, also in a `finally` clause, or call the client again. Therefore no caller waits for a lock,
+and cleanup only saves time:
+
+- The byte streams change in two non-blocking critical sections, send and receive. A call enters one with `dict.setdefault`,
+  which records the owner atomically, and leaves only after a complete update. An exception leaves the section occupied, so a
+  half-updated stream is never used. A caller that finds a section abandoned gives the connection up, and all calls are
+  repeated on a new one.
+- One waiting call polls the socket for all. That role is only a hint, and expires.
+- Every wait ends after `_WAIT_SECONDS_MAX`, so a lost wake-up is a short delay.
+
+An I/O thread would be safe from signals too, but costs two thread switches for each request.
+"""
 
 from __future__ import annotations
 
 import itertools
+import os
+import select
 import socket
 import ssl
 import threading
 import time
-from typing import Callable, Optional
+from collections import deque
+from typing import Any, Callable, Optional
 
-from .errors import Late, Lost, SeriatimError, Unavailable, Untrusted
+from .errors import Interrupted, Late, Lost, SeriatimError
+from .fork import private_socket
+from .interrupts import reraise_interrupt
 from .messages import Op, read_error
-from .route import parse_address
-from .session import Ask
+from .route import parse_address, resolve
+from .session import Ask, Session
 from .tls import Cipher
 from .wire import ERROR, Frame, Frames, Reader, frame
 
-_READ_BYTES = 1 << 18
+_READ_BYTES = 1 << 16
+_WAIT_SECONDS_MAX = 0.05
+_SECTION_SECONDS_MAX = 1.0
+_SEND, _RECEIVE = range(2)
+
+
+class _Call:
+    """One user of the socket."""
+
+    reply: Optional[Frame] = None
+    alarm: Optional[threading.Lock] = None
+    """Released to wake the call while another one polls."""
+    left = False
+
+    def __init__(self) -> None:
+        self.thread = threading.get_ident()
+        self.active_at = time.monotonic()
+
+    def wake(self) -> None:
+        alarm = self.__dict__.pop("alarm", None)  # Atomic: only one waker releases it.
+        if alarm is not None:
+            alarm.release()
+
+    def stalled(self, seconds: float) -> bool:
+        """Whether waiting for this call is futile. A call of the current thread has been interrupted."""
+        return self.left or self.thread == threading.get_ident() or time.monotonic() - self.active_at > seconds
 
 
 class Link:
     def __init__(
-        self, address: str, seconds: float, tls: Optional[ssl.SSLContext] = None, silence: Optional[float] = None
+        self, session: Session, address: str, until: float, tls: Optional[ssl.SSLContext], silence: Optional[float]
     ) -> None:
         """`silence`: after so many seconds without a word a server that owes a reply is asked whether it is there."""
-        place = parse_address(address)
-        self._cipher: Optional[Cipher] = None
-        try:
-            if isinstance(place, str):
-                self._socket = socket.socket(socket.AF_UNIX)
-                self._socket.settimeout(seconds)
-                self._socket.connect(place)
-            else:
-                self._socket = socket.create_connection(place, seconds)
-                self._socket.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-                if tls is not None:
-                    try:
-                        self._cipher = Cipher(tls, place[0], self._socket)
-                    except BaseException:
-                        self._socket.close()
-                        raise
-        except ssl.SSLCertVerificationError as error:
-            raise Untrusted(f"{address}: {error.verify_message}") from error
-        except OSError as error:
-            raise Lost(f"connect to {address}: {error}", sent=False) from error
-        # A timeout belongs to the object, and one thread may read while another sends.
-        self._reader = self._socket.dup()
-        self._sending = threading.Lock()
-        self._frames = Frames()
-        self._ids = itertools.count(1)
-        # Guards all below. Whoever waits for a reply waits here, or reads.
-        self._turn = threading.Condition()
-        self._reading = False
-        self._replies: dict[int, Optional[Frame]] = {}
-        # Of requests whose callers have gone: what to send when the reply comes, and what is to be sent by now.
-        self._gone: dict[int, Callable[[Reader], Optional[Ask]]] = {}
-        self._unsent: list[bytes] = []
+        self.address = address
         self.lost: Optional[BaseException] = None
+        self._session = session
+        self._ids = itertools.count(1)
+        self._calls: dict[int, _Call] = {}
+        self._sections: dict[int, _Call] = {}
+        self._poller: Optional[_Call] = None
+        self._queue: deque[bytes] = deque()
+        self._unsent = memoryview(b"")
+        self._frames = Frames()
+        # Of requests whose callers have gone: what to send when the reply comes.
+        self._gone: dict[int, Callable[[Reader], Optional[Ask]]] = {}
+        self._shut_down = False
         self._silence = silence
         self._silent_since = 0.0
         self._doubted = False
+        self._socket, self._cipher = _open(address, until, tls)
 
-    def close(self, why: Optional[BaseException] = None) -> None:
-        with self._turn:
-            self._close(why or ConnectionError("the client closed it"))
+    def usable(self) -> bool:
+        if self._sections and any(call.stalled(_SECTION_SECONDS_MAX) for call in self._sections.copy().values()):
+            # The socket stays open until its successor is connected: a session without connections loses its transactions.
+            self._give_up(Interrupted())
+        return self.lost is None
 
-    def _close(self, why: BaseException) -> None:
+    def _give_up(self, why: BaseException) -> None:
         if self.lost is None:
             self.lost = why
-            try:
-                self._socket.shutdown(socket.SHUT_RDWR)  # Wakes who reads.
-            except OSError:
-                pass
-            self._turn.notify_all()
-            self._close_sockets()
+        for call in self._calls.copy().values():
+            call.wake()
 
-    def _close_sockets(self) -> None:
-        """Once nobody uses them: their numbers may soon be those of other files."""
-        if self.lost is not None and not self._replies:
-            self._socket.close()
-            self._reader.close()
+    def close(self, why: Optional[BaseException] = None) -> None:
+        self._give_up(why or ConnectionError("the client closed it"))
+        call_id, call = next(self._ids), _Call()
+        self._calls[call_id] = call
+        try:
+            if not self._shut_down and not self._session.inherited():
+                if self._gone and (self._cipher is None or not self._cipher.busy()):
+                    self._receive(call)  # For the replies to abandoned begins.
+                self._shut_down = True
+                self._socket.shutdown(socket.SHUT_RDWR)  # Wakes the poller.
+        except OSError as error:
+            reraise_interrupt(error)
+        finally:
+            self._leave(call_id, call)
 
     def ask(self, ask: Ask, until: float) -> Reader:
-        with self._turn:
+        request_id, call = next(self._ids), _Call()
+        try:
+            if not self._calls:
+                self._silent_since, self._doubted = call.active_at, False
+            self._calls[request_id] = call
             if self.lost is not None:
                 raise Lost(self.lost, sent=False)
-            request_id = next(self._ids)
-            if not self._replies:
-                self._silent_since, self._doubted = time.monotonic(), False
-            self._replies[request_id] = None
-            unsent, self._unsent = self._unsent, []
-        try:
-            self._send(b"".join(unsent) + frame(ask.op, request_id, ask.body), until)
-            reply = self._wait(request_id, until)
-        finally:
-            with self._turn:
-                if self._replies.pop(request_id) is None and ask.late is not None:
-                    self._gone[request_id] = ask.late
-                self._close_sockets()
+            if self._session.cleanups and ask.op is not Op.HELLO:
+                self._queue.extend([frame(op, next(self._ids), body) for op, body, _ in self._session.take_cleanups()])
+            self._queue.append(frame(ask.op, request_id, ask.body))
+            reply = self._wait(call, until)
+            self._leave(request_id, call)
+        except BaseException:
+            if ask.late is not None:
+                self._gone[request_id] = ask.late
+            self._leave(request_id, call)
+            if call.reply is not None:
+                self._follow_up(call.reply)
+            raise
         if reply.op == ERROR:
             raise read_error(Reader(reply.body))
         return Reader(reply.body)
 
-    def _send(self, data: bytes, until: float) -> None:
-        if not self._sending.acquire(timeout=max(until - time.monotonic(), 0)):
-            raise Late(sent=False)
-        try:
-            self._socket.settimeout(max(until - time.monotonic(), 0.001))
-            self._socket.sendall(data if self._cipher is None else self._cipher.encrypt(data))
-        except OSError as error:
-            # Half a frame may have left: nothing can follow it.
-            self.close(error)
-            raise Lost(error, sent=True) from error
-        finally:
-            self._sending.release()
+    def _leave(self, call_id: int, call: _Call) -> None:
+        call.left = True
+        self._calls.pop(call_id, None)
+        if self._shut_down and not self._calls:
+            self._socket.close()  # Only without users: its descriptor may be reused at once.
+        elif self._calls and (self._poller is None or self._poller.left):
+            for other in self._calls.copy().values():
+                if other.reply is None and other.alarm is not None:
+                    other.wake()  # It becomes the poller.
+                    break
 
-    def _wait(self, request_id: int, until: float) -> Frame:
-        with self._turn:
-            while True:
-                reply = self._replies[request_id]
-                if reply is not None:
-                    return reply
-                if self.lost is not None:
-                    raise Lost(self.lost, sent=True)
-                seconds = until - time.monotonic()
-                if seconds <= 0:
-                    raise Late(sent=True)
-                if self._silence is not None:
-                    left = self._silent_since + self._silence - time.monotonic()
-                    if left <= 0:
-                        self._doubt(self._silence)
-                        continue
-                    seconds = min(seconds, left)
-                if self._reading:
-                    self._turn.wait(seconds)
-                else:
-                    self._read(seconds)
+    def _wait(self, call: _Call, until: float) -> Frame:
+        while call.reply is None:
+            now = call.active_at = time.monotonic()
+            if not self.usable() and call.reply is None:
+                raise Lost(self.lost, sent=True)
+            if now >= until:
+                raise Late(sent=True)
+            if self._silence is not None and now - self._silent_since >= self._silence:
+                self._doubt()
+            self._send(call)
+            seconds = min(until - now, _WAIT_SECONDS_MAX)
+            if self._unsent or self._may_poll(call):
+                self._poller = call
+                if call.reply is None and _ready(self._socket, seconds, read=True, write=bool(self._unsent)):
+                    self._receive(call)
+            else:
+                alarm = threading.Lock()
+                alarm.acquire()
+                call.alarm = alarm
+                if call.reply is None and self.lost is None and not self._may_poll(call):
+                    alarm.acquire(timeout=seconds)
+                call.alarm = None
+        return call.reply
 
-    def _doubt(self, silence: float) -> None:
+    def _may_poll(self, call: _Call) -> bool:
+        poller = self._poller
+        return poller is None or poller is call or poller.stalled(2 * _WAIT_SECONDS_MAX)
+
+    def _doubt(self) -> None:
         """Asks a silent server whether it is there, and gives it up if it does not say so in time."""
         if self._doubted:
-            self._close(TimeoutError("the server fell silent"))
-            return
-        self._silent_since, self._doubted = time.monotonic(), True
-        self._turn.release()
-        try:
-            self._send(frame(Op.PING, next(self._ids), b""), time.monotonic() + silence)
-        except Unavailable:
-            pass  # Who sends is stuck, or has closed the connection already.
-        finally:
-            self._turn.acquire()
+            self.close(TimeoutError("the server fell silent"))
+        else:
+            self._silent_since, self._doubted = time.monotonic(), True
+            self._queue.append(frame(Op.PING, next(self._ids), b""))
 
-    def _read(self, seconds: float) -> None:
-        """Takes what comes next, for whomever it is. Others may send and begin to wait meanwhile."""
-        self._reading = True
-        self._turn.release()
-        data: Optional[bytes] = None
-        failed: Optional[BaseException] = None
+    def _send(self, call: _Call) -> None:
+        """Sends the requests of all callers. The section's owner checks the queue again after it has left."""
+        while (self._queue or self._unsent) and self.lost is None and self._sections.setdefault(_SEND, call) is call:
+            call.active_at = time.monotonic()
+            unsent = self._unsent
+            try:
+                if not unsent and self._queue:
+                    data = b"".join([self._queue.popleft() for _ in range(len(self._queue))])
+                    unsent = memoryview(data if self._cipher is None else self._cipher.encrypt(data))
+                unsent = unsent[self._socket.send(unsent) :]
+            except OSError as error:
+                reraise_interrupt(error)
+                if not isinstance(error, BlockingIOError):
+                    self.close(error)
+            self._unsent = unsent
+            del self._sections[_SEND]
+            if unsent:
+                return
+
+    def _receive(self, call: _Call) -> None:
+        """Delivers the replies that have arrived."""
+        call.active_at = time.monotonic()
+        if self._sections.setdefault(_RECEIVE, call) is not call:
+            return
         try:
-            self._reader.settimeout(seconds)
-            data = self._reader.recv(_READ_BYTES)
-        except socket.timeout:
-            pass
-        except OSError as error:
-            failed = error
-        finally:
-            self._turn.acquire()
-            self._reading = False
-            self._turn.notify_all()
-        if data:
-            self._silent_since, self._doubted = time.monotonic(), False
-        if data == b"":
-            failed = ConnectionError("the server closed the connection")
-        try:
-            if data and self._cipher is not None:
-                data = self._cipher.decrypt(data)
-            for reply in self._frames.feed(data or b""):
+            data = self._socket.recv(_READ_BYTES)
+            if not data:
+                raise ConnectionError("the server closed the connection")
+            self._silent_since, self._doubted = call.active_at, False
+            for reply in self._frames.feed(data if self._cipher is None else self._cipher.decrypt(data)):
                 self._deliver(reply)
-        except (SeriatimError, ssl.SSLError) as error:
-            failed = error
-        if failed is not None:
-            self._close(failed)
+        except (OSError, SeriatimError) as error:
+            reraise_interrupt(error)
+            if not isinstance(error, BlockingIOError):
+                self.close(error)
+                return
+        del self._sections[_RECEIVE]
 
     def _deliver(self, reply: Frame) -> None:
+        call = self._calls.get(reply.id)
+        if call is not None:
+            call.reply = reply
         if reply.op == ERROR:
             error = read_error(Reader(reply.body))
             if error.closes or reply.id == 0:
-                self._close(error)
-        if reply.id in self._replies:
-            self._replies[reply.id] = reply
-        elif reply.id in self._gone:
-            late = self._gone.pop(reply.id)
-            follow = None if reply.op == ERROR else late(Reader(reply.body))
-            if follow is not None:
-                self._unsent.append(frame(follow.op, next(self._ids), follow.body))
+                self.close(error)
+        if call is not None and call.alarm is not None:
+            call.wake()
+        if self._gone:
+            self._follow_up(reply)
+
+    def _follow_up(self, reply: Frame) -> None:
+        late = self._gone.pop(reply.id, None)
+        if late is not None and reply.op != ERROR:
+            self._session.clean_up(late(Reader(reply.body)))
+
+
+def _ready(connection: socket.socket, seconds: float, *, read: bool, write: bool) -> bool:
+    if connection.fileno() < 0:  # Closed by a fork in a signal handler. The next operation reports that.
+        return True
+    if not hasattr(select, "poll"):
+        return any(select.select([connection] * read, [connection] * write, [connection], seconds))
+    poll = select.poll()
+    poll.register(connection, select.POLLIN * read | select.POLLOUT * write)
+    return bool(poll.poll(seconds * 1000))
+
+
+def _wait_for(connection: socket.socket, until: float, *, write: bool) -> None:
+    while not _ready(connection, min(max(until - time.monotonic(), 0.001), 60), read=not write, write=write):
+        if time.monotonic() >= until:
+            raise Late(sent=False)
+
+
+def _open(address: str, until: float, tls: Optional[ssl.SSLContext]) -> tuple[socket.socket, Optional[Cipher]]:
+    place = parse_address(address)
+    connection = _connect(resolve(place), until)
+    try:
+        if tls is None or isinstance(place, str):
+            return connection, None
+        cipher, received = Cipher(tls, place[0]), None
+        while True:
+            try:
+                if cipher.handshake(received):
+                    return connection, cipher
+            finally:
+                output = cipher.output()
+                while output:
+                    _wait_for(connection, until, write=True)
+                    output = output[connection.send(output) :]
+            _wait_for(connection, until, write=False)
+            received = connection.recv(_READ_BYTES)
+    except BaseException:
+        connection.close()
+        raise
+
+
+def _connect(targets: list[tuple[int, Any]], until: float) -> socket.socket:
+    """Connects to the first address of a host that accepts. Each gets an equal share of the remaining time."""
+    while True:
+        now = time.monotonic()
+        share = (until - now) / len(targets)
+        try:
+            return _connect_to(*targets.pop(0), now + share)
+        except OSError as error:
+            reraise_interrupt(error)
+            if not targets:
+                raise
+
+
+def _connect_to(family: int, target: Any, until: float) -> socket.socket:
+    connection = private_socket(family)
+    try:
+        try:
+            connection.connect(target)
+        except BlockingIOError:
+            _wait_for(connection, until, write=True)
+        code = connection.getsockopt(socket.SOL_SOCKET, socket.SO_ERROR)
+        if code:
+            raise OSError(code, os.strerror(code))
+        return connection
+    except BaseException:
+        connection.close()
+        raise

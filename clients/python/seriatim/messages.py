@@ -6,8 +6,9 @@ from collections.abc import Mapping, Sequence
 from enum import IntEnum
 from typing import NamedTuple, Optional, Union
 
-from . import errors
+from . import arguments, errors
 from .errors import Outcome, ProtocolError
+from .interrupts import reraise_interrupt
 from .snapshot import Snapshot
 from .wire import Reader, text, u64, varint
 
@@ -115,6 +116,7 @@ def read_status(reader: Reader) -> Status:
             return Status(state, csn=reader.varint())
         return Status(state, cause=Cause(reader.u8())) if state is State.INVALID else Status(state)
     except ValueError as unknown:
+        reraise_interrupt(unknown)
         raise ProtocolError(f"a status: {unknown}") from None
 
 
@@ -133,12 +135,20 @@ class Begin(NamedTuple):
     """What a conflict with it is told under, in place of the client's."""
 
 
+def begin_options(label: Optional[str], timeout: Optional[float], long: bool, deferred: bool, detached: bool) -> Begin:
+    """Checks the arguments of a transaction."""
+    if timeout is not None:
+        arguments.milliseconds("timeout", timeout)
+    flags = arguments.flag("long", long), arguments.flag("deferred", deferred), arguments.flag("detached", detached)
+    return Begin(*flags, timeout, None if label is None else arguments.label(label))
+
+
 def begin(options: Begin, base: Optional[Snapshot], count: int = 1) -> bytes:
     flags = 1 * options.long | 2 * options.deferred | 4 * options.detached
     body = varint(count)
     if options.timeout is not None:
         flags |= 8
-        body += varint(round(options.timeout * 1000))
+        body += varint(arguments.milliseconds("timeout", options.timeout))
     if base is not None:
         flags |= 16
         body += _base(base)
@@ -206,7 +216,9 @@ def read_outcome(reader: Reader) -> Union[int, errors.SeriatimError]:
     if kind == 7:
         return overloaded(reader.u8())
     if kind == 12:
-        return errors.CommitRefused(f"writes of {reader.varint()} bytes for {reader.varint()} stores, {reader.varint()} bytes at most")
+        return errors.CommitRefused(
+            f"writes of {reader.varint()} bytes for {reader.varint()} stores, {reader.varint()} bytes at most"
+        )
     reader.u64()  # The transaction's own pointer.
     if kind == 1:
         return errors.Conflict(reader.u64(), reader.varint(), reader.u64() or None, reader.text())

@@ -6,15 +6,18 @@ and returns the result. Whoever runs it knows about sockets and clocks; what is 
 
 from __future__ import annotations
 
-import random
 import secrets
 import time
+from collections import deque
 from collections.abc import Generator, Iterable, Iterator, Mapping, Sequence
 from typing import Callable, NamedTuple, Optional, TypeVar, Union
 
-from . import messages
+from . import arguments, messages
 from .errors import (
+    BeginRefused,
     CommitRefused,
+    Forked,
+    InvalidArgument,
     Late,
     Lost,
     NotInProgress,
@@ -25,13 +28,19 @@ from .errors import (
     ServerError,
     Unavailable,
     UnknownOutcome,
+    Untrusted,
     WentBack,
 )
+from .fork import process
+from .interrupts import reraise_interrupt
 from .messages import Batch, Begin, CleanBound, HotId, Op, ServerState, State, Status, Welcome
 from .snapshot import Mismatch, Snapshot, read_snapshot
 from .wire import Reader, text, u64, varint
 
 T = TypeVar("T")
+
+_CLEANUPS_MAX = 4096
+_LEASE_STORES_MAX = 1024
 
 
 class Ask(NamedTuple):
@@ -42,6 +51,9 @@ class Ask(NamedTuple):
     late: Optional[Callable[[Reader], Optional["Ask"]]] = None
     """What to send when the reply comes after its caller has gone."""
 
+    def __repr__(self) -> str:
+        return f"Ask({self.op!r}, {len(self.body)} bytes)"  # The body of a hello contains the token.
+
 
 class Pause(NamedTuple):
     seconds: float
@@ -51,34 +63,70 @@ Steps = Generator[Union[Ask, Pause], Reader, T]
 
 
 def pauses() -> Iterator[float]:
-    """Seconds to wait before each further attempt: longer and longer, and never the same for two who failed together."""
+    """The longest pause before each further attempt, in seconds."""
     longest = 0.002
     while True:
-        yield random.uniform(0, longest)
+        yield longest
         longest = min(longest * 2, 0.25)
+
+
+def jitter(longest: float) -> float:
+    """A random pause. The system's generator has no state that forked or equally seeded processes could share."""
+    return secrets.SystemRandom().uniform(0, longest)
 
 
 def _pause(seconds: float, why: SeriatimError) -> Steps[None]:
     """Waits before another attempt. If there is no time for one, the caller hears what the last one failed with."""
     try:
-        yield Pause(seconds)
-    except Late:
+        yield Pause(jitter(seconds))
+    except Late as late:
+        reraise_interrupt(late)
         raise why if isinstance(why, Unavailable) else Unavailable(str(why)) from why
 
 
 class Session:
-    """One client, over all of its connections."""
+    """One client in one process, over all of its connections."""
 
-    def __init__(self, label: str, store: Optional[bytes], token: Optional[str]) -> None:
+    def __init__(self, label: str, store: Optional[bytes], token: str) -> None:
         self._id = secrets.randbits(64)
         self._label = label
-        self._token = (token or "").strip()
+        self._token = token
         self._store = store
         self._base: Optional[Snapshot] = None
         # The greatest that a reply told of. Whatever is asked for after that reply has to be above.
         self._pointer = 0
         self._csn = 0
         self.server: Optional[Welcome] = None
+        self.reached_server = False
+        self.process = process()
+        self.cleanups: deque[Ask] = deque(maxlen=_CLEANUPS_MAX)
+        """Requests that end abandoned transactions, sent with the next call. If one is lost, its transaction expires."""
+
+    def for_child(self) -> Session:
+        """A new session that expects the same store, and no older state than this one has seen."""
+        child = Session(self._label, self._store, self._token)
+        child._pointer, child._csn, child.reached_server = self._pointer, self._csn, self.reached_server
+        return child
+
+    def inherited(self) -> bool:
+        return self.process != process()
+
+    def check_process(self) -> None:
+        if self.process != process():
+            raise Forked("this transaction or call began before fork() and belongs to the parent process: begin a new one")
+
+    def clean_up(self, ask: Optional[Ask]) -> None:
+        if ask is not None:
+            self.cleanups.append(ask)
+
+    def take_cleanups(self) -> list[Ask]:
+        taken = []
+        try:
+            while self.cleanups:
+                taken.append(self.cleanups.popleft())
+        except IndexError as error:  # Another thread took the last one.
+            reraise_interrupt(error)
+        return taken
 
     def hello(self) -> Ask:
         """The first request of every connection."""
@@ -89,7 +137,7 @@ class Session:
         server = messages.read_welcome(reply)
         if server.version != messages.VERSION:
             raise ProtocolError(f"the server chose version {server.version}")
-        self.server, self._store = server, server.store
+        self.server, self._store, self.reached_server = server, server.store, True
 
     def begin(self, options: Begin) -> Steps[tuple[int, Snapshot]]:
         """The write pointer of a new transaction, and its snapshot."""
@@ -119,42 +167,56 @@ class Session:
 
     def timestamps(self, count: int) -> Steps[range]:
         """So many numbers that nobody else has, and that grow."""
-        before = self._pointer
+        count = arguments.integer("count", count)
+        if count >= 2**32:
+            raise BeginRefused("cannot get 2^32 or more timestamps at once: ask for fewer")
+        count, before = arguments.unsigned("count", count, 32), self._pointer
         reply = yield from self._hand_out(Ask(Op.TIMESTAMPS, varint(count)))
         first = self._handed_out(reply, count, before)
         reply.end()
         return range(first, first + count)
 
-    def commit(self, pointer: int, writes: Sequence[int], reads: Sequence[int] = (), marks: Sequence[int] = ()) -> Steps[int]:
-        """The commit number."""
-        csn = yield from self._decide(pointer, Op.COMMIT, messages.commit(pointer, writes, reads, marks), messages.read_outcome)
+    def commit(
+        self, pointer: int, writes: Sequence[int], reads: Sequence[int] = (), marks: Sequence[int] = (), in_doubt: bool = False
+    ) -> Steps[int]:
+        """The commit number. `in_doubt`: an earlier, interrupted call may have sent the commit."""
+        csn = yield from self._decide(
+            pointer, Op.COMMIT, messages.commit(pointer, writes, reads, marks), messages.read_outcome, in_doubt
+        )
         self._csn = max(self._csn, csn)
         return csn
 
     def record(
-        self, parts: Mapping[str, bytes], pointer: int, writes: Sequence[int], reads: Sequence[int], marks: Sequence[int]
+        self,
+        parts: Mapping[str, bytes],
+        pointer: int,
+        writes: Sequence[int],
+        reads: Sequence[int],
+        marks: Sequence[int],
+        in_doubt: bool = False,
     ) -> Steps[int]:
         """Returns once the transaction is recorded with its writes, or committed already."""
         if not 0 < len(parts) <= 64:
             raise CommitRefused(f"writes for {len(parts)} stores, 1 to 64 are possible")
         body = messages.record(parts, messages.commit(pointer, writes, reads, marks))
-        return (yield from self._decide(pointer, Op.RECORD, body, messages.read_recorded))
+        return (yield from self._decide(pointer, Op.RECORD, body, messages.read_recorded, in_doubt))
 
     def _decide(
-        self, pointer: int, op: Op, body: bytes, read: Callable[[Reader], Union[int, SeriatimError]]
+        self, pointer: int, op: Op, body: bytes, read: Callable[[Reader], Union[int, SeriatimError]], in_doubt: bool
     ) -> Steps[int]:
         """What the server decides. A reply that was lost is asked for again: it decides a transaction only once."""
         if self.server is not None and len(body) > self.server.body_bytes_max:
             raise CommitRefused(f"a change set of {len(body)} bytes, {self.server.body_bytes_max} at most")
-        in_doubt = False
         try:
             for pause in pauses():
                 try:
                     outcome = read((yield Ask(op, body)))
                 except Lost as lost:
+                    reraise_interrupt(lost)
                     in_doubt = in_doubt or lost.sent
                     why: SeriatimError = lost
                 except ServerError as error:
+                    reraise_interrupt(error)
                     if not error.passes:
                         if in_doubt:  # Of the first attempt, about which this says nothing.
                             return (yield from self._settled(pointer, Status(State.DECIDING)))
@@ -172,7 +234,8 @@ class Session:
                         raise outcome
                     why = outcome
                 yield from _pause(pause, why)
-        except (Unavailable, ServerError, ProtocolError) as failed:
+        except (Unavailable, ServerError, ProtocolError, Untrusted, InvalidArgument) as failed:
+            reraise_interrupt(failed)
             if in_doubt or isinstance(failed, ProtocolError) or isinstance(failed, Late) and failed.sent:
                 raise UnknownOutcome(pointer) from failed
             raise
@@ -192,29 +255,36 @@ class Session:
         raise NotInProgress(status)
 
     def lease_batches(self, stores: Sequence[str], count: int, seconds: float) -> Steps[list[Batch]]:
-        body = varint(count) + varint(round(seconds * 1000)) + b"".join(map(text, stores))
+        body = varint(arguments.unsigned("count", count, 32)) + varint(arguments.milliseconds("seconds", seconds))
+        names = [_name(store) for store in arguments.collection("stores", stores)]
+        if len(names) > _LEASE_STORES_MAX:
+            raise InvalidArgument(f"stores has {len(names)} names, at most {_LEASE_STORES_MAX} are possible")
+        body += b"".join(names)
         return messages.read_batches((yield from self.ask(Op.LEASE_BATCHES, body)))
 
     def batch_applied(self, pointer: int, places: Optional[Iterable[int]]) -> Steps[Status]:
-        parts = 2**64 - 1 if places is None else sum(1 << place for place in set(places))
-        status = messages.read_status((yield from self.ask(Op.BATCH_APPLIED, u64(pointer) + u64(parts))))
+        parts = 2**64 - 1
+        if places is not None:
+            parts = sum({1 << arguments.unsigned("a place", place, 6) for place in arguments.collection("places", places)})
+        status = messages.read_status((yield from self.ask(Op.BATCH_APPLIED, _pointer(pointer) + u64(parts))))
         self._csn = max(self._csn, status.csn or 0)
         return status
 
     def batch_failed(self, pointer: int, unreadable: bool) -> Steps[Status]:
-        return messages.read_status((yield from self.ask(Op.BATCH_FAILED, u64(pointer) + bytes((unreadable,)))))
+        unreadable = arguments.flag("unreadable", unreadable)
+        return messages.read_status((yield from self.ask(Op.BATCH_FAILED, _pointer(pointer) + bytes((unreadable,)))))
 
     def status(self, pointer: int) -> Steps[Status]:
-        return messages.read_status((yield from self.ask(Op.STATUS, u64(pointer))))
+        return messages.read_status((yield from self.ask(Op.STATUS, _pointer(pointer))))
 
     def settle(self, pointer: int) -> Steps[Status]:
-        return messages.read_status((yield from self.ask(Op.SETTLE, u64(pointer))))
+        return messages.read_status((yield from self.ask(Op.SETTLE, _pointer(pointer))))
 
     def abort(self, pointer: int) -> Steps[Status]:
-        return messages.read_status((yield from self.ask(Op.ABORT, u64(pointer))))
+        return messages.read_status((yield from self.ask(Op.ABORT, _pointer(pointer))))
 
     def invalidate(self, pointer: int) -> Steps[bool]:
-        return bool((yield from self.ask(Op.INVALIDATE, u64(pointer))).u8())
+        return bool((yield from self.ask(Op.INVALIDATE, _pointer(pointer))).u8())
 
     def state(self) -> Steps[ServerState]:
         return messages.read_state((yield from self.ask(Op.STATE, b"")))
@@ -225,19 +295,20 @@ class Session:
             raise ProtocolError("a ping came back changed")
 
     def register_store(self, name: str) -> Steps[bool]:
-        reply = yield from self.ask(Op.REGISTER_STORE, text(name))
+        reply = yield from self.ask(Op.REGISTER_STORE, _name(name))
         _raise(messages.read_store_refusal(reply))
         return bool(reply.u8())
 
     def remove_store(self, name: str) -> Steps[bool]:
-        return bool((yield from self.ask(Op.REMOVE_STORE, text(name))).u8())
+        return bool((yield from self.ask(Op.REMOVE_STORE, _name(name))).u8())
 
     def clean_bound(self) -> Steps[CleanBound]:
         reply = yield from self.ask(Op.CLEAN_BOUND, b"")
         return CleanBound(reply.u64(), reply.u64())
 
     def store_cleaned(self, name: str, bound: int) -> Steps[None]:
-        _raise(messages.read_store_refusal((yield from self.ask(Op.STORE_CLEANED, text(name) + u64(bound)))))
+        bound = arguments.unsigned("bound", bound)
+        _raise(messages.read_store_refusal((yield from self.ask(Op.STORE_CLEANED, _name(name) + u64(bound)))))
 
     def hot_ids(self) -> Steps[list[HotId]]:
         return messages.read_hot_ids((yield from self.ask(Op.HOT_IDS, b"")))
@@ -247,12 +318,20 @@ class Session:
         return (yield from self._ask(Ask(op, body)))
 
     def _ask(self, ask: Ask) -> Steps[Reader]:
+        why: Optional[SeriatimError] = None
         for pause in pauses():
             try:
                 return (yield ask)
+            except Late as late:
+                reraise_interrupt(late)
+                if why is not None:
+                    late.args = (f"{late}; the attempt before failed with: {why}",)
+                raise
             except Lost as lost:
-                why: SeriatimError = lost
+                reraise_interrupt(lost)
+                why = lost
             except ServerError as error:
+                reraise_interrupt(error)
                 if not error.passes:
                     raise
                 why = error
@@ -296,6 +375,14 @@ class Session:
         if snapshot.number and (newest is None or newest.boot != snapshot.boot or newest.number < snapshot.number):
             self._base = snapshot
         return snapshot
+
+
+def _pointer(pointer: int) -> bytes:
+    return u64(arguments.unsigned("pointer", pointer))
+
+
+def _name(store: str) -> bytes:
+    return text(arguments.store_name(store))
 
 
 def _raise(error: Optional[SeriatimError]) -> None:

@@ -6,6 +6,7 @@ import time
 from collections.abc import Iterator
 from typing import NamedTuple, Optional
 
+from . import arguments
 from .errors import ProtocolError, SnapshotTooOld
 from .wire import Reader
 
@@ -99,6 +100,8 @@ class Snapshot:
 
     def is_visible(self, version: int) -> bool:
         """Whether its reader may see what was written under this write pointer."""
+        if type(version) is not int:
+            version = arguments.integer("version", version)
         if self._until is not None and time.monotonic() > self._until:
             raise SnapshotTooOld("nothing holds this snapshot any more: take a new one")
         return (

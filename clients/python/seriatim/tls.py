@@ -1,53 +1,116 @@
-"""TLS over a socket on which one thread reads while another sends, which `ssl.SSLSocket` does not allow."""
+"""Trusted certificates, and TLS without a socket: `ssl.SSLSocket` does not let one thread read while another sends."""
 
 from __future__ import annotations
 
-import socket
+import codecs
+import errno
+import os
+import re
 import ssl
 import threading
+from typing import Callable, Optional, Union
 
-_READ_BYTES = 1 << 18
+from . import arguments
+from .errors import InvalidArgument
+from .fork import without_fork
+from .interrupts import reraise_interrupt
+
+Tls = Union[ssl.SSLContext, str, "os.PathLike[str]", bool, None]
+"""A context, the path of a file with trusted certificates, or True for the system's certificates."""
+
+_READ_BYTES = 1 << 16
+_FILE_BYTES_MAX = 4 << 20
+_LOCK_SECONDS_MAX = 1.0
+_BEGIN, _END = "-----BEGIN CERTIFICATE-----", "-----END CERTIFICATE-----"
+
+
+def context(tls: Tls) -> Optional[ssl.SSLContext]:
+    if tls is None or isinstance(tls, bool):
+        return ssl.create_default_context() if tls else None
+    if isinstance(tls, (str, os.PathLike)):
+        return _trust(os.path.expanduser(tls))
+    if not hasattr(tls, "wrap_bio"):
+        raise arguments.wrong_type("tls", "an ssl.SSLContext, the path of a CA file or a bool", tls)
+    return tls
+
+
+def _trust(path: str) -> ssl.SSLContext:
+    """Loads a CA file. Errors never show its content, which could be a private key."""
+    if "-----" in path or not path.isprintable():
+        raise InvalidArgument("tls must be the path of a CA file, not its content")
+    try:
+        with open(path, "rb") as file:
+            data = file.read(_FILE_BYTES_MAX + 1)
+    except OSError as error:
+        reraise_interrupt(error)
+        raise InvalidArgument(f"cannot read the CA file {path}: {error.strerror}") from None
+    if len(data) > _FILE_BYTES_MAX:
+        raise InvalidArgument(f"the CA file {path} is larger than {_FILE_BYTES_MAX >> 20} MiB: check the path")
+    text = data.decode("utf-16" if data.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)) else "latin-1", "replace")
+    bodies = re.findall(f"{_BEGIN}([A-Za-z0-9+/=\\s]+){_END}", text, re.ASCII)
+    if len(bodies) != text.count(_BEGIN):
+        raise InvalidArgument(f"the CA file {path} contains a truncated or damaged certificate")
+    if not bodies and "PRIVATE KEY-----" in text:
+        raise InvalidArgument(f"the CA file {path} contains a private key and no certificate")
+    try:
+        der = b"".join(ssl.PEM_cert_to_DER_cert(_BEGIN + body + _END) for body in bodies) or data
+        if der:  # Without any data the context would trust the system's certificates.
+            return ssl.create_default_context(cadata=der)
+    except (ssl.SSLError, ValueError) as error:
+        reraise_interrupt(error)
+    raise InvalidArgument(f"the CA file {path} contains no valid certificate in PEM or DER format")
 
 
 class Cipher:
-    """Turns what is said into what is sent, and back. The lock is held for that alone, never while a socket is waited for."""
+    """The TLS state of one connection. Its lock is never held while a socket is waited for."""
 
-    def __init__(self, context: ssl.SSLContext, host: str, connection: socket.socket) -> None:
-        """Shakes hands over the connection, which has a timeout."""
+    def __init__(self, context: ssl.SSLContext, host: str) -> None:
         self._received, self._to_send = ssl.MemoryBIO(), ssl.MemoryBIO()
-        self._tls = context.wrap_bio(self._received, self._to_send, server_hostname=host)
+        self._tls = without_fork(lambda: context.wrap_bio(self._received, self._to_send, server_hostname=host))
         self._lock = threading.Lock()
-        while True:
-            try:
-                self._tls.do_handshake()
-                break
-            except ssl.SSLWantReadError:
-                connection.sendall(self._to_send.read())
-                data = connection.recv(_READ_BYTES)
-                if not data:
-                    raise ConnectionError("the server closed the connection") from None
-                self._received.write(data)
-            except ssl.SSLError:
-                connection.sendall(self._to_send.read())  # Why it is not taken for the server.
-                raise
-        connection.sendall(self._to_send.read())
+
+    def handshake(self, received: Optional[bytes]) -> bool:
+        """Continues the handshake; True when it is complete. Send `output` afterwards, also after an error."""
+        if received == b"":
+            raise ConnectionError("the server closed the connection during the TLS handshake: check that it uses TLS")
+        self._received.write(received or b"")
+        try:
+            without_fork(self._tls.do_handshake)
+        except ssl.SSLWantReadError:
+            return False
+        return True
+
+    def busy(self) -> bool:
+        return self._lock.locked()
+
+    def output(self) -> bytes:
+        return self._to_send.read()
 
     def encrypt(self, data: bytes) -> bytes:
-        with self._lock:
-            self._tls.write(data)
-            return self._to_send.read()
+        return self._locked(self._encrypt, data)
 
     def decrypt(self, data: bytes) -> bytes:
-        """Whatever is whole by now; the rest comes with the next."""
+        """The plaintext of all records that are complete."""
+        return self._locked(self._decrypt, data)
+
+    def _locked(self, function: Callable[[bytes], bytes], data: bytes) -> bytes:
+        if not self._lock.acquire(timeout=_LOCK_SECONDS_MAX):
+            raise OSError(errno.EBUSY, "an interrupted call holds the TLS state")
+        try:
+            return without_fork(function, data)
+        finally:
+            self._lock.release()
+
+    def _encrypt(self, data: bytes) -> bytes:
+        self._tls.write(data)
+        return self._to_send.read()
+
+    def _decrypt(self, data: bytes) -> bytes:
         parts = []
-        with self._lock:
-            self._received.write(data)
-            while True:
-                try:
-                    part = self._tls.read(_READ_BYTES)
-                except (ssl.SSLWantReadError, ssl.SSLZeroReturnError):
-                    break
-                if not part:
-                    break
+        self._received.write(data)
+        try:
+            while (self._received.pending or self._tls.pending()) and (part := self._tls.read(_READ_BYTES)):
                 parts.append(part)
+        except (ssl.SSLWantReadError, ssl.SSLZeroReturnError):
+            pass
         return b"".join(parts)

@@ -1,15 +1,21 @@
-"""A transaction, whoever waits for its replies: what it changed, and how it ends."""
+"""A transaction, whoever waits for its replies: what it changed, and how it ends.
+
+A transaction is marked as in doubt before its commit can be sent, and the mark is cleared only after the result is stored. An
+exception at any point therefore leaves `outcome` right or unknown, and nothing is rolled back while it is unknown.
+"""
 
 from __future__ import annotations
 
 from collections.abc import Mapping
-from functools import partial
-from typing import Any, Callable, Optional, Union
+from typing import Any, Callable, NoReturn, Optional, Union
 
-from .errors import CommitRefused, Conflict, Outcome, SeriatimError, Unavailable, UnknownOutcome
-from .messages import Begin, Status
-from .session import Session, Steps
+from . import arguments
+from .errors import CommitRefused, Conflict, Outcome, SeriatimError, Unavailable, UnknownOutcome, WrongType
+from .interrupts import from_handler, reraise_interrupt
+from .messages import Begin, Op, State, Status
+from .session import Ask, Session, Steps
 from .snapshot import Snapshot
+from .wire import u64
 from .xxh3 import change_id
 
 Key = Union[bytes, str]
@@ -27,6 +33,8 @@ class Changes:
         self._ended = False
         self._refused = False
         self._in_doubt = False
+        self._committed = False
+        self._parts: Optional[dict[str, bytes]] = None
         self._writes: dict[int, Key] = {}
         self._reads: dict[int, Key] = {}
         self._marks: dict[int, Key] = {}
@@ -34,9 +42,23 @@ class Changes:
         self.csn: Optional[int] = None
         """The commit number, once it is committed."""
 
+    def __reduce__(self) -> NoReturn:
+        raise WrongType("cannot pickle or copy a transaction: pass its write_pointer and its snapshot instead")
+
+    @property
+    def outcome(self) -> Outcome:
+        """Whether it is committed or recorded so far. If an interrupt left that unknown, `client.settle` resolves it."""
+        if self._committed:
+            return Outcome.COMMITTED
+        if self._in_doubt or not self._ended and self._session.inherited():
+            return Outcome.UNKNOWN
+        return Outcome.NOT_COMMITTED
+
     @property
     def write_pointer(self) -> int:
         """The version to write under. Whoever asks for it is taken to have written to a store."""
+        if not self._ended and not self._options.long and not self._pointer_was_asked_for:
+            self._session.check_process()  # The parent would not know of the writes, and its abort would make them visible.
         self._pointer_was_asked_for = True
         return self._begun()
 
@@ -49,6 +71,8 @@ class Changes:
 
     def is_visible(self, version: int) -> bool:
         """Whether this transaction may read a version: what its snapshot shows, and what it wrote itself."""
+        if type(version) is not int:
+            version = arguments.integer("version", version)
         return version == self._begun() or self.snapshot.is_visible(version)
 
     def write(self, key: Key) -> None:
@@ -65,80 +89,130 @@ class Changes:
 
     def on_rollback(self, function: Callable[[], Any]) -> None:
         """Has this called, the last one first, if the transaction does not commit. Together they undo all that it wrote."""
+        self._check_process()
+        arguments.function(function)
         self._rollbacks.append(function)
 
     def _change(self, changes: dict[int, Key], key: Key) -> None:
         if self._ended:
             raise RuntimeError("the transaction has ended: this change would belong to none")
+        self._check_process()
+        if self._in_doubt:
+            raise RuntimeError("the commit may have been sent: the transaction takes no more changes")
         changes[change_id(key)] = key
+
+    def _check_process(self) -> None:
+        if self._pointer is not None:
+            self._session.check_process()
 
     def _begun(self) -> int:
         if self._pointer is None:
             raise RuntimeError("the transaction has not begun: use it in a with block")
         return self._pointer
 
-    def _begin(self) -> Steps[None]:
+    def _begin(self, session: Session) -> Steps[None]:
         if self._pointer is not None:
             raise RuntimeError("a transaction begins only once")
-        self._pointer, self._snapshot = yield from self._session.begin(self._options)
+        self._session = session
+        self._pointer, self._snapshot = yield from session.begin(self._options)
 
     def _commit(self) -> Steps[int]:
-        self.csn = yield from self._decide(self._session.commit)
-        return self.csn
+        # An interrupted record is repeated: a plain commit in its place would drop the writes.
+        return self._decide(self._parts if self._in_doubt else None)
 
-    def _record(self, parts: Mapping[str, bytes]) -> Steps[None]:
-        yield from self._decide(partial(self._session.record, parts))
+    def _record(self, parts: Mapping[str, bytes]) -> Steps[int]:
+        return self._decide(arguments.writes(parts))
 
-    def _decide(self, ask: Callable[..., Steps[int]]) -> Steps[int]:
+    def _decide(self, parts: Optional[dict[str, bytes]]) -> Steps[int]:
+        """Commits, or records if there are `parts`. Returns the commit number, or 0 for a record."""
         pointer = self._begun()
+        self._session.check_process()
         if self._ended:
             raise RuntimeError("the transaction has ended")
-        # Until the answer is here: its caller may be interrupted.
+        repeated = self._in_doubt
+        if repeated and parts != self._parts:
+            raise RuntimeError("the commit may have been sent: it cannot be repeated with other writes")
+        changes = list(self._writes), list(self._reads), list(self._marks)
+        self._parts = parts
         self._in_doubt = True
         try:
-            decided = yield from ask(pointer, list(self._writes), list(self._reads), list(self._marks))
-        except UnknownOutcome:
-            self._ended = True
-            raise
+            if parts is None:
+                self.csn = yield from self._session.commit(pointer, *changes, repeated)
+            else:
+                yield from self._session.record(parts, pointer, *changes, repeated)
         except SeriatimError as error:
+            reraise_interrupt(error)
+            if isinstance(error, UnknownOutcome):
+                self._ended = True
+                raise
             # Of these the server keeps the transaction open, and it can be tried again.
-            self._in_doubt = False
             self._refused = not isinstance(error, (CommitRefused, Unavailable))
+            self._in_doubt = False
             if isinstance(error, Conflict):
                 error.key = self._writes.get(error.change_id, self._reads.get(error.change_id))
             raise
-        self._ended, self._in_doubt = True, False
-        return decided
+        self._committed = True
+        self._ended = True
+        self._in_doubt = False
+        return self.csn or 0
+
+    def _must_end(self, error: Optional[BaseException]) -> bool:
+        """Whether the end of a block has work to do. In a forked child it raises rather than look like a commit."""
+        return not self._ended and not self._committed and (error is None or not self._session.inherited())
+
+    def _may_retry(self, error: SeriatimError) -> bool:
+        # The client has repeated what was unavailable until the deadline already.
+        retryable = error.retryable and not isinstance(error, Unavailable)
+        return retryable and self.outcome is Outcome.NOT_COMMITTED and not from_handler(error)
 
     def _may_roll_back(self) -> Steps[bool]:
         """False if a commit whose caller did not wait for the answer came through, or nobody can say."""
-        if not self._in_doubt:
-            return True
+        self._session.check_process()
+        if self._in_doubt:
+            try:
+                self._store_result((yield from self._session.settle(self._begun())))
+            except SeriatimError as error:
+                reraise_interrupt(error)
+        return self.outcome is Outcome.NOT_COMMITTED
+
+    def _store_result(self, status: Status) -> None:
+        if status.state in (State.COMMITTED, State.RECORDED):
+            self.csn = status.csn
+            self._committed = True
+        elif status.outcome is Outcome.NOT_COMMITTED:
+            self._in_doubt = False
         self._ended = True
-        try:
-            status = yield from self._session.settle(self._begun())
-        except SeriatimError:
-            return False
-        self.csn = status.csn
-        return status.outcome is Outcome.NOT_COMMITTED
 
     def _abort(self) -> Steps[Status]:
+        self._check_process()
+        self._refused = True  # If this call is interrupted, the end of the block must not commit.
         status = yield from self._session.abort(self._begun())
-        self._ended = True
+        self._store_result(status)
         return status
 
     def _invalidate(self) -> Steps[bool]:
+        self._check_process()
+        self._refused = True
         ended = yield from self._session.invalidate(self._begun())
         self._ended = True
         return ended
 
+    def _wrote_nothing(self) -> bool:
+        return self._options.deferred or not self._pointer_was_asked_for
+
     def _leave(self, undone: bool) -> Steps[None]:
         """Ends it without a commit: aborted if no write of it can stand in any store, else invalid, and never seen."""
         try:
-            if undone or self._options.deferred or not self._pointer_was_asked_for:
+            if undone or self._wrote_nothing():
                 yield from self._abort()
             else:
                 yield from self._invalidate()
-        except SeriatimError:
-            # Why it did not commit is worth more to the caller. The server ends it at its deadline.
+        except SeriatimError as error:
+            # Why it did not commit is worth more to the caller.
+            reraise_interrupt(error)
+
+    def _abandon(self) -> None:
+        """Ends it without waiting, after a rollback that did not finish. Neither request can undo a commit."""
+        if not self._ended and not self._session.inherited():
             self._ended = True
+            self._session.clean_up(Ask(Op.ABORT if self._wrote_nothing() else Op.SETTLE, u64(self._begun())))

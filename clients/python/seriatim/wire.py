@@ -53,6 +53,9 @@ class Reader:
     def rest(self) -> bytes:
         return self.take(len(self._body) - self._at)
 
+    def from_start(self) -> Reader:
+        return Reader(self._body)
+
     def more(self) -> bool:
         return self._at < len(self._body)
 

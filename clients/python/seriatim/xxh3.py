@@ -10,6 +10,8 @@ import importlib
 from struct import Struct
 from typing import Callable, Union
 
+from . import arguments
+
 _SECRET = bytes.fromhex(
     "b8fe6c3923a44bbe7c01812cf721ad1cded46de9839097db7240a4a4b7b3671fcb79e64eccc0e578825ad07dccff7221"
     "b8084674f743248ee03590e6813a264c3c2852bb91c300cb88d0658b1b532ea371644897a20df94e3819ef46a9deacd8"
@@ -151,4 +153,4 @@ except ImportError:
 
 def change_id(key: Union[bytes, bytearray, memoryview, str]) -> int:
     """The number that stands for a key in a change set. Text counts as its UTF-8."""
-    return _fastest(key.encode() if isinstance(key, str) else bytes(key))
+    return _fastest(arguments.key(key))

@@ -2,19 +2,35 @@
 
 from __future__ import annotations
 
+import contextlib
 import json
 import os
 import socket
+import ssl
 import subprocess
 import tempfile
 import threading
 import time
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Callable, Optional
 
-from seriatim.wire import Frame, Frames
+from seriatim import messages
+from seriatim.messages import Op, Status
+from seriatim.wire import Frame, Frames, Reader, frame, u64
 
 BINARY = Path(os.environ.get("SERIATIM_BIN", Path(__file__).parents[3] / "target/release/seriatim"))
+CERTIFICATES = Path(__file__).parents[3] / "cli/tests/certificates"
+CA_FILE = CERTIFICATES / "first.pem"
+TLS_OPTIONS = "--tls-cert", str(CA_FILE), "--tls-key", str(CERTIFICATES / "key.pem")
+
+
+@contextlib.contextmanager
+def refusing() -> Iterator[str]:
+    """An address that refuses connections: its port is bound, and not listening."""
+    with socket.socket() as reserved:
+        reserved.bind(("127.0.0.1", 0))
+        yield f"127.0.0.1:{reserved.getsockname()[1]}"
 
 
 class Server:
@@ -31,8 +47,10 @@ class Server:
         ports, log = Path(self._directory.name, "ports"), Path(self._directory.name, "log")
         ports.unlink(missing_ok=True)
         told = Path(self._directory.name, "told")
-        arguments = ["--data", str(log), "--listen", self.address, "--ports-file", str(ports), "--admin", "off"]
-        arguments += self._options
+        arguments = ["--listen", self.address, "--ports-file", str(ports), "--admin", "off"]
+        arguments += ["--conflict-index-mb", "4", *self._options]
+        if "--dev" not in self._options:
+            arguments += ["--data", str(log)]
         with told.open("wb") as output:
             self._process = subprocess.Popen([BINARY, "serve", *arguments], stdout=output, stderr=output)
         while not ports.exists():  # It appears whole, by rename.
@@ -125,3 +143,33 @@ def _end(connection: socket.socket) -> None:
         connection.shutdown(socket.SHUT_RDWR)
     except OSError:
         pass
+
+
+class Observer:
+    """Reads the server's own record over a plain connection, without the connection code that is under test."""
+
+    def __init__(self, address: str, tls: Optional[ssl.SSLContext] = None) -> None:
+        host, port = address.split(":")
+        self._socket = socket.create_connection((host, int(port)), 60)
+        if tls is not None:
+            self._socket = tls.wrap_socket(self._socket, server_hostname=host)
+        self._ask(Op.HELLO, messages.hello(1, None, "observer"))
+
+    def _ask(self, op: Op, body: bytes) -> Reader:
+        self._socket.sendall(frame(op, 1, body))
+        frames = Frames()
+        while data := self._socket.recv(1 << 16):
+            for reply in frames.feed(data):
+                assert reply.op == op + 0x80, reply
+                return Reader(reply.body)
+        raise ConnectionError("the server closed the observer's connection")
+
+    def statuses(self, op: Op, pointers: list[int]) -> list[Status]:
+        """The answers to a status, settle or abort request."""
+        if not pointers:
+            return []
+        reply = self._ask(op, b"".join(map(u64, pointers)))
+        return [messages.read_status(reply) for _ in pointers]
+
+    def close(self) -> None:
+        self._socket.close()

@@ -13,7 +13,7 @@ from seriatim.messages import Op
 from seriatim.route import Route
 from seriatim.wire import ERROR, Frames, frame, text, varint
 
-from .server import Server, Wire
+from .server import Server, Wire, refusing
 from .test_server import once
 
 _HEADER_BYTES = 16
@@ -157,8 +157,8 @@ class Cluster(unittest.TestCase):
 
     def test_servers_that_are_all_gone_are_named(self) -> None:
         def check(commit: Callable[..., Optional[int]]) -> None:
-            with self.assertRaisesRegex(seriatim.Unavailable, "127.0.0.1:1, 127.0.0.1:2"):
-                commit("127.0.0.1:1,127.0.0.1:2", timeout=0.5)
+            with refusing() as one, refusing() as other, self.assertRaisesRegex(seriatim.Unavailable, f"{one}, {other}"):
+                commit(f"{one},{other}", timeout=0.2)
 
         self.each(check)
 

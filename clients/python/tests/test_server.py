@@ -263,9 +263,8 @@ class Recorded(WithServer):
         with client.transaction(deferred=True) as tx:
             tx.write("left")
             tx.record({"left": b"writes", "elsewhere": b"others"})
-        leased: list[seriatim.Batch] = []
-        while not leased:  # For 4 s it is left to who recorded it.
-            leased = client.lease_batches(["left"])
+        client.batch_applied(tx.write_pointer, [])  # Returns the lease, which would last 4 s.
+        leased = client.lease_batches(["left"])
         self.assertEqual(leased, [(tx.write_pointer, tx.write_pointer, {0: ("left", b"writes")})])
         self.assertEqual(client.batch_failed(tx.write_pointer).state, State.RECORDED)
         self.assertEqual(client.batch_applied(tx.write_pointer).state, State.COMMITTED)
@@ -533,10 +532,10 @@ class Guarded(unittest.TestCase):
             seriatim.connect(self.server.address, tls=self.tls)
         self.assertEqual(refused.exception.name, "Unauthorized")
         with self.assertRaises(seriatim.Untrusted):
-            seriatim.connect(self.server.address, token=self.token, tls=ssl.create_default_context())
+            seriatim.connect(self.server.address, token=self.token, tls=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
 
         async def main() -> None:
-            await aio.connect(self.server.address, token=self.token, tls=ssl.create_default_context())
+            await aio.connect(self.server.address, token=self.token, tls=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
 
         with self.assertRaises(seriatim.Untrusted):
             asyncio.run(main())

@@ -1,0 +1,28 @@
+"""Tells exceptions of signal handlers from the client's own.
+
+A handler can raise any type: `TimeoutError`, which is an `OSError`, or the `Conflict` of a transaction that the handler ran.
+An `except` clause that took it for the result of the interrupted operation would swallow it, or roll back a commit.
+"""
+
+from __future__ import annotations
+
+
+def from_handler(error: BaseException) -> bool:
+    """Whether the traceback passes through a signal handler: a function that received its caller's frame as an argument."""
+    trace = error.__traceback__
+    while trace is not None and trace.tb_next is not None:
+        caller, trace = trace.tb_frame, trace.tb_next
+        for value in list(trace.tb_frame.f_locals.values()):
+            if value is caller or type(value) is tuple and value and value[-1] is caller:
+                return True
+    return False
+
+
+def reraise_interrupt(error: BaseException) -> None:
+    """The first statement of an `except` clause inside a call.
+
+    The two likely cases are recognized even if the handler has deleted its arguments: the error of a nested call, and a
+    `TimeoutError` that no system call has caused.
+    """
+    if getattr(error, "_reported", False) or type(error) is TimeoutError and error.errno is None or from_handler(error):
+        raise error

@@ -1,0 +1,134 @@
+"""The asyncio client with several event loops, and with tasks that are cancelled at every await."""
+
+import asyncio
+import gc
+import itertools
+import threading
+import types
+import warnings
+from collections.abc import Generator
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any
+
+import seriatim
+from seriatim import Outcome, State, aio
+
+from .attempt import Attempt
+from .test_server import WithServer
+
+
+@types.coroutine
+def _cancelling(coroutine: Any, at: tuple[int, ...]) -> Generator[Any, None, None]:
+    resume, value = coroutine.send, None
+    for number in itertools.count():
+        try:
+            awaited = resume(value)
+        except StopIteration:
+            assert number <= min(at), "a cancellation was swallowed"
+            return
+        if number in at:
+            asyncio.current_task().cancel()
+        try:
+            resume, value = coroutine.send, (yield awaited)
+        except BaseException as error:
+            resume, value = coroutine.throw, error
+
+
+async def cancelled(coroutine: Any, *at: int) -> bool:
+    """Runs a task that is cancelled at the suspensions with these numbers. False if it ended before."""
+
+    async def run() -> None:
+        await _cancelling(coroutine, at)
+
+    try:
+        await asyncio.ensure_future(run())
+    except asyncio.CancelledError:
+        return True
+    return False
+
+
+class Loops(WithServer):
+    def eventually(self, client: seriatim.Client, name: str, value: int) -> None:
+        self.assertTrue(any(client.state().numbers[name] == value for _ in range(20_000)), name)
+
+    def test_each_asyncio_run_connects_and_disconnects(self) -> None:
+        client = aio.connect(self.server.address)
+        for _ in range(3):
+            tx = asyncio.run(client.transaction().__aenter__())
+            self.assertGreater(asyncio.run(tx.commit()), 0)
+        self.assertEqual(len(client._local()[1]), 1)
+        self.eventually(self.connect(), "connections", 1)
+        asyncio.run(client.close())
+
+    def test_connection_of_a_loop_closed_by_hand_is_released(self) -> None:
+        client, loop = aio.connect(self.server.address), asyncio.new_event_loop()
+        loop.run_until_complete(client.ping())
+        loop.close()
+        with warnings.catch_warnings():
+            warnings.simplefilter("ignore", ResourceWarning)  # Only its loop could close the transport object.
+            asyncio.run(client.ping())
+            self.eventually(self.connect(), "connections", 1)
+            del loop
+            gc.collect()
+
+    def test_two_loops_in_threads_share_a_client(self) -> None:
+        client, both = aio.connect(self.server.address), threading.Barrier(2, timeout=30)
+
+        async def work() -> list[range]:
+            await client.ping()
+            both.wait()
+            numbers = await asyncio.gather(*(client.timestamps(1) for _ in range(100)))
+            if both.wait():
+                await client.close()
+            both.wait()
+            with self.assertRaisesRegex(seriatim.Unavailable, "closed"):
+                await client.ping()
+            return numbers
+
+        with ThreadPoolExecutor(2) as threads:
+            one, other = threads.map(asyncio.run, [work(), work()])
+        self.assertEqual(len({*one, *other}), 200)
+
+    def test_cancellation_at_every_pair_of_awaits(self) -> None:
+        async def main() -> None:
+            for at in itertools.combinations(range(7), 2):
+                client = aio.connect(self.server.address)
+                attempt = Attempt(client, str(at))
+                attempt.tx.on_rollback(lambda: asyncio.sleep(0))
+                if not await cancelled(attempt.run_async(), *at):
+                    self.assertIs(attempt.reported, Outcome.COMMITTED)
+                while (await client.state()).numbers["open"]:
+                    pass
+                if attempt.pointer is not None:
+                    self.assertIsNone(attempt.contradiction(await client.settle(attempt.pointer)), at)
+                await client.close()
+
+        asyncio.run(asyncio.wait_for(main(), 20))
+
+    def test_cancelled_connect_leaves_no_connection(self) -> None:
+        async def main() -> None:
+            async with aio.connect(self.server.address) as observer:
+                for turns in range(1, 30):
+                    client = aio.connect(self.server.address)
+                    task = asyncio.ensure_future(client.__aenter__())
+                    for _ in range(turns):
+                        await asyncio.sleep(0)
+                    if not task.cancel():
+                        await client.close()
+                    await asyncio.wait([task])
+                    while (await observer.state()).numbers["connections"] > 1:
+                        pass
+
+        asyncio.run(asyncio.wait_for(main(), 20))
+
+    def test_blocking_client_refuses_async_functions(self) -> None:
+        async def nothing(*_: object) -> None:
+            pass
+
+        client = self.connect()
+        self.assertRaises(seriatim.WrongType, client.run, nothing)
+        with self.assertLogs("seriatim"), self.assertRaises(ZeroDivisionError), client.transaction() as tx:
+            pointer = tx.write_pointer
+            tx.on_rollback(nothing)
+            raise ZeroDivisionError
+        self.assertEqual(client.status(pointer).state, State.INVALID)
