@@ -36,7 +36,7 @@ class Transaction(Changes):
     """A transaction in an `async with` block: committed at its end, rolled back if the block raises."""
 
     def __init__(self, client: Client, options: Begin) -> None:
-        super().__init__(client._session, options)
+        super().__init__(client._first_session, options)
         self._client = client
 
     async def __aenter__(self) -> Transaction:
@@ -47,7 +47,7 @@ class Transaction(Changes):
         self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]
     ) -> None:
         try:
-            if error is None and not self._refused and self._must_end(None):
+            if error is None and not (self._ended or self._refused or self._committed):
                 await self.commit()
         except BaseException as failure:
             if self._must_end(failure):
@@ -364,6 +364,8 @@ class Client(BaseClient[_Loops]):
             if answered is not None and answered[0].late is not None:
                 session.clean_up(answered[0].late(answered[1].from_start()))
             raise
+        finally:
+            steps.close()  # Later, in the garbage collector, its code could swallow another interrupt.
 
     async def _do(self, session: Session, loops: _Loops, step: Union[Ask, Pause], deadline: float) -> Reader:
         now = time.monotonic()

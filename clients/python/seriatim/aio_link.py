@@ -23,7 +23,7 @@ from .wire import ERROR, Frame, Frames, Reader, frame
 T = TypeVar("T")
 
 _READ_BYTES = 1 << 16
-_FLUSH_SECONDS_MAX = 0.05
+_FLUSH_SECONDS_MAX = 0.001
 _CONSUMED = b"\xfe" + os.urandom(15)
 """Starts the receive buffer once its content is processed. If it is missing before a read, an interrupt has lost bytes."""
 
@@ -148,7 +148,7 @@ class Link(asyncio.BufferedProtocol):
                 self._send(frame(ask.op, next(self._ids), ask.body))
 
     def _send(self, data: bytes) -> None:
-        """Requests of one turn of the loop leave together. An overdue flush was lost to an interrupt."""
+        """Requests of one turn of the loop leave together. An overdue flush may have been lost to an interrupt."""
         now = self._loop.time()
         if not self._unsent or now > self._flush_due:
             self._loop.call_soon(self._flush)

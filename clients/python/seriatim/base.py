@@ -51,6 +51,7 @@ class BaseClient(Generic[C]):
         self._missing: set[str] = set()
         self._closed = False
         session = Session(arguments.label(label), arguments.store_id(store), arguments.token(token))
+        self._first_session = session
         # The entries of ancestors stay untouched, so that a child runs none of their finalizers.
         self._processes = {session.process: (session, self._new_connections())}
 

@@ -37,7 +37,7 @@ class Transaction(Changes):
     """A transaction in a `with` block: committed at its end, rolled back if the block raises."""
 
     def __init__(self, client: Client, options: Begin) -> None:
-        super().__init__(client._session, options)
+        super().__init__(client._first_session, options)
         self._client = client
 
     def __enter__(self) -> Transaction:
@@ -48,7 +48,7 @@ class Transaction(Changes):
         self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]
     ) -> None:
         try:
-            if error is None and not self._refused and self._must_end(None):
+            if error is None and not (self._ended or self._refused or self._committed):
                 self.commit()
         except BaseException as failure:
             if self._must_end(failure):
@@ -314,6 +314,8 @@ class Client(BaseClient[_Connection]):
             if answered is not None and answered[0].late is not None:
                 session.clean_up(answered[0].late(answered[1].from_start()))
             raise
+        finally:
+            steps.close()  # Later, in the garbage collector, its code could swallow another interrupt.
 
     def _do(self, session: Session, connection: _Connection, step: Union[Ask, Pause], deadline: float) -> Reader:
         now = time.monotonic()

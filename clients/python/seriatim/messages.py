@@ -135,8 +135,13 @@ class Begin(NamedTuple):
     """What a conflict with it is told under, in place of the client's."""
 
 
+_DEFAULT = Begin()
+
+
 def begin_options(label: Optional[str], timeout: Optional[float], long: bool, deferred: bool, detached: bool) -> Begin:
     """Checks the arguments of a transaction."""
+    if label is None and timeout is None and long is deferred is detached is False:
+        return _DEFAULT
     if timeout is not None:
         arguments.milliseconds("timeout", timeout)
     flags = arguments.flag("long", long), arguments.flag("deferred", deferred), arguments.flag("detached", detached)

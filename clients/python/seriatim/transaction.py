@@ -25,7 +25,7 @@ class Changes:
     """What both kinds of transaction have in common."""
 
     def __init__(self, session: Session, options: Begin) -> None:
-        self._session = session
+        self._session = session  # Replaced at the begin, which may be in another process.
         self._options = options
         self._pointer: Optional[int] = None
         self._snapshot: Optional[Snapshot] = None
@@ -50,7 +50,7 @@ class Changes:
         """Whether it is committed or recorded so far. If an interrupt left that unknown, `client.settle` resolves it."""
         if self._committed:
             return Outcome.COMMITTED
-        if self._in_doubt or not self._ended and self._session.inherited():
+        if self._in_doubt or self._pointer is not None and not self._ended and self._session.inherited():
             return Outcome.UNKNOWN
         return Outcome.NOT_COMMITTED
 
@@ -58,7 +58,7 @@ class Changes:
     def write_pointer(self) -> int:
         """The version to write under. Whoever asks for it is taken to have written to a store."""
         if not self._ended and not self._options.long and not self._pointer_was_asked_for:
-            self._session.check_process()  # The parent would not know of the writes, and its abort would make them visible.
+            self._check_process()  # The parent would not know of the writes, and its abort would make them visible.
         self._pointer_was_asked_for = True
         return self._begun()
 

@@ -153,4 +153,4 @@ except ImportError:
 
 def change_id(key: Union[bytes, bytearray, memoryview, str]) -> int:
     """The number that stands for a key in a change set. Text counts as its UTF-8."""
-    return _fastest(arguments.key(key))
+    return _fastest(key.encode() if type(key) is str and key.isascii() else arguments.key(key))

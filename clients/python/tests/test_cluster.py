@@ -97,7 +97,7 @@ class Cluster(unittest.TestCase):
 
     @classmethod
     def setUpClass(cls) -> None:
-        cls.server = Server()
+        cls.server = Server("--dev")
         cls.addClassCleanup(cls.server.close)
         cls.welcome = welcome_of(cls.server)
 

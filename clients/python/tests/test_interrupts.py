@@ -60,7 +60,7 @@ class Sweep:
             return None
         if event == "call":
             frame.f_trace, frame.f_trace_opcodes = self._trace, self._opcodes
-        elif event in ("line", "opcode"):
+        elif event == ("opcode" if self._opcodes else "line"):
             place = frame.f_code.co_name, frame.f_lineno, frame.f_lasti, self.phase()
             if place not in self._tried:
                 self._tried.add(place)
@@ -78,8 +78,9 @@ class Interrupts(unittest.TestCase):
         # An interrupt may leave a socket to the garbage collector.
         stack.enter_context(warnings.catch_warnings())
         warnings.simplefilter("ignore", ResourceWarning)
+        warnings.filterwarnings("ignore", "coroutine .* was never awaited")
         stack.callback(gc.collect)
-        for limit in ("link._WAIT_SECONDS_MAX", "client._CONNECT_ALONE_SECONDS", "aio_link._FLUSH_SECONDS_MAX"):
+        for limit in ("link._WAIT_SECONDS_MAX", "client._CONNECT_ALONE_SECONDS"):
             stack.enter_context(mock.patch(f"seriatim.{limit}", 0.001))
         self.observer = stack.enter_context(contextlib.closing(Observer(self.server.address, tls)))
         self.client = stack.enter_context(seriatim.connect(self.server.address, tls=tls))
@@ -182,6 +183,7 @@ class Interrupts(unittest.TestCase):
             self.assertRaises(KeyboardInterrupt, tx.record, {"store": b"writes"})
         self.assertEqual((tx.outcome, self.client.status(tx.write_pointer).state), (Outcome.COMMITTED, State.RECORDED))
 
+    @mock.patch("seriatim.aio_link._FLUSH_SECONDS_MAX", 0)
     def test_event_loop_survives_an_interrupt_anywhere(self) -> None:
         self.start()
         client, sweep = aio.connect(self.server.address), Sweep(self.raising(KeyboardInterrupt), ("aio", "aio_link"))

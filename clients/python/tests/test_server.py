@@ -494,7 +494,7 @@ class Guarded(unittest.TestCase):
         tokens = Path(directory.name, "tokens")
         tokens.write_text(secret["line"] + "\n")
         certificate, key = self.CERTIFICATES / "first.pem", self.CERTIFICATES / "key.pem"
-        self.server = Server("--tokens", str(tokens), "--tls-cert", str(certificate), "--tls-key", str(key))
+        self.server = Server("--dev", "--tokens", str(tokens), "--tls-cert", str(certificate), "--tls-key", str(key))
         self.addCleanup(self.server.close)
         self.tls = ssl.create_default_context(cafile=certificate)
 
