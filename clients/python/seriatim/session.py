@@ -228,7 +228,8 @@ class Session:
                     if isinstance(outcome, int):
                         return outcome
                     # Committed is committed, also where an earlier call was interrupted before it heard so.
-                    if isinstance(outcome, NotInProgress) and (in_doubt or outcome.status.csn is not None):
+                    # A record counts only if these writes were sent before.
+                    if isinstance(outcome, NotInProgress) and (in_doubt or op is Op.COMMIT and outcome.status.csn is not None):
                         return (yield from self._settled(pointer, outcome.status))
                     if not isinstance(outcome, Overloaded):
                         raise outcome

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import Any, Callable, NoReturn, Optional, Union
 
 from . import arguments
-from .errors import CommitRefused, Conflict, Outcome, SeriatimError, Unavailable, UnknownOutcome, WrongType
+from .errors import CommitRefused, Conflict, NotInProgress, Outcome, SeriatimError, Unavailable, UnknownOutcome, WrongType
 from .interrupts import from_handler, reraise_interrupt
 from .messages import Begin, Op, State, Status
 from .session import Ask, Session, Steps
@@ -145,6 +145,8 @@ class Changes:
             if isinstance(error, UnknownOutcome):
                 self._ended = True
                 raise
+            if isinstance(error, NotInProgress) and error.status.state in (State.COMMITTED, State.RECORDED):
+                self._store_result(error.status)
             # Of these the server keeps the transaction open, and it can be tried again.
             self._refused = not isinstance(error, (CommitRefused, Unavailable))
             self._in_doubt = False

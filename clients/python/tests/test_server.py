@@ -269,6 +269,15 @@ class Recorded(WithServer):
         self.assertEqual(client.batch_failed(tx.write_pointer).state, State.RECORDED)
         self.assertEqual(client.batch_applied(tx.write_pointer).state, State.COMMITTED)
 
+    def test_record_after_another_commit_is_refused(self) -> None:
+        client = self.connect()
+        with self.assertRaises(seriatim.NotInProgress), client.transaction(deferred=True) as tx:
+            client._run(client._session.commit(tx.write_pointer, []))
+            undone: list[int] = []
+            tx.on_rollback(lambda: undone.append(1))
+            tx.record({"left": b"dropped"})
+        self.assertEqual(undone, [])
+
     def test_what_cannot_be_recorded_is_refused_by_name(self) -> None:
         client = self.connect()
         for parts in ({}, {"left": bytes(2 << 20)}):
