@@ -263,12 +263,20 @@ class Recorded(WithServer):
         with client.transaction(deferred=True) as tx:
             tx.write("left")
             tx.record({"left": b"writes", "elsewhere": b"others"})
-        leased: list[seriatim.Batch] = []
-        while not leased:  # For 4 s it is left to who recorded it.
-            leased = client.lease_batches(["left"])
+        client.batch_applied(tx.write_pointer, [])  # Returns the lease, which would last 4 s.
+        leased = client.lease_batches(["left"])
         self.assertEqual(leased, [(tx.write_pointer, tx.write_pointer, {0: ("left", b"writes")})])
         self.assertEqual(client.batch_failed(tx.write_pointer).state, State.RECORDED)
         self.assertEqual(client.batch_applied(tx.write_pointer).state, State.COMMITTED)
+
+    def test_record_after_another_commit_is_refused(self) -> None:
+        client = self.connect()
+        with self.assertRaises(seriatim.NotInProgress), client.transaction(deferred=True) as tx:
+            client._run(client._session.commit(tx.write_pointer, []))
+            undone: list[int] = []
+            tx.on_rollback(lambda: undone.append(1))
+            tx.record({"left": b"dropped"})
+        self.assertEqual(undone, [])
 
     def test_what_cannot_be_recorded_is_refused_by_name(self) -> None:
         client = self.connect()
@@ -495,7 +503,7 @@ class Guarded(unittest.TestCase):
         tokens = Path(directory.name, "tokens")
         tokens.write_text(secret["line"] + "\n")
         certificate, key = self.CERTIFICATES / "first.pem", self.CERTIFICATES / "key.pem"
-        self.server = Server("--tokens", str(tokens), "--tls-cert", str(certificate), "--tls-key", str(key))
+        self.server = Server("--dev", "--tokens", str(tokens), "--tls-cert", str(certificate), "--tls-key", str(key))
         self.addCleanup(self.server.close)
         self.tls = ssl.create_default_context(cafile=certificate)
 
@@ -533,10 +541,10 @@ class Guarded(unittest.TestCase):
             seriatim.connect(self.server.address, tls=self.tls)
         self.assertEqual(refused.exception.name, "Unauthorized")
         with self.assertRaises(seriatim.Untrusted):
-            seriatim.connect(self.server.address, token=self.token, tls=ssl.create_default_context())
+            seriatim.connect(self.server.address, token=self.token, tls=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
 
         async def main() -> None:
-            await aio.connect(self.server.address, token=self.token, tls=ssl.create_default_context())
+            await aio.connect(self.server.address, token=self.token, tls=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT))
 
         with self.assertRaises(seriatim.Untrusted):
             asyncio.run(main())
