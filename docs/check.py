@@ -149,7 +149,7 @@ class Server:
 
     def __init__(self, binary: Path, directory: Path) -> None:
         self.ports, self.told = directory / "ports.json", directory / "told"
-        arguments = ["serve", "--data", directory / "data", "--listen", ADDRESS, "--ports-file", self.ports]
+        arguments = ["serve", "--data", str(directory / "data"), "--listen", ADDRESS, "--ports-file", str(self.ports)]
         with self.told.open("wb") as told:
             self.process = subprocess.Popen([binary, *arguments], stdout=told, stderr=told)
         deadline = time.monotonic() + 30
@@ -207,7 +207,7 @@ class Runner:
         # An example was built beside the program where the tests were.
         example = re.search(r"\bcargo run --release -p [\w-]+ --example (\w+)", typed)
         built = self.binary.parent / "examples" / example[1] if example else None
-        if built and built.exists():
+        if example and built and built.exists():
             typed = typed.replace(example[0], str(built))
         words = shlex.split(typed, comments=True)
         if "cargo" in words and not self.with_cargo:

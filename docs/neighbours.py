@@ -10,6 +10,7 @@ import posixpath
 import re
 import sys
 from pathlib import Path
+from typing import Any
 
 ROOT = Path(__file__).resolve().parents[1]
 # By their places in the repository.
@@ -48,7 +49,7 @@ def linked(text: str, file: str) -> str:
     return LINK.sub(link, text)
 
 
-def rewrite(items: list) -> None:
+def rewrite(items: list[Any]) -> None:
     for item in items:
         chapter = item.get("Chapter") if isinstance(item, dict) else None
         if chapter:

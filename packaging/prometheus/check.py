@@ -102,7 +102,9 @@ class Prometheus:
 
 def promtool(*arguments, text=None):
     """What is wrong, as promtool says it."""
-    done = subprocess.run(["promtool", *map(str, arguments)], input=text, capture_output=True, text=True, timeout=PATIENCE_SECS)
+    done = subprocess.run(
+        ["promtool", *map(str, arguments)], input=text, capture_output=True, text=True, timeout=PATIENCE_SECS
+    )
     return [] if done.returncode == 0 else [f"promtool {' '.join(arguments[:2])}:\n{done.stdout}{done.stderr}"]
 
 
@@ -153,11 +155,15 @@ def check(seriatim, scratch):
 
         config = scratch / "prometheus.yml"
         # JSON is YAML.
-        config.write_text(json.dumps({
-            "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
-            "rule_files": [str(RULES)],
-            "scrape_configs": [{"job_name": "seriatim", "static_configs": [{"targets": [addresses["admin"]]}]}],
-        }))
+        config.write_text(
+            json.dumps(
+                {
+                    "global": {"scrape_interval": "1s", "evaluation_interval": "1s"},
+                    "rule_files": [str(RULES)],
+                    "scrape_configs": [{"job_name": "seriatim", "static_configs": [{"targets": [addresses["admin"]]}]}],
+                }
+            )
+        )
         if problems := promtool("check", "config", config):
             return wrong + problems
         log = scratch / "prometheus.log"

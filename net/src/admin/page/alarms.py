@@ -47,7 +47,7 @@ class Server:
 
     def metrics(self) -> str:
         with urllib.request.urlopen(f"http://{self.admin}/metrics", timeout=10) as answer:
-            return answer.read().decode()
+            return str(answer.read(), "utf-8")
 
     def kill(self) -> None:
         self.process.kill()

@@ -48,7 +48,7 @@ class Browser:
         return self.call("POST", "/execute/sync", {"script": script, "args": list(arguments)})
 
     def find(self, selector: str) -> str:
-        return self.call("POST", "/element", {"using": "css selector", "value": selector})[ELEMENT]
+        return str(self.call("POST", "/element", {"using": "css selector", "value": selector})[ELEMENT])
 
     def click(self, selector: str) -> None:
         self.call("POST", f"/element/{self.find(selector)}/click", {})
@@ -58,7 +58,7 @@ class Browser:
 
     def log(self, kind: str) -> list[dict[str, Any]]:
         """What was logged since the last call."""
-        return self.call("POST", "/se/log", {"type": kind})
+        return list(self.call("POST", "/se/log", {"type": kind}))
 
     def devtools(self, command: str, **parameters: Any) -> None:
         self.call("POST", "/goog/cdp/execute", {"cmd": command, "params": parameters})

@@ -11,8 +11,9 @@ from __future__ import annotations
 import argparse
 import json
 import sys
+from functools import partial
 from pathlib import Path
-from typing import Optional
+from typing import Callable, Optional
 from urllib.parse import urlsplit
 
 from browser import Browser, chromium, wait_for
@@ -25,11 +26,12 @@ SIZES = {"phone": (390, 844), "desk": (1280, 800), "wall": (1920, 1080)}
 
 def values(browser: Browser) -> dict[str, str]:
     """The values beside the charts, by chart and name."""
-    return browser.run("""
+    shown: dict[str, str] = browser.run("""
         const text = (element, selector) => element.querySelector(selector).textContent;
         const told = [...document.querySelectorAll("figure dl div")].map((pair) =>
             [`${text(pair.closest("figure"), "h2")}: ${text(pair, "dt")}`, text(pair, "dd")]);
         return Object.fromEntries(told);""")
+    return shown
 
 
 def check_charts_move(browser: Browser) -> None:
@@ -41,7 +43,7 @@ def check_charts_move(browser: Browser) -> None:
 
     first = wait_for("values under load", values_under_load)
     for name in moving[:2]:
-        wait_for(f"another value than {first[name]} of {name}", lambda name=name: values(browser)[name] != first[name])
+        wait_for(f"another value than {first[name]} of {name}", partial(lambda key: values(browser)[key] != first[key], name))
     drawn = 'return [...document.querySelectorAll("canvas")].map((canvas) => canvas.toDataURL())'
     before = browser.run(drawn)
     wait_for("every chart drawn anew", lambda: all(now != then for now, then in zip(browser.run(drawn), before)))
@@ -63,7 +65,7 @@ def check_abort(browser: Browser, client: Optional[seriatim.Client], token: str)
 
 
 def shown_transactions(browser: Browser) -> list[str]:
-    return browser.run('return [...document.querySelectorAll("#transactions tbody tr")].map((row) => row.dataset.key)')
+    return list(browser.run('return [...document.querySelectorAll("#transactions tbody tr")].map((row) => row.dataset.key)'))
 
 
 def end_in_page(browser: Browser, pointer: str, token: str) -> None:
@@ -80,7 +82,7 @@ def end_in_page(browser: Browser, pointer: str, token: str) -> None:
     def has_ended() -> bool:
         error = browser.run('return document.querySelector("#abort-error").textContent')
         assert not error, f"the page could not end the transaction: {error}"
-        return browser.run('return !document.querySelector("#abort").open')
+        return bool(browser.run('return !document.querySelector("#abort").open'))
 
     wait_for("the transaction's end", has_ended)
     wait_for(f"a list without transaction {pointer}", lambda: pointer not in shown_transactions(browser))
