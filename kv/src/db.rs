@@ -98,7 +98,7 @@ impl Db {
     }
 
     /// A database in a directory of its own: a fjall store in `store`, and a durable sequencer in `log`, both in this
-    /// process. They are made if they are not there; what is there is recovered.
+    /// process. They are made, with mode 0700, if they are not there; what is there is recovered.
     ///
     /// A commit is durable in both before it is acknowledged. The last clone to be dropped stops both cleanly.
     ///
@@ -108,6 +108,7 @@ impl Db {
     pub fn open(directory: impl AsRef<Path>) -> Result<Db, Error> {
         let directory = directory.as_ref();
         let failed = |source: BoxError| Error::Open { directory: directory.to_path_buf(), source };
+        crate::store::fjall::create_private(directory).map_err(|error| failed(error.into()))?;
         let sequencer = seriatim_net::Embedded::open(directory.join("log"), &seriatim_net::Options::default())
             .map_err(|error| failed(error.into()))?;
         let store = crate::FjallStore::open(directory.join("store"), crate::Durability::Sync)
@@ -237,7 +238,7 @@ impl Db {
         let touched = tx.into_touched();
         let end = match options.recorded && !touched.writes.is_empty() {
             true => record(open, &self.inner.store, touched, options)?,
-            false => finish(open, self.store(), touched, &options.retry)?,
+            false => finish(open, &self.inner.store, touched, &options.retry)?,
         };
         Ok(Done { value, tx: begun.tx, csn: end.csn, attempts: 1, settled: end.settled, pending: end.pending })
     }

@@ -21,6 +21,7 @@ use crate::predicate::Predicate;
 use crate::read::Buffer;
 use crate::retry::RetryPolicy;
 use crate::row;
+use crate::shards::Shards;
 use crate::store::{DynStore, RowVersion, StoreError, Write};
 use crate::tx::{Reads, Touched};
 
@@ -91,12 +92,7 @@ impl Drop for Open<'_> {
 }
 
 /// Writes the buffer to the store and commits it.
-pub(crate) fn finish(
-    mut open: Open<'_>,
-    store: &dyn DynStore,
-    touched: Touched,
-    policy: &RetryPolicy,
-) -> Result<End, Error> {
+pub(crate) fn finish(mut open: Open<'_>, store: &Shards, touched: Touched, policy: &RetryPolicy) -> Result<End, Error> {
     let Touched { writes, marks, reads } = touched;
     let (tx, coordinator) = (open.tx, open.coordinator);
     if writes.is_empty() {
@@ -192,17 +188,22 @@ struct WriteFailure {
     trustworthy: bool,
 }
 
-fn write(open: &mut Open<'_>, store: &dyn DynStore, writes: &Buffer) -> Result<(), WriteFailure> {
-    let failed = |error: StoreError| WriteFailure { trustworthy: error.is_definite(), error: error.into() };
+fn write(open: &mut Open<'_>, store: &Shards, writes: &Buffer) -> Result<(), WriteFailure> {
+    let failed = |error: StoreError| WriteFailure { trustworthy: error.is_final(), error: error.into() };
     let writes: Vec<Write<'_>> = writes.iter().map(|(row, value)| (&row[..], value.as_deref())).collect();
-    for some in writes.chunks(AT_ONCE) {
+    let mut put = |store: &dyn DynStore, some: &[Write<'_>]| {
         // Pruning forgets an invalid transaction some time after its deadline; a version written later would count.
         if open.is_late() {
             return Err(WriteFailure { error: CommitError::Expired { tx: open.tx }.into(), trustworthy: true });
         }
         open.written = Written::Perhaps;
-        store.put_all(open.tx, some).map_err(failed)?;
-    }
+        store.put_all(open.tx, some).map_err(failed)
+    };
+    store.by_store(
+        &writes,
+        |(row, _)| row,
+        |store, part| part.chunks(AT_ONCE).try_for_each(|some| put(store, some)),
+    )?;
     store.flush().map_err(|error| WriteFailure { error: error.into(), trustworthy: true })
 }
 

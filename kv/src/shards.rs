@@ -1,6 +1,7 @@
 //! One store or several that hold the rows between them: each row is where its hash says.
 
 use std::cmp::Ordering;
+use std::convert::Infallible;
 
 use seriatim_core::{ChangeId, StoreName, WritePointer};
 
@@ -56,12 +57,12 @@ impl Shards {
     }
 
     /// Does something to every store with the part that is for its rows.
-    fn by_store<'r, T: Copy>(
+    pub fn by_store<'r, T: Copy, E>(
         &self,
         all: &[T],
         row: impl Fn(&T) -> &'r [u8],
-        act: impl Fn(&dyn DynStore, &[T]) -> Result<(), StoreError>,
-    ) -> Result<(), StoreError> {
+        mut act: impl FnMut(&dyn DynStore, &[T]) -> Result<(), E>,
+    ) -> Result<(), E> {
         if let [(_, store)] = &self.0[..] {
             return act(&*store.0, all);
         }
@@ -82,7 +83,20 @@ impl DynStore for Shards {
     }
 
     fn remove_all(&self, versions: &[RowVersion<'_>]) -> Result<(), StoreError> {
-        self.by_store(versions, |(row, _)| row, |store, versions| store.remove_all(versions))
+        // One store that is down does not keep versions in the others.
+        let mut removed = Ok(());
+        let Ok(()) = self.by_store(
+            versions,
+            |(row, _)| row,
+            |store, versions| {
+                let result = store.remove_all(versions);
+                if removed.is_ok() {
+                    removed = result;
+                }
+                Ok::<(), Infallible>(())
+            },
+        );
+        removed
     }
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {

@@ -10,6 +10,8 @@ pub mod memory;
 pub mod postgres;
 #[cfg(feature = "redis")]
 pub mod redis;
+#[cfg(any(feature = "redis", feature = "postgres"))]
+mod socket;
 
 use std::sync::Arc;
 
@@ -187,7 +189,17 @@ impl StoreError {
     pub fn is_definite(&self) -> bool {
         matches!(self, StoreError::Refused { .. })
     }
+
+    /// True if no part of the request can take effect later, so that removing its versions undoes it for good.
+    pub(crate) fn is_final(&self) -> bool {
+        self.is_definite() || matches!(self, StoreError::Doubtful { source, .. } if source.is::<PartlyDone>())
+    }
 }
+
+/// The cause of a call that took several requests, of which a later one was refused.
+#[derive(Debug, thiserror::Error)]
+#[error("only some of the rows were changed: {0}")]
+struct PartlyDone(BoxError);
 
 impl<S: Store> Store for Arc<S> {
     const VERSIONED: bool = S::VERSIONED;

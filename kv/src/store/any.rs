@@ -40,8 +40,11 @@ impl AnyStore {
             "postgres" | "postgresql" => Ok(super::postgres::PostgresStore::connect(address, durability)?.into()),
             // The rest of it may hold a password.
             scheme => {
+                let is_scheme = address[scheme.len()..].starts_with("://")
+                    && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte));
+                let start = if is_scheme { format!("that starts with {scheme:?}") } else { "without a scheme".into() };
                 let why = format!(
-                    "an address that starts with {scheme:?} is no store's: say redis://HOST:PORT or postgres://USER@HOST:PORT/DATABASE"
+                    "an address {start} is no store's: say redis://HOST:PORT or postgres://USER@HOST:PORT/DATABASE"
                 );
                 Err(StoreError::Refused { action: "connect", source: why.into() })
             }

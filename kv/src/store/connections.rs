@@ -1,76 +1,266 @@
-//! Connections to a server, kept for the next call. One that was lost meanwhile is made anew.
+//! The connection pool of a store, and the rules for repeating a request.
+//!
+//! A put whose reply is lost is never repeated. The first copy may still wait in a proxy or for a lock; if the second succeeded,
+//! the transaction could be rolled back and aborted, and the first would then appear as committed. So stale connections are
+//! found before a request is sent. A late copy of a read or a removal does no harm.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+use std::{io, mem, process};
 
-use super::StoreError;
+use super::socket::TIMEOUT;
+use super::{PartlyDone, StoreError};
 use crate::error::BoxError;
+
+/// A connection that was idle for longer is pinged before a put: a firewall or a reboot may have ended it silently.
+const IDLE_MAX: Duration = Duration::from_secs(1);
+/// A put is refused if it cannot be sent within this time after the call, however long name lookups and connects took.
+const SEND_WITHIN: Duration = Duration::from_secs(30);
 
 /// A connection to a server.
 pub(super) trait Connection: Sized {
-    /// What a request ends in that fails.
-    type Error: Into<BoxError>;
+    /// False if the connection is known to be lost.
+    fn is_open(&mut self) -> bool;
 
-    /// False if it is known to be lost.
-    fn is_open(&self) -> bool;
-
-    /// What an error says of the request.
-    fn fault(error: &Self::Error) -> Fault;
+    /// Makes a round trip that changes nothing.
+    fn ping(&mut self) -> Result<(), Failure>;
 }
 
-/// What is known of a request that failed.
+/// The kind of a request.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(super) enum Request {
+    Read,
+    Remove,
+    /// A put, and when the store was called for it.
+    Put(Instant),
+}
+
+/// The effect of a failed request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Fault {
-    /// The server did nothing, and said so.
+    /// The server did nothing, and the connection is usable.
     Refused,
-    /// The connection is lost. The server may have done it.
+    /// The server did nothing. A new connection may reach a server that serves the request.
+    Unavailable,
+    /// The server may have executed the request, or may still.
     Lost,
-    /// There was no answer in time, and there would be none if it were asked again. The server may have done it, or may still.
+    /// As `Lost`, and another attempt would only double the wait.
     TimedOut,
 }
 
+/// A failed request.
+#[derive(Debug)]
+pub(super) struct Failure {
+    pub fault: Fault,
+    pub source: BoxError,
+}
+
+impl Failure {
+    pub fn new(fault: Fault, source: impl Into<BoxError>) -> Failure {
+        Failure { fault, source: source.into() }
+    }
+
+    pub fn unavailable(source: impl Into<BoxError>) -> Failure {
+        Failure::new(Fault::Unavailable, source)
+    }
+
+    pub fn timed_out() -> Failure {
+        Failure::new(Fault::TimedOut, format!("the server did not answer within {TIMEOUT:?}"))
+    }
+}
+
+impl From<io::Error> for Failure {
+    fn from(error: io::Error) -> Failure {
+        match error.kind() {
+            io::ErrorKind::TimedOut | io::ErrorKind::WouldBlock => Failure::timed_out(),
+            _ => Failure::new(Fault::Lost, error),
+        }
+    }
+}
+
+struct Idle<C> {
+    connection: C,
+    since: Instant,
+    /// The process that opened the connection.
+    pid: u32,
+}
+
 pub(super) struct Connections<C: Connection> {
-    connect: Box<dyn Fn() -> Result<C, C::Error> + Send + Sync>,
-    spare: Mutex<Vec<C>>,
-    spare_max: usize,
+    connect: Box<dyn Fn() -> Result<C, Failure> + Send + Sync>,
+    /// No thread waits for a slot: one that was locked during a `fork()` stays locked in the child.
+    slots: Vec<Mutex<Option<Idle<C>>>>,
 }
 
 impl<C: Connection> Connections<C> {
-    /// None yet; they are made by this, and at most so many are kept.
-    pub fn new(spare_max: usize, connect: impl Fn() -> Result<C, C::Error> + Send + Sync + 'static) -> Connections<C> {
-        Connections { connect: Box::new(connect), spare: Mutex::default(), spare_max }
+    /// A pool that holds `first`, and keeps at most `spare_max` idle connections.
+    pub fn new(
+        spare_max: usize,
+        first: C,
+        connect: impl Fn() -> Result<C, Failure> + Send + Sync + 'static,
+    ) -> Connections<C> {
+        let slots = (0..spare_max).map(|_| Mutex::new(None)).collect();
+        let pool = Connections { connect: Box::new(connect), slots };
+        pool.keep(first);
+        pool
     }
 
-    /// Asks the server for something that may be asked for twice.
-    pub fn ask<T>(&self, action: &'static str, ask: impl Fn(&mut C) -> Result<T, C::Error>) -> Result<T, StoreError> {
-        let (spare, mut was_sent) = (self.spare().pop(), false);
-        if let Some(mut connection) = spare.filter(C::is_open) {
-            match ask(&mut connection) {
-                // The server was started again since.
-                Err(error) if C::fault(&error) == Fault::Lost => was_sent = true,
-                answer => return self.keep(action, connection, answer),
+    /// Sends a request on a pooled connection and, if that fails and repeating is safe, once more on a new one.
+    pub fn ask<T>(
+        &self,
+        action: &'static str,
+        request: Request,
+        ask: impl Fn(&mut C) -> Result<T, Failure>,
+    ) -> Result<T, StoreError> {
+        let failed = |in_doubt, Failure { source, .. }| match in_doubt {
+            true => StoreError::Doubtful { action, source },
+            false => StoreError::Refused { action, source },
+        };
+        let is_put = matches!(request, Request::Put(_));
+        let (mut pooled, mut in_doubt) = (self.take_usable(is_put), false);
+        loop {
+            let is_new = pooled.is_none();
+            let connection = pooled.take().map_or_else(&self.connect, Ok);
+            let mut connection = connection.map_err(|failure| failed(in_doubt, failure))?;
+            let answer = match request {
+                Request::Put(called) if called.elapsed() >= SEND_WITHIN => {
+                    Err(Failure::new(Fault::Refused, format!("the write could not be sent within {SEND_WITHIN:?}")))
+                }
+                _ => ask(&mut connection),
+            };
+            let failure = match answer {
+                Err(failure) if failure.fault != Fault::Refused => failure,
+                answer => {
+                    self.keep(connection);
+                    return answer.map_err(|failure| failed(in_doubt, failure));
+                }
+            };
+            drop(connection);
+            // The other connections lead to the same server.
+            self.clear();
+            in_doubt |= failure.fault != Fault::Unavailable;
+            if is_new || failure.fault == Fault::TimedOut || (is_put && in_doubt) {
+                return Err(failed(in_doubt, failure));
             }
         }
-        let mut connection = (self.connect)().map_err(|error| match was_sent {
-            true => StoreError::Doubtful { action, source: error.into() },
-            false => StoreError::Refused { action, source: error.into() },
-        })?;
-        let answer = ask(&mut connection);
-        self.keep(action, connection, answer)
     }
 
-    /// Keeps the connection for the next call, if it is good for one.
-    fn keep<T>(&self, action: &'static str, connection: C, answer: Result<T, C::Error>) -> Result<T, StoreError> {
-        if answer.as_ref().is_err_and(|error| C::fault(error) != Fault::Refused) {
-            return answer.map_err(|error| StoreError::Doubtful { action, source: error.into() });
+    fn take_usable(&self, is_put: bool) -> Option<C> {
+        let mut idle = self.drain().find_map(|mut idle| idle.connection.is_open().then_some(idle))?;
+        if is_put && idle.since.elapsed() > IDLE_MAX && idle.connection.ping().is_err() {
+            self.clear();
+            return None;
         }
-        let mut spare = self.spare();
-        if spare.len() < self.spare_max {
-            spare.push(connection);
-        }
-        answer.map_err(|error| StoreError::Refused { action, source: error.into() })
+        Some(idle.connection)
     }
 
-    fn spare(&self) -> MutexGuard<'_, Vec<C>> {
-        self.spare.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Takes this process's connections out of the pool, as far as the iterator is advanced.
+    fn drain(&self) -> impl Iterator<Item = Idle<C>> {
+        self.slots.iter().filter_map(|slot| {
+            let idle = slot.try_lock().ok()?.take()?;
+            if idle.pid != process::id() {
+                // Inherited through `fork()`. Dropping it could remove the socket from the parent's epoll set.
+                mem::forget(idle);
+                return None;
+            }
+            Some(idle)
+        })
+    }
+
+    fn clear(&self) {
+        self.drain().for_each(drop);
+    }
+
+    fn keep(&self, connection: C) {
+        if let Some(mut slot) = self.slots.iter().filter_map(|slot| slot.try_lock().ok()).find(|slot| slot.is_none()) {
+            *slot = Some(Idle { connection, since: Instant::now(), pid: process::id() });
+        }
+    }
+}
+
+impl<C: Connection> Drop for Connections<C> {
+    fn drop(&mut self) {
+        self.clear();
+    }
+}
+
+/// Writes `size` items at a time. A refusal after the first chunk is not a refusal of the whole call.
+pub(super) fn in_chunks<T>(
+    items: &[T],
+    size: usize,
+    write: impl Fn(&[T]) -> Result<(), StoreError>,
+) -> Result<(), StoreError> {
+    items.chunks(size).enumerate().try_for_each(|(number, chunk)| match write(chunk) {
+        Err(StoreError::Refused { action, source }) if number > 0 => {
+            Err(StoreError::Doubtful { action, source: PartlyDone(source).into() })
+        }
+        written => written,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+    use std::sync::Arc;
+
+    use super::*;
+
+    /// The first connection holds a counted reference and fails pings; later ones hold none.
+    struct Fake(Option<Arc<()>>);
+
+    impl Connection for Fake {
+        fn is_open(&mut self) -> bool {
+            true
+        }
+
+        fn ping(&mut self) -> Result<(), Failure> {
+            Err(Failure::timed_out())
+        }
+    }
+
+    fn pool(first: &Arc<()>) -> Connections<Fake> {
+        Connections::new(2, Fake(Some(first.clone())), || Ok(Fake(None)))
+    }
+
+    fn puts_on_new_connection(pool: &Connections<Fake>) -> bool {
+        pool.ask("put", Request::Put(Instant::now()), |fake| Ok(fake.0.is_none())).unwrap()
+    }
+
+    #[test]
+    fn requests_are_repeated_only_where_that_is_safe() {
+        let put = Request::Put(Instant::now());
+        for (request, faults, is_definite) in [
+            (put, &[Fault::Lost][..], false),
+            (put, &[Fault::Refused], true),
+            (put, &[Fault::Unavailable, Fault::Unavailable], true),
+            (put, &[Fault::Unavailable, Fault::Lost], false),
+            (Request::Put(Instant::now() - SEND_WITHIN), &[], true),
+            (Request::Remove, &[Fault::Lost, Fault::Refused], false),
+            (Request::Read, &[Fault::TimedOut], false),
+        ] {
+            let sent = Cell::new(0);
+            let fail = |_: &mut Fake| Err::<(), _>(Failure::new(faults[sent.replace(sent.get() + 1)], "injected"));
+            let error = pool(&Arc::default()).ask("test", request, fail).unwrap_err();
+            assert_eq!((sent.get(), error.is_definite()), (faults.len(), is_definite), "{request:?} {faults:?}");
+        }
+    }
+
+    #[test]
+    fn idle_connection_is_pinged_before_a_put() {
+        let pool = pool(&Arc::default());
+        pool.slots[0].lock().unwrap().as_mut().unwrap().since -= 2 * IDLE_MAX;
+        assert!(puts_on_new_connection(&pool));
+    }
+
+    #[test]
+    fn inherited_connection_is_neither_used_nor_closed() {
+        let first = Arc::default();
+        let (used, dropped) = (pool(&first), pool(&first));
+        for pool in [&used, &dropped] {
+            pool.slots[0].lock().unwrap().as_mut().unwrap().pid += 1;
+        }
+        let _locked_during_fork = used.slots[1].lock().unwrap();
+        assert!(puts_on_new_connection(&used));
+        drop(dropped);
+        assert_eq!(Arc::strong_count(&first), 3);
     }
 }

@@ -6,6 +6,7 @@
 //!       = 01, bytes                               a value
 //! ```
 
+use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 use std::sync::{Condvar, Mutex, PoisonError};
 
@@ -28,15 +29,18 @@ pub struct FjallStore {
     rows: Keyspace,
     durability: Durability,
     syncs: SharedSync,
+    /// The process that opened the store.
+    pid: u32,
 }
 
 impl FjallStore {
-    /// Opens the store in a directory, which is made if it is not there.
+    /// Opens the store in a directory, which is made with mode 0700 if it is not there.
     ///
     /// # Errors
     /// If fjall cannot open it, for example because another process has.
     pub fn open(directory: impl AsRef<Path>, durability: Durability) -> Result<FjallStore, StoreError> {
         let open = || {
+            create_private(directory.as_ref())?;
             let database = Database::builder(&directory).open()?;
             sync_parents(directory.as_ref())?;
             let rows = database.keyspace(KEYSPACE, KeyspaceCreateOptions::default)?;
@@ -44,8 +48,22 @@ impl FjallStore {
         };
         let (database, rows) =
             open().map_err(|source: fjall::Error| StoreError::Refused { action: "open", source: source.into() })?;
-        Ok(FjallStore { database, rows, durability, syncs: SharedSync::default() })
+        Ok(FjallStore { database, rows, durability, syncs: SharedSync::default(), pid: std::process::id() })
     }
+
+    /// A forked child would read a stale copy of the memtable and write into its parent's journal.
+    fn check_process(&self, action: &'static str) -> Result<(), StoreError> {
+        if self.pid == std::process::id() {
+            return Ok(());
+        }
+        let why = "the store was opened before fork(): open it in the one process that uses it";
+        Err(StoreError::Refused { action, source: why.into() })
+    }
+}
+
+/// Creates a directory and its missing parents with mode 0700. Existing directories keep their mode.
+pub(crate) fn create_private(directory: &Path) -> std::io::Result<()> {
+    std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)
 }
 
 /// Makes the names of a directory and its parents durable; fjall syncs only what is inside it.
@@ -64,6 +82,7 @@ impl Store for FjallStore {
     const VERSIONED: bool = true;
 
     fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
+        self.check_process("put a version")?;
         let bytes = match value {
             Some(value) => [&[VALUE], value].concat(),
             None => vec![TOMBSTONE],
@@ -72,10 +91,12 @@ impl Store for FjallStore {
     }
 
     fn remove(&self, row: &[u8], version: WritePointer) -> Result<(), StoreError> {
+        self.check_process("remove a version")?;
         self.rows.remove(key(row, version)).map_err(doubtful("remove a version"))
     }
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
+        self.check_process("read the versions of a row")?;
         let mut versions = Versions::default();
         for entry in self.rows.range(key(row, at_most)..=key(row, WritePointer(0))) {
             let (key, value) = entry.into_inner().map_err(doubtful("read the versions of a row"))?;
@@ -90,6 +111,7 @@ impl Store for FjallStore {
     }
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
+        self.check_process("scan rows")?;
         let mut page = Page::default();
         let mut from = start.to_vec();
         // One walk per seek: it ends at the page's end, or where many versions of a row would have to be stepped over.
@@ -140,6 +162,7 @@ impl Store for FjallStore {
     }
 
     fn flush(&self) -> Result<(), StoreError> {
+        self.check_process("sync the journal")?;
         match self.durability {
             // Every insert and remove has written its journal record to the operating system before it returns.
             Durability::Process => Ok(()),
@@ -294,6 +317,17 @@ mod tests {
             assert_eq!(pointers, (1..=round).rev().collect::<Vec<_>>());
             assert_eq!(store.versions(b"gone", WritePointer::MAX, 10).unwrap(), Versions::default());
         }
+    }
+
+    #[test]
+    fn inherited_store_refuses_every_call() {
+        let directory = tempfile::tempdir().unwrap();
+        let mut store = FjallStore::open(&directory, Durability::Process).unwrap();
+        store.pid += 1;
+        let at = WritePointer(1);
+        let reads = [store.versions(b"a", at, 1).err(), store.scan(b"a", b"b", at, PageLimits::default()).err()];
+        let writes = [store.put(b"a", at, None).err(), store.remove(b"a", at).err(), store.flush().err()];
+        assert!(reads.into_iter().chain(writes).all(|error| error.unwrap().is_definite()));
     }
 
     #[test]

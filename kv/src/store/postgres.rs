@@ -9,30 +9,23 @@
 //! Nothing that was given up may happen much later, so the server gives up as soon as the client does. What it cannot give up is a
 //! commit that waits for a synchronous standby: let such a server have one that answers.
 
-use std::time::Duration;
+mod hosts;
+mod session;
+
+use std::time::Instant;
 
 use seriatim_core::WritePointer;
-use tokio::runtime::{Builder, Runtime};
-use tokio::time::timeout;
-use tokio_postgres::error::Severity;
-use tokio_postgres::types::ToSql;
-use tokio_postgres::{Client, Config, NoTls, Row as Line, Statement};
+use tokio_postgres::Row as Line;
+use tokio_postgres::types::Type;
 
-use super::connections::{Connection, Connections, Fault};
+use self::session::{Parameters, Session};
+use super::connections::{Connections, Failure, Request, in_chunks};
 use super::{Durability, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions, Write};
 
-/// A server that does not answer within this time has failed.
-const TIMEOUT: Duration = Duration::from_secs(5);
 /// Versions that one statement puts or removes.
 const AT_ONCE: usize = 1024;
 /// Connections that are kept. A server takes 100 by default, from everybody together.
 const SPARE_MAX: usize = 8;
-
-/// Whoever may use the table need not be allowed to make one. Two who make it at once would meet in the catalogue.
-const FIND: &str = "SELECT to_regclass('seriatim_versions') IS NOT NULL, current_setting('fsync')";
-const MAKE: &str = "SELECT pg_advisory_xact_lock(hashtext('seriatim_versions'));
-    CREATE TABLE IF NOT EXISTS seriatim_versions
-        (key bytea NOT NULL, version bigint NOT NULL, value bytea, PRIMARY KEY (key, version))";
 
 /// What is there already is left alone: then applying a batch again leaves nothing to vacuum.
 const PUT: &str = "INSERT INTO seriatim_versions AS there (key, version, value)
@@ -64,129 +57,29 @@ pub struct PostgresStore {
 
 impl PostgresStore {
     /// Connects to a database: `postgres://USER:PASSWORD@HOST:PORT/DATABASE`, without TLS. Every commit of the server's is synced
-    /// before it answers, whatever its `synchronous_commit` says. With [`Durability::Sync`] it is refused if `fsync` is off.
+    /// before it answers, whatever its `synchronous_commit` says. With [`Durability::Sync`] it is refused if `fsync` is off,
+    /// which every connection and every write checks. The address may name several hosts, or a pooler in transaction mode.
     ///
     /// # Errors
-    /// If there is none, or the table is not there and may not be made, or the server forgets what it has acknowledged.
+    /// If there is no primary, or the table is not there and may not be made, or the server forgets what it has acknowledged.
     pub fn connect(address: &str, durability: Durability) -> Result<PostgresStore, StoreError> {
-        let refused = |source| StoreError::Refused { action: "connect", source };
-        let mut config: Config = address.parse().map_err(|error: tokio_postgres::Error| refused(error.into()))?;
-        if config.get_connect_timeout().is_none() {
-            config.connect_timeout(TIMEOUT);
-        }
-        // Each statement is a transaction of its own, of which the server may refuse none for what others do.
-        let wanted = format!(
-            "-c synchronous_commit=on -c default_transaction_isolation=read\\ committed -c statement_timeout={}",
-            TIMEOUT.as_millis()
-        );
-        let options = config.get_options().map_or_else(|| wanted.clone(), |options| format!("{options} {wanted}"));
-        config.options(options);
-        // The first connection finds the table, or makes it; those that follow rely on it.
-        let found = Runtime::block_on(&runtime().map_err(|error| refused(error.into()))?, find_or_make(&config));
-        let fsync = found.map_err(|error| refused(error.into()))?;
-        if durability == Durability::Sync && fsync != "on" {
-            let why = "its fsync is off, so it may forget what it has acknowledged: set it to on, or ask for less";
-            return Err(refused(why.into()));
-        }
-        Ok(PostgresStore { connections: Connections::new(SPARE_MAX, move || Session::open(&config)) })
-    }
-}
-
-/// A connection, with what is asked for prepared. It is looked after while somebody waits for an answer.
-struct Session {
-    /// `None` while it is dropped.
-    runtime: Option<Runtime>,
-    client: Client,
-    put: Statement,
-    remove: Statement,
-    read: Statement,
-    scan: Statement,
-}
-
-/// Why a request failed.
-#[derive(Debug, thiserror::Error)]
-enum Failed {
-    #[error("the server did not answer within {TIMEOUT:?}")]
-    TimedOut,
-    #[error("no runtime for a connection")]
-    Runtime(#[from] std::io::Error),
-    #[error(transparent)]
-    Database(#[from] tokio_postgres::Error),
-}
-
-fn runtime() -> std::io::Result<Runtime> {
-    Builder::new_current_thread().enable_all().build()
-}
-
-async fn connect(config: &Config) -> Result<Client, tokio_postgres::Error> {
-    let (client, connection) = config.connect(NoTls).await?;
-    // That it is lost is told by the request that fails.
-    tokio::spawn(async { connection.await.ok() });
-    Ok(client)
-}
-
-async fn in_time<T>(work: impl Future<Output = Result<T, tokio_postgres::Error>>) -> Result<T, Failed> {
-    Ok(timeout(TIMEOUT, work).await.map_err(|_| Failed::TimedOut)??)
-}
-
-/// What the server says of `fsync`.
-async fn find_or_make(config: &Config) -> Result<String, Failed> {
-    in_time(async {
-        let client = connect(config).await?;
-        let found = client.query_one(FIND, &[]).await?;
-        if !found.try_get::<_, bool>(0)? {
-            client.batch_execute(MAKE).await?;
-        }
-        found.try_get(1)
-    })
-    .await
-}
-
-impl Session {
-    fn open(config: &Config) -> Result<Session, Failed> {
-        let runtime = runtime()?;
-        let prepared = runtime.block_on(in_time(async {
-            let client = connect(config).await?;
-            let (put, remove) = (client.prepare(PUT).await?, client.prepare(REMOVE).await?);
-            let (read, scan) = (client.prepare(READ).await?, client.prepare(SCAN).await?);
-            Ok((client, put, remove, read, scan))
-        }));
-        let (client, put, remove, read, scan) = prepared?;
-        Ok(Session { runtime: Some(runtime), client, put, remove, read, scan })
+        let refused = |Failure { source, .. }| StoreError::Refused { action: "connect", source };
+        let config = hosts::parse(address).map_err(refused)?;
+        let open = move || hosts::open(&config, durability);
+        // Only the first connection creates the table: one that disappears later is an error, not an empty store.
+        let mut first = open().map_err(refused)?;
+        first.create_table().map_err(refused)?;
+        Ok(PostgresStore { connections: Connections::new(SPARE_MAX, first, open) })
     }
 
-    fn query(&self, statement: &Statement, with: &[&(dyn ToSql + Sync)]) -> Result<Vec<Line>, Failed> {
-        let runtime = self.runtime.as_ref().expect("it is not being dropped");
-        runtime.block_on(in_time(self.client.query(statement, with)))
-    }
-}
-
-impl Drop for Session {
-    /// Wherever that is: a runtime that waited for its tasks would panic in a task of another one.
-    fn drop(&mut self) {
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
-        }
-    }
-}
-
-impl Connection for Session {
-    type Error = Failed;
-
-    fn is_open(&self) -> bool {
-        !self.client.is_closed()
-    }
-
-    fn fault(error: &Failed) -> Fault {
-        match error {
-            Failed::TimedOut => Fault::TimedOut,
-            Failed::Runtime(_) => Fault::Refused,
-            // With the others it ends the connection, perhaps right after a commit.
-            Failed::Database(error) => match error.as_db_error().and_then(|said| said.parsed_severity()) {
-                Some(Severity::Error) => Fault::Refused,
-                _ => Fault::Lost,
-            },
-        }
+    fn ask(
+        &self,
+        action: &'static str,
+        request: Request,
+        statement: &str,
+        with: &Parameters<'_>,
+    ) -> Result<Vec<Line>, StoreError> {
+        self.connections.ask(action, request, |session| session.query(request, statement, with))
     }
 }
 
@@ -218,11 +111,11 @@ impl Store for PostgresStore {
 
     /// Many in one statement: what takes time is the way there and the sync.
     fn put_all(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
-        writes.chunks(AT_ONCE).try_for_each(|writes| {
+        in_chunks(writes, AT_ONCE, |writes| {
             let (rows, values): (Vec<&[u8]>, Vec<Option<&[u8]>>) = writes.iter().copied().unzip();
-            self.connections.ask("put a version", |session| {
-                session.query(&session.put, &[&number(version), &rows, &values]).map(drop)
-            })
+            let with: &Parameters<'_> =
+                &[(&number(version), Type::INT8), (&rows, Type::BYTEA_ARRAY), (&values, Type::BYTEA_ARRAY)];
+            self.ask("put a version", Request::Put(Instant::now()), PUT, with).map(drop)
         })
     }
 
@@ -231,27 +124,31 @@ impl Store for PostgresStore {
     }
 
     fn remove_all(&self, versions: &[RowVersion<'_>]) -> Result<(), StoreError> {
-        versions.chunks(AT_ONCE).try_for_each(|versions| {
+        in_chunks(versions, AT_ONCE, |versions| {
             let (rows, versions): (Vec<&[u8]>, Vec<i64>) = versions.iter().map(|(row, at)| (*row, number(*at))).unzip();
-            self.connections
-                .ask("remove a version", |session| session.query(&session.remove, &[&rows, &versions]).map(drop))
+            let with: &Parameters<'_> = &[(&rows, Type::BYTEA_ARRAY), (&versions, Type::INT8_ARRAY)];
+            self.ask("remove a version", Request::Remove, REMOVE, with).map(drop)
         })
     }
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        let with = (number(at_most), one_more(limit));
-        let lines =
-            self.connections.ask("read a row", |session| session.query(&session.read, &[&row, &with.0, &with.1]))?;
+        let with: &Parameters<'_> =
+            &[(&row, Type::BYTEA), (&number(at_most), Type::INT8), (&one_more(limit), Type::INT8)];
+        let lines = self.ask("read a row", Request::Read, READ, with)?;
         let newest = lines.iter().take(limit).map(|line| version(line, 0)).collect::<Result<_, _>>()?;
         Ok(Versions { newest, more: lines.len() > limit })
     }
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
         let (rows, versions) = (limits.rows.max(1), limits.versions.max(1));
-        let with = (one_more(rows), number(at_most), one_more(versions));
-        let lines = self
-            .connections
-            .ask("scan rows", |session| session.query(&session.scan, &[&start, &end, &with.0, &with.1, &with.2]))?;
+        let with: &Parameters<'_> = &[
+            (&start, Type::BYTEA),
+            (&end, Type::BYTEA),
+            (&one_more(rows), Type::INT8),
+            (&number(at_most), Type::INT8),
+            (&one_more(versions), Type::INT8),
+        ];
+        let lines = self.ask("scan rows", Request::Read, SCAN, with)?;
         let (mut page, mut seen) = (Page::default(), 0);
         for of_row in lines.chunk_by(|one, other| one.get::<_, &[u8]>(0) == other.get::<_, &[u8]>(0)) {
             let row = of_row[0].get::<_, &[u8]>(0).to_vec();

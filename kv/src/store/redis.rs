@@ -7,90 +7,67 @@
 //! All scores are equal, so members stand in the order of their bytes. Each change is one transaction of the server's, or one script.
 //! Keys that start otherwise are left alone.
 
-use std::time::Duration;
+mod session;
+mod transport;
 
-use redis::{Client, Cmd, ConnectionLike, ErrorKind, FromRedisValue, Pipeline, RedisError, cmd, pipe};
+use std::time::Instant;
+
+use redis::{Cmd, ConnectionInfo, FromRedisValue, Pipeline, cmd, pipe};
 use seriatim_core::WritePointer;
 
-use super::connections::{Connection, Connections, Fault};
+use self::session::Session;
+use super::connections::{Connections, Request, in_chunks};
 use super::{Durability, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions, Write};
 
 const ROWS: &[u8] = b"rows";
 const TOMBSTONE: u8 = 0;
 const VALUE: u8 = 1;
-/// A server that does not answer within this time has failed.
-const TIMEOUT: Duration = Duration::from_secs(5);
 /// Versions that one transaction of the server's puts or removes.
 const AT_ONCE: usize = 256;
 /// Connections that are kept. A server takes 10 000 by default.
 const SPARE_MAX: usize = 64;
 
-/// Takes a version out, and the row with its last one.
-const REMOVE: &str = "redis.call('ZREMRANGEBYLEX', KEYS[1], ARGV[1], ARGV[2]) \
-                      if redis.call('EXISTS', KEYS[1]) == 0 then redis.call('ZREM', KEYS[2], ARGV[3]) end";
+/// Removes versions, and each row with its last one. A full server runs this script, but refuses every command inside `MULTI`.
+const REMOVE: &str = "for i = 1, #KEYS - 1 do \
+                          redis.call('ZREMRANGEBYLEX', KEYS[i + 1], ARGV[3 * i - 2], ARGV[3 * i - 1]) \
+                          if redis.call('EXISTS', KEYS[i + 1]) == 0 then redis.call('ZREM', KEYS[1], ARGV[3 * i]) end \
+                      end";
 
 /// A store in a Redis server; see the head of this file.
 pub struct RedisStore {
-    connections: Connections<redis::Connection>,
+    connections: Connections<Session>,
 }
 
 impl RedisStore {
     /// Connects to a server: `redis://HOST:PORT`. With [`Durability::Sync`] it has to sync its log before it answers
     /// (`appendonly yes`, `appendfsync always`, `no-appendfsync-on-rewrite no`) and to keep what it has (`maxmemory-policy noeviction`);
-    /// it is refused if it does not.
+    /// it is refused if it does not. Every connection and every write checks these settings.
     ///
     /// # Errors
-    /// If there is none, or it forgets what it has acknowledged.
+    /// If the server is unreachable, a replica, part of a Redis Cluster, or less durable than requested.
     pub fn connect(address: &str, durability: Durability) -> Result<RedisStore, StoreError> {
         let refused = |source| StoreError::Refused { action: "connect", source };
-        let client = Client::open(address).map_err(|error| refused(error.into()))?;
-        let store = RedisStore { connections: Connections::new(SPARE_MAX, move || open(&client)) };
-        store.ask::<()>("connect", &cmd("PING"))?;
-        if durability == Durability::Sync {
-            let synced = [("appendonly", "yes"), ("appendfsync", "always"), ("no-appendfsync-on-rewrite", "no")];
-            for (setting, wanted) in synced.into_iter().chain([("maxmemory-policy", "noeviction")]) {
-                let said: Vec<String> = store.ask("connect", cmd("CONFIG").arg("GET").arg(setting))?;
-                if said.get(1).is_none_or(|value| value != wanted) {
-                    let said = said.get(1).map_or("nothing", String::as_str);
-                    let why = format!(
-                        "its {setting} is {said}, so it may forget what it has acknowledged: set it to {wanted}, or ask for less"
-                    );
-                    return Err(refused(why.into()));
-                }
-            }
-        }
-        Ok(store)
+        // The parser's message may quote the address, and with it the password.
+        let invalid = "invalid address: use redis://USER:PASSWORD@HOST:PORT/DB or redis+unix:///PATH, without TLS, \
+                       and percent-encode the password";
+        let info: ConnectionInfo = address.parse().map_err(|_| refused(invalid.into()))?;
+        let open = move || Session::open(&info, durability);
+        let mut first = open().map_err(|failure| refused(failure.source))?;
+        first.warn().map_err(|failure| refused(failure.source))?;
+        Ok(RedisStore { connections: Connections::new(SPARE_MAX, first, open) })
     }
 
-    fn ask<T: FromRedisValue>(&self, action: &'static str, command: &Cmd) -> Result<T, StoreError> {
-        self.connections.ask(action, |connection| command.query(connection))
+    fn ask<T: FromRedisValue>(&self, action: &'static str, request: Request, command: Cmd) -> Result<T, StoreError> {
+        Ok(self.ask_all(action, request, pipe().add_command(command))?.remove(0))
     }
 
-    fn ask_all<T: FromRedisValue>(&self, action: &'static str, commands: &Pipeline) -> Result<T, StoreError> {
-        self.connections.ask(action, |connection| commands.query(connection))
-    }
-}
-
-fn open(client: &Client) -> Result<redis::Connection, RedisError> {
-    let connection = client.get_connection_with_timeout(TIMEOUT)?;
-    connection.set_read_timeout(Some(TIMEOUT))?;
-    connection.set_write_timeout(Some(TIMEOUT))?;
-    Ok(connection)
-}
-
-impl Connection for redis::Connection {
-    type Error = RedisError;
-
-    fn is_open(&self) -> bool {
-        ConnectionLike::is_open(self)
-    }
-
-    fn fault(error: &RedisError) -> Fault {
-        match error.kind() {
-            ErrorKind::Server(_) => Fault::Refused,
-            _ if error.is_timeout() => Fault::TimedOut,
-            _ => Fault::Lost,
-        }
+    fn ask_all<T: FromRedisValue>(
+        &self,
+        action: &'static str,
+        request: Request,
+        commands: &Pipeline,
+    ) -> Result<Vec<T>, StoreError> {
+        self.connections.ask(action, request, |session| session.run(request, commands))
     }
 }
 
@@ -137,9 +114,9 @@ fn put_into(change: &mut Pipeline, version: WritePointer, (row, value): Write<'_
     let kind = [if value.is_some() { VALUE } else { TOMBSTONE }];
     let member = [&place(version)[..], &kind, value.unwrap_or_default()].concat();
     let (key, (from, to)) = (key_of(row), range_of(version));
-    change.cmd("ZREMRANGEBYLEX").arg(&key).arg(from).arg(to).ignore();
-    change.cmd("ZADD").arg(&key).arg(0).arg(member).ignore();
-    change.cmd("ZADD").arg(ROWS).arg(0).arg(row).ignore();
+    change.cmd("ZREMRANGEBYLEX").arg(&key).arg(from).arg(to);
+    change.cmd("ZADD").arg(&key).arg(0).arg(member);
+    change.cmd("ZADD").arg(ROWS).arg(0).arg(row);
 }
 
 impl Store for RedisStore {
@@ -151,11 +128,15 @@ impl Store for RedisStore {
 
     /// Some hundred in one go: what takes time is the way there and the sync.
     fn put_all(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
-        writes.chunks(AT_ONCE).try_for_each(|writes| {
-            let mut change = pipe();
-            change.atomic();
-            writes.iter().for_each(|write| put_into(&mut change, version, *write));
-            self.ask_all("put a version", &change)
+        // A transaction checks its deadline once for each outer chunk, so the inner ones share one time limit.
+        in_chunks(writes, crate::finish::AT_ONCE, |writes| {
+            let request = Request::Put(Instant::now());
+            in_chunks(writes, AT_ONCE, |writes| {
+                let mut change = pipe();
+                change.cmd("MULTI");
+                writes.iter().for_each(|write| put_into(&mut change, version, *write));
+                self.ask_all::<()>("put a version", request, change.cmd("EXEC")).map(drop)
+            })
         })
     }
 
@@ -164,20 +145,22 @@ impl Store for RedisStore {
     }
 
     fn remove_all(&self, versions: &[RowVersion<'_>]) -> Result<(), StoreError> {
-        versions.chunks(AT_ONCE).try_for_each(|versions| {
-            let mut change = pipe();
-            change.atomic();
+        in_chunks(versions, AT_ONCE, |versions| {
+            let mut script = cmd("EVAL");
+            script.arg(REMOVE).arg(versions.len() + 1).arg(ROWS);
+            for (row, _) in versions {
+                script.arg(key_of(row));
+            }
             for (row, version) in versions {
                 let (from, to) = range_of(*version);
-                let script = change.cmd("EVAL").arg(REMOVE).arg(2).arg(key_of(row)).arg(ROWS);
-                script.arg(from).arg(to).arg(*row).ignore();
+                script.arg(from).arg(to).arg(*row);
             }
-            self.ask_all("remove a version", &change)
+            self.ask("remove a version", Request::Remove, script)
         })
     }
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        read(self.ask("read a row", &newest(row, at_most, limit))?, limit)
+        read(self.ask("read a row", Request::Read, newest(row, at_most, limit))?, limit)
     }
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
@@ -188,7 +171,7 @@ impl Store for RedisStore {
         let mut names = cmd("ZRANGEBYLEX");
         names.arg(ROWS).arg([b"[", start].concat()).arg([b"(", end].concat()).arg("LIMIT").arg(0);
         names.arg(i64::try_from(rows).unwrap_or(i64::MAX).saturating_add(1));
-        let mut names: Vec<Vec<u8>> = self.ask("scan rows", &names)?;
+        let mut names: Vec<Vec<u8>> = self.ask("scan rows", Request::Read, names)?;
         let next = (names.len() > rows).then(|| names.pop()).flatten();
         let mut content = pipe();
         for row in &names {
@@ -196,7 +179,7 @@ impl Store for RedisStore {
         }
         let content: Vec<Vec<Vec<u8>>> = match names.is_empty() {
             true => Vec::new(),
-            false => self.ask_all("scan rows", &content)?,
+            false => self.ask_all("scan rows", Request::Read, &content)?,
         };
         let rows =
             names.into_iter().zip(content).map(|(row, members)| Ok(Row { row, versions: read(members, versions)? }));

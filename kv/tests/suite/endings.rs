@@ -59,6 +59,8 @@ fn a_panic_in_the_closure_aborts_and_writes_nothing(store: impl Store) {
     assert!(panicked.is_err());
     assert_eq!(house.sequencer.last_status(), Status::Aborted);
     assert_eq!(house.store.take_ops(), []);
+    house.db.run(put_two).unwrap();
+    assert_eq!((house.versions(), house.sequencer.unended()), (2, 0));
 }
 
 fn a_refusal_is_rolled_back_durably_before_the_abort(store: impl Store) {

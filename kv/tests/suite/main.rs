@@ -3,6 +3,8 @@
 mod cleaning;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod contexts;
+#[cfg(all(feature = "fjall", feature = "embedded"))]
+mod directories;
 mod endings;
 mod isolation;
 mod model;
@@ -10,6 +12,8 @@ mod model;
 mod recorded;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod sequencers;
+#[cfg(all(feature = "postgres", feature = "redis"))]
+mod servers;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod skew;
 mod stress;

@@ -10,6 +10,7 @@ pub mod serving;
 pub mod store;
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use seriatim_kv::{Db, PageLimits, RetryPolicy, RunOptions, Store, Table};
 
@@ -52,10 +53,27 @@ pub fn once() -> RunOptions {
     RunOptions { retry: RetryPolicy::once(), ..RunOptions::default() }
 }
 
+/// Polls another process until a condition holds.
+#[track_caller]
+pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
+    let started = Instant::now();
+    while !holds() {
+        assert!(started.elapsed() < Duration::from_secs(60), "timed out waiting until {what}");
+        std::thread::sleep(Duration::from_millis(5));
+    }
+}
+
+/// A conformance case and its name.
+pub type Case<S> = (&'static str, fn(S));
+
 /// Runs every case over every store, as `memory::case`, `fjall::case` and so on.
 #[macro_export]
 macro_rules! on_every_store {
     ($($case:ident),* $(,)?) => {
+        #[cfg(all(feature = "postgres", feature = "redis"))]
+        pub fn cases<S: seriatim_kv::Store>() -> Vec<$crate::support::Case<S>> {
+            vec![$((stringify!($case), $case)),*]
+        }
         mod memory {
             $(#[test] fn $case() { super::$case(seriatim_kv::MemoryStore::new()); })*
         }

@@ -1,9 +1,13 @@
 //! A real Redis server of a test's own, behind a socket in a directory of its own.
 
+use std::net::TcpListener;
+use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
-use std::time::{Duration, Instant};
 
+use redis::{Connection, FromRedisValue, RedisResult};
 use seriatim_kv::{Durability, RedisStore};
+
+use super::wait_until;
 
 pub struct RedisServer {
     child: Child,
@@ -13,31 +17,70 @@ pub struct RedisServer {
 impl RedisServer {
     /// `None` where Redis is not installed.
     pub fn start() -> Option<RedisServer> {
-        let directory = tempfile::tempdir().unwrap();
-        let mut command = Command::new("redis-server");
-        command.args(["--port", "0", "--save", "", "--appendonly", "no", "--unixsocket", "socket", "--dir"]);
-        match command.arg(directory.path()).stdout(Stdio::null()).spawn() {
-            Ok(child) => Some(RedisServer { child, directory }),
-            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
-                println!("skipped: redis-server is not installed (Debian package redis-server)");
-                None
-            }
-            Err(error) => panic!("start redis-server: {error}"),
-        }
+        RedisServer::with("")
     }
 
-    /// A store in it, as soon as it listens.
-    pub fn store(&self) -> RedisStore {
-        let address = format!("redis+unix://{}", self.directory.path().join("socket").display());
-        let give_up = Instant::now() + Duration::from_secs(30);
-        loop {
-            match RedisStore::connect(&address, Durability::Process) {
-                Ok(store) => return store,
-                Err(error) if Instant::now() > give_up => panic!("{error:?}"),
-                Err(_) => std::thread::yield_now(),
+    /// Starts a server with additional arguments, and waits until it listens.
+    pub fn with(arguments: &str) -> Option<RedisServer> {
+        let directory = tempfile::tempdir().unwrap();
+        let mut command = Command::new("redis-server");
+        command.args(["--port", "0", "--bind", "127.0.0.1", "--save", "", "--unixsocket", "socket", "--dir"]);
+        command.arg(directory.path()).args(arguments.split_whitespace());
+        let server = match command.stdout(Stdio::null()).spawn() {
+            Ok(child) => RedisServer { child, directory },
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
+                println!("skipped: redis-server is not installed (Debian package redis-server)");
+                return None;
             }
-        }
+            Err(error) => panic!("start redis-server: {error}"),
+        };
+        wait_until("Redis listens", || server.connection().is_ok());
+        Some(server)
     }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.directory.path().join(name)
+    }
+
+    pub fn address(&self) -> String {
+        format!("redis+unix://{}", self.path("socket").display())
+    }
+
+    pub fn store(&self) -> RedisStore {
+        RedisStore::connect(&self.address(), Durability::Process).unwrap()
+    }
+
+    pub fn connection(&self) -> RedisResult<Connection> {
+        redis::Client::open(self.address())?.get_connection()
+    }
+
+    pub fn query<T: FromRedisValue>(&self, line: &str) -> RedisResult<T> {
+        command(line).query(&mut self.connection()?)
+    }
+
+    pub fn run(&self, line: &str) {
+        self.query::<()>(line).expect(line);
+    }
+
+    /// A field of `INFO`; empty if it is missing.
+    pub fn info(&self, field: &str) -> String {
+        let info: String = self.query("INFO").unwrap();
+        info.lines().find_map(|line| line.strip_prefix(field)?.strip_prefix(':')).unwrap_or_default().to_owned()
+    }
+
+    /// Listens on a free TCP port too. Redis cannot choose one itself.
+    pub fn listen(&self) -> u16 {
+        let mut port = 0;
+        wait_until("Redis has a port", || {
+            port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+            self.query::<()>(&format!("CONFIG SET port {port}")).is_ok()
+        });
+        port
+    }
+}
+
+pub fn command(line: &str) -> redis::Cmd {
+    redis::Cmd::new().arg(line.split(' ').collect::<Vec<_>>()).clone()
 }
 
 impl Drop for RedisServer {

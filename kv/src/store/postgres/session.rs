@@ -1,0 +1,219 @@
+//! A connection to a PostgreSQL primary that keeps no state on the server.
+//!
+//! A pooler may run each transaction on another backend, or another server. So every request is one transaction with its own
+//! settings, checks and unnamed statement, pipelined into one round trip.
+
+use futures_util::future::join3;
+use socket2::Socket;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::{TcpStream, UnixStream};
+use tokio::runtime::{Builder, Runtime};
+use tokio::time::timeout;
+use tokio_postgres::error::{Severity, SqlState};
+use tokio_postgres::types::{ToSql, Type};
+use tokio_postgres::{Client, Config, Error, NoTls, Row, SimpleQueryMessage};
+
+use crate::store::Durability;
+use crate::store::connections::{Connection, Failure, Fault, Request};
+use crate::store::socket::{self, TIMEOUT};
+
+/// Under READ COMMITTED the server refuses no statement because of concurrent ones.
+const BEGIN: &str = "BEGIN ISOLATION LEVEL READ COMMITTED";
+const STATE: &str = "SELECT pg_is_in_recovery(), current_setting('transaction_read_only')";
+/// One more column of `STATE`. The write is already on its way, so the server itself has to reject it.
+const FSYNC_GUARD: &str =
+    ", CASE WHEN current_setting('fsync') = 'off' THEN set_config('transaction_read_only', 'on', true) END";
+const FIND: &str = "SELECT relpersistence = 'p' FROM pg_class WHERE oid = to_regclass('seriatim_versions')";
+/// The lock keeps two clients from creating the table at once.
+const MAKE: &str = "SELECT pg_advisory_xact_lock(hashtext('seriatim_versions'));
+    CREATE TABLE IF NOT EXISTS seriatim_versions
+        (key bytea NOT NULL, version bigint NOT NULL, value bytea, PRIMARY KEY (key, version))";
+
+pub(super) type Parameters<'p> = [(&'p (dyn ToSql + Sync), Type)];
+
+pub(super) struct Session {
+    driver: Driver,
+    client: Client,
+    /// A second handle of the client's socket.
+    socket: Socket,
+    durability: Durability,
+    /// Whether the first transaction was read-only.
+    read_only: Option<bool>,
+    has_table: bool,
+    /// False if the next request has to look for the primary again.
+    pub is_reusable: bool,
+    /// True from sending a request until the server has ended its transaction.
+    in_flight: bool,
+}
+
+impl Session {
+    /// Logs in and checks the server.
+    pub fn open(socket: Socket, config: &Config, durability: Durability) -> Result<Session, Failure> {
+        socket.set_nonblocking(true)?;
+        let driver = Driver(Some(Builder::new_current_thread().enable_all().build()?));
+        let client = driver.run(async {
+            match socket.local_addr()?.is_unix() {
+                true => log_in(UnixStream::from_std(socket.try_clone()?.into())?, config).await,
+                false => log_in(TcpStream::from_std(socket.try_clone()?.into())?, config).await,
+            }
+        })??;
+        let mut session = Session {
+            driver,
+            client,
+            socket,
+            durability,
+            read_only: None,
+            has_table: false,
+            is_reusable: true,
+            in_flight: false,
+        };
+        session.ping()?;
+        Ok(session)
+    }
+
+    pub fn is_read_only(&self) -> bool {
+        self.read_only == Some(true)
+    }
+
+    /// Creates the table only if it is missing: a role that may use it need not be allowed to create it.
+    pub fn create_table(&mut self) -> Result<(), Failure> {
+        if !self.has_table {
+            self.driver.run(self.client.batch_execute(&format!("{}; {MAKE}; COMMIT", begin(true))))??;
+        }
+        Ok(())
+    }
+
+    pub fn query(&mut self, request: Request, statement: &str, with: &Parameters<'_>) -> Result<Vec<Row>, Failure> {
+        let writes = request != Request::Read;
+        let guard = if writes && self.durability == Durability::Sync { FSYNC_GUARD } else { "" };
+        let (begin, client) = (format!("{}; {STATE}{guard}", begin(writes)), &self.client);
+        self.in_flight = true;
+        // The client sends requests in the order in which they are first polled.
+        let all =
+            join3(client.simple_query(&begin), client.query_typed(statement, with), client.batch_execute("COMMIT"));
+        let (state, rows, commit) = self.driver.run(all)?;
+        self.in_flight = commit.is_err();
+        let (is_rejected, is_begun) = (rows.as_ref().is_err_and(is_rejection), state.is_ok());
+        let checked = state.map_err(Failure::from).and_then(|state| self.verify(&state));
+        let fault = match &rows {
+            Err(error) if is_rejected && checked.is_ok() && !self.in_flight && !is_server_fault(error) => {
+                Fault::Refused
+            }
+            _ if is_rejected => Fault::Unavailable,
+            Ok(_) if !writes && is_begun => Fault::Unavailable,
+            _ => Fault::Lost,
+        };
+        checked.map_err(|failure| Failure { fault, ..failure })?;
+        rows.and_then(|rows| commit.map(|()| rows)).map_err(|error| Failure { fault, ..error.into() })
+    }
+
+    fn verify(&mut self, state: &[SimpleQueryMessage]) -> Result<(), Failure> {
+        let column = |number: usize| {
+            state.iter().find_map(|message| match message {
+                SimpleQueryMessage::Row(row) if number < row.len() => row.try_get(number).ok()?,
+                _ => None,
+            })
+        };
+        let is_read_only = column(1) == Some("on");
+        let why = if column(0) != Some("f") {
+            "the server is a standby, whose rows may be stale: use the address of the primary"
+        } else if column(2).is_some() {
+            "its fsync is off, so it may forget what it has acknowledged: set it to on, or ask for less"
+        } else if !*self.read_only.get_or_insert(is_read_only) && is_read_only {
+            // A switchover may fence the old primary in this way.
+            "the server has become read-only"
+        } else {
+            return Ok(());
+        };
+        Err(Failure::unavailable(why))
+    }
+}
+
+impl Connection for Session {
+    fn is_open(&mut self) -> bool {
+        self.is_reusable && !self.client.is_closed() && socket::is_quiet(&self.socket)
+    }
+
+    /// Makes the checks of a write, and looks for the table.
+    fn ping(&mut self) -> Result<(), Failure> {
+        let found = self.query(Request::Remove, FIND, &[]).map_err(|failure| Failure::unavailable(failure.source))?;
+        let is_logged: Option<bool> = found.first().map(|table| table.try_get(0)).transpose()?;
+        self.has_table = is_logged.is_some();
+        if is_logged == Some(false) && self.durability == Durability::Sync {
+            return Err(Failure::unavailable(
+                "the table seriatim_versions is UNLOGGED, so a crash empties it: set it to LOGGED, or ask for less",
+            ));
+        }
+        Ok(())
+    }
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        if !self.in_flight {
+            // There is nothing to discard, and the server would log the reset.
+            self.socket.set_linger(None).ok();
+        }
+    }
+}
+
+/// Starts a transaction that the server gives up when the client does.
+fn begin(writes: bool) -> String {
+    let (ms, sync) = (TIMEOUT.as_millis(), if writes { "; SET LOCAL synchronous_commit = on" } else { "" });
+    format!("{BEGIN}; SET LOCAL statement_timeout = {ms}; SET LOCAL idle_in_transaction_session_timeout = {ms}{sync}")
+}
+
+async fn log_in(
+    stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
+    config: &Config,
+) -> Result<Client, Failure> {
+    let (client, connection) = config.connect_raw(stream, NoTls).await?;
+    // The request that fails reports a lost connection.
+    tokio::spawn(async { connection.await.ok() });
+    Ok(client)
+}
+
+/// True if the error proves that the statement failed, which turns the COMMIT behind it into a rollback. Poolers report a
+/// lost server with the classes 08, 57P and XX; 40003 is "completion unknown".
+fn is_rejection(error: &Error) -> bool {
+    error.as_db_error().is_some_and(|error| {
+        let is_open = ["08", "57P", "XX", "40003"].iter().any(|class| error.code().code().starts_with(class));
+        error.parsed_severity() == Some(Severity::Error) && !is_open
+    })
+}
+
+/// True if another server may have taken over: this one is read-only, out of resources, or has I/O errors.
+fn is_server_fault(error: &Error) -> bool {
+    error.code().is_some_and(|code| {
+        *code == SqlState::READ_ONLY_SQL_TRANSACTION || code.code().starts_with("53") || code.code().starts_with("58")
+    })
+}
+
+impl From<Error> for Failure {
+    fn from(error: Error) -> Failure {
+        // The outer error displays only "db error".
+        match error.as_db_error() {
+            Some(reply) => Failure::new(Fault::Lost, reply.clone()),
+            None => Failure::new(Fault::Lost, error),
+        }
+    }
+}
+
+/// Drives a connection while a caller waits for a reply. `None` only during the drop.
+struct Driver(Option<Runtime>);
+
+impl Driver {
+    fn run<T>(&self, work: impl Future<Output = T>) -> Result<T, Failure> {
+        let runtime = self.0.as_ref().expect("it is not being dropped");
+        runtime.block_on(async { timeout(TIMEOUT, work).await }).map_err(|_| Failure::timed_out())
+    }
+}
+
+impl Drop for Driver {
+    /// A runtime that waited for its tasks would panic inside a task of another runtime.
+    fn drop(&mut self) {
+        if let Some(runtime) = self.0.take() {
+            runtime.shutdown_background();
+        }
+    }
+}

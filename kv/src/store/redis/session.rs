@@ -1,0 +1,209 @@
+//! A connection to a Redis primary: checks of the server, and the meaning of its error replies.
+//!
+//! `REPLICAOF` and `CONFIG SET` leave connections open. So every request asks for the server's role in the same round trip, and
+//! every write under [`Durability::Sync`] for its settings. The role comes first: a server that is the primary after the reader took
+//! its snapshot has every version of that snapshot.
+
+use std::collections::HashMap;
+
+use redis::{Cmd, ConnectionAddr, ConnectionInfo, FromRedisValue, Pipeline, RedisError, Value, cmd};
+use socket2::SockAddr;
+
+use super::transport::Transport;
+use super::{ROWS, key_of};
+use crate::store::connections::{Connection, Failure, Fault, Request};
+use crate::store::{Durability, socket};
+
+/// The settings that [`Durability::Sync`] relies on.
+const SYNC_SETTINGS: [(&str, &str); 4] = [
+    ("appendonly", "yes"),
+    ("appendfsync", "always"),
+    ("no-appendfsync-on-rewrite", "no"),
+    ("maxmemory-policy", "noeviction"),
+];
+/// Error codes that only a cluster sends.
+const CLUSTER: [&str; 5] = ["CROSSSLOT", "MOVED", "ASK", "CLUSTERDOWN", "TRYAGAIN"];
+/// Other error codes with which a server rejects a command, or a script before its first write.
+const REJECTED: [&str; 10] =
+    ["OOM", "READONLY", "LOADING", "MASTERDOWN", "MISCONF", "BUSY", "NOREPLICAS", "NOAUTH", "NOPERM", "EXECABORT"];
+
+pub(super) struct Session {
+    transport: Transport,
+    /// The cheapest command that this server answers with its role; `None` if all are disabled.
+    role: Option<Cmd>,
+    /// The queries for `SYNC_SETTINGS`; empty under [`Durability::Process`].
+    settings: Vec<Cmd>,
+}
+
+impl Session {
+    /// Connects to the first of the host's addresses that passes the checks.
+    pub fn open(info: &ConnectionInfo, durability: Durability) -> Result<Session, Failure> {
+        let addresses = match info.addr() {
+            ConnectionAddr::Tcp(host, port) => socket::resolve(host, *port)?,
+            ConnectionAddr::Unix(path) => vec![SockAddr::unix(path)?],
+            _ => return Session::check(Transport::tls(info)?, durability),
+        };
+        let (mut unsuitable, mut unreachable) = (None, Failure::unavailable("the host has no address"));
+        for address in addresses {
+            match Transport::plain(&address, info.redis_settings()).and_then(|to| Session::check(to, durability)) {
+                Ok(session) => return Ok(session),
+                Err(failure) if failure.fault == Fault::Unavailable => unsuitable = Some(failure),
+                Err(failure) => unreachable = failure,
+            }
+        }
+        Err(unsuitable.unwrap_or(unreachable))
+    }
+
+    fn check(mut transport: Transport, durability: Durability) -> Result<Session, Failure> {
+        // Keys of two hash slots: this finds a cluster without admin commands, also behind a proxy.
+        let reply = transport.call(cmd("EXISTS").arg(ROWS).arg(key_of(b"")))?;
+        if code(&reply).is_some_and(|code| CLUSTER.contains(&code)) {
+            return Err(Failure::unavailable(
+                "Redis Cluster is not supported: use standalone servers, and Db::sharded to spread rows over them",
+            ));
+        }
+        if_enabled(reply)?;
+        let mut role = None;
+        for command in [cmd("ROLE"), cmd("HELLO"), cmd("INFO").arg("replication").clone()] {
+            if if_enabled(transport.call(&command)?)?.is_some_and(|reply| role_in(&reply).is_some()) {
+                role = Some(command);
+                break;
+            }
+        }
+        let settings = match durability {
+            Durability::Sync => SYNC_SETTINGS.map(|(name, _)| cmd("CONFIG").arg("GET").arg(name).clone()).into(),
+            Durability::Process => Vec::new(),
+        };
+        let mut session = Session { transport, role, settings };
+        session.ping()?;
+        Ok(session)
+    }
+
+    /// Logs the risks that are no reason to refuse the server.
+    pub fn warn(&mut self) -> Result<(), Failure> {
+        if self.role.is_none() {
+            tracing::warn!("the Redis server does not report its role, so stale reads from a replica go unnoticed");
+        }
+        let memory = String::from_redis_value(self.transport.call(cmd("INFO").arg("memory"))?).unwrap_or_default();
+        if memory.contains("maxmemory_policy:allkeys") && !memory.lines().any(|line| line == "maxmemory:0") {
+            tracing::warn!("the Redis server evicts committed rows when full: set maxmemory-policy to noeviction");
+        }
+        Ok(())
+    }
+
+    /// Runs commands and checks in one round trip. A put is `MULTI` to `EXEC`; a removal is one script.
+    pub fn run<T: FromRedisValue>(&mut self, request: Request, commands: &Pipeline) -> Result<Vec<T>, Failure> {
+        let settings = if request == Request::Read { &[] } else { &self.settings[..] };
+        let mut checks = self.transport.exchange(self.role.iter().chain(settings).chain(commands.cmd_iter()))?;
+        let replies = checks.split_off(checks.len() - commands.len());
+        let did_nothing = request == Request::Read || did_nothing(&replies);
+        let fault = if did_nothing { Fault::Unavailable } else { Fault::Lost };
+        self.verify(checks).map_err(|failure| Failure { fault, ..failure })?;
+        let decode = |reply: Value| Ok(T::from_redis_value(reply.extract_error()?)?);
+        replies.into_iter().map(decode).collect::<Result<_, RedisError>>().map_err(|error| {
+            let is_full = did_nothing && error.code() == Some("OOM");
+            Failure::new(if is_full { Fault::Refused } else { fault }, error)
+        })
+    }
+
+    fn verify(&self, mut replies: Vec<Value>) -> Result<(), Failure> {
+        if self.role.is_some() {
+            let role = role_in(&replies.remove(0).extract_error()?);
+            let kind = match role.as_deref() {
+                Some("master") => None,
+                Some("sentinel") => Some("a Sentinel"),
+                _ => Some("a replica, whose rows may be stale"),
+            };
+            if let Some(kind) = kind {
+                return Err(Failure::unavailable(format!("the server is {kind}: use the address of the primary")));
+            }
+        }
+        for ((setting, wanted), reply) in SYNC_SETTINGS.into_iter().zip(replies) {
+            let values = if_enabled(reply)?.and_then(|reply| HashMap::<String, String>::from_redis_value(reply).ok());
+            let why = match values.as_ref().and_then(|values| values.get(setting)) {
+                Some(value) if value == wanted => continue,
+                Some(value) => {
+                    format!("its {setting} is {value}, so it may forget what it has acknowledged: set it to {wanted}")
+                }
+                None => format!("its {setting} cannot be read: allow CONFIG GET"),
+            };
+            return Err(Failure::unavailable(format!("{why}, or ask for less")));
+        }
+        Ok(())
+    }
+}
+
+impl Connection for Session {
+    fn is_open(&mut self) -> bool {
+        self.transport.is_open()
+    }
+
+    fn ping(&mut self) -> Result<(), Failure> {
+        let mut replies =
+            self.transport.exchange([&cmd("PING")].into_iter().chain(&self.role).chain(&self.settings))?;
+        let pong = replies.remove(0);
+        // A server that cannot write to its disk still serves reads.
+        if code(&pong) != Some("MISCONF") {
+            pong.extract_error()?;
+        }
+        self.verify(replies)
+    }
+}
+
+fn code(reply: &Value) -> Option<&str> {
+    match reply {
+        Value::ServerError(error) => Some(error.code()),
+        _ => None,
+    }
+}
+
+/// `None` if the command is unknown or forbidden. An error such as `BUSY` must not switch a check off.
+fn if_enabled(reply: Value) -> Result<Option<Value>, Failure> {
+    match code(&reply) {
+        None => Ok(Some(reply)),
+        Some(code) if code == "NOPERM" || !REJECTED.contains(&code) => Ok(None),
+        Some(_) => reply.extract_error().map(Some).map_err(Failure::unavailable),
+    }
+}
+
+/// The role in a reply to `ROLE`, `HELLO` or `INFO`.
+fn role_in(reply: &Value) -> Option<String> {
+    let text = |value: &Value| String::from_redis_value_ref(value).ok();
+    if let Some(mut fields) = reply.as_map_iter()
+        && let Some((_, role)) = fields.find(|(name, _)| text(name).as_deref() == Some("role"))
+    {
+        return text(role);
+    }
+    match reply {
+        Value::Array(fields) => text(fields.first()?).filter(|first| first != "server"),
+        info => text(info)?.lines().find_map(|line| line.strip_prefix("role:")).map(str::to_owned),
+    }
+}
+
+/// True if the replies prove that a write changed nothing. Redis has no rollback: an error inside `EXEC` or a script proves
+/// nothing, and after a rejected `MULTI` the commands run one by one.
+fn did_nothing(replies: &[Value]) -> bool {
+    let is_rejected = |reply| code(reply).is_some_and(|code| REJECTED.contains(&code) || CLUSTER.contains(&code));
+    matches!(replies, [Value::Okay, .., exec] if is_rejected(exec)) || replies.iter().all(is_rejected)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_known_rejections_prove_that_nothing_was_written() {
+        for (replies, expected) in [
+            ("+OK|-OOM full|-EXECABORT discarded", true),
+            ("-LOADING wait|-LOADING wait|-LOADING wait", true),
+            ("-BUSY script|:1|-EXECABORT without MULTI", false),
+            ("+OK|+QUEUED|*2\r\n:1\r\n-OOM full", false),
+            ("+OK|+QUEUED|-ERR upstream timeout", false),
+            ("-READONLY replica", true),
+            ("-WRONGTYPE in script", false),
+        ] {
+            let parse = |reply| redis::parse_redis_value(format!("{reply}\r\n").as_bytes()).unwrap();
+            assert_eq!(did_nothing(&replies.split('|').map(parse).collect::<Vec<_>>()), expected, "{replies}");
+        }
+    }
+}

@@ -1,0 +1,65 @@
+//! Sockets to store servers, set up so that an abandoned request is not delivered later.
+//!
+//! By default Linux retransmits the data of a closed TCP connection for over 100 s. With `SO_LINGER` at zero it discards the data
+//! at the close, also when the process is killed. `TCP_USER_TIMEOUT` covers sockets that stay open: in a stopped process, or in a
+//! forked child.
+
+use std::io;
+use std::mem::MaybeUninit;
+use std::net::ToSocketAddrs;
+use std::time::Duration;
+
+use socket2::{SockAddr, Socket, Type};
+
+/// Time limit for connecting to one address, and for one request.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Looks a host up. Every new connection does so, because a failover may move the name.
+pub(super) fn resolve(host: &str, port: u16) -> io::Result<Vec<SockAddr>> {
+    Ok((host, port).to_socket_addrs()?.map(SockAddr::from).collect())
+}
+
+/// Connects a blocking TCP or Unix socket.
+pub(super) fn connect(address: &SockAddr, timeout: Duration) -> io::Result<Socket> {
+    let socket = Socket::new(address.domain(), Type::STREAM, None)?;
+    if address.is_unix() {
+        // Limits the wait for a server whose backlog is full.
+        socket.set_write_timeout(Some(timeout))?;
+        socket.connect(address)?;
+    } else {
+        socket.connect_timeout(address, timeout)?;
+        socket.set_tcp_nodelay(true)?;
+        socket.set_linger(Some(Duration::ZERO))?;
+        #[cfg(target_os = "linux")]
+        socket.set_tcp_user_timeout(Some(TIMEOUT))?;
+    }
+    Ok(socket)
+}
+
+/// True if the server has neither closed an idle connection nor sent anything on it. Does not block.
+pub(super) fn is_quiet(socket: &Socket) -> bool {
+    let peeked = socket.recv_with_flags(&mut [MaybeUninit::uninit()], libc::MSG_PEEK | libc::MSG_DONTWAIT);
+    peeked.is_err_and(|error| error.kind() == io::ErrorKind::WouldBlock)
+}
+
+#[cfg(all(test, target_os = "linux"))]
+mod tests {
+    use std::net::TcpListener;
+
+    use super::*;
+
+    #[test]
+    fn closed_socket_discards_unsent_data() {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let socket = connect(&listener.local_addr().unwrap().into(), TIMEOUT).unwrap();
+        let (mut server, _) = listener.accept().unwrap();
+        assert_eq!(socket.tcp_user_timeout().unwrap(), Some(TIMEOUT));
+        socket.set_nonblocking(true).unwrap();
+        let sent: usize = std::iter::from_fn(|| socket.send(&[0; 65_536]).ok()).sum();
+        drop(socket);
+        let mut received = Vec::new();
+        let end = io::Read::read_to_end(&mut server, &mut received);
+        assert_eq!(end.unwrap_err().kind(), io::ErrorKind::ConnectionReset);
+        assert!(received.len() < sent);
+    }
+}

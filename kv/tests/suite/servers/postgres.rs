@@ -1,0 +1,89 @@
+//! Single faults of a PostgreSQL server.
+
+use std::thread;
+
+use seriatim_kv::Durability::{Process, Sync};
+use seriatim_kv::PostgresStore;
+
+use super::{assert_doubtful, assert_refused, connect, put, read, remove};
+use crate::support::postgres::Server;
+use crate::support::wait_until;
+
+/// Makes the commit of version 1 hang.
+fn stall_commit(server: &Server, role: &str) {
+    server.run(&format!(
+        "CREATE FUNCTION {role}.stall() RETURNS trigger LANGUAGE plpgsql AS 'BEGIN PERFORM pg_sleep(60); RETURN NULL; END'; \
+         CREATE CONSTRAINT TRIGGER stall AFTER INSERT ON {role}.seriatim_versions INITIALLY DEFERRED \
+         FOR EACH ROW WHEN (NEW.version = 1) EXECUTE FUNCTION {role}.stall()"
+    ));
+}
+
+#[test]
+fn standby_is_refused_until_it_is_promoted() {
+    let Some(old) = Server::start() else { return };
+    let single = old.store("tester");
+    put(&single, 1).unwrap();
+    let new = old.standby();
+    assert_refused(connect(&new.address("tester"), Process), "standby");
+    let both = |first: &Server, second: &Server| {
+        PostgresStore::connect(&format!("postgres://tester@{},{}/postgres", first.host(), second.host()), Process)
+            .unwrap()
+    };
+    let (writer, reader) = (both(&new, &old), both(&old, &new));
+    old.set("default_transaction_read_only", "on");
+    assert_refused(put(&single, 2), "read-only");
+    assert_eq!(read(&single).unwrap(), [1]);
+    // While there is no writable primary, this one falls back to the old one.
+    let late = both(&old, &new);
+    assert_eq!(new.run("SELECT pg_promote()"), "t");
+    put(&writer, 3).unwrap();
+    assert_eq!(read(&reader).unwrap(), [3, 1]);
+    assert_eq!(read(&late).unwrap(), [3, 1]);
+}
+
+#[test]
+fn sync_refuses_fsync_off_and_unlogged_tables() {
+    let Some(server) = Server::start() else { return };
+    let (address, observer) = (server.address("tester"), server.store("tester"));
+    assert_refused(connect(&address, Sync), "fsync is off");
+    server.set("fsync", "on");
+    let [writer, remover] = [(); 2].map(|()| PostgresStore::connect(&address, Sync).unwrap());
+    put(&writer, 1).unwrap();
+    server.set("fsync", "off");
+    assert_refused(put(&writer, 2), "fsync is off");
+    assert_refused(remove(&remover, 1), "fsync is off");
+    assert_eq!(read(&observer).unwrap(), [1]);
+    server.run("ALTER TABLE seriatim_versions SET UNLOGGED");
+    server.set("fsync", "on");
+    assert_refused(put(&writer, 2), "UNLOGGED");
+}
+
+#[test]
+fn failed_statement_is_refused_and_lost_commit_doubtful() {
+    let Some(server) = Server::shared() else { return };
+    let role = server.new_role();
+    let (direct, pooler) = (server.store(&role), server.pooler(&role));
+    stall_commit(server, &role);
+    server.run(&format!("ALTER TABLE {role}.seriatim_versions ADD CHECK (version <> 2)"));
+    let kill = format!(
+        "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = '{role}' AND wait_event = 'PgSleep'"
+    );
+    for store in pooler.iter().map(|pooler| pooler.store(&role)).chain([direct]) {
+        assert_refused(put(&store, 2), "check constraint");
+        thread::scope(|scope| {
+            scope.spawn(|| assert_doubtful(put(&store, 1), "terminating connection"));
+            wait_until("the commit is interrupted", || server.run(&kill) == "t");
+        });
+        put(&store, 3).unwrap();
+        assert_eq!(read(&store).unwrap(), [3]);
+    }
+}
+
+pub fn hang() {
+    let Some(server) = Server::shared() else { return };
+    let role = server.new_role();
+    let store = server.store(&role);
+    stall_commit(server, &role);
+    assert_doubtful(put(&store, 1), "did not answer");
+    put(&store, 2).unwrap();
+}

@@ -1,0 +1,182 @@
+//! Single faults of a Redis server.
+
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::thread;
+
+use seriatim_kv::Durability::{Process, Sync};
+use seriatim_kv::core::{Status, WritePointer};
+use seriatim_kv::{Db, Error, PageLimits, RedisStore, Store, StoreName, Table};
+
+use super::{assert_doubtful, assert_refused, connect, put, read, remove};
+use crate::support::redis::{RedisServer, command};
+use crate::support::{Sequencer, wait_until};
+
+/// Makes the server a replica of a primary that never answers.
+fn demote(server: &RedisServer) -> TcpListener {
+    let primary = TcpListener::bind("127.0.0.1:0").unwrap();
+    server.run(&format!("REPLICAOF 127.0.0.1 {}", primary.local_addr().unwrap().port()));
+    primary
+}
+
+#[test]
+fn full_server_rolls_back_and_cleaning_frees_memory() {
+    let Some(server) = RedisServer::with("--maxmemory 6mb") else { return };
+    let (sequencer, table) = (Arc::new(Sequencer::default()), Table::new("t"));
+    let db = Db::new(server.store(), sequencer.clone());
+    let write = |rows: u32| db.run(|tx| (0..rows).try_for_each(|row| tx.put(&table, &row.to_be_bytes(), &[0; 7000])));
+    let Err(Error::Store(error)) = write(1000) else { panic!("7 MB fit") };
+    assert_doubtful(Err::<(), _>(error), "only some of the rows");
+    assert_eq!((sequencer.last_status(), server.query("DBSIZE").unwrap()), (Status::Aborted, 0));
+    assert!((0..100).any(|_| write(20).is_err()));
+    server.run("CONFIG SET maxmemory 4mb");
+    assert!(write(1).is_err());
+    assert!(db.clean(&StoreName::new("full").unwrap()).unwrap().outdated > 0);
+    write(20).unwrap();
+}
+
+#[test]
+fn replica_serves_neither_reads_nor_writes() {
+    for hidden in ["", "--rename-command ROLE a", "--rename-command ROLE a --rename-command HELLO b"] {
+        let Some(server) = RedisServer::with(hidden) else { return };
+        let [reader, scanner, writer, remover, late] = [(); 5].map(|()| server.store());
+        let _primary = demote(&server);
+        assert_refused(connect(&server.address(), Process), "replica");
+        assert_refused(read(&reader), "replica");
+        assert_refused(scanner.scan(b"a", b"z", WritePointer::MAX, PageLimits::default()), "replica");
+        assert_refused(put(&writer, 1), "replica");
+        assert_refused(remove(&remover, 1), "replica");
+        server.run("CONFIG SET replica-read-only no");
+        assert_doubtful(remove(&late, 1), "replica");
+        server.run("CONFIG SET replica-serve-stale-data no");
+        assert_refused(put(&writer, 1), "Link with MASTER is down");
+        server.run("REPLICAOF NO ONE");
+        put(&writer, 2).unwrap();
+        assert_eq!(read(&reader).unwrap(), [2]);
+    }
+}
+
+#[test]
+fn cluster_is_refused_at_connect() {
+    // The bus needs a port of its own.
+    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let Some(server) = RedisServer::with(&format!("--cluster-enabled yes --cluster-port {port}")) else { return };
+    assert_refused(connect(&server.address(), Process), "Redis Cluster");
+    server.run("CLUSTER ADDSLOTSRANGE 0 16383");
+    assert_refused(connect(&server.address(), Process), "Redis Cluster");
+}
+
+#[test]
+fn changed_durability_settings_fail_the_next_write() {
+    let Some(server) = RedisServer::with("--appendonly yes --appendfsync always") else { return };
+    let store = RedisStore::connect(&server.address(), Sync).unwrap();
+    for (setting, bad, good) in [
+        ("appendfsync", "everysec", "always"),
+        ("no-appendfsync-on-rewrite", "yes", "no"),
+        ("maxmemory-policy", "allkeys-lru", "noeviction"),
+        ("appendonly", "no", "yes"),
+    ] {
+        put(&store, 1).unwrap();
+        remove(&store, 2).unwrap();
+        server.run(&format!("CONFIG SET {setting} {bad}"));
+        let error = put(&store, 2).unwrap_err();
+        assert_refused(put(&store, 3), setting);
+        assert_eq!(read(&server.store()).unwrap(), if error.is_definite() { &[1][..] } else { &[2, 1] });
+        server.run(&format!("CONFIG SET {setting} {good}"));
+    }
+}
+
+#[test]
+fn managed_server_works_without_admin_commands() {
+    let Some(server) = RedisServer::with("--rename-command CONFIG a --rename-command HELLO b") else { return };
+    server.run("ACL SETUSER app on >hunter2 ~* +@all -@dangerous");
+    let address = format!("{}?user=app&pass=hunter2", server.address());
+    let store = RedisStore::connect(&address, Process).unwrap();
+    put(&store, 1).and(put(&store, 2)).and(remove(&store, 1)).unwrap();
+    assert_eq!(read(&store).unwrap(), [2]);
+    assert_refused(connect(&address, Sync), "allow CONFIG GET");
+    assert_refused(connect(&format!("{address}x"), Process), "authentication failed (WRONGPASS)");
+}
+
+#[test]
+fn rejected_writes_are_refused_and_the_store_recovers() {
+    let Some(server) = RedisServer::with("--busy-reply-threshold 1 --hz 100") else { return };
+    let check = |stores: [RedisStore; 2], why: &str, repair: &str| {
+        assert_refused(put(&stores[0], 2), why);
+        assert_refused(remove(&stores[1], 1), why);
+        assert_eq!(read(&stores[0]).is_ok(), why != "BUSY");
+        server.run(repair);
+        wait_until("the server answers", || server.query::<()>("PING").is_ok());
+        assert_eq!(read(&stores[1]).unwrap(), [1]);
+        put(&stores[0], 1).unwrap();
+    };
+    let [lonely, broken, busy] = [(); 3].map(|()| [server.store(), server.store()]);
+    put(&lonely[0], 1).unwrap();
+    server.run("CONFIG SET min-replicas-to-write 1");
+    check(lonely, "NOREPLICAS", "CONFIG SET min-replicas-to-write 0");
+
+    let mut admin = server.connection().unwrap();
+    std::fs::create_dir(server.path("dump.rdb")).unwrap();
+    command("CONFIG SET save").arg("3600 1").exec(&mut admin).unwrap();
+    server.run("BGSAVE");
+    wait_until("the save has failed", || server.info("rdb_last_bgsave_status") == "err");
+    check(broken, "MISCONF", "CONFIG SET stop-writes-on-bgsave-error no");
+
+    admin.send_packed_command(&command("EVAL").arg("while true do end").arg(0).get_packed_command()).unwrap();
+    wait_until("the script runs", || server.query::<()>("PING").is_err());
+    check(busy, "BUSY", "SCRIPT KILL");
+}
+
+#[test]
+fn loading_server_is_refused_until_it_has_loaded() {
+    let slow = "--enable-debug-command yes --key-load-delay 10000 --loading-process-events-interval-bytes 1024";
+    let Some(server) = RedisServer::with(&format!("{slow} --rdbcompression no")) else { return };
+    let (writer, reader, mut admin) = (server.store(), server.store(), server.connection().unwrap());
+    put(&writer, 1).unwrap();
+    server.run("DEBUG POPULATE 3000 filler 1024");
+    admin.send_packed_command(&command("DEBUG RELOAD").get_packed_command()).unwrap();
+    wait_until("the server loads", || server.info("loading") == "1");
+    assert_refused(put(&writer, 2), "loading");
+    assert_refused(read(&reader), "loading");
+    server.run("CONFIG SET key-load-delay 0");
+    admin.recv_response().unwrap();
+    assert_eq!(read(&writer).unwrap(), [1]);
+}
+
+#[test]
+fn error_inside_exec_is_doubtful() {
+    let Some(server) = RedisServer::start() else { return };
+    let store = server.store();
+    server.run("SET rows foreign");
+    assert_doubtful(put(&store, 1), "WRONGTYPE");
+    assert_eq!(read(&store).unwrap(), [1]);
+    assert_doubtful(remove(&store, 1), "WRONGTYPE");
+    assert!(read(&store).unwrap().is_empty());
+}
+
+#[test]
+fn closed_connection_fails_only_a_put_in_flight() {
+    let Some(server) = RedisServer::start() else { return };
+    let store = server.store();
+    server.run("CLIENT KILL TYPE normal");
+    put(&store, 1).unwrap();
+    server.run("CLIENT PAUSE 60000 WRITE");
+    thread::scope(|scope| {
+        scope.spawn(|| assert_doubtful(put(&store, 2), ""));
+        wait_until("the put waits", || server.info("blocked_clients") == "1");
+        server.run("CLIENT KILL TYPE normal");
+        server.run("CLIENT UNPAUSE");
+    });
+    assert_eq!(read(&store).unwrap(), [1]);
+}
+
+pub fn hang() {
+    let Some(server) = RedisServer::start() else { return };
+    let store = RedisStore::connect(&format!("redis://127.0.0.1:{}", server.listen()), Process).unwrap();
+    server.run("CLIENT PAUSE 60000 WRITE");
+    assert_doubtful(put(&store, 1), "did not answer");
+    wait_until("the connection is gone", || server.info("blocked_clients") == "0");
+    server.run("CLIENT UNPAUSE");
+    put(&store, 2).unwrap();
+    assert_eq!(read(&store).unwrap(), [2]);
+}
