@@ -76,7 +76,7 @@ impl PostgresStore {
         &self,
         action: &'static str,
         request: Request,
-        statement: &str,
+        statement: &'static str,
         with: &Parameters<'_>,
     ) -> Result<Vec<Line>, StoreError> {
         self.connections.ask(action, request, |session| session.query(request, statement, with))

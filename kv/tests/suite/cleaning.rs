@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::support::{House, Op, once};
+use crate::support::{House, Op, once, steps};
 use seriatim_kv::core::{CleanBound, InvalidCause, Status, WritePointer};
 use seriatim_kv::{Cleaned, Coordinator, Error, Store, StoreName, Table};
 
@@ -202,19 +202,20 @@ fn another_store_that_was_not_cleaned_keeps_the_invalid_ones(store: impl Store) 
 
 fn a_row_with_very_many_versions_is_cleaned_to_its_end(store: impl Store) {
     let house = House::new(store);
-    for value in 0..500_u64 {
+    let (values, keys) = (steps(500), steps(600));
+    for value in 0..values {
         house.set(&table(), b"a", &value.to_le_bytes());
-        if value % 100 == 99 {
+        if (value + 1) % (values / 5) == 0 {
             half_written(&house);
         }
     }
-    for key in 0..600_u64 {
+    for key in 0..keys {
         house.set(&table(), &key.to_be_bytes(), b"v");
     }
     let cleaned = house.db.clean(&name()).unwrap();
-    assert_eq!((cleaned.rows, cleaned.invalid, cleaned.outdated), (601, 5, 499));
-    assert_eq!(house.versions(), 601);
-    assert_eq!(house.now(&table(), b"a"), Some(499_u64.to_le_bytes().to_vec()));
+    assert_eq!((cleaned.rows, cleaned.invalid, cleaned.outdated), (keys + 1, 5, values - 1));
+    assert_eq!(house.versions() as u64, keys + 1);
+    assert_eq!(house.now(&table(), b"a"), Some((values - 1).to_le_bytes().to_vec()));
 }
 
 fn what_has_outlived_its_time_goes(store: impl Store) {

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use seriatim_kv::core::WritePointer;
 use seriatim_kv::{Error, PageLimits, Scan, Store, StoreName, Table, Versions, View};
 
-use crate::support::{CommitFault, House, Op, once};
+use crate::support::{CommitFault, House, Op, once, steps};
 
 crate::on_every_store!(
     every_view_agrees_with_the_model,
@@ -18,7 +18,7 @@ crate::on_every_store!(
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
 
-const STEPS: usize = 400;
+const STEPS: u64 = 400;
 const VIEWS_KEPT: usize = 12;
 
 /// Keys of up to three letters, zero bytes among them, so that prefixes and escapes are common.
@@ -77,7 +77,7 @@ fn views_agree(store: impl Store, cleans: bool) {
     let table = Table::new("model");
     let mut model = Model::new();
     let mut views: Vec<(View, Model)> = Vec::new();
-    for step in 0..STEPS {
+    for step in 0..steps(STEPS) {
         let mut after = model.clone();
         // One transaction in four does not commit, for one reason or another.
         let fate = random.u8(0..16);
@@ -148,7 +148,7 @@ fn stores_answer_bounded_questions_alike(store: impl Store) {
     let mut random = fastrand::Rng::with_seed(seed);
     let mut model = BTreeMap::new();
     let row = |n: u8| vec![b'r', n, 0, 1];
-    for _ in 0..3000 {
+    for _ in 0..steps(3000) {
         let (row, pointer) = (row(random.u8(0..24)), WritePointer(random.u64(1..200)));
         let id = (row.clone(), Reverse(pointer));
         if random.u8(0..4) == 0 {
@@ -160,7 +160,7 @@ fn stores_answer_bounded_questions_alike(store: impl Store) {
             model.insert(id, value);
         }
     }
-    for _ in 0..300 {
+    for _ in 0..steps(300) {
         let at_most = WritePointer(random.u64(0..220));
         let limits = PageLimits { rows: random.usize(1..8), versions: random.usize(1..40) };
         let (start, end) = (row(random.u8(0..24)), row(random.u8(0..26)));

@@ -5,7 +5,7 @@ use std::thread;
 
 use seriatim_kv::{Db, Error, RetryPolicy, RunOptions, Store, Table};
 
-use crate::support::House;
+use crate::support::{House, steps};
 
 crate::on_every_store!(coins_are_neither_made_nor_lost);
 
@@ -18,9 +18,9 @@ fn coins(bytes: Option<Vec<u8>>) -> u64 {
     bytes.map_or(0, |bytes| u64::from_le_bytes(bytes.try_into().unwrap()))
 }
 
-fn move_coins(db: &Db, accounts: &Table, ledger: &Table, mover: u64, random: &mut fastrand::Rng) {
+fn move_coins(db: &Db, accounts: &Table, ledger: &Table, mover: u64, moves: u64, random: &mut fastrand::Rng) {
     let retry = RetryPolicy { attempts_max: 10_000, ..RetryPolicy::default() };
-    for sequence in 0..MOVES {
+    for sequence in 0..moves {
         let from = random.u32(0..ACCOUNTS);
         let to = (from + random.u32(1..ACCOUNTS)) % ACCOUNTS;
         let amount = random.u64(1..10);
@@ -39,7 +39,7 @@ fn move_coins(db: &Db, accounts: &Table, ledger: &Table, mover: u64, random: &mu
 fn coins_are_neither_made_nor_lost(store: impl Store) {
     let seed = fastrand::u64(..);
     println!("seed {seed}");
-    let house = House::new(store);
+    let (house, moves) = (House::new(store), steps(MOVES));
     let (accounts, ledger) = (Table::new("accounts"), Table::new("ledger"));
     let filled: Result<(), Error> =
         house.db.run(|tx| (0..ACCOUNTS).try_for_each(|n| tx.put(&accounts, &n.to_be_bytes(), &COINS.to_le_bytes())));
@@ -56,7 +56,7 @@ fn coins_are_neither_made_nor_lost(store: impl Store) {
             .map(|mover| {
                 let (db, accounts, ledger) = (house.db.clone(), &accounts, &ledger);
                 let mut random = fastrand::Rng::with_seed(seed.wrapping_add(mover));
-                scope.spawn(move || move_coins(&db, accounts, ledger, mover, &mut random))
+                scope.spawn(move || move_coins(&db, accounts, ledger, mover, moves, &mut random))
             })
             .collect();
         let auditor = scope.spawn(|| {
@@ -71,9 +71,9 @@ fn coins_are_neither_made_nor_lost(store: impl Store) {
     });
     audit(&house.db);
     let rows = house.db.snapshot().unwrap().scan(&ledger, ..).unwrap().count() as u64;
-    assert_eq!((rows, house.sequencer.unended()), (MOVERS * MOVES, 0));
+    assert_eq!((rows, house.sequencer.unended()), (MOVERS * moves, 0));
     // Each transfer left its three versions, and each refused attempt none.
-    assert_eq!(house.versions() as u64, u64::from(ACCOUNTS) + 3 * MOVERS * MOVES);
+    assert_eq!(house.versions() as u64, u64::from(ACCOUNTS) + 3 * MOVERS * moves);
 }
 
 #[test]

@@ -1,9 +1,14 @@
-//! A connection to a PostgreSQL primary that keeps no state on the server.
+//! A connection to a PostgreSQL primary.
 //!
 //! A pooler may run each transaction on another backend, or another server. So every request is one transaction with its own
 //! settings, checks and unnamed statement, pipelined into one round trip.
+//!
+//! Planning a read costs more than running it. So a connection that is known to own its backend prepares its statements, and
+//! reads under session settings.
 
-use futures_util::future::join3;
+use std::collections::HashMap;
+
+use futures_util::future::{join, join3};
 use socket2::Socket;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
@@ -11,7 +16,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{Client, Config, Error, NoTls, Row, SimpleQueryMessage};
+use tokio_postgres::{Client, Config, Error, NoTls, Row, SimpleQueryMessage, Statement};
 
 use crate::store::Durability;
 use crate::store::connections::{Connection, Failure, Fault, Request};
@@ -23,7 +28,9 @@ const STATE: &str = "SELECT pg_is_in_recovery(), current_setting('transaction_re
 /// One more column of `STATE`. The write is already on its way, so the server itself has to reject it.
 const FSYNC_GUARD: &str =
     ", CASE WHEN current_setting('fsync') = 'off' THEN set_config('transaction_read_only', 'on', true) END";
-const FIND: &str = "SELECT relpersistence = 'p' FROM pg_class WHERE oid = to_regclass('seriatim_versions')";
+const READ_ONLY: &str = "SHOW transaction_read_only";
+const FIND: &str =
+    "SELECT (SELECT relpersistence = 'p' FROM pg_class WHERE oid = to_regclass('seriatim_versions')), pg_backend_pid()";
 /// The lock keeps two clients from creating the table at once.
 const MAKE: &str = "SELECT pg_advisory_xact_lock(hashtext('seriatim_versions'));
     CREATE TABLE IF NOT EXISTS seriatim_versions
@@ -40,6 +47,8 @@ pub(super) struct Session {
     /// Whether the first transaction was read-only.
     read_only: Option<bool>,
     has_table: bool,
+    /// Prepared statements by their text; `None` behind a pooler.
+    prepared: Option<HashMap<&'static str, Statement>>,
     /// False if the next request has to look for the primary again.
     pub is_reusable: bool,
     /// True from sending a request until the server has ended its transaction.
@@ -64,10 +73,18 @@ impl Session {
             durability,
             read_only: None,
             has_table: false,
+            prepared: None,
             is_reusable: true,
             in_flight: false,
         };
-        session.ping()?;
+        // A pooler announces a process ID of its own making.
+        if Some(session.check()?) == session.driver.run(announced_pid(&session.client))? {
+            let ms = TIMEOUT.as_millis();
+            let settings =
+                format!("SET statement_timeout = {ms}; SET default_transaction_isolation = 'read committed'");
+            session.driver.run(session.client.batch_execute(&settings))??;
+            session.prepared = Some(HashMap::new());
+        }
         Ok(session)
     }
 
@@ -83,14 +100,36 @@ impl Session {
         Ok(())
     }
 
-    pub fn query(&mut self, request: Request, statement: &str, with: &Parameters<'_>) -> Result<Vec<Row>, Failure> {
+    pub fn query(
+        &mut self,
+        request: Request,
+        statement: &'static str,
+        with: &Parameters<'_>,
+    ) -> Result<Vec<Row>, Failure> {
         let writes = request != Request::Read;
+        let prepared = self.prepare(statement)?;
+        let values: Vec<_> = with.iter().map(|(value, _)| *value).collect();
+        if !writes && let (Some(statement), Some(read_only)) = (&prepared, self.prepare(READ_ONLY)?) {
+            // A backend cannot become a standby's, so only this check is left.
+            let both = join(self.client.query_one(&read_only, &[]), self.client.query(statement, &values));
+            let (read_only, rows) = self.driver.run(both)?;
+            self.verify_writable(read_only?.try_get::<_, &str>(0)? == "on")?;
+            return rows.map_err(|error| match is_rejection(&error) {
+                true => Failure { fault: Fault::Unavailable, ..error.into() },
+                false => error.into(),
+            });
+        }
         let guard = if writes && self.durability == Durability::Sync { FSYNC_GUARD } else { "" };
         let (begin, client) = (format!("{}; {STATE}{guard}", begin(writes)), &self.client);
+        let rows = async {
+            match &prepared {
+                Some(prepared) => client.query(prepared, &values).await,
+                None => client.query_typed(statement, with).await,
+            }
+        };
         self.in_flight = true;
         // The client sends requests in the order in which they are first polled.
-        let all =
-            join3(client.simple_query(&begin), client.query_typed(statement, with), client.batch_execute("COMMIT"));
+        let all = join3(client.simple_query(&begin), rows, client.batch_execute("COMMIT"));
         let (state, rows, commit) = self.driver.run(all)?;
         self.in_flight = commit.is_err();
         let (is_rejected, is_begun) = (rows.as_ref().is_err_and(is_rejection), state.is_ok());
@@ -114,18 +153,46 @@ impl Session {
                 _ => None,
             })
         };
-        let is_read_only = column(1) == Some("on");
         let why = if column(0) != Some("f") {
             "the server is a standby, whose rows may be stale: use the address of the primary"
         } else if column(2).is_some() {
             "its fsync is off, so it may forget what it has acknowledged: set it to on, or ask for less"
-        } else if !*self.read_only.get_or_insert(is_read_only) && is_read_only {
-            // A switchover may fence the old primary in this way.
-            "the server has become read-only"
         } else {
-            return Ok(());
+            return self.verify_writable(column(1) == Some("on"));
         };
         Err(Failure::unavailable(why))
+    }
+
+    /// A switchover may fence the old primary by making it read-only.
+    fn verify_writable(&mut self, is_read_only: bool) -> Result<(), Failure> {
+        match !*self.read_only.get_or_insert(is_read_only) && is_read_only {
+            true => Err(Failure::unavailable("the server has become read-only")),
+            false => Ok(()),
+        }
+    }
+
+    /// Prepares a statement at its first use; `None` behind a pooler.
+    fn prepare(&mut self, text: &'static str) -> Result<Option<Statement>, Failure> {
+        let Some(prepared) = &mut self.prepared else { return Ok(None) };
+        if !prepared.contains_key(text) {
+            let statement = self.driver.run(self.client.prepare(text))?;
+            prepared.insert(text, statement.map_err(|error| Failure { fault: Fault::Unavailable, ..error.into() })?);
+        }
+        Ok(prepared.get(text).cloned())
+    }
+
+    /// Makes the checks of a write and looks for the table. Returns the backend's process ID.
+    fn check(&mut self) -> Result<i32, Failure> {
+        let found = self.query(Request::Remove, FIND, &[]).map_err(|failure| Failure::unavailable(failure.source))?;
+        let found = found.first().ok_or_else(|| Failure::unavailable("the server returned no row for a SELECT"))?;
+        let is_logged: Option<bool> = found.try_get(0)?;
+        self.has_table = is_logged.is_some();
+        if is_logged == Some(false) && self.durability == Durability::Sync {
+            return Err(Failure::unavailable(
+                "the table seriatim_versions is UNLOGGED, so a crash empties it: set it to LOGGED, or ask for less",
+            ));
+        }
+        Ok(found.try_get(1)?)
     }
 }
 
@@ -134,17 +201,8 @@ impl Connection for Session {
         self.is_reusable && !self.client.is_closed() && socket::is_quiet(&self.socket)
     }
 
-    /// Makes the checks of a write, and looks for the table.
     fn ping(&mut self) -> Result<(), Failure> {
-        let found = self.query(Request::Remove, FIND, &[]).map_err(|failure| Failure::unavailable(failure.source))?;
-        let is_logged: Option<bool> = found.first().map(|table| table.try_get(0)).transpose()?;
-        self.has_table = is_logged.is_some();
-        if is_logged == Some(false) && self.durability == Durability::Sync {
-            return Err(Failure::unavailable(
-                "the table seriatim_versions is UNLOGGED, so a crash empties it: set it to LOGGED, or ask for less",
-            ));
-        }
-        Ok(())
+        self.check().map(drop)
     }
 }
 
@@ -171,6 +229,13 @@ async fn log_in(
     // The request that fails reports a lost connection.
     tokio::spawn(async { connection.await.ok() });
     Ok(client)
+}
+
+/// The process ID that the server announced at login. The client reveals it only in a cancel request, which goes to a buffer here.
+async fn announced_pid(client: &Client) -> Option<i32> {
+    let mut request = Vec::new();
+    client.cancel_token().cancel_query_raw(tokio::io::join(tokio::io::empty(), &mut request), NoTls).await.ok()?;
+    Some(i32::from_be_bytes(request.get(8..12)?.try_into().ok()?))
 }
 
 /// True if the error proves that the statement failed, which turns the COMMIT behind it into a rollback. Poolers report a

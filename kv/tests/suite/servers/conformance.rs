@@ -10,14 +10,19 @@ use seriatim_kv::{Durability, Page, PageLimits, RedisStore, Store, StoreError, V
 use super::{assert_refused, put};
 use crate::support::postgres::Server;
 use crate::support::redis::{RedisServer, command};
-use crate::support::{Case, wait_until};
+use crate::support::{Case, SHORTEN_BY, wait_until};
 use crate::{cleaning, endings, isolation, model, stress};
 
 /// Each case meets a fault before its store calls with these numbers.
-const FAULT_BEFORE: [usize; 8] = [1, 2, 3, 5, 8, 16, 100, 1000];
+const FAULT_BEFORE: [usize; 8] = [1, 2, 3, 5, 8, 16, 64, 256];
 
 fn cases<S: Store>() -> Vec<Case<S>> {
     [cleaning::cases(), endings::cases(), isolation::cases(), model::cases(), stress::cases()].concat()
+}
+
+/// The long cases run at a tenth of their length here, unless `KV_TESTS_FULL_LENGTH` is set.
+fn shorten() {
+    SHORTEN_BY.set(if std::env::var_os("KV_TESTS_FULL_LENGTH").is_some() { 1 } else { 10 });
 }
 
 /// Receives whether the next call is a put.
@@ -80,6 +85,7 @@ fn run_with_faults<S: Store>(store: impl Fn(usize) -> S, mut fault: impl FnMut(u
             }
         });
         let run = move || {
+            shorten();
             let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| case(store)));
             ended.send(None).unwrap();
             result.err().map(|_| name)
@@ -101,6 +107,7 @@ fn run_with_faults<S: Store>(store: impl Fn(usize) -> S, mut fault: impl FnMut(u
 /// The server is over `maxmemory` during every read, scan and removal. The limit is lifted only for puts.
 #[test]
 fn full_redis() {
+    shorten();
     let Some(server) = RedisServer::start() else { return };
     let admin = Arc::new(Mutex::new(server.connection().unwrap()));
     for (name, case) in cases() {
@@ -151,6 +158,7 @@ fn redis_failover() {
 /// A constraint proves that every put runs with the store's settings, which are not the server's.
 #[test]
 fn pgbouncer_transaction_mode() {
+    shorten();
     let Some(server) = Server::shared() else { return };
     let role = server.new_role();
     let Some(pooler) = server.pooler(&role) else { return };

@@ -79,6 +79,18 @@ fn failed_statement_is_refused_and_lost_commit_doubtful() {
     }
 }
 
+#[test]
+fn direct_connection_prepares_its_statements() {
+    let Some(server) = Server::shared() else { return };
+    let role = server.new_role();
+    let store = server.store(&role);
+    server.run(&format!(
+        "CREATE FUNCTION {role}.prepared() RETURNS bigint LANGUAGE sql AS 'SELECT count(*) FROM pg_prepared_statements'; \
+         ALTER TABLE {role}.seriatim_versions ADD CHECK ({role}.prepared() > 0 AND current_setting('synchronous_commit') = 'on')"
+    ));
+    put(&store, 1).unwrap();
+}
+
 pub fn hang() {
     let Some(server) = Server::shared() else { return };
     let role = server.new_role();

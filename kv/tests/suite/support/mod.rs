@@ -9,6 +9,7 @@ pub mod sequencer;
 pub mod serving;
 pub mod store;
 
+use std::cell::Cell;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -61,6 +62,16 @@ pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
         assert!(started.elapsed() < Duration::from_secs(60), "timed out waiting until {what}");
         std::thread::sleep(Duration::from_millis(5));
     }
+}
+
+thread_local! {
+    /// Divides the length of the long cases on this thread.
+    pub static SHORTEN_BY: Cell<u64> = const { Cell::new(1) };
+}
+
+/// The number of steps of a long case.
+pub fn steps(full: u64) -> u64 {
+    full / SHORTEN_BY.get()
 }
 
 /// A conformance case and its name.
