@@ -88,7 +88,7 @@ pub struct ServeArgs {
     #[arg(long, value_name = "S", default_value_t = 60, value_parser = clap::value_parser!(u32).range(..=86_400))]
     snapshot_age_secs: u32,
     /// Seconds after its deadline in which a write of an invalid transaction may still reach a store
-    #[arg(long, value_name = "S", default_value_t = 60, value_parser = clap::value_parser!(u32).range(..=86_400))]
+    #[arg(long, value_name = "S", default_value_t = 300, value_parser = clap::value_parser!(u32).range(..=86_400))]
     write_delay_secs: u32,
     /// Microseconds for which the server looks for requests and syncs before it sleeps: quicker answers for a busy processor
     #[arg(long, value_name = "US", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=100_000))]

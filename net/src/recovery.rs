@@ -40,8 +40,8 @@ pub struct Options {
     /// Maximum age of a snapshot that somebody reads through without a transaction, in ms. Default 60 s. Versions that
     /// such a reader may need are kept a second longer.
     pub snapshot_age_ms: u32,
-    /// How long after its deadline a write of an invalid transaction may still reach a store, in ms. Default 60 s. Before
-    /// that it is neither cleaned out of stores nor forgotten.
+    /// How long after its deadline a write of an invalid transaction may still reach a store, in ms. Default 300 s. Before
+    /// that it is neither cleaned out of stores nor forgotten. A closed TCP connection retransmits for over 100 s.
     pub write_delay_ms: u64,
     /// How fast recorded batches are handed out to those who apply them for others, in bytes a second, each batch counted as
     /// 512 more. Default 4 MiB.
@@ -71,7 +71,7 @@ impl Default for Options {
             outcomes_max: OUTCOMES_MAX_DEFAULT,
             invalid_max: 10_000_000,
             snapshot_age_ms: 60_000,
-            write_delay_ms: 60_000,
+            write_delay_ms: 300_000,
             replay_bytes_s: 4 << 20,
             batch_plant: None,
             log: LogOptions::default(),

@@ -307,8 +307,8 @@ fn stores_keep_what_hides_a_batch_while_a_late_applier_may_write() {
     assert_eq!(house.pruning(client).holder, CleanHolder::Recorded(tx));
     applied(&mut house, client, tx, 0b11);
     finish(&mut house, client);
-    // 30 s for the longest lease, and 60 s for a write that was on its way.
-    for passed in [0, 30, 55] {
+    // 30 s for the longest lease, and 300 s for a write that was on its way.
+    for passed in [0, 30, 295] {
         house.pass(passed * SECOND);
         let bounds = house.clean_bound(client);
         assert!(bounds.clean < tx && bounds.visible < tx, "after {passed} s more: {bounds:?}");

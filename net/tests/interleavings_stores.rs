@@ -86,8 +86,8 @@ fn nobody_is_forgotten_while_a_late_write_of_its_client_may_arrive() {
     invalidate(&mut house, client, zombie);
     finish(&mut house, client);
     let before = WritePointer(zombie.0 - 1);
-    // 20 s to its deadline, and 60 s for a write that was on its way.
-    for passed in [0, 19, 40, 20] {
+    // 20 s to its deadline, and 300 s for a write that was on its way.
+    for passed in [0, 19, 280, 20] {
         house.pass(passed * SECOND);
         assert_eq!(house.clean_bound(client).clean, before, "after {passed} s more");
         let refused = StoreRefusal::NotHandedOut { bound: zombie, greatest: before };
@@ -113,7 +113,7 @@ fn the_clean_bound_is_below_whoever_may_write_and_at_most_what_is_finished() {
     let first = finish(&mut house, client);
     assert_eq!(house.clean_bound(client).clean, first, "nobody is in the way");
     let past = begin_for(&mut house, client, 1);
-    house.pass(62 * SECOND);
+    house.pass(302 * SECOND);
     let newest = finish(&mut house, client);
     assert_eq!(house.status_by(client, Op::Status, past), Status::Invalid(InvalidCause::Expired));
     assert_eq!(house.clean_bound(client).clean, newest, "invalid, and it no longer writes");
@@ -162,8 +162,8 @@ fn an_interval_goes_by_the_clock_and_by_bounds_and_by_nobodys_name() {
     register(&mut house, client, "a");
     house.clock_only(24 * 3_600 * SECOND);
     finish(&mut house, client);
-    assert_eq!(house.clean_bound(client).clean, WritePointer(first.0 - 1), "and a minute for late writes");
-    house.pass(62 * SECOND);
+    assert_eq!(house.clean_bound(client).clean, WritePointer(first.0 - 1), "and five minutes for late writes");
+    house.pass(302 * SECOND);
     let finished = finish(&mut house, client);
     assert_eq!(house.clean_bound(client).clean, finished);
     let middle = WritePointer(first.0 + length / 2);
@@ -253,7 +253,7 @@ fn pruning_and_stores_survive_a_crash_whatever_recovery_starts_from() {
         register(&mut house, client, "b");
         let gone = begin_for(&mut house, client, 1);
         let kept = begin_for(&mut house, client, 1_000);
-        house.pass(62 * SECOND);
+        house.pass(302 * SECOND);
         let finished = finish(&mut house, client);
         may_save(&mut house);
         let bounds = house.clean_bound(client);
@@ -295,7 +295,7 @@ fn nothing_is_forgotten_on_a_word_that_is_not_durable() {
     let client = house.connect(7);
     register(&mut house, client, "a");
     let gone = begin_for(&mut house, client, 1);
-    house.pass(62 * SECOND);
+    house.pass(302 * SECOND);
     let finished = finish(&mut house, client);
     assert_eq!(house.clean_bound(client).clean, finished);
     house.stall_disk(true);
