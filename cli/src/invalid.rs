@@ -223,6 +223,10 @@ fn truncate(args: &TruncateArgs) -> Outcome {
         }
         if !is_guarded {
             (report.forgotten, report.left) = forget(&client, before, &args.transactions)?;
+        } else if let Some(bound) = before {
+            let oldest =
+                client.list(ListRequest { kind: ListKind::Open, after: WritePointer(0), max: 1 })?.entries.pop();
+            oldest.filter(|open| open.tx < bound).map_or(Ok(()), |open| Err(still_open(open.tx)))?;
         }
     }
     let is_whole = report.done && report.left.is_empty();
@@ -241,9 +245,7 @@ fn forget(
     if let Some(bound) = before {
         return match client.truncate_before(bound)? {
             Truncated::Done(forgotten) => Ok((forgotten, Vec::new())),
-            Truncated::InProgress(open) => {
-                Err(format!("nothing was done: {open} began before, is open, and may still become invalid").into())
-            }
+            Truncated::InProgress(open) => Err(still_open(open).into()),
         };
     }
     let mut left = Vec::new();
@@ -253,6 +255,10 @@ fn forget(
         }
     }
     Ok(((named.len() - left.len()) as u64, left))
+}
+
+fn still_open(tx: WritePointer) -> String {
+    format!("nothing was done: {tx} began before, is open, and may still become invalid")
 }
 
 fn forgotten_text(report: &Forgotten, refusal: Option<&str>, out: &mut dyn Write) -> io::Result<()> {

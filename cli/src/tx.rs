@@ -317,14 +317,18 @@ fn abort_refusal(client: &Client, tx: WritePointer, status: Status) -> Result<Op
     }
     let stores = match guard::uncleaned_stores(client, tx) {
         // The role client may abort, but not list the stores.
-        Err(seriatim_client::Error::Server(error)) if error.missing_role().is_some() => Vec::new(),
+        Err(seriatim_client::Error::Server(error)) if error.missing_role().is_some() => {
+            let why = "this token cannot check whether all stores have cleaned it: add --force if its writes are gone";
+            return Ok(matches!(status, Status::Invalid(_)).then(|| why.to_owned()));
+        }
         stores => stores?,
     };
     if stores.is_empty() {
         return Ok(None);
     }
     let Some(open) = find(client, ListKind::Open, tx)? else {
-        return Ok(Some(guard::refusal(&stores, &format!("transaction {tx}"))));
+        let forgotten = find(client, ListKind::Invalid, tx)?.filter(|invalid| invalid.kind == Kind::Short);
+        return Ok(forgotten.map(|_| guard::refusal(&stores, &format!("transaction {tx}"))));
     };
     // A deferred transaction has written nothing, and an aborted LONG one stays excluded.
     if !open.deferred && open.kind == Kind::Short {

@@ -12,8 +12,11 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use common::Served;
-use seriatim_client::{Answer, Cause, Client, ClientOptions, Error, StartOptions, TransactionContext};
+use seriatim_client::{
+    Answer, Cause, Client, ClientOptions, Error, Standing, StartOptions, TransactionContext, Writes,
+};
 use seriatim_core::{BeginOptions, ChangeSet, Status};
+use seriatim_kv::{Db, MemoryStore};
 use seriatim_net::{Embedded, EmbeddedError, Failure, Options};
 
 /// Runs `work` in a child. The returned closure waits for the child, and yields the numbers that it returned.
@@ -76,7 +79,7 @@ fn each_process_gets_its_own_answers(client: &Client) {
     assert_eq!(numbers.iter().collect::<BTreeSet<_>>().len(), 10 * 42);
 }
 
-fn child_that_drops_transactions_ends_none(client: &Client) {
+fn child_ends_no_inherited_transaction(client: &Client) {
     let mut context = TransactionContext::new(Arc::new(client.clone()), []);
     context.start(StartOptions::default()).unwrap();
     let mut open = Some((client.begin(BeginOptions::default()).unwrap(), context));
@@ -86,6 +89,13 @@ fn child_that_drops_transactions_ends_none(client: &Client) {
         Vec::new()
     })();
     let (tx, mut context) = open.unwrap();
+    fork(&mut || {
+        assert!(matches!(tx.commit(&ChangeSet::default()), Err(Error::Forked { .. })));
+        assert!(matches!(tx.commit_with(Writes::new().put("bern", b"a", b"x")), Err(Error::Forked { .. })));
+        assert!(matches!((tx.abort(), tx.invalidate()), (Err(Error::Forked { .. }), Err(Error::Forked { .. }))));
+        assert_eq!(context.abort().unwrap_err().standing(), Standing::Unknown);
+        Vec::new()
+    })();
     tx.commit(&ChangeSet::default()).unwrap();
     context.finish().unwrap();
 }
@@ -115,6 +125,7 @@ fn embedded_sequencer_refuses_the_child() {
     let tx = embedded.as_ref().unwrap().begin(&BeginOptions::default()).unwrap().first;
     fork(&mut || {
         let embedded = embedded.take().unwrap();
+        assert!(Db::new(MemoryStore::new(), embedded.clone()).snapshot().is_err());
         assert!(matches!(embedded.timestamps(1), Err(EmbeddedError::Failed(Failure::Forked))));
         assert!(matches!(embedded.begin(&BeginOptions::default()), Err(EmbeddedError::Failed(Failure::Forked))));
         assert!(matches!(embedded.commit(tx, &ChangeSet::default()), Err(EmbeddedError::Failed(Failure::Forked))));
@@ -129,7 +140,7 @@ fn forked_process_shares_nothing_with_its_parent() {
     let served = Served::start(&[]);
     let client = served.connect();
     each_process_gets_its_own_answers(&client);
-    child_that_drops_transactions_ends_none(&client);
+    child_ends_no_inherited_transaction(&client);
     bulk_connection_reconnects_unless_it_has_requests(&client);
     embedded_sequencer_refuses_the_child();
 }

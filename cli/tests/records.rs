@@ -23,5 +23,9 @@ fn other_writes_are_never_reported_as_recorded() {
 
     let plain = begin();
     plain.commit(&ChangeSet::default()).unwrap();
-    assert!(matches!(plain.commit_with(&first), Err(Error::OtherWrites { .. })));
+    let by_pointer = begin();
+    client.commit(by_pointer.id(), &ChangeSet::default()).unwrap();
+    for tx in [&plain, &by_pointer, &by_pointer] {
+        assert!(matches!(tx.commit_with(&first), Err(Error::OtherWrites { .. })));
+    }
 }

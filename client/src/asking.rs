@@ -198,6 +198,7 @@ pub(crate) async fn record(
     tx: WritePointer,
     request: &BatchRequest<'_>,
     deadline: Instant,
+    was_unanswered: &mut bool,
 ) -> Result<Recorded, Error> {
     let link = line.link();
     let (mut attempts, mut doubt) = (Attempts { link, failed: 0 }, None);
@@ -224,7 +225,7 @@ pub(crate) async fn record(
             }
         };
         if sent {
-            doubt = Some(cause.clone());
+            (doubt, *was_unanswered) = (Some(cause.clone()), true);
         }
         if !(is_passing && attempts.again(cause.leader())) {
             return Err(match doubt {

@@ -63,6 +63,7 @@ impl AsyncTx {
     /// # Errors
     /// As [`Tx::checkpoint`].
     pub async fn checkpoint(&self) -> Result<WritePointer, Error> {
+        self.tx.check_process()?;
         loop {
             let known = self.tx.checkpoints().len();
             // Relaxed: a commit that has to see this is ordered after it by whatever dropped this future.
@@ -110,6 +111,7 @@ impl AsyncTx {
     /// # Errors
     /// As [`Tx::abort`].
     pub async fn abort(&self) -> Result<Status, Error> {
+        self.tx.check_process()?;
         let status = self.client.abort(self.id()).await?;
         self.tx.learn_status(status);
         Ok(status)
@@ -120,6 +122,7 @@ impl AsyncTx {
     /// # Errors
     /// As [`Tx::invalidate`].
     pub async fn invalidate(&self) -> Result<bool, Error> {
+        self.tx.check_process()?;
         let ended = self.client.invalidate(self.id()).await?;
         self.tx.set_ended();
         Ok(ended)

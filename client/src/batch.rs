@@ -122,6 +122,10 @@ impl Client {
     /// # Errors
     /// As [`Client::record`].
     pub fn record_as(&self, request: RecordRequest<'_>) -> Result<Recorded, Error> {
+        self.send_record(request, &mut false)
+    }
+
+    fn send_record(&self, request: RecordRequest<'_>, was_unanswered: &mut bool) -> Result<Recorded, Error> {
         let (tx, link) = (request.tx, self.link());
         let (parts, request) = (request.parts.len(), BatchRequest::Record(Box::new(request)));
         // Its names, its lengths and its item come on top.
@@ -132,7 +136,7 @@ impl Client {
             return Err(Error::Commit(CommitError::BatchSize { bytes, parts, max }));
         }
         request.check().map_err(Error::InvalidArgument)?;
-        at_once(asking::record(&**link, tx, &request, link.deadline()))
+        at_once(asking::record(&**link, tx, &request, link.deadline(), was_unanswered))
     }
 
     /// Says that parts of a batch are written, and on their stores' disks: a bit for each, the lowest for the first. The last ones
@@ -215,6 +219,7 @@ impl Tx {
     }
 
     fn record(&self, writes: &Writes, blind: bool) -> Result<RecordedBatch, Error> {
+        self.check_process()?;
         let (tx, client) = (self.id(), self.client());
         if self.options().kind == Kind::Long {
             return Err(Error::Commit(CommitError::LongWithChanges { tx }));
@@ -222,7 +227,7 @@ impl Tx {
         let checkpoints = self.checkpoints().len() as u32;
         let (changes, parts) = (writes.changes.clone(), writes.parts().collect());
         let request = RecordRequest { tx, blind, checkpoints, changes, parts };
-        match self.record_once(writes.digest(), || client.record_as(request)) {
+        match self.record_once(writes.digest(), |was_sent| client.send_record(request, was_sent)) {
             Ok(recorded) => {
                 self.set_ended();
                 let (version, lease_ms) = (recorded.version, recorded.lease_ms);

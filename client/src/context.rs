@@ -20,6 +20,7 @@ use seriatim_core::{CommitNumber, TransactionView, Visibility, WritePointer};
 
 use self::ending::Decision;
 use crate::clock::{Clock, SystemClock};
+use crate::error::Error;
 use crate::failure::{ContextError, Failure, Standing, Step};
 use crate::fork::Creator;
 use crate::participant::{BoxError, Participant};
@@ -209,7 +210,7 @@ impl TransactionContext {
     /// - `Committed`: it has, and somebody failed in hearing of it, or somebody else had committed it;
     /// - `Unknown`: nobody could say, within the time. Nobody was rolled back.
     pub fn finish(&mut self) -> Result<Committed, ContextError> {
-        let mut active = self.active.take().ok_or_else(not_active)?;
+        let mut active = self.take_active()?.ok_or_else(not_active)?;
         let (tx, mut failures) = (active.open.tx, Vec::new());
         match self.decide(&active, &mut failures) {
             Decision::Committed { csn, settled } => {
@@ -231,7 +232,7 @@ impl TransactionContext {
     /// # Errors
     /// What failed on the way; the transaction is active no more all the same.
     pub fn abort(&mut self) -> Result<Standing, ContextError> {
-        let Some(active) = self.active.take() else { return Ok(Standing::None) };
+        let Some(active) = self.take_active()? else { return Ok(Standing::None) };
         let (tx, mut failures) = (active.open.tx, Vec::new());
         let standing = self.undo(active, &mut failures);
         if failures.is_empty() { Ok(standing) } else { Err(error(Some(tx), standing, failures)) }
@@ -240,7 +241,11 @@ impl TransactionContext {
     /// As [`abort`](TransactionContext::abort), for a reason: the error that says so, with what failed on the way attached.
     pub fn abort_because(&mut self, reason: impl Into<BoxError>) -> ContextError {
         let mut failures = vec![Failure::Caller(reason.into())];
-        let Some(active) = self.active.take() else { return error(None, Standing::None, failures) };
+        let active = match self.take_active() {
+            Ok(Some(active)) => active,
+            Ok(None) => return error(None, Standing::None, failures),
+            Err(forked) => return forked,
+        };
         let (tx, standing) = (active.open.tx, self.undo(active, &mut failures));
         error(Some(tx), standing, failures)
     }
@@ -250,7 +255,7 @@ impl TransactionContext {
         &mut self,
         make: impl FnOnce(&TransactionContext, &Active, &mut Vec<Failure>) -> Result<TransactionView, Decision>,
     ) -> Result<&TransactionView, ContextError> {
-        let mut active = self.active.take().ok_or_else(not_active)?;
+        let mut active = self.take_active()?.ok_or_else(not_active)?;
         let mut failures = Vec::new();
         let decision = match make(self, &active, &mut failures) {
             Ok(view) => {
@@ -274,6 +279,17 @@ impl TransactionContext {
     /// ended its transaction itself.
     pub(crate) fn ended_by_hand(&self) -> ContextError {
         error(None, self.irrevocable.unwrap_or(Standing::None), vec![Failure::NotActive])
+    }
+
+    /// Takes the active transaction out. In a forked process it is dropped untouched: the parent may have committed it.
+    fn take_active(&mut self) -> Result<Option<Active>, ContextError> {
+        match self.active.take() {
+            Some(Active { open, .. }) if open.creator.is_other_process() => {
+                let failure = Failure::Unknown { tx: open.tx, source: Error::Forked { tx: open.tx } };
+                Err(error(Some(open.tx), self.remember(Standing::Unknown), vec![failure]))
+            }
+            active => Ok(active),
+        }
     }
 
     fn refuse_if_active(&self) -> Result<(), ContextError> {

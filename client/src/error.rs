@@ -114,6 +114,12 @@ pub enum Error {
         /// The transaction.
         tx: WritePointer,
     },
+    /// The transaction began before this process was forked, and is the parent's to end. Nothing was sent; roll nothing back.
+    #[error("transaction {tx} belongs to the parent of this forked process: begin a new one")]
+    Forked {
+        /// The transaction.
+        tx: WritePointer,
+    },
     /// An argument that the protocol cannot carry. Nothing was sent.
     #[error("invalid argument: {0}")]
     InvalidArgument(DecodeError),
@@ -248,7 +254,7 @@ impl Error {
             Error::ImageGone { .. } => true,
             Error::Unknown { .. } | Error::Service(_) | Error::KeysTooLarge { .. } => false,
             Error::Write(_) | Error::Store(_) | Error::Members(_) => false,
-            Error::OtherWrites { .. } | Error::InvalidArgument(_) => false,
+            Error::OtherWrites { .. } | Error::Forked { .. } | Error::InvalidArgument(_) => false,
         }
     }
 
@@ -294,6 +300,7 @@ impl Error {
             | Error::NotCommitted { .. } => Outcome::NotCommitted,
             Error::Unknown { .. }
             | Error::OtherWrites { .. }
+            | Error::Forked { .. }
             | Error::Service(_)
             | Error::Lost(_)
             | Error::TimedOut { sent: true, .. } => Outcome::Unknown,

@@ -19,8 +19,8 @@ use crate::fork::Creator;
 ///   then no write of it stands in any store;
 /// - otherwise as invalid, since nobody has said that its writes were rolled back.
 ///
-/// Dropping neither blocks nor panics: the end is queued and sent by another thread. A copy that a forked process drops
-/// ends nothing.
+/// Dropping neither blocks nor panics: the end is queued and sent by another thread. A forked process can neither
+/// change nor end it: see [`Error::Forked`].
 pub struct Tx {
     client: Client,
     pointer: WritePointer,
@@ -74,6 +74,7 @@ impl Tx {
     /// # Errors
     /// As [`Client::checkpoint`]. After a lost reply it may be called again.
     pub fn checkpoint(&self) -> Result<WritePointer, Error> {
+        self.check_process()?;
         // Held over the call: two checkpoints at once would ask for the same number.
         let mut checkpoints = self.checkpoints();
         let pointer = self.client.checkpoint(self.pointer, checkpoints.len() as u32 + 1)?;
@@ -94,6 +95,10 @@ impl Tx {
     /// [`write_pointer`](Tx::write_pointer), which remembers.
     pub fn id(&self) -> WritePointer {
         self.pointer
+    }
+
+    pub(crate) fn check_process(&self) -> Result<(), Error> {
+        if self.creator.is_other_process() { Err(Error::Forked { tx: self.pointer }) } else { Ok(()) }
     }
 
     pub(crate) fn client(&self) -> &Client {
@@ -140,6 +145,7 @@ impl Tx {
 
     /// What its commit says.
     pub(crate) fn submission<'c>(&self, changes: &'c ChangeSet) -> Result<Submission<'c>, Error> {
+        self.check_process()?;
         if self.options.kind == Kind::Long && !changes.is_empty() {
             return Err(Error::Commit(CommitError::LongWithChanges { tx: self.pointer }));
         }
@@ -147,14 +153,28 @@ impl Tx {
     }
 
     /// Runs `record`, unless the server may have accepted other writes than those with this digest. Once a batch is committed
-    /// the server no longer knows its writes, and answers any repetition with the commit.
-    pub(crate) fn record_once<T>(&self, digest: u64, record: impl FnOnce() -> Result<T, Error>) -> Result<T, Error> {
+    /// the server no longer knows its writes, and answers any repetition with the commit. `record` sets its argument if an attempt
+    /// had no answer.
+    pub(crate) fn record_once<T>(
+        &self,
+        digest: u64,
+        record: impl FnOnce(&mut bool) -> Result<T, Error>,
+    ) -> Result<T, Error> {
         let digest = digest.max(PLAIN_COMMIT + 1);
         let claimed = self.submitted.compare_exchange(NOTHING, digest, Ordering::Relaxed, Ordering::Relaxed);
         if claimed.is_err_and(|earlier| earlier != digest) {
             return Err(Error::OtherWrites { tx: self.pointer });
         }
-        let result = record();
+        let mut was_sent_before = claimed.is_err();
+        let result = record(&mut was_sent_before);
+        let is_others = |error: &Error| match error {
+            Error::Commit(CommitError::NotInProgress { ended: Status::Recorded, .. }) => true,
+            error => !was_sent_before && matches!(error.outcome(), Outcome::Committed(_)),
+        };
+        if result.as_ref().is_err_and(is_others) {
+            self.submitted.store(PLAIN_COMMIT, Ordering::Relaxed);
+            return Err(Error::OtherWrites { tx: self.pointer });
+        }
         if claimed.is_ok() && !may_have_committed(&result) {
             self.submitted.store(NOTHING, Ordering::Relaxed);
         }
@@ -188,6 +208,7 @@ impl Tx {
     /// # Errors
     /// As [`Client::abort`].
     pub fn abort(&self) -> Result<Status, Error> {
+        self.check_process()?;
         let status = self.client.abort(self.pointer)?;
         self.learn_status(status);
         Ok(status)
@@ -205,6 +226,7 @@ impl Tx {
     /// # Errors
     /// As [`Client::invalidate`].
     pub fn invalidate(&self) -> Result<bool, Error> {
+        self.check_process()?;
         let ended = self.client.invalidate(self.pointer)?;
         self.set_ended();
         Ok(ended)

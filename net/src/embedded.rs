@@ -389,6 +389,14 @@ impl Embedded {
         };
     }
 
+    /// Checks that this process opened the sequencer. In a forked one, [`Embedded::status`] and [`Embedded::snapshot`] are stale.
+    ///
+    /// # Errors
+    /// [`Failure::Forked`].
+    pub fn check_process(&self) -> Result<(), Failure> {
+        self.house.shared.check_process().map(drop)
+    }
+
     /// Where a transaction stands.
     pub fn status(&self, tx: WritePointer) -> Status {
         self.house.shared.status(tx)

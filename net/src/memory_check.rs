@@ -8,6 +8,7 @@ use std::path::Path;
 
 use memmap2::MmapOptions;
 use seriatim_core::Limits;
+use seriatim_wal::{Options as LogOptions, Storage};
 
 use crate::failure::StartError;
 
@@ -29,6 +30,23 @@ pub(crate) fn check_all(limits: &Limits, log_bytes: usize) -> Result<(), StartEr
 /// When the index is allocated and the other tables are not. Threads of the log have taken their share by then.
 pub(crate) fn check_tables(limits: &Limits) -> Result<(), StartError> {
     try_mapping(limits, &[limits.table_bytes() + OTHER_BYTES / 2])
+}
+
+/// Warns if the tables and a log in memory, which are touched as they are used, can outgrow the limit.
+pub(crate) fn warn_of_growth(limits: &Limits, log_bytes: usize) {
+    let full_mib = (log_bytes.saturating_add(limits.index_bytes() + limits.table_bytes() + OTHER_BYTES) >> 20) as u64;
+    if let Some(limit_mib) = resident_limit(Path::new("/")).map(|bytes| bytes >> 20).filter(|mib| *mib < full_mib) {
+        tracing::warn!(
+            limit_mib,
+            "the conflict index, tables and log may grow to {full_mib} MiB: lower conflict-index-mb or open-max"
+        );
+    }
+}
+
+/// Bytes of the segments that a log in memory starts with.
+pub(crate) fn log_bytes(storage: &impl Storage, options: &LogOptions) -> usize {
+    let segments = if storage.is_durable() { 0 } else { options.segments_ahead.saturating_add(1) };
+    segments.saturating_mul(options.segment_bytes as usize)
 }
 
 fn try_mapping(limits: &Limits, sizes: &[usize]) -> Result<(), StartError> {

@@ -130,9 +130,7 @@ pub(crate) fn recover<S: Storage, P: Plant>(
     clock: &impl Clock,
 ) -> Result<Ready<S>, StartError> {
     options.limits.check()?;
-    let segments_in_memory = if storage.is_durable() { 0 } else { options.log.segments_ahead + 1 };
-    let log_bytes = segments_in_memory.saturating_mul(options.log.segment_bytes as usize);
-    memory_check::check_all(&options.limits, log_bytes)?;
+    memory_check::check_all(&options.limits, memory_check::log_bytes(&storage, &options.log))?;
     let boot = storage.random().max(1);
     let mut log_options = options.log.clone();
     log_options.created_ms = clock.wall_ms();

@@ -15,6 +15,7 @@ use crate::cluster::Birth;
 use crate::counts::Counts;
 use crate::failure::{Failure, StartError};
 use crate::io_threads::IoThreads;
+use crate::memory_check;
 use crate::network::Network;
 use crate::peers::random;
 #[cfg(feature = "cluster")]
@@ -219,6 +220,10 @@ impl Server {
     /// The storage is asked a few times for each group, which does not call for a pipeline of its own.
     fn planted<P: Plant>(storage: Box<dyn Storage>, options: ServerOptions) -> Result<Server, StartError> {
         options.check()?;
+        memory_check::warn_of_growth(
+            &options.pipeline.limits,
+            memory_check::log_bytes(&storage, &options.pipeline.log),
+        );
         let listen = |source: io::Error| StartError::Listen { address: options.listen.to_string(), source };
         let (mut sockets, stop) = Sockets::listen(options.listen, options.unix.as_deref())?;
         #[cfg(feature = "tls")]

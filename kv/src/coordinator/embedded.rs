@@ -42,6 +42,7 @@ impl Coordinator for Embedded {
     }
 
     fn snapshot(&self) -> Result<Arc<Snapshot>, TransportError> {
+        self.check_process()?;
         Ok(Embedded::snapshot(self))
     }
 
