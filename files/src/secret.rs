@@ -1,0 +1,45 @@
+//! Keeps a secret that was supplied in the wrong place out of messages.
+
+use std::path::Path;
+
+/// Replaces a file name that may be a secret.
+const HIDDEN: &str = "(name hidden: it may be the secret itself instead of a path)";
+/// How Base64 starts for DER (long form, Ed25519, SEC1 P-256) and for a whole PEM file, as Kubernetes stores it.
+const BASE64_STARTS: [&str; 4] = ["MI", "MC4C", "MHcC", "LS0tLS1CRUdJT"];
+
+/// True if `text` is a key or certificate, as PEM or as bare Base64.
+pub fn is_key_material(text: &str) -> bool {
+    let text = text.trim_start();
+    let is_bare = BASE64_STARTS.iter().any(|start| text.starts_with(start))
+        && text.as_bytes().get(..64).is_some_and(|line| line.iter().copied().all(is_base64));
+    is_bare || text.contains("-----BEGIN") || text.contains("PRIVATE KEY-----")
+}
+
+fn is_base64(byte: u8) -> bool {
+    byte.is_ascii_alphanumeric() || b"+/=".contains(&byte)
+}
+
+/// The name to print for a file that holds a secret: a placeholder if there is no such file and the name does not look like a path.
+pub fn printable(file: &Path) -> &Path {
+    let name = file.to_string_lossy();
+    let looks_like_path = if name.contains('/') {
+        let is_encoded =
+            name.bytes().all(|byte| is_base64(byte) || byte.is_ascii_whitespace()) && name.contains(char::is_uppercase);
+        !is_encoded || file.parent().is_some_and(|parent| parent != Path::new("/") && parent.is_dir())
+    } else {
+        let is_word = |word: &str, bytes_max| {
+            (1..=bytes_max).contains(&word.len()) && word.chars().all(|c| c.is_ascii_lowercase() || "-_".contains(c))
+        };
+        // A cluster secret has at least 16 bytes.
+        is_word(&name, 15) || name.rsplit_once('.').is_some_and(|(_, extension)| is_word(extension, 6))
+    };
+    if file.exists() || (looks_like_path && !is_key_material(&name)) { file } else { Path::new(HIDDEN) }
+}
+
+/// A serde error message without the value that it quotes, or `None` if the message is safe to print.
+pub fn redact_serde(message: &str) -> Option<String> {
+    let (found, expected) = message.rsplit_once(", expected ")?;
+    let (what, value) = found.split_once(['"', '`'])?;
+    // Numbers and misspelt names are short, and are what the reader has to look for.
+    (what.ends_with("string ") || value.len() > 24).then(|| format!("{}, expected {expected}", what.trim_end()))
+}

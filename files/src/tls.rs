@@ -1,0 +1,9 @@
+//! Certificates and keys: parsing, verification of servers, and explanations of failures.
+
+mod explain;
+mod parse;
+mod verifier;
+
+pub use explain::{explain, explain_io, explain_pem};
+pub use parse::{certificates, private_key};
+pub use verifier::client_config;
