@@ -1,6 +1,8 @@
 //! The image file: the saved state, closed by a trailer without which nobody believes it.
 
-use std::io::{self, Write};
+use std::fs::File;
+use std::io::{self, Read, Write};
+use std::os::unix::fs::FileExt;
 
 use xxhash_rust::xxh3::Xxh3;
 
@@ -12,6 +14,8 @@ const MAGIC: [u8; 8] = *b"SERIAIMG";
 const HEADER_BYTES: usize = 64;
 const TRAILER_MAGIC: [u8; 8] = *b"SERIAEND";
 const TRAILER_BYTES: usize = 40;
+/// Size limit for an image from a pipe, whose trailer cannot be checked first: 4 GiB.
+const PIPED_BYTES_MAX: u64 = 4 << 30;
 
 /// What an image's header says.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -125,6 +129,30 @@ pub enum ImageFileError {
 }
 
 impl<'a> ImageFile<'a> {
+    /// Loads the bytes for [`ImageFile::read`]. If the file does not start and end like an image, only its header is loaded,
+    /// which is enough for `read` to report the cause.
+    ///
+    /// # Errors
+    /// If the file cannot be read, or is a pipe with more than 4 GiB.
+    pub fn load(file: &File) -> io::Result<Vec<u8>> {
+        let mut bytes = Vec::new();
+        file.take(HEADER_BYTES as u64).read_to_end(&mut bytes)?;
+        if image_created_ms(&bytes).is_none() {
+            return Ok(bytes);
+        }
+        let found = file.metadata()?;
+        if found.is_file() {
+            let mut magic = [0; TRAILER_MAGIC.len()];
+            file.read_exact_at(&mut magic, found.len().saturating_sub(TRAILER_BYTES as u64))?;
+            if magic == TRAILER_MAGIC {
+                file.take(found.len()).read_to_end(&mut bytes)?;
+            }
+        } else if file.take(PIPED_BYTES_MAX).read_to_end(&mut bytes)? as u64 == PIPED_BYTES_MAX {
+            return Err(io::Error::new(io::ErrorKind::FileTooLarge, "the pipe has more than 4 GiB: save it in a file"));
+        }
+        Ok(bytes)
+    }
+
     /// Reads a whole image file; every byte of it is checked.
     ///
     /// # Errors

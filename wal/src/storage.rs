@@ -17,6 +17,7 @@ pub(crate) mod file_system;
 mod helper;
 mod log_thread;
 pub(crate) mod memory;
+pub(crate) mod permissions;
 mod probe;
 pub(crate) mod reading;
 mod reserve;

@@ -11,6 +11,7 @@ use memmap2::Mmap;
 use crate::field::BLOCK_BYTES;
 use crate::file_name::{FileName, TEMPORARY_SUFFIX};
 use crate::storage::file_system::NETWORK_MARKER;
+use crate::storage::permissions::{create_private_directory, create_private_file, restrict};
 use crate::storage::reading::read_front;
 use crate::storage::{Bytes, FileBytes, Listing, LockError};
 
@@ -56,6 +57,10 @@ impl Directory {
             TryLockError::Error(source) => error("lock", &self.path)(source),
         })?;
         self.remove_temporary().map_err(error("tidy up", &self.path))?;
+        // Earlier versions left the modes to the umask, and their segments are recycled for new records.
+        for (file, _) in self.list().map_err(error("list", &self.path))?.files {
+            restrict(&self.file_path(file));
+        }
         self.lock = Some(lock);
         Ok(())
     }
@@ -182,7 +187,8 @@ fn advise(map: &Mmap) {
     let _ = map.advise(memmap2::Advice::WillNeed);
 }
 
-/// Creates a directory and its missing parents, and makes the name of each durable.
+/// Creates a directory and its missing parents with mode 0700, and makes the name of each durable. An existing empty directory
+/// loses the permissions of its group and of others.
 ///
 /// Directories that exist are synced into their parents too: a process may have been killed between creating and syncing them.
 ///
@@ -195,7 +201,7 @@ pub fn create_directory(path: &Path) -> io::Result<()> {
 fn create_directory_with(path: &Path, mut sync: impl FnMut(&Path) -> io::Result<()>) -> io::Result<()> {
     use io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
     let missing = std::path::absolute(path)?.ancestors().take_while(|path| !path.is_dir()).count();
-    std::fs::create_dir_all(path)?;
+    create_private_directory(path)?;
     let path = path.canonicalize()?;
     let device = path.metadata()?.dev();
     let on_device = |parent: &&Path| parent.metadata().is_ok_and(|parent| parent.dev() == device);
@@ -236,7 +242,7 @@ pub(crate) fn make_file(
 ) -> io::Result<File> {
     let temporary = directory.join(format!("{name}{TEMPORARY_SUFFIX}"));
     let made = (|| {
-        let mut file = OpenOptions::new().read(true).write(true).create(true).truncate(true).open(&temporary)?;
+        let mut file = create_private_file(&temporary)?;
         fill(&mut file)?;
         file.sync_all()?;
         std::fs::rename(&temporary, directory.join(name.to_string()))?;

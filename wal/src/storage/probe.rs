@@ -120,7 +120,7 @@ pub(crate) fn open_flags(sync: Sync) -> i32 {
 
 /// Written once and synced, like a segment made ready.
 fn make_probe_file(path: &Path) -> io::Result<()> {
-    let file = OpenOptions::new().write(true).create(true).truncate(true).open(path)?;
+    let file = super::permissions::create_private_file(path)?;
     disable_copy_on_write(&file);
     file.write_all_at(&[0; WRITES_PER_ROUND * BLOCK_BYTES], 0)?;
     file.sync_all()
