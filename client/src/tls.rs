@@ -9,9 +9,9 @@ use std::net::TcpStream;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{ClientConfig, ClientConnection, RootCertStore};
+use rustls::pki_types::{ServerName, pem};
+use rustls::{ClientConfig, ClientConnection};
+use seriatim_files::tls;
 
 use crate::address::READ_BYTES;
 
@@ -28,7 +28,7 @@ pub struct Tls(Arc<ClientConfig>);
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {
-    /// They are no PEM, or there are none.
+    /// They are damaged, or there are none. The error never quotes the input.
     #[error("read certificates")]
     Pem(#[from] pem::Error),
     /// One of them is no certificate.
@@ -37,22 +37,12 @@ pub enum TlsError {
 }
 
 impl Tls {
-    /// Trusts servers whose certificate is signed by one of these, or is one of these and signed by itself. PEM.
+    /// Trusts servers whose certificate is signed by one of these, or is one of these and signed by itself. PEM or DER.
     ///
     /// # Errors
     /// If there is none among them.
     pub fn trusting(certificates: &[u8]) -> Result<Tls, TlsError> {
-        let mut roots = RootCertStore::empty();
-        for certificate in CertificateDer::pem_slice_iter(certificates) {
-            roots.add(certificate?)?;
-        }
-        if roots.is_empty() {
-            return Err(pem::Error::NoItemsFound.into());
-        }
-        #[expect(deprecated, reason = "its successor takes more than a C compiler to build")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions()?;
-        Ok(Tls(Arc::new(builder.with_root_certificates(roots).with_no_client_auth())))
+        Ok(Tls(Arc::new(tls::client_config(tls::certificates(certificates)?)?)))
     }
 
     /// What encrypts a connection to the server of this address, `host:port`, whose certificate has to name the host. For those

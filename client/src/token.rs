@@ -3,6 +3,8 @@
 use std::fmt;
 use std::sync::Arc;
 
+use seriatim_files::text::BOM;
+
 /// A secret by which a server knows a client and its role. It is not in its `Debug` output.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token(Arc<str>);
@@ -14,10 +16,10 @@ impl Token {
     }
 }
 
-/// Space around it, as at the end of a file, does not count.
+/// Space around it, as at the end of a file, does not count, nor does a byte-order mark.
 impl From<&str> for Token {
     fn from(text: &str) -> Token {
-        Token(text.trim().into())
+        Token(text.trim_start_matches(BOM).trim().into())
     }
 }
 
@@ -33,7 +35,7 @@ mod tests {
 
     #[test]
     fn debug_output_does_not_hold_the_token() {
-        let options = ClientOptions { token: Some("s3cret\n".into()), ..ClientOptions::default() };
+        let options = ClientOptions { token: Some("\u{feff}s3cret\r\n".into()), ..ClientOptions::default() };
         assert_eq!(options.hello(None).credentials, b"s3cret");
         let shown = format!("{options:?} {:?}", options.hello(None));
         assert!(shown.contains("Token(…)") && !shown.contains("s3cret"), "{shown}");

@@ -2,6 +2,10 @@
 
 use std::io::{self, BufRead, Read as _};
 
+use serde::de::Error as _;
+use seriatim_files::secret::redact_serde;
+use seriatim_files::text::{BOM, NOT_UTF8, utf8_reader};
+
 use crate::history::{History, RowError};
 use crate::row::Row;
 
@@ -46,13 +50,14 @@ pub enum ReadError {
 
 impl History {
     /// Reads rows to the end of `input`; blank lines are passed over. `progress` is called after each row with the number
-    /// of rows so far.
+    /// of rows so far. The input is UTF-8 or UTF-16; any line may start with a byte-order mark.
     ///
     /// Beside the history itself, memory holds one line and one row at a time.
     ///
     /// # Errors
     /// At the first line that is no row, with its number.
-    pub fn read(mut input: impl BufRead, mut progress: impl FnMut(u64)) -> Result<History, ReadError> {
+    pub fn read(input: impl BufRead, mut progress: impl FnMut(u64)) -> Result<History, ReadError> {
+        let mut input = utf8_reader(input).map_err(|source| ReadError::Io { line: 1, source })?;
         let mut history = History::new();
         let mut bytes = Vec::new();
         for line in 1.. {
@@ -65,14 +70,28 @@ impl History {
             if len as u64 > LINE_BYTES_MAX {
                 return Err(ReadError::LineTooLong { line });
             }
-            if bytes.trim_ascii().is_empty() {
-                continue;
-            }
-            let row: Row = serde_json::from_slice(&bytes).map_err(|source| ReadError::Malformed { line, source })?;
+            let Some(row) = parse(&bytes).map_err(|source| ReadError::Malformed { line, source })? else { continue };
             history.push(row).map_err(|source| ReadError::Refused { line, source })?;
             progress(history.len() as u64);
         }
         Ok(history)
+    }
+}
+
+/// Parses a line; `None` if it is blank. Errors quote no text, since the file may be a secret that was named by mistake.
+fn parse(line: &[u8]) -> Result<Option<Row>, serde_json::Error> {
+    let line = str::from_utf8(line).map_err(|_| serde_json::Error::custom(NOT_UTF8))?.trim_start_matches(BOM);
+    match line.trim_ascii_start().bytes().next() {
+        None => Ok(None),
+        Some(first @ (b'{' | b'[')) => serde_json::from_str(line).map(Some).map_err(|error| {
+            let cause = match first {
+                b'[' => Some("expected one JSON object on each line, not an array".to_owned()),
+                _ if line.contains("}\r{") => Some("lines end in CR alone: save the file with LF or CRLF".to_owned()),
+                _ => redact_serde(&error.to_string()),
+            };
+            cause.map_or(error, serde_json::Error::custom)
+        }),
+        Some(_) => Err(serde_json::Error::custom("expected a JSON object")),
     }
 }
 
@@ -89,6 +108,14 @@ mod tests {
         let history = read("\n{\"outcome\":\"aborted\"}\n  \r\n{\"tx\":1,\"outcome\":\"unknown\"}").unwrap();
         assert_eq!(history.len(), 2);
         assert!(read("").unwrap().is_empty());
+    }
+
+    #[test]
+    fn utf16_surrogate_pairs_survive_chunk_boundaries() {
+        let row = |pad: &str| format!("{BOM}{{\"outcome\":\"aborted\",\"label\":\"{pad}{}\"}}\r\n", "𝄞".repeat(5000));
+        let bytes: Vec<u8> = (row("") + &row("x")).encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert_eq!(History::read(io::BufReader::with_capacity(1, &bytes[..]), |_| ()).unwrap().len(), 2);
+        assert!(matches!(History::read(&bytes[..bytes.len() - 1], |_| ()), Err(ReadError::Io { line: 2, .. })));
     }
 
     #[test]

@@ -9,10 +9,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, PoisonError};
 
 use mio::net::TcpStream;
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, PrivateKeyDer};
+use rustls::pki_types::{CertificateDer, pem};
 use rustls::server::NoServerSessionStorage;
 use rustls::{ServerConfig, ServerConnection};
+use seriatim_files::secret::printable;
+use seriatim_files::tls::{certificates, private_key};
 use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
@@ -30,7 +31,7 @@ pub struct Identity {
 /// Why a certificate and a key are not taken.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
-    /// A file cannot be read, or is no PEM.
+    /// A file cannot be read, or does not hold what it should. The error never quotes the content.
     #[error("read {}", file.display())]
     Pem {
         /// Which one.
@@ -49,7 +50,7 @@ pub enum IdentityError {
 }
 
 impl Identity {
-    /// Reads a chain of certificates, the server's own first, and its key, both PEM.
+    /// Reads a chain of certificates, the server's own first, and its key, each PEM or DER.
     ///
     /// # Errors
     /// If there are none, or they do not fit.
@@ -90,16 +91,16 @@ impl fmt::Debug for Identity {
     }
 }
 
+/// Reads and parses a file of certificates or a key.
+pub(crate) fn read_file<T>(file: &Path, parse: fn(&[u8]) -> Result<T, pem::Error>) -> Result<T, IdentityError> {
+    let parsed = seriatim_files::read(file).map_err(pem::Error::Io).and_then(|content| parse(&content));
+    parsed.map_err(|source| IdentityError::Pem { file: printable(file).to_owned(), source })
+}
+
 fn config(certificate: &Path, key: &Path) -> Result<(Arc<ServerConfig>, u64), IdentityError> {
-    let unread = |file: &Path| {
-        let file = file.to_owned();
-        move |source| IdentityError::Pem { file, source }
-    };
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_file_iter(certificate).and_then(Iterator::collect);
-    let some = chain.and_then(|chain| if chain.is_empty() { Err(pem::Error::NoItemsFound) } else { Ok(chain) });
-    let chain = some.map_err(unread(certificate))?;
+    let chain = read_file(certificate, certificates)?;
     let until_s = expiry(&chain[0]);
-    let key = PrivateKeyDer::from_pem_file(key).map_err(unread(key))?;
+    let key = read_file(key, private_key)?;
     let unfit = |source| IdentityError::Pair { certificate: certificate.to_owned(), source };
     #[expect(deprecated, reason = "its successor takes more than a C compiler to build")]
     let provider = Arc::new(rustls::crypto::ring::default_provider());

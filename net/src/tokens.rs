@@ -12,6 +12,7 @@ use std::fmt;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
 
+use seriatim_files::text::BOM;
 use seriatim_wire::Role;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
@@ -93,6 +94,7 @@ impl Tokens {
     pub fn parse(text: &str) -> Result<Tokens, TokensError> {
         let mut entries: Vec<(usize, Entry)> = Vec::new();
         for (line, words) in (1..).zip(text.lines()) {
+            let words = words.trim_start_matches(BOM);
             let words: Vec<&str> = words.split('#').next().unwrap_or_default().split_whitespace().collect();
             let entry = match words[..] {
                 [] => continue,

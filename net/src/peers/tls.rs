@@ -7,12 +7,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use mio::net::TcpStream;
-use rustls::pki_types::pem::{self, PemObject};
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::{ServerName, pem};
 use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
+use seriatim_files::tls::{certificates, client_config};
 
 use super::channel::Socket;
-use crate::tls::{Identity, IdentityError};
+use crate::tls::{Identity, IdentityError, read_file};
 
 /// The caller's side.
 pub(super) type DialledTls = StreamOwned<ClientConnection, TcpStream>;
@@ -26,23 +26,23 @@ pub struct PeerTls {
 
 impl PeerTls {
     /// Shows this identity to those who call, and calls only members whose certificate names their host and is signed
-    /// by one of the `authorities`, a PEM file.
+    /// by one of the `authorities`, a PEM or DER file, or is self-signed and one of them.
     ///
     /// # Errors
     /// If there is no certificate in that file.
     pub fn new(identity: Identity, authorities: &Path) -> Result<PeerTls, IdentityError> {
-        let unread = |source| IdentityError::Pem { file: authorities.to_owned(), source };
-        let certificates = CertificateDer::pem_file_iter(authorities).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates.map_err(unread)?);
-        if roots.is_empty() {
-            return Err(unread(pem::Error::NoItemsFound));
+        let mut trusted = read_file(authorities, certificates)?;
+        let found = trusted.len();
+        trusted.retain(|certificate| RootCertStore::empty().add(certificate.clone()).is_ok());
+        if trusted.len() < found {
+            tracing::warn!(
+                "{}: skipped damaged certificates: {} of {found}",
+                authorities.display(),
+                found - trusted.len()
+            );
         }
-        #[expect(deprecated, reason = "its successor takes more than a C compiler to build")]
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
-        let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let builder = builder.expect("the provider speaks the versions that are on by default");
-        Ok(PeerTls { identity, trust: Arc::new(builder.with_root_certificates(roots).with_no_client_auth()) })
+        let none_left = |_| IdentityError::Pem { file: authorities.to_owned(), source: pem::Error::NoItemsFound };
+        Ok(PeerTls { identity, trust: Arc::new(client_config(trusted).map_err(none_left)?) })
     }
 
     pub(super) fn accepted(&self, socket: TcpStream) -> io::Result<Socket> {
