@@ -3,16 +3,19 @@
 use std::error::Error;
 use std::ffi::OsString;
 use std::fmt::Write as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Arg, Args, FromArgMatches, Subcommand};
 use serde::Serialize;
+use seriatim_files::secret::printable;
 
 use crate::output::{EXIT_FAILED, Outcome, OutputArgs, print_error};
 use crate::serve::ServeArgs;
-use crate::serve::reload::Reload;
 use crate::settings::{self, Layers, all, is_switch, name};
+
+/// Settings whose value may be, by mistake, the secret instead of the name of its file.
+const SECRET_FILES: [&str; 4] = ["tls-key", "tokens", "cluster-secret", "join-token-file"];
 
 /// The settings of a server
 #[derive(Subcommand)]
@@ -130,7 +133,7 @@ fn page() -> String {
         let what = description(arg).replace('|', "\\|").replace('<', "&lt;");
         writeln!(page, "| `{}` | {default} | {what}{choices} |", name(arg)).expect("text takes all that is written");
     }
-    page
+    page + "\n" + include_str!("settings/inputs.md")
 }
 
 /// What `show` was given for the server alone.
@@ -154,7 +157,7 @@ fn check(args: &CheckArgs) -> Outcome {
     let flags = [OsString::from("--config"), args.file.clone().into()];
     let accepted = Layers::beside(&flags).and_then(|layers| {
         let matches = read(&flags, &layers)?;
-        ServeArgs::from_arg_matches(&matches)?.options(&mut Reload::default()).map(drop)
+        ServeArgs::from_arg_matches(&matches)?.check()
     });
     match accepted {
         Ok(()) => print(&format!("{}: a server would start with it\n", args.file.display())),
@@ -183,6 +186,10 @@ fn show(args: &ShowArgs) -> Outcome {
             let id = arg.get_id().as_str();
             let value = match is_switch(arg) {
                 true => Some(matches.get_flag(id).to_string()),
+                false if let Ok(Some(path)) = matches.try_get_one::<PathBuf>(id) => {
+                    let path: &Path = if SECRET_FILES.contains(&name(arg)) { printable(path) } else { path };
+                    Some(path.display().to_string())
+                }
                 false => matches.get_raw(id).and_then(|mut values| Some(values.next()?.to_string_lossy().into_owned())),
             };
             let origin = layers.origin(name(arg), id, &matches).to_string();

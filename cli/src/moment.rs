@@ -8,6 +8,9 @@ use jiff::tz::TimeZone;
 use jiff::{Span, SpanRelativeTo, Timestamp};
 use seriatim_core::WritePointer;
 
+/// Smallest number, other than 0, that is taken as milliseconds: September 2001. Smaller ones are seconds or dates by mistake.
+const MS_MIN: u64 = 1_000_000_000_000;
+
 /// Why a text is no moment.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MomentError {
@@ -27,8 +30,16 @@ pub enum MomentError {
     #[error("{0:?} is no unit of time: d, h, m and s are")]
     UnknownUnit(char),
     /// Past the last write pointer, or more than can be counted.
-    #[error("{0:?} is no time that a transaction can begin at; a number counts milliseconds, and is no write pointer")]
+    #[error(
+        "{0:?} is no time that a transaction can begin at; a number counts milliseconds (13 digits), not microseconds \
+         or nanoseconds, and is no write pointer"
+    )]
     OutOfRange(String),
+    /// A number with too few digits for milliseconds.
+    #[error(
+        "{0} is too small for milliseconds since 1970: for Unix seconds write {0}000, or write a date, as 2026-12-18T21:00:00Z"
+    )]
+    TooSmall(u64),
 }
 
 /// A moment, which may depend on what time it is.
@@ -46,7 +57,11 @@ impl FromStr for Moment {
     fn from_str(text: &str) -> Result<Moment, MomentError> {
         if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
             let ms = text.parse().ok().filter(|ms| *ms <= WritePointer::MAX.ms_since_epoch());
-            return ms.map(Moment::At).ok_or_else(|| MomentError::OutOfRange(text.to_owned()));
+            return match ms {
+                Some(number @ 1..MS_MIN) => Err(MomentError::TooSmall(number)),
+                Some(ms) => Ok(Moment::At(ms)),
+                None => Err(MomentError::OutOfRange(text.to_owned())),
+            };
         }
         let Some(mut rest) = text.strip_prefix("now") else {
             return date(text).or_else(|| ago(text)).ok_or_else(|| MomentError::NotAMoment(text.to_owned()));
@@ -135,7 +150,7 @@ mod tests {
     #[test]
     fn moments_are_numbers_or_lie_around_now() {
         let moments = [
-            ("1234567890", 1_234_567_890),
+            ("1234567890000", 1_234_567_890_000),
             ("0", 0),
             ("now", NOW),
             ("now-7s", NOW - 7 * S),
@@ -193,6 +208,9 @@ mod tests {
             ("now-99999999999999999999d", NoNumber(text("99999999999999999999d"))),
             ("now-999999999999d", OutOfRange(text("999999999999d"))),
             ("99999999999999999999", OutOfRange(text("99999999999999999999"))),
+            ("1790000000", TooSmall(1_790_000_000)),
+            ("202612182100", TooSmall(202_612_182_100)),
+            ("1790000000000000", OutOfRange(text("1790000000000000"))),
             // A write pointer where a time is meant would forget everything.
             ("1790000000000000001", OutOfRange(text("1790000000000000001"))),
         ];

@@ -1,10 +1,12 @@
 //! `seriatim serve`: a server in the foreground.
 
 mod disk_faults;
+mod listen_address;
 mod membership;
 mod panics;
 pub mod reload;
 mod supervisor;
+mod warnings;
 
 use std::error::Error;
 use std::fs;
@@ -12,6 +14,7 @@ use std::io::{self, IsTerminal, Write};
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
+use std::sync::mpsc;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
@@ -28,8 +31,10 @@ use crate::logs::LogFormat;
 use crate::open_files::raise_limit;
 use crate::output::{Outcome, OutputArgs, chain};
 use disk_faults::DiskFaultArgs;
+use listen_address::ListenAddress;
 use membership::MemberArgs;
 use reload::Reload;
+use warnings::{DISK_ONLY, Given, MEMBER_ONLY};
 
 /// Name of the file that marks a directory whose log was written by a planted server.
 const PLANTED_MARK: &str = "planted";
@@ -38,6 +43,9 @@ const PLANTED_MARK: &str = "planted";
 #[derive(Args)]
 #[command(args_override_self = true)]
 pub struct ServeArgs {
+    // First, because each later field removes its argument from the matches.
+    #[command(flatten)]
+    given: Given,
     /// A file of settings, TOML: each flag without its dashes. `seriatim config default` prints one
     #[arg(short = 'c', long, value_name = "FILE")]
     config: Option<PathBuf>,
@@ -46,7 +54,7 @@ pub struct ServeArgs {
     data: PathBuf,
     /// Where clients connect; port 0 takes a free one
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7600")]
-    listen: SocketAddr,
+    listen: ListenAddress,
     /// A Unix socket to listen on as well
     #[arg(long, value_name = "PATH")]
     unix: Option<PathBuf>,
@@ -69,10 +77,10 @@ pub struct ServeArgs {
     /// Ask every client for a token: lines of `role name sha256`, as `seriatim token new` prints them. Read again on SIGHUP
     #[arg(long, value_name = "FILE")]
     tokens: Option<PathBuf>,
-    /// Encrypt TCP connections: the server's certificate and those that vouch for it, PEM. Read again on SIGHUP
+    /// Encrypt TCP connections: the server's certificate and those that vouch for it, PEM or DER. Read again on SIGHUP
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     tls_cert: Option<PathBuf>,
-    /// The certificate's private key, PEM
+    /// The certificate's private key, PEM or DER, without a passphrase
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
     /// Follow the wall clock though it is more than 7 days past the last durable time
@@ -114,10 +122,10 @@ pub struct ServeArgs {
 }
 
 /// What `--admin` says.
-#[derive(Clone, Copy)]
+#[derive(Clone)]
 enum AdminAt {
     Off,
-    Address(SocketAddr),
+    Address(ListenAddress),
 }
 
 fn admin_from(text: &str) -> Result<AdminAt, String> {
@@ -153,7 +161,10 @@ impl ServeArgs {
     /// If a server would not start with it.
     pub fn options(&self, reload: &mut Reload) -> Result<ServerOptions, Box<dyn Error>> {
         let mut options = ServerOptions::new(self.storage());
-        options.listen = self.listen;
+        if options.storage == StorageKind::Memory {
+            self.given.warn_ignored(&DISK_ONLY, "with --dev or --storage memory nothing is written to disk");
+        }
+        options.listen = self.listen.resolve()?;
         options.unix = self.unix.clone();
         options.trust_network = self.trust_network;
         options.pipeline.accept_clock = self.accept_clock;
@@ -193,8 +204,18 @@ impl ServeArgs {
         (options.gate, options.identity) = self.guards(reload)?;
         self.member.describe(&mut options)?;
         options.check()?;
-        self.admin().map_or(Ok(()), |admin| Admin::check(admin, self.trust_network))?;
+        self.admin()?.map_or(Ok(()), |admin| Admin::check(admin, self.trust_network))?;
         Ok(options)
+    }
+
+    /// Checks the settings and the files that they name, without starting a server.
+    pub fn check(&self) -> Result<(), Box<dyn Error>> {
+        self.options(&mut Reload::default())?;
+        if !self.member.asks_for_cluster() {
+            let why = "there is no --cluster-init or --join (unless the data directory is a member's already)";
+            self.given.warn_ignored(&MEMBER_ONLY, why);
+        }
+        self.member.check_join_files()
     }
 
     /// Who is let in, and what is shown to them.
@@ -208,10 +229,10 @@ impl ServeArgs {
     }
 
     /// Where the admin port is, if anywhere.
-    fn admin(&self) -> Option<SocketAddr> {
-        match self.admin {
+    fn admin(&self) -> Result<Option<SocketAddr>, String> {
+        Ok(match &self.admin {
             Some(AdminAt::Off) => None,
-            Some(AdminAt::Address(address)) => Some(address),
+            Some(AdminAt::Address(address)) => Some(address.resolve()?),
             None => {
                 let port = match self.listen.port() {
                     0 => 0,
@@ -219,7 +240,7 @@ impl ServeArgs {
                 };
                 Some(SocketAddr::from(([127, 0, 0, 1], port)))
             }
-        }
+        })
     }
 }
 
@@ -290,6 +311,8 @@ impl Plant {
 /// How long a stop may take. What was acknowledged is on disk by then, and whoever stops a server has its own patience: 10 s
 /// with many.
 const STOP_WITHIN: Duration = Duration::from_secs(8);
+/// How long a start waits for standard output to take the start message.
+const PRINT_WITHIN: Duration = Duration::from_millis(250);
 /// What a process ends with whose disk did not let it stop cleanly.
 const NOT_STOPPED: i32 = 1;
 /// Open files that are no connections of clients: the log's, the sockets that listen, and the
@@ -311,7 +334,7 @@ pub fn run(args: &ServeArgs) -> Outcome {
         cluster.plant = args.plant.and_then(Plant::of_member);
     }
     let listen = |address| Admin::listen(address, args.trust_network);
-    let admin = args.admin().map(listen).transpose().map_err(|error| {
+    let admin = args.admin()?.map(listen).transpose().map_err(|error| {
         format!(
             "{}: does another server run here? --admin ADDR names another address, --admin off does without",
             chain(&error)
@@ -324,10 +347,14 @@ pub fn run(args: &ServeArgs) -> Outcome {
     let wrap = |storage| args.disk_faults.wrap(storage);
     let server = Server::start_wrapped(options, &wrap).map_err(not_started)?;
     if let Some(directory) = directory.filter(|_| args.plant.is_some()) {
-        fs::write(
-            directory.join(PLANTED_MARK),
-            "The log in this directory was written by a server with a planted bug.\n",
-        )?;
+        seriatim_wal::create_private_file(&directory.join(PLANTED_MARK))?
+            .write_all(b"The log in this directory was written by a server with a planted bug.\n")?;
+    }
+    if let Some(directory) = directory {
+        warnings::check_directory(directory);
+    }
+    if server.member().is_none() {
+        args.given.warn_ignored(&MEMBER_ONLY, "this is a standalone server; add --cluster-init or --join");
     }
     hear_signals(server.stop_handle(), reload)?;
     let admin = match announce(args, &server, admin) {
@@ -339,7 +366,7 @@ pub fn run(args: &ServeArgs) -> Outcome {
             return Err(error);
         }
     };
-    args.output.print(&Started::of(&server, args, directory, admin_address), say_hello)?;
+    print_started(args.output, Started::of(&server, args, directory, admin_address))?;
     joining.map_or(Ok(()), |joining| joining.start(&server))?;
     supervisor::start(server.counts())?;
     if matches!(args.plant, Some(Plant::PanicInAThread)) {
@@ -349,6 +376,22 @@ pub fn run(args: &ServeArgs) -> Outcome {
     drop(admin);
     tracing::info!("stopped; everything acknowledged is {}", if directory.is_some() { "on disk" } else { "forgotten" });
     Ok(ExitCode::SUCCESS)
+}
+
+/// Prints the start message on a separate thread, so that a full, closed or unread standard output cannot stop the server.
+fn print_started(output: OutputArgs, started: Started) -> io::Result<()> {
+    let (done, printed) = mpsc::channel::<()>();
+    std::thread::Builder::new().name("stdout".to_owned()).spawn(move || {
+        if let Err(error) = output.print(&started, say_hello) {
+            tracing::warn!(
+                "cannot print the start message to standard output: {error}; listening on {}",
+                started.address
+            );
+        }
+        drop(done);
+    })?;
+    let _ = printed.recv_timeout(PRINT_WITHIN);
+    Ok(())
 }
 
 /// Why a server did not start, with what to do where the system's words do not say it.
@@ -386,10 +429,17 @@ fn check_mark(directory: &Path, planted: bool) -> Result<(), Box<dyn Error>> {
 
 fn hear_signals(stop: Stop, reload: Reload) -> io::Result<()> {
     let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])?;
+    // Reading may block, on a pipe or a network mount, and must not delay SIGTERM. One queued request covers all later ones.
+    let (request_reload, requests) = mpsc::sync_channel(1);
+    let has_files = reload.has_files();
+    if has_files {
+        let run = move || requests.iter().for_each(|()| supervisor::reloading(|| reload.run()));
+        std::thread::Builder::new().name("reload".to_owned()).spawn(run)?;
+    }
     std::thread::Builder::new().name("signals".to_owned()).spawn(move || {
         for signal in signals.forever() {
             match signal {
-                SIGHUP if reload.has_files() => supervisor::reloading(|| reload.run()),
+                SIGHUP if has_files => _ = request_reload.try_send(()),
                 // Of a terminal that closes it means the end; of a service manager, that files are to be read again.
                 SIGHUP if !io::stderr().is_terminal() => {
                     supervisor::reloading(|| {

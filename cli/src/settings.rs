@@ -9,22 +9,29 @@
 //! | environment | `SERIATIM_TLS_CERT=cert.pem` |
 //! | file | `tls-cert = "cert.pem"` |
 
+pub mod arguments;
+
 use std::collections::BTreeSet;
 use std::error::Error;
 use std::ffi::OsString;
 use std::fmt::{self, Write};
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
 use clap::parser::ValueSource;
 use clap::{Arg, ArgMatches, Args, Command};
+use seriatim_files::text::NOT_UTF8;
 
 use crate::serve::ServeArgs;
 use crate::small_file;
+use arguments::{expand_home, expanding_paths, refuse_key};
 
 /// The flag that names the file; it is no setting itself.
 const FILE_FLAG: &str = "config";
 /// What other variables of ours are for: the log, a client's token, builds and tests.
 const OTHER_VARIABLES: [&str; 8] = [FILE_FLAG, "log", "token", "bin", "revision", "seed", "commit", "bless"];
+/// An unknown key that is longer than this is no misspelt setting. It may be a secret, and is not printed.
+const KEY_BYTES_MAX: usize = 30;
 /// How alike two names are, from 0 to 1, for one to be suggested for the other.
 const ALIKE: f64 = 0.75;
 
@@ -86,7 +93,7 @@ struct Said {
 
 /// The settings as a command of their own.
 pub fn command() -> Command {
-    let mut command = ServeArgs::augment_args(Command::new("serve"));
+    let mut command = expanding_paths(ServeArgs::augment_args(Command::new("serve")));
     command.build();
     command
 }
@@ -126,9 +133,10 @@ impl Layers {
         let Ok(given) = command.clone().ignore_errors(true).try_get_matches_from(flags) else {
             return Ok(Layers::default());
         };
-        let file = given.get_one::<PathBuf>(FILE_FLAG).cloned();
-        let file =
-            file.or_else(|| std::env::var_os(variable(FILE_FLAG)).filter(|file| !file.is_empty()).map(PathBuf::from));
+        let file = match given.get_one::<PathBuf>(FILE_FLAG) {
+            Some(file) => Some(file.clone()),
+            None => file_from_environment()?,
+        };
         let mut layers = Layers::default();
         let mut above = Above::default();
         for arg in all(&command) {
@@ -149,6 +157,9 @@ impl Layers {
         for (key, value) in read(&file)? {
             let arg = setting(&command, &key).map_err(|error| format!("{}: {error}", file.display()))?;
             let value = text(&value).ok_or_else(|| format!("{}: {key} takes one value", file.display()))?;
+            if value.contains(char::REPLACEMENT_CHARACTER) {
+                return Err(format!("{}: the value of {key} is {NOT_UTF8}", file.display()).into());
+            }
             said.push((arg, value, Origin::File(file.clone())));
         }
         layers.add(&command, &mut above, said)?;
@@ -169,6 +180,7 @@ impl Layers {
             if above.settles(command, arg) {
                 continue;
             }
+            refuse_key(&format!("{origin}: {setting}"), &value)?;
             let flag = match (is_switch(arg), value.as_str()) {
                 (false, _) => Some(format!("--{setting}={value}")),
                 (true, "true") => Some(format!("--{setting}")),
@@ -212,11 +224,32 @@ impl Layers {
     }
 }
 
+/// The settings file that the environment names.
+fn file_from_environment() -> Result<Option<PathBuf>, String> {
+    let variable = variable(FILE_FLAG);
+    let Some(file) = std::env::var_os(&variable).filter(|file| !file.is_empty()) else { return Ok(None) };
+    refuse_key(&variable, &file.to_string_lossy())?;
+    expand_home(file.into()).map(Some).map_err(|why| format!("{variable}: {why}"))
+}
+
 /// The keys of a file and what it says of them.
 fn read(file: &Path) -> Result<toml::Table, Box<dyn Error>> {
-    let text =
-        small_file::read_text(file).map_err(|error| format!("read the settings in {}: {error}", file.display()))?;
-    text.parse().map_err(|error| format!("the settings in {}: {error}", file.display()).into())
+    // `config show` asks twice, and a pipe can be read only once.
+    static FIRST: OnceLock<(PathBuf, toml::Table)> = OnceLock::new();
+    if let Some((_, table)) = FIRST.get().filter(|(first, _)| first == file) {
+        return Ok(table.clone());
+    }
+    let text = small_file::read_text_lossy(file)
+        .map_err(|error| format!("read the settings in {}: {error}", file.display()))?;
+    // The parser's own report quotes the line, which may hold a secret.
+    let table: toml::Table = text.parse().map_err(|error: toml::de::Error| {
+        let before = error.span().and_then(|span| text.get(..span.start)).unwrap_or_default();
+        let line = before.split('\n').count();
+        let column = before.chars().rev().take_while(|c| *c != '\n').count() + 1;
+        format!("the settings in {}: invalid TOML at line {line}, column {column}: {}", file.display(), error.message())
+    })?;
+    FIRST.get_or_init(|| (file.to_owned(), table.clone()));
+    Ok(table)
 }
 
 /// The setting with this name.
@@ -224,7 +257,9 @@ fn setting<'c>(command: &'c Command, key: &str) -> Result<&'c Arg, String> {
     if let Some(arg) = all(command).find(|arg| name(arg) == key) {
         return Ok(arg);
     }
-    Err(match nearest(command, key) {
+    let nearest = nearest(command, key);
+    let key = if key.len() > KEY_BYTES_MAX { "with so long a name" } else { key }.escape_debug();
+    Err(match nearest {
         Some(nearest) => format!("there is no setting {key}; did you mean {nearest}?"),
         None => format!("there is no setting {key}: `seriatim config default` lists them all"),
     })

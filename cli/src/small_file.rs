@@ -1,23 +1,23 @@
-//! Files that people write: settings, tokens, secrets. A name that leads to something else must not fill the memory.
+//! Small text files that people write, read through [`seriatim_files`].
 
-use std::fs::File;
-use std::io::{self, Read};
+use std::io;
 use std::path::Path;
 
-/// More than anybody writes by hand: 4 MiB.
-const BYTES_MAX: u64 = 4 << 20;
+use seriatim_files::{read, text};
 
-/// All of a file, if it is a small one.
-pub fn read(file: &Path) -> io::Result<Vec<u8>> {
-    let mut content = Vec::new();
-    File::open(file)?.take(BYTES_MAX + 1).read_to_end(&mut content)?;
-    match content.len() as u64 > BYTES_MAX {
-        true => Err(io::Error::new(io::ErrorKind::FileTooLarge, format!("it has more than {BYTES_MAX} bytes"))),
-        false => Ok(content),
-    }
+/// Reads a UTF-8 or UTF-16 file.
+pub fn read_text(file: &Path) -> io::Result<String> {
+    text::decode(&read(file)?).and_then(refuse_key)
 }
 
-/// The same of a text.
-pub fn read_text(file: &Path) -> io::Result<String> {
-    String::from_utf8(read(file)?).map_err(|_| io::Error::new(io::ErrorKind::InvalidData, "it is no text"))
+/// Like [`read_text`], with U+FFFD for bytes of other encodings.
+pub fn read_text_lossy(file: &Path) -> io::Result<String> {
+    text::decode_lossy(&read(file)?).and_then(refuse_key)
+}
+
+fn refuse_key(text: String) -> io::Result<String> {
+    match text.trim_start().starts_with("-----BEGIN") {
+        true => Err(io::Error::new(io::ErrorKind::InvalidData, "the file holds a PEM key or certificate")),
+        false => Ok(text),
+    }
 }

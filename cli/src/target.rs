@@ -3,10 +3,13 @@
 use std::error::Error;
 use std::io::{self, ErrorKind};
 use std::path::PathBuf;
+use std::sync::OnceLock;
 use std::time::Duration;
 
 use clap::Args;
-use seriatim_client::{Cause, Client, ClientOptions, Tls, Token};
+use seriatim_client::{Cause, Client, ClientOptions, Tls, TlsError, Token};
+use seriatim_files::secret::printable;
+use seriatim_files::tls::{explain, explain_io, explain_pem};
 use seriatim_perf::Target;
 
 use crate::output::chain;
@@ -31,7 +34,12 @@ pub struct ServerArgs {
     /// /etc/ssl/certs/ca-certificates.crt
     #[arg(long, value_name = "FILE")]
     tls_ca: Option<PathBuf>,
+    /// The content of both files. They may be pipes, which can be read only once.
+    #[arg(skip)]
+    credentials: OnceLock<Credentials>,
 }
+
+type Credentials = (Option<Token>, Option<Tls>);
 
 /// The server to talk to.
 #[derive(Args, Debug)]
@@ -73,18 +81,13 @@ impl TargetArgs {
 impl ServerArgs {
     /// The servers at `addr`.
     pub fn new(addr: &str, token_file: Option<PathBuf>, tls_ca: Option<PathBuf>) -> ServerArgs {
-        ServerArgs { addr: addr.to_owned(), token_file, tls_ca }
+        ServerArgs { addr: addr.to_owned(), token_file, tls_ca, credentials: OnceLock::new() }
     }
 
     /// How to connect there, with so much time for each step.
     pub fn options(&self, timeout: Duration) -> Result<ClientOptions, Box<dyn Error>> {
-        Ok(ClientOptions {
-            connect_timeout: timeout,
-            request_timeout: timeout,
-            token: self.token()?,
-            tls: self.tls()?,
-            ..ClientOptions::default()
-        })
+        let (token, tls) = self.credentials()?;
+        Ok(ClientOptions { connect_timeout: timeout, request_timeout: timeout, token, tls, ..ClientOptions::default() })
     }
 
     /// What to do where nobody answers, for this reason, or where the connection was closed at once.
@@ -96,8 +99,11 @@ impl ServerArgs {
                 Some(format!("nobody listens at {addr}: start a server with `seriatim serve`"))
             }
             (Some(ErrorKind::InvalidData), Some(_)) => {
-                Some(format!("{addr} does not speak TLS, or not with a certificate that --tls-ca vouches for: {why}"))
+                Some(format!("TLS connection to {addr} failed: {}", unheard.and_then(explain_io).unwrap_or(why)))
             }
+            (Some(ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset), Some(_)) => Some(format!(
+                "TLS connection to {addr} failed: the server closed it; it may have no TLS, or too many connections"
+            )),
             (Some(ErrorKind::InvalidInput), _) => Some(format!("{addr} is no address of a server: give HOST:PORT")),
             (Some(ErrorKind::TimedOut | ErrorKind::WouldBlock), _) => {
                 Some(format!("{addr} did not answer in time: is that machine up, and does a firewall let you through?"))
@@ -122,8 +128,9 @@ impl ServerArgs {
 
     /// The server, for a load: of a cluster the member that leads.
     pub fn target(&self) -> Result<Target, Box<dyn Error>> {
+        let (token, tls) = self.credentials()?;
         let address = self.leader().unwrap_or_else(|| self.addr.clone());
-        Ok(Target { address: address.as_str().into(), token: self.token()?, tls: self.tls()? })
+        Ok(Target { address: address.as_str().into(), token, tls })
     }
 
     /// Where the member listens that leads, if this is a cluster that has one within some seconds; else the server that answers.
@@ -137,20 +144,43 @@ impl ServerArgs {
         client.members().ok()?.leading().map(|leader| leader.client.clone())
     }
 
+    fn credentials(&self) -> Result<Credentials, Box<dyn Error>> {
+        if let Some(read) = self.credentials.get() {
+            return Ok(read.clone());
+        }
+        let read = (self.token()?, self.tls()?);
+        Ok(self.credentials.get_or_init(|| read).clone())
+    }
+
     fn token(&self) -> Result<Option<Token>, Box<dyn Error>> {
         let Some(file) = &self.token_file else {
             return Ok(std::env::var(TOKEN_VARIABLE).ok().map(|token| token.as_str().into()));
         };
-        let token = small_file::read_text(file).map_err(|error| format!("read {}: {error}", file.display()))?;
+        let token = small_file::read_text(file)
+            .map_err(|error| format!("read the token in {}: {error}", printable(file).display()))?;
         Ok(Some(token.as_str().into()))
     }
 
     fn tls(&self) -> Result<Option<Tls>, Box<dyn Error>> {
         let Some(file) = &self.tls_ca else { return Ok(None) };
-        let failed = |error: &dyn Error| format!("{}: {}", file.display(), chain(error));
-        let certificates = small_file::read(file).map_err(|error| failed(&error))?;
-        Ok(Some(Tls::trusting(&certificates).map_err(|error| failed(&error))?))
+        let failed = |why: String| format!("read certificates in {}: {why}", file.display());
+        let certificates = seriatim_files::read(file).map_err(|error| failed(error.to_string()))?;
+        let tls = Tls::trusting(&certificates).map_err(|error| match error {
+            TlsError::Pem(error) => explain_pem(&error),
+            TlsError::Certificate(error) => explain(&error),
+            other => chain(&other),
+        });
+        Ok(Some(tls.map_err(failed)?))
     }
+}
+
+/// A client error with its causes; a TLS failure is explained.
+pub fn describe(error: &seriatim_client::Error) -> String {
+    let tls = match error {
+        seriatim_client::Error::Connect { cause: Cause::Io(io), .. } => explain_io(io),
+        _ => None,
+    };
+    tls.map_or_else(|| chain(error), |why| format!("TLS: {why}"))
 }
 
 fn seconds(text: &str) -> Result<f64, String> {

@@ -3,6 +3,7 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand, ValueEnum};
+use rustix::fs::{FileType, Mode, fchmod, fstat};
 use rustix::rand::{GetRandomFlags, getrandom};
 use serde::Serialize;
 use seriatim_net::Tokens;
@@ -58,11 +59,22 @@ pub fn run(command: &TokenCommand) -> Outcome {
     assert_eq!(count, bytes.len(), "the system gave {count} random bytes");
     let token: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
     let made = Made { line: Tokens::line(role, &args.name, &token), token };
+    restrict_output_file();
     args.output.print(&made, |made, out| {
         writeln!(out, "for the client, in SERIATIM_TOKEN or a file for --token-file:\n{}", made.token)?;
         writeln!(out, "for the server, in the file of `serve --tokens`, which it reads again on SIGHUP:\n{}", made.line)
     })?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Gives mode 0600 to the file of `token new > FILE`. A file that has content already, such as a log, is left alone.
+fn restrict_output_file() {
+    let out = std::io::stdout();
+    if fstat(&out).is_ok_and(|file| FileType::from_raw_mode(file.st_mode).is_file() && file.st_size == 0)
+        && let Err(error) = fchmod(&out, Mode::RUSR | Mode::WUSR)
+    {
+        tracing::warn!("cannot restrict the token's file to its owner: {error}");
+    }
 }
 
 fn name(text: &str) -> Result<String, String> {

@@ -1,6 +1,7 @@
 //! A server that asks who comes, and that nobody can listen to: tokens and certificates, as an operator handles them.
 
 mod common;
+mod inputs;
 
 use std::io::{Read, Write};
 use std::net::TcpStream;

@@ -1,16 +1,21 @@
 //! `seriatim bench report`: runs as one page for a browser.
 
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::Args;
 use serde::Deserialize;
+use seriatim_files::secret::redact_serde;
+use seriatim_files::{read_at_most, text};
 use seriatim_perf::page::page;
 use seriatim_perf::{Report, Sweep};
 
 use crate::output::Outcome;
+
+/// Size limit for a file of runs: 64 MiB.
+const BYTES_MAX: u64 = 64 << 20;
 
 /// Draw runs as one self-contained page: throughput against latency, percentiles, what is open and invalid
 #[derive(Args)]
@@ -28,7 +33,8 @@ pub fn run(args: &ReportArgs) -> Outcome {
     let mut runs = Vec::new();
     for file in &args.runs {
         let text = read(file).map_err(|error| format!("read {}: {error}", file.display()))?;
-        runs.extend(reports(&text).map_err(|error| format!("{} holds no run: {error}", file.display()))?);
+        let found = reports(&text).map_err(|error| redact_serde(&error.to_string()).unwrap_or(error.to_string()));
+        runs.extend(found.map_err(|why| format!("{} holds no run: {why}", file.display()))?);
     }
     let page = page(&runs)?;
     fs::write(&args.html, page).map_err(|error| format!("write {}: {error}", args.html.display()))?;
@@ -37,12 +43,11 @@ pub fn run(args: &ReportArgs) -> Outcome {
 }
 
 fn read(file: &Path) -> io::Result<String> {
-    let mut text = String::new();
-    match file.as_os_str() == "-" {
-        true => io::stdin().read_to_string(&mut text)?,
-        false => File::open(file)?.read_to_string(&mut text)?,
+    let bytes = match file.as_os_str() == "-" {
+        true => read_at_most(io::stdin(), BYTES_MAX)?,
+        false => read_at_most(File::open(file)?, BYTES_MAX)?,
     };
-    Ok(text)
+    text::decode(&bytes)
 }
 
 /// The runs in a text: values one after another, each one run or a sweep of them.
@@ -50,6 +55,9 @@ fn reports(text: &str) -> Result<Vec<Report>, serde_json::Error> {
     let mut runs = Vec::new();
     for value in serde_json::Deserializer::from_str(text).into_iter::<serde_json::Value>() {
         let value = value?;
+        if !value.is_object() {
+            return Err(serde::de::Error::custom("expected a JSON object"));
+        }
         match value.get("runs") {
             Some(_) => runs.extend(Sweep::deserialize(value)?.runs),
             None => runs.push(Report::deserialize(value)?),

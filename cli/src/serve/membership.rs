@@ -7,11 +7,13 @@ use std::time::Duration;
 
 use clap::Args;
 use seriatim_client::{Client, ClientOptions, Error as ClientError};
+use seriatim_files::secret::printable;
 use seriatim_net::{Birth, ClusterOptions, PeerSecret, PeerTls, Server, ServerOptions};
 use seriatim_wire::{MemberRole, MembersChange, MembersRefusal, StoreId};
 
-use crate::small_file;
-use crate::target::ServerArgs;
+use super::listen_address::ListenAddress;
+use super::reload::describe_identity;
+use crate::target::{ServerArgs, describe};
 
 /// How long a server that joins asks at first who is there.
 const ASK_WITHIN: Duration = Duration::from_secs(5);
@@ -31,9 +33,9 @@ pub struct MemberArgs {
     join: Option<String>,
     /// Where the other members reach this one; port 0 takes a free one
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7602", help_heading = "Cluster")]
-    peers: SocketAddr,
+    peers: ListenAddress,
     /// The name or address of this machine as members and clients know it, where that is not the one it listens on
-    #[arg(long, value_name = "HOST", help_heading = "Cluster")]
+    #[arg(long, value_name = "HOST", value_parser = host, help_heading = "Cluster")]
     advertise: Option<String>,
     /// What this member shares its fate with: a rack, a room, a zone
     #[arg(long, value_name = "NAME", default_value = "", help_heading = "Cluster")]
@@ -71,7 +73,28 @@ pub struct Joining {
     advertise: Option<String>,
 }
 
+fn host(text: &str) -> Result<String, &'static str> {
+    match text.matches(':').count() == 1 || text.contains("]:") || text.contains('/') {
+        true => Err("write the host alone: the ports are those of --listen and --peers"),
+        false => Ok(text.to_owned()),
+    }
+}
+
 impl MemberArgs {
+    /// True if the server is asked to found or join a cluster.
+    pub fn asks_for_cluster(&self) -> bool {
+        self.cluster_init || self.join.is_some()
+    }
+
+    /// Reads the files that joining needs, without connecting.
+    pub fn check_join_files(&self) -> Result<(), Box<dyn Error>> {
+        self.servers_to_join().map_or(Ok(()), |servers| servers.options(ASK_WITHIN).map(drop))
+    }
+
+    fn servers_to_join(&self) -> Option<ServerArgs> {
+        Some(ServerArgs::new(self.join.as_ref()?, self.join_token_file.clone(), self.join_tls_ca.clone()))
+    }
+
     /// Tells the server how it takes part, if it does.
     pub fn describe(&self, options: &mut ServerOptions) -> Result<(), Box<dyn Error>> {
         let birth = match (self.cluster_init, &self.join) {
@@ -79,6 +102,9 @@ impl MemberArgs {
             (_, Some(_)) => Birth::Joiner,
             _ => Birth::None,
         };
+        if self.cluster_init && self.advertise.is_some() && [self.peers.port(), options.listen.port()].contains(&0) {
+            tracing::warn!("--advertise is ignored for an address with port 0: give --listen and --peers fixed ports");
+        }
         let reached = |port: u16| match &self.advertise {
             Some(host) if port != 0 => format!("{host}:{port}"),
             _ => String::new(),
@@ -92,10 +118,10 @@ impl MemberArgs {
             plant: None,
             strict: self.strict_begins,
         });
-        options.peers.listen = self.peers;
+        options.peers.listen = self.peers.resolve()?;
         options.peers.options.secret = self.cluster_secret.as_deref().map(read_secret).transpose()?;
         if let (Some(authorities), Some(identity)) = (&self.cluster_ca, &options.identity) {
-            options.peers.options.tls = Some(PeerTls::new(identity.clone(), authorities)?);
+            options.peers.options.tls = Some(PeerTls::new(identity.clone(), authorities).map_err(describe_identity)?);
         }
         Ok(())
     }
@@ -106,8 +132,8 @@ impl MemberArgs {
         options: &mut ServerOptions,
         directory: Option<&Path>,
     ) -> Result<Option<Joining>, Box<dyn Error>> {
-        let Some(join) = &self.join else { return Ok(None) };
-        let servers = ServerArgs::new(join, self.join_token_file.clone(), self.join_tls_ca.clone());
+        let Some(servers) = self.servers_to_join() else { return Ok(None) };
+        let join = &servers.addr;
         let client = servers.options(ASK_WITHIN)?;
         match whom_to_join(&servers, &client) {
             Ok((store, contacts)) => {
@@ -126,8 +152,9 @@ impl MemberArgs {
 }
 
 fn read_secret(file: &Path) -> Result<PeerSecret, Box<dyn Error>> {
-    let text = small_file::read(file).map_err(|error| format!("read {}: {error}", file.display()))?;
-    PeerSecret::new(text.trim_ascii()).ok_or_else(|| {
+    let text = seriatim_files::read(file)
+        .map_err(|error| format!("read the cluster secret in {}: {error}", printable(file).display()))?;
+    PeerSecret::new(&text).ok_or_else(|| {
         let least = PeerSecret::BYTES_MIN;
         format!("{}: the secret is too short: give {least} bytes or more, the same for all members", file.display())
             .into()
@@ -137,7 +164,7 @@ fn read_secret(file: &Path) -> Result<PeerSecret, Box<dyn Error>> {
 type Contacts = Vec<(u64, String)>;
 
 fn whom_to_join(servers: &ServerArgs, options: &ClientOptions) -> Result<(StoreId, Contacts), Box<dyn Error>> {
-    let client = Client::connect(servers.addr.as_str(), options.clone())?;
+    let client = Client::connect(servers.addr.as_str(), options.clone()).map_err(|error| describe(&error))?;
     let members = client.members()?;
     if members.me == 0 {
         return Err("the server there is no member of a cluster: start it with --cluster-init".into());
@@ -162,7 +189,7 @@ impl Joining {
                     Ok(true) => return,
                     Ok(false) => pause = FIRST_PAUSE,
                     Err(error) => {
-                        tracing::warn!("not a member yet: {error}");
+                        tracing::warn!("not a member yet: {}", describe(&error));
                         pause = (pause * 2).min(LONGEST_PAUSE);
                     }
                 }
@@ -180,6 +207,9 @@ impl Joining {
         let known = members.lines.iter().find(|line| line.id == id);
         let change = match known {
             Some(line) if (line.peer.as_str(), line.client.as_str(), line.rack.as_str()) == (peer, client, rack) => {
+                if line.role == MemberRole::Voter && self.learner {
+                    tracing::warn!("--learner is ignored: this member votes already");
+                }
                 if line.role == MemberRole::Voter || self.learner {
                     tracing::info!("a member of the cluster, as a {}", line.role);
                     return Ok(true);

@@ -3,6 +3,8 @@
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
+use seriatim_files::secret::printable;
+use seriatim_files::tls::{explain, explain_pem};
 use seriatim_net::{Gate, Identity, IdentityError, Tokens};
 
 use crate::output::chain;
@@ -24,8 +26,8 @@ impl Reload {
     }
 
     /// Reads the certificate that a server shows, and its key.
-    pub fn identity(&mut self, certificate: &Path, key: &Path) -> Result<Identity, IdentityError> {
-        let identity = Identity::read(certificate, key)?;
+    pub fn identity(&mut self, certificate: &Path, key: &Path) -> Result<Identity, String> {
+        let identity = Identity::read(certificate, key).map_err(describe_identity)?;
         self.identity = Some((certificate.to_owned(), key.to_owned(), identity.clone()));
         Ok(identity)
     }
@@ -49,14 +51,22 @@ impl Reload {
         if let Some((certificate, key, identity)) = &self.identity {
             match identity.read_again(certificate, key) {
                 Ok(()) => tracing::info!("{}: shown from now on", certificate.display()),
-                Err(error) => tracing::error!("{}; the certificate stays as it was", chain(&error)),
+                Err(error) => tracing::error!("{}; the certificate stays as it was", describe_identity(error)),
             }
         }
     }
 }
 
+/// The file, the cause and the remedy.
+pub fn describe_identity(error: IdentityError) -> String {
+    match &error {
+        IdentityError::Pem { source, .. } => format!("{error}: {}", explain_pem(source)),
+        IdentityError::Pair { source, .. } => format!("{error}: {}", explain(source)),
+    }
+}
+
 fn read_tokens(file: &Path) -> Result<Tokens, Box<dyn Error>> {
-    let text =
-        small_file::read_text(file).map_err(|error| format!("read the tokens in {}: {error}", file.display()))?;
+    let text = small_file::read_text_lossy(file)
+        .map_err(|error| format!("read the tokens in {}: {error}", printable(file).display()))?;
     Tokens::parse(&text).map_err(|error| format!("the tokens in {}: {error}", file.display()).into())
 }
