@@ -2,8 +2,9 @@
 
 use std::error::Error;
 use std::fmt;
-use std::fs::{self, OpenOptions};
-use std::io::{self, BufWriter, IsTerminal, Read, Write};
+use std::fs::{self, File, OpenOptions};
+use std::io::{self, BufWriter, IsTerminal, Write};
+use std::os::fd::AsFd;
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -12,7 +13,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use seriatim_client::Client;
 use seriatim_net::SavedState;
-use seriatim_wal::FoundImage;
+use seriatim_wal::{FoundImage, ImageFile};
 
 use crate::output::{EXIT_FAILED, Outcome, OutputArgs, escape};
 use crate::status::duration;
@@ -143,12 +144,13 @@ fn list(args: &DirectoryArgs) -> Outcome {
 fn verify(args: &VerifyArgs) -> Outcome {
     let mut rows = Vec::new();
     for path in &args.files {
-        let file = fs::read(path).map_err(|error| format!("read {}: {error}", path.display()))?;
+        let file = File::open(path).and_then(|file| ImageFile::load(&file));
+        let file = file.map_err(|error| format!("read {}: {error}", path.display()))?;
         let read = SavedState::read(&file);
         rows.push(ImageRow {
             file: path.display().to_string(),
             record: read.as_ref().map_or(0, |state| state.lsn),
-            bytes: file.len() as u64,
+            bytes: fs::metadata(path).map_or(0, |found| found.len()).max(file.len() as u64),
             whole: read.is_ok(),
             error: read.err().map(|error| error.to_string()),
         });
@@ -201,28 +203,24 @@ fn dump(args: &DumpArgs) -> Outcome {
     }
     let directory = to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     // Removed again if anything fails on the way.
-    let part =
-        tempfile::Builder::new().prefix(".image-").suffix(".part").permissions(owner_only()).tempfile_in(directory);
+    let part = tempfile::Builder::new().prefix(".image-").suffix(".part").tempfile_in(directory);
     let mut out = BufWriter::new(part.map_err(named)?);
     origin.dump(&mut out)?;
     let part = out.into_inner().map_err(|error| named(error.into_error()))?;
+    // It was created with this mode less the umask. Some file systems have no modes.
+    let _ = part.as_file().set_permissions(fs::Permissions::from_mode(0o600));
     part.as_file().sync_all().map_err(named)?;
     part.persist(&to).map_err(|error| named(error.error))?;
     Ok(ExitCode::SUCCESS)
 }
 
-/// An image holds the values of recorded batches.
-fn owner_only() -> fs::Permissions {
-    fs::Permissions::from_mode(0o600)
-}
-
 fn show(args: &ShowArgs) -> Outcome {
-    let read = if args.from == Path::new("-") {
-        let mut file = Vec::new();
-        io::stdin().lock().read_to_end(&mut file).map(|_| file)
+    let opened = if args.from == Path::new("-") {
+        io::stdin().as_fd().try_clone_to_owned().map(File::from)
     } else {
-        fs::read(&args.from)
+        File::open(&args.from)
     };
+    let read = opened.and_then(|file| ImageFile::load(&file));
     let named = |error: &dyn std::fmt::Display| format!("read {}: {error}", args.from.display());
     let file = read.map_err(|error| named(&error))?;
     let SavedState { store, lsn, written_ms, published, .. } =

@@ -229,15 +229,16 @@ fn main() -> ExitCode {
 
 /// The arguments; those of a server with what the environment and its file say before them. Usage errors end the process.
 fn read_arguments(mut given: Vec<OsString>) -> Result<Arguments, Box<dyn std::error::Error>> {
+    settings::arguments::refuse_keys(&given)?;
     let word = |place: usize| given.get(place).and_then(|word| word.to_str());
     let settings_from = match (word(1), word(2)) {
         (Some("serve"), _) => 2,
         (Some("config"), Some("show")) => 3,
-        _ => return Ok(Arguments::parse_from(given)),
+        _ => return Ok(settings::arguments::parse(given).unwrap_or_else(|error| error.exit())),
     };
     let layers = Layers::beside(&config::without_origin(&given[settings_from..]))?;
     given.splice(settings_from..settings_from, layers.flags());
-    Arguments::try_parse_from(given).or_else(|error| {
+    settings::arguments::parse(given).or_else(|error| {
         let blamed = layers.blamed(&error.render().to_string());
         let _ = error.print();
         output::write_stderr(&blamed);

@@ -4,19 +4,20 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Each room and the rooms that it reaches, with its tests. Only rooms further up in this list: nothing points back.
-const ROOMS: [(&str, &[&str]); 12] = [
+const ROOMS: [(&str, &[&str]); 13] = [
     ("core", &[]),
+    ("files", &[]),
     ("wal", &[]),
     ("quorum", &["wal"]),
     ("wire", &["core"]),
-    ("net", &["core", "wal", "quorum", "wire"]),
-    ("client", &["core", "wire"]),
+    ("net", &["core", "files", "wal", "quorum", "wire"]),
+    ("client", &["core", "files", "wire"]),
     ("kv", &["core", "net", "client", "wire"]),
     ("perf", &["core", "wire", "wal", "net", "client", "kv"]),
-    ("history", &[]),
+    ("history", &["files"]),
     ("sim", &["core", "wal", "quorum", "wire", "net", "client", "history"]),
     ("benches", &["core", "wal", "wire", "net"]),
-    ("cli", &["core", "wal", "quorum", "wire", "net", "client", "kv", "perf", "history"]),
+    ("cli", &["core", "files", "wal", "quorum", "wire", "net", "client", "kv", "perf", "history"]),
 ];
 
 /// The only files with unsafe code. A further one is a decision of its own: say here why safe code cannot do it.

@@ -147,8 +147,8 @@ pub enum PeerFault {
 impl From<io::Error> for PeerFault {
     fn from(error: io::Error) -> PeerFault {
         #[cfg(feature = "tls")]
-        if let Some(error) = error.get_ref().and_then(|error| error.downcast_ref::<rustls::Error>()) {
-            return PeerFault::Tls(error.to_string());
+        if let Some(cause) = seriatim_files::tls::explain_io(&error) {
+            return PeerFault::Tls(cause);
         }
         PeerFault::Broken(error.kind())
     }

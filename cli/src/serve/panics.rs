@@ -2,6 +2,7 @@
 
 use std::backtrace::{Backtrace, BacktraceStatus};
 use std::fs;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
@@ -34,7 +35,8 @@ pub fn end_on_panic(directory: Option<PathBuf>) {
             let thread = std::thread::current();
             let thread = thread.name().unwrap_or("without a name");
             let said = format!("seriatim {}\nthread {thread}: {panic}\n\n{trace}", crate::VERSION);
-            if let Err(error) = fs::write(directory.join(LEFT), said) {
+            let file = seriatim_wal::create_private_file(&directory.join(LEFT));
+            if let Err(error) = file.and_then(|mut file| file.write_all(said.as_bytes())) {
                 tracing::error!("write down why: {error}");
             }
         }

@@ -59,6 +59,8 @@ impl Stranger {
         let Some((hello, said)) = &self.hello else { return Ok(None) };
         let Some(proof) = self.channel.words(PROOF_BYTES)? else { return Ok(None) };
         let Hello { from: Place { store, member }, to } = *hello;
+        let decoded = secret.and_then(PeerSecret::decoded);
+        let secret = decoded.filter(|decoded| hello::is_proof(Some(decoded), said, &proof)).or(secret);
         let refusal = match here {
             _ if !hello::is_proof(secret, said, &proof) => Some(PeerRefusal::Secret),
             None => Some(PeerRefusal::Unready),

@@ -40,7 +40,12 @@ pub(super) const VERDICT_BYTES: usize = 1 + PROOF_BYTES;
 
 /// What the members of a cluster know and nobody else.
 #[derive(Clone)]
-pub struct PeerSecret(Arc<[u8]>);
+pub struct PeerSecret {
+    key: Arc<[u8]>,
+    /// The same secret without byte-order mark, UTF-16 and CRLF, if that differs. Earlier versions know only the bytes as saved,
+    /// and another member's file may be plain, so both forms are accepted and tried.
+    decoded: Option<Arc<PeerSecret>>,
+}
 
 impl PeerSecret {
     /// Shorter than this it could be found by trying: 16 bytes.
@@ -48,8 +53,16 @@ impl PeerSecret {
 
     /// Takes a secret without the white space around it, as files end in some; `None` if it is too short.
     pub fn new(text: &[u8]) -> Option<PeerSecret> {
-        let text = text.trim_ascii();
-        (text.len() >= PeerSecret::BYTES_MIN).then(|| PeerSecret(text.into()))
+        let exact =
+            |key: &[u8]| (key.len() >= PeerSecret::BYTES_MIN).then(|| PeerSecret { key: key.into(), decoded: None });
+        let mut secret = exact(text.trim_ascii())?;
+        let decoded = seriatim_files::text::decode(text).ok().and_then(|text| exact(text.as_bytes().trim_ascii()));
+        secret.decoded = decoded.filter(|decoded| decoded.key != secret.key).map(Arc::new);
+        Some(secret)
+    }
+
+    pub(super) fn decoded(&self) -> Option<&PeerSecret> {
+        self.decoded.as_deref()
     }
 }
 
@@ -163,7 +176,7 @@ pub(super) fn hear_verdict(secret: Option<&PeerSecret>, said: &[u8], verdict: &[
 }
 
 fn sum(secret: Option<&PeerSecret>, side: &[u8; 6], said: &[u8]) -> Hmac<Sha256> {
-    let key = secret.map_or(&[][..], |PeerSecret(secret)| secret);
+    let key = secret.map_or(&[][..], |secret| &secret.key);
     let mut sum = Hmac::<Sha256>::new_from_slice(key).expect("a key of any length will do");
     sum.update(side);
     sum.update(said);

@@ -10,7 +10,7 @@ use mio::{Registry, Token};
 use super::channel::Channel;
 use super::hello::{self, CHALLENGE_BYTES, Hello, Place, VERDICT_BYTES};
 use super::outbox::Outbox;
-use super::{MemberId, PeerFault, PeerOptions, PeerSecret};
+use super::{MemberId, PeerFault, PeerOptions, PeerRefusal, PeerSecret};
 
 /// How long it rests before it dials again: at first 20 ms, then twice as long each time,
 const PAUSE_MIN: Duration = Duration::from_millis(20);
@@ -31,6 +31,8 @@ pub(super) struct Link {
     pause: Duration,
     /// Calls so far: a name with several addresses is tried at each in turn.
     calls: usize,
+    /// Whether to prove the decoded form of the secret. Changes whenever the secret is refused.
+    proves_decoded: bool,
     /// Why there is no connection, once that is known.
     pub fault: Option<PeerFault>,
     /// The newest version that the member spoke when it was last connected; 0 before that.
@@ -66,6 +68,7 @@ impl Link {
             outbox: Outbox::default(),
             pause: PAUSE_MIN,
             calls: 0,
+            proves_decoded: false,
             fault: None,
             version: 0,
         }
@@ -138,6 +141,7 @@ impl Link {
         if !std::mem::take(&mut channel.is_ready) && !is_late {
             return;
         }
+        let secret = secret.and_then(PeerSecret::decoded).filter(|_| self.proves_decoded).or(secret);
         let tended = match greeting {
             Some(greeting) => greeting.advance(channel, secret),
             None => hear_nothing(channel).map(|()| true),
@@ -182,6 +186,7 @@ impl Link {
         if self.fault.as_ref() != Some(&fault) {
             tracing::warn!("no connection to member {} at {}: {fault}", self.member, self.address);
         }
+        self.proves_decoded ^= fault == PeerFault::Refused(PeerRefusal::Secret);
         self.fault = Some(fault);
         if let State::Dialled { since, greeting: None, .. } = &self.state
             && now.saturating_duration_since(*since) > PAUSE_MAX
