@@ -85,7 +85,7 @@ fn full_pipe() -> (io::PipeReader, Stdio) {
 fn blocked_or_broken_stderr_stops_no_commit_and_no_shutdown() {
     let ((_unread, full), (_, closed)) = (full_pipe(), io::pipe().unwrap());
     for (stderr, fails) in [(full, false), (closed.into(), true), (File::create("/dev/full").unwrap().into(), true)] {
-        let mut server = Process::start(":", "--dev", Some(stderr));
+        let mut server = Process::start("exec 1>&2", "--dev", Some(stderr));
         // The thread that decides logs this.
         server.send("client", "GET /", "localhost");
         server.connect().unwrap().begin(BeginOptions::default()).unwrap().commit(&ChangeSet::default()).unwrap();
@@ -162,4 +162,15 @@ fn clients_over_the_limit_are_counted_and_logged() {
     server.stop();
     let log = server.read("log").unwrap();
     assert!(log.contains("rejected a connection: 8 connections are open, which is the limit"), "{log}");
+}
+
+#[test]
+fn plaintext_client_on_a_tls_port_is_counted_and_logged() {
+    let files = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/certificates");
+    let mut server =
+        Process::start(":", &format!("--dev --tls-cert '{files}/first.pem' --tls-key '{files}/key.pem'"), None);
+    server.connect().unwrap_err();
+    assert!(server.metrics().contains("rejected_connections_total{reason=\"tls\"} 1\n"));
+    server.stop();
+    assert!(server.read("log").unwrap().contains("the client does not speak TLS"));
 }

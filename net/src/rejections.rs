@@ -19,10 +19,13 @@ pub(crate) enum Rejection {
     Protocol,
     /// The client does not read its replies, or sends a large frame too slowly.
     Slow,
+    /// A TLS handshake or record failed.
+    #[cfg(feature = "tls")]
+    Tls,
 }
 
 /// Values of the metric's label, in the order of [`Rejection`].
-pub(crate) const REASONS: [&str; 5] = ["limit", "unauthorized", "hello_timeout", "protocol", "slow"];
+pub(crate) const REASONS: [&str; 6] = ["limit", "unauthorized", "hello_timeout", "protocol", "slow", "tls"];
 
 pub(crate) type RejectionCounts = Arc<[Count; REASONS.len()]>;
 

@@ -251,6 +251,8 @@ impl Server {
         let mut peers = introduce(&mut settings, &options, address)?;
         let (mut pipeline, report) =
             Pipeline::<_, _, _, P>::start(network, SystemClock::default(), storage, &settings, options.limits.clone())?;
+        #[cfg(feature = "tls")]
+        options.identity.iter().for_each(|identity| identity.count_failures_in(pipeline.rejections()));
         pipeline.watch_log().map_err(listen)?;
         #[cfg(feature = "cluster")]
         let member = match pipeline.member_id() {

@@ -6,7 +6,8 @@
 use std::fmt;
 use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
 
 use mio::net::TcpStream;
 use rustls::pki_types::{CertificateDer, pem};
@@ -18,6 +19,7 @@ use x509_cert::Certificate;
 use x509_cert::der::Decode;
 
 use crate::counts::Count;
+use crate::rejections::{Rejection, RejectionCounts, Rejections};
 
 /// What a server proves itself with: a certificate and its key. Clones are the same: one is held by whoever reads the files
 /// again.
@@ -26,6 +28,19 @@ pub struct Identity {
     config: Arc<Mutex<Arc<ServerConfig>>>,
     /// When the certificate expires, in s since the Unix epoch.
     until_s: Arc<Count>,
+    failures: Arc<Failures>,
+}
+
+/// Connections that failed in TLS. The pipeline sees only that they closed, and I/O threads may get here at once.
+struct Failures {
+    since: Instant,
+    rejections: Mutex<Rejections>,
+}
+
+impl Failures {
+    fn lock(&self) -> MutexGuard<'_, Rejections> {
+        self.rejections.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 /// Why a certificate and a key are not taken.
@@ -56,7 +71,8 @@ impl Identity {
     /// If there are none, or they do not fit.
     pub fn read(certificate: &Path, key: &Path) -> Result<Identity, IdentityError> {
         let (config, until_s) = config(certificate, key)?;
-        let identity = Identity { config: Arc::new(Mutex::new(config)), until_s: Arc::default() };
+        let failures = Arc::new(Failures { since: Instant::now(), rejections: Mutex::default() });
+        let identity = Identity { config: Arc::new(Mutex::new(config)), until_s: Arc::default(), failures };
         identity.until_s.set(until_s);
         Ok(identity)
     }
@@ -77,10 +93,14 @@ impl Identity {
         self.until_s.clone()
     }
 
+    pub(crate) fn count_failures_in(&self, counts: RejectionCounts) {
+        self.failures.lock().counts = counts;
+    }
+
     pub(crate) fn accept(&self, socket: TcpStream) -> io::Result<TlsStream> {
         let config = self.config.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let session = ServerConnection::new(config).map_err(io::Error::other)?;
-        Ok(TlsStream { socket, session, held: 0 })
+        Ok(TlsStream { socket, session, held: 0, failures: self.failures.clone() })
     }
 }
 
@@ -128,6 +148,7 @@ pub(crate) struct TlsStream {
     session: ServerConnection,
     /// Bytes that rustls has taken and that have not all left: the next write offers them again.
     held: usize,
+    failures: Arc<Failures>,
 }
 
 impl TlsStream {
@@ -142,6 +163,10 @@ impl TlsStream {
                 return Ok(0);
             }
             let understood = self.session.process_new_packets();
+            if let Err(error) = &understood {
+                let why = format_args!("the client does not speak TLS, or does not trust the certificate: {error}");
+                self.failures.lock().note(Rejection::Tls, self.failures.since.elapsed(), why);
+            }
             // Its part of the handshake; or, if the peer speaks something else, what it is told before the end.
             match self.flush() {
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
