@@ -36,8 +36,8 @@ const LIST_MAX: u32 = 1_000;
 pub struct ReplayArgs {
     /// A store and the name under which batches write to it: NAME=redis://HOST:PORT or NAME=postgres://USER@HOST/DATABASE. Name those
     /// that are to be written to. Whoever may list processes sees it: an address with a password belongs into a file (--stores)
-    #[arg(long = "store", value_name = "NAME=URL", value_parser = store, group = "which")]
-    given: Vec<(StoreName, String)>,
+    #[arg(long = "store", value_name = "NAME=URL", group = "which")]
+    given: Vec<String>,
     /// A TOML file that names stores, each in a line like bern = "redis://127.0.0.1:6379"
     #[arg(long = "stores", value_name = "FILE", group = "which")]
     file: Option<PathBuf>,
@@ -62,8 +62,10 @@ struct Report {
 
 /// A store as it is named on the command line.
 pub fn store(text: &str) -> Result<(StoreName, String), String> {
-    let (name, address) =
-        text.split_once('=').ok_or("a store is given as NAME=URL, as in bern=redis://127.0.0.1:6379")?;
+    let (name, address) = text
+        .split_once('=')
+        .filter(|(name, _)| !name.contains("://"))
+        .ok_or("a store is given as NAME=URL, as in bern=redis://127.0.0.1:6379")?;
     Ok((StoreName::new(name).map_err(|error| error.to_string())?, address.to_owned()))
 }
 
@@ -91,7 +93,11 @@ fn stores_in(file: &Path) -> Result<Vec<(StoreName, String)>, Box<dyn Error>> {
 
 /// Applies what there is, until it is told to end.
 pub fn run(args: &ReplayArgs) -> Outcome {
-    let mut stores = args.given.clone();
+    // Not a value parser: clap would quote the value, and with it a password.
+    let given: Result<Vec<_>, _> = args.given.iter().map(|text| store(text)).collect();
+    let mut stores = given.unwrap_or_else(|why| {
+        clap::Error::raw(clap::error::ErrorKind::ValueValidation, format!("--store: {why}\n")).exit()
+    });
     if let Some(file) = &args.file {
         stores.extend(stores_in(file)?);
     }

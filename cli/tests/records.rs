@@ -1,4 +1,4 @@
-//! The Rust client against a real server: records that are repeated, or have bad arguments.
+//! Atomic batches against a real server: records that are repeated, and bad arguments.
 
 mod common;
 
@@ -27,5 +27,15 @@ fn other_writes_are_never_reported_as_recorded() {
     client.commit(by_pointer.id(), &ChangeSet::default()).unwrap();
     for tx in [&plain, &by_pointer, &by_pointer] {
         assert!(matches!(tx.commit_with(&first), Err(Error::OtherWrites { .. })));
+    }
+}
+
+#[test]
+fn store_without_a_name_is_refused_without_its_password() {
+    let served = Served::start(&[]);
+    for store in ["redis+unix://:hunter2@/nowhere", "redis+unix://:hunter2@/nowhere?db=1", "=redis+unix://:hunter2@/"] {
+        let (code, output) = served.ask(&["replay", "--store", store]);
+        let said = String::from_utf8(output.stderr).unwrap();
+        assert!(code == 2 && said.contains("--store") && !said.contains("hunter2"), "{said}");
     }
 }
