@@ -674,3 +674,22 @@ fn a_change_of_the_members_counts_when_a_majority_knows_that_it_was_agreed_on() 
     assert!(!cluster.raft(leader).has_saved_members(), "the other one has not heard of it");
     cluster.until("the other one knows", |cluster| cluster.raft(leader).has_saved_members());
 }
+
+#[test]
+fn unreachable_learner_is_not_promoted() {
+    let mut cluster = Cluster::of(1, RaftOptions::default());
+    cluster.found(2, Members::default());
+    cluster.kill(2);
+    cluster.raft(1).change(&Change::Add(who(2))).unwrap();
+    cluster.commit(b"a");
+    // First it has never answered; then it has all entries, and is gone.
+    for _ in 0..2 {
+        assert!(matches!(cluster.raft(1).change(&Change::Promote(2)), Err(ChangeRefusal::NotCaughtUp(2, _))));
+        cluster.restart(2);
+        cluster.until_all_have(b"a");
+        cluster.kill(2);
+        let killed = cluster.now;
+        cluster.until("3 s have passed", |cluster| cluster.now > killed + Duration::from_secs(3));
+    }
+    cluster.commit(b"b");
+}

@@ -125,7 +125,7 @@ pub enum MembersRefusal {
     #[error("another change of the members is under way: repeat when the members show it done")]
     ChangeUnderWay,
     /// The member lacks too much of the log to vote or lead.
-    #[error("the member is {behind} entries behind: wait until it has caught up, then repeat")]
+    #[error("the member is {behind} entries behind, or does not answer: wait until it has caught up, then repeat")]
     NotCaughtUp {
         /// Entries of the log that it lacks.
         behind: u64,

@@ -49,6 +49,8 @@ pub enum ChangeRefusal {
 
 /// A member lacks so few entries that it may vote: while a group is under way there is always one.
 const CAUGHT_UP_WITHIN: u64 = 16;
+/// A learner is promoted only if the leader has received a message from it within this time.
+const HEARD_WITHIN: Duration = Duration::from_secs(2);
 
 impl<S: Storage> Raft<S> {
     /// What it knows about every member.
@@ -83,7 +85,10 @@ impl<S: Storage> Raft<S> {
             Change::Promote(id) => {
                 let progress = self.core.raft.prs().get(*id).ok_or(ChangeRefusal::NotFound(*id))?;
                 let lacks = self.core.raft.raft_log.committed.saturating_sub(progress.matched);
-                if lacks > CAUGHT_UP_WITHIN {
+                // In a short or idle log a learner that is unreachable lacks little, and its vote may be needed at once.
+                let is_heard = self.heard.iter().any(|(from, at)| from == id && self.now <= *at + HEARD_WITHIN);
+                let is_absent = !self.voters.contains(id) && (progress.matched == 0 || !is_heard);
+                if lacks > CAUGHT_UP_WITHIN || is_absent {
                     return Err(ChangeRefusal::NotCaughtUp(*id, lacks));
                 }
             }
