@@ -1,14 +1,12 @@
 //! The admin port of a real server: what it tells, to whom, and what it refuses.
 
-mod common;
-
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use common::{Served, until};
+use crate::common::{Served, until};
 use serde_json::Value;
 use seriatim_core::{BeginOptions, ChangeId, ChangeSet};
 use seriatim_kv::Table;

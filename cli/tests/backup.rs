@@ -1,14 +1,12 @@
 //! Backups of a server that works meanwhile, and what is restored from them: all that was acknowledged before the moment, nothing
 //! from after it, and no pointer twice.
 
-mod common;
-
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use common::Served;
+use crate::common::Served;
 use serde_json::Value;
 use seriatim_core::event::{Begin, Event, PointerContext};
 use seriatim_core::{

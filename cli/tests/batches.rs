@@ -1,8 +1,6 @@
 //! Recorded batches for operators, appliers that cannot work, and workloads whose tables have to add up.
 
-mod common;
-
-use common::Served;
+use crate::common::Served;
 use serde_json::{Value, json};
 use seriatim_client::Writes;
 use seriatim_wire::BatchAct;

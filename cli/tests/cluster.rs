@@ -1,11 +1,9 @@
 //! Three members as processes of their own: what a leader took along when it died, and how a member comes back.
 
-mod common;
-
 use std::thread;
 use std::time::Duration;
 
-use common::{Served, until};
+use crate::common::{Served, until};
 use seriatim_client::{Client, ClientOptions, Error};
 use seriatim_core::{BeginOptions, ChangeSet, CommitError, Status};
 use seriatim_wire::{MemberLine, MemberRole, Members, MembersChange};

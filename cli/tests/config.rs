@@ -1,10 +1,8 @@
 //! Settings in layers, and the pages that are written from them.
 
-mod common;
-
 use std::process::{Command, Output};
 
-use common::Served;
+use crate::common::Served;
 
 fn seriatim(arguments: &[&str], environment: &[(&str, &str)]) -> (i32, String, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));

@@ -1,6 +1,5 @@
 //! A server that asks who comes, and that nobody can listen to: tokens and certificates, as an operator handles them.
 
-mod common;
 mod inputs;
 
 use std::io::{Read, Write};
@@ -8,7 +7,7 @@ use std::net::TcpStream;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use common::{Served, until};
+use crate::common::{Served, until};
 use seriatim_client::{Answer, BulkConnection, Cause, Client, ClientOptions, Error, Tls};
 use seriatim_core::{BeginOptions, ChangeSet};
 use seriatim_wire::{ErrorCode, Role};

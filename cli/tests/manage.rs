@@ -1,16 +1,13 @@
 //! Commands for operators against a real server: images, fences, labels, stores, invalid transactions. Exit
 //! codes, text and JSON.
 
-mod common;
-#[path = "manage/output.rs"]
 mod output;
-#[path = "manage/uncleaned.rs"]
 mod uncleaned;
 
 use std::io::Write;
 use std::process::{Command, Output, Stdio};
 
-use common::Served;
+use crate::common::Served;
 use serde_json::Value;
 use seriatim_core::{BeginOptions, ChangeSet, CommitError, Status, WritePointer};
 

@@ -1,11 +1,9 @@
 //! Sweeps, and the page that is drawn of runs.
 
-mod common;
-
 use std::fs;
 use std::process::Command;
 
-use common::Served;
+use crate::common::Served;
 use serde_json::Value;
 
 const QUICK: [&str; 6] = ["--secs", "0.1", "--warmup-secs", "0", "--seed", "7"];

@@ -1,7 +1,5 @@
 //! A server among log pipes, resource limits, service managers and health probes.
 
-mod common;
-
 use std::fs::File;
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -10,7 +8,7 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use common::until;
+use crate::common::until;
 use rustix::process::{Pid, Signal, kill_process};
 use seriatim_client::{Client, ClientOptions, Error};
 use seriatim_core::{BeginOptions, ChangeSet};

@@ -1,8 +1,6 @@
 //! Atomic batches against a real server: records that are repeated, and bad arguments.
 
-mod common;
-
-use common::Served;
+use crate::common::Served;
 use seriatim_client::{Error, Writes};
 use seriatim_core::{BeginOptions, ChangeSet};
 

@@ -231,3 +231,16 @@ fn every_test_that_a_page_names_is_there() {
     }
     assert!(named > 100, "only {named} tests were found on the pages");
 }
+
+/// Without `autotests`, cargo silently skips a test file that is not listed.
+#[test]
+fn every_test_file_is_compiled() {
+    for (name, _) in sources() {
+        let [krate, "tests", file] = name.split('/').collect::<Vec<_>>()[..] else { continue };
+        let read = |file: &str| fs::read_to_string(root().join(krate).join(file)).unwrap_or_default();
+        let (manifest, stem) = (read("Cargo.toml"), file.trim_end_matches(".rs"));
+        let is_listed = manifest.contains(&format!("name = \"{stem}\""))
+            || read("tests/suite.rs").contains(&format!("mod {stem};"));
+        assert!(is_listed || !manifest.contains("autotests = false"), "{name}: list it in tests/suite.rs");
+    }
+}

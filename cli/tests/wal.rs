@@ -1,13 +1,11 @@
 //! A data directory that nobody serves is looked at: its segments, groups, records and images. A damaged one is refused by file
 //! and offset, and nothing of it is changed.
 
-mod common;
-
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Command, Output};
 
-use common::Served;
+use crate::common::Served;
 use serde_json::Value;
 use seriatim_core::{BeginOptions, ChangeSet};
 

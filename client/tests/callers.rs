@@ -1,12 +1,10 @@
 //! Many callers of one client, against a server that answers as it should.
 
-mod fake;
-
 use std::collections::BTreeSet;
 use std::sync::{Arc, Barrier};
 use std::time::Duration;
 
-use fake::{Fake, Seen, Verdict, until};
+use crate::fake::{Fake, Seen, Verdict, until};
 use seriatim_client::{Answer, BulkConnection, Client, ClientOptions, Error, Outcome};
 use seriatim_core::*;
 use seriatim_wire::*;

@@ -1,12 +1,10 @@
 //! A cluster whose members fail, change their leader, and say nothing: callers notice as little as they can.
 
-mod fake;
-
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 use std::time::Duration;
 
-use fake::{Fake, Hook, Seen, Sequencer, Verdict, until};
+use crate::fake::{Fake, Hook, Seen, Sequencer, Verdict, until};
 use seriatim_client::{Address, AsyncClient, Cause, Client, ClientOptions, Error, Outcome};
 use seriatim_core::*;
 use seriatim_wire::*;

@@ -22,12 +22,10 @@
 //! | 82 | `after_a_failed_finish_one_can_be_removed` |
 //! | 83 | `a_name_that_panics_hides_no_reason` |
 
-mod double;
-
 use std::error::Error as _;
 use std::sync::Arc;
 
-use double::*;
+use crate::double::*;
 use seriatim_client::*;
 use seriatim_core::*;
 

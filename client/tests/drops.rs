@@ -1,10 +1,8 @@
 //! What becomes of transactions that are dropped.
 
-mod fake;
-
 use std::time::Duration;
 
-use fake::{Fake, Seen, Verdict};
+use crate::fake::{Fake, Seen, Verdict};
 use seriatim_client::{Client, ClientOptions};
 use seriatim_core::*;
 use seriatim_wire::*;
@@ -124,5 +122,5 @@ fn the_last_transaction_may_outlive_its_client() {
     let id = tx.id();
     drop(client);
     drop(tx);
-    fake::until("the end has arrived", || fake.status_of(id) == Status::Aborted);
+    crate::fake::until("the end has arrived", || fake.status_of(id) == Status::Aborted);
 }

@@ -18,12 +18,10 @@
 //! | 95 | `a_failed_closure_and_a_dirty_rollback_invalidate` |
 //! | 96 | `a_failed_start_aborts_and_runs_no_closure` |
 
-mod double;
-
 use std::error::Error as _;
 use std::time::Duration;
 
-use double::*;
+use crate::double::*;
 use seriatim_client::*;
 use seriatim_core::{BeginError, BeginOptions, CommitError, Full, Kind, Status, WritePointer};
 

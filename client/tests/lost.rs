@@ -1,11 +1,9 @@
 //! Lost connections, lost answers, lost servers: what a caller is told is true.
 
-mod fake;
-
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use fake::{Fake, Seen, Sequencer, Verdict, until};
+use crate::fake::{Fake, Seen, Sequencer, Verdict, until};
 use seriatim_client::{Cause, Client, ClientOptions, Error, Outcome, ProtocolError};
 use seriatim_core::*;
 use seriatim_wire::*;
@@ -149,7 +147,7 @@ fn a_commit_to_a_server_that_never_comes_back_is_unknown_and_one_that_never_left
     // Gone for good, once the commit has been read.
     let down = std::thread::scope(|scope| {
         let stopped = scope.spawn(|| {
-            fake::until("the commit has been read", || fake.seen().iter().any(|s| matches!(s, Seen::Commit(_))));
+            crate::fake::until("the commit has been read", || fake.seen().iter().any(|s| matches!(s, Seen::Commit(_))));
             fake.stop();
         });
         // Whoever is faster: the answer is one of the two that are true.

@@ -1,11 +1,9 @@
 //! Commits in two steps, checkpoints and images against a server that forgets, cuts connections, and changes its mind.
 
-mod fake;
-
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 
-use fake::{Fake, Hook, Verdict};
+use crate::fake::{Fake, Hook, Verdict};
 use seriatim_client::{Client, ClientOptions, Error};
 use seriatim_core::*;
 use seriatim_wire::*;

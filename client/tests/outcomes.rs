@@ -1,12 +1,10 @@
 //! The context in doubt: lost answers, ends by somebody else, panics. Nothing is rolled back before it is known that the
 //! transaction will never commit, and everything is after that.
 
-mod double;
-
 use std::sync::Arc;
 use std::time::Duration;
 
-use double::*;
+use crate::double::*;
 use seriatim_client::*;
 use seriatim_core::{BeginError, CommitError, CommitNumber, Full, InvalidCause, Kind, Status, WritePointer};
 

@@ -1,7 +1,5 @@
 //! Tasks that ask, give up, are cut off, and share a connection with threads.
 
-mod fake;
-
 use std::collections::BTreeSet;
 use std::pin::pin;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -10,7 +8,7 @@ use std::task::{Context, Poll, Wake, Waker};
 use std::thread::Thread;
 use std::time::Duration;
 
-use fake::{Fake, Seen, Verdict, until};
+use crate::fake::{Fake, Seen, Verdict, until};
 use seriatim_client::{AsyncClient, AsyncTx, Cause, ClientOptions, Error, Outcome, Retries};
 use seriatim_core::*;
 use seriatim_wire::*;

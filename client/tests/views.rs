@@ -1,12 +1,10 @@
 //! What goes through a context: pointers and levels of visibility to the participants, keys to the sequencer and back in
 //! conflicts, reads where they count; and how old a snapshot may be that is read through without a transaction.
 
-mod double;
-
 use std::sync::Arc;
 use std::time::Duration;
 
-use double::*;
+use crate::double::*;
 use seriatim_client::*;
 use seriatim_core::{
     BeginOptions, ChangeId, ChangeSet, CommitError, InvalidCause, Isolation, Kind, Snapshot, Status, Visibility,

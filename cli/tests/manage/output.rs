@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use seriatim_client::Writes;
 use seriatim_core::{BeginOptions, ChangeSet, Status, StoreName};
 
-use crate::changes;
+use super::changes;
 use crate::common::Served;
 
 /// Text with a colour code, C1, a bidi override and a forged line.

@@ -3,7 +3,7 @@
 use seriatim_client::Client;
 use seriatim_core::{BeginOptions, StoreName, WritePointer};
 
-use crate::changes;
+use super::changes;
 use crate::common::{Served, until};
 
 /// Exit code, and stdout with stderr.

@@ -12,8 +12,8 @@ use seriatim_client::Tls;
 use seriatim_files::tls;
 use seriatim_net::{Identity, PeerTls};
 
+use super::{certificate, token};
 use crate::common::until;
-use crate::{certificate, token};
 
 /// Each way to name the file `f` as text input.
 const READERS: [&str; 9] = [

@@ -1,0 +1,21 @@
+//! The integration tests in one binary, so that their helpers are compiled and linked once.
+
+mod admin;
+mod anomalies;
+mod backup;
+mod bank;
+mod batches;
+mod cluster;
+mod common;
+mod config;
+mod guarded;
+mod history;
+mod hostile;
+mod kills;
+mod manage;
+mod outcomes;
+mod pictures;
+mod process;
+mod records;
+mod tidy;
+mod wal;

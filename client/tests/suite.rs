@@ -1,0 +1,15 @@
+//! The integration tests in one binary, so that their helpers are compiled and linked once.
+
+mod callers;
+mod cluster;
+mod context;
+mod double;
+mod drops;
+mod executor;
+mod fake;
+mod lost;
+mod manager;
+mod outcomes;
+mod session;
+mod tasks;
+mod views;
