@@ -42,7 +42,7 @@ impl Coordinator for Embedded {
     }
 
     fn snapshot(&self) -> Result<Arc<Snapshot>, TransportError> {
-        self.check_process()?;
+        self.check_process().map_err(|failure| TransportError::new(failure, false))?;
         Ok(Embedded::snapshot(self))
     }
 
