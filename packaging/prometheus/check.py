@@ -20,6 +20,8 @@ import time
 import urllib.error
 import urllib.parse
 import urllib.request
+from collections.abc import Iterator
+from typing import Any, Callable, Optional, Union
 
 HERE = pathlib.Path(__file__).resolve().parent
 RULES, RULES_TEST = HERE / "rules.yml", HERE / "rules_test.yml"
@@ -33,7 +35,7 @@ class Failed(Exception):
     """Without this there is nothing further to check."""
 
 
-def wait_for(what, look):
+def wait_for(what: str, look: Callable[[], Any]) -> Any:
     """Looks until there is an answer, and returns it."""
     until = time.monotonic() + PATIENCE_SECS
     while time.monotonic() < until:
@@ -44,15 +46,15 @@ def wait_for(what, look):
 
 
 @contextlib.contextmanager
-def running(log, *command):
+def running(log: pathlib.Path, *command: str) -> Iterator[Callable[[str, Callable[[], Any]], Any]]:
     """A process that stops with the check; what it says is in the file `log`."""
     with log.open("w") as out:
         process = subprocess.Popen(command, stdout=out, stderr=subprocess.STDOUT)
 
-    def look(what, answer):
+    def look(what: str, answer: Callable[[], Any]) -> Any:
         """Waits for an answer of this process, and not longer than it lives."""
 
-        def alive():
+        def alive() -> Any:
             if process.poll() is not None:
                 raise Failed(f"{command[0]} ended with {process.returncode}:\n{log.read_text()}")
             return answer()
@@ -73,10 +75,10 @@ def running(log, *command):
 class Prometheus:
     """Its HTTP API."""
 
-    def __init__(self, address):
+    def __init__(self, address: str) -> None:
         self.address = address
 
-    def is_ready(self):
+    def is_ready(self) -> bool:
         """It listens before it can answer."""
         try:
             with urllib.request.urlopen(f"http://{self.address}/-/ready", timeout=30):
@@ -84,7 +86,7 @@ class Prometheus:
         except urllib.error.HTTPError:
             return False
 
-    def get(self, path, **parameters):
+    def get(self, path: str, **parameters: str) -> Any:
         url = f"http://{self.address}/api/v1/{path}?{urllib.parse.urlencode(parameters)}"
         try:
             with urllib.request.urlopen(url, timeout=30) as reply:
@@ -93,22 +95,22 @@ class Prometheus:
             # Of a wrong expression it says what is wrong.
             raise ValueError(json.load(error)["error"]) from error
 
-    def values(self, expression):
+    def values(self, expression: str) -> list[float]:
         """One number for each series that the expression has now."""
         data = self.get("query", query=expression)
         samples = [data["result"]] if data["resultType"] == "scalar" else [series["value"] for series in data["result"]]
         return [float(value) for _, value in samples]
 
 
-def promtool(*arguments, text=None):
+def promtool(*arguments: Union[str, pathlib.Path], text: Optional[str] = None) -> list[str]:
     """What is wrong, as promtool says it."""
     done = subprocess.run(
         ["promtool", *map(str, arguments)], input=text, capture_output=True, text=True, timeout=PATIENCE_SECS
     )
-    return [] if done.returncode == 0 else [f"promtool {' '.join(arguments[:2])}:\n{done.stdout}{done.stderr}"]
+    return [] if done.returncode == 0 else [f"promtool {' '.join(map(str, arguments[:2]))}:\n{done.stdout}{done.stderr}"]
 
 
-def dashboard_expressions():
+def dashboard_expressions() -> Iterator[tuple[str, str]]:
     """Every expression of the dashboard with the title of its panel, as Grafana would ask it."""
     for panel in json.loads(DASHBOARD.read_text())["panels"]:
         for target in panel.get("targets", []):
@@ -118,7 +120,7 @@ def dashboard_expressions():
             yield panel["title"], expression
 
 
-def check_expressions(prometheus):
+def check_expressions(prometheus: Prometheus) -> list[str]:
     """What is wrong with the expressions of rules and dashboard, while a server that is well is scraped."""
     groups = prometheus.get("rules")["groups"]
     rules = [("rule " + rule["name"], rule["query"], False) for group in groups for rule in group["rules"]]
@@ -141,7 +143,7 @@ def check_expressions(prometheus):
     return wrong
 
 
-def check(seriatim, scratch):
+def check(seriatim: str, scratch: pathlib.Path) -> list[str]:
     """Everything that is wrong."""
     wrong = promtool("check", "rules", RULES) + promtool("test", "rules", RULES_TEST)
     ports = scratch / "ports.json"
@@ -187,7 +189,7 @@ def check(seriatim, scratch):
     return wrong
 
 
-def main():
+def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seriatim", metavar="PATH", required=True, help="the program `seriatim`")
     arguments = parser.parse_args()
