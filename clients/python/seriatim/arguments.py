@@ -8,9 +8,11 @@ from __future__ import annotations
 import math
 import operator
 from collections.abc import Iterable, Mapping
+from decimal import Decimal
 from typing import Any, Optional
 
 from .errors import InvalidArgument, WrongType
+from .interrupts import reraise_interrupt
 
 _NAME_BYTES_MAX = 64
 _TOKEN_BYTES_MAX = 15 << 10  # A hello takes at most 16 KiB.
@@ -22,6 +24,8 @@ def wrong_type(name: str, expected: str, value: object) -> WrongType:
 
 
 def integer(name: str, value: Any) -> int:
+    if isinstance(value, Decimal) and value.is_finite() and value == value.to_integral_value():
+        return int(value)  # Database drivers return NUMERIC columns as Decimal, which unlike float is exact.
     if isinstance(value, bool) or not hasattr(value, "__index__"):
         raise wrong_type(name, "an int", value)
     return operator.index(value)
@@ -78,10 +82,22 @@ def utf8(name: str, value: object) -> bytes:
         raise InvalidArgument(f"{name} contains a surrogate, which UTF-8 cannot encode") from None
 
 
+def _is_buffer(value: Any) -> bool:
+    """Whether it is bytes-like, as an array is. NumPy's numbers and arrays of objects have buffers too, and do not count."""
+    if isinstance(value, _BYTES):
+        return True
+    try:
+        view = memoryview(value)
+    except (TypeError, ValueError) as error:
+        reraise_interrupt(error)
+        return False
+    return view.ndim > 0 and view.format != "O"
+
+
 def key(value: Any) -> bytes:
     if isinstance(value, str):
         return utf8("a key", value)
-    if isinstance(value, _BYTES) or hasattr(type(value), "__bytes__"):
+    if _is_buffer(value) or hasattr(type(value), "__bytes__"):
         return bytes(value)
     advice = "pass one key in each call" if isinstance(value, Iterable) else "encode it the same way in every program"
     raise WrongType(f"a key must be str or bytes, not {type(value).__name__}: {advice}")
@@ -119,7 +135,7 @@ def writes(value: object) -> dict[str, bytes]:
     if not isinstance(value, Mapping):
         raise wrong_type("writes", "a mapping from store names to bytes", value)
     for part in value.values():
-        if not isinstance(part, _BYTES):
+        if not _is_buffer(part):
             raise wrong_type("the writes for a store", "bytes", part)
     return {store_name(name): bytes(part) for name, part in value.items()}
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 import errno
 import functools
 import logging
+import math
 import os
 import socket
 import ssl
@@ -46,6 +47,8 @@ class BaseClient(Generic[C]):
         self._route = Route(address)
         self._timeout = None if timeout is None else arguments.seconds("timeout", timeout)
         self._reply_timeout = arguments.positive_seconds("reply_timeout", reply_timeout)
+        if silence_timeout is None or silence_timeout == 0 and not self._route.has_others:
+            silence_timeout = math.inf  # Programs turn the check off this way.
         self._silence_timeout = arguments.positive_seconds("silence_timeout", silence_timeout)
         self._tls, self._tls_argument = context(tls), tls
         self._missing: set[str] = set()

@@ -1,6 +1,7 @@
 """Wrong arguments, wrong addresses, and files as editors save them."""
 
 import asyncio
+import ctypes
 import inspect
 import math
 import os
@@ -9,6 +10,8 @@ import ssl
 import tempfile
 import traceback
 import unittest
+from array import array
+from decimal import Decimal
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -31,6 +34,19 @@ class Arguments(WithServer):
                 for key in (7, 0, True, None, 1.5, [1, 2], ("a",), []):
                     self.assertRaisesRegex(WrongType, "a key must be str or bytes", use, key)
         self.assertEqual(len({seriatim.change_id(key) for key in ("7", b"7", bytearray(b"7"), memoryview(b"7"))}), 1)
+
+    def test_unambiguous_argument_types_are_accepted(self) -> None:
+        self.assertEqual(seriatim.change_id(array("B", b"key")), seriatim.change_id("key"))
+        self.assertRaises(WrongType, seriatim.change_id, ctypes.c_int(7))
+        for off in (None, 0):
+            client = self.connect(silence_timeout=off)
+        committed = client.run(lambda tx: tx.write_pointer)
+        with client.transaction() as other, client.transaction(deferred=True) as tx:
+            self.assertTrue(tx.is_visible(Decimal(committed)))
+            self.assertFalse(tx.is_visible(Decimal(other.write_pointer)))
+            self.assertRaises(WrongType, tx.is_visible, Decimal("1.5"))
+            tx.record({"store": array("B", b"writes")})
+        client.batch_applied(tx.write_pointer)
 
     def test_wrong_arguments_do_not_cost_the_connection(self) -> None:
         client = self.connect(label="x" * 20_000)
