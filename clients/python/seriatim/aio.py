@@ -435,7 +435,7 @@ class Client(BaseClient[_Loops]):
             self._route.failed(link.address, link.lost)
         address, (seconds, silence) = self._route.address, self._connect_limits()
         try:
-            link = await open_link(session, address, seconds, self._tls, silence)
+            link = await open_link(session, address, seconds, self._tls, silence, self._reply_timeout)
             session.welcome(await link.ask(session.hello(), seconds))
             if self._closed:
                 raise Unavailable("the client is closed")

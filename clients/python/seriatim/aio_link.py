@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextlib
 import itertools
+import math
 import os
 import socket
 import ssl
@@ -24,6 +25,7 @@ T = TypeVar("T")
 
 _READ_BYTES = 1 << 16
 _FLUSH_SECONDS_MAX = 0.001
+_TIMER_SECONDS_MIN = 0.001
 _CONSUMED = b"\xfe" + os.urandom(15)
 """Starts the receive buffer once its content is processed. If it is missing before a read, an interrupt has lost bytes."""
 
@@ -32,7 +34,13 @@ class Link(asyncio.BufferedProtocol):
     """One connection. Replies find their callers by the id of the request."""
 
     def __init__(
-        self, session: Session, address: str, connection: socket.socket, cipher: Optional[Cipher], silence: Optional[float]
+        self,
+        session: Session,
+        address: str,
+        connection: socket.socket,
+        cipher: Optional[Cipher],
+        silence: Optional[float],
+        reply_timeout: float,
     ) -> None:
         """`silence`: after so many seconds without a word a server that owes a reply is asked whether it is there."""
         self.address = address
@@ -45,11 +53,17 @@ class Link(asyncio.BufferedProtocol):
         self._silence = silence
         self._silent_since = 0.0
         self._doubted = False
-        self._watch: Optional[asyncio.TimerHandle] = None
+        self._reply_timeout = reply_timeout
+        self._dead_at = math.inf
+        """The reply timeout of the first request since the last received byte. It outlasts a caller that gives up."""
+        self._timer: Optional[asyncio.TimerHandle] = None
+        """One for all deadlines, which is much cheaper than one for each request."""
+        self._timer_at = math.inf
         self._loop = asyncio.get_running_loop()
         self._frames = Frames()
         self._ids = itertools.count(1)
         self._callers: dict[int, asyncio.Future[Frame]] = {}
+        self._deadlines: dict[asyncio.Future[Frame], float] = {}
         self._gone: dict[int, Callable[[Reader], Optional[Ask]]] = {}
         self._unsent: list[bytes] = []
         self._transport: Optional[asyncio.Transport] = None
@@ -67,8 +81,8 @@ class Link(asyncio.BufferedProtocol):
             self.lost = why
         if self._session.inherited() or self._loop.is_closed():  # A child shares the selector of the parent's loop.
             return
-        if self._watch is not None:
-            self._watch.cancel()
+        if self._timer is not None:
+            self._timer.cancel()
         transport, self._transport = self._transport, None
         if transport is not None:
             transport.abort()
@@ -89,19 +103,50 @@ class Link(asyncio.BufferedProtocol):
         """Whether it is idle, and has carried no more than the hello and the first ping."""
         return not self._callers and next(self._ids) <= 3
 
-    def _listen(self, silence: float) -> None:
-        """Asks a silent server whether it is there, and gives it up if it does not say so in time."""
-        self._watch = None
-        if self.lost is not None or not self._callers:
+    def _set_timer(self, deadline: float, now: float) -> None:
+        """Makes the timer fire by this deadline, and by those of the connection."""
+        at = min(deadline, self._dead_at)
+        if self._silence is not None:
+            at = min(at, self._silent_since + self._silence)
+        if now > self._timer_at:
+            at = now  # An interrupt may have lost the overdue timer. It is not cancelled, or a busy loop would never run it.
+        elif at >= self._timer_at or now + _TIMER_SECONDS_MIN >= self._timer_at:
             return
-        left = self._silent_since + silence - self._loop.time()
-        if left <= 0:
-            if self._doubted:
-                self.close(TimeoutError("the server fell silent"))
-                return
-            self._silent_since, self._doubted, left = self._loop.time(), True, silence
-            self._send(frame(Op.PING, next(self._ids), b""))
-        self._watch = self._loop.call_later(left, self._listen, silence)
+        at = max(at, now + _TIMER_SECONDS_MIN)
+        replaced = self._timer if at < self._timer_at else None
+        self._timer = self._loop.call_at(at, self._on_timer)
+        self._timer_at = at
+        if replaced is not None:
+            replaced.cancel()
+
+    def _on_timer(self) -> None:
+        try:
+            self._timer_at = math.inf
+            if self._timer is not None:
+                self._timer.cancel()
+            self._check_deadlines(self._loop.time())
+        except BaseException:
+            self.close(Interrupted())
+            raise
+
+    def _check_deadlines(self, now: float) -> None:
+        """Fails late requests, pings a silent server, and closes a dead connection."""
+        deadlines = self._deadlines.copy()  # The garbage collector may end an abandoned call meanwhile.
+        for caller, deadline in deadlines.items():
+            if deadline <= now:
+                _be_late(caller)
+        waiting = [deadline for caller, deadline in deadlines.items() if not caller.done()]
+        # Without a caller nobody would reconnect, and a session without connections loses its transactions.
+        if self.lost is not None or not waiting:
+            return
+        silent = self._silence is not None and now >= self._silent_since + self._silence
+        if now >= self._dead_at or silent and self._doubted:
+            self.close(TimeoutError("the server fell silent"))
+            return
+        if silent:
+            self._silent_since, self._doubted = now, True
+            self._send(frame(Op.PING, next(self._ids), b""), now)
+        self._set_timer(min(waiting), now)
 
     def get_buffer(self, sizehint: int) -> bytearray:
         if not self._buffer.startswith(_CONSUMED):
@@ -112,7 +157,7 @@ class Link(asyncio.BufferedProtocol):
         if self.lost is not None:
             return
         try:
-            self._silent_since, self._doubted = self._loop.time(), False
+            self._silent_since, self._doubted, self._dead_at = self._loop.time(), False, math.inf
             data = bytes(self._buffer[:nbytes])
             for reply in self._frames.feed(data if self._cipher is None else self._cipher.decrypt(data)):
                 self._deliver(reply)
@@ -145,11 +190,10 @@ class Link(asyncio.BufferedProtocol):
     def send_cleanups(self) -> None:
         if self.lost is None and not self._loop.is_closed():
             for ask in self._session.take_cleanups():
-                self._send(frame(ask.op, next(self._ids), ask.body))
+                self._send(frame(ask.op, next(self._ids), ask.body), self._loop.time())
 
-    def _send(self, data: bytes) -> None:
+    def _send(self, data: bytes, now: float) -> None:
         """Requests of one turn of the loop leave together. An overdue flush may have been lost to an interrupt."""
-        now = self._loop.time()
         if not self._unsent or now > self._flush_due:
             self._loop.call_soon(self._flush)
             self._flush_due = now + _FLUSH_SECONDS_MAX
@@ -173,22 +217,23 @@ class Link(asyncio.BufferedProtocol):
             raise Lost(self.lost, sent=False)
         if self._session.cleanups and ask.op is not Op.HELLO:
             self.send_cleanups()
-        request_id = next(self._ids)
-        if self._silence is not None and not self._callers:
-            self._silent_since, self._doubted = self._loop.time(), False
-            self._watch = self._watch or self._loop.call_later(self._silence, self._listen, self._silence)
+        request_id, now = next(self._ids), self._loop.time()
+        if self._dead_at == math.inf:
+            if not self._callers:
+                self._silent_since, self._doubted = now, False
+            self._dead_at = now + self._reply_timeout
         caller = self._callers[request_id] = self._loop.create_future()
         if ask.late is not None:
             self._gone[request_id] = ask.late
-        timer = self._loop.call_later(seconds, _be_late, caller)
-        self._send(frame(ask.op, request_id, ask.body))
+        self._deadlines[caller] = now + seconds
+        self._set_timer(now + seconds, now)
+        self._send(frame(ask.op, request_id, ask.body), now)
         answered = False
         try:
             reply = await caller
             answered = True
         finally:
-            timer.cancel()
-            del self._callers[request_id]
+            del self._callers[request_id], self._deadlines[caller]
             if answered:
                 self._gone.pop(request_id, None)
             elif caller.done() and not caller.cancelled() and caller.exception() is None:
@@ -206,7 +251,12 @@ def _be_late(caller: asyncio.Future[Frame]) -> None:
 
 
 async def open_link(
-    session: Session, address: str, seconds: float, tls: Optional[ssl.SSLContext], silence: Optional[float]
+    session: Session,
+    address: str,
+    seconds: float,
+    tls: Optional[ssl.SSLContext],
+    silence: Optional[float],
+    reply_timeout: float,
 ) -> Link:
     """Connects with a socket of the client's own, which a forked child can close without touching the parent's loop."""
     loop, place = asyncio.get_running_loop(), parse_address(address)
@@ -221,7 +271,7 @@ async def open_link(
         if tls is not None and not isinstance(place, str):
             cipher = Cipher(tls, place[0])
             await _within(until - loop.time(), _handshake(connection, cipher))
-        link = Link(session, address, connection, cipher, silence)
+        link = Link(session, address, connection, cipher, silence, reply_timeout)
     except BaseException:
         connection.close()
         raise

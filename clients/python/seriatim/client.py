@@ -111,6 +111,8 @@ class _Connection:
     """The last link whose loss was reported to the route."""
     connecting = (0, 0.0)
     """The thread that connects, and until when others wait for it."""
+    interrupted_seconds = 0.0
+    """The time spent in consecutive attempts to connect that were interrupted."""
 
 
 class Client(BaseClient[_Connection]):
@@ -362,7 +364,7 @@ class Client(BaseClient[_Connection]):
                 if link is not None and link is not connection.failed:
                     connection.failed = link
                     self._route.failed(link.address, link.lost)
-                new = self._connect(session, deadline)
+                new = self._connect(session, connection, deadline)
                 if connection.link is link:
                     connection.link = new
                     if link is not None:
@@ -374,20 +376,25 @@ class Client(BaseClient[_Connection]):
             finally:
                 connection.connecting = 0, 0.0
 
-    def _connect(self, session: Session, deadline: float) -> Link:
+    def _connect(self, session: Session, connection: _Connection, deadline: float) -> Link:
         address, (seconds, silence) = self._route.address, self._connect_limits()
-        link = None
+        link, start = None, time.monotonic()
+        spent, connection.interrupted_seconds = connection.interrupted_seconds, 0.0
         try:
-            link = Link(session, address, min(deadline, time.monotonic() + seconds), self._tls, silence)
+            if spent >= seconds and self._route.has_others:  # Short time limits must not keep it at a member that hangs.
+                raise Late(sent=False)
+            link = Link(session, address, min(deadline, time.monotonic() + seconds), self._tls, silence, self._reply_timeout)
             session.check_process()
             session.welcome(link.ask(session.hello(), min(deadline, time.monotonic() + seconds)))
             return link
         except BaseException as error:
+            connection.interrupted_seconds = spent + time.monotonic() - start
             if link is not None:
                 link.close()
             reraise_interrupt(error)
             if not isinstance(error, (OSError, SeriatimError)):
                 raise
+            connection.interrupted_seconds = 0.0
             raise self._connect_error(address, error) from None
 
 

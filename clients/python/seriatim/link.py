@@ -16,6 +16,7 @@ An I/O thread would be safe from signals too, but costs two thread switches for 
 from __future__ import annotations
 
 import itertools
+import math
 import os
 import select
 import socket
@@ -64,7 +65,13 @@ class _Call:
 
 class Link:
     def __init__(
-        self, session: Session, address: str, until: float, tls: Optional[ssl.SSLContext], silence: Optional[float]
+        self,
+        session: Session,
+        address: str,
+        until: float,
+        tls: Optional[ssl.SSLContext],
+        silence: Optional[float],
+        reply_timeout: float,
     ) -> None:
         """`silence`: after so many seconds without a word a server that owes a reply is asked whether it is there."""
         self.address = address
@@ -83,10 +90,17 @@ class Link:
         self._silence = silence
         self._silent_since = 0.0
         self._doubted = False
+        self._reply_timeout = reply_timeout
+        self._dead_at = math.inf
+        """The reply timeout of the first request since the last received byte. It outlasts a caller that gives up."""
         self._socket, self._cipher = _open(address, until, tls)
 
     def usable(self) -> bool:
-        if self._sections and any(call.stalled(_SECTION_SECONDS_MAX) for call in self._sections.copy().values()):
+        # The owner is checked again, because it may have left its section and returned since the copy.
+        if self._sections and any(
+            call.stalled(_SECTION_SECONDS_MAX) and self._sections.get(section) is call
+            for section, call in self._sections.copy().items()
+        ):
             # The socket stays open until its successor is connected: a session without connections loses its transactions.
             self._give_up(Interrupted())
         return self.lost is None
@@ -115,9 +129,9 @@ class Link:
     def ask(self, ask: Ask, until: float) -> Reader:
         request_id, call = next(self._ids), _Call()
         try:
-            if not self._calls:
-                self._silent_since, self._doubted = call.active_at, False
+            idle = not self._calls
             self._calls[request_id] = call
+            self._expect_reply(call, idle)
             if self.lost is not None:
                 raise Lost(self.lost, sent=False)
             if self._session.cleanups and ask.op is not Op.HELLO:
@@ -135,6 +149,17 @@ class Link:
         if reply.op == ERROR:
             raise read_error(Reader(reply.body))
         return Reader(reply.body)
+
+    def _expect_reply(self, call: _Call, idle: bool) -> None:
+        """Starts the timeouts of the connection, unless they still run for an earlier request."""
+        if idle and self._dead_at != math.inf and self.lost is None:
+            self._receive(call)  # Nobody has read since that request was abandoned.
+        if self._dead_at == math.inf:
+            if idle:
+                self._silent_since, self._doubted = call.active_at, False
+            self._dead_at = call.active_at + self._reply_timeout
+        elif call.active_at >= self._dead_at:
+            self._give_up(TimeoutError("the server fell silent"))
 
     def _leave(self, call_id: int, call: _Call) -> None:
         call.left = True
@@ -211,7 +236,7 @@ class Link:
             data = self._socket.recv(_READ_BYTES)
             if not data:
                 raise ConnectionError("the server closed the connection")
-            self._silent_since, self._doubted = call.active_at, False
+            self._silent_since, self._doubted, self._dead_at = call.active_at, False, math.inf
             for reply in self._frames.feed(data if self._cipher is None else self._cipher.decrypt(data)):
                 self._deliver(reply)
         except (OSError, SeriatimError) as error:

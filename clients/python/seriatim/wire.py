@@ -70,7 +70,11 @@ class Reader:
         return byte
 
     def u8(self) -> int:
-        return self.take(1)[0]
+        at = self._at
+        if at >= len(self._body):
+            raise ProtocolError(f"a body of {len(self._body)} bytes ends too early")
+        self._at = at + 1
+        return self._body[at]
 
     def u16(self) -> int:
         return int(_u16.unpack(self.take(2))[0])

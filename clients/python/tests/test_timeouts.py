@@ -1,0 +1,98 @@
+"""Callers that give up sooner than the timeouts of their connection."""
+
+import asyncio
+import contextlib
+import select
+import socket
+import time
+from typing import Any, Callable, Optional
+from unittest import mock
+
+import seriatim
+from seriatim import aio
+from seriatim.link import _RECEIVE, _ready
+from seriatim.messages import Op
+from seriatim.wire import Frame
+
+from .server import Wire
+from .test_server import WithServer
+
+
+class Timeouts(WithServer):
+    def dying(self) -> str:
+        """An address whose first connection loses every reply after the hello."""
+        hellos = 0
+
+        def passes(reply: Frame) -> Optional[bool]:
+            nonlocal hellos
+            hello = reply.op == Op.HELLO + 0x80
+            hellos += hello
+            return hello or hellos > 1 or None
+
+        wire = Wire(self.server, passes)
+        self.addCleanup(wire.close)
+        return wire.address
+
+    def setups(self) -> list[dict[str, Any]]:
+        return [
+            {"address": self.dying(), "reply_timeout": 0.1},
+            {"address": [self.dying(), self.server.address], "reply_timeout": 600, "silence_timeout": 0.1},
+        ]
+
+    def recovers(self, call: Callable[[], object]) -> None:
+        until = time.monotonic() + 10
+        while time.monotonic() < until:
+            with contextlib.suppress(seriatim.Unavailable, TimeoutError, asyncio.TimeoutError):
+                call()
+                return
+        self.fail("the client stays dead")
+
+    def test_short_timeouts_replace_a_dead_connection(self) -> None:
+        for options in self.setups():
+            with self.subTest(options), seriatim.Client(**options, timeout=0.03) as client:
+                self.recovers(client.ping)
+
+    def test_cancelled_calls_replace_a_dead_connection(self) -> None:
+        with contextlib.closing(asyncio.new_event_loop()) as loop:
+            for options in self.setups():
+                client = aio.connect(**options)
+                with self.subTest(options):
+                    self.recovers(lambda client=client: loop.run_until_complete(asyncio.wait_for(client.ping(), 0.03)))
+                loop.run_until_complete(client.close())
+
+    def test_interrupted_connects_leave_a_hung_member(self) -> None:
+        def time_limit(connection: socket.socket, _: float, **events: bool) -> bool:
+            if not _ready(connection, 0.03, **events):
+                raise TimeoutError
+            return True
+
+        with socket.create_server(("127.0.0.1", 0), backlog=1024) as hung, mock.patch("seriatim.link._ready", time_limit):
+            with seriatim.Client([f"127.0.0.1:{hung.getsockname()[1]}", self.server.address], silence_timeout=0.2) as client:
+                self.recovers(client.ping)
+
+    def test_unread_reply_keeps_an_idle_connection(self) -> None:
+        client = self.connect()
+        link = client._local()[1].link
+        with mock.patch("seriatim.link._ready", side_effect=KeyboardInterrupt):
+            self.assertRaises(KeyboardInterrupt, client.ping)
+        select.select([link._socket], [], [], 30)
+        with mock.patch("time.monotonic", lambda clock=time.monotonic: clock() + 60):
+            client.ping()
+        self.assertIsNone(link.lost)
+
+    def test_each_task_keeps_its_own_deadline(self) -> None:
+        async def main() -> None:
+            client = aio.connect(self.dying(), reply_timeout=600)
+            patient = asyncio.ensure_future(client.ping(timeout=600))
+            for _ in range(2):
+                for error in await asyncio.gather(*(client.ping(timeout=t) for t in (0.04, 0.01)), return_exceptions=True):
+                    self.assertIsInstance(error, TimeoutError)
+            self.assertFalse(patient.done())
+
+        asyncio.run(asyncio.wait_for(main(), 20))
+
+    def test_thread_that_just_returned_is_not_interrupted(self) -> None:
+        link = self.connect()._local()[1].link
+        # The other thread leaves its section and returns while this one examines it.
+        link._sections[_RECEIVE] = mock.Mock(stalled=lambda _: link._sections.pop(_RECEIVE))
+        self.assertTrue(link.usable())
