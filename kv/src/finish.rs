@@ -10,12 +10,12 @@
 //! 5. no answer: settle, never guess.
 
 use std::collections::BTreeSet;
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{process, thread};
 
 use seriatim_core::{CHANGE_IDS_MAX, ChangeId, ChangeSet, CommitError, CommitNumber, Status, WritePointer};
 
-use crate::coordinator::{CommitFailure, Coordinator};
+use crate::coordinator::{CommitFailure, Coordinator, TransportError};
 use crate::error::Error;
 use crate::predicate::Predicate;
 use crate::read::Buffer;
@@ -43,6 +43,8 @@ pub(crate) struct Open<'a> {
     since: Instant,
     timeout: Duration,
     written: Written,
+    /// The process that began the transaction. Only that one may write or end it.
+    pid: u32,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -57,7 +59,7 @@ enum Written {
 
 impl<'a> Open<'a> {
     pub fn new(coordinator: &'a dyn Coordinator, tx: WritePointer, since: Instant, timeout: Duration) -> Open<'a> {
-        Open { coordinator, tx, since, timeout, written: Written::Nothing }
+        Open { coordinator, tx, since, timeout, written: Written::Nothing, pid: process::id() }
     }
 
     pub fn tx(&self) -> WritePointer {
@@ -73,6 +75,15 @@ impl<'a> Open<'a> {
         self.written = Written::Ended;
     }
 
+    /// Fails in a forked child. Its writes would be mixed with the parent's, and its rollback would remove them.
+    pub fn check_process(&self) -> Result<(), Error> {
+        if self.pid == process::id() {
+            return Ok(());
+        }
+        let why = "the transaction began before fork(): only the parent process can commit it";
+        Err(Error::Unknown { tx: self.tx, source: Some(TransportError::new(why, false)) })
+    }
+
     /// True once its deadline has passed.
     fn is_late(&self) -> bool {
         self.since.elapsed() >= self.timeout
@@ -81,6 +92,9 @@ impl<'a> Open<'a> {
 
 impl Drop for Open<'_> {
     fn drop(&mut self) {
+        if self.pid != process::id() {
+            return;
+        }
         // If the sequencer cannot be asked the transaction stays open and so excluded, until its deadline makes it
         // invalid: nothing is lost by not insisting.
         match self.written {
@@ -93,6 +107,7 @@ impl Drop for Open<'_> {
 
 /// Writes the buffer to the store and commits it.
 pub(crate) fn finish(mut open: Open<'_>, store: &Shards, touched: Touched, policy: &RetryPolicy) -> Result<End, Error> {
+    open.check_process()?;
     let Touched { writes, marks, reads } = touched;
     let (tx, coordinator) = (open.tx, open.coordinator);
     if writes.is_empty() {
@@ -253,5 +268,35 @@ pub(crate) fn refused(refusal: CommitError, writes: &Buffer, reads: &Reads) -> E
             Error::RangeConflict { tx, table, prefix, csn, winner, label }
         }
         None => refusal.into(),
+    }
+}
+
+#[cfg(all(test, feature = "embedded"))]
+mod tests {
+    use seriatim_core::{BeginOptions, StoreName};
+    use seriatim_net::{Embedded, Options};
+
+    use super::*;
+    use crate::recorded::record;
+    use crate::{MemoryStore, RunOptions};
+
+    #[test]
+    fn forked_child_neither_writes_nor_ends_a_transaction() {
+        let sequencer: &dyn Coordinator = &Embedded::in_memory(&Options::default()).unwrap();
+        let shards = Shards::new(vec![(StoreName::new("a").unwrap(), MemoryStore::new().into())]);
+        let (tx, options) = (sequencer.begin(BeginOptions::default()).unwrap().tx, RunOptions::default());
+        let inherited = |written| {
+            let mut open = Open::new(sequencer, tx, Instant::now(), Duration::MAX);
+            (open.written, open.pid) = (written, open.pid + 1);
+            open
+        };
+        let touched =
+            || Touched { writes: [(b"row".to_vec(), None)].into(), marks: [].into(), reads: Reads::default() };
+        drop(inherited(Written::Perhaps));
+        let finished = finish(inherited(Written::Nothing), &shards, touched(), &options.retry);
+        let recorded = record(inherited(Written::Nothing), &shards, touched(), &options);
+        assert!(matches!((finished, recorded), (Err(Error::Unknown { .. }), Err(Error::Unknown { .. }))));
+        assert!(shards.versions(b"row", tx, 1).unwrap().newest.is_empty());
+        sequencer.commit(tx, ChangeSet::of_writes([b"row".as_slice()])).unwrap();
     }
 }

@@ -47,6 +47,7 @@ pub(crate) fn record(
     touched: Touched,
     options: &RunOptions,
 ) -> Result<End, Error> {
+    open.check_process()?;
     if !shards.are_named() {
         return Err(Error::Unnamed);
     }
@@ -60,6 +61,11 @@ pub(crate) fn record(
     let asked = Instant::now();
     let recorded = match coordinator.record(tx, changes, parts_of(&by_store)) {
         Ok(()) => Status::Recorded,
+        // Somebody else recorded other writes. Ours would become visible when those commit.
+        Err(CommitFailure::Refused(refusal @ CommitError::NotInProgress { ended: Status::Recorded, .. })) => {
+            open.has_ended();
+            return Err(refusal.into());
+        }
         Err(CommitFailure::Refused(CommitError::NotInProgress { ended, .. })) => ended,
         // Nothing was written, so dropping aborts.
         Err(CommitFailure::Refused(refusal)) => return Err(refused(refusal, &writes, &reads)),
@@ -180,11 +186,16 @@ impl<'s> Pass<'s> {
             self.resting.stores().insert(store.clone(), Instant::now() + took * RESTS);
         }
         if self.blamed.insert(store) {
-            let why = error.source().map_or(String::new(), |why| format!(": {why}"));
-            tracing::warn!("store {store} does not take a recorded batch: {error}{why}");
+            tracing::warn!("{}", warning(store, &error));
         }
         Part::Failed
     }
+}
+
+/// The name and the server's reply may contain line breaks and terminal escapes.
+fn warning(store: &StoreName, error: &StoreError) -> String {
+    let why = error.source().map_or(String::new(), |why| format!(": {why}"));
+    format!("store {store} does not take a recorded batch: {error}{why}").escape_debug().to_string()
 }
 
 /// Applies batches that others have recorded, as many as come at once.
@@ -247,4 +258,16 @@ pub(crate) fn replay(shards: &Shards, coordinator: &dyn Coordinator, resting: &R
 /// Rows and values. Whoever recorded them may have written to a key twice: the last one counts.
 fn read(writes: &[u8]) -> Option<Vec<Write<'_>>> {
     Some(Writes::new(writes).ok()?.collect::<BTreeMap<_, _>>().into_iter().collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn warning_escapes_store_name_and_error() {
+        let error = StoreError::Refused { action: "put", source: "\x1b[2J\r".into() };
+        let line = warning(&StoreName::new("a\nb").unwrap(), &error);
+        assert!(line.starts_with(r"store a\nb ") && line.ends_with(r"\u{1b}[2J\r"), "{line:?}");
+    }
 }

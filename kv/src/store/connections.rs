@@ -2,7 +2,7 @@
 //!
 //! A put whose reply is lost is never repeated. The first copy may still wait in a proxy or for a lock; if the second succeeded,
 //! the transaction could be rolled back and aborted, and the first would then appear as committed. So stale connections are
-//! found before a request is sent. A late copy of a read or a removal does no harm.
+//! found before a write is sent. A late copy of a read or a removal does no harm.
 
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -19,8 +19,8 @@ const SEND_WITHIN: Duration = Duration::from_secs(30);
 
 /// A connection to a server.
 pub(super) trait Connection: Sized {
-    /// False if the connection is known to be lost.
-    fn is_open(&mut self) -> bool;
+    /// False if the connection is known to be lost. The check may be skipped for a read, which can be repeated.
+    fn is_open(&mut self, request: Request) -> bool;
 
     /// Makes a round trip that changes nothing.
     fn ping(&mut self) -> Result<(), Failure>;
@@ -116,7 +116,7 @@ impl<C: Connection> Connections<C> {
             false => StoreError::Refused { action, source },
         };
         let is_put = matches!(request, Request::Put(_));
-        let (mut pooled, mut in_doubt) = (self.take_usable(is_put), false);
+        let (mut pooled, mut in_doubt) = (self.take_usable(request), false);
         loop {
             let is_new = pooled.is_none();
             let connection = pooled.take().map_or_else(&self.connect, Ok);
@@ -144,8 +144,9 @@ impl<C: Connection> Connections<C> {
         }
     }
 
-    fn take_usable(&self, is_put: bool) -> Option<C> {
-        let mut idle = self.drain().find_map(|mut idle| idle.connection.is_open().then_some(idle))?;
+    fn take_usable(&self, request: Request) -> Option<C> {
+        let is_put = matches!(request, Request::Put(_));
+        let mut idle = self.drain().find_map(|mut idle| idle.connection.is_open(request).then_some(idle))?;
         if is_put && idle.since.elapsed() > IDLE_MAX && idle.connection.ping().is_err() {
             self.clear();
             return None;
@@ -208,7 +209,7 @@ mod tests {
     struct Fake(Option<Arc<()>>);
 
     impl Connection for Fake {
-        fn is_open(&mut self) -> bool {
+        fn is_open(&mut self, _: Request) -> bool {
             true
         }
 

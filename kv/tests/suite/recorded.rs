@@ -8,7 +8,7 @@ use seriatim_kv::{Db, Error, MemoryStore, PageLimits, Replayed, RunOptions, Stor
 use seriatim_net::{Embedded, Options};
 use seriatim_wire::{BatchAct, BatchReply, BatchRequest, RecordRequest, put_write};
 
-use crate::support::{HookedStore, Op, once};
+use crate::support::{HookedStore, Op, Sequencer, once};
 
 type Shard = Arc<HookedStore<MemoryStore>>;
 
@@ -170,4 +170,15 @@ fn a_recorded_transaction_that_loses_a_race_leaves_nothing_behind() {
         rows.iter().map(|row| row.versions.newest.len()).sum::<usize>()
     };
     assert_eq!(house.shards.iter().map(versions).sum::<usize>(), 1);
+}
+
+#[test]
+fn record_after_other_writes_fails_and_writes_nothing() {
+    let (store, sequencer) = (Arc::new(HookedStore::new(MemoryStore::new())), Arc::new(Sequencer::default()));
+    let db = Db::sharded([(StoreName::new("a").unwrap(), store.clone())], sequencer.clone());
+    let options = RunOptions { recorded: true, ..RunOptions::default() };
+    let error = db.run_with(options, |tx| tx.put(&Table::new("t"), b"key", b"mine")).unwrap_err();
+    assert!(matches!(error, Error::Refused(CommitError::NotInProgress { ended: Status::Recorded, .. })), "{error:?}");
+    assert_eq!(store.take_ops(), []);
+    assert_eq!((sequencer.begun(), sequencer.unended()), (1, 1), "neither retried nor aborted");
 }

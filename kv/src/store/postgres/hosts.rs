@@ -4,6 +4,7 @@
 
 use std::error::Error as _;
 use std::io;
+use std::time::{Duration, Instant};
 
 use socket2::{SockAddr, Socket, TcpKeepalive};
 use tokio_postgres::Config;
@@ -15,6 +16,8 @@ use crate::store::connections::{Failure, Fault};
 use crate::store::socket::{self, TIMEOUT};
 
 const PORT_DEFAULT: u16 = 5432;
+/// How long a connection to a single read-only host is used before the host is looked up again.
+const READ_ONLY_REUSE: Duration = Duration::from_secs(1);
 
 /// Errors quote no part of the address: a badly escaped password can end up in any part.
 pub(super) fn parse(address: &str) -> Result<Config, Failure> {
@@ -61,8 +64,16 @@ pub(super) fn open(config: &Config, durability: Durability) -> Result<Session, F
         }
     }
     let mut session = read_only.ok_or(unsuitable.unwrap_or(unreachable))?;
-    // Another of the hosts may be promoted at any moment, and then this one is stale.
-    session.is_reusable = host_count(config) == 1;
+    // A role that may not read `pg_settings` is treated like a read-only server.
+    let is_read_only_login = match session.is_read_only_login() {
+        Err(failure) if matches!(failure.fault, Fault::Refused | Fault::Unavailable) => false,
+        answer => answer?,
+    };
+    if !is_read_only_login {
+        // Another host may be promoted at any moment, or the name may move, and then this server is stale.
+        let reuse = if host_count(config) == 1 { READ_ONLY_REUSE } else { Duration::ZERO };
+        session.expires = Some(Instant::now() + reuse);
+    }
     Ok(session)
 }
 

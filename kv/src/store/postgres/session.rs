@@ -7,6 +7,7 @@
 //! reads under session settings.
 
 use std::collections::HashMap;
+use std::time::Instant;
 
 use futures_util::future::{join, join3};
 use socket2::Socket;
@@ -29,6 +30,8 @@ const STATE: &str = "SELECT pg_is_in_recovery(), current_setting('transaction_re
 const FSYNC_GUARD: &str =
     ", CASE WHEN current_setting('fsync') = 'off' THEN set_config('transaction_read_only', 'on', true) END";
 const READ_ONLY: &str = "SHOW transaction_read_only";
+const READ_ONLY_LOGIN: &str = "SELECT FROM pg_settings
+    WHERE name = 'default_transaction_read_only' AND source IN ('user', 'database user', 'client')";
 const FIND: &str =
     "SELECT (SELECT relpersistence = 'p' FROM pg_class WHERE oid = to_regclass('seriatim_versions')), pg_backend_pid()";
 /// The lock keeps two clients from creating the table at once.
@@ -49,8 +52,8 @@ pub(super) struct Session {
     has_table: bool,
     /// Prepared statements by their text; `None` behind a pooler.
     prepared: Option<HashMap<&'static str, Statement>>,
-    /// False if the next request has to look for the primary again.
-    pub is_reusable: bool,
+    /// From this time on, the next request has to look for the primary again.
+    pub expires: Option<Instant>,
     /// True from sending a request until the server has ended its transaction.
     in_flight: bool,
 }
@@ -74,7 +77,7 @@ impl Session {
             read_only: None,
             has_table: false,
             prepared: None,
-            is_reusable: true,
+            expires: None,
             in_flight: false,
         };
         // A pooler announces a process ID of its own making.
@@ -90,6 +93,11 @@ impl Session {
 
     pub fn is_read_only(&self) -> bool {
         self.read_only == Some(true)
+    }
+
+    /// True if the role or the address makes this session read-only, as it would on any other server.
+    pub fn is_read_only_login(&mut self) -> Result<bool, Failure> {
+        Ok(!self.query(Request::Read, READ_ONLY_LOGIN, &[])?.is_empty())
     }
 
     /// Creates the table only if it is missing: a role that may use it need not be allowed to create it.
@@ -197,8 +205,8 @@ impl Session {
 }
 
 impl Connection for Session {
-    fn is_open(&mut self) -> bool {
-        self.is_reusable && !self.client.is_closed() && socket::is_quiet(&self.socket)
+    fn is_open(&mut self, _: Request) -> bool {
+        self.expires.is_none_or(|at| Instant::now() < at) && !self.client.is_closed() && socket::is_quiet(&self.socket)
     }
 
     fn ping(&mut self) -> Result<(), Failure> {

@@ -108,13 +108,14 @@ impl Session {
 
     fn verify(&self, mut replies: Vec<Value>) -> Result<(), Failure> {
         if self.role.is_some() {
-            let role = role_in(&replies.remove(0).extract_error()?);
-            let kind = match role.as_deref() {
+            let reply = replies.remove(0);
+            let kind = match role_in(&reply) {
                 Some("master") => None,
                 Some("sentinel") => Some("a Sentinel"),
                 _ => Some("a replica, whose rows may be stale"),
             };
             if let Some(kind) = kind {
+                reply.extract_error()?;
                 return Err(Failure::unavailable(format!("the server is {kind}: use the address of the primary")));
             }
         }
@@ -134,8 +135,8 @@ impl Session {
 }
 
 impl Connection for Session {
-    fn is_open(&mut self) -> bool {
-        self.transport.is_open()
+    fn is_open(&mut self, request: Request) -> bool {
+        request == Request::Read || self.transport.is_open()
     }
 
     fn ping(&mut self) -> Result<(), Failure> {
@@ -167,16 +168,23 @@ fn if_enabled(reply: Value) -> Result<Option<Value>, Failure> {
 }
 
 /// The role in a reply to `ROLE`, `HELLO` or `INFO`.
-fn role_in(reply: &Value) -> Option<String> {
-    let text = |value: &Value| String::from_redis_value_ref(value).ok();
+fn role_in(reply: &Value) -> Option<&str> {
     if let Some(mut fields) = reply.as_map_iter()
-        && let Some((_, role)) = fields.find(|(name, _)| text(name).as_deref() == Some("role"))
+        && let Some((_, role)) = fields.find(|(name, _)| text(name) == Some("role"))
     {
         return text(role);
     }
     match reply {
-        Value::Array(fields) => text(fields.first()?).filter(|first| first != "server"),
-        info => text(info)?.lines().find_map(|line| line.strip_prefix("role:")).map(str::to_owned),
+        Value::Array(fields) => text(fields.first()?).filter(|first| *first != "server"),
+        info => text(info)?.lines().find_map(|line| line.strip_prefix("role:")),
+    }
+}
+
+fn text(value: &Value) -> Option<&str> {
+    match value {
+        Value::BulkString(bytes) => str::from_utf8(bytes).ok(),
+        Value::SimpleString(text) | Value::VerbatimString { text, .. } => Some(text),
+        _ => None,
     }
 }
 

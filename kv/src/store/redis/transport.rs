@@ -22,6 +22,7 @@ impl Transport {
     pub fn plain(address: &SockAddr, login: &RedisConnectionInfo) -> Result<Transport, Failure> {
         let socket = socket::connect(address, TIMEOUT)?;
         socket.set_read_timeout(Some(TIMEOUT))?;
+        socket.set_write_timeout(Some(TIMEOUT))?;
         let mut transport = Transport::Plain(socket, Parser::new());
         if let Some(password) = login.password() {
             let mut reply = transport.call(cmd("AUTH").arg(login.username()).arg(password))?;
@@ -57,8 +58,17 @@ impl Transport {
         }
     }
 
+    /// Sends one command. Fails with the server's reason if it rejects the connection itself, which it then closes.
     pub fn call(&mut self, command: &Cmd) -> Result<Value, Failure> {
-        Ok(self.exchange([command])?.remove(0))
+        match self.exchange([command])?.remove(0) {
+            Value::ServerError(error)
+                if error.code() == "DENIED"
+                    || error.details().is_some_and(|why| why.starts_with("max number of clients")) =>
+            {
+                Err(Failure::unavailable(RedisError::from(error)))
+            }
+            reply => Ok(reply),
+        }
     }
 
     /// One round trip. Returns one reply for each command, error replies included.
@@ -97,8 +107,12 @@ impl Write for Timed<'_> {
         if left < Duration::from_millis(1) {
             return Err(io::ErrorKind::TimedOut.into());
         }
-        self.socket.set_write_timeout(Some(left.min(TIMEOUT)))?;
-        self.socket.send_with_flags(bytes, libc::MSG_NOSIGNAL)
+        if left >= TIMEOUT {
+            return self.socket.send_with_flags(bytes, libc::MSG_NOSIGNAL);
+        }
+        self.socket.set_write_timeout(Some(left))?;
+        let sent = self.socket.send_with_flags(bytes, libc::MSG_NOSIGNAL);
+        self.socket.set_write_timeout(Some(TIMEOUT)).and(sent)
     }
 
     fn flush(&mut self) -> io::Result<()> {

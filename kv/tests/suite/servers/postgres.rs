@@ -1,5 +1,6 @@
 //! Single faults of a PostgreSQL server.
 
+use std::os::unix::fs::symlink;
 use std::thread;
 
 use seriatim_kv::Durability::{Process, Sync};
@@ -35,10 +36,49 @@ fn standby_is_refused_until_it_is_promoted() {
     assert_eq!(read(&single).unwrap(), [1]);
     // While there is no writable primary, this one falls back to the old one.
     let late = both(&old, &new);
+    // This one has a single host, which moves after the promotion.
+    let directory = tempfile::tempdir().unwrap();
+    let name = directory.path().join("primary");
+    symlink(old.directory(), &name).unwrap();
+    let address = format!("host={} user=tester dbname=postgres", name.display());
+    let by_name = PostgresStore::connect(&address, Process).unwrap();
     assert_eq!(new.run("SELECT pg_promote()"), "t");
     put(&writer, 3).unwrap();
     assert_eq!(read(&reader).unwrap(), [3, 1]);
     assert_eq!(read(&late).unwrap(), [3, 1]);
+    std::fs::remove_file(&name).unwrap();
+    symlink(new.directory(), &name).unwrap();
+    wait_until("the reader leaves the old primary", || read(&by_name).unwrap() == [3, 1]);
+}
+
+#[test]
+fn read_only_role_keeps_its_connection() {
+    let Some(server) = Server::shared() else { return };
+    let role = server.new_role();
+    put(&server.store(&role), 1).unwrap();
+    server.run(&format!("ALTER ROLE {role} SET default_transaction_read_only = on"));
+    let address = format!("postgres://{role}@{0},{0}/postgres", server.host());
+    let store = PostgresStore::connect(&address, Process).unwrap();
+    assert_refused(put(&server.store(&role), 2), "read-only");
+    server.run(&format!("ALTER ROLE {role} NOLOGIN"));
+    assert_eq!(read(&store).unwrap(), [1]);
+}
+
+#[test]
+fn session_pooling_works_and_statement_pooling_is_refused() {
+    let Some(server) = Server::shared() else { return };
+    let role = server.new_role();
+    let Some(pooler) = server.pooler_with(&role, "pool_mode=session") else { return };
+    let store = pooler.store(&role);
+    server.run(&format!(
+        "ALTER TABLE {role}.seriatim_versions ADD CHECK (version <> 3 AND current_setting('synchronous_commit') = 'on')"
+    ));
+    put(&store, 1).unwrap();
+    assert_refused(put(&store, 3), "check constraint");
+    put(&store, 2).and(remove(&store, 1)).unwrap();
+    assert_eq!(read(&store).unwrap(), [2]);
+    let pooler = server.pooler_with(&role, "pool_mode=statement").unwrap();
+    assert_refused(connect(&pooler.address(&role), Process), "statement pooling");
 }
 
 #[test]

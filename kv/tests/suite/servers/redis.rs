@@ -58,9 +58,12 @@ fn replica_serves_neither_reads_nor_writes() {
 
 #[test]
 fn cluster_is_refused_at_connect() {
-    // The bus needs a port of its own.
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
-    let Some(server) = RedisServer::with(&format!("--cluster-enabled yes --cluster-port {port}")) else { return };
+    // The bus needs a port of its own, which another process may take first.
+    let start = |_| {
+        let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+        RedisServer::try_with(&format!("--cluster-enabled yes --cluster-port {port}")).ok()
+    };
+    let Some(server) = (0..10).find_map(start).expect("redis-server exited") else { return };
     assert_refused(connect(&server.address(), Process), "Redis Cluster");
     server.run("CLUSTER ADDSLOTSRANGE 0 16383");
     assert_refused(connect(&server.address(), Process), "Redis Cluster");
@@ -96,6 +99,32 @@ fn managed_server_works_without_admin_commands() {
     assert_eq!(read(&store).unwrap(), [2]);
     assert_refused(connect(&address, Sync), "allow CONFIG GET");
     assert_refused(connect(&format!("{address}x"), Process), "authentication failed (WRONGPASS)");
+}
+
+#[test]
+fn documented_permissions_are_enough() {
+    let Some(server) = RedisServer::start() else { return };
+    server.run(
+        "ACL SETUSER app on >p@ss ~rows ~v:* +ping +exists +multi +exec +eval +zadd +zrem +zrangebylex +zremrangebylex +select",
+    );
+    let address = format!("redis://app:p%40ss@127.0.0.1:{}/3?protocol=resp3", server.listen());
+    let store = RedisStore::connect(&address, Process).unwrap();
+    put(&store, 1).and(remove(&store, 1)).unwrap();
+    server.run("ACL SETUSER app -eval -exists");
+    assert_refused(remove(&store, 1), "eval");
+    put(&store, 2).unwrap();
+    assert_eq!(read(&store).unwrap(), [2]);
+    assert!(read(&server.store()).unwrap().is_empty());
+}
+
+#[test]
+fn connection_limit_is_named_in_the_error() {
+    let Some(server) = RedisServer::start() else { return };
+    let (port, mut admin) = (server.listen(), server.connection().unwrap());
+    command("CONFIG SET maxclients 1").exec(&mut admin).unwrap();
+    for login in ["", "default:any@"] {
+        assert_refused(connect(&format!("redis://{login}127.0.0.1:{port}"), Process), "max number of clients");
+    }
 }
 
 #[test]
@@ -158,6 +187,8 @@ fn error_inside_exec_is_doubtful() {
 fn closed_connection_fails_only_a_put_in_flight() {
     let Some(server) = RedisServer::start() else { return };
     let store = server.store();
+    server.run("CLIENT KILL TYPE normal");
+    assert!(read(&store).unwrap().is_empty());
     server.run("CLIENT KILL TYPE normal");
     put(&store, 1).unwrap();
     server.run("CLIENT PAUSE 60000 WRITE");

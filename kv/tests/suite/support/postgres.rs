@@ -64,6 +64,11 @@ impl Server {
 
     /// PgBouncer in transaction mode. It rejects startup options, and wipes the session after every transaction.
     pub fn pooler(&self, role: &str) -> Option<Server> {
+        self.pooler_with(role, "pool_mode=transaction default_pool_size=2 server_reset_query_always=1")
+    }
+
+    /// PgBouncer with these settings, separated by spaces.
+    pub fn pooler_with(&self, role: &str, settings: &str) -> Option<Server> {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let places = std::env::split_paths(&path).chain(["/usr/sbin".into()]);
         let Some(program) = places.map(|place| place.join("pgbouncer")).find(|program| program.exists()) else {
@@ -73,7 +78,7 @@ impl Server {
         let configure = format!(
             r#"printf '"%s" ""\n' tester {role} >users
             printf '%s\n' '[databases]' "postgres=host=$2" '[pgbouncer]' "unix_socket_dir=$PWD" listen_port=5432 \
-                auth_type=trust auth_file=users pool_mode=transaction default_pool_size=2 server_reset_query_always=1 >ini"#,
+                auth_type=trust auth_file=users {settings} >ini"#,
         );
         Some(Server::supervise(&configure, r#""$1" ini"#, "KILL", &[&program, &self.directory]))
     }
@@ -120,6 +125,10 @@ impl Server {
         let role = format!("test_{}", ROLES.fetch_add(1, Ordering::Relaxed));
         self.run(&format!("CREATE ROLE {role} LOGIN; CREATE SCHEMA AUTHORIZATION {role}"));
         role
+    }
+
+    pub fn directory(&self) -> &Path {
+        &self.directory
     }
 
     pub fn host(&self) -> String {

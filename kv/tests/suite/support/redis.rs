@@ -2,7 +2,7 @@
 
 use std::net::TcpListener;
 use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, ExitStatus, Stdio};
 
 use redis::{Connection, FromRedisValue, RedisResult};
 use seriatim_kv::{Durability, RedisStore};
@@ -22,20 +22,27 @@ impl RedisServer {
 
     /// Starts a server with additional arguments, and waits until it listens.
     pub fn with(arguments: &str) -> Option<RedisServer> {
+        RedisServer::try_with(arguments).expect("redis-server exited")
+    }
+
+    /// As `with`; an error if the server exits before it answers.
+    pub fn try_with(arguments: &str) -> Result<Option<RedisServer>, ExitStatus> {
         let directory = tempfile::tempdir().unwrap();
         let mut command = Command::new("redis-server");
         command.args(["--port", "0", "--bind", "127.0.0.1", "--save", "", "--unixsocket", "socket", "--dir"]);
         command.arg(directory.path()).args(arguments.split_whitespace());
-        let server = match command.stdout(Stdio::null()).spawn() {
+        let mut server = match command.stdout(Stdio::null()).spawn() {
             Ok(child) => RedisServer { child, directory },
             Err(error) if error.kind() == std::io::ErrorKind::NotFound => {
                 println!("skipped: redis-server is not installed (Debian package redis-server)");
-                return None;
+                return Ok(None);
             }
             Err(error) => panic!("start redis-server: {error}"),
         };
-        wait_until("Redis listens", || server.connection().is_ok());
-        Some(server)
+        wait_until("Redis listens", || {
+            server.query::<()>("PING").is_ok() || server.child.try_wait().unwrap().is_some()
+        });
+        server.child.try_wait().unwrap().map_or(Ok(Some(server)), Err)
     }
 
     pub fn path(&self, name: &str) -> PathBuf {

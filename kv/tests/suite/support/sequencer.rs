@@ -189,6 +189,11 @@ fn no_answer() -> TransportError {
 }
 
 impl Coordinator for Sequencer {
+    /// Somebody else has always recorded other writes first.
+    fn record(&self, tx: WritePointer, _: ChangeSet, _: Vec<seriatim_core::BatchPart>) -> Result<(), CommitFailure> {
+        Err(CommitError::NotInProgress { tx, ended: Status::Recorded }.into())
+    }
+
     fn begin(&self, _: BeginOptions) -> Result<Begun, BeginFailure> {
         self.hear()?;
         let mut state = self.state();
