@@ -198,7 +198,9 @@ fn fault(bytes: &[u8]) -> Option<ErrorCode> {
         Err(error) => return Some(error.code()),
     };
     let is_whole = frames.taken() == bytes.len();
-    Request::decode(&frame).err().filter(|_| is_whole).map(|error| error.code())
+    let code = Request::decode(&frame).err().filter(|_| is_whole)?.code();
+    // A begin of too many transactions is well-formed: it gets an ordinary refusal, not an error frame.
+    (code != ErrorCode::LimitExceeded || frame.op != Op::Begin as u8).then_some(code)
 }
 
 /// A frame as it should be.
