@@ -15,7 +15,7 @@ use seriatim_client::Client;
 use seriatim_net::SavedState;
 use seriatim_wal::{FoundImage, ImageFile};
 
-use crate::output::{EXIT_FAILED, Outcome, OutputArgs, escape};
+use crate::output::{EXIT_FAILED, Outcome, OutputArgs, escape, restrict_output_file};
 use crate::status::duration;
 use crate::target::TargetArgs;
 use crate::wal::{DirectoryArgs, look};
@@ -186,6 +186,7 @@ fn dump(args: &DumpArgs) -> Outcome {
         if io::stdout().is_terminal() {
             return Err("an image is binary, and standard output is a terminal: name a file or a pipe".into());
         }
+        restrict_output_file();
         let mut out = io::stdout().lock();
         Origin::of(args)?.dump(&mut out)?;
         out.flush()?;

@@ -8,6 +8,7 @@ use std::io::{self, Write};
 use std::process::ExitCode;
 
 use clap::ValueEnum;
+use rustix::fs::{FileType, Mode, fchmod, fstat};
 use serde::Serialize;
 pub use seriatim_core::text::escape;
 
@@ -77,6 +78,16 @@ pub fn stdout_result(written: io::Result<()>) -> Result<(), Box<dyn Error>> {
             Err(format!("write to standard output: {error}").into())
         }
         _ => Ok(()),
+    }
+}
+
+/// Gives mode 0600 to the file that stdout is redirected to. A file that has content already, such as a log, is left alone.
+pub fn restrict_output_file() {
+    let out = io::stdout();
+    if fstat(&out).is_ok_and(|file| FileType::from_raw_mode(file.st_mode).is_file() && file.st_size == 0)
+        && let Err(error) = fchmod(&out, Mode::RUSR | Mode::WUSR)
+    {
+        tracing::warn!("cannot restrict the output file to its owner: {error}");
     }
 }
 

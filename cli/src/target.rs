@@ -158,6 +158,11 @@ impl ServerArgs {
         };
         let token = small_file::read_text(file)
             .map_err(|error| format!("read the token in {}: {error}", printable(file).display()))?;
+        if token.trim().lines().count() > 1 {
+            return Err(
+                format!("read the token in {}: it has several lines; keep only the token", file.display()).into()
+            );
+        }
         Ok(Some(token.as_str().into()))
     }
 

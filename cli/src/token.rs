@@ -3,13 +3,12 @@
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand, ValueEnum};
-use rustix::fs::{FileType, Mode, fchmod, fstat};
 use rustix::rand::{GetRandomFlags, getrandom};
 use serde::Serialize;
 use seriatim_net::Tokens;
 use seriatim_wire::Role;
 
-use crate::output::{Outcome, OutputArgs};
+use crate::output::{Outcome, OutputArgs, restrict_output_file};
 
 /// Tokens, by which a server knows its clients
 #[derive(Subcommand)]
@@ -65,16 +64,6 @@ pub fn run(command: &TokenCommand) -> Outcome {
         writeln!(out, "for the server, in the file of `serve --tokens`, which it reads again on SIGHUP:\n{}", made.line)
     })?;
     Ok(ExitCode::SUCCESS)
-}
-
-/// Gives mode 0600 to the file of `token new > FILE`. A file that has content already, such as a log, is left alone.
-fn restrict_output_file() {
-    let out = std::io::stdout();
-    if fstat(&out).is_ok_and(|file| FileType::from_raw_mode(file.st_mode).is_file() && file.st_size == 0)
-        && let Err(error) = fchmod(&out, Mode::RUSR | Mode::WUSR)
-    {
-        tracing::warn!("cannot restrict the token's file to its owner: {error}");
-    }
 }
 
 fn name(text: &str) -> Result<String, String> {

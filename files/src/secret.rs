@@ -6,6 +6,7 @@ use std::path::Path;
 const HIDDEN: &str = "(name hidden: it may be the secret itself instead of a path)";
 /// How Base64 starts for DER (long form, Ed25519, SEC1 P-256) and for a whole PEM file, as Kubernetes stores it.
 const BASE64_STARTS: [&str; 4] = ["MI", "MC4C", "MHcC", "LS0tLS1CRUdJT"];
+const EXTENSIONS: [&str; 10] = ["pem", "key", "crt", "cer", "der", "p12", "txt", "secret", "token", "toml"];
 
 /// True if `text` is a key or certificate, as PEM or as bare Base64.
 pub fn is_key_material(text: &str) -> bool {
@@ -27,11 +28,9 @@ pub fn printable(file: &Path) -> &Path {
             name.bytes().all(|byte| is_base64(byte) || byte.is_ascii_whitespace()) && name.contains(char::is_uppercase);
         !is_encoded || file.parent().is_some_and(|parent| parent != Path::new("/") && parent.is_dir())
     } else {
-        let is_word = |word: &str, bytes_max| {
-            (1..=bytes_max).contains(&word.len()) && word.chars().all(|c| c.is_ascii_lowercase() || "-_".contains(c))
-        };
         // A cluster secret has at least 16 bytes.
-        is_word(&name, 15) || name.rsplit_once('.').is_some_and(|(_, extension)| is_word(extension, 6))
+        let is_word = name.len() < 16 && name.chars().all(|c| c.is_ascii_lowercase() || "-_.".contains(c));
+        is_word || name.rsplit_once('.').is_some_and(|(_, extension)| EXTENSIONS.contains(&extension))
     };
     if file.exists() || (looks_like_path && !is_key_material(&name)) { file } else { Path::new(HIDDEN) }
 }

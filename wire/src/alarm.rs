@@ -66,7 +66,9 @@ impl Alarm {
     pub fn next_step(self) -> &'static str {
         match self {
             Alarm::DiskFull => "free space on the disk of the data directory; the server goes on by itself",
-            Alarm::NoQuorum => "`seriatim cluster status` names who is away: start them, or look at the network",
+            Alarm::NoQuorum => {
+                "`seriatim cluster status` names who is away: start them, or look at the network and the cluster secret"
+            }
             Alarm::CertificateExpired | Alarm::CertificateExpires => {
                 "renew the files of --tls-cert and --tls-key, then send the server SIGHUP"
             }

@@ -25,15 +25,16 @@ pub fn expanding_paths(command: Command) -> Command {
 
 /// Replaces a leading `~` or `$HOME` with the home directory.
 ///
-/// A path that exists as written is kept. Earlier versions created data directories under `./~`, and expanding such a path would
+/// A path whose first two components exist as written is kept. Earlier versions created data directories under `./~`, and expanding such a path would
 /// silently start an empty sequencer.
 pub fn expand_home(path: PathBuf) -> Result<PathBuf, &'static str> {
+    let is_literal = path.components().take(2).collect::<PathBuf>().exists();
     match ["~", "$HOME", "${HOME}"].iter().find_map(|home| path.strip_prefix(home).ok()) {
-        Some(rest) if !path.exists() => {
+        Some(rest) if !is_literal => {
             let home = std::env::home_dir().filter(|home| home.is_absolute());
             Ok(home.ok_or("the home directory is unknown: set HOME, or write the full path")?.join(rest))
         }
-        None if path.as_os_str().as_encoded_bytes().starts_with(b"~") && !path.exists() => {
+        None if path.as_os_str().as_encoded_bytes().starts_with(b"~") && !is_literal => {
             Err("~NAME is not expanded: write the full path, or ./~NAME for a file of that name")
         }
         _ => Ok(path),

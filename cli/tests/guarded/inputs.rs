@@ -3,7 +3,7 @@
 use std::fs::{self, File, Permissions};
 use std::io::Write;
 use std::os::fd::OwnedFd;
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 use std::os::unix::net::UnixStream;
 use std::path::PathBuf;
 use std::process::{Child, Command, Stdio};
@@ -341,7 +341,7 @@ fn data_backups_images_and_tokens_are_private() {
     shell.succeeds("$S backup create --data new/data --to archive", "");
     shell.succeeds("mkdir restored && $S backup restore archive --to restored", "");
     shell.succeeds("umask 277; $S image dump --data new/data home/image", "");
-    shell.succeeds("$S token new --name test >home/token", "");
+    shell.succeeds("$S token new --name test >home/token; $S image dump --data new/data - >home/piped", "");
     assert_eq!(["new", "new/data", "archive", "restored"].map(|name| shell.mode(name)), [0o700; 4]);
     ["new/data", "archive", "restored", "home"].iter().for_each(|name| shell.assert_private_files(name));
 
@@ -382,4 +382,38 @@ fn server_runs_and_stops_with_unusable_stdout() {
         shell.succeeds(&server.status(""), "");
         server.stop();
     }
+}
+
+#[test]
+fn new_files_belong_to_the_owner_of_their_directory() {
+    let shell = Shell::new();
+    // Only root can write into another user's directory.
+    shell.succeeds("mkdir data archive; [ $UID != 0 ] || chown 65534 data archive", "");
+    shell.serve("--data data").stop();
+    shell.succeeds("$S backup create --data data --to archive", "");
+    for directory in ["data", "archive"].map(|name| shell.path(name)) {
+        let mut owners: Vec<_> =
+            directory.read_dir().unwrap().map(|file| file.unwrap().metadata().unwrap().uid()).collect();
+        owners.dedup();
+        assert_eq!(owners, [directory.metadata().unwrap().uid()]);
+    }
+}
+
+#[test]
+fn socket_stays_in_a_data_directory_under_a_literal_tilde() {
+    let shell = Shell::new();
+    shell.succeeds("mkdir -p './~/d'", "");
+    let _server = shell.serve("'--data=~/d' '--unix=~/d/socket'");
+    assert!(shell.path("~/d/socket").exists());
+}
+
+#[test]
+fn partly_usable_credentials_are_reported_with_the_cause() {
+    let shell = Shell::new();
+    let status = "$S status --addr unix:none";
+    shell.fails(&format!("{status} --tls-ca <(tr -d '\\n' <$C/first.pem; echo; cat $C/second.pem)"), "line breaks");
+    shell.fails(&format!("{status} --token-file <($S token new --name a)"), "keep only the token");
+    shell.fails("SERIATIM_CLUSTER_SECRET=my.Very5ecretPassw0rd.prod $S config check /dev/null", "name hidden");
+    shell.write("short", "\u{feff}fourteen bytes");
+    shell.succeeds("SERIATIM_CLUSTER_SECRET=short $S config check /dev/null", "choose a longer one");
 }

@@ -29,8 +29,11 @@ pub fn certificates(content: &[u8]) -> Result<Vec<CertificateDer<'static>>, Erro
         return Ok(vec![content.to_vec().into()]);
     }
     let text = normalize(content);
+    // The parser would skip it, and take the rest of the bundle.
+    let is_flat = |line: &str| line.strip_prefix("-----BEGIN CERTIFICATE-----").is_some_and(|rest| !rest.is_empty());
+    let has_flat_certificate = text.lines().any(is_flat);
     match CertificateDer::pem_slice_iter(text.as_bytes()).collect::<Result<Vec<_>, _>>() {
-        Ok(found) if !found.is_empty() => Ok(found),
+        Ok(found) if !found.is_empty() && !has_flat_certificate => Ok(found),
         other => Err(diagnose(content, &text, "a certificate", other.err().unwrap_or(Error::NoItemsFound))),
     }
 }

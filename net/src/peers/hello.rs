@@ -56,7 +56,11 @@ impl PeerSecret {
         let exact =
             |key: &[u8]| (key.len() >= PeerSecret::BYTES_MIN).then(|| PeerSecret { key: key.into(), decoded: None });
         let mut secret = exact(text.trim_ascii())?;
-        let decoded = seriatim_files::text::decode(text).ok().and_then(|text| exact(text.as_bytes().trim_ascii()));
+        let decoded = seriatim_files::text::decode(text).ok().map(|text| exact(text.as_bytes().trim_ascii()));
+        if matches!(decoded, Some(None)) {
+            tracing::warn!("the cluster secret reaches 16 bytes only through its encoding: choose a longer one");
+        }
+        let decoded = decoded.flatten();
         secret.decoded = decoded.filter(|decoded| decoded.key != secret.key).map(Arc::new);
         Some(secret)
     }

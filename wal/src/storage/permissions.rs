@@ -5,7 +5,7 @@
 
 use std::fs::{self, DirBuilder, File, Permissions};
 use std::io;
-use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 
 use super::file_system::NETWORK_MARKER;
@@ -16,13 +16,20 @@ const GROUP_AND_OTHERS: u32 = 0o077;
 /// Marks a directory that users share, such as `/tmp`.
 const STICKY: u32 = 0o1000;
 
-/// Creates or truncates a file, with mode 0600 whatever the umask.
+/// Creates or replaces a file, with mode 0600 whatever the umask. Root gives it to the directory's owner, who could otherwise
+/// no longer start the server after one `sudo seriatim …`.
 ///
 /// # Errors
 /// If the file cannot be opened for reading and writing.
 pub fn create_private_file(path: &Path) -> io::Result<File> {
-    let file = File::options().read(true).write(true).create(true).truncate(true).mode(FILE_MODE).open(path)?;
+    // Always a new file: the owner of an existing one, or of a link's target, must not change.
+    let _ = fs::remove_file(path);
+    let file = File::options().read(true).write(true).create_new(true).mode(FILE_MODE).open(path)?;
     let _ = file.set_permissions(Permissions::from_mode(FILE_MODE));
+    let directory = fs::metadata(path.with_file_name("."))?;
+    if file.metadata()?.uid() == 0 && directory.uid() != 0 && directory.mode() & STICKY == 0 {
+        let _ = fchown(&file, Some(directory.uid()), Some(directory.gid()));
+    }
     Ok(file)
 }
 
