@@ -402,7 +402,7 @@ fn new_files_belong_to_the_owner_of_their_directory() {
 #[test]
 fn socket_stays_in_a_data_directory_under_a_literal_tilde() {
     let shell = Shell::new();
-    shell.succeeds("mkdir -p './~/d'", "");
+    shell.serve("--data './~/d'").stop();
     let _server = shell.serve("'--data=~/d' '--unix=~/d/socket'");
     assert!(shell.path("~/d/socket").exists());
 }
