@@ -427,7 +427,8 @@ pub enum EmbeddedError<E: std::error::Error + 'static> {
     /// It refused.
     #[error(transparent)]
     Refused(E),
-    /// The log failed, now or earlier: every further call that needs it says so.
+    /// The log failed, now or earlier: every further call that needs it says so. Also a call with an invalid argument, or from a
+    /// forked process.
     #[error(transparent)]
     Failed(#[from] Failure),
 }

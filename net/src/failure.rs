@@ -150,6 +150,7 @@ pub enum ReplayError {
 }
 
 /// Why a running pipeline ended. Nothing was answered after it happened; what was acknowledged before stands.
+/// `Forked` and `InvalidArgument` are exceptions: they refuse one call to an embedded sequencer, which keeps running.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Failure {

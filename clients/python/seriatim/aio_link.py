@@ -42,7 +42,7 @@ class Link(asyncio.BufferedProtocol):
         silence: Optional[float],
         reply_timeout: float,
     ) -> None:
-        """`silence`: after so many seconds without a word a server that owes a reply is asked whether it is there."""
+        """`silence`: seconds without data after which a server that owes a reply is pinged."""
         self.address = address
         self._session = session
         self._socket = connection

@@ -73,7 +73,7 @@ class Link:
         silence: Optional[float],
         reply_timeout: float,
     ) -> None:
-        """`silence`: after so many seconds without a word a server that owes a reply is asked whether it is there."""
+        """`silence`: seconds without data after which a server that owes a reply is pinged."""
         self.address = address
         self.lost: Optional[BaseException] = None
         self._session = session

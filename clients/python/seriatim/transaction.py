@@ -1,4 +1,4 @@
-"""A transaction, whoever waits for its replies: what it changed, and how it ends.
+"""Transaction state shared by the blocking and asyncio clients: changes and outcome.
 
 A transaction is marked as in doubt before its commit can be sent, and the mark is cleared only after the result is stored. An
 exception at any point therefore leaves `outcome` right or unknown, and nothing is rolled back while it is unknown.
