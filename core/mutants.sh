@@ -55,9 +55,9 @@ mutant "a bucket in other hands counts as claimed" of_two_commits_with_a_common_
     '            buckets.contains(&bucket)' '            true'
 mutant "an eviction leaves no mark" what_is_evicted_is_not_overlooked conflict.rs \
     'self.raise_mark(CommitNumber(base + u64::from(before)));' ''
-mutant "a transaction has two owners" commit_and_expiry_have_one_winner table/held.rs \
+mutant "a transaction has two owners" commit_and_expiry_have_one_winner table/guards.rs \
     'OPEN | REFUSED => {' 'OPEN | REFUSED | DECIDING if word != 0 => {'
-mutant "an abort takes what somebody decides" commit_and_abort_have_one_winner table/held.rs \
+mutant "an abort takes what somebody decides" commit_and_abort_have_one_winner table/guards.rs \
     'OPEN | REFUSED => {' 'OPEN | REFUSED | DECIDING if word != 0 => {'
 mutant "a bucket is released before its stores are seen" of_two_commits_with_a_common_id_one_wins conflict.rs \
     'head.store(head.load(Ordering::Relaxed) & !1, Ordering::Release);' \
@@ -71,13 +71,13 @@ mutant "a refused commit stores what it wrote" a_refused_commit_leaves_no_trace 
     'drop(claims);' 'claims.store(self.ring.last_commit(), changes); drop(claims);'
 mutant "what was evicted counts as free" what_is_evicted_is_not_overlooked conflict.rs \
     'if written.unwrap_or(mark).max(' 'if written.unwrap_or_default().max('
-mutant "an end is seen before its ticket" commit_and_abort_have_one_winner table/held.rs \
+mutant "an end is seen before its ticket" commit_and_abort_have_one_winner table/guards.rs \
     'self.before & !STATE_MASK | state, Ordering::Release)' 'self.before & !STATE_MASK | state, Ordering::Relaxed)'
 mutant "a truncation does not wait for begins on their way" a_truncation_waits_for_begins_on_their_way current.rs \
     'self.replaced.front().map_or(self.settled, |oldest| oldest.settled)' 'self.settled'
 mutant "a slot is given away before its event is there" a_slot_has_one_owner ring.rs \
     'slot.stamp.store(ticket + 1, Ordering::Release);' 'slot.stamp.store(ticket + 1, Ordering::Relaxed);'
-mutant "an end is told the ticket of a later transaction" a_late_end_does_not_meet_the_next_transaction table/held.rs \
+mutant "an end is told the ticket of a later transaction" a_late_end_does_not_meet_the_next_transaction table/guards.rs \
     'if self.is_still(at, word) {' 'if true {'
 mutant "a commit does not count the checkpoints before it" a_commit_counts_the_checkpoints_before_it sequencer.rs \
     'if known != named {' 'if known != named && false {'

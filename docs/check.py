@@ -26,10 +26,10 @@ DOCS = ROOT / "docs"
 OTHERS = ("README.md", "ARCHITECTURE.md", "wire/PROTOCOL.md", "wal/FORMAT.md", "history/FORMAT.md", "perf/README.md",
           "benches/README.md", "clients/python/README.md", "packaging/README.md")  # fmt: skip
 # What people may meet: each of their messages has a line in the handbook.
-MESSAGES = """net/src/failure.rs net/src/tokens.rs net/src/tls.rs wal/src/error.rs wal/src/options.rs client/src/error.rs
+MESSAGES = """net/src/failure.rs net/src/tokens.rs net/src/transport/tls.rs wal/src/error.rs wal/src/options.rs client/src/error.rs
     client/src/failure.rs client/src/executor.rs client/src/tls.rs core/src/transaction.rs core/src/stores.rs core/src/limits.rs
-    kv/src/error.rs kv/src/store.rs wire/src/members.rs quorum/src/raft/founding.rs quorum/src/raft/memory.rs
-    quorum/src/two_phase.rs cli/src/moment.rs""".split()
+    kv/src/error.rs kv/src/store.rs wire/src/members.rs quorum/src/raft/bootstrap.rs quorum/src/raft/persistent_state.rs
+    quorum/src/two_phase.rs cli/src/time_arg.rs""".split()
 SETTINGS = "packaging/seriatim.toml"
 LOGGING = ("cli/src", "net/src", "wal/src", "quorum/src")
 ADDRESS = "127.0.0.1:7600"  # as the pages have it: what they show runs as it stands

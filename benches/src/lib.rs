@@ -3,9 +3,9 @@
 //! One file of `benches/` has one idea. `instructions.rs` counts where the others time; see `README.md`.
 #![forbid(unsafe_code)]
 
-mod house;
+mod harness;
 
-pub use house::{House, NOW, in_turns, options};
+pub use harness::{House, NOW, in_turns, options};
 
 use seriatim_core::{ChangeId, ChangeSet};
 

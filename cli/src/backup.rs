@@ -14,8 +14,8 @@ use serde::Serialize;
 use seriatim_net::SavedState;
 use seriatim_wal::{Inspection, Lsn, OpenError, Stretch, archive};
 
-use crate::moment::utc;
 use crate::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape};
+use crate::time_arg::utc;
 use crate::wal::be_there;
 
 /// Copies of a data directory, also while its server runs, and new directories from them

@@ -9,7 +9,7 @@ use seriatim_client::Client;
 use seriatim_core::{Status, WritePointer};
 use seriatim_wire::{BatchAct, BatchLine, Writes};
 
-use crate::consent::ConsentArgs;
+use crate::confirm::ConsentArgs;
 use crate::output::{Outcome, OutputArgs, escape};
 use crate::status::duration;
 use crate::target::TargetArgs;

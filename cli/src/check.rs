@@ -7,6 +7,7 @@ mod clients;
 mod cluster;
 mod error;
 mod failover;
+mod harness;
 mod held;
 mod history;
 mod host;
@@ -23,7 +24,6 @@ mod run_directory;
 mod server;
 mod servers;
 mod shards;
-mod stage;
 mod storm;
 
 use std::fmt;

@@ -11,7 +11,7 @@ use serde::Serialize;
 use seriatim_client::Client;
 use seriatim_wire::{MemberLine, MemberRole, Members, MembersChange};
 
-use crate::consent::ConsentArgs;
+use crate::confirm::ConsentArgs;
 use crate::output::{Outcome, OutputArgs, escape, parse_id};
 use crate::status::duration;
 use crate::target::TargetArgs;

@@ -10,16 +10,15 @@ mod batch;
 mod bench;
 mod check;
 mod cluster;
+mod completions;
 mod config;
+mod confirm;
 mod conflicts;
-mod consent;
 mod event;
 mod fence;
-mod guide;
 mod image;
 mod invalid;
 mod logs;
-mod moment;
 mod open_files;
 mod output;
 mod replay;
@@ -29,6 +28,7 @@ mod small_file;
 mod status;
 mod store;
 mod target;
+mod time_arg;
 mod token;
 mod top;
 mod ts;
@@ -165,12 +165,12 @@ enum Command {
     )]
     Check(check::CheckCommand),
     /// Print what a shell needs to complete the commands
-    Completions(guide::CompletionsArgs),
+    Completions(completions::CompletionsArgs),
     /// Write the manual pages
-    Man(guide::ManArgs),
+    Man(completions::ManArgs),
     /// Read what stands behind it as arguments, and do nothing; exit code 2 if they are none
     #[command(hide = true)]
-    Parse(guide::ParseArgs),
+    Parse(completions::ParseArgs),
 }
 
 fn main() -> ExitCode {
@@ -215,9 +215,9 @@ fn main() -> ExitCode {
         Command::Config(command) => config::run(&command),
         Command::Backup(command) => backup::run(&command),
         Command::Check(command) => check::run(&command),
-        Command::Completions(args) => guide::completions(&args, Arguments::command()),
-        Command::Man(args) => guide::man(&args, Arguments::command()),
-        Command::Parse(args) => guide::parse(&args, Arguments::command()),
+        Command::Completions(args) => completions::completions(&args, Arguments::command()),
+        Command::Man(args) => completions::man(&args, Arguments::command()),
+        Command::Parse(args) => completions::parse(&args, Arguments::command()),
     };
     let code = outcome.unwrap_or_else(|error| {
         output::print_error(error.as_ref());

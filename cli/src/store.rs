@@ -9,7 +9,7 @@ use serde::Serialize;
 use seriatim_core::{RegisteredStore, StoreName, WritePointer};
 use seriatim_wire::CleanBound;
 
-use crate::consent::ConsentArgs;
+use crate::confirm::ConsentArgs;
 use crate::output::{Outcome, OutputArgs, escape, parse_id, quoted};
 use crate::status::duration;
 use crate::target::TargetArgs;

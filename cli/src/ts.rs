@@ -8,9 +8,9 @@ use serde::Serialize;
 use seriatim_core::{POINTERS_PER_MS, WritePointer};
 use seriatim_net::{Clock, SystemClock};
 
-use crate::moment::Moment;
 use crate::output::{Outcome, OutputArgs, parse_id};
 use crate::target::TargetArgs;
+use crate::time_arg::Moment;
 
 /// Timestamps: numbers that are unique, grow, and tell when they were taken
 #[derive(Subcommand)]

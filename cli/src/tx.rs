@@ -10,8 +10,8 @@ use seriatim_client::Client;
 use seriatim_core::{InvalidCause, Kind, Status, WritePointer};
 use seriatim_wire::{ListKind, ListRequest, Listed};
 
+use crate::confirm::ConsentArgs;
 use crate::conflicts::{self, ConflictsArgs};
-use crate::consent::ConsentArgs;
 use crate::invalid::guard;
 use crate::output::{Outcome, OutputArgs, note, parse_id, quoted};
 use crate::status::duration;

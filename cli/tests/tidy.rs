@@ -33,7 +33,7 @@ const UNSAFE: [&str; 10] = [
     // An allocator that counts.
     "core/tests/allocations.rs",
     // Requests to the kernel name memory by its address.
-    "perf/src/yardstick/ring.rs",
+    "perf/src/baseline/ring.rs",
     // Sealed segments are mapped, and a mapping is only as constant as its file.
     "wal/src/storage/directory.rs",
     // Requests to the kernel name memory by its address.

@@ -7,11 +7,11 @@ use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Status, Submission, W
 use seriatim_wire::{Block, HelloReply, Op};
 
 use crate::address::Addresses;
-use crate::asking::{self, Answer, Line};
 use crate::async_tx::AsyncTx;
+use crate::call_retry::{self, Answer, Line};
 use crate::client::Client;
 use crate::error::{Error, Outcome};
-use crate::hands::Asking;
+use crate::io_threads::Asking;
 use crate::link::{Call, Link};
 use crate::options::ClientOptions;
 use crate::pipeline::{Pipeline, Pipelined};
@@ -187,7 +187,7 @@ impl AsyncClient {
         submission: impl Into<Submission<'c>>,
     ) -> Result<CommitNumber, Error> {
         let line = self.line();
-        asking::commit(&line, tx, submission.into(), None, line.link().deadline(), None).await
+        call_retry::commit(&line, tx, submission.into(), None, line.link().deadline(), None).await
     }
 
     /// As [`Client::can_commit`].
@@ -276,7 +276,7 @@ impl AsyncClient {
 
     async fn ask(&self, call: Call<'_>) -> Result<Done, Error> {
         let line = self.line();
-        asking::ask(&line, call, line.link().deadline(), None).await
+        call_retry::ask(&line, call, line.link().deadline(), None).await
     }
 
     fn line(&self) -> TaskLine<'_> {

@@ -24,7 +24,7 @@ use seriatim_core::{
 };
 use seriatim_wire::{BatchAct, BatchLine, BatchReply, BatchRequest, RecordRequest, Recorded, put_write};
 
-use crate::asking::{self, at_once};
+use crate::call_retry::{self, at_once};
 use crate::client::Client;
 use crate::error::{Error, Outcome};
 use crate::link::Call;
@@ -136,7 +136,7 @@ impl Client {
             return Err(Error::Commit(CommitError::BatchSize { bytes, parts, max }));
         }
         request.check().map_err(Error::InvalidArgument)?;
-        at_once(asking::record(&**link, tx, &request, link.deadline(), was_unanswered))
+        at_once(call_retry::record(&**link, tx, &request, link.deadline(), was_unanswered))
     }
 
     /// Says that parts of a batch are written, and on their stores' disks: a bit for each, the lowest for the first. The last ones

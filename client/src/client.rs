@@ -12,16 +12,16 @@ use seriatim_wire::{
 };
 
 use crate::address::{Address, Addresses};
-use crate::asking::{self, at_once, error_of};
+use crate::background::Endings;
 use crate::bulk_connection::BulkConnection;
+use crate::call_retry::{self, at_once, error_of};
 use crate::clock::{Clock, SystemClock, deadline_after};
-use crate::endings::Endings;
 use crate::error::Error;
 use crate::link::{Call, Link};
-use crate::numbers::{self, Numbers};
 use crate::options::ClientOptions;
 use crate::pipeline::Pipeline;
 use crate::read_snapshot::ReadSnapshot;
+use crate::timestamp_cache::{self, Numbers};
 use crate::tx::Tx;
 use crate::waiters::Done;
 
@@ -210,7 +210,7 @@ impl Client {
 
     /// How many numbers to fetch at once.
     pub(crate) fn numbers_wanted(&self) -> u64 {
-        u64::from(self.hello().limits.block.clamp(1, numbers::BLOCK))
+        u64::from(self.hello().limits.block.clamp(1, timestamp_cache::BLOCK))
     }
 
     pub(crate) fn numbers(&self) -> &Numbers {
@@ -251,7 +251,7 @@ impl Client {
         submission: Submission<'c>,
         changes: Option<&'c ChangeSet>,
     ) -> Result<CommitNumber, Error> {
-        at_once(asking::commit(&**self.link(), tx, submission, changes, self.link().deadline(), None))
+        at_once(call_retry::commit(&**self.link(), tx, submission, changes, self.link().deadline(), None))
     }
 
     /// Checks what a commit of these changes would come to now. Advice: it reserves nothing, and the commit is checked
@@ -506,6 +506,6 @@ impl Client {
     }
 
     fn ask_until(&self, call: Call<'_>, deadline: Instant) -> Result<Done, Error> {
-        at_once(asking::ask(&**self.link(), call, deadline, None))
+        at_once(call_retry::ask(&**self.link(), call, deadline, None))
     }
 }

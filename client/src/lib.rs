@@ -120,27 +120,26 @@
 #![forbid(unsafe_code)]
 
 mod address;
-mod asking;
 #[cfg(feature = "tokio")]
 mod async_client;
 #[cfg(feature = "tokio")]
 mod async_tx;
+mod background;
 mod backoff;
 mod batch;
 mod bulk_connection;
+mod call_retry;
 mod change_key;
 mod client;
 mod clock;
 mod context;
-mod endings;
 mod error;
 mod executor;
 mod failure;
 mod fork;
-mod hands;
+mod io_threads;
 mod keyed_changes;
 mod link;
-mod numbers;
 mod options;
 mod panic;
 mod participant;
@@ -154,6 +153,7 @@ mod service;
 mod session;
 mod start_options;
 mod stores;
+mod timestamp_cache;
 #[cfg(feature = "tls")]
 mod tls;
 mod token;

@@ -16,7 +16,7 @@
 //! | reader | reads once, hands out answers | again, while its own answer is not among them |
 //! | who has an answer | leaves | wakes a sleeper if a role is free and has work; if none sleeps, writes first |
 //!
-//! Tasks must not block, so they take no role: two threads do it for them, see `hands.rs`.
+//! Tasks must not block, so they take no role: two threads do it for them, see `io_threads.rs`.
 
 use std::mem::take;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -29,11 +29,11 @@ use seriatim_wire::{
 };
 
 use crate::address::{Address, Addresses, READ_BYTES, Stream, is_timeout};
+use crate::background::Endings;
 use crate::backoff::random;
-use crate::endings::Endings;
 use crate::error::{Cause, ServerError};
 use crate::fork::Creator;
-use crate::hands::Hands;
+use crate::io_threads::Hands;
 use crate::options::ClientOptions;
 use crate::panic::caught;
 use crate::route::Route;

@@ -2,7 +2,7 @@
 
 use seriatim_core::{BeginOptions, ChangeSet, CommitNumber};
 
-use crate::asking::{self, Answer, Line};
+use crate::call_retry::{self, Answer, Line};
 use crate::client::Client;
 use crate::error::Error;
 use crate::link::Call;
@@ -66,7 +66,7 @@ impl<'p> Pipeline<'p> {
     /// Sends everything, and waits for all answers.
     pub fn send(self) -> Pipelined<Tx> {
         let client = self.client.clone();
-        asking::at_once(self.send_by(&**client.link()))
+        call_retry::at_once(self.send_by(&**client.link()))
     }
 
     /// The first attempt is made together. Whatever it leaves without an answer goes on alone, by the rules for one call.
@@ -96,14 +96,14 @@ impl<'p> Pipeline<'p> {
         for (options, begun) in begun {
             pipelined.begun.push(match begun {
                 Ok(tx) => Ok(tx),
-                Err(first) => asking::ask(line, Call::Begin(options, None), deadline, Some(first))
+                Err(first) => call_retry::ask(line, Call::Begin(options, None), deadline, Some(first))
                     .await
                     .and_then(|done| done.begun(&client, options)),
             });
         }
         for ((tx, _), submission) in commits.into_iter().zip(submissions) {
             let outcome = match submission {
-                Ok(submission) => asking::commit(line, tx.id(), submission, None, deadline, answers.next()).await,
+                Ok(submission) => call_retry::commit(line, tx.id(), submission, None, deadline, answers.next()).await,
                 Err(error) => Err(error),
             };
             tx.learn_outcome(&outcome);

@@ -6,8 +6,8 @@ use seriatim_core::{
     BeginOptions, ChangeSet, Changes, CommitNumber, Status, Submission, TransactionView, WritePointer,
 };
 
+use crate::background::Ending;
 use crate::client::Client;
-use crate::endings::Ending;
 use crate::error::Error;
 
 /// A sequencer, by the questions of a [`TransactionContext`](crate::TransactionContext).

@@ -8,8 +8,8 @@ use seriatim_core::{
     BeginOptions, ChangeSet, Changes, CommitError, CommitNumber, Kind, Snapshot, Status, Submission, WritePointer,
 };
 
+use crate::background::Ending;
 use crate::client::Client;
-use crate::endings::Ending;
 use crate::error::{Error, Outcome};
 use crate::fork::Creator;
 

@@ -10,7 +10,6 @@ mod conflict;
 #[allow(unsafe_code)]
 mod current;
 pub mod event;
-mod history;
 mod hot_ids;
 mod image;
 mod invalid;
@@ -27,8 +26,11 @@ mod pointer_map;
 mod pointer_page;
 mod pointer_set;
 mod pointers;
+mod prefetched_commits;
 mod published;
 mod publisher;
+mod recent_commits;
+mod recovered_conflicts;
 #[allow(unsafe_code)]
 mod ring;
 mod sequencer;
@@ -39,14 +41,11 @@ mod sync;
 mod table;
 pub mod text;
 mod transaction;
-mod turn;
 mod view;
-mod winners;
 
 pub use batch::{BATCH_LEASE_MS_MAX, BATCH_PARTS_MAX, Batch, BatchPart, all_parts};
 pub use change_set::{CHANGE_IDS_MAX, CHANGE_IDS_WARN, ChangeId, ChangeIds, ChangeSet, Changes, Submission};
 pub use conflict::Scratch;
-pub use history::History;
 pub use hot_ids::{HOT_IDS_MAX, HotId};
 pub use image::ImageError;
 pub use invalid::{InvalidTransaction, StillWriting, WRITES_WITHOUT_DEADLINE_MS};
@@ -56,8 +55,10 @@ pub use outcomes::OUTCOMES_MAX_DEFAULT;
 pub use pointer::{CommitNumber, POINTERS_PER_MS, SequencerTime, WritePointer};
 pub use pointer_page::{ChunkWords, chunk_start};
 pub use pointer_set::PointerSet;
+pub use prefetched_commits::Turn;
 pub use published::{Applied, ApplyError, Published, RecordedBatch};
 pub use publisher::Publisher;
+pub use recovered_conflicts::History;
 pub use ring::Ticket;
 pub use sequencer::{
     Advice, Begun, Checkpointing, Decision, End, LargeCommit, Owner, Resume, Sequencer, resume, resume_with,
@@ -69,5 +70,4 @@ pub use stores::{
 };
 pub use table::{CHECKPOINTS_MAX, OpenView};
 pub use transaction::*;
-pub use turn::Turn;
 pub use view::{TransactionView, Visibility};

@@ -6,13 +6,13 @@
 //!
 //! What is in progress, and how that is known, is in [`accounts`].
 
-mod accounts;
 mod batches;
+mod in_progress;
 mod stray_ticks;
 
-pub(crate) use accounts::InProgress;
 pub(crate) use batches::Batches;
 pub use batches::RecordedBatch;
+pub(crate) use in_progress::InProgress;
 
 use std::collections::VecDeque;
 use std::sync::Arc;

@@ -35,7 +35,6 @@ use crate::change_set::{ChangeIds, ChangeSet, Changes, Submission};
 use crate::conflict::{Claims, ConflictIndex, Scratch, Verdict};
 use crate::current::{Current, Entry, current};
 use crate::event::{Begin, Event};
-use crate::history::History;
 use crate::hot_ids::{HotId, HotIds};
 use crate::labels::{LabelId, Labels};
 use crate::large_slot::{LargeIds, LargeSlot};
@@ -44,12 +43,13 @@ use crate::pending::PendingSets;
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::pointers::{Block, Pointers};
 use crate::publisher::Publisher;
+use crate::recent_commits::Winners;
+use crate::recovered_conflicts::History;
 use crate::ring::{Reserved, Ring, Ticket, ring};
 use crate::snapshot::Snapshot;
 use crate::sync::{AtomicBool, Ordering};
 use crate::table::{CHECKPOINTS_MAX, Ending, Entering, Held, Hold, OpenView, Table};
 use crate::transaction::{BeginError, BeginOptions, CommitError, Full, InvalidCause, Kind, OpenTransaction, Status};
-use crate::winners::Winners;
 
 /// The decided state; see the head of this file.
 pub struct Sequencer {

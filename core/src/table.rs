@@ -39,9 +39,9 @@ use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::sync::{AtomicU32, AtomicU64, Ordering, fence, yield_now};
 use crate::transaction::{Kind, Status};
 
-mod held;
+mod guards;
 
-pub(crate) use held::{Ending, Held, Hold};
+pub(crate) use guards::{Ending, Held, Hold};
 
 /// State words in one bucket: a cache line. Models have small ones, for every word looked at doubles the model.
 const WIDTH: usize = if cfg!(loom) { 2 } else { 8 };

@@ -3,12 +3,12 @@
 #![cfg(not(loom))]
 #![allow(unsafe_code, reason = "an allocator that counts is one")]
 
-mod house;
+mod harness;
 
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
-use house::{NOW, house, writes};
+use harness::{NOW, house, writes};
 use seriatim_core::*;
 
 /// The system's allocator, counting what each thread asks of it.

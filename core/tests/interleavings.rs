@@ -1,12 +1,12 @@
 //! The interleavings that break a naive sequencer, each told as a test.
 #![cfg(not(loom))]
 
-mod house;
+mod harness;
 
 use std::sync::Arc;
 use std::thread;
 
-use house::{House, NOW, Random, begin, commit, house, writes};
+use harness::{House, NOW, Random, begin, commit, house, writes};
 use seriatim_core::event::Event;
 use seriatim_core::*;
 
@@ -479,7 +479,8 @@ fn sliced_commit_decides_like_a_whole_one() {
                 winners: 16,
                 ..Limits::default()
             };
-            let ((sequencer, mut harness), mut rng) = (house::house(limits, 10, 1_000), fastrand::Rng::with_seed(seed));
+            let ((sequencer, mut harness), mut rng) =
+                (harness::house(limits, 10, 1_000), fastrand::Rng::with_seed(seed));
             let mut set = |len| {
                 let [writes, reads, marks] = [(); 3].map(|()| (0..len).map(|_| ChangeId(rng.u64(..64))).collect());
                 (ChangeSet { writes, reads, marks }, rng.u8(..4))

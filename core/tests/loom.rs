@@ -6,12 +6,12 @@
 //! Run by `cargo loom`; nothing of this is compiled otherwise.
 #![cfg(loom)]
 
-mod house;
+mod harness;
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use house::{House, NOW, begin, commit, writes};
+use harness::{House, NOW, begin, commit, writes};
 use loom::thread;
 use seriatim_core::event::Event;
 use seriatim_core::*;
@@ -77,7 +77,7 @@ fn limits() -> Limits {
 
 /// Pointers start just below the first millisecond, so that a tick jumps over few of them.
 fn house(limits: Limits) -> (Arc<Sequencer>, House) {
-    house::house(limits, FIRST, 3_000_000)
+    harness::house(limits, FIRST, 3_000_000)
 }
 
 /// Nothing is excluded but what was handed out, which is known to be at most these.

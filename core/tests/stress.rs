@@ -2,13 +2,13 @@
 //! snapshot shows half of anything, and every transaction has one end.
 #![cfg(not(loom))]
 
-mod house;
+mod harness;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 use std::thread;
 
-use house::{NOW, Random, house, writes};
+use harness::{NOW, Random, house, writes};
 use seriatim_core::*;
 
 const ROUNDS: u64 = 120_000;

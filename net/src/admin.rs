@@ -18,9 +18,9 @@
 //! cannot send, and all of it a `Host` that is an address: a foreign name that was made to lead here is none. Beyond loopback,
 //! where everybody may read, nobody ends anything: tokens would pass in the clear.
 
+mod internal_client;
 mod metrics;
 mod status;
-mod visitor;
 
 use std::convert::Infallible;
 use std::future::Future;
@@ -49,11 +49,11 @@ use tokio::sync::{Mutex, Semaphore, oneshot};
 use tokio::time::Instant;
 
 use crate::clock::{Clock, SystemClock};
-use crate::counts::Counts;
 use crate::failure::StartError;
+use crate::monitoring::counts::Counts;
 use crate::server::{Inside, Server, outlasting_a_dying_server};
+use internal_client::{Refused, Visitor, unavailable, unexpected};
 use status::About;
-use visitor::{Refused, Visitor, unavailable, unexpected};
 
 /// Connections at once: one more waits until another has ended.
 const CONNECTIONS_MAX: usize = 16;

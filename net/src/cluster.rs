@@ -12,13 +12,13 @@ use seriatim_quorum::raft::{Malformed, Member, MemberId, Members, Memory, Raft, 
 use seriatim_quorum::{Outcome, Quorum, QuorumCommit, ReplicatedLog};
 use seriatim_wal::{Log, Recovered, Storage, StoreId};
 
-use crate::append_guard::AppendGuard;
 use crate::clock::{Clock, Now, Times};
 use crate::failure::{Failure, StartError};
-use crate::plant::Plant;
-use crate::publication::Publication;
+use crate::group_commit::Publication;
+use crate::group_commit::append_guard::AppendGuard;
+use crate::recovery::replay::{apply_group, remember, replay_error};
 use crate::recovery::{Mark, Options, Ready, Replayed, Run, stamp};
-use crate::replay::{apply_group, remember, replay_error};
+use crate::testing::Plant;
 
 /// Bytes of groups after which a follower stops applying for this turn: 1 MiB.
 const FOLLOW_BYTES: usize = 1 << 20;

@@ -7,11 +7,11 @@
 //!
 //! Durability, refusals and snapshots are those of the server; so is what a crash leaves.
 
+pub(crate) mod admin;
 mod large;
-mod lead;
-mod sleepers;
+mod log_writer;
 pub(crate) mod statistics;
-pub(crate) mod upkeep;
+mod wait_queue;
 
 use std::hint::spin_loop;
 use std::path::PathBuf;
@@ -28,15 +28,15 @@ use seriatim_core::{
 use seriatim_quorum::Activity;
 use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, Storage};
 
-use self::lead::{Lead, Leader};
-use self::sleepers::Sleepers;
-use crate::alarms::StallAlarm;
+use self::log_writer::{Lead, Leader};
+use self::wait_queue::Sleepers;
 use crate::clock::SystemClock;
 use crate::failure::{Failure, StartError};
-use crate::large_sets::LargeSets;
-use crate::plant::Honest;
-use crate::publication::Publication;
+use crate::group_commit::Publication;
+use crate::monitoring::alarms::StallAlarm;
+use crate::monitoring::large_sets::LargeSets;
 use crate::recovery::{Options, RecoveryReport, recover};
+use crate::testing::Honest;
 
 /// How often the keeper looks.
 const KEEPER_EVERY: Duration = Duration::from_millis(10);

@@ -12,13 +12,13 @@
 //! No wake-up is lost although the descriptor of [`Peers::wake_fd`] may be watched for edges: `receive` takes every
 //! event there is, so a later one makes a new edge; and where it stops at somebody's share, it wakes itself.
 
-mod caller;
 mod channel;
 mod frame;
-mod hello;
-mod link;
-mod names;
+mod handshake;
+mod incoming;
 mod outbox;
+mod outgoing;
+mod resolver;
 #[cfg(feature = "tls")]
 mod tls;
 
@@ -32,13 +32,13 @@ use std::time::{Duration, Instant};
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token, Waker};
 
-use caller::{Caller, CallerFault, Stranger};
 use channel::{Channel, Socket};
-use hello::Place;
-pub(crate) use hello::random;
-pub use hello::{PeerRefusal, PeerSecret};
-use link::Link;
-use names::Names;
+use handshake::Place;
+pub(crate) use handshake::random;
+pub use handshake::{PeerRefusal, PeerSecret};
+use incoming::{Caller, CallerFault, Stranger};
+use outgoing::Link;
+use resolver::Names;
 #[cfg(feature = "tls")]
 pub use tls::PeerTls;
 
@@ -404,7 +404,7 @@ impl Peers for PeerSockets {
     }
 
     fn all_read_slices(&self) -> bool {
-        self.links.iter().all(|link| link.version >= hello::VERSION_WITH_SLICES)
+        self.links.iter().all(|link| link.version >= handshake::VERSION_WITH_SLICES)
     }
 }
 

@@ -16,13 +16,14 @@
 //! - A reply that claims an end leaves after the group that holds the end is durable and published.
 
 mod admission;
-#[cfg(feature = "cluster")]
-mod agreement;
-#[cfg(not(feature = "cluster"))]
-#[path = "pipeline/alone.rs"]
-mod agreement;
+mod backpressure;
 mod large;
-mod room;
+#[cfg(feature = "cluster")]
+mod leadership;
+#[cfg(not(feature = "cluster"))]
+#[path = "pipeline/standalone.rs"]
+mod leadership;
+pub(crate) mod sessions;
 mod sliced;
 
 use std::os::fd::AsRawFd;
@@ -35,23 +36,23 @@ use seriatim_quorum::{Activity, ReplicatedLog};
 use seriatim_wal::Storage;
 use seriatim_wire::{DecodeError, ErrorCode, ErrorReply, FLAG_PATIENT, Frame, Op, Request, Role, reply};
 
-use crate::alarms::StallAlarm;
 use crate::clock::{Clock, Now, Times};
-use crate::connection::{Connection, OUTPUT_BYTES_MAX, Phase, SLOW_READER_AFTER};
-use crate::counts::Counts;
-use crate::desk::{Desk, Step};
 use crate::failure::{Failure, StartError};
-use crate::network::{ConnectionId, Network, NetworkEvent, ReadOutcome};
-use crate::notice::Notice;
-use crate::plant::Plant;
-use crate::publication::Publication;
+use crate::group_commit::Publication;
+use crate::monitoring::alarms::StallAlarm;
+use crate::monitoring::counts::Counts;
+use crate::monitoring::log_limiter::Notice;
+use crate::monitoring::rejections::Rejection;
+use crate::pipeline::sessions::Sessions;
 use crate::recovery::{Options, RecoveryReport, recover};
-use crate::rejections::Rejection;
-use crate::sessions::Sessions;
+use crate::request_handler::{Desk, Step};
+use crate::testing::Plant;
+use crate::transport::connection::{Connection, OUTPUT_BYTES_MAX, Phase, SLOW_READER_AFTER};
+use crate::transport::network::{ConnectionId, Network, NetworkEvent, ReadOutcome};
 use admission::Admission;
-use agreement::Agreement;
+use backpressure::Room;
 use large::{LARGE_BYTES, LargeRequests, is_large};
-use room::Room;
+use leadership::Agreement;
 use sliced::{Named, SlicedQueue};
 
 /// The longest a turn waits for something to happen: housekeeping is due then.

@@ -4,6 +4,11 @@
 //! [`Event::Start`], which excludes whatever the run before left unaccounted, and the first window of pointers. Only
 //! when that group is durable is anybody served.
 
+pub(crate) mod memory_check;
+pub(crate) mod replay;
+pub(crate) mod restoration;
+pub(crate) mod saved_state;
+
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -15,15 +20,14 @@ use seriatim_core::{
 use seriatim_quorum::{Quorum, Solo};
 use seriatim_wal::{Log, Options as LogOptions, Recovered, Stamp, Storage, StoreId};
 
-use crate::append_guard::AppendGuard;
-use crate::batches::BatchPlant;
 use crate::clock::{Clock, Now, START_AHEAD_MS_MAX, STEP_MS_MAX, Times};
-use crate::counts::Count;
 use crate::failure::{Failure, StartError};
-use crate::memory_check;
-use crate::plant::Plant;
-use crate::publication::{WINDOW_MS, window_ms};
-use crate::replay::{apply_group, remember, remember_slices, replay_error};
+use crate::group_commit::append_guard::AppendGuard;
+use crate::group_commit::batches::BatchPlant;
+use crate::group_commit::{WINDOW_MS, window_ms};
+use crate::monitoring::counts::Count;
+use crate::recovery::replay::{apply_group, remember, remember_slices, replay_error};
+use crate::testing::Plant;
 
 /// How often a long replay says how far it is.
 const TELL_EVERY: Duration = Duration::from_secs(1);

@@ -12,22 +12,22 @@ use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, OpenError, Storage};
 use crate::clock::{Clock, SystemClock};
 #[cfg(feature = "cluster")]
 use crate::cluster::Birth;
-use crate::counts::Counts;
 use crate::failure::{Failure, StartError};
-use crate::io_threads::IoThreads;
-use crate::memory_check;
-use crate::network::Network;
+use crate::monitoring::counts::Counts;
+use crate::monitoring::rejections::RejectionCounts;
 use crate::peers::random;
 #[cfg(feature = "cluster")]
 use crate::peers::{MemberId, PeerOptions, PeerSockets, Peers};
 use crate::pipeline::{CoreNow, Pipeline, ServerLimits};
-use crate::plant::{Honest, Named, Plant, Planted};
+use crate::recovery::memory_check;
 use crate::recovery::{Options, RecoveryReport};
-use crate::rejections::RejectionCounts;
-use crate::sockets::{Door, Sockets, Stop};
-#[cfg(feature = "tls")]
-use crate::tls::Identity;
+use crate::testing::{Honest, Named, Plant, Planted};
 use crate::tokens::Gate;
+use crate::transport::io_threads::IoThreads;
+use crate::transport::network::Network;
+use crate::transport::sockets::{Door, Sockets, Stop};
+#[cfg(feature = "tls")]
+use crate::transport::tls::Identity;
 
 /// How long the sync of lossy storage takes: 2 ms, like a disk's.
 const LOSSY_SYNC: Duration = Duration::from_millis(2);

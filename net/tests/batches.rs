@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::common::house::{House, Machine};
+use crate::common::harness::{House, Machine};
 use seriatim_core::{
     BATCH_PARTS_MAX, BeginOptions, ChangeId, ChangeSet, CommitError, InvalidCause, Status, WritePointer,
 };

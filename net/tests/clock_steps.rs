@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::common::house::{FakeClock, House, Machine};
+use crate::common::harness::{FakeClock, House, Machine};
 use seriatim_core::WritePointer;
 use seriatim_net::{Clock, STEP_MS_MAX, StartError};
 use seriatim_wire::{Reply, request};

@@ -13,7 +13,7 @@ use seriatim_quorum::raft::{Memory, Raft, RaftOptions};
 use seriatim_quorum::{QuorumCommit, QuorumMember, ReplicatedLog};
 use seriatim_wal::{FileName, Log, Recovered, Stamp};
 
-use crate::common::house::{House, Machine};
+use crate::common::harness::{House, Machine};
 
 /// Starts the founder with a new connection in every turn, and commits once.
 fn restart_and_commit<P: Plant>(machine: &Machine) -> Result<CommitNumber, Failure> {

@@ -6,7 +6,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::common::house::{House, Machine};
+use crate::common::harness::{House, Machine};
 use seriatim_core::{BeginError, BeginOptions, CommitError, Full, InvalidCause, POINTERS_PER_MS, Status, WritePointer};
 use seriatim_net::{ConnectionId, Plant, WINDOW_MS};
 use seriatim_wire::{BeginRequest, ErrorCode, ListKind, ListRequest, Op, Reply, request};

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use crate::common::change_set;
-use crate::common::house::{House, Machine};
+use crate::common::harness::{House, Machine};
 use seriatim_core::{
     BeginOptions, Changes, CommitError, CommitNumber, InvalidCause, Kind, Status, Submission, WritePointer,
 };

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::common::house::{House, Machine};
+use crate::common::harness::{House, Machine};
 use seriatim_core::{BeginOptions, InvalidCause, Kind, POINTERS_PER_MS, Status, WritePointer};
 use seriatim_net::ConnectionId;
 use seriatim_wire::{

@@ -1,6 +1,6 @@
 //! What comes again changes nothing: a log that is replayed over and over, and requests that arrive more than once.
 
-use crate::common::house::{House, Machine};
+use crate::common::harness::{House, Machine};
 use crate::common::{change_set, small};
 use seriatim_core::{BeginOptions, CommitError, CommitNumber, Kind, Status, WritePointer};
 use seriatim_net::{ConnectionId, SavedState};

@@ -3,7 +3,7 @@
 use seriatim_core::CommitNumber;
 use seriatim_wal::Files;
 
-use crate::common::house::{House, Machine};
+use crate::common::harness::{House, Machine};
 
 /// Each run commits once and crashes. No run writes enough for an image by itself.
 fn assert_bounded(machine: &Machine, start: impl Fn() -> House) {

@@ -10,7 +10,7 @@ use seriatim_net::{ConnectionId, Embedded};
 use seriatim_wal::Log;
 use seriatim_wire::{ListKind, ListRequest, Op, Reply, request};
 
-use crate::common::house::{House, Machine};
+use crate::common::harness::{House, Machine};
 use crate::common::{change_set, large_set};
 
 /// Turns within which a large commit is read, decided, logged and stored.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use seriatim_wire::{AlarmInfo, ErrorCode, Reply, request};
 
-use crate::common::house::Machine;
+use crate::common::harness::Machine;
 
 #[test]
 fn hung_write_raises_an_alarm_until_it_ends() {

@@ -7,7 +7,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::thread;
 use std::time::Duration;
 
-use common::house::Machine;
+use common::harness::Machine;
 use seriatim_core::{BeginOptions, LABELS_MAX};
 use seriatim_net::Embedded;
 use seriatim_wal::{MemoryStorage, Stallable};

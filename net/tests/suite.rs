@@ -1,5 +1,6 @@
 //! The tests of this room in one program: each of its own would build the room once more.
 
+mod backpressure;
 mod bad_input;
 mod batches;
 mod clock_steps;
@@ -18,7 +19,6 @@ mod leader_changes;
 mod peers;
 mod replays;
 mod restarts;
-mod room;
 mod slices;
 mod stalls;
 mod tokens;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use crate::common::house::FakeClock;
+use crate::common::harness::FakeClock;
 use crate::common::{Raw, Refused, Running, change_set, small};
 use seriatim_core::{BeginOptions, Status, WritePointer};
 use seriatim_net::{

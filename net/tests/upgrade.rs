@@ -6,7 +6,7 @@
 //! commit of `k` that it lost to, and an aborted one; then the image; then, half a second later, a commit of `c` and a LONG
 //! that was invalidated.
 
-use crate::common::house::Machine;
+use crate::common::harness::Machine;
 use seriatim_core::{CommitError, CommitNumber, InvalidCause, Kind, Status, WritePointer};
 use seriatim_net::SavedState;
 use seriatim_wal::FileName;

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use rand_distr::{Distribution, Exp1};
 
-use crate::dice::{Dice, seed_of};
 use crate::load::{Arrival, Load};
+use crate::rng::{Dice, seed_of};
 
 /// The random numbers of arrivals are others than those of any connection's keys.
 const SEED_INDEX: u64 = u64::MAX;

@@ -11,13 +11,13 @@ use seriatim_client::Session;
 use seriatim_core::{BeginOptions, CommitError, WritePointer};
 use seriatim_wire::{FLAG_MORE, FrameBuffer, Op};
 
-use crate::backdrop::{BEGIN, begin_for};
-use crate::conversation::{Conversation, server_error};
-use crate::dice::seed_of;
+use crate::blocking_connection::{Conversation, server_error};
 use crate::error::Error;
 use crate::error_kind;
 use crate::keys::Keys;
 use crate::load::{Kind, Load};
+use crate::preload::{BEGIN, begin_for};
+use crate::rng::seed_of;
 use crate::schedule::Schedule;
 use crate::socket::Socket;
 use crate::tally::Tally;

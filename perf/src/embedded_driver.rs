@@ -14,14 +14,14 @@ use std::time::{Duration, Instant};
 use seriatim_core::{ChangeSet, CommitError, Scratch, WritePointer};
 use seriatim_net::{Embedded, EmbeddedError, Options};
 
-use crate::backdrop::{self, BEGIN};
 use crate::cpu;
-use crate::dice::seed_of;
 use crate::error::{Error, Failed};
 use crate::error_kind;
 use crate::keys::Keys;
 use crate::load::Load;
+use crate::preload::{self, BEGIN};
 use crate::report::{Measured, Report, ServerInfo, Setting, Transport};
+use crate::rng::seed_of;
 use crate::schedule::Schedule;
 use crate::tally::Tally;
 use crate::watch::{MOMENT_EVERY, Moment, Phase};
@@ -55,7 +55,7 @@ pub fn drive_embedded(
         EmbeddedTarget::Disk(directory) => (Embedded::open(directory, options)?, "disk"),
         EmbeddedTarget::Memory => (Embedded::in_memory(options)?, "memory"),
     };
-    backdrop::make_embedded(load, &sequencer)?;
+    preload::make_embedded(load, &sequencer)?;
     // A thread without a connection would have nothing to do.
     let threads = threads.get().min(load.connections);
     let started = Instant::now();

@@ -3,8 +3,8 @@
 use rand_distr::{Distribution, Zipf};
 use seriatim_core::{ChangeId, ChangeSet};
 
-use crate::dice::Dice;
 use crate::load::Load;
+use crate::rng::Dice;
 
 /// How one key is drawn out of all.
 #[derive(Clone, Copy, Debug)]

@@ -17,12 +17,11 @@
 
 mod alarm;
 mod arrivals;
-mod backdrop;
-pub mod bars;
+pub mod baseline;
+pub mod benchmarks;
+mod blocking_connection;
 mod connection;
-mod conversation;
 mod cpu;
-mod dice;
 mod embedded_driver;
 mod error;
 mod error_kind;
@@ -33,17 +32,18 @@ mod machine;
 pub mod page;
 #[cfg(feature = "peers")]
 pub mod peers;
+mod preload;
 mod report;
+mod rng;
+pub mod scenarios;
 mod schedule;
 mod served;
 mod server_driver;
 mod server_process;
-pub mod situations;
 mod socket;
 mod tally;
 mod target;
 mod watch;
-pub mod yardstick;
 
 pub use embedded_driver::{EmbeddedTarget, drive_embedded};
 pub use error::{Error, Failed};
@@ -53,3 +53,7 @@ pub use report::{Latency, Report, Second, ServerInfo, Sweep, Transport, WholeRun
 pub use server_driver::drive_server;
 pub use target::Target;
 pub use watch::{Moment, Phase};
+
+// Former names, for programs that use them.
+#[doc(hidden)]
+pub use {baseline as yardstick, benchmarks as bars, scenarios as situations};

@@ -8,9 +8,9 @@ use clap::{Parser, Subcommand, ValueEnum};
 use serde::Serialize;
 use seriatim_core::text::escape;
 use seriatim_perf::Error;
-use seriatim_perf::bars::{Bar, Outcome, Sizes, bars, measure, write_table};
+use seriatim_perf::benchmarks::{Bar, Outcome, Sizes, bars, measure, write_table};
 use seriatim_perf::peers::{Peer, PeerSizes, Shape, compare, write_comparisons};
-use seriatim_perf::situations::{Measured, measure_situations};
+use seriatim_perf::scenarios::{Measured, measure_situations};
 
 /// A bar was missed, and that was to be a failure.
 const EXIT_MISSED: u8 = 3;

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use crate::bars::Spread;
+use crate::benchmarks::Spread;
 use crate::error::Error;
 use crate::load::{Kind, Load};
 use crate::machine::RunInfo;

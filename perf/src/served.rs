@@ -8,7 +8,7 @@ use seriatim_net::{Failure, Server, ServerOptions, Stop, StorageKind};
 use seriatim_wal::Storage;
 use tempfile::TempDir;
 
-use crate::bars::in_process::as_served;
+use crate::benchmarks::in_process::as_served;
 use crate::error::Error;
 use crate::load::Load;
 use crate::report::Report;

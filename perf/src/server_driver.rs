@@ -9,13 +9,13 @@ use seriatim_client::Address;
 
 use crate::alarm::Alarm;
 use crate::arrivals::Arrivals;
-use crate::backdrop::Backdrop;
+use crate::blocking_connection::Conversation;
 use crate::connection::{Connection, Shared};
-use crate::conversation::Conversation;
 use crate::cpu;
 use crate::error::{Error, Failed};
 use crate::error_kind::UNANSWERED;
 use crate::load::Load;
+use crate::preload::Backdrop;
 use crate::report::{Measured, Report, ServerInfo, Setting, Transport};
 use crate::schedule::Schedule;
 use crate::server_process;

@@ -18,20 +18,20 @@
 //!   published.
 //! - One group is under way at a time, and the next fills meanwhile.
 
+mod bootstrap;
 mod changes;
 mod codec;
 mod commit;
 mod disk;
 mod election;
 mod entries;
-mod founding;
 mod handover;
-mod hearing;
+mod injected_bugs;
 mod lease;
 mod members;
-mod memory;
 mod message;
-mod plants;
+mod persistent_state;
+mod receive;
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -41,12 +41,14 @@ use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
 use seriatim_wal::{ImageFailed, Log, LooseGroup, Lsn, Poisoned, Storage, StoreId};
 
+pub use bootstrap::FoundError;
 pub use changes::{ChangeRefusal, MemberStatus};
-pub use founding::FoundError;
+pub use injected_bugs::RaftPlant;
 pub use lease::{LEASE, PROMISE};
 pub use members::{Change, Member, MemberId, Members};
-pub use memory::{Forgetful, KIND_ENTRY, KIND_VOTE, Malformed, MemberRecord, Memory, Reach, Standpoint, state_of};
-pub use plants::RaftPlant;
+pub use persistent_state::{
+    Forgetful, KIND_ENTRY, KIND_VOTE, Malformed, MemberRecord, Memory, Reach, Standpoint, state_of,
+};
 
 use crate::stall::{Activity, StallDetector};
 use crate::two_phase::{Prepared, Tail, Token};
@@ -54,8 +56,8 @@ use disk::CLOSE_AFTER;
 use election::Election;
 use handover::{Handover, UNLESS_STALLED};
 use lease::Lease;
-use memory::{Ballot, Section, put_entry};
 use message::Said;
+use persistent_state::{Ballot, Section, put_entry};
 
 /// How often the core is told that time passes: 50 ms.
 pub const TICK: Duration = Duration::from_millis(50);

@@ -5,8 +5,8 @@ use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
 
 use crate::cluster;
+use crate::frame_fuzz;
 use crate::probes::Probes;
-use crate::storm;
 use crate::verdict::Violation;
 use crate::world::{Outcome, RunOptions, run};
 
@@ -99,7 +99,7 @@ impl Campaign {
     fn run_seed(&self, seed: u64) -> Outcome {
         let run = match self.run {
             RunOptions { nodes: 1.., .. } => cluster::run,
-            RunOptions { storm: true, .. } => storm::run,
+            RunOptions { storm: true, .. } => frame_fuzz::run,
             _ => run,
         };
         let mut outcome = run(seed, &self.run);

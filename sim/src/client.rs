@@ -14,12 +14,12 @@ use seriatim_wire::{
     Listed, RecordRequest, State, StoreId, StoreReply, StoreRequest, Truncated,
 };
 
-use crate::law;
+use crate::client_network::Wire;
+use crate::invariants;
 use crate::probes::Probe;
 use crate::queue::Event;
 use crate::store::PARTS;
 use crate::verdict::{Judged, broken};
-use crate::wires::Wire;
 use crate::worker::Worker;
 use crate::world::World;
 
@@ -347,7 +347,7 @@ impl World {
             let (request, answer) = match session.next_answer() {
                 Ok(Some(answer)) => answer,
                 Ok(None) => return Ok(()),
-                Err(error) => return broken(law::PROTOCOL, error.to_string()),
+                Err(error) => return broken(invariants::PROTOCOL, error.to_string()),
             };
             if let Answer::Error(error) = &answer {
                 self.probes.hit_if(error.code == ErrorCode::TooManyConnections, Probe::TooManyConnections);
@@ -363,7 +363,7 @@ impl World {
             let heard = unpack(&answer, &asked);
             drop(answer);
             if heard.len() != asked.len() {
-                return broken(law::PROTOCOL, format!("{} answers to {} questions", heard.len(), asked.len()));
+                return broken(invariants::PROTOCOL, format!("{} answers to {} questions", heard.len(), asked.len()));
             }
             for (Waiting { worker, step, call, facts, .. }, heard) in asked.into_iter().zip(heard) {
                 self.judge(call, &heard, &facts, step)?;

@@ -6,9 +6,9 @@
 //!             │              └─── wires ──┴──▶ clients ────────┘
 //!             └── mishaps, operator
 //! ```
-//! Each member is the pipeline that ships. Messages between members are lost, doubled, late and out of order (`post.rs`);
+//! Each member is the pipeline that ships. Messages between members are lost, doubled, late and out of order (`peer_network.rs`);
 //! processes stand still between any two looks at their clocks, which run wrong (`clock.rs`); what else may fail is in
-//! `mishaps.rs`. An operator takes members in and out and hands the lead over, by the real protocol (`operator.rs`).
+//! `faults.rs`. An operator takes members in and out and hands the lead over, by the real protocol (`operator.rs`).
 //!
 //! **The judge** is the ledger. It looks at every member after each of its turns: all have to agree on one log, and to have
 //! made one state of it. It holds every answer against that log: what was acknowledged is in it, and in every snapshot that
@@ -17,35 +17,35 @@
 //! At first anything may fail. Then the faults are over, and everybody has to finish within a bound of virtual time.
 //! Every run founds, grows and shrinks its cluster (`lifecycle.rs`) and ends with a disk that hangs or is slow (`stalls.rs`).
 
+mod client_network;
 mod clients;
 mod clock;
+mod faults;
 mod knobs;
 mod ledger;
 mod lifecycle;
-mod mishaps;
+mod node;
 mod operator;
-mod place;
-mod post;
+mod peer_network;
 mod stalls;
-mod wires;
 
 use rustc_hash::FxHashMap;
 use seriatim_quorum::raft::Members;
 
 use crate::clock::SimClock;
-use crate::law;
+use crate::invariants;
 use crate::probes::{Probe, Probes};
 use crate::queue::Queue;
 use crate::trace::Trace;
 use crate::verdict::{Judged, broken, catch};
 use crate::world::{Outcome, Phase, RunOptions};
+use client_network::Wire;
 use clients::Client;
+use faults::Paths;
 use knobs::Knobs;
 use ledger::Ledger;
 use lifecycle::{Lifecycle, REDUNDANT};
-use mishaps::Paths;
-use place::Place;
-use wires::Wire;
+use node::Place;
 
 /// Virtual time for everybody to finish once the faults are over: elections, states that are sent again, deadlines.
 const LIVENESS_US: u64 = 90_000_000;
@@ -112,8 +112,8 @@ struct Cluster {
 
 /// Runs one seed.
 pub(crate) fn run(seed: u64, options: &RunOptions) -> Outcome {
-    crate::plants::plant(options.plant);
-    crate::plants::slice_small_commits(options.plant.is_none() && seed.is_multiple_of(3));
+    crate::injected_bugs::plant(options.plant);
+    crate::injected_bugs::slice_small_commits(options.plant.is_none() && seed.is_multiple_of(3));
     let mut cluster = Cluster::new(seed, options);
     let judged = catch(|| cluster.go());
     Outcome {
@@ -191,9 +191,9 @@ impl Cluster {
             self.step()?;
         }
         self.heal();
-        self.run_until(law::LIVE, "unfinished", LIVENESS_US, Cluster::is_finished)?;
+        self.run_until(invariants::LIVE, "unfinished", LIVENESS_US, Cluster::is_finished)?;
         self.check_stalls()?;
-        self.run_until(law::LIVE, "unfinished", LIVENESS_US, Cluster::is_finished)?;
+        self.run_until(invariants::LIVE, "unfinished", LIVENESS_US, Cluster::is_finished)?;
         self.judge_end()
     }
 
@@ -220,7 +220,7 @@ impl Cluster {
 
     fn step(&mut self) -> Judged {
         let Some((at, event)) = self.queue.pop() else {
-            return broken(law::LIVE, "nothing is going to happen any more");
+            return broken(invariants::LIVE, "nothing is going to happen any more");
         };
         self.clock.pass_to(at);
         self.steps += 1;

@@ -19,7 +19,7 @@ use seriatim_wal::{BLOCK_BYTES, FileName, Finished, Job, SegmentWrite, Source};
 pub(crate) use storage::SimStorage;
 
 use crate::clock::SimClock;
-use crate::plants::{PlantName, is_planted};
+use crate::injected_bugs::{PlantName, is_planted};
 
 /// What is written whole or not at all.
 const SECTOR_BYTES: usize = 512;

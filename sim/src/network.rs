@@ -11,7 +11,7 @@ use seriatim_wire::FrameBuffer;
 
 use crate::clock::SimClock;
 use crate::disk::{Disk, lock};
-use crate::overheard::{Overheard, Owed, SeenOnWire};
+use crate::reply_monitor::{Overheard, Owed, SeenOnWire};
 
 /// See the head of this file.
 pub(crate) struct SimNetwork {

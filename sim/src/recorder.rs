@@ -10,7 +10,7 @@ use rustc_hash::FxHashMap;
 use seriatim_core::{Snapshot, WritePointer};
 use seriatim_history::{History, Interval, Isolation, Outcome, Read, Row, SnapshotPoint};
 
-use crate::law;
+use crate::invariants;
 use crate::reference::Reference;
 use crate::store::Key;
 use crate::verdict::{Judged, broken};
@@ -118,11 +118,11 @@ impl Recorder {
         });
         let readers = self.readers.iter().map(|told| told.row(&self.owners));
         for row in transactions.chain(readers) {
-            history.push(row).map_or_else(|error| broken(law::HISTORY, error.to_string()), Ok)?;
+            history.push(row).map_or_else(|error| broken(invariants::HISTORY, error.to_string()), Ok)?;
         }
         let report = history.judge(1);
         let found: Vec<String> = report.anomalies.iter().map(ToString::to_string).collect();
-        let judged: Judged = if report.failed { broken(law::HISTORY, found.join("; ")) } else { Ok(()) };
+        let judged: Judged = if report.failed { broken(invariants::HISTORY, found.join("; ")) } else { Ok(()) };
         judged.map(|()| report.write_skews_allowed)
     }
 }

@@ -13,7 +13,7 @@ use seriatim_core::{ChangeId, ChangeSet, InvalidCause, Kind, SURVIVOR_TIMEOUT_MS
 
 pub(crate) use stores::Upkeep;
 
-use crate::law;
+use crate::invariants;
 use crate::log_reader::WrittenGroup;
 use crate::store::{KEYS, Key, Version};
 use crate::verdict::{Judged, broken, hold};
@@ -218,7 +218,7 @@ impl Reference {
     pub fn handed(&mut self, tx: WritePointer, snapshot: u64, session: u64, label: Option<&'static str>) -> Judged {
         if let Some(known) = self.transactions.get_mut(&tx) {
             (known.session, known.label) = (session, label);
-            return hold(known.snapshot == snapshot, law::TABLE, || {
+            return hold(known.snapshot == snapshot, invariants::TABLE, || {
                 format!("{tx} was begun on snapshot {snapshot}, and the log says {}", known.snapshot)
             });
         }
@@ -251,29 +251,29 @@ impl Reference {
     /// Takes in a group that is durable.
     pub fn group(&mut self, group: &WrittenGroup<'_>) -> Result<Seen, crate::verdict::Violation> {
         let mut seen = Seen::default();
-        hold(group.first_lsn == self.next_lsn, law::DURABLE, || {
+        hold(group.first_lsn == self.next_lsn, invariants::DURABLE, || {
             format!("the log goes on with record {}, and {} were durable", group.first_lsn, self.next_lsn - 1)
         })?;
-        hold(group.first_csn == self.csn() + 1, law::DURABLE, || {
+        hold(group.first_csn == self.csn() + 1, invariants::DURABLE, || {
             format!("a group starts with commit {}, after {}", group.first_csn, self.csn())
         })?;
         let mut records = 0;
         for event in group.events() {
             records += 1;
             let Some(event) = event else {
-                broken(law::DURABLE, format!("record {} is no event", self.next_lsn + records - 1))?;
+                broken(invariants::DURABLE, format!("record {} is no event", self.next_lsn + records - 1))?;
                 unreachable!("a broken law is returned");
             };
             self.event(&event, group.sequencer_ms, &mut seen)?;
         }
         self.next_lsn += records;
-        hold(records == u64::from(group.records), law::DURABLE, || {
+        hold(records == u64::from(group.records), invariants::DURABLE, || {
             format!("{records} records in place of {}", group.records)
         })?;
-        hold(group.commits == self.csn(), law::DURABLE, || {
+        hold(group.commits == self.csn(), invariants::DURABLE, || {
             format!("a group ends with commit {}, not {}", self.csn(), group.commits)
         })?;
-        hold(group.sequencer_ms >= self.sequencer_ms, law::POINTERS, || {
+        hold(group.sequencer_ms >= self.sequencer_ms, invariants::POINTERS, || {
             format!("sequencer time goes back from {} to {}", self.sequencer_ms, group.sequencer_ms)
         })?;
         self.sequencer_ms = group.sequencer_ms;
@@ -338,7 +338,9 @@ impl Reference {
                 let known = self.transactions.get(tx);
                 let was_said = known
                     .is_some_and(|known| known.standing == Standing::Recorded && parts & !known.wishes.applied == 0);
-                hold(was_said, law::TABLE, || format!("parts {parts:#b} of {tx} are applied, and nobody said so"))
+                hold(was_said, invariants::TABLE, || {
+                    format!("parts {parts:#b} of {tx} are applied, and nobody said so")
+                })
             }
             Event::BatchAside { .. } => Ok(()),
             Event::Reset { floor } => self.reset(*floor, seen),
@@ -347,7 +349,7 @@ impl Reference {
 
     /// Pointers are named for the first time. They may come out of order by a little, and never twice.
     fn name(&mut self, first: WritePointer, count: u64) -> Judged {
-        hold(first.0 > self.greatest_named, law::POINTERS, || {
+        hold(first.0 > self.greatest_named, invariants::POINTERS, || {
             format!("{first} is named after {}", self.greatest_named)
         })?;
         self.greatest_named = first.0 + count - 1;
@@ -357,16 +359,16 @@ impl Reference {
     fn begin(&mut self, begin: &Begin) -> Judged {
         self.name(begin.first, u64::from(begin.count))?;
         let snapshot = begin.snapshot.0;
-        hold(snapshot <= self.csn(), law::DURABLE, || {
+        hold(snapshot <= self.csn(), invariants::DURABLE, || {
             format!("{} began on commit {snapshot}, and {} are durable", begin.first, self.csn())
         })?;
         for tx in (begin.first.0..begin.first.0 + u64::from(begin.count)).map(WritePointer) {
             if let Some(known) = self.transactions.get(&tx) {
                 let is_dropped = known.standing == Standing::Truncated && tx < self.upkeep.floor;
-                hold(known.standing == Standing::Handed || is_dropped, law::POINTERS, || {
+                hold(known.standing == Standing::Handed || is_dropped, invariants::POINTERS, || {
                     format!("{tx} begins a second time, after {:?}", known.standing)
                 })?;
-                hold(known.snapshot == snapshot, law::TABLE, || {
+                hold(known.snapshot == snapshot, invariants::TABLE, || {
                     format!("{tx} was answered with snapshot {}, and the log says {snapshot}", known.snapshot)
                 })?;
             } else {
@@ -385,7 +387,7 @@ impl Reference {
     fn open(&mut self, tx: WritePointer, what: &str) -> Result<&mut Known, crate::verdict::Violation> {
         let standing = self.standing(tx);
         let Some(known) = self.transactions.get_mut(&tx).filter(|known| known.standing == Standing::Open) else {
-            broken(law::OUTCOME, format!("{tx} is {what}, and it was {standing:?}"))?;
+            broken(invariants::OUTCOME, format!("{tx} is {what}, and it was {standing:?}"))?;
             unreachable!("a broken law is returned");
         };
         Ok(known)
@@ -409,7 +411,7 @@ impl Reference {
         (known.standing, known.recorded_after) = (Standing::Recorded, Some(csn));
         let (snapshot, submitted) = (known.snapshot, known.submitted.clone());
         let is_asked = version == tx && submitted.is_some_and(|submitted| submitted.changes == *changes);
-        hold(is_asked, law::OUTCOME, || {
+        hold(is_asked, invariants::OUTCOME, || {
             format!("{tx} is recorded under {version}, with other changes than it asked for")
         })?;
         self.judge_first(tx, changes, snapshot)
@@ -420,7 +422,7 @@ impl Reference {
         let ChangeSet { writes, reads, .. } = changes;
         for (id, what) in writes.iter().map(|id| (id, "wrote")).chain(reads.iter().map(|id| (id, "read"))) {
             let last = self.last_writer.get(id).copied().unwrap_or(0);
-            hold(last <= since, law::FIRST, || {
+            hold(last <= since, invariants::FIRST, || {
                 let winner = self.commits[last as usize - 1];
                 format!(
                     "{tx}, checked up to commit {since}, committed; it {what} {id:?}, as {winner} did, commit {last}"
@@ -434,7 +436,7 @@ impl Reference {
         let csn = self.csn() + 1;
         let known = match self.transactions.get(&tx).filter(|known| known.standing == Standing::Recorded) {
             Some(known) => {
-                hold(known.wishes.applied & 0b11 == 0b11, law::OUTCOME, || {
+                hold(known.wishes.applied & 0b11 == 0b11, invariants::OUTCOME, || {
                     format!("{tx} committed, and only parts {:#b} are applied", known.wishes.applied)
                 })?;
                 known
@@ -444,20 +446,20 @@ impl Reference {
         let since = known.recorded_after.unwrap_or(known.snapshot);
         let checkpoints = known.checkpoints.clone();
         let Some(submitted) = known.submitted.clone() else {
-            return broken(law::OUTCOME, format!("{tx} committed, and nobody asked for it"));
+            return broken(invariants::OUTCOME, format!("{tx} committed, and nobody asked for it"));
         };
-        hold(csn > submitted.told_csn, law::FIRST, || {
+        hold(csn > submitted.told_csn, invariants::FIRST, || {
             format!("{tx} committed as {csn}, and was asked for when {} was known", submitted.told_csn)
         })?;
         let ChangeSet { writes, marks, .. } = &submitted.changes;
         let asked: Vec<ChangeId> = writes.iter().chain(marks).copied().collect();
-        hold(stored.iter().eq(asked.iter().copied()), law::OUTCOME, || {
+        hold(stored.iter().eq(asked.iter().copied()), invariants::OUTCOME, || {
             format!("{tx} committed {:?}, and asked for {asked:?}", stored.iter().collect::<Vec<_>>())
         })?;
         self.judge_first(tx, &submitted.changes, since)?;
         for write in &submitted.writes {
             let pointer = write.version.pointer;
-            hold(pointer == tx || checkpoints.contains(&pointer), law::TABLE, || {
+            hold(pointer == tx || checkpoints.contains(&pointer), invariants::TABLE, || {
                 format!("{tx} committed without its pointer {pointer}: a part of it would never be seen")
             })?;
             self.history[write.key].push(Committed { csn, version: write.version });
@@ -472,7 +474,7 @@ impl Reference {
 
     fn abort(&mut self, tx: WritePointer, seen: &mut Seen) -> Judged {
         let Some(known) = self.transactions.get(&tx) else {
-            return broken(law::OUTCOME, format!("{tx} is aborted, and never began"));
+            return broken(invariants::OUTCOME, format!("{tx} is aborted, and never began"));
         };
         let may = match known.standing {
             Standing::Open | Standing::Refused => known.kind == Kind::Short,
@@ -484,8 +486,8 @@ impl Reference {
             Standing::Aborted | Standing::Committed(_) | Standing::Truncated => return Ok(()),
             Standing::Handed | Standing::Recorded => false,
         };
-        hold(may, law::OUTCOME, || format!("{tx} is aborted, and it was {:?}", known.standing))?;
-        hold(known.wishes.abort || known.deferred, law::ROLLED_BACK, || {
+        hold(may, invariants::OUTCOME, || format!("{tx} is aborted, and it was {:?}", known.standing))?;
+        hold(known.wishes.abort || known.deferred, invariants::ROLLED_BACK, || {
             format!("{tx} counts as rolled back, and its client never said so")
         })?;
         if !known.wishes.abort {
@@ -498,9 +500,9 @@ impl Reference {
 
     fn invalidate(&mut self, tx: WritePointer, cause: InvalidCause, group_ms: u64, seen: &mut Seen) -> Judged {
         let Some(known) = self.transactions.get(&tx) else {
-            return broken(law::OUTCOME, format!("{tx} becomes invalid, and never began"));
+            return broken(invariants::OUTCOME, format!("{tx} becomes invalid, and never began"));
         };
-        hold(matches!(known.standing, Standing::Open | Standing::Refused), law::OUTCOME, || {
+        hold(matches!(known.standing, Standing::Open | Standing::Refused), invariants::OUTCOME, || {
             format!("{tx} becomes invalid, and it was {:?}", known.standing)
         })?;
         let (may, why) = match cause {
@@ -521,7 +523,7 @@ impl Reference {
             }
             InvalidCause::Unaccounted => (false, "it is accounted for"),
         };
-        hold(may, law::OUTCOME, || {
+        hold(may, invariants::OUTCOME, || {
             format!("{tx} becomes invalid, {cause:?}: {why}; deadline {:?}, time {group_ms}", known.deadline)
         })?;
         self.end(tx, Standing::Invalid(cause));
@@ -530,7 +532,7 @@ impl Reference {
 
     fn truncate(&mut self, tx: WritePointer, seen: &mut Seen) -> Judged {
         let Some(known) = self.transactions.get(&tx) else { return Ok(()) };
-        hold(known.wishes.truncate, law::ROLLED_BACK, || format!("{tx} is forgotten, and nobody asked"))?;
+        hold(known.wishes.truncate, invariants::ROLLED_BACK, || format!("{tx} is forgotten, and nobody asked"))?;
         // What is unaccounted is of many clients, and one of them has no word for the others.
         if matches!(known.standing, Standing::Invalid(cause) if cause != InvalidCause::Unaccounted) {
             seen.forgotten.extend(known.checkpoints.iter().chain([&tx]));
@@ -540,17 +542,19 @@ impl Reference {
     }
 
     fn start(&mut self, boot: u64, first: WritePointer, time: SequencerTime, seen: &mut Seen) -> Judged {
-        hold(!self.boots.contains(&boot), law::POINTERS, || format!("two runs are named {boot:#x}"))?;
+        hold(!self.boots.contains(&boot), invariants::POINTERS, || format!("two runs are named {boot:#x}"))?;
         self.boots.push(boot);
         self.run_first = first.0;
-        hold(first.0 > self.greatest_named, law::POINTERS, || {
+        hold(first.0 > self.greatest_named, invariants::POINTERS, || {
             format!("a run starts at {first}, and {} was handed out", self.greatest_named)
         })?;
         let earliest = time.plus_ms(SURVIVOR_TIMEOUT_MS_MIN);
         for (tx, known) in &mut self.transactions {
             match known.standing {
                 Standing::Handed => {
-                    hold(*tx < first, law::POINTERS, || format!("a run starts at {first}, and a client has {tx}"))?;
+                    hold(*tx < first, invariants::POINTERS, || {
+                        format!("a run starts at {first}, and a client has {tx}")
+                    })?;
                     seen.unaccounted += 1;
                     known.standing = Standing::Invalid(InvalidCause::Unaccounted);
                     known.kind = Kind::Long;

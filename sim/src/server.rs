@@ -8,13 +8,13 @@ use seriatim_wal::OpenError;
 
 use crate::clock::SimClock;
 use crate::disk::{SimStorage, Torn, lock};
-use crate::law;
+use crate::injected_bugs::Planted;
+use crate::invariants;
 use crate::log_reader::WrittenGroup;
 use crate::network::{Sent, SimNetwork};
-use crate::overheard::Owed;
-use crate::plants::Planted;
 use crate::probes::Probe;
 use crate::queue::Event;
+use crate::reply_monitor::Owed;
 use crate::verdict::{Judged, broken, hold};
 use crate::world::{Phase, World};
 
@@ -112,7 +112,7 @@ impl World {
             StartError::Log(_) => self.note("failed at its first group", &[]),
             error => {
                 let cause = std::error::Error::source(error).map(|source| format!(": {source}")).unwrap_or_default();
-                return broken(law::DURABLE, format!("a start was refused: {error}{cause}"));
+                return broken(invariants::DURABLE, format!("a start was refused: {error}{cause}"));
             }
         }
         let at = self.within(self.knobs.down_us);
@@ -170,16 +170,21 @@ impl World {
         let has_failed = lock(&self.disk).has_failed;
         self.probes.hit_if(was_written && is_writing, Probe::GroupOverlapped);
         if let Err(failure) = result {
-            hold(has_failed, law::DURABLE, || format!("the server ended by itself: {failure}"))?;
-            hold(!lock(&self.disk).gave_up_for_space(), law::LIVE, || "a full disk ended the server".to_owned())?;
-            hold(!spoke, law::FAILED, || "replies left after a failed write".to_owned())?;
+            hold(has_failed, invariants::DURABLE, || format!("the server ended by itself: {failure}"))?;
+            hold(!lock(&self.disk).gave_up_for_space(), invariants::LIVE, || {
+                "a full disk ended the server".to_owned()
+            })?;
+            hold(!spoke, invariants::FAILED, || "replies left after a failed write".to_owned())?;
             self.note("server failed", &[("life", self.life)]);
             self.probes.hit(Probe::WriteFailed);
             return self.server_gone();
         }
-        hold(!has_failed, law::FAILED, || "the server goes on after a failed write".to_owned())?;
+        hold(!has_failed, invariants::FAILED, || "the server goes on after a failed write".to_owned())?;
         if let Some((connection, Owed { id, op, .. })) = overdue {
-            return broken(law::BEGIN, format!("request {id} with op {op} of connection {connection} is not answered"));
+            return broken(
+                invariants::BEGIN,
+                format!("request {id} with op {op} of connection {connection} is not answered"),
+            );
         }
         self.probes.add(Probe::WholeSnapshot, seen.whole_with_base);
         self.probes.add(Probe::SnapshotDelta, seen.differences);
@@ -219,8 +224,8 @@ impl World {
         self.take_landed()?;
         self.note("stopped", &[("life", self.life)]);
         if let Err(failure) = result {
-            hold(lock(&self.disk).has_failed, law::DURABLE, || format!("a stop failed: {failure}"))?;
-            hold(!spoke, law::FAILED, || "replies left after a failed write".to_owned())?;
+            hold(lock(&self.disk).has_failed, invariants::DURABLE, || format!("a stop failed: {failure}"))?;
+            hold(!spoke, invariants::FAILED, || "replies left after a failed write".to_owned())?;
         }
         self.take_sent(sent);
         self.server_gone()

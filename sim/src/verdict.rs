@@ -4,7 +4,7 @@ use std::any::Any;
 use std::fmt;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 
-use crate::law;
+use crate::invariants;
 
 /// A law was broken.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -36,7 +36,7 @@ pub(crate) fn hold(holds: bool, law: &'static str, text: impl FnOnce() -> String
 
 /// A panic is a violation like any other: the product's assertions are laws too.
 pub(crate) fn catch(judge: impl FnOnce() -> Judged) -> Judged {
-    catch_unwind(AssertUnwindSafe(judge)).unwrap_or_else(|panic| broken(law::PANIC, said(panic.as_ref())))
+    catch_unwind(AssertUnwindSafe(judge)).unwrap_or_else(|panic| broken(invariants::PANIC, said(panic.as_ref())))
 }
 
 fn said(panic: &(dyn Any + Send)) -> String {

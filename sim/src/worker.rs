@@ -5,16 +5,16 @@
 
 mod answers;
 mod batches;
-mod upkeep;
+mod maintenance;
 
 use std::sync::Arc;
 
 use seriatim_core::{BeginOptions, ChangeSet, Changes, Snapshot, Submission, WritePointer};
 
 use crate::client::Call;
+use crate::invariants;
 use crate::job::{Ending, Job, Stage};
 use crate::knobs::JobKind;
-use crate::law;
 use crate::probes::Probe;
 use crate::queue::Event;
 use crate::reference::{Standing, Submitted, Write};
@@ -263,7 +263,9 @@ impl World {
         let sum: i64 = job.values.iter().sum();
         let (count, is_final) = (job.values.len(), job.is_final);
         let expected = DEPOSIT * count as i64;
-        hold(sum == expected && count == ACCOUNTS.len(), law::READ, || format!("{count} accounts sum up to {sum}"))?;
+        hold(sum == expected && count == ACCOUNTS.len(), invariants::READ, || {
+            format!("{count} accounts sum up to {sum}")
+        })?;
         let told = std::mem::take(&mut self.job(client, worker).told);
         self.recorder.reader(told);
         if is_final {
@@ -286,7 +288,7 @@ impl World {
         let (values, tx) = (job.values.clone(), job.tx);
         let is_open = tx.and_then(|tx| self.reference.standing(tx)) == Some(Standing::Open);
         self.probes.hit_if(is_skew && is_open && values == [0, 0], Probe::WriteSkew);
-        hold(!is_pair || !is_open || values != [0, 0], law::FIRST, || "both of a pair are used up".to_owned())
+        hold(!is_pair || !is_open || values != [0, 0], invariants::FIRST, || "both of a pair are used up".to_owned())
     }
 
     fn write(&mut self, client: usize, worker: usize, place: usize) -> Judged {

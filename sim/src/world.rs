@@ -7,13 +7,14 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use seriatim_core::WritePointer;
 
 use crate::client::Client;
+use crate::client_network::Wire;
 use crate::clock::SimClock;
 use crate::disk::{Disk, Landed, lock};
+use crate::faults::Damage;
+use crate::injected_bugs::{PlantName, is_planted};
+use crate::invariants;
 use crate::knobs::Knobs;
-use crate::law;
 use crate::log_reader::WrittenGroup;
-use crate::mishaps::Damage;
-use crate::plants::{PlantName, is_planted};
 use crate::probes::{Probe, Probes};
 use crate::queue::{Event, Queue};
 use crate::recorder::Recorder;
@@ -22,7 +23,6 @@ use crate::server::Server;
 use crate::store::Store;
 use crate::trace::Trace;
 use crate::verdict::{Judged, Violation, catch, hold};
-use crate::wires::Wire;
 
 /// What a run is asked for.
 #[derive(Clone, Copy, Debug)]
@@ -135,7 +135,7 @@ const LIVENESS_US: u64 = 120_000_000;
 
 /// Runs one seed.
 pub fn run(seed: u64, options: &RunOptions) -> Outcome {
-    crate::plants::plant(options.plant);
+    crate::injected_bugs::plant(options.plant);
     let mut world = World::new(seed, options);
     let judged = catch(|| world.go(options.events));
     let seen = lock(&world.disk).seen;
@@ -161,7 +161,7 @@ impl World {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut knobs = Knobs::draw(&mut rng);
         knobs.manners.same_boot = is_planted(PlantName::SameBoot);
-        knobs.options.batch_plant = crate::plants::batch_plant();
+        knobs.options.batch_plant = crate::injected_bugs::batch_plant();
         knobs.options.log.cuts_damage = is_planted(PlantName::CutMiddle);
         let clock = SimClock::new();
         let disk = Disk::new(clock.clone(), rng.fork(), knobs.manners);
@@ -249,7 +249,7 @@ impl World {
 
     fn step(&mut self) -> Judged {
         let Some((at, event)) = self.queue.pop() else {
-            return crate::verdict::broken(law::LIVE, "nothing is going to happen any more");
+            return crate::verdict::broken(invariants::LIVE, "nothing is going to happen any more");
         };
         self.clock.pass_to(at);
         self.steps += 1;
@@ -290,7 +290,7 @@ impl World {
             let last = self.landed.last().and_then(|last| WrittenGroup::read(&last.bytes));
             if let Some((group, last)) = group.zip(last) {
                 let (time, before) = (group.commit_time_ms, last.commit_time_ms);
-                hold(time >= before, law::TIMES, || format!("a group of {time} follows one of {before}"))?;
+                hold(time >= before, invariants::TIMES, || format!("a group of {time} follows one of {before}"))?;
             }
             if group.is_some_and(|group| group.is_copy) { self.judge_copy(landed)? } else { self.judge_landed(landed)? }
         }
@@ -310,7 +310,7 @@ impl World {
             return self.judge_landed(copy);
         }
         self.probes.hit_if(was_unsure, Probe::TornTailCut);
-        hold(self.landed.pop().is_some_and(is_original), law::DURABLE, || {
+        hold(self.landed.pop().is_some_and(is_original), invariants::DURABLE, || {
             "a start goes on from another group than the last durable one".to_owned()
         })?;
         self.note("copied", &[("segment", copy.segment)]);

@@ -52,6 +52,7 @@
 mod archive;
 mod backlog;
 mod chain;
+mod detached_group;
 mod error;
 mod field;
 mod file_name;
@@ -63,7 +64,7 @@ mod identity;
 mod image;
 mod inspection;
 mod log;
-mod loose;
+mod log_range;
 mod lsn;
 mod open_group;
 mod options;
@@ -74,10 +75,10 @@ mod recovery;
 mod segment;
 mod segments;
 mod storage;
-mod stretch;
-mod suspicion;
+mod tail_check;
 
 pub use archive::{ArchiveError, Archived, archive};
+pub use detached_group::LooseGroup;
 pub use error::{AppendError, ForeignReason, ImageFailed, OpenError, Poisoned, SaveError, SubmitError, Successor};
 pub use field::BLOCK_BYTES;
 pub use file_name::FileName;
@@ -86,7 +87,7 @@ pub use identity::{FORMAT_VERSION, StoreId};
 pub use image::{ImageFile, ImageFileError};
 pub use inspection::{FoundImage, Inspection, SegmentFile, SegmentGroups, SegmentState};
 pub use log::{Log, Stats, Submitted};
-pub use loose::LooseGroup;
+pub use log_range::{ArchivedImage, Stretch};
 pub use lsn::Lsn;
 pub use options::{BadOption, Options, RECORD_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 pub use record::{Record, Records};
@@ -101,4 +102,3 @@ pub use storage::stallable::{Stall, Stallable};
 pub use storage::{
     Buffer, Content, FileBytes, Files, Finished, Job, Listing, LockError, SegmentWrite, Source, Storage, Wait,
 };
-pub use stretch::{ArchivedImage, Stretch};

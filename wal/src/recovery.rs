@@ -26,7 +26,7 @@ use crate::ownership::{io_error, newer, other_store};
 use crate::recovered::{BadImage, Cut, Extent, Image, Recovered};
 use crate::segment::{FirstBlock, Origin, SegmentHeader};
 use crate::storage::{FileBytes, Files, Listing};
-use crate::suspicion::{Suspicion, Suspicions};
+use crate::tail_check::{Suspicion, Suspicions};
 
 /// Where the log ends.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]

@@ -10,11 +10,11 @@
 //! | [`crate::MemoryStorage`] | memory, shared by its clones | what was not reported written | tests, simulation |
 //! | [`crate::DiskStorage::lossy`] | files, but unsynced bytes in the process | what a power cut would take | crash tests |
 
+mod background;
 pub(crate) mod buffer;
 pub(crate) mod directory;
 pub(crate) mod disk;
 pub(crate) mod file_system;
-mod helper;
 mod log_thread;
 pub(crate) mod memory;
 pub(crate) mod permissions;

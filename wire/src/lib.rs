@@ -16,6 +16,7 @@
 //! **Not goals**: no encryption, no compression beyond what [`encode_snapshot`] does, no versions before 1.
 #![forbid(unsafe_code)]
 
+mod admin;
 mod alarm;
 mod batches;
 mod bytes;
@@ -34,7 +35,6 @@ pub mod samples;
 mod snapshot;
 mod state;
 mod stores;
-mod upkeep;
 mod writes;
 
 pub use alarm::{Alarm, AlarmInfo, Alarms};
@@ -57,9 +57,9 @@ pub use role::Role;
 pub use snapshot::{SnapshotBytes, decode_snapshot, encode_snapshot};
 pub use state::{ListKind, ListRequest, Listed, Listing, State};
 // What stores are answered, in core's words.
+pub use admin::{Fenced, IMAGE_PAGE_BYTES_MAX, ImagePage, ImageRequest, Truncated};
 pub use seriatim_core::{CleanBound, StoreRefusal};
 pub use stores::{CleanHolder, PruneReport, StoreReply, StoreRequest};
-pub use upkeep::{Fenced, IMAGE_PAGE_BYTES_MAX, ImagePage, ImageRequest, Truncated};
 pub use writes::{Writes, put_write};
 
 /// The protocol's version; there has been no other.

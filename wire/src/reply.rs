@@ -2,6 +2,7 @@
 
 use seriatim_core::{BeginError, CommitError, CommitNumber, HotId, Snapshot, Status, WritePointer};
 
+use crate::admin::{Fenced, ImagePage, Truncated, put_hot_id, take_hot_ids};
 use crate::batches::BatchReply;
 use crate::bytes::{Reader, put_u64, put_varint};
 use crate::error::{DecodeError, ErrorReply};
@@ -15,7 +16,6 @@ use crate::outcome::{
 use crate::snapshot::{SnapshotBytes, encode_snapshot};
 use crate::state::{Listed, Listing, State};
 use crate::stores::StoreReply;
-use crate::upkeep::{Fenced, ImagePage, Truncated, put_hot_id, take_hot_ids};
 
 /// Neighbouring pointers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -2,6 +2,7 @@
 
 use seriatim_core::{BeginOptions, ChangeSet, Kind, SnapshotId, Submission, WritePointer};
 
+use crate::admin::ImageRequest;
 use crate::batches::BatchRequest;
 use crate::bytes::{Reader, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
@@ -11,7 +12,6 @@ use crate::items::{Checkpoints, CommitItems, Pointers, put_checkpoint_item, put_
 use crate::members::MembersChange;
 use crate::state::ListRequest;
 use crate::stores::StoreRequest;
-use crate::upkeep::ImageRequest;
 
 /// Asks for one or more transactions with the same options, on one snapshot, with neighbouring pointers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -1,4 +1,4 @@
-//! `seriatim backup restore`: a new data directory from an archive. `net/src/restoration.rs` says why nothing that happened after
+//! `seriatim backup restore`: a new data directory from an archive. `net/src/recovery/restoration.rs` says why nothing that happened after
 //! the moment can come back to life in it.
 
 use std::error::Error;
@@ -16,8 +16,8 @@ use seriatim_net::{Clock, SavedState, SystemClock, Until};
 use seriatim_wal::{DiskOptions, DiskStorage, FileName, Inspection, Lsn, OpenError, Stretch};
 
 use super::{Part, look, utc};
-use crate::moment::{Moment, MomentError};
 use crate::output::{Outcome, OutputArgs, chain, escape, parse_id};
+use crate::time_arg::{Moment, MomentError};
 
 /// From where, where to, and as of when.
 #[derive(Args)]

@@ -13,9 +13,9 @@
 
 pub mod accounts;
 mod audit;
-mod books;
 mod client;
-mod plot;
+mod expected_state;
+mod fault_schedule;
 mod report;
 mod rows;
 mod run;

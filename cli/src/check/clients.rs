@@ -8,9 +8,9 @@
 //!         └──▶ whoever takes notes, and the record: a history for `seriatim check history`
 //! ```
 
+mod history_recorder;
 mod messages;
 pub mod record;
-mod scribe;
 mod worker;
 
 use std::io::{self, BufRead, BufReader, Write};

@@ -25,9 +25,9 @@ use seriatim_client::{Client, ClientOptions};
 use self::faults::{Fault, HANDOVER_TIMEOUT};
 use super::anomalies::round::{Played, Round};
 use super::error::{CheckError, doing};
+use super::harness::{self, Contradictions, Needs, RaiseOnDrop, Stage, StageArgs, write_counts};
 use super::kills::Durations;
 use super::server::{StorageKind, connect};
-use super::stage::{self, Contradictions, Needs, RaiseOnDrop, Stage, StageArgs, write_counts};
 use super::{once, pointers};
 use crate::output::{Outcome, note};
 
@@ -87,7 +87,7 @@ pub fn run(args: &ClusterArgs) -> Outcome {
     let cuts = args.faults.iter().any(|fault| fault.cuts());
     let hangs = args.faults.contains(&Fault::Hang);
     let needs = Needs { storage: args.storage, nodes: 3, cuts, hangs, ..Needs::SERVER };
-    stage::run("cluster", &args.stage, needs, |stage, against| check(args, stage, against))
+    harness::run("cluster", &args.stage, needs, |stage, against| check(args, stage, against))
 }
 
 fn check(args: &ClusterArgs, stage: &Stage, against: &mut Contradictions) -> Result<Found, CheckError> {

@@ -13,11 +13,11 @@ use serde::Serialize;
 use seriatim_client::{ClientOptions, Outcome as Told};
 
 use super::error::CheckError;
+use super::harness::{self, Contradictions, Needs, RaiseOnDrop, Stage, StageArgs};
 use super::kills::Durations;
 use super::network::Way;
 use super::once;
 use super::server::connect;
-use super::stage::{self, Contradictions, Needs, RaiseOnDrop, Stage, StageArgs};
 use crate::output::{Outcome, note};
 
 /// Clients, each with a connection of its own.
@@ -84,7 +84,7 @@ struct Watch {
 /// Carries the check out, and prints what it found.
 pub fn run(args: &FailoverArgs) -> Outcome {
     let needs = Needs { nodes: 3, cuts: args.ends.contains(&End::Cut), ..Needs::SERVER };
-    stage::run("failover", &args.stage, needs, |stage, against| check(args, stage, against))
+    harness::run("failover", &args.stage, needs, |stage, against| check(args, stage, against))
 }
 
 fn check(args: &FailoverArgs, stage: &Stage, against: &mut Contradictions) -> Result<Found, CheckError> {
@@ -206,6 +206,6 @@ impl fmt::Display for Found {
         if self.unserved_ms.contains_key(&End::Kill) {
             writeln!(f, "{:<30} {}", "another one chosen, p50", self.chosen_ms)?;
         }
-        stage::write_counts(f, [("rounds", self.rounds.into()), ("commits asked about", self.commits)])
+        harness::write_counts(f, [("rounds", self.rounds.into()), ("commits asked about", self.commits)])
     }
 }

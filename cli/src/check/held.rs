@@ -12,8 +12,8 @@ use seriatim_client::{Answer, BulkConnection, Client, ClientOptions, Error};
 use seriatim_core::{BeginOptions, ChangeSet, CommitError, WritePointer};
 
 use super::error::CheckError;
+use super::harness::{self, Contradictions, Needs, Stage, StageArgs, next_begun, pointers, write_counts};
 use super::server::connect;
-use super::stage::{self, Contradictions, Needs, Stage, StageArgs, next_begun, pointers, write_counts};
 use crate::output::Outcome;
 
 /// Transactions that begin and commit together.
@@ -49,7 +49,7 @@ struct Found {
 
 /// Carries the check out, and prints what it found.
 pub fn run(args: &HeldArgs) -> Outcome {
-    stage::run("held", &args.stage, Needs::SERVER, |stage, against| check(args, stage, against))
+    harness::run("held", &args.stage, Needs::SERVER, |stage, against| check(args, stage, against))
 }
 
 fn check(args: &HeldArgs, stage: &Stage, against: &mut Contradictions) -> Result<Found, CheckError> {

@@ -11,7 +11,7 @@ mod malformed;
 mod overload;
 mod slow;
 mod stop;
-mod strangers;
+mod unauthenticated;
 mod verdict;
 
 use std::path::PathBuf;
@@ -197,7 +197,7 @@ fn play(scenario: Scenario, stage: &Stage<'_>) -> Result<Verdict, CheckError> {
         Scenario::Overload => overload::play(stage, &mut findings),
         Scenario::ClusterOverload => overload::play_cluster(stage, &mut findings),
         Scenario::Descriptors => descriptors::play(stage, &mut findings),
-        Scenario::Strangers => strangers::play(stage, &mut findings),
+        Scenario::Strangers => unauthenticated::play(stage, &mut findings),
         Scenario::Stop => stop::play(stage, &mut findings),
         Scenario::HalfOpen => half_open::play(stage, &mut findings),
     };

@@ -21,8 +21,8 @@ use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Status, WritePointer}
 
 use self::proxy::{Odds, Proxy};
 use super::error::{CheckError, doing};
+use super::harness::{self, Contradictions, Needs, Stage, StageArgs, broken_promise, write_counts};
 use super::server::connect;
-use super::stage::{self, Contradictions, Needs, Stage, StageArgs, broken_promise, write_counts};
 use crate::output::Outcome;
 
 /// Threads that share a client, and so a connection and its frames.
@@ -79,7 +79,7 @@ pub type Ended = (WritePointer, Told);
 
 /// Carries the check out, and prints what it found.
 pub fn run(args: &OnceArgs) -> Outcome {
-    stage::run("once", &args.stage, Needs::SERVER, |stage, against| check(args, stage, against))
+    harness::run("once", &args.stage, Needs::SERVER, |stage, against| check(args, stage, against))
 }
 
 fn check(args: &OnceArgs, stage: &Stage, against: &mut Contradictions) -> Result<Found, CheckError> {

@@ -17,8 +17,8 @@ use seriatim_core::{BeginError, BeginOptions, WritePointer};
 use seriatim_wire::HelloReply;
 
 use super::error::CheckError;
+use super::harness::{self, Contradictions, Needs, Stage, StageArgs, broken_promise, write_counts};
 use super::server::connect;
-use super::stage::{self, Contradictions, Needs, Stage, StageArgs, broken_promise, write_counts};
 use crate::output::Outcome;
 
 /// Pause of a thread that was refused because the window of durable numbers was used up.
@@ -73,7 +73,7 @@ pub struct Taken {
 
 /// Carries the check out, and prints what it found.
 pub fn run(args: &PointersArgs) -> Outcome {
-    stage::run("pointers", &args.stage, Needs::SERVER, |stage, against| check(args, stage, against))
+    harness::run("pointers", &args.stage, Needs::SERVER, |stage, against| check(args, stage, against))
 }
 
 fn check(args: &PointersArgs, stage: &Stage, against: &mut Contradictions) -> Result<Found, CheckError> {

@@ -34,8 +34,8 @@ use self::late::LateStore;
 use super::bank::accounts::{ACCOUNTS_MIN, Bank, OPENING_BALANCE, TransferId};
 use super::children::{Confined, Owned};
 use super::error::{CheckError, doing};
+use super::harness::{self, Contradictions, Needs, RaiseOnDrop, Stage, StageArgs, write_counts};
 use super::server::{connect, open_log};
-use super::stage::{self, Contradictions, Needs, RaiseOnDrop, Stage, StageArgs, write_counts};
 use crate::output::Outcome;
 
 /// The program that holds the accounts, and the Debian package that brings it.
@@ -118,7 +118,7 @@ struct Found {
 /// Carries the check out, and prints what it found.
 pub fn run(args: &ShardsArgs) -> Outcome {
     let needs = Needs { arguments: SOON, ..Needs::SERVER };
-    stage::run("shards", &args.stage, needs, |stage, against| check(args, stage, against))
+    harness::run("shards", &args.stage, needs, |stage, against| check(args, stage, against))
 }
 
 /// One Redis server, over all of its lives.

@@ -13,8 +13,8 @@ use seriatim_client::{Answer, BulkConnection, ClientOptions, Error};
 use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, WritePointer};
 
 use super::error::CheckError;
+use super::harness::{self, Contradictions, Needs, Stage, StageArgs, next_begun, pointers, write_counts};
 use super::server::StorageKind;
-use super::stage::{self, Contradictions, Needs, Stage, StageArgs, next_begun, pointers, write_counts};
 use crate::output::Outcome;
 
 /// Bounds and choices of the check.
@@ -47,7 +47,7 @@ struct Found {
 /// Carries the check out, and prints what it found.
 pub fn run(args: &StormArgs) -> Outcome {
     let needs = Needs { storage: args.storage, ..Needs::SERVER };
-    stage::run("storm", &args.stage, needs, |stage, against| check(args, stage, against))
+    harness::run("storm", &args.stage, needs, |stage, against| check(args, stage, against))
 }
 
 fn check(args: &StormArgs, stage: &Stage, against: &mut Contradictions) -> Result<Found, CheckError> {

@@ -8,7 +8,7 @@ use serde::Serialize;
 use seriatim_net::{Options, Survivor, force_new};
 use seriatim_wal::{DiskOptions, DiskStorage};
 
-use crate::consent::ConsentArgs;
+use crate::confirm::ConsentArgs;
 use crate::output::{Outcome, OutputArgs};
 
 /// Which directory.

@@ -3,14 +3,14 @@
 //! dies with all that was not published.
 #![cfg(not(loom))]
 
-#[path = "../house/mod.rs"]
-mod house;
+#[path = "../harness/mod.rs"]
+mod harness;
 mod ledger;
 mod naive;
 
 use std::collections::BTreeMap;
 
-use house::{House, Random, apply, house};
+use harness::{House, Random, apply, house};
 use ledger::Ledger;
 use naive::{Naive, Tx};
 use seriatim_core::event::Event;
@@ -60,7 +60,7 @@ impl Run {
         let (sequencer, house) = house(limits.clone(), FIRST, FIRST + WINDOW);
         let naive = Naive::new(limits, exact_index, FIRST, FIRST + WINDOW);
         let ledger = Ledger::new(FIRST, FIRST + WINDOW);
-        Run { random: Random::new(seed), now: house::NOW, sequencer, house, naive, ledger, known: vec![3], boot: 1 }
+        Run { random: Random::new(seed), now: harness::NOW, sequencer, house, naive, ledger, known: vec![3], boot: 1 }
     }
 
     fn some_tx(&mut self) -> u64 {

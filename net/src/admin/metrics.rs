@@ -14,8 +14,8 @@ use prometheus_client::registry::{Registry, Unit};
 use seriatim_wire::{AlarmInfo, Alarms};
 
 use crate::clock::{Clock, SystemClock};
-use crate::counts::{Counts, Histogram, REFUSALS};
-use crate::rejections::{REASONS, RejectionCounts};
+use crate::monitoring::counts::{Counts, Histogram, REFUSALS};
+use crate::monitoring::rejections::{REASONS, RejectionCounts};
 use crate::server::Server;
 
 /// All that a server tells, under its prefix.

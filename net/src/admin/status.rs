@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 use seriatim_core::{Status, WritePointer};
 use seriatim_wire::{AlarmInfo, Alarms, Listed, Members};
 
-use crate::counts::{Counts, Histogram, REFUSALS};
+use crate::monitoring::counts::{Counts, Histogram, REFUSALS};
 
 /// What of a server does not change while it runs.
 pub(super) struct About {

@@ -15,9 +15,9 @@
 
 use seriatim_wal::Storage;
 
-use crate::counts::Histogram;
-use crate::plant::Honest;
-use crate::publication::Publication;
+use crate::group_commit::Publication;
+use crate::monitoring::counts::Histogram;
+use crate::testing::Honest;
 
 /// How an embedded sequencer is; see the head of this file. What is not said otherwise counts from its start.
 #[derive(Clone, Debug)]

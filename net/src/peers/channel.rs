@@ -11,7 +11,7 @@ use socket2::SockRef;
 #[cfg(feature = "tls")]
 use super::tls::DialledTls;
 #[cfg(feature = "tls")]
-use crate::tls::TlsStream;
+use crate::transport::tls::TlsStream;
 
 /// What was sent may go unacknowledged for so long, and a silent member is asked so long whether it is there: 2 s.
 /// One that takes nothing for that long counts as gone as well, and is dialled anew.

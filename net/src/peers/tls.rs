@@ -12,7 +12,7 @@ use rustls::{ClientConfig, ClientConnection, RootCertStore, StreamOwned};
 use seriatim_files::tls::{certificates, client_config};
 
 use super::channel::Socket;
-use crate::tls::{Identity, IdentityError, read_file};
+use crate::transport::tls::{Identity, IdentityError, read_file};
 
 /// The caller's side.
 pub(super) type DialledTls = StreamOwned<ClientConnection, TcpStream>;

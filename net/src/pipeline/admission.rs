@@ -16,11 +16,11 @@ use subtle::ConstantTimeEq;
 use super::Pipeline;
 use super::sliced::names_any;
 use crate::clock::Clock;
-use crate::connection::{Connection, Phase};
-use crate::network::{ConnectionId, Network};
-use crate::plant::Plant;
-use crate::rejections::{Rejection, RejectionCounts, Rejections};
+use crate::monitoring::rejections::{Rejection, RejectionCounts, Rejections};
+use crate::testing::Plant;
 use crate::tokens::{Gate, Pass};
+use crate::transport::connection::{Connection, Phase};
+use crate::transport::network::{ConnectionId, Network};
 
 /// Connections without a hello that are read from in one turn. Under TLS each may take a handshake, which costs as much as a
 /// hundred requests of those who are in.

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use seriatim_core::Ticket;
 
-use crate::connection::Connection;
-use crate::network::ConnectionId;
+use crate::transport::connection::Connection;
+use crate::transport::network::ConnectionId;
 
 /// A frame beyond this is a large request: 512 KiB, some ten thousand small commits or a set of 65 000 ids.
 pub(super) const LARGE_BYTES: usize = 512 << 10;

@@ -14,11 +14,11 @@ use seriatim_wire::{BatchRequest, FLAG_PATIENT, Frame, FrameBuffer, Request};
 
 use super::Pipeline;
 use crate::clock::Clock;
-use crate::connection::Connection;
-use crate::desk::Step;
 use crate::failure::Failure;
-use crate::network::{ConnectionId, Network};
-use crate::plant::Plant;
+use crate::request_handler::Step;
+use crate::testing::Plant;
+use crate::transport::connection::Connection;
+use crate::transport::network::{ConnectionId, Network};
 
 /// Time that a turn spends on long requests, and by which it delays the others: 0.5 ms.
 const SHARE: Duration = Duration::from_micros(500);

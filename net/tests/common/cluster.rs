@@ -9,7 +9,7 @@ use seriatim_net::{Birth, ClusterOptions, MemberId, Peers, Plant};
 use seriatim_wal::StoreId;
 use seriatim_wire::{MembersChange, request};
 
-use super::house::{House, Machine};
+use super::harness::{House, Machine};
 
 /// The network between members.
 #[derive(Default)]

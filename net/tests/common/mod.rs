@@ -3,7 +3,7 @@
 
 #[cfg(feature = "cluster")]
 pub mod cluster;
-pub mod house;
+pub mod harness;
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

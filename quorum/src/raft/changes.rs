@@ -6,9 +6,9 @@ use raft::StateRole;
 use raft::eraftpb::Entry;
 use seriatim_wal::Storage;
 
+use super::injected_bugs::RaftPlant;
 use super::members::{Change, Member, MemberId, Members};
-use super::memory::KIND_VOTE;
-use super::plants::RaftPlant;
+use super::persistent_state::KIND_VOTE;
 use super::{Raft, Standing};
 use crate::stall::STALLED_AFTER;
 

@@ -6,7 +6,7 @@ use seriatim_wal::{
     AppendError, GROUP_HEADER_BYTES, Group, GroupHeader, ImageFailed, Lsn, SaveError, Stamp, Storage, SubmitError,
 };
 
-use super::memory::ENTRY_OVERHEAD;
+use super::persistent_state::ENTRY_OVERHEAD;
 use super::{Delivery, Raft, Saving, Standing, Write, is_group};
 use crate::two_phase::{
     AbortEffect, CommitError, Divergence, Outcome, Prepared, QuorumCommit, QuorumMember, ReplicatedLog, Tail, Token,

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use seriatim_wal::{AppendError, GroupHeader, Lsn, Poisoned, Stamp, Storage, SubmitError};
 
-use super::memory::Memory;
-use super::plants::RaftPlant;
+use super::injected_bugs::RaftPlant;
+use super::persistent_state::Memory;
 use super::{Delivery, Raft, Saving, Write, is_group};
 
 /// An idle local log is closed after this time, as that of a single server: 10 ms.

@@ -14,7 +14,7 @@ use bytes::Bytes;
 use raft::eraftpb::{ConfState, Message, MessageType, Snapshot};
 
 use super::codec::{In, Out};
-use super::memory::{put_entry, take_entry};
+use super::persistent_state::{put_entry, take_entry};
 
 /// First byte of every message: a version that is not known is refused.
 const VERSION: u8 = 1;

@@ -10,10 +10,10 @@ use seriatim_core::{BeginError, BeginOptions, ChangeSet, CommitError, CommitNumb
 use seriatim_wire::{ErrorCode, Hello, MembersRefusal};
 
 use super::ledger::Told;
+use super::node::Place;
 use super::operator::Order;
-use super::place::Place;
 use super::{Cluster, Event};
-use crate::law;
+use crate::invariants;
 use crate::network::Arrival;
 use crate::probes::Probe;
 use crate::verdict::{Judged, broken};
@@ -355,10 +355,12 @@ impl Cluster {
                 Ok(Some((request, answer))) => (request, unpack(answer)),
                 Ok(None) => return Ok(()),
                 Err(error @ ProtocolError::SnapshotWentBack { .. }) => {
-                    return broken(law::ACKNOWLEDGED, error.to_string());
+                    return broken(invariants::ACKNOWLEDGED, error.to_string());
                 }
-                Err(error @ ProtocolError::PointerWentBack { .. }) => return broken(law::POINTERS, error.to_string()),
-                Err(error) => return broken(law::PROTOCOL, error.to_string()),
+                Err(error @ ProtocolError::PointerWentBack { .. }) => {
+                    return broken(invariants::POINTERS, error.to_string());
+                }
+                Err(error) => return broken(invariants::PROTOCOL, error.to_string()),
             };
             let Some(heard) = heard else { continue };
             if let Heard::Error(code, text) = heard {
@@ -482,7 +484,9 @@ impl Cluster {
                     self.probes.hit_if(is_elsewhere && is_committed, Probe::SettledElsewhere);
                     self.probes.hit_if(is_elsewhere && !is_committed, Probe::SettledLost);
                     let is_doubt = matches!(status, Status::Open | Status::Deciding);
-                    crate::verdict::hold(!is_doubt, law::OUTCOME, || format!("{tx} was settled and is {status:?}"))?;
+                    crate::verdict::hold(!is_doubt, invariants::OUTCOME, || {
+                        format!("{tx} was settled and is {status:?}")
+                    })?;
                 }
                 self.clients[client].tx = None;
             }
@@ -499,7 +503,7 @@ impl Cluster {
             }
             (Call::Stamps(_), Heard::Stamps(Err(_))) => {}
             (Call::Change(order), Heard::Changed(changed)) => self.carried_out(*order, changed),
-            (call, heard) => return broken(law::PROTOCOL, format!("{call:?} was answered {heard:?}")),
+            (call, heard) => return broken(invariants::PROTOCOL, format!("{call:?} was answered {heard:?}")),
         }
         self.rest(client);
         Ok(())

@@ -5,8 +5,8 @@ use seriatim_net::{Birth, ClusterOptions, Options, ServerLimits};
 use seriatim_wal::StoreId;
 
 use crate::disk::Manners;
+use crate::injected_bugs::raft_plant;
 use crate::knobs::weigh;
-use crate::plants::raft_plant;
 use crate::world::RunOptions;
 
 /// The store that all members serve.

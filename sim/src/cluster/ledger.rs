@@ -10,7 +10,7 @@ use seriatim_wal::Group;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::knobs::STORE;
-use crate::law;
+use crate::invariants;
 use crate::probes::{Probe, Probes};
 use crate::verdict::{Judged, broken, hold};
 
@@ -82,12 +82,14 @@ impl Ledger {
     /// A member serves under this token.
     pub fn judge_leader(&mut self, token: u64, member: MemberId) -> Judged {
         let leader = *self.leaders.entry(token).or_insert(member);
-        hold(leader == member, law::ONE_LEADER, || format!("{leader:016x} and {member:016x} under token {token}"))
+        hold(leader == member, invariants::ONE_LEADER, || {
+            format!("{leader:016x} and {member:016x} under token {token}")
+        })
     }
 
     /// A member serves in this term, from a published state with this boot token.
     pub fn judge_mark(&self, term: u64, boot: u64) -> Judged {
-        hold(self.marks.get(&term) == Some(&boot), law::MARKED, || {
+        hold(self.marks.get(&term) == Some(&boot), invariants::MARKED, || {
             format!("the leader of term {term} serves without it")
         })
     }
@@ -96,12 +98,12 @@ impl Ledger {
     pub fn judge_entry(&mut self, place: usize, index: u64, term: u64, data: &[u8], probes: &mut Probes) -> Judged {
         let entry = (term, xxh3_64(data));
         if let Some(known) = self.entries.get(&index) {
-            return hold(*known == entry, law::SAME_LOG, || {
+            return hold(*known == entry, invariants::SAME_LOG, || {
                 format!("member {place} has entry {index} of epoch {term}, others have one of epoch {}", known.0)
             });
         }
         if let Some((last, _)) = self.entries.last_key_value() {
-            hold(index == last + 1, law::SAME_LOG, || format!("entry {index} came after entry {last}"))?;
+            hold(index == last + 1, invariants::SAME_LOG, || format!("entry {index} came after entry {last}"))?;
         }
         self.entries.insert(index, entry);
         match Group::of_loose(data, STORE) {
@@ -113,12 +115,12 @@ impl Ledger {
 
     fn judge_group(&mut self, term: u64, group: &Group<'_>, probes: &mut Probes) -> Judged {
         let stamp = group.stamp();
-        hold(stamp.commit_time_ms >= self.commit_time_ms, law::TIMES, || {
+        hold(stamp.commit_time_ms >= self.commit_time_ms, invariants::TIMES, || {
             format!("a group of {} follows one of {}", stamp.commit_time_ms, self.commit_time_ms)
         })?;
         self.commit_time_ms = stamp.commit_time_ms;
         let before = self.csn;
-        hold(stamp.first_csn == before + 1, law::NUMBERS, || {
+        hold(stamp.first_csn == before + 1, invariants::NUMBERS, || {
             format!("a group begins with commit {}, after commit {before}", stamp.first_csn)
         })?;
         let mut context = PointerContext::default();
@@ -128,10 +130,12 @@ impl Ledger {
                 continue;
             }
             let event = Event::decode(record.kind, record.payload, &mut context);
-            let Ok(event) = event else { return broken(law::SAME_LOG, "a record that is no event was agreed on") };
+            let Ok(event) = event else {
+                return broken(invariants::SAME_LOG, "a record that is no event was agreed on");
+            };
             self.judge_event(term, &event, probes)?;
         }
-        hold(stamp.commits == self.csn, law::NUMBERS, || {
+        hold(stamp.commits == self.csn, invariants::NUMBERS, || {
             format!("a group ends with commit {}, and holds those from {before} to {}", stamp.commits, self.csn)
         })
     }
@@ -139,7 +143,9 @@ impl Ledger {
     fn judge_sliced(&mut self, term: u64, record: SliceRecord<'_>, probes: &mut Probes) -> Judged {
         match (self.slices.take(record), record) {
             (_, SliceRecord::Slice { .. }) => Ok(()),
-            (None, SliceRecord::Commit { tx, .. }) => broken(law::SAME_LOG, format!("{tx} commits without its slices")),
+            (None, SliceRecord::Commit { tx, .. }) => {
+                broken(invariants::SAME_LOG, format!("{tx} commits without its slices"))
+            }
             (Some(ids), SliceRecord::Commit { tx, .. }) => {
                 probes.hit(Probe::SlicedCommit);
                 self.judge_event(term, &Event::Commit { tx, stored: IdBytes::new(&ids) }, probes)
@@ -152,7 +158,7 @@ impl Ledger {
             Event::Begin(begin) => {
                 for tx in begin.first.0..begin.first.0 + u64::from(begin.count) {
                     let known = self.txs.entry(tx).or_default();
-                    hold(known.fate == Fate::Unknown, law::POINTERS, || format!("{tx} began twice"))?;
+                    hold(known.fate == Fate::Unknown, invariants::POINTERS, || format!("{tx} began twice"))?;
                     *known = Known { snapshot: begin.snapshot.0, began: term, fate: Fate::Open, ..*known };
                 }
                 return Ok(());
@@ -160,14 +166,16 @@ impl Ledger {
             Event::Commit { tx, stored } => {
                 self.csn += 1;
                 let (csn, known) = (self.csn, self.txs.entry(tx.0).or_default());
-                hold(known.fate == Fate::Open, law::OUTCOME, || format!("{tx} commits, and was {:?}", known.fate))?;
-                hold(known.told != Told::Not, law::OUTCOME, || {
+                hold(known.fate == Fate::Open, invariants::OUTCOME, || {
+                    format!("{tx} commits, and was {:?}", known.fate)
+                })?;
+                hold(known.told != Told::Not, invariants::OUTCOME, || {
                     format!("{tx} commits, and somebody was told that it does not")
                 })?;
                 for id in stored.iter() {
                     let last = self.writers.insert(id.0, csn).unwrap_or_default();
                     let snapshot = known.snapshot;
-                    hold(last <= snapshot || last == csn, law::FIRST, || {
+                    hold(last <= snapshot || last == csn, invariants::FIRST, || {
                         format!("{tx} has a snapshot up to {snapshot} and commits over commit {last}")
                     })?;
                 }
@@ -186,7 +194,9 @@ impl Ledger {
             _ => return Ok(()),
         };
         let known = self.txs.entry(tx.0).or_default();
-        hold(!matches!(known.fate, Fate::Committed(..)), law::OUTCOME, || format!("{tx} committed and is {fate:?}"))?;
+        hold(!matches!(known.fate, Fate::Committed(..)), invariants::OUTCOME, || {
+            format!("{tx} committed and is {fate:?}")
+        })?;
         known.fate = fate;
         Ok(())
     }
@@ -194,15 +204,17 @@ impl Ledger {
     /// A member's state after this entry.
     pub fn judge_state(&mut self, place: usize, index: u64, hash: u64) -> Judged {
         let (known, other) = *self.states.entry(index).or_insert((hash, place));
-        hold(known == hash, law::SAME_STATE, || format!("members {other} and {place} differ after entry {index}"))
+        hold(known == hash, invariants::SAME_STATE, || {
+            format!("members {other} and {place} differ after entry {index}")
+        })
     }
 
     /// Somebody is told that a transaction has committed.
     pub fn judge_committed(&mut self, tx: u64, csn: u64) -> Judged {
         let known = self.txs.entry(tx).or_default();
         let is_so = matches!(known.fate, Fate::Committed(number, _) if number == csn);
-        hold(is_so, law::DURABLE, || format!("{tx} is said to be commit {csn}, and is {:?}", known.fate))?;
-        hold(known.told != Told::Not, law::OUTCOME, || format!("{tx} is said to be commit {csn}, and was not"))?;
+        hold(is_so, invariants::DURABLE, || format!("{tx} is said to be commit {csn}, and is {:?}", known.fate))?;
+        hold(known.told != Told::Not, invariants::OUTCOME, || format!("{tx} is said to be commit {csn}, and was not"))?;
         known.told = Told::Committed(csn);
         self.told_csn = self.told_csn.max(csn);
         Ok(())
@@ -211,7 +223,7 @@ impl Ledger {
     /// Somebody is told that a transaction has ended otherwise, or will.
     pub fn judge_ended(&mut self, tx: u64, how: &dyn std::fmt::Debug) -> Judged {
         let known = self.txs.entry(tx).or_default();
-        hold(!matches!(known.fate, Fate::Committed(..)), law::OUTCOME, || {
+        hold(!matches!(known.fate, Fate::Committed(..)), invariants::OUTCOME, || {
             format!("{tx} is said to be {how:?}, and is {:?}", known.fate)
         })?;
         known.told = Told::Not;
@@ -223,10 +235,10 @@ impl Ledger {
         match (status, was_told) {
             (Status::Committed(csn), _) => self.judge_committed(tx, csn.0),
             (status, Told::Committed(csn)) => {
-                broken(law::LOST, format!("{tx} was said to be commit {csn}, and is said to be {status:?}"))
+                broken(invariants::LOST, format!("{tx} was said to be commit {csn}, and is said to be {status:?}"))
             }
             (Status::Open, Told::Not) => {
-                broken(law::OUTCOME, format!("{tx} was said to have ended, and is said to be open"))
+                broken(invariants::OUTCOME, format!("{tx} was said to have ended, and is said to be open"))
             }
             (Status::Refused | Status::Aborted | Status::Invalid(_), _) => self.judge_ended(tx, &status),
             _ => Ok(()),
@@ -235,9 +247,9 @@ impl Ledger {
 
     /// Somebody was given these pointers, and had asked when `told` was the greatest that anybody had.
     pub fn judge_pointers(&mut self, first: WritePointer, count: u64, told: u64) -> Judged {
-        hold(first.0 > told, law::POINTERS, || format!("{first} was given after {told}"))?;
+        hold(first.0 > told, invariants::POINTERS, || format!("{first} was given after {told}"))?;
         for pointer in first.0..first.0 + count {
-            hold(self.given.insert(pointer), law::POINTERS, || format!("{pointer} was given twice"))?;
+            hold(self.given.insert(pointer), invariants::POINTERS, || format!("{pointer} was given twice"))?;
         }
         self.told_pointer = self.told_pointer.max(first.0 + count - 1);
         Ok(())
@@ -246,8 +258,10 @@ impl Ledger {
     /// Somebody was given this snapshot, and had asked when `told` was the greatest commit that anybody knew of.
     pub fn judge_snapshot(&mut self, snapshot: &Snapshot, told: u64) -> Judged {
         let csn = snapshot.csn.0;
-        hold(csn >= told, law::ACKNOWLEDGED, || format!("a snapshot ends with commit {csn}, after {told} was known"))?;
-        hold(csn <= self.csn, law::DURABLE, || format!("a snapshot ends with commit {csn} of {}", self.csn))?;
+        hold(csn >= told, invariants::ACKNOWLEDGED, || {
+            format!("a snapshot ends with commit {csn}, after {told} was known")
+        })?;
+        hold(csn <= self.csn, invariants::DURABLE, || format!("a snapshot ends with commit {csn} of {}", self.csn))?;
         self.told_csn = self.told_csn.max(csn);
         self.snapshots += 1;
         // The last ones, and now and then all.
@@ -261,7 +275,7 @@ impl Ledger {
                 _ => false,
             };
             let is_visible = snapshot.is_visible(WritePointer(*tx));
-            hold(is_visible == is_held, law::SNAPSHOT, || {
+            hold(is_visible == is_held, invariants::SNAPSHOT, || {
                 format!("{tx} is {:?}, and visible in a snapshot up to {csn}: {is_visible}", known.fate)
             })?;
         }
@@ -283,7 +297,7 @@ impl Ledger {
         for (tx, known) in &self.txs {
             let Told::Committed(csn) = known.told else { continue };
             let status = published.status(WritePointer(*tx));
-            hold(matches!(status, Status::Committed(number) if number.0 == csn), law::LOST, || {
+            hold(matches!(status, Status::Committed(number) if number.0 == csn), invariants::LOST, || {
                 format!("{tx} was said to be commit {csn}, and member {place} has it as {status:?}")
             })?;
         }

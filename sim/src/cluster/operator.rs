@@ -7,7 +7,7 @@ use seriatim_net::MemberId;
 use seriatim_wire::{MembersChange, MembersRefusal};
 
 use super::Cluster;
-use super::place::Place;
+use super::node::Place;
 use crate::probes::Probe;
 use crate::world::Phase;
 

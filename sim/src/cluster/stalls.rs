@@ -11,10 +11,10 @@ use seriatim_wire::{Alarm, AlarmInfo, Alarms};
 
 use super::ledger::Told;
 use super::lifecycle::REDUNDANT;
-use super::place::Place;
+use super::node::Place;
 use super::{Cluster, LIVENESS_US};
 use crate::disk::{SimStorage, lock};
-use crate::law;
+use crate::invariants;
 use crate::verdict::{Judged, hold};
 
 /// Duration of a write to a slow disk.
@@ -92,9 +92,9 @@ impl Cluster {
         self.knobs.think_us = (20_000, 200_000);
         self.set_load(true);
         let has_space = |cluster: &Cluster| !cluster.places.iter().any(|place| place.has_alarm(Alarm::DiskFull.into()));
-        self.run_until(law::LIVE, "a member with free space reports a full disk", LIVENESS_US, has_space)?;
+        self.run_until(invariants::LIVE, "a member with free space reports a full disk", LIVENESS_US, has_space)?;
         // Delayed messages and orders from the time of the faults may still change the leader.
-        self.run_until(law::LIVE, "no stable leader", LIVENESS_US, |cluster| {
+        self.run_until(invariants::LIVE, "no stable leader", LIVENESS_US, |cluster| {
             cluster.now() > cluster.disturbed_to_us + REACTION_US / 2
                 && cluster.is_complete()
                 && cluster.leader().is_some()
@@ -107,13 +107,13 @@ impl Cluster {
             1 => {
                 self.places[leader].stalls.hang(Stall::Jobs, u64::MAX);
                 let is_stuck = |cluster: &Cluster| cluster.places[leader].waits_for_segment();
-                self.run_until(law::LIVE, "the prepared segments are not used up", LIVENESS_US, is_stuck)?;
+                self.run_until(invariants::LIVE, "the prepared segments are not used up", LIVENESS_US, is_stuck)?;
                 self.expect_reaction(leader)?;
             }
             2 if self.lifecycle.size >= REDUNDANT => {
                 self.crash(leader);
                 let elected = |cluster: &Cluster| cluster.places.iter().position(Place::is_elected);
-                self.run_until(law::LIVE, "no election", LIVENESS_US, |cluster| elected(cluster).is_some())?;
+                self.run_until(invariants::LIVE, "no election", LIVENESS_US, |cluster| elected(cluster).is_some())?;
                 let next = elected(self).expect("it was just awaited");
                 self.places[next].stalls.hang(Stall::Writes, u64::MAX);
                 self.expect_reaction(next)?;
@@ -131,7 +131,7 @@ impl Cluster {
         self.places.iter_mut().for_each(|place| place.stalls.end());
         self.set_load(false);
         let is_quiet = |cluster: &Cluster| !cluster.places.iter().any(Place::reports_stall);
-        self.run_until(law::STALL_REPORTED, "the alarm outlasts the stall", LIVENESS_US, is_quiet)
+        self.run_until(invariants::STALL_REPORTED, "the alarm outlasts the stall", LIVENESS_US, is_quiet)
     }
 
     /// One member's disk has just stalled.
@@ -139,10 +139,12 @@ impl Cluster {
         let has_spare = self.lifecycle.size >= REDUNDANT;
         if has_spare {
             let is_replaced = |cluster: &Cluster| cluster.leader().is_some_and(|leader| leader != victim);
-            self.run_until(law::STALL_SURVIVED, "no other member serves", REACTION_US, is_replaced)?;
+            self.run_until(invariants::STALL_SURVIVED, "no other member serves", REACTION_US, is_replaced)?;
         }
         let term = self.term();
-        self.run_until(law::STALL_REPORTED, "no alarm", REACTION_US, |cluster| cluster.places[victim].reports_stall())?;
+        self.run_until(invariants::STALL_REPORTED, "no alarm", REACTION_US, |cluster| {
+            cluster.places[victim].reports_stall()
+        })?;
         self.run_for(REACTION_US / 2)?;
         if has_spare {
             // A client whose connection died silently notices at its timeout.
@@ -156,7 +158,9 @@ impl Cluster {
         self.knobs.call_us = 15_000_000;
         if self.rng.bool() {
             self.crash(leader);
-            self.run_until(law::STALL_SURVIVED, "no member serves", LIVENESS_US, |cluster| cluster.leader().is_some())?;
+            self.run_until(invariants::STALL_SURVIVED, "no member serves", LIVENESS_US, |cluster| {
+                cluster.leader().is_some()
+            })?;
         }
         let term = self.term();
         self.run_for(WINDOW_USED_US)?;
@@ -167,13 +171,15 @@ impl Cluster {
     /// A transaction has to begin and commit within this time.
     fn expect_commit(&mut self, within_us: u64) -> Judged {
         let first = self.ledger.told_pointer + 1;
-        self.run_until(law::STALL_SURVIVED, "no new transaction commits", within_us, |cluster| {
+        self.run_until(invariants::STALL_SURVIVED, "no new transaction commits", within_us, |cluster| {
             cluster.ledger.txs.range(first..).any(|(_, known)| matches!(known.told, Told::Committed(_)))
         })
     }
 
     fn expect_term(&self, term: Option<u64>) -> Judged {
-        hold(self.term() == term, law::STABLE_LEADER, || format!("term {term:?} was followed by {:?}", self.term()))
+        hold(self.term() == term, invariants::STABLE_LEADER, || {
+            format!("term {term:?} was followed by {:?}", self.term())
+        })
     }
 
     fn term(&self) -> Option<u64> {

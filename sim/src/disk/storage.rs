@@ -9,7 +9,7 @@ use seriatim_wal::{
 };
 
 use super::{Disk, Manners, Writing, lock};
-use crate::plants::{PlantName, is_planted};
+use crate::injected_bugs::{PlantName, is_planted};
 
 /// Pause before a write or a job is tried again.
 const RETRY_US: u64 = 100_000;

@@ -6,7 +6,7 @@ use seriatim_wire::StoreRequest;
 
 use super::{Known, Reference, Seen, Standing};
 use crate::client::Call;
-use crate::law;
+use crate::invariants;
 use crate::verdict::{Judged, hold};
 
 /// What operators and stores have asked for, and what the stores have cleaned.
@@ -39,7 +39,7 @@ impl Upkeep {
     }
 
     fn was_asked(&self, request: StoreRequest<'_>) -> Judged {
-        hold(self.asked_of_stores.contains(&request), law::TABLE, || {
+        hold(self.asked_of_stores.contains(&request), invariants::TABLE, || {
             format!("{request:?} is durable, and nobody asked")
         })
     }
@@ -63,7 +63,9 @@ impl Reference {
         match event {
             Event::TruncateBefore { bound } => {
                 let was_asked = self.upkeep.asked_before.contains(bound);
-                hold(was_asked, law::ROLLED_BACK, || format!("all below {bound} is forgotten, and nobody asked"))?;
+                hold(was_asked, invariants::ROLLED_BACK, || {
+                    format!("all below {bound} is forgotten, and nobody asked")
+                })?;
                 let before = seen.forgotten.len();
                 self.forget(bound.0, |_| true, seen);
                 seen.truncated_before += (seen.forgotten.len() - before) as u64;
@@ -77,7 +79,7 @@ impl Reference {
             Event::StoreCleaned { name, bound, .. } => {
                 self.upkeep.was_asked(StoreRequest::Cleaned { name: name.as_str(), bound: *bound })?;
                 let given = self.upkeep.clean_given;
-                hold(*bound <= given, law::TABLE, || {
+                hold(*bound <= given, invariants::TABLE, || {
                     format!("{name} has cleaned up to {bound}, and {given} was given")
                 })?;
                 if let Some((_, cleaned)) = self.upkeep.cleaned.iter_mut().find(|(known, _)| known == name) {
@@ -99,8 +101,8 @@ impl Reference {
 
     /// Everything that is open or invalid is dropped, as if it had never been.
     pub(super) fn reset(&mut self, floor: WritePointer, seen: &mut Seen) -> Judged {
-        hold(self.upkeep.was_reset_asked(), law::TABLE, || format!("a reset below {floor}, and nobody asked"))?;
-        hold(floor >= self.upkeep.floor, law::POINTERS, || {
+        hold(self.upkeep.was_reset_asked(), invariants::TABLE, || format!("a reset below {floor}, and nobody asked"))?;
+        hold(floor >= self.upkeep.floor, invariants::POINTERS, || {
             format!("a reset below {floor} after {}", self.upkeep.floor)
         })?;
         for (tx, known) in self.transactions.range_mut(..floor) {

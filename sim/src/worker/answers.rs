@@ -4,9 +4,9 @@ use seriatim_core::{BeginError, CommitError, CommitNumber, Full, InvalidCause, K
 use seriatim_wire::ErrorCode;
 
 use crate::client::{Call, Heard};
+use crate::invariants;
 use crate::job::Stage;
 use crate::knobs::JobKind;
-use crate::law;
 use crate::probes::Probe;
 use crate::recorder::Told;
 use crate::reference::Write;
@@ -88,7 +88,7 @@ impl World {
                 _ => self.roll_back(client, worker, tx),
             },
             (Call::Commit(tx, _), Heard::Committed(Ok(csn))) => {
-                hold(!self.job(client, worker).miscounts, law::TABLE, || {
+                hold(!self.job(client, worker).miscounts, invariants::TABLE, || {
                     format!("{tx} committed, and its client did not know how many checkpoints it has")
                 })?;
                 self.committed(client, worker, tx, csn);
@@ -106,7 +106,7 @@ impl World {
             (Call::Invalidate(_) | Call::Truncate(_) | Call::TruncateBefore(_) | Call::Image | Call::Reset, _) => {
                 self.rest(client, worker)
             }
-            (call, heard) => return broken(law::PROTOCOL, format!("{call:?} was answered {heard:?}")),
+            (call, heard) => return broken(invariants::PROTOCOL, format!("{call:?} was answered {heard:?}")),
         }
         Ok(())
     }
@@ -132,7 +132,7 @@ impl World {
                     self.probes.hit(Probe::WindowOverloaded);
                     let asked_us = self.worker(client, worker).asked_us;
                     let excused_to_us = self.trouble_to_us.max(self.stepped_us) + WINDOW_RENEWED_US;
-                    hold(asked_us < excused_to_us, law::BEGIN, || {
+                    hold(asked_us < excused_to_us, invariants::BEGIN, || {
                         format!("a begin asked at {asked_us} found the window used up, with nothing wrong since")
                     })?;
                 }
@@ -147,7 +147,7 @@ impl World {
                 }
                 Ok(())
             }
-            error => broken(law::BOUNDS, format!("a begin within its limits was refused: {error}")),
+            error => broken(invariants::BOUNDS, format!("a begin within its limits was refused: {error}")),
         }
     }
 
@@ -207,7 +207,7 @@ impl World {
                 let call = if doubt { Call::Settle(tx) } else { call };
                 self.pause(client, worker, call);
             }
-            error => return broken(law::TABLE, format!("a commit within its limits was refused: {error}")),
+            error => return broken(invariants::TABLE, format!("a commit within its limits was refused: {error}")),
         }
         Ok(())
     }
@@ -217,7 +217,7 @@ impl World {
         let doubt = self.job(client, worker).doubt;
         match ended {
             Status::Committed(csn) => {
-                hold(doubt, law::OUTCOME, || format!("{tx} had committed before it was asked for"))?;
+                hold(doubt, invariants::OUTCOME, || format!("{tx} had committed before it was asked for"))?;
                 self.probes.hit(Probe::RepeatedCommitted);
                 self.committed(client, worker, tx, csn);
             }
@@ -253,7 +253,7 @@ impl World {
     fn aborted(&mut self, client: usize, worker: usize, tx: WritePointer, status: Status) -> Judged {
         match status {
             Status::Committed(csn) => {
-                return broken(law::OUTCOME, format!("{tx} was rolled back, and had committed as {csn}"));
+                return broken(invariants::OUTCOME, format!("{tx} was rolled back, and had committed as {csn}"));
             }
             Status::Invalid(cause) if self.once_in(2) => {
                 self.probes.hit_if(cause == InvalidCause::Unaccounted, Probe::UnaccountedNamed);

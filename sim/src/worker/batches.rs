@@ -5,9 +5,9 @@ use seriatim_wire::{BatchLine, Writes, put_write};
 
 use super::Worker;
 use crate::client::Call;
+use crate::invariants;
 use crate::job::{Applies, Stage};
 use crate::knobs::JobKind;
-use crate::law;
 use crate::probes::Probe;
 use crate::reference::{Standing, Write};
 use crate::store::{PARTS, Version};
@@ -65,7 +65,7 @@ impl World {
         }
         let submitted = self.reference.transactions.get(&line.tx).and_then(|known| known.submitted.as_ref());
         let is_right = submitted.is_some_and(|submitted| writes.iter().all(|write| submitted.writes.contains(write)));
-        hold(is_right, law::TABLE, || {
+        hold(is_right, invariants::TABLE, || {
             format!("{} is to write {writes:?}, and its client said {submitted:?}", line.tx)
         })?;
         self.probes.hit(Probe::AppliedByOthers);

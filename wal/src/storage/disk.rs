@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::file_name::FileName;
+use crate::storage::background::{Done, Helper, RETRY};
 use crate::storage::directory::Directory;
 use crate::storage::file_system::FileSystem;
-use crate::storage::helper::{Done, Helper, RETRY};
 use crate::storage::log_thread::LogThread;
 use crate::storage::probe::{OpenWriter, faster_sync, open_flags};
 use crate::storage::reserve::Reserve;

@@ -14,7 +14,7 @@ use std::thread::JoinHandle;
 
 use rustix::fs::{FallocateFlags, Mode, OFlags};
 
-use crate::storage::helper::RETRY;
+use crate::storage::background::RETRY;
 use crate::storage::is_out_of_space;
 use crate::storage::wake::Wake;
 

@@ -14,7 +14,7 @@ use seriatim_history::{Interval, Outcome, Row};
 use seriatim_kv::{Db, Error, View};
 
 use super::accounts::{Bank, OPENING_BALANCE, TransferId};
-use super::books::Books;
+use super::expected_state::Books;
 use super::rows;
 use crate::check::clients::record::{self, Record};
 use crate::check::host::HostedStore;

@@ -12,17 +12,17 @@ use seriatim_kv::{Db, Error};
 
 use super::accounts::{Bank, Opened};
 use super::audit::{Auditor, Findings};
-use super::books::Books;
-use super::plot::Plot;
+use super::expected_state::Books;
+use super::fault_schedule::Plot;
 use super::report::Report;
 use super::{BankArgs, rows};
 use crate::check::clients::record::Record;
 use crate::check::clients::{ClientSetup, Crew, Message};
 use crate::check::error::{CheckError, running};
+use crate::check::harness::RaiseOnDrop;
 use crate::check::host::{self, HostedStore};
 use crate::check::run_directory::RunDirectory;
 use crate::check::server::{Server, ServerSetup, connect};
-use crate::check::stage::RaiseOnDrop;
 use crate::check::{interruption, say_seed};
 
 /// News are fresh if they are younger than a sync of lossy storage takes: what was committed so lately is durable only

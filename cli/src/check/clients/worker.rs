@@ -15,9 +15,9 @@ use seriatim_kv::{
     StoreError, StoreFailure, TransportError, Versions,
 };
 
+use super::history_recorder::Scribe;
 use super::messages::{Message, Order};
 use super::record;
-use super::scribe::Scribe;
 use crate::check::error::CheckError;
 use crate::check::host::HostedStore;
 use crate::check::server::connect;

@@ -11,11 +11,11 @@ use seriatim_wire::MembersChange;
 
 use super::resize::resize;
 use crate::check::error::CheckError;
+use crate::check::harness::Stage;
 use crate::check::network::Way;
 use crate::check::once::{self, Ended};
 use crate::check::server::Server;
 use crate::check::servers::Servers;
-use crate::check::stage::Stage;
 
 /// How long a fault lasts, in ms: some are over before anybody notices.
 const LASTS_MS: std::ops::Range<u64> = 20..3_000;

@@ -10,8 +10,8 @@ use rustix::process::Signal;
 use seriatim_wire::MembersChange;
 
 use crate::check::error::CheckError;
+use crate::check::harness::{RaiseOnDrop, Stage};
 use crate::check::server::Server;
-use crate::check::stage::{RaiseOnDrop, Stage};
 
 /// Restarts of the lone founder. Every second one follows a clean stop.
 const RESTARTS: u32 = 3;

@@ -1,0 +1,162 @@
+//! What operators ask of the durable half: to forget invalid transactions, to raise fences, to hand out its state, and a
+//! line for the log now and then.
+
+use std::time::Duration;
+
+use seriatim_core::event::Event;
+use seriatim_core::{CommitNumber, Full, LABELS_MAX, Ticket, WritePointer};
+use seriatim_wal::Storage;
+use seriatim_wire::{AlarmInfo, Alarms, Fenced};
+
+use crate::clock::Now;
+use crate::group_commit::Publication;
+use crate::group_commit::fences::FenceId;
+use crate::monitoring::counts::Counts;
+use crate::testing::Plant;
+
+/// How often statistics are logged, if anything has changed: 10 s.
+const STATISTICS_EVERY: Duration = Duration::from_secs(10);
+
+/// What a place for an open transaction takes: [`Limits::open_max`](seriatim_core::Limits::open_max) of them.
+const OPEN_BYTES: u64 = 88;
+
+/// What the last line of statistics said.
+#[derive(Default)]
+pub(crate) struct Statistics {
+    said_at: Option<Duration>,
+    csn: CommitNumber,
+    next: WritePointer,
+    /// That there is no room for further labels was said.
+    said_labels: bool,
+    /// A truncation ahead of a store was logged in this period.
+    warned_of_truncation: bool,
+}
+
+impl<S: Storage, P: Plant> Publication<S, P> {
+    /// Forgets an invalid transaction. `None` if it is not invalid, or lost in a crash.
+    pub(crate) fn truncate(&mut self, tx: WritePointer) -> Result<Option<Ticket>, Full> {
+        if !self.published().may_truncate(tx) {
+            return Ok(None);
+        }
+        let ticket = self.push(Event::Truncate { tx })?;
+        self.warn_of_uncleaned_store();
+        Ok(Some(ticket))
+    }
+
+    /// Forgets every invalid transaction below a pointer: how many there are. If one that began below it is open, this is
+    /// the answer instead: it may still become invalid. Walks over everything that is open or invalid.
+    pub(crate) fn truncate_before(&mut self, bound: WritePointer) -> Result<Result<(u64, Ticket), WritePointer>, Full> {
+        let mut oldest = bound;
+        self.core().for_each_open(|open| oldest = oldest.min(open.tx));
+        if oldest < bound {
+            return Ok(Err(oldest));
+        }
+        let forgotten = self.published().invalid_before(bound);
+        let ticket = self.push(Event::TruncateBefore { bound })?;
+        if forgotten > 0 {
+            self.warn_of_uncleaned_store();
+        }
+        Ok(Ok((forgotten, ticket)))
+    }
+
+    /// Logs a truncation while a store is registered, at most once in each period of statistics. A transaction that every store
+    /// has cleaned is forgotten already, so the slowest store has not cleaned the truncated one.
+    fn warn_of_uncleaned_store(&mut self) {
+        if !self.statistics.warned_of_truncation
+            && let Some((name, _)) = self.published().stores().iter().min_by_key(|(_, store)| store.bound)
+        {
+            tracing::warn!(
+                store = name.as_str(),
+                "invalid transactions were truncated before a store had cleaned them"
+            );
+            self.statistics.warned_of_truncation = true;
+        }
+    }
+
+    /// Raises a fence at this moment; see `fences.rs`.
+    pub(crate) fn raise_fence(&mut self, now: Now, timeout_ms: u64) -> Result<FenceId, Full> {
+        // The pointer first: who takes a lower one has its place in the order of events already.
+        let next = self.next_pointer();
+        let (snapshot, decided_to) = (self.published().csn(), self.next_ticket().0);
+        self.fences.raise(next, snapshot, decided_to, now.monotonic, timeout_ms)
+    }
+
+    /// What came of a fence, if that is known by now; it is forgotten then.
+    pub(crate) fn fence_outcome(&mut self, fence: FenceId, now: Now) -> Option<Fenced> {
+        let core = self.core().clone();
+        self.fences.outcome(fence, now.monotonic, &core)
+    }
+
+    /// The published state as a whole image file. Copies all of it.
+    pub(crate) fn image_file(&self) -> Vec<u8> {
+        let mut file = Vec::new();
+        self.log()
+            .write_image(&mut file, |out| out.write_all(&self.published().save_image()))
+            .expect("memory takes all that is written");
+        file
+    }
+
+    /// Tells how the sequencer and its log are. Costs no more than looking: nothing is walked over.
+    pub(crate) fn count(&self, counts: &Counts, now: Now) {
+        let (published, stats) = (self.published(), self.log().stats());
+        counts.commits.set(published.csn().0);
+        counts.open.set(self.core().open_len());
+        counts.invalid.set(published.invalid().len());
+        counts.excluded.set(self.snapshot().excluded_len());
+        counts.batches.set(published.batches_len() as u64);
+        counts.batches_aside.set(published.batches_aside() as u64);
+        counts.checked_sets.set(self.core().pending_len() as u64);
+        counts.outcomes.set(published.outcomes_len() as u64);
+        counts.log_written_bytes.set(stats.written_bytes);
+        counts.log_segments.set(stats.segments_used as u64);
+        let is_failing = self.log().segment_failure().is_some();
+        counts.alarms.set(Alarms(counts.alarms.get()).set(AlarmInfo::DISK_FAILING, is_failing).0);
+        counts.log_shortage.set(u64::from(self.has_no_room()));
+        counts.images.set(stats.images_saved);
+        counts.leads.set(u64::from(self.following.is_none()));
+        let oldest = self.snapshot().in_progress.first();
+        let ahead = published.window_end().ms_since_epoch().saturating_sub(now.wall_ms);
+        counts.oldest_ms.set(oldest.map_or(0, |oldest| now.wall_ms.saturating_sub(oldest.ms_since_epoch())));
+        counts.window_left_ms.set(ahead);
+        let limits = self.core().limits();
+        counts.conflict_index_bytes.set(limits.conflict_index_bytes as u64);
+        counts.open_transactions_bytes.set(u64::from(limits.open_max) * OPEN_BYTES);
+        counts.batches_bytes.set(published.batches_bytes() as u64);
+        counts.keeps.add(1);
+    }
+
+    /// Logs how the sequencer is, every ten seconds in which anything happened.
+    pub(crate) fn say_statistics(&mut self, now: Now) {
+        let since = match self.statistics.said_at {
+            Some(at) if now.monotonic.saturating_sub(at) < STATISTICS_EVERY => return,
+            at => at,
+        };
+        let (csn, next) = (self.published().csn(), self.next_pointer());
+        let said_labels = self.core().labels_are_full();
+        let said = Statistics { said_at: Some(now.monotonic), csn, next, said_labels, warned_of_truncation: false };
+        let before = std::mem::replace(&mut self.statistics, said);
+        if said_labels && !before.said_labels {
+            tracing::warn!(
+                "{LABELS_MAX} different labels have come: transactions with further ones have none until the next start. A \
+                 label says what a transaction is for; a number of its own in each is too much"
+            );
+        }
+        // The first look is at the start.
+        let Some(since) = since.filter(|_| (csn, next) != (before.csn, before.next)) else { return };
+        let passed = now.monotonic.saturating_sub(since);
+        let published = self.published();
+        tracing::info!(
+            "statistics: {} commits, {:.0}/s; open {}, invalid {}, excluded {}, checked sets {}, outcomes {}; \
+             next pointer {next}, read pointer {}, record {}",
+            csn,
+            (csn.0 - before.csn.0) as f64 / passed.as_secs_f64(),
+            self.core().open_len(),
+            published.invalid().len(),
+            self.snapshot().excluded_len(),
+            self.core().pending_len(),
+            published.outcomes_len(),
+            published.read_pointer(),
+            self.log().durable(),
+        );
+    }
+}

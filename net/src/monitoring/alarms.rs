@@ -1,0 +1,114 @@
+//! Which alarms hold, found from what is counted, and a line in the log when one begins or ends.
+
+use std::time::Duration;
+
+use seriatim_quorum::{Activity, StallDetector};
+use seriatim_wire::{Alarm, AlarmInfo, Alarms};
+
+use crate::clock::Now;
+use crate::monitoring::counts::Counts;
+
+/// So long before its end a certificate is to be renewed: 14 days.
+const RENEW_WITHIN_S: u64 = 14 * 24 * 3600;
+/// So long a panic is told of: a day.
+const PANIC_TOLD_MS: u64 = 24 * 3600 * 1000;
+/// An election takes no longer where a majority is there: 3 s.
+const LEADERLESS_MS: u64 = 3_000;
+/// So long a transaction may be open before somebody should know: an hour.
+const OLD_MS: u64 = 3600 * 1000;
+
+/// An alarm that is active while an operation hangs or is slow.
+pub(crate) struct StallAlarm {
+    alarm: AlarmInfo,
+    detector: StallDetector,
+}
+
+impl StallAlarm {
+    /// For the writes of the local log.
+    pub(crate) fn of_disk() -> StallAlarm {
+        StallAlarm::new(AlarmInfo::DISK_STALLED)
+    }
+
+    pub(crate) fn new(alarm: AlarmInfo) -> StallAlarm {
+        StallAlarm { alarm, detector: StallDetector::default() }
+    }
+
+    /// Records a sample, and logs the start and the end of a stall.
+    pub(crate) fn sample(&mut self, activity: Activity, now: Duration) {
+        let (alarm, was_stalled) = (self.alarm, self.detector.is_stalled());
+        self.detector.sample(activity, now);
+        match (was_stalled, self.detector.is_stalled()) {
+            (false, true) => tracing::warn!(alarm = alarm.name(), "{alarm}; {}", alarm.next_step()),
+            (true, false) => tracing::warn!(alarm = alarm.name(), "the stall is over"),
+            _ => {}
+        }
+    }
+
+    /// As [`StallAlarm::sample`], and raises or clears the alarm in the server's metrics.
+    pub(crate) fn report(&mut self, activity: Activity, now: Duration, counts: &Counts) {
+        self.sample(activity, now);
+        counts.alarms.set(Alarms(counts.alarms.get()).set(self.alarm, self.detector.is_stalled()).0);
+    }
+}
+
+/// Looks which alarms hold now, notes them, and says which are new or over.
+pub(crate) fn keep(counts: &Counts, now: Now) {
+    let (before, holding) = (Alarms(counts.alarms.get()), holding(counts, now.wall_ms));
+    if before == holding {
+        return;
+    }
+    for alarm in Alarm::ALL {
+        match (before.has(alarm), holding.has(alarm)) {
+            (false, true) => tracing::error!(alarm = alarm.name(), "{alarm}; {}", alarm.next_step()),
+            (true, false) => tracing::info!(alarm = alarm.name(), "over: {alarm}"),
+            _ => {}
+        }
+    }
+    // Whoever sees it finds the line.
+    counts.alarms.set(holding.0);
+}
+
+fn holding(counts: &Counts, wall_ms: u64) -> Alarms {
+    let (until, now_s) = (counts.certificate_until_s.get(), wall_ms / 1000);
+    let panicked = counts.panicked_ms.get();
+    // Each `StallAlarm` maintains its own bit.
+    let stalls = Alarm::ALL.into_iter().fold(Alarms(counts.alarms.get()), |rest, alarm| rest.set(alarm.into(), false));
+    stalls
+        .with(Alarm::DiskFull, counts.log_shortage.get() == 1 && !stalls.contains(AlarmInfo::DISK_FAILING))
+        .with(Alarm::NoQuorum, counts.leaderless_ms.get() > LEADERLESS_MS)
+        .with(Alarm::CertificateExpired, until > 0 && until <= now_s)
+        .with(Alarm::CertificateExpires, until > now_s && until - now_s < RENEW_WITHIN_S)
+        .with(Alarm::Panicked, panicked > 0 && wall_ms.saturating_sub(panicked) < PANIC_TOLD_MS)
+        .with(Alarm::OldTransaction, counts.oldest_ms.get() > OLD_MS)
+        .with(Alarm::BatchesQuarantined, counts.batches_aside.get() > 0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const NOW_MS: u64 = 1_800_000_000_000;
+
+    fn told(set: impl FnOnce(&Counts)) -> Vec<Alarm> {
+        let counts = Counts::default();
+        set(&counts);
+        holding(&counts, NOW_MS).iter().collect()
+    }
+
+    #[test]
+    fn each_alarm_holds_from_its_limit_on_and_no_earlier() {
+        let now_s = NOW_MS / 1000;
+        assert_eq!(told(|_| ()), []);
+        assert_eq!(told(|counts| counts.log_shortage.set(1)), [Alarm::DiskFull]);
+        assert_eq!(told(|counts| counts.leaderless_ms.set(LEADERLESS_MS)), []);
+        assert_eq!(told(|counts| counts.leaderless_ms.set(LEADERLESS_MS + 1)), [Alarm::NoQuorum]);
+        let certificate = |until| move |counts: &Counts| counts.certificate_until_s.set(until);
+        assert_eq!(told(certificate(now_s)), [Alarm::CertificateExpired]);
+        assert_eq!(told(certificate(now_s + 1)), [Alarm::CertificateExpires]);
+        assert_eq!(told(certificate(now_s + RENEW_WITHIN_S)), []);
+        assert_eq!(told(|counts| counts.panicked_ms.set(NOW_MS - 1)), [Alarm::Panicked]);
+        assert_eq!(told(|counts| counts.panicked_ms.set(NOW_MS - PANIC_TOLD_MS)), []);
+        assert_eq!(told(|counts| counts.oldest_ms.set(OLD_MS + 1)), [Alarm::OldTransaction]);
+        assert_eq!(told(|counts| counts.batches_aside.set(1)), [Alarm::BatchesQuarantined]);
+    }
+}

@@ -1,0 +1,81 @@
+//! What left the event ring for the log since the start, by kind, and how long the disk took for it: plain numbers in the
+//! hands of whoever has the durable half.
+
+use std::time::Duration;
+
+use seriatim_core::InvalidCause;
+use seriatim_core::event::Event;
+
+use crate::monitoring::counts::Histogram;
+
+/// The numbers; see the head of this file.
+#[derive(Default)]
+pub(crate) struct Tally {
+    pub begun: u64,
+    pub refused: u64,
+    pub aborted: u64,
+    pub invalidated: u64,
+    /// Of those that were invalidated.
+    pub expired: u64,
+    /// In microseconds.
+    pub sync_time: Histogram,
+    /// Times that the last two groups took to become durable.
+    last_syncs: [Duration; 2],
+    submitted_at: Duration,
+}
+
+impl Tally {
+    pub(crate) fn note(&mut self, event: &Event) {
+        match event {
+            Event::Begin(begin) => self.begun += u64::from(begin.count),
+            Event::Refused { .. } => self.refused += 1,
+            Event::Aborted { .. } => self.aborted += 1,
+            Event::Invalidated { cause, .. } => {
+                self.invalidated += 1;
+                self.expired += u64::from(*cause == InvalidCause::Expired);
+            }
+            _ => {}
+        }
+    }
+
+    /// A group was handed to the disk.
+    pub(crate) fn submitted(&mut self, at: Duration) {
+        self.submitted_at = at;
+    }
+
+    /// Records the time that a group took to become durable.
+    pub(crate) fn note_sync(&mut self, took: Duration) {
+        self.last_syncs = [self.last_syncs[1], took];
+    }
+
+    /// The time that the next group is expected to take. A single slow one does not count.
+    pub(crate) fn expected_sync(&self) -> Duration {
+        self.last_syncs[0].min(self.last_syncs[1])
+    }
+
+    /// It was seen to be durable.
+    pub(crate) fn synced(&mut self, at: Duration) {
+        let took = at.saturating_sub(self.submitted_at);
+        self.note_sync(took);
+        self.sync_time.note(took.as_micros() as u64);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use seriatim_core::WritePointer;
+
+    use super::*;
+
+    #[test]
+    fn a_deadline_is_one_cause_of_many_and_a_commit_is_counted_elsewhere() {
+        let (mut tally, tx) = (Tally::default(), WritePointer(1));
+        let invalidated = |cause| Event::Invalidated { tx, cause };
+        let commit = Event::Commit { tx, stored: Default::default() };
+        for event in [commit, invalidated(InvalidCause::Asked), invalidated(InvalidCause::Expired)] {
+            tally.note(&event);
+        }
+        assert_eq!((tally.invalidated, tally.expired), (2, 1));
+        assert_eq!([tally.begun, tally.refused, tally.aborted], [0; 3]);
+    }
+}

@@ -1,0 +1,69 @@
+//! Which sessions have connections, and which are gone since when: a session that does not come back within its grace
+//! ends its open transactions.
+
+use rustc_hash::{FxHashMap, FxHashSet};
+use seriatim_core::{SequencerTime, WritePointer};
+
+use crate::request_handler::Step;
+
+/// See the head of this file.
+#[derive(Default)]
+pub(crate) struct Sessions {
+    live: FxHashMap<u64, Live>,
+    /// Sessions without a connection, and when their transactions end.
+    left: FxHashMap<u64, SequencerTime>,
+    /// Sessions whose transactions are being searched for, and how far that is.
+    gone: FxHashSet<u64>,
+    searched_to: WritePointer,
+}
+
+/// A session with connections.
+#[derive(Default)]
+struct Live {
+    connections: u32,
+    /// It has begun transactions, so that its end means work.
+    has_begun: bool,
+}
+
+impl Sessions {
+    /// A connection of this session has come. 0 asks for a session that nobody else has, and that nobody can guess: who names
+    /// it owns its transactions.
+    pub(crate) fn join(&mut self, session: u64, random: impl FnOnce() -> u64) -> u64 {
+        // Never 0, which is nobody's.
+        let session = if session == 0 { random() | 1 << 63 } else { session };
+        let live = self.live.entry(session).or_default();
+        live.connections += 1;
+        live.has_begun |= self.left.remove(&session).is_some() | self.gone.remove(&session);
+        session
+    }
+
+    /// A connection of this session has gone.
+    pub(crate) fn leave(&mut self, session: u64, has_begun: bool, until: SequencerTime) {
+        let Some(live) = self.live.get_mut(&session) else { return };
+        live.connections -= 1;
+        live.has_begun |= has_begun;
+        if live.connections == 0 {
+            if live.has_begun {
+                self.left.insert(session, until);
+            }
+            self.live.remove(&session);
+        }
+    }
+
+    /// Starts one search for the transactions of all sessions whose grace is over, unless a search is under way.
+    pub(crate) fn start_search(&mut self, now: SequencerTime) {
+        if self.gone.is_empty() {
+            self.gone.extend(self.left.extract_if(|_, until| *until <= now).map(|(session, _)| session));
+            self.searched_to = WritePointer(0);
+        }
+    }
+
+    /// Takes the search one page further. `end` gets the last transaction that was visited, and the sessions that are gone.
+    pub(crate) fn search(&mut self, end: impl FnOnce(&mut WritePointer, &FxHashSet<u64>) -> Step) -> Step {
+        let step = if self.gone.is_empty() { Step::Done } else { end(&mut self.searched_to, &self.gone) };
+        if step == Step::Done {
+            self.gone.clear();
+        }
+        step
+    }
+}

@@ -1,0 +1,95 @@
+//! The published state without anybody who serves it: from an image file, or from a data directory.
+
+use std::io;
+
+use seriatim_core::{ImageError, Limits, OUTCOMES_MAX_DEFAULT, Published};
+use seriatim_wal::{ImageFile, ImageFileError, Recovered};
+use seriatim_wire::StoreId;
+
+use crate::clock::SystemClock;
+use crate::failure::StartError;
+use crate::recovery::{Options, replay};
+use crate::testing::Honest;
+
+/// A published state.
+pub struct SavedState {
+    /// Which store it is of.
+    pub store: StoreId,
+    /// The last record of the log whose effect it holds.
+    pub lsn: u64,
+    /// When the group with that record was written, in ms since the Unix epoch; 0 if no record was.
+    pub written_ms: u64,
+    /// Fencing token of whoever wrote it.
+    pub token: u64,
+    /// The state.
+    pub published: Published,
+}
+
+/// Why an image file cannot be read.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum SavedStateError {
+    /// The file is no image, or not whole.
+    #[error(transparent)]
+    File(#[from] ImageFileError),
+    /// The file is whole, and its content does not read.
+    #[error(transparent)]
+    Content(#[from] ImageError),
+    /// See [`seriatim_quorum::raft::Malformed`].
+    #[cfg(feature = "cluster")]
+    #[error(transparent)]
+    Member(#[from] seriatim_quorum::raft::Malformed),
+}
+
+impl SavedState {
+    /// Reads an image file of any version up to this one. Every byte is checked.
+    ///
+    /// # Errors
+    /// See [`SavedStateError`].
+    pub fn read(file: &[u8]) -> Result<SavedState, SavedStateError> {
+        let ImageFile { store, covers, token, created_ms, content } = ImageFile::read(file)?;
+        #[cfg(feature = "cluster")]
+        let content = seriatim_quorum::raft::state_of(content)?;
+        let published = Published::load_image(content, OUTCOMES_MAX_DEFAULT)?;
+        Ok(SavedState { store: StoreId(store.0), lsn: covers.0, written_ms: created_ms, token, published })
+    }
+
+    /// Replays what a directory remembers, by the code of a start, up to its last durable record. `each` is told how many commits
+    /// there are, group by group. Of a cluster's member it holds what that member knows to be agreed; the entries
+    /// after that have to replay as well, since the member applies them once they are.
+    ///
+    /// # Errors
+    /// If the image or a record does not read, or does not follow from what was before: what a start would be refused for.
+    pub fn replay(recovered: &Recovered, mut each: impl FnMut(u64)) -> Result<SavedState, StartError> {
+        // No commit is decided here, so the smallest conflict index will do.
+        let limits = Limits { conflict_index_bytes: 64, winners: 1, ..Limits::default() };
+        let options = Options { limits, ..Options::default() };
+        let replayed = replay::<Honest>(recovered, &options, &SystemClock::default(), &mut each)?;
+        let published = replayed.published;
+        #[cfg(feature = "cluster")]
+        let published = crate::cluster::replay_entries(published, &replayed.memory, recovered.store, each)?;
+        let stamp = recovered.last_stamp.unwrap_or_default();
+        Ok(SavedState {
+            store: StoreId(recovered.store.0),
+            lsn: recovered.durable.0,
+            written_ms: stamp.commit_time_ms,
+            token: stamp.token,
+            published,
+        })
+    }
+
+    /// Writes it as an image file.
+    ///
+    /// # Errors
+    /// What `out` says.
+    pub fn write(&self, out: &mut dyn io::Write) -> io::Result<()> {
+        let content = self.published.save_image();
+        ImageFile {
+            store: seriatim_wal::StoreId(self.store.0),
+            covers: seriatim_wal::Lsn(self.lsn),
+            token: self.token,
+            created_ms: self.written_ms,
+            content: &content,
+        }
+        .write(out)
+    }
+}

@@ -1,0 +1,122 @@
+//! Walks over open and invalid transactions in the order of their pointers, a page at a time, each in time proportional to its size.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+
+use seriatim_core::{
+    Begun, CommitNumber, End, InvalidCause, Kind, OpenView, Sequencer, SequencerTime, Status, Ticket, WritePointer,
+};
+use seriatim_wal::Storage;
+use seriatim_wire::{ListKind, ListRequest, Listed, reply};
+
+use super::{Desk, Step};
+use crate::clock::Now;
+use crate::testing::Plant;
+use crate::transport::connection::Connection;
+
+/// Transactions that one page of a list holds at most.
+const LIST_MAX: usize = 10_000;
+
+/// Open transactions that the search for orphans visits in one turn.
+const ORPHAN_PAGE: usize = 2_048;
+
+/// The pointers of begins that the published state may not know yet, ascending.
+#[derive(Default)]
+pub(super) struct UnpublishedBegins(VecDeque<(Ticket, Range<u64>)>);
+
+impl UnpublishedBegins {
+    pub fn push(&mut self, begun: &Begun, released_to: u64) {
+        while self.0.pop_front_if(|(ticket, _)| ticket.0 < released_to).is_some() {}
+        self.0.push_back((begun.ticket, begun.first.0..begun.first.0 + u64::from(begun.count)));
+    }
+
+    fn from(&self, from: WritePointer, released_to: u64) -> impl Iterator<Item = WritePointer> {
+        let first = self.0.partition_point(|(ticket, block)| ticket.0 < released_to || block.end <= from.0);
+        self.0.range(first..).flat_map(move |(_, block)| block.start.max(from.0)..block.end).map(WritePointer)
+    }
+}
+
+impl<S: Storage, P: Plant> Desk<S, P> {
+    pub(super) fn list(&self, connection: &mut Connection, id: u64, request: &ListRequest, now: Now) {
+        let max = (request.max as usize).clamp(1, LIST_MAX);
+        let mut entries = match request.kind {
+            ListKind::Open => self
+                .open_after(request.after)
+                .take(max + 1)
+                .map(|open| listed(&open, self.publication.core(), now))
+                .collect(),
+            ListKind::Invalid => self.list_invalid(request.after, max + 1),
+        };
+        entries.sort_unstable_by_key(|entry| entry.tx);
+        let more = entries.len() > max;
+        entries.truncate(max);
+        reply::list(&mut connection.output, id, more, &entries);
+    }
+
+    /// The open transactions behind `after`, ascending. The table has no order, so their pointers come from elsewhere.
+    fn open_after(&self, after: WritePointer) -> impl Iterator<Item = OpenView> {
+        let (publication, from) = (&self.publication, WritePointer(after.0.saturating_add(1)));
+        let published = publication.published().open_from(from).map(|open| open.tx);
+        let all = published.chain(self.unpublished.from(from, publication.released_to()));
+        all.filter_map(|tx| publication.core().view(tx))
+    }
+
+    fn list_invalid(&self, after: WritePointer, max: usize) -> Vec<Listed> {
+        let published = self.publication.published();
+        let listed = |tx: WritePointer, count: u64, kind: Kind, cause: InvalidCause| Listed {
+            tx,
+            count,
+            status: Status::Invalid(cause),
+            kind,
+            deferred: false,
+            detached: false,
+            remaining_ms: None,
+            session: 0,
+            snapshot: CommitNumber(0),
+            checkpoints: published.checkpoints(tx).len() as u32,
+            label: None,
+        };
+        let single = published.invalid_after(after).take(max).map(|(tx, kept)| listed(tx, 1, kept.kind, kept.cause));
+        let whole = published.invalid().intervals.iter().filter(|(first, _)| *first > after.0).take(max);
+        let whole =
+            whole.map(|(first, end)| listed(WritePointer(*first), end - first, Kind::Long, InvalidCause::Unaccounted));
+        single.chain(whole).collect()
+    }
+
+    /// Ends the open SHORT transactions of sessions that are gone, in the page behind `after`, and advances `after`.
+    pub fn end_orphans(&self, after: &mut WritePointer, is_gone: impl Fn(u64) -> bool) -> Step {
+        let (core, mut all) = (self.publication.core(), self.open_after(*after));
+        for open in all.by_ref().take(ORPHAN_PAGE) {
+            if open.kind == Kind::Short && !open.detached && is_gone(open.owner) {
+                let end = match open.deferred || P::abort_on_disconnect() {
+                    // No write of it reached a store.
+                    true => core.abort(open.tx),
+                    false => core.invalidate(open.tx, InvalidCause::Disconnected),
+                };
+                if matches!(end, End::Denied(_)) {
+                    return Step::WaitsForLog;
+                }
+            }
+            *after = open.tx;
+        }
+        if all.next().is_some() { Step::More } else { Step::Done }
+    }
+}
+
+/// An open transaction as a line of a list.
+pub(crate) fn listed(open: &OpenView, core: &Sequencer, now: Now) -> Listed {
+    let remaining = open.deadline.0.saturating_sub(now.sequencer.0);
+    Listed {
+        tx: open.tx,
+        count: 1,
+        status: open.status,
+        kind: open.kind,
+        deferred: open.deferred,
+        detached: open.detached,
+        remaining_ms: (open.deadline != SequencerTime::NEVER).then_some(remaining),
+        session: open.owner,
+        snapshot: open.snapshot,
+        checkpoints: open.checkpoints,
+        label: core.label(open.label),
+    }
+}

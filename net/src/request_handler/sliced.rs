@@ -1,0 +1,272 @@
+//! Long requests, decided one step at a time: lists of many items, and commits and checks of large change sets.
+//!
+//! Small items are decided some at a time by the code for short requests. A large commit goes through these phases:
+//!
+//! ```text
+//!  copy ──▶ check ──▶ log slices ──▶ commit ──▶ reply waits for its group
+//!                                      └──▶ store in the conflict index
+//! ```
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use seriatim_core::event::IdBytes;
+use seriatim_core::{Advice, ChangeSet, CommitError, Decision, Full, LargeCommit, Sequencer, WritePointer};
+use seriatim_wal::Storage;
+use seriatim_wire::{CommitItem, FLAG_PATIENT, Frame, Op, Request};
+
+use super::{Desk, LateReply, Latest, overloaded};
+use crate::clock::Now;
+use crate::testing::Plant;
+use crate::transport::connection::Connection;
+use crate::transport::network::ConnectionId;
+
+/// Bytes of a change id or a pointer in a request.
+const WORD_BYTES: usize = 8;
+/// Without other clients a group takes this many times as many ids, which saves syncs.
+const ALONE_FACTOR: usize = 4;
+/// An id is copied this many times as fast as it is checked.
+const COPY_FACTOR: usize = 8;
+
+/// The result of one step of long work.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Step {
+    More,
+    /// The next step needs the log to advance.
+    WaitsForLog,
+    Done,
+}
+
+/// The state of long requests.
+#[derive(Default)]
+pub(super) struct Sliced {
+    request: Option<LongRequest>,
+    /// A decided commit whose ids are still entering the conflict index. It outlives its connection.
+    storing: Option<LargeCommit<Arc<ChangeSet>>>,
+    /// Transactions whose large set passed a check: their commit is a short frame, and long work.
+    checked: Vec<WritePointer>,
+}
+
+struct LongRequest {
+    connection: ConnectionId,
+    started: Duration,
+    /// Bytes of the body whose items are answered.
+    done: usize,
+    answers: Option<LateReply>,
+    latest: Latest,
+    /// The next item, if it is large and begun.
+    item: Option<(WritePointer, Phase)>,
+}
+
+enum Phase {
+    Copying(ChangeSet),
+    /// A check before a commit, with the number of ids that have passed.
+    Advising(Arc<ChangeSet>, usize),
+    Committing(LargeCommit<Arc<ChangeSet>>),
+}
+
+impl Sliced {
+    pub fn forget_ended(&mut self, core: &Sequencer) {
+        self.checked.retain(|tx| core.look(*tx).is_some());
+    }
+}
+
+impl LongRequest {
+    fn answer(&mut self, answers: LateReply, bytes: usize) {
+        self.done += bytes;
+        match &mut self.answers {
+            Some(all) => all.extend(answers),
+            None => self.answers = Some(answers),
+        }
+    }
+}
+
+impl<S: Storage, P: Plant> Desk<S, P> {
+    /// Whether a request is decided by [`Self::step_sliced`].
+    pub fn is_sliced(&self, frame: &Frame<'_>) -> bool {
+        if frame.body.len() > WORD_BYTES * P::slicing().large_ids {
+            let lists = [Op::Commit, Op::CanCommit, Op::Abort, Op::Invalidate, Op::Settle, Op::Status, Op::Truncate];
+            return lists.iter().any(|op| *op as u8 == frame.op);
+        }
+        !self.sliced.checked.is_empty()
+            && frame.op == Op::Commit as u8
+            && items(frame.body).any(|(item, _)| self.is_large(&item))
+    }
+
+    fn is_large(&self, item: &CommitItem<'_>) -> bool {
+        item.ids_len() > P::slicing().large_ids || (item.checked.is_some() && self.sliced.checked.contains(&item.tx))
+    }
+
+    /// Whether a large commit is still being stored.
+    pub fn is_storing(&self) -> bool {
+        self.sliced.storing.is_some()
+    }
+
+    /// One step of storing it.
+    pub fn step_storing(&mut self) {
+        self.sliced.storing.take_if(|commit| commit.store(P::slicing().step_ids));
+    }
+
+    /// One step of a valid request for which [`Self::is_sliced`] held. The caller brings the same frame until it is done or
+    /// abandoned, and only while nothing is being stored.
+    pub fn step_sliced(&mut self, connection: &mut Connection, frame: &Frame<'_>, now: Now, is_alone: bool) -> Step {
+        let writes = frame.op != Op::Status as u8 && frame.op != Op::CanCommit as u8;
+        let is_commit = frame.op == Op::Commit as u8;
+        let mut request = match self.sliced.request.take() {
+            Some(request) => request,
+            None if writes && self.publication.has_no_room() => {
+                self.refuse_for_space(connection, frame.id);
+                return Step::Done;
+            }
+            None if is_commit && self.waiting_bytes > self.waiting_bytes_max => {
+                overloaded(connection, frame.id, Full::EventRing);
+                return Step::Done;
+            }
+            None => {
+                let (connection, started) = (connection.id, now.monotonic);
+                LongRequest { connection, started, done: 0, answers: None, latest: Latest::default(), item: None }
+            }
+        };
+        let step = match self.step_request(&mut request, frame, now, is_alone) {
+            Ok(step) => step,
+            Err(full) => {
+                overloaded(connection, frame.id, full);
+                return Step::Done;
+            }
+        };
+        if request.done < frame.body.len() {
+            self.sliced.request = Some(request);
+            return step;
+        }
+        self.is_patient = frame.flags & FLAG_PATIENT != 0;
+        let weight = if is_commit { (frame.body.len(), Some(request.started)) } else { (0, None) };
+        self.answer_to(connection, request.latest, request.answers.expect("a long request has items"), weight);
+        Step::Done
+    }
+
+    fn step_request(
+        &mut self,
+        request: &mut LongRequest,
+        frame: &Frame<'_>,
+        now: Now,
+        is_alone: bool,
+    ) -> Result<Step, Full> {
+        let rest = Frame { body: &frame.body[request.done..], ..*frame };
+        let step_bytes = WORD_BYTES * P::slicing().step_ids;
+        let mut bytes = step_bytes.min(rest.body.len());
+        if frame.op == Op::Commit as u8 || frame.op == Op::CanCommit as u8 {
+            bytes = 0;
+            let mut small = items(rest.body).take_while(|(item, _)| request.item.is_none() && !self.is_large(item));
+            while let Some((_, length)) = small.next().filter(|_| bytes < step_bytes) {
+                bytes += length;
+            }
+        }
+        if bytes == 0 {
+            return Ok(self.step_large_item(request, &rest, now, is_alone));
+        }
+        let slice = Request::decode(&Frame { body: &rest.body[..bytes], ..rest }).expect("items of a valid request");
+        let answers = self.decide_list(frame.id, slice, now, &mut request.latest)?;
+        request.answer(answers, bytes);
+        // Otherwise many slices would collect in one group, which is published whole.
+        request.latest.0.into_iter().for_each(|ticket| self.publication.hasten_to(ticket));
+        Ok(Step::More)
+    }
+
+    /// One step of the first item of `rest`.
+    fn step_large_item(&mut self, request: &mut LongRequest, rest: &Frame<'_>, now: Now, is_alone: bool) -> Step {
+        let (item, bytes) = items(rest.body).next().expect("an item of a valid request");
+        let (core, tx, slicing) = (self.publication.core().clone(), item.tx, P::slicing());
+        let start =
+            |changes, seed| core.start_large(now.sequencer, tx, item.checkpoints, changes, seed).map(Phase::Committing);
+        let mut step = Step::More;
+        let next = match (request.item.take().map(|(_, phase)| phase), item.checked) {
+            (None, None) => {
+                self.large_sets.note(core.limits(), now.monotonic, tx, item.ids_len());
+                Ok(Phase::Copying(ChangeSet::default()))
+            }
+            (None, Some(digest)) => match core.checked_changes(tx, digest) {
+                Some(changes) => start(changes, self.publication.random()),
+                None => {
+                    // The code for short requests says why there is no such set.
+                    self.sliced.checked.retain(|checked| *checked != tx);
+                    return Step::More;
+                }
+            },
+            (Some(Phase::Copying(mut changes)), _) if changes.len() < item.ids_len() => {
+                copy_more(&item, &mut changes, COPY_FACTOR * slicing.step_ids);
+                Ok(Phase::Copying(changes))
+            }
+            (Some(Phase::Copying(changes)), _) if rest.op == Op::CanCommit as u8 => {
+                Ok(Phase::Advising(Arc::new(changes), 0))
+            }
+            (Some(Phase::Copying(changes)), _) => start(Arc::new(changes), self.publication.random()),
+            (Some(Phase::Advising(changes, mut done)), _) => {
+                if let Some(advice) = core.can_commit_slice(now.sequencer, tx, &changes, &mut done, slicing.step_ids) {
+                    if matches!(advice, Advice::Passes { digest } if core.checked_changes(tx, digest).is_some())
+                        && !self.sliced.checked.contains(&tx)
+                    {
+                        self.sliced.checked.push(tx);
+                    }
+                    let answer = self.check_answer(tx, advice, &mut request.latest);
+                    request.answer(LateReply::Checks(rest.id, vec![answer]), bytes);
+                    return Step::More;
+                }
+                Ok(Phase::Advising(changes, done))
+            }
+            (Some(Phase::Committing(_)), _) if self.publication.has_no_room() => {
+                Err(Decision::Denied(CommitError::Overloaded(Full::Disk)))
+            }
+            (Some(Phase::Committing(mut commit)), _) => {
+                let group_ids = slicing.group_ids * if is_alone { ALONE_FACTOR } else { 1 };
+                if !commit.check(slicing.step_ids) {
+                    Ok(Phase::Committing(commit))
+                } else if commit.has_lost() || self.publication.append_slice(tx, commit.stored(), group_ids) {
+                    Err(self.sliced.storing.insert(commit).commit(now.sequencer))
+                } else {
+                    step = Step::WaitsForLog;
+                    Ok(Phase::Committing(commit))
+                }
+            }
+        };
+        match next {
+            Ok(phase) => request.item = Some((tx, phase)),
+            Err(decision) => {
+                if !matches!(decision, Decision::Committed { .. }) {
+                    self.publication.forget_slices(tx);
+                }
+                let answer = self.commit_answer(tx, decision, &mut request.latest);
+                request.answer(LateReply::Commit(rest.id, vec![answer]), bytes);
+            }
+        }
+        step
+    }
+
+    /// Drops the request under way if it is of this connection.
+    pub fn abandon_sliced(&mut self, connection: ConnectionId) {
+        let request = self.sliced.request.take_if(|request| request.connection == connection);
+        if let Some((tx, _)) = request.and_then(|request| request.item) {
+            self.publication.forget_slices(tx);
+        }
+    }
+
+    /// The run ends: completes the conflict index, and drops every reference to the sequencer.
+    #[cfg(feature = "cluster")]
+    pub fn end_sliced(&mut self) {
+        self.sliced = Sliced::default();
+    }
+}
+
+/// The items of a commit or check, each with its length in bytes.
+fn items(mut body: &[u8]) -> impl Iterator<Item = (CommitItem<'_>, usize)> {
+    std::iter::from_fn(move || CommitItem::first_of(body).inspect(|(_, length)| body = &body[*length..]))
+}
+
+/// Copies at most `ids_max` further ids of each list.
+fn copy_more(item: &CommitItem<'_>, changes: &mut ChangeSet, ids_max: usize) {
+    let ChangeSet { writes, reads, marks } = changes;
+    for (to, from) in [(writes, item.writes), (reads, item.reads), (marks, item.marks)] {
+        let rest = &from.bytes()[to.len()..];
+        to.reserve_exact(rest.len());
+        to.extend(IdBytes::new(&rest[..rest.len().min(ids_max)]).iter());
+    }
+}

@@ -1,0 +1,513 @@
+//! The network of this machine: TCP and Unix sockets over mio, edge-triggered.
+
+use std::io::{self, Read, Write};
+use std::net::SocketAddr;
+use std::os::fd::RawFd;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, Receiver, Sender};
+use std::time::{Duration, Instant};
+
+use mio::event::Source;
+use mio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
+use mio::unix::SourceFd;
+use mio::{Events, Interest, Poll, Token, Waker};
+use rustix::net::sockopt;
+
+use seriatim_wire::FrameBuffer;
+
+use crate::failure::StartError;
+use crate::transport::network::{ConnectionId, Network, NetworkEvent, ReadOutcome};
+#[cfg(feature = "tls")]
+use crate::transport::tls::{Identity, TlsStream};
+
+const STOP: Token = Token(0);
+const LOG: Token = Token(1);
+const TCP: Token = Token(2);
+const UNIX: Token = Token(3);
+/// Tokens of connections start here.
+const FIRST: usize = 16;
+/// How soon a failed accept (out of descriptors) is tried again.
+const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
+/// Less than this is not worth a read of its own: 4 KiB.
+const READ_BYTES_MIN: usize = 4 << 10;
+/// Connections accepted at once: those who are in do not wait for more of them.
+const ACCEPTED_AT_ONCE: usize = 64;
+/// A peer that has been silent for so long is asked whether it is there: 30 s,
+const SILENCE_ASKED_AFTER: Duration = Duration::from_secs(30);
+/// again every 10 s,
+const SILENCE_ASKED_EVERY: Duration = Duration::from_secs(10);
+/// three times in all.
+const SILENCE_ASKED_TIMES: u32 = 3;
+/// Nor may what was sent to it go unacknowledged for longer than this: 45 s. With 60 s the system's last try, and the end, come
+/// after 80 s.
+const SILENCE_MAX: Duration = Duration::from_secs(45);
+
+/// TCP and Unix sockets over mio.
+pub struct Sockets {
+    poll: Poll,
+    events: Events,
+    /// Who listens nowhere is given its connections.
+    tcp: Option<TcpListener>,
+    unix: Option<(UnixListener, PathBuf)>,
+    /// What TCP connections are encrypted with, if they are.
+    #[cfg(feature = "tls")]
+    identity: Option<Identity>,
+    connections: Vec<Option<Connection>>,
+    free: Vec<usize>,
+    opened: u64,
+    /// Several count apart, in steps of their number.
+    step: u64,
+    /// Connections from inside this process, which come as if they were accepted.
+    visitors: Option<Receiver<std::os::unix::net::UnixStream>>,
+    /// After this time more connections are to be accepted, whether or not the listeners say so.
+    accept_again: Option<Duration>,
+    /// How long it looks again and again before it sleeps.
+    spin: Duration,
+}
+
+struct Connection {
+    id: ConnectionId,
+    stream: Stream,
+    /// The peer has ended its side: after the last bytes comes the end, and no further event.
+    peer_ended: bool,
+}
+
+/// Asks a pipeline that runs over [`Sockets`] to stop. Cheap to clone, usable from any thread.
+#[derive(Clone)]
+pub struct Stop {
+    asked: Arc<AtomicBool>,
+    waker: Arc<Waker>,
+}
+
+impl Stop {
+    pub(crate) fn new(waker: Arc<Waker>) -> Stop {
+        Stop { asked: Arc::default(), waker }
+    }
+
+    /// What ends a wait.
+    pub(crate) fn waker(&self) -> Arc<Waker> {
+        self.waker.clone()
+    }
+
+    /// Asks for a clean stop: what is decided is made durable and answered first.
+    pub fn stop(&self) {
+        // Release, paired with the acquire in `is_asked`: nothing else travels with it.
+        self.asked.store(true, Ordering::Release);
+        if let Err(error) = self.waker.wake() {
+            tracing::error!("wake the pipeline: {error}");
+        }
+    }
+
+    /// True once somebody asked.
+    pub fn is_asked(&self) -> bool {
+        self.asked.load(Ordering::Acquire)
+    }
+}
+
+/// Connects to a pipeline from inside its process, whatever it asks of those who come over its sockets.
+#[derive(Clone)]
+pub(crate) struct Door {
+    sender: Sender<std::os::unix::net::UnixStream>,
+    waker: Arc<Waker>,
+}
+
+impl Door {
+    /// A new connection, on which nothing was said yet.
+    #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the admin port"))]
+    pub(crate) fn enter(&self) -> io::Result<std::os::unix::net::UnixStream> {
+        let (mine, theirs) = std::os::unix::net::UnixStream::pair()?;
+        theirs.set_nonblocking(true)?;
+        self.sender.send(theirs).map_err(|_| io::ErrorKind::NotConnected)?;
+        self.waker.wake()?;
+        Ok(mine)
+    }
+}
+
+impl Sockets {
+    /// Listens on a TCP address (port 0 takes a free one) and, if asked, on a Unix socket.
+    ///
+    /// # Errors
+    /// If an address cannot be bound; [`StartError::Listen`] names it.
+    pub fn listen(address: SocketAddr, unix: Option<&Path>) -> Result<(Sockets, Stop), StartError> {
+        let failed = |source| StartError::Listen { address: address.to_string(), source };
+        let (mut sockets, stop) = Sockets::without_listener().map_err(failed)?;
+        let mut tcp = TcpListener::bind(address).map_err(failed)?;
+        sockets.poll.registry().register(&mut tcp, TCP, Interest::READABLE).map_err(failed)?;
+        sockets.tcp = Some(tcp);
+        if let Some(path) = unix {
+            let failed = |source| StartError::Listen { address: format!("unix:{}", path.display()), source };
+            let mut listener = UnixListener::bind(path).map_err(failed)?;
+            sockets.poll.registry().register(&mut listener, UNIX, Interest::READABLE).map_err(failed)?;
+            sockets.unix = Some((listener, path.to_owned()));
+        }
+        Ok((sockets, stop))
+    }
+
+    /// For connections that are accepted elsewhere.
+    pub(crate) fn without_listener() -> io::Result<(Sockets, Stop)> {
+        let poll = Poll::new()?;
+        let waker = Arc::new(Waker::new(poll.registry(), STOP)?);
+        let sockets = Sockets {
+            poll,
+            events: Events::with_capacity(1024),
+            tcp: None,
+            unix: None,
+            #[cfg(feature = "tls")]
+            identity: None,
+            connections: Vec::new(),
+            free: Vec::new(),
+            opened: 0,
+            step: 1,
+            visitors: None,
+            accept_again: None,
+            spin: Duration::ZERO,
+        };
+        Ok((sockets, Stop::new(waker)))
+    }
+
+    /// Gives its connections numbers that no other of `count` gives, which [`counted_by`](Sockets::counted_by) tells apart.
+    pub(crate) fn count_apart(&mut self, place: usize, count: usize) {
+        (self.opened, self.step) = (place as u64, count as u64);
+    }
+
+    /// Which one of `count` gave a connection its number.
+    pub(crate) fn counted_by(id: ConnectionId, count: usize) -> usize {
+        ((id.0 >> 32) % count as u64) as usize
+    }
+
+    /// Lets go of a connection, for another one to [`adopt`](Sockets::adopt).
+    pub(crate) fn hand_over(&mut self, id: ConnectionId) -> Option<Stream> {
+        self.connection(id)?;
+        let mut connection = self.connections[place(id)].take()?;
+        let _ = self.poll.registry().deregister(connection.stream.source());
+        self.free.push(place(id));
+        Some(connection.stream)
+    }
+
+    /// Takes a connection over. Its first events tell what has arrived before.
+    pub(crate) fn adopt(&mut self, stream: Stream) -> io::Result<ConnectionId> {
+        self.add(stream)
+    }
+
+    /// Opens a door for whoever has this process.
+    pub(crate) fn door(&mut self, stop: &Stop) -> Door {
+        let (sender, visitors) = mpsc::channel();
+        self.visitors = Some(visitors);
+        Door { sender, waker: stop.waker() }
+    }
+
+    fn welcome(&mut self, events: &mut Vec<NetworkEvent>) {
+        while let Some(Ok(stream)) = self.visitors.as_ref().map(Receiver::try_recv) {
+            match self.add(Stream::Unix(UnixStream::from_std(stream))) {
+                Ok(id) => events.push(NetworkEvent::Opened(id)),
+                Err(error) => tracing::warn!("take in a connection from inside: {error}"),
+            }
+        }
+    }
+
+    /// From now on looks again and again for so long before it sleeps.
+    pub fn spin_for(&mut self, spin: Duration) {
+        self.spin = spin;
+    }
+
+    /// From now on accepts TCP connections under TLS alone.
+    #[cfg(feature = "tls")]
+    pub fn encrypt(&mut self, identity: Identity) {
+        self.identity = Some(identity);
+    }
+
+    /// The TCP address that is listened on.
+    pub fn local_addr(&self) -> io::Result<SocketAddr> {
+        self.tcp.as_ref().ok_or(io::ErrorKind::NotConnected)?.local_addr()
+    }
+
+    fn accept(&mut self, token: Token, events: &mut Vec<NetworkEvent>) {
+        for _ in 0..ACCEPTED_AT_ONCE {
+            let accepted = match token {
+                TCP => match &self.tcp {
+                    Some(listener) => listener.accept().and_then(|(stream, _)| self.prepare(stream)),
+                    None => return,
+                },
+                _ => match &self.unix {
+                    Some((listener, _)) => listener.accept().map(|(stream, _)| Stream::Unix(stream)),
+                    None => return,
+                },
+            };
+            match accepted.and_then(|stream| self.add(stream)) {
+                Ok(id) => events.push(NetworkEvent::Opened(id)),
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
+                Err(error) if is_of_one_connection(&error) => {}
+                Err(error) => {
+                    tracing::warn!("accept a connection: {error}");
+                    self.accept_again = Some(ACCEPT_AGAIN);
+                    return;
+                }
+            }
+        }
+        self.accept_again = Some(Duration::ZERO);
+    }
+
+    fn prepare(&self, stream: TcpStream) -> io::Result<Stream> {
+        stream.set_nodelay(true)?;
+        notice_silence(&stream)?;
+        #[cfg(feature = "tls")]
+        if let Some(identity) = &self.identity {
+            return identity.accept(stream).map(Box::new).map(Stream::Tls);
+        }
+        Ok(Stream::Tcp(stream))
+    }
+
+    fn add(&mut self, mut stream: Stream) -> io::Result<ConnectionId> {
+        let place = self.free.pop().unwrap_or_else(|| {
+            self.connections.push(None);
+            self.connections.len() - 1
+        });
+        let both = Interest::READABLE | Interest::WRITABLE;
+        if let Err(error) = self.poll.registry().register(stream.source(), Token(FIRST + place), both) {
+            self.free.push(place);
+            return Err(error);
+        }
+        self.opened += self.step;
+        let id = ConnectionId(self.opened << 32 | place as u64);
+        self.connections[place] = Some(Connection { id, stream, peer_ended: false });
+        Ok(id)
+    }
+
+    fn connection(&mut self, id: ConnectionId) -> Option<&mut Connection> {
+        match self.connections.get_mut(place(id)) {
+            Some(Some(connection)) if connection.id == id => Some(connection),
+            _ => None,
+        }
+    }
+}
+
+impl Network for Sockets {
+    fn poll(&mut self, timeout: Option<Duration>, out: &mut Vec<NetworkEvent>) -> io::Result<()> {
+        let again = self.accept_again.take();
+        let timeout = again.map_or(timeout, |after| Some(timeout.map_or(after, |timeout| timeout.min(after))));
+        match await_events(&mut self.poll, &mut self.events, timeout, self.spin) {
+            Ok(()) => {}
+            // The kernel's work for the log's ring ends a wait this way: it means "look at the completions".
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {
+                self.accept_again = again;
+                return Ok(());
+            }
+            Err(error) => return Err(error),
+        }
+        if again.is_some() {
+            self.accept(TCP, out);
+            self.accept(UNIX, out);
+        }
+        let events = std::mem::replace(&mut self.events, Events::with_capacity(0));
+        for event in &events {
+            match event.token() {
+                STOP => self.welcome(out),
+                LOG => {}
+                token @ (TCP | UNIX) => self.accept(token, out),
+                Token(token) => {
+                    let Some(Some(connection)) = self.connections.get_mut(token - FIRST) else { continue };
+                    connection.peer_ended |= event.is_read_closed() || event.is_error();
+                    if event.is_readable() || event.is_read_closed() || event.is_error() {
+                        out.push(NetworkEvent::Readable(connection.id));
+                    }
+                    if event.is_writable() {
+                        #[cfg(feature = "tls")]
+                        connection.stream.flush();
+                        out.push(NetworkEvent::Writable(connection.id));
+                    }
+                }
+            }
+        }
+        self.events = events;
+        Ok(())
+    }
+
+    fn read(&mut self, id: ConnectionId, into: &mut FrameBuffer, max: usize) -> ReadOutcome {
+        let Some(Connection { stream, peer_ended, .. }) = self.connection(id) else { return ReadOutcome::Closed };
+        let mut total = 0;
+        loop {
+            let room = into.room();
+            let wanted = room.len().min((max - total).max(READ_BYTES_MIN));
+            match stream.read(&mut room[..wanted]) {
+                Ok(0) => return ReadOutcome::Closed,
+                Ok(count) => {
+                    into.filled(count);
+                    total += count;
+                    // A short read has emptied the socket, and the next arrival makes an event; but an end that has
+                    // arrived already makes none.
+                    if count < wanted && !*peer_ended && stream.is_emptied_by_a_short_read() {
+                        return ReadOutcome::Drained;
+                    }
+                    if total >= max {
+                        return ReadOutcome::More;
+                    }
+                }
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => return ReadOutcome::Drained,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(_) => return ReadOutcome::Closed,
+            }
+        }
+    }
+
+    fn write(&mut self, id: ConnectionId, bytes: &[u8]) -> io::Result<usize> {
+        let Some(Connection { stream, .. }) = self.connection(id) else {
+            return Err(io::ErrorKind::NotConnected.into());
+        };
+        let mut written = 0;
+        while written < bytes.len() {
+            match stream.write(&bytes[written..]) {
+                Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
+                Ok(count) => written += count,
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => break,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(written)
+    }
+
+    fn close(&mut self, id: ConnectionId) {
+        if self.connection(id).is_none() {
+            return;
+        }
+        if let Some(mut connection) = self.connections[place(id)].take() {
+            #[cfg(feature = "tls")]
+            connection.stream.say_goodbye();
+            let _ = self.poll.registry().deregister(connection.stream.source());
+            self.free.push(place(id));
+        }
+    }
+
+    fn watch(&mut self, fd: RawFd) -> io::Result<()> {
+        self.poll.registry().register(&mut SourceFd(&fd), LOG, Interest::READABLE)
+    }
+}
+
+/// Waits for events, at first by looking again and again.
+pub(crate) fn await_events(
+    poll: &mut Poll,
+    events: &mut Events,
+    timeout: Option<Duration>,
+    spin: Duration,
+) -> io::Result<()> {
+    if !spin.is_zero() && timeout != Some(Duration::ZERO) {
+        let started = Instant::now();
+        while started.elapsed() < spin {
+            poll.poll(events, Some(Duration::ZERO))?;
+            if !events.is_empty() {
+                return Ok(());
+            }
+        }
+    }
+    poll.poll(events, timeout)
+}
+
+impl Drop for Sockets {
+    fn drop(&mut self) {
+        if let Some((_, path)) = &self.unix {
+            let _ = std::fs::remove_file(path);
+        }
+    }
+}
+
+fn place(id: ConnectionId) -> usize {
+    (id.0 & u64::from(u32::MAX)) as usize
+}
+
+/// An error of the connection that was about to be accepted, not of the listener.
+fn is_of_one_connection(error: &io::Error) -> bool {
+    use io::ErrorKind::*;
+    matches!(error.kind(), ConnectionAborted | ConnectionReset | ConnectionRefused | Interrupted)
+}
+
+/// Has the system end a connection whose peer has vanished without a word: after a minute, whether or not something was
+/// being sent to it.
+fn notice_silence(stream: &TcpStream) -> io::Result<()> {
+    sockopt::set_socket_keepalive(stream, true)?;
+    sockopt::set_tcp_keepidle(stream, SILENCE_ASKED_AFTER)?;
+    sockopt::set_tcp_keepintvl(stream, SILENCE_ASKED_EVERY)?;
+    sockopt::set_tcp_keepcnt(stream, SILENCE_ASKED_TIMES)?;
+    sockopt::set_tcp_user_timeout(stream, SILENCE_MAX.as_millis() as u32)?;
+    Ok(())
+}
+
+/// A connection's socket, with its encryption if it has any.
+pub(crate) enum Stream {
+    Tcp(TcpStream),
+    #[cfg(feature = "tls")]
+    Tls(Box<TlsStream>),
+    Unix(UnixStream),
+}
+
+impl Stream {
+    /// True if a read that did not fill its room has read all there was. TLS hands out one record at a time.
+    fn is_emptied_by_a_short_read(&self) -> bool {
+        matches!(self, Stream::Tcp(_) | Stream::Unix(_))
+    }
+
+    /// Sends what TLS itself has to say; what it does not take the next write will be told.
+    #[cfg(feature = "tls")]
+    fn flush(&mut self) {
+        if let Stream::Tls(stream) = self {
+            let _ = stream.flush();
+        }
+    }
+
+    #[cfg(feature = "tls")]
+    fn say_goodbye(&mut self) {
+        if let Stream::Tls(stream) = self {
+            stream.say_goodbye();
+        }
+    }
+
+    fn source(&mut self) -> &mut dyn Source {
+        match self {
+            Stream::Tcp(stream) => stream,
+            #[cfg(feature = "tls")]
+            Stream::Tls(stream) => &mut stream.socket,
+            Stream::Unix(stream) => stream,
+        }
+    }
+
+    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        match self {
+            Stream::Tcp(stream) => stream.read(into),
+            #[cfg(feature = "tls")]
+            Stream::Tls(stream) => stream.read(into),
+            Stream::Unix(stream) => stream.read(into),
+        }
+    }
+
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        match self {
+            Stream::Tcp(stream) => stream.write(bytes),
+            #[cfg(feature = "tls")]
+            Stream::Tls(stream) => stream.write(bytes),
+            Stream::Unix(stream) => stream.write(bytes),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_peer_that_vanishes_is_noticed_within_a_minute() {
+        let (mut sockets, _) = Sockets::listen(SocketAddr::from(([127, 0, 0, 1], 0)), None).unwrap();
+        let _client = std::net::TcpStream::connect(sockets.local_addr().unwrap()).unwrap();
+        let mut events = Vec::new();
+        while events.is_empty() {
+            sockets.poll(None, &mut events).unwrap();
+        }
+        let Some(Some(Connection { stream: Stream::Tcp(stream), .. })) = sockets.connections.first() else {
+            panic!("{events:?}");
+        };
+        assert!(sockopt::socket_keepalive(stream).unwrap());
+        let asked = sockopt::tcp_keepintvl(stream).unwrap() * sockopt::tcp_keepcnt(stream).unwrap();
+        assert_eq!(sockopt::tcp_keepidle(stream).unwrap() + asked, Duration::from_secs(60));
+        assert_eq!(sockopt::tcp_user_timeout(stream).unwrap(), 45_000);
+    }
+}

@@ -1,0 +1,209 @@
+//! TLS between a socket and the pipeline, which sees the same bytes as without.
+//!
+//! A read goes on until the socket is empty *and* rustls holds nothing back, for neither makes another event. A write counts
+//! as done when the last byte of it has left: until then the caller offers it again, as it does for a full socket.
+
+use std::fmt;
+use std::io::{self, Read, Write};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Instant;
+
+use mio::net::TcpStream;
+use rustls::pki_types::{CertificateDer, pem};
+use rustls::server::NoServerSessionStorage;
+use rustls::{ServerConfig, ServerConnection};
+use seriatim_files::secret::printable;
+use seriatim_files::tls::{certificates, private_key};
+use x509_cert::Certificate;
+use x509_cert::der::Decode;
+
+use crate::monitoring::counts::Count;
+use crate::monitoring::rejections::{Rejection, RejectionCounts, Rejections};
+
+/// What a server proves itself with: a certificate and its key. Clones are the same: one is held by whoever reads the files
+/// again.
+#[derive(Clone)]
+pub struct Identity {
+    config: Arc<Mutex<Arc<ServerConfig>>>,
+    /// When the certificate expires, in s since the Unix epoch.
+    until_s: Arc<Count>,
+    failures: Arc<Failures>,
+}
+
+/// Connections that failed in TLS. The pipeline sees only that they closed, and I/O threads may get here at once.
+struct Failures {
+    since: Instant,
+    rejections: Mutex<Rejections>,
+}
+
+impl Failures {
+    fn lock(&self) -> MutexGuard<'_, Rejections> {
+        self.rejections.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Why a certificate and a key are not taken.
+#[derive(Debug, thiserror::Error)]
+pub enum IdentityError {
+    /// A file cannot be read, or does not hold what it should. The error never quotes the content.
+    #[error("read {}", file.display())]
+    Pem {
+        /// Which one.
+        file: PathBuf,
+        /// Why not.
+        source: pem::Error,
+    },
+    /// They are of no use, or not of one pair.
+    #[error("use {} with its key", certificate.display())]
+    Pair {
+        /// The certificate's file.
+        certificate: PathBuf,
+        /// Why not.
+        source: rustls::Error,
+    },
+}
+
+impl Identity {
+    /// Reads a chain of certificates, the server's own first, and its key, each PEM or DER.
+    ///
+    /// # Errors
+    /// If there are none, or they do not fit.
+    pub fn read(certificate: &Path, key: &Path) -> Result<Identity, IdentityError> {
+        let (config, until_s) = config(certificate, key)?;
+        let failures = Arc::new(Failures { since: Instant::now(), rejections: Mutex::default() });
+        let identity = Identity { config: Arc::new(Mutex::new(config)), until_s: Arc::default(), failures };
+        identity.until_s.set(until_s);
+        Ok(identity)
+    }
+
+    /// The same again, for the connections that come from now on.
+    ///
+    /// # Errors
+    /// As [`Identity::read`]; what there was stays.
+    pub fn read_again(&self, certificate: &Path, key: &Path) -> Result<(), IdentityError> {
+        let (config, until_s) = config(certificate, key)?;
+        *self.config.lock().unwrap_or_else(PoisonError::into_inner) = config;
+        self.until_s.set(until_s);
+        Ok(())
+    }
+
+    /// When the certificate expires, in s since the Unix epoch; it follows what is read again.
+    pub(crate) fn until_s(&self) -> Arc<Count> {
+        self.until_s.clone()
+    }
+
+    pub(crate) fn count_failures_in(&self, counts: RejectionCounts) {
+        self.failures.lock().counts = counts;
+    }
+
+    pub(crate) fn accept(&self, socket: TcpStream) -> io::Result<TlsStream> {
+        let config = self.config.lock().unwrap_or_else(PoisonError::into_inner).clone();
+        let session = ServerConnection::new(config).map_err(io::Error::other)?;
+        Ok(TlsStream { socket, session, held: 0, failures: self.failures.clone() })
+    }
+}
+
+/// The key is in no output.
+impl fmt::Debug for Identity {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Identity(…)")
+    }
+}
+
+/// Reads and parses a file of certificates or a key.
+pub(crate) fn read_file<T>(file: &Path, parse: fn(&[u8]) -> Result<T, pem::Error>) -> Result<T, IdentityError> {
+    let parsed = seriatim_files::read(file).map_err(pem::Error::Io).and_then(|content| parse(&content));
+    parsed.map_err(|source| IdentityError::Pem { file: printable(file).to_owned(), source })
+}
+
+fn config(certificate: &Path, key: &Path) -> Result<(Arc<ServerConfig>, u64), IdentityError> {
+    let chain = read_file(certificate, certificates)?;
+    let until_s = expiry(&chain[0]);
+    let key = read_file(key, private_key)?;
+    let unfit = |source| IdentityError::Pair { certificate: certificate.to_owned(), source };
+    #[expect(deprecated, reason = "its successor takes more than a C compiler to build")]
+    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().map_err(unfit)?;
+    let mut config = builder.with_no_client_auth().with_single_cert(chain, key).map_err(unfit)?;
+    // Connections last; what would make the next handshake shorter is not worth its memory.
+    config.session_storage = Arc::new(NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Ok((Arc::new(config), until_s))
+}
+
+/// When a certificate expires, in s since the Unix epoch. One that cannot be read is rustls' to refuse.
+fn expiry(certificate: &CertificateDer<'_>) -> u64 {
+    let read = Certificate::from_der(certificate);
+    read.map_or(0, |read| read.tbs_certificate().validity().not_after.to_unix_duration().as_secs())
+}
+
+/// Reads from the socket that may bring no byte for the pipeline, one after the other: a handshake takes a few. More than that is
+/// a peer that sends empty records to keep everybody waiting.
+const READS_FOR_NOTHING_MAX: u32 = 64;
+
+/// A connection under TLS, its handshake included.
+pub(crate) struct TlsStream {
+    pub socket: TcpStream,
+    session: ServerConnection,
+    /// Bytes that rustls has taken and that have not all left: the next write offers them again.
+    held: usize,
+    failures: Arc<Failures>,
+}
+
+impl TlsStream {
+    /// As the socket's: `WouldBlock` when all that arrived was read.
+    pub fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
+        for _ in 0..READS_FOR_NOTHING_MAX {
+            match self.session.reader().read(into) {
+                Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
+                read => return read,
+            }
+            if self.session.read_tls(&mut self.socket)? == 0 {
+                return Ok(0);
+            }
+            let understood = self.session.process_new_packets();
+            if let Err(error) = &understood {
+                let why = format_args!("the client does not speak TLS, or does not trust the certificate: {error}");
+                self.failures.lock().note(Rejection::Tls, self.failures.since.elapsed(), why);
+            }
+            // Its part of the handshake; or, if the peer speaks something else, what it is told before the end.
+            match self.flush() {
+                Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
+                _ => understood.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?,
+            };
+        }
+        Err(io::ErrorKind::InvalidData.into())
+    }
+
+    /// As the socket's. What was refused with `WouldBlock` has to come again before anything else.
+    pub fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        if self.session.is_handshaking() {
+            // Nobody can read it yet, and only who is sent away is written to before it has spoken.
+            return Err(io::ErrorKind::NotConnected.into());
+        }
+        if self.held == 0 {
+            self.flush()?;
+            self.held = self.session.writer().write(bytes)?;
+        }
+        self.flush()?;
+        Ok(std::mem::take(&mut self.held))
+    }
+
+    /// Sends what rustls holds.
+    pub fn flush(&mut self) -> io::Result<()> {
+        while self.session.wants_write() {
+            if self.session.write_tls(&mut self.socket)? == 0 {
+                return Err(io::ErrorKind::WriteZero.into());
+            }
+        }
+        Ok(())
+    }
+
+    /// Says that nothing more comes, so that the peer can tell the end from a cut.
+    pub fn say_goodbye(&mut self) {
+        self.session.send_close_notify();
+        // A peer that takes nothing any more learns it from the socket.
+        let _ = self.flush();
+    }
+}

@@ -1,0 +1,153 @@
+//! P14 and P15: what it costs to record writes with a commit, and what others feel when thousands of batches that were left are applied.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use seriatim_client::{Address, Answer};
+use seriatim_core::{ChangeId, ChangeSet, WritePointer};
+use seriatim_net::BATCH_GRACE_MS;
+use seriatim_wire::{BatchReply, BatchRequest, RecordRequest};
+
+use super::{Pair, Sizes};
+use crate::blocking_connection::Conversation;
+use crate::connection::recorded::STORE;
+use crate::error::Error;
+use crate::load::Load;
+use crate::preload::BEGIN;
+use crate::served::Served;
+
+/// Bytes that a batch writes.
+const BYTES: u32 = 1_000;
+/// Batches that were left. They are handed out at 4 MiB a second.
+const STALE: usize = 10_000;
+/// Transactions a second that others ask for meanwhile, which the server keeps up with easily.
+const RATE: f64 = 20_000.0;
+/// How long those are measured: shorter than the batches take.
+const MEASURED: Duration = Duration::from_secs(3);
+/// Before an applier that was given nothing asks again.
+const PAUSE: Duration = Duration::from_millis(20);
+
+struct Recorded {
+    served: Served,
+    load: Load,
+}
+
+/// P14.
+pub(super) fn recorded(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
+    let warmup = Duration::from_millis(200);
+    let load = Load { warmup, measured: sizes.side, seed: sizes.seed, ..Load::default() };
+    Ok(Box::new(Recorded { served: Served::start()?, load }))
+}
+
+impl Pair for Recorded {
+    fn yardstick(&mut self) -> Result<f64, Error> {
+        self.load.seed += 1;
+        Ok(self.served.drive(&self.load)?.tx_per_s)
+    }
+
+    fn product(&mut self) -> Result<f64, Error> {
+        Ok(self.served.drive(&Load { recorded: BYTES, ..self.load.clone() })?.tx_per_s)
+    }
+}
+
+struct Replay {
+    served: Served,
+    load: Load,
+    /// How long the last batches took.
+    took: Duration,
+}
+
+/// P15.
+pub(super) fn replay(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
+    let load = Load {
+        rate: Some(RATE),
+        connections: 4,
+        depth: 1 << 14,
+        warmup: Duration::from_millis(200),
+        measured: MEASURED,
+        seed: sizes.seed,
+        ..Load::default()
+    };
+    Ok(Box::new(Replay { served: Served::start()?, load, took: Duration::ZERO }))
+}
+
+impl Replay {
+    /// The p99 of commits, in µs.
+    fn commits(&mut self) -> Result<f64, Error> {
+        self.load.seed += 1;
+        let report = self.served.drive(&self.load)?;
+        report.commit_us.map(|latency| latency.p99).ok_or_else(|| Error::Refused("nothing was committed".to_owned()))
+    }
+}
+
+impl Pair for Replay {
+    fn yardstick(&mut self) -> Result<f64, Error> {
+        self.commits()
+    }
+
+    fn product(&mut self) -> Result<f64, Error> {
+        leave_batches(&self.served.address)?;
+        // They are their clients' for a while.
+        thread::sleep(Duration::from_millis(BATCH_GRACE_MS));
+        let address = self.served.address.clone();
+        let applier = thread::spawn(move || apply_all(&address));
+        let p99 = self.commits();
+        self.took = applier.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+        match self.took < MEASURED {
+            true => Err(Error::Refused("the batches were applied before the measurement was over".to_owned())),
+            false => p99,
+        }
+    }
+
+    fn note(&self) -> Option<String> {
+        Some(format!(
+            "{RATE:.0} tx/s; {STALE} batches of {BYTES} bytes were applied in {:.1} s",
+            self.took.as_secs_f64()
+        ))
+    }
+}
+
+/// Records batches and leaves them.
+fn leave_batches(address: &Address) -> Result<(), Error> {
+    let (mut conversation, writes) = (Conversation::connect(&address.into())?, vec![0; BYTES as usize]);
+    let begun = conversation.begin(BEGIN, STALE as u32)?;
+    for some in begun.chunks(256) {
+        for tx in some {
+            // Keys of their own, so that none is in the way of another or of the load.
+            let changes = ChangeSet { writes: [ChangeId(tx.0)].into_iter().collect(), ..ChangeSet::default() };
+            let parts = vec![(STORE, &writes[..])];
+            let record = RecordRequest { tx: *tx, blind: false, checkpoints: 0, changes, parts };
+            conversation.session.batch(&BatchRequest::Record(Box::new(record)));
+        }
+        conversation.settle(&mut |answer| match answer {
+            Answer::Batch(BatchReply::Recorded(Err(error))) => Err(Error::Refused(error.to_string())),
+            _ => Ok(()),
+        })?;
+    }
+    Ok(())
+}
+
+/// Applies them, as far as that takes no store; how long that was.
+fn apply_all(address: &Address) -> Result<Duration, Error> {
+    let (mut conversation, from, mut applied) = (Conversation::connect(&address.into())?, Instant::now(), 0);
+    while applied < STALE {
+        let mut leased: Vec<WritePointer> = Vec::new();
+        conversation.session.batch(&BatchRequest::Lease { stores: vec![STORE], max: 1_000, lease_ms: 30_000 });
+        conversation.settle(&mut |answer| {
+            if let Answer::Batch(BatchReply::Leased(lines)) = answer {
+                leased.extend(lines.iter().map(|line| line.tx));
+            }
+            Ok(())
+        })?;
+        if leased.is_empty() {
+            thread::sleep(PAUSE);
+            continue;
+        }
+        applied += leased.len();
+        for tx in leased {
+            conversation.session.batch(&BatchRequest::Applied { tx, parts: 1 });
+        }
+        conversation.settle(&mut |_| Ok(()))?;
+    }
+    Ok(from.elapsed())
+}

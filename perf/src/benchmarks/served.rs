@@ -1,0 +1,178 @@
+//! The bars over a loopback, with a log on a disk: P4, P5, P6.
+//!
+//! The load generator is the one behind `seriatim bench`. The echo carries as many bytes each way, in as many round trips, at the same depth.
+
+use std::time::Duration;
+
+use tempfile::TempDir;
+
+use super::{Pair, Sizes};
+use crate::baseline::echo::{EchoLoad, EchoServer, echo};
+use crate::baseline::sync_write::{BLOCK_BYTES, Engine, SyncFile, SyncPath};
+use crate::error::Error;
+use crate::load::{Kind, Load};
+use crate::served::Served;
+
+/// Time before a run of the product is measured.
+const WARM_UP: Duration = Duration::from_millis(200);
+/// A disk may stall for as long as a short run lasts, and then there is none to be measured.
+const ATTEMPTS: u32 = 3;
+/// Bytes of the file that is written and synced again and again.
+const SYNC_FILE_BYTES: u64 = 16 << 20;
+/// Every way of a synced write; the first is there on every machine.
+const WAYS: [(Engine, SyncPath); 4] = [
+    (Engine::Calls, SyncPath::Buffered),
+    (Engine::Calls, SyncPath::Direct),
+    (Engine::Ring, SyncPath::Buffered),
+    (Engine::Ring, SyncPath::Direct),
+];
+/// Rounds in which the quickest of them is found, and writes of each.
+const PROBE_ROUNDS: u32 = 3;
+const PROBE_WRITES: u64 = 100;
+
+fn io(source: std::io::Error) -> Error {
+    Error::Io { what: "run a yardstick", source }
+}
+
+/// P4 and P5: as many operations a second as an echo of their bytes.
+struct AgainstEcho {
+    served: Served,
+    echo: EchoServer,
+    load: Load,
+    same: EchoLoad,
+}
+
+impl AgainstEcho {
+    fn prepare(load: Load, round_trips: usize) -> Result<Box<dyn Pair>, Error> {
+        let (served, echo) = (Served::start()?, EchoServer::start().map_err(io)?);
+        // The bytes are those of a run at full speed: how many share a frame decides how many they are.
+        let report = served.drive(&load)?;
+        let each = |bytes: Option<f64>| bytes.unwrap_or_default() / round_trips as f64;
+        let step = (each(report.sent_bytes_per_tx), each(report.received_bytes_per_tx));
+        let (connections, time) = (load.connections as usize, load.measured);
+        let draw = if load.kind == Kind::Tx { (load.keys, load.writes) } else { (1, 0) };
+        let same = EchoLoad { connections, depth: load.depth, steps: vec![step; round_trips], draw, time };
+        Ok(Box::new(AgainstEcho { served, echo, load, same }))
+    }
+}
+
+impl Pair for AgainstEcho {
+    fn yardstick(&mut self) -> Result<f64, Error> {
+        let echoed = echo(self.echo.address(), &self.same).map_err(io)?;
+        Ok(echoed.operations as f64 / echoed.elapsed.as_secs_f64())
+    }
+
+    fn product(&mut self) -> Result<f64, Error> {
+        self.load.seed += 1;
+        Ok(self.served.drive(&self.load)?.tx_per_s)
+    }
+
+    fn note(&self) -> Option<String> {
+        let (sent, received) = self.same.steps[0];
+        Some(format!("{sent:.1} bytes to the server and {received:.1} back, {} round trips", self.same.steps.len()))
+    }
+}
+
+fn begins(sizes: &Sizes, depth: u32) -> Result<Box<dyn Pair>, Error> {
+    let load = Load { kind: Kind::Begin, connections: 1, depth, warmup: WARM_UP, measured: sizes.side, ..load(sizes) };
+    AgainstEcho::prepare(load, 1)
+}
+
+fn load(sizes: &Sizes) -> Load {
+    Load { warmup: WARM_UP, measured: sizes.side, seed: sizes.seed, ..Load::default() }
+}
+
+/// P4 at depth 1.
+pub(super) fn begins_1(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
+    begins(sizes, 1)
+}
+
+/// P4 at depth 16.
+pub(super) fn begins_16(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
+    begins(sizes, 16)
+}
+
+/// P4 at depth 128.
+pub(super) fn begins_128(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
+    begins(sizes, 128)
+}
+
+/// P5.
+pub(super) fn transactions(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
+    AgainstEcho::prepare(load(sizes), 2)
+}
+
+/// P6: one commit at a time against one synced write and one round trip.
+struct OneCommit {
+    served: Served,
+    echo: EchoServer,
+    file: SyncFile,
+    load: Load,
+    same: EchoLoad,
+    /// How the yardstick writes.
+    way: String,
+    note: Option<String>,
+}
+
+/// P6.
+pub(super) fn one_commit(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
+    let (served, echo) = (Served::start()?, EchoServer::start().map_err(io)?);
+    let (file, way) = quickest(&served.directory)?;
+    let load = Load { connections: 1, depth: 1, ..load(sizes) };
+    let report = served.drive(&load)?;
+    let each = |bytes: Option<f64>| bytes.unwrap_or_default() / 2.0;
+    let step = (each(report.sent_bytes_per_tx), each(report.received_bytes_per_tx));
+    let same =
+        EchoLoad { connections: 1, depth: 1, steps: vec![step], draw: (load.keys, load.writes), time: sizes.side / 2 };
+    Ok(Box::new(OneCommit { served, echo, file, load, same, way, note: None }))
+}
+
+/// The way of writing that is quickest here, as a server looks for one: three rounds, in turn.
+fn quickest(directory: &TempDir) -> Result<(SyncFile, String), Error> {
+    let mut ways = Vec::new();
+    for (engine, path) in WAYS {
+        let file = directory.path().join(format!("yardstick-{engine:?}-{path:?}"));
+        // A file system may take no direct writes, and a kernel may deny io_uring; the first way is always there.
+        match SyncFile::create(&file, SYNC_FILE_BYTES, path, engine) {
+            Ok(file) => ways.push((file, Vec::new(), (engine, path))),
+            Err(source) if ways.is_empty() => return Err(io(source)),
+            Err(_) => {}
+        }
+    }
+    for _ in 0..PROBE_ROUNDS {
+        for (file, medians, _) in &mut ways {
+            let synced = file.write(BLOCK_BYTES, PROBE_WRITES).map_err(io)?;
+            medians.push(synced.latency_ns.value_at_quantile(0.5));
+        }
+    }
+    let quickest = ways.into_iter().min_by_key(|(_, medians, _)| medians.iter().min().copied());
+    let (file, _, (engine, path)) = quickest.expect("the first way is there");
+    Ok((file, format!("{engine:?}, {path:?}").to_lowercase()))
+}
+
+impl Pair for OneCommit {
+    fn yardstick(&mut self) -> Result<f64, Error> {
+        let us = |ns: u64| ns as f64 / 1e3;
+        let writes = (self.same.time.as_micros() / 150).max(100) as u64;
+        let synced = us(self.file.write(BLOCK_BYTES, writes).map_err(io)?.latency_ns.value_at_quantile(0.5));
+        let echoed = us(echo(self.echo.address(), &self.same).map_err(io)?.latency_ns.value_at_quantile(0.5));
+        let way = &self.way;
+        self.note =
+            Some(format!("the yardstick's last round: {synced:.0} us the write ({way}), {echoed:.0} us the echo"));
+        Ok(synced + echoed)
+    }
+
+    fn product(&mut self) -> Result<f64, Error> {
+        for _ in 0..ATTEMPTS {
+            self.load.seed += 1;
+            if let Some(latency) = self.served.drive(&self.load)?.commit_us {
+                return Ok(latency.p50);
+            }
+        }
+        Err(Error::Refused("no commit".to_owned()))
+    }
+
+    fn note(&self) -> Option<String> {
+        self.note.clone()
+    }
+}

@@ -1,0 +1,122 @@
+//! What other managers of transactions slow down in: idle transactions, queues of open ones, one that is old.
+//!
+//! Transactions of ten change ids each, in process over memory storage: begin, commit, published before the next turn.
+
+use std::collections::VecDeque;
+use std::time::Duration;
+
+use serde::Serialize;
+use seriatim_core::{BeginOptions, Kind, WritePointer};
+use seriatim_net::Embedded;
+
+use crate::benchmarks::in_process::{Driver, as_served, rate, rate_on};
+use crate::embedded_driver::refused;
+use crate::error::Error;
+use crate::preload::BEGIN;
+use crate::rng::seed_of;
+
+/// Change ids of a transaction.
+const WRITES: u32 = 10;
+
+/// What stands around the transactions that are measured.
+#[derive(Clone, Copy)]
+struct Situation {
+    name: &'static str,
+    threads: u64,
+    /// LONG transactions that are open and idle.
+    idle_long: u32,
+    /// SHORT transactions that are open; the oldest commits, a new one begins.
+    queued: u32,
+    /// A SHORT one stays open, and so many have committed since it began.
+    behind_old: u64,
+}
+
+const ALONE: Situation = Situation { name: "one thread", threads: 1, idle_long: 0, queued: 0, behind_old: 0 };
+
+const SITUATIONS: [Situation; 6] = [
+    ALONE,
+    Situation { name: "eight threads", threads: 8, ..ALONE },
+    Situation { name: "10 000 idle LONG open", idle_long: 10_000, ..ALONE },
+    Situation { name: "1 000 SHORT open, first in first out", queued: 1_000, ..ALONE },
+    Situation { name: "10 000 SHORT open, first in first out", queued: 10_000, ..ALONE },
+    Situation { name: "behind one old SHORT, after 20 000 commits", behind_old: 20_000, ..ALONE },
+];
+
+/// How many transactions a second there were in one situation.
+#[derive(Clone, Debug, Serialize)]
+pub struct Measured {
+    /// The situation.
+    pub situation: &'static str,
+    /// With turns of one: each waits until it is published.
+    pub one_by_one: f64,
+    /// With turns of 64.
+    pub turns_of_64: f64,
+}
+
+/// Measures every situation for about so long.
+///
+/// # Errors
+/// If a sequencer refuses what it should not.
+pub fn measure_situations(side: Duration, seed: u64) -> Result<Vec<Measured>, Error> {
+    let measured = SITUATIONS.iter().map(|situation| {
+        let one_by_one = situation.measure(1, side, seed)?;
+        Ok(Measured { situation: situation.name, one_by_one, turns_of_64: situation.measure(64, side, seed)? })
+    });
+    measured.collect()
+}
+
+impl Situation {
+    fn measure(&self, turn: usize, side: Duration, seed: u64) -> Result<f64, Error> {
+        let sequencer = Embedded::in_memory(&as_served())?;
+        if self.idle_long > 0 {
+            let long = BeginOptions { kind: Kind::Long, ..BEGIN };
+            for _ in 0..self.idle_long.div_ceil(1_000) {
+                sequencer.begin_many(&long, 1_000).map_err(refused)?;
+            }
+        }
+        let mut driver = Driver::new(&sequencer, seed_of(seed, 1), WRITES);
+        if self.behind_old > 0 {
+            let patient = BeginOptions { timeout_ms: Some(3_600_000), ..BEGIN };
+            sequencer.begin(&patient).map_err(refused)?;
+            for _ in 0..self.behind_old / 50 {
+                driver.turn(50, true)?;
+            }
+        }
+        // A process that has run for a while: its tables have their memory.
+        rate(side / 2, 50, || driver.turn(50, true))?;
+        let mut queue = VecDeque::new();
+        for _ in 0..self.queued {
+            queue.extend(driver.begin(1)?.drain(..));
+        }
+        if self.threads == 1 {
+            return rate(side, turn, || turn_through(&mut driver, &mut queue, turn));
+        }
+        rate_on(self.threads, |thread| {
+            let mut driver = Driver::new(&sequencer, seed_of(seed, 2 + thread), WRITES);
+            rate(side, turn, || driver.turn(turn, true))
+        })
+    }
+}
+
+/// Begins a turn at the end of the queue and commits one from its front.
+fn turn_through(driver: &mut Driver, queue: &mut VecDeque<WritePointer>, turn: usize) -> Result<(), Error> {
+    let transactions = driver.begin(turn)?;
+    queue.extend(transactions.drain(..));
+    transactions.extend(queue.drain(..turn));
+    driver.commit(true).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn every_situation_comes_about() {
+        let measured = measure_situations(Duration::from_millis(1), 7).unwrap();
+        assert_eq!(measured.len(), SITUATIONS.len());
+        assert!(
+            measured.iter().all(|measured| measured.one_by_one > 0.0 && measured.turns_of_64 > 0.0),
+            "{measured:?}"
+        );
+    }
+}
