@@ -14,9 +14,9 @@ use serde::Serialize;
 use seriatim_net::SavedState;
 use seriatim_wal::{Inspection, Lsn, OpenError, Stretch, archive};
 
-use crate::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape};
 use crate::time_arg::utc;
 use crate::wal::be_there;
+use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape};
 
 /// Copies of a data directory, also while its server runs, and new directories from them
 #[derive(Subcommand)]

@@ -10,10 +10,10 @@ use seriatim_core::{Status, WritePointer};
 use seriatim_wire::{BatchAct, BatchLine, Writes};
 
 use crate::confirm::ConsentArgs;
-use crate::output::{Outcome, OutputArgs, escape};
 use crate::status::duration;
-use crate::target::TargetArgs;
 use crate::tx::{OneArgs, StatusReport, pointer};
+use seriatim_console::output::{Outcome, OutputArgs, escape};
+use seriatim_console::target::TargetArgs;
 
 /// Batches that one request lists.
 const PAGE: u32 = 1_000;

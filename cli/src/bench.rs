@@ -13,9 +13,9 @@ use clap::Subcommand;
 use seriatim_net::Options;
 use seriatim_perf::{EmbeddedTarget, Error, Failed, Kind, Load, Moment, Report, drive_embedded, drive_server};
 
-use crate::output::{EXIT_FAILED, Outcome, OutputArgs, note, print_error};
-use crate::workload::{self, WorkloadCommand};
 use args::{BeginArgs, LoadArgs, Storage, TsoArgs, TxArgs};
+use seriatim_check::workload::{self, WorkloadCommand};
+use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, note, print_error};
 use text::{Progress, write_text};
 
 /// In flight on each connection of a closed loop, and the most of an open one, if nothing else is asked for.

@@ -12,9 +12,9 @@ use seriatim_client::Client;
 use seriatim_wire::{MemberLine, MemberRole, Members, MembersChange};
 
 use crate::confirm::ConsentArgs;
-use crate::output::{Outcome, OutputArgs, escape, parse_id};
 use crate::status::duration;
-use crate::target::TargetArgs;
+use seriatim_console::output::{Outcome, OutputArgs, escape, parse_id};
+use seriatim_console::target::TargetArgs;
 
 /// A member that its leader has not heard for so long is silent: they speak many times a second.
 const SILENT_MS: u64 = 2000;

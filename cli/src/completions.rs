@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use clap::{Args, Command};
 use clap_complete::Shell;
 
-use crate::output::{Outcome, stdout_result};
+use seriatim_console::output::{Outcome, stdout_result};
 
 /// Print what a shell needs to complete the commands
 #[derive(Args)]

@@ -10,9 +10,9 @@ use clap::{Arg, Args, FromArgMatches, Subcommand};
 use serde::Serialize;
 use seriatim_files::secret::printable;
 
-use crate::output::{EXIT_FAILED, Outcome, OutputArgs, print_error};
 use crate::serve::ServeArgs;
 use crate::settings::{self, Layers, all, is_switch, name};
+use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, print_error};
 
 /// Settings whose value may be, by mistake, the secret instead of the name of its file.
 const SECRET_FILES: [&str; 4] = ["tls-key", "tokens", "cluster-secret", "join-token-file"];

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 use clap::Args;
 use serde_json::json;
 
-use crate::output::{Outcome, OutputArgs};
+use seriatim_console::output::{Outcome, OutputArgs};
 
 /// An operator's word.
 #[derive(Clone, Copy, Args)]

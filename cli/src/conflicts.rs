@@ -11,8 +11,8 @@ use serde::Serialize;
 use seriatim_core::{ChangeId, HotId};
 use seriatim_kv::{TABLE_BYTES_MAX, Table};
 
-use crate::output::{Outcome, OutputArgs, quoted};
-use crate::target::TargetArgs;
+use seriatim_console::output::{Outcome, OutputArgs, quoted};
+use seriatim_console::target::TargetArgs;
 
 /// Which keys to recognise.
 #[derive(Args)]

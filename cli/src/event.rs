@@ -8,7 +8,7 @@ use seriatim_core::{Kind, SequencerTime, SliceRecord};
 use seriatim_quorum::raft::MemberRecord;
 use seriatim_wal::{Group, GroupHeader, StoreId};
 
-use crate::output::escape;
+use seriatim_console::output::escape;
 
 /// Keys of records that hold 64-bit values, besides those of every output.
 pub const ID_KEYS: &[&str] = &["end", "floor", "for", "new_start", "next", "old_end", "parts", "pointer", "settled"];

@@ -7,8 +7,8 @@ use clap::Args;
 use serde::Serialize;
 use seriatim_wire::Fenced;
 
-use crate::output::{Outcome, OutputArgs};
-use crate::target::TargetArgs;
+use seriatim_console::output::{Outcome, OutputArgs};
+use seriatim_console::target::TargetArgs;
 
 /// Wait until every transaction that is open now has ended
 #[derive(Args)]

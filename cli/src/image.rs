@@ -15,10 +15,10 @@ use seriatim_client::Client;
 use seriatim_net::SavedState;
 use seriatim_wal::{FoundImage, ImageFile};
 
-use crate::output::{EXIT_FAILED, Outcome, OutputArgs, escape, restrict_output_file};
 use crate::status::duration;
-use crate::target::TargetArgs;
 use crate::wal::{DirectoryArgs, look};
+use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, escape, restrict_output_file};
+use seriatim_console::target::TargetArgs;
 
 /// Images of the published state
 #[derive(Subcommand)]

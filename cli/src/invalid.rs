@@ -12,12 +12,12 @@ use seriatim_core::{InvalidCause, Status, WritePointer};
 use seriatim_wire::{CleanHolder, ListKind, ListRequest, PruneReport, Truncated};
 
 use crate::confirm::ConsentArgs;
-use crate::output::{Outcome, OutputArgs, quoted};
 use crate::status::duration;
 use crate::store::{Bounds, StoreRow, bounds_text, stores_text};
-use crate::target::TargetArgs;
 use crate::time_arg::{Moment, utc};
 use crate::tx::{self, PageArgs, cause_name, kind_name, pointer};
+use seriatim_console::output::{Outcome, OutputArgs, quoted};
+use seriatim_console::target::TargetArgs;
 
 /// Look at the invalid transactions, and forget them
 #[derive(Subcommand)]

@@ -8,7 +8,6 @@
 mod backup;
 mod batch;
 mod bench;
-mod check;
 mod cluster;
 mod completions;
 mod config;
@@ -18,30 +17,25 @@ mod event;
 mod fence;
 mod image;
 mod invalid;
-mod logs;
-mod open_files;
-mod output;
 mod replay;
 mod serve;
 mod settings;
-mod small_file;
 mod status;
 mod store;
-mod target;
 mod time_arg;
 mod token;
 mod top;
 mod ts;
 mod tx;
 mod wal;
-mod workload;
 
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
 use std::ffi::OsString;
 
-use logs::LogFormat;
+use seriatim_console::logs::{self, LogFormat};
+use seriatim_console::output;
 use settings::Layers;
 
 /// The commit that this was built from, if it is known.
@@ -163,7 +157,7 @@ enum Command {
         subcommand,
         after_help = "Examples:\n  seriatim check perf --data seriatim-data\n  seriatim check bank --kill-every 3\n  seriatim check history h.jsonl"
     )]
-    Check(check::CheckCommand),
+    Check(seriatim_check::CheckCommand),
     /// Print what a shell needs to complete the commands
     Completions(completions::CompletionsArgs),
     /// Write the manual pages
@@ -214,7 +208,7 @@ fn main() -> ExitCode {
         Command::Wal(command) => wal::run(&command),
         Command::Config(command) => config::run(&command),
         Command::Backup(command) => backup::run(&command),
-        Command::Check(command) => check::run(&command),
+        Command::Check(command) => seriatim_check::run(&command),
         Command::Completions(args) => completions::completions(&args, Arguments::command()),
         Command::Man(args) => completions::man(&args, Arguments::command()),
         Command::Parse(args) => completions::parse(&args, Arguments::command()),

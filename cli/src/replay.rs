@@ -17,9 +17,9 @@ use seriatim_kv::{AnyStore, Db, Durability, Replayed, StoreName};
 use seriatim_wire::BatchLine;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-use crate::output::{Outcome, OutputArgs, chain, escape};
-use crate::small_file;
-use crate::target::TargetArgs;
+use seriatim_console::output::{Outcome, OutputArgs, chain, escape};
+use seriatim_console::small_file;
+use seriatim_console::target::TargetArgs;
 
 /// How long it waits when there is nothing to do, or nobody to ask.
 const PAUSE: Duration = Duration::from_millis(500);

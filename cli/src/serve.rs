@@ -27,13 +27,13 @@ use seriatim_quorum::raft::RaftPlant;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
-use crate::logs::LogFormat;
-use crate::open_files::raise_limit;
-use crate::output::{Outcome, OutputArgs, chain};
 use disk_faults::DiskFaultArgs;
 use listen_address::ListenAddress;
 use membership::MemberArgs;
 use reload::Reload;
+use seriatim_console::logs::LogFormat;
+use seriatim_console::open_files::{OTHER_FILES, raise_limit};
+use seriatim_console::output::{Outcome, OutputArgs, chain};
 use warnings::{DISK_ONLY, Given, MEMBER_ONLY};
 
 /// Name of the file that marks a directory whose log was written by a planted server.
@@ -315,9 +315,6 @@ const STOP_WITHIN: Duration = Duration::from_secs(8);
 const PRINT_WITHIN: Duration = Duration::from_millis(250);
 /// What a process ends with whose disk did not let it stop cleanly.
 const NOT_STOPPED: i32 = 1;
-/// Open files that are no connections of clients: the log's, the sockets that listen, and the
-/// admin port's.
-pub const OTHER_FILES: u64 = 32;
 
 /// Runs the command.
 pub fn run(args: &ServeArgs) -> Outcome {
@@ -454,7 +451,7 @@ fn hear_signals(stop: Stop, reload: Reload) -> io::Result<()> {
                     tracing::error!(
                         "the server did not stop within {STOP_WITHIN:?}, and ends; what was acknowledged stands"
                     );
-                    crate::logs::drain();
+                    seriatim_console::logs::drain();
                     std::process::exit(NOT_STOPPED);
                 }
             }
@@ -466,7 +463,7 @@ fn hear_signals(stop: Stop, reload: Reload) -> io::Result<()> {
 /// Starts the admin port and writes the addresses down.
 fn announce(args: &ServeArgs, server: &Server, admin: Option<Admin>) -> Result<Option<AdminThread>, Box<dyn Error>> {
     let address = admin.as_ref().map(Admin::address);
-    let admin = admin.map(|admin| admin.with_dropped_log_lines(crate::logs::dropped_lines));
+    let admin = admin.map(|admin| admin.with_dropped_log_lines(seriatim_console::logs::dropped_lines));
     let admin = admin.map(|admin| admin.serve(server, crate::REVISION)).transpose()?;
     if let Some(file) = &args.ports_file {
         write_ports(file, server, address)

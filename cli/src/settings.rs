@@ -23,8 +23,8 @@ use clap::{Arg, ArgMatches, Args, Command};
 use seriatim_files::text::NOT_UTF8;
 
 use crate::serve::ServeArgs;
-use crate::small_file;
 use arguments::{expand_home, expanding_paths, refuse_key};
+use seriatim_console::small_file;
 
 /// The flag that names the file; it is no setting itself.
 const FILE_FLAG: &str = "config";

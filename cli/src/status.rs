@@ -10,9 +10,9 @@ use seriatim_core::WritePointer;
 use seriatim_wire::{ListKind, ListRequest};
 
 use crate::cluster;
-use crate::output::{Outcome, OutputArgs, escape, quoted};
-use crate::target::TargetArgs;
 use crate::tx::kind_name;
+use seriatim_console::output::{Outcome, OutputArgs, escape, quoted};
+use seriatim_console::target::TargetArgs;
 
 /// Ask a server how it is
 #[derive(Args)]

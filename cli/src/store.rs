@@ -10,9 +10,9 @@ use seriatim_core::{RegisteredStore, StoreName, WritePointer};
 use seriatim_wire::CleanBound;
 
 use crate::confirm::ConsentArgs;
-use crate::output::{Outcome, OutputArgs, escape, parse_id, quoted};
 use crate::status::duration;
-use crate::target::TargetArgs;
+use seriatim_console::output::{Outcome, OutputArgs, escape, parse_id, quoted};
+use seriatim_console::target::TargetArgs;
 
 /// The registered stores: what they have cleaned, and how far they may
 #[derive(Subcommand)]

@@ -8,7 +8,7 @@ use serde::Serialize;
 use seriatim_net::Tokens;
 use seriatim_wire::Role;
 
-use crate::output::{Outcome, OutputArgs, restrict_output_file};
+use seriatim_console::output::{Outcome, OutputArgs, restrict_output_file};
 
 /// Tokens, by which a server knows its clients
 #[derive(Subcommand)]

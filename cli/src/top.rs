@@ -12,10 +12,10 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyModifiers};
 
-use crate::output::{Outcome, escape, stdout_result};
-use crate::target::TargetArgs;
 use reading::{Reading, Status};
 use screen::Screen;
+use seriatim_console::output::{Outcome, escape, stdout_result};
+use seriatim_console::target::TargetArgs;
 use source::Source;
 
 /// The ports that are tried, in this order, if none is given.

@@ -8,9 +8,9 @@ use serde::Serialize;
 use seriatim_core::{POINTERS_PER_MS, WritePointer};
 use seriatim_net::{Clock, SystemClock};
 
-use crate::output::{Outcome, OutputArgs, parse_id};
-use crate::target::TargetArgs;
 use crate::time_arg::Moment;
+use seriatim_console::output::{Outcome, OutputArgs, parse_id};
+use seriatim_console::target::TargetArgs;
 
 /// Timestamps: numbers that are unique, grow, and tell when they were taken
 #[derive(Subcommand)]

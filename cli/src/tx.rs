@@ -13,9 +13,9 @@ use seriatim_wire::{ListKind, ListRequest, Listed};
 use crate::confirm::ConsentArgs;
 use crate::conflicts::{self, ConflictsArgs};
 use crate::invalid::guard;
-use crate::output::{Outcome, OutputArgs, note, parse_id, quoted};
 use crate::status::duration;
-use crate::target::TargetArgs;
+use seriatim_console::output::{Outcome, OutputArgs, note, parse_id, quoted};
+use seriatim_console::target::TargetArgs;
 
 /// Look at transactions, and end them
 #[derive(Subcommand)]

@@ -13,8 +13,8 @@ use seriatim_wal::{Group, Inspection, OpenError, Recovered, SegmentFile, Segment
 
 use crate::event::{ID_KEYS, Row};
 use crate::image::ImageRow;
-use crate::output::json::write_line;
-use crate::output::{EXIT_FAILED, Format, Outcome, OutputArgs, chain, escape, stdout_result};
+use seriatim_console::output::json::write_line;
+use seriatim_console::output::{EXIT_FAILED, Format, Outcome, OutputArgs, chain, escape, stdout_result};
 
 /// The log of a data directory that nobody serves, or of a copy
 #[derive(Subcommand)]

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Each room and the rooms that it reaches, with its tests. Only rooms further up in this list: nothing points back.
-const ROOMS: [(&str, &[&str]); 13] = [
+const ROOMS: [(&str, &[&str]); 15] = [
     ("core", &[]),
     ("files", &[]),
     ("wal", &[]),
@@ -17,7 +17,9 @@ const ROOMS: [(&str, &[&str]); 13] = [
     ("history", &["files"]),
     ("sim", &["core", "wal", "quorum", "wire", "net", "client", "history"]),
     ("benches", &["core", "wal", "wire", "net"]),
-    ("cli", &["core", "files", "wal", "quorum", "wire", "net", "client", "kv", "perf", "history"]),
+    ("console", &["core", "files", "client", "perf"]),
+    ("check", &["core", "wal", "wire", "net", "client", "kv", "perf", "history", "console"]),
+    ("cli", &["console", "check", "core", "files", "wal", "quorum", "wire", "net", "client", "kv", "perf", "history"]),
 ];
 
 /// The only files with unsafe code. A further one is a decision of its own: say here why safe code cannot do it.

@@ -16,8 +16,8 @@ use seriatim_net::{Clock, SavedState, SystemClock, Until};
 use seriatim_wal::{DiskOptions, DiskStorage, FileName, Inspection, Lsn, OpenError, Stretch};
 
 use super::{Part, look, utc};
-use crate::output::{Outcome, OutputArgs, chain, escape, parse_id};
 use crate::time_arg::{Moment, MomentError};
+use seriatim_console::output::{Outcome, OutputArgs, chain, escape, parse_id};
 
 /// From where, where to, and as of when.
 #[derive(Args)]

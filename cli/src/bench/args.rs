@@ -7,8 +7,8 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use seriatim_perf::Arrival;
 
-use crate::output::{OutputArgs, parse_id};
-use crate::target::ServerArgs;
+use seriatim_console::output::{OutputArgs, parse_id};
+use seriatim_console::target::ServerArgs;
 
 /// What every load has
 #[derive(Args)]

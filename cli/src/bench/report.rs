@@ -12,7 +12,7 @@ use seriatim_files::{read_at_most, text};
 use seriatim_perf::page::page;
 use seriatim_perf::{Report, Sweep};
 
-use crate::output::{Outcome, note};
+use seriatim_console::output::{Outcome, note};
 
 /// Size limit for a file of runs: 64 MiB.
 const BYTES_MAX: u64 = 64 << 20;

@@ -10,8 +10,8 @@ use seriatim_perf::{Failed, Kind, Latency, Load, Report, Sweep, drive_server};
 use super::args::seconds;
 use super::text::{Progress, thousands};
 use super::{DEPTH_OPEN, WIDE_KEYS, exit_code, seed};
-use crate::output::{Outcome, OutputArgs, parse_id, print_error};
-use crate::target::ServerArgs;
+use seriatim_console::output::{Outcome, OutputArgs, parse_id, print_error};
+use seriatim_console::target::ServerArgs;
 
 /// Runs that one sweep makes at most.
 const RUNS_MAX: usize = 10_000;

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use seriatim_perf::{Kind, Latency, Moment, Phase, Report};
 
-use crate::output::{escape, write_stderr};
+use seriatim_console::output::{escape, write_stderr};
 
 /// One line on the terminal that is written again every second.
 pub struct Progress {

@@ -9,7 +9,7 @@ use seriatim_net::{Options, Survivor, force_new};
 use seriatim_wal::{DiskOptions, DiskStorage};
 
 use crate::confirm::ConsentArgs;
-use crate::output::{Outcome, OutputArgs};
+use seriatim_console::output::{Outcome, OutputArgs};
 
 /// Which directory.
 #[derive(Args)]

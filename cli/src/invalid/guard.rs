@@ -7,7 +7,7 @@
 use seriatim_client::{Client, Error};
 use seriatim_core::WritePointer;
 
-use crate::output::quoted;
+use seriatim_console::output::quoted;
 
 /// A message names at most 10 stores.
 const NAMED_MAX: usize = 10;

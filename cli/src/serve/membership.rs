@@ -13,7 +13,7 @@ use seriatim_wire::{MemberRole, MembersChange, MembersRefusal, StoreId};
 
 use super::listen_address::ListenAddress;
 use super::reload::describe_identity;
-use crate::target::{ServerArgs, describe};
+use seriatim_console::target::{ServerArgs, describe};
 
 /// How long a server that joins asks at first who is there.
 const ASK_WITHIN: Duration = Duration::from_secs(5);

@@ -6,7 +6,7 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
-use crate::logs;
+use seriatim_console::logs;
 
 /// The file that a panic leaves, with what it said.
 const LEFT: &str = "panicked";

@@ -7,8 +7,8 @@ use seriatim_files::secret::printable;
 use seriatim_files::tls::{explain, explain_pem};
 use seriatim_net::{Gate, Identity, IdentityError, Tokens};
 
-use crate::output::chain;
-use crate::small_file;
+use seriatim_console::output::chain;
+use seriatim_console::small_file;
 
 /// The files that are read again, and what goes by them.
 #[derive(Default)]

@@ -9,8 +9,8 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Paragraph, Row, Sparkline, Table, Wrap};
 
 use super::reading::{Oldest, Reading, Status, rate, time};
-use crate::output::escape;
 use crate::status::duration;
+use seriatim_console::output::escape;
 
 /// Readings that are kept: as many as a wide terminal has columns.
 const KEPT: usize = 400;

@@ -10,9 +10,9 @@ use seriatim_core::WritePointer;
 use seriatim_wire::{ErrorCode, ListKind, ListRequest, Listed, MemberLine, Members, State};
 
 use super::reading::{Alarm, Cluster, Counters, Member, Oldest, Status, Transactions};
-use crate::output::chain;
-use crate::target::TargetArgs;
 use crate::tx::kind_name;
+use seriatim_console::output::chain;
+use seriatim_console::target::TargetArgs;
 
 /// Timeout of a request to the admin port: 3 s.
 const ANSWER_WITHIN: Duration = Duration::from_secs(3);

@@ -1,0 +1,79 @@
+//! One round: clients run transactions on few keys while somebody deals blows, and what they saw is judged.
+
+use std::fs::File;
+use std::io::BufReader;
+use std::path::Path;
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
+use std::time::{Duration, Instant};
+
+use seriatim_history::{History, Report};
+
+use crate::clients::record::Record;
+use crate::clients::{ClientSetup, Crew, LOOK_EVERY};
+use crate::error::{CheckError, doing};
+use crate::host;
+
+/// Pauses between two blows, in ms.
+const BLOW_EVERY_MS: std::ops::Range<u64> = 100..900;
+/// Anomalies of each kind that are shown for a round.
+const EXAMPLES: u64 = 2;
+
+/// See the head of this file.
+pub struct Round<'a> {
+    /// An empty one, for everything.
+    pub directory: &'a Path,
+    /// Ways to the servers. Clients take them in turn.
+    pub servers: Vec<String>,
+    /// Client processes.
+    pub clients: u32,
+    pub secs: u64,
+    pub interrupted: &'a Arc<AtomicBool>,
+}
+
+/// What came of a round.
+pub struct Played {
+    pub judged: Report,
+    /// Clients that were killed.
+    pub client_kills: u64,
+}
+
+impl Round<'_> {
+    /// Runs it to its end. A blow is over, and the servers serve, when `blow` returns.
+    pub fn play(
+        self,
+        random: &mut fastrand::Rng,
+        mut blow: impl FnMut(&mut Crew, &mut fastrand::Rng) -> Result<(), CheckError>,
+    ) -> Result<Played, CheckError> {
+        let path = |name: &str| self.directory.join(name);
+        let _host = host::start(self.directory)?;
+        let record = Arc::new(Record::create(&path("history.jsonl"))?);
+        let setup = ClientSetup {
+            command: vec!["anomalies-client".into()],
+            servers: self.servers,
+            store: host::socket(self.directory),
+            log: path("clients.log"),
+            seed: random.u64(..),
+            note: Arc::new(|_, _| ()),
+            record: Some(record.clone()),
+        };
+        let mut crew = Crew::new(setup, self.interrupted.clone());
+        crew.start(self.clients)?;
+
+        let end = Instant::now() + Duration::from_secs(self.secs);
+        let mut next_blow = Instant::now() + Duration::from_millis(random.u64(BLOW_EVERY_MS));
+        while Instant::now() < end {
+            crew.hear(LOOK_EVERY)?;
+            crew.kill_stuck_victims()?;
+            if Instant::now() >= next_blow {
+                blow(&mut crew, random)?;
+                next_blow = Instant::now() + Duration::from_millis(random.u64(BLOW_EVERY_MS));
+            }
+        }
+        crew.end()?;
+        record.finish()?;
+        let history = File::open(path("history.jsonl")).map_err(doing("read the history"))?;
+        let history = History::read(BufReader::with_capacity(1 << 20, history), |_| ()).map_err(CheckError::History)?;
+        Ok(Played { judged: history.judge(EXAMPLES), client_kills: crew.kills })
+    }
+}

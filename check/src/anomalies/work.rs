@@ -1,0 +1,120 @@
+//! What the clients do: transactions of four kinds, on so few keys that they meet all the time.
+//!
+//! | kind | does | would show |
+//! |---|---|---|
+//! | append | reads lists and writes them longer | lost updates, read skew |
+//! | fork | writes one side of a pair without a look | |
+//! | look | reads both sides of all those pairs in one snapshot | long forks |
+//! | skew | reads a pair and writes one side of it | write skew, where it is serializable |
+//!
+//! Values do not matter, as the judge goes by who wrote what was read; so a list is its length.
+
+use seriatim_history::{Interval, Isolation, Outcome, Overwrite, Read, Row};
+use seriatim_kv::{Entry, Error, RunOptions, Table};
+
+use crate::clients::record;
+use crate::clients::{ClientArgs, Message, Worker};
+
+/// Lists, and pairs of each kind.
+const LISTS: u8 = 12;
+const PAIRS: u8 = 4;
+
+/// What one transaction does. What it reads and writes it reads first.
+struct Plan {
+    label: &'static str,
+    isolation: Isolation,
+    reads: Vec<String>,
+    writes: Vec<String>,
+}
+
+impl Plan {
+    fn draw(random: &mut fastrand::Rng, writes_twice: bool) -> Plan {
+        let isolation = if random.bool() { Isolation::Serializable } else { Isolation::Snapshot };
+        let side =
+            |pair: &str, number: u8, side: bool| format!("{pair} {number} {}", if side { "left" } else { "right" });
+        let pair = random.u8(..PAIRS);
+        let sides = |kind: &str| [true, false].map(|one| side(kind, pair, one)).to_vec();
+        match random.u8(..8) {
+            0 | 1 if !writes_twice => {
+                let looks = (0..PAIRS).flat_map(|pair| [true, false].map(|one| side("fork", pair, one)));
+                Plan { label: "look", isolation: Isolation::Snapshot, reads: looks.collect(), writes: Vec::new() }
+            }
+            2 | 3 if !writes_twice => {
+                Plan { label: "fork", isolation, reads: Vec::new(), writes: vec![side("fork", pair, random.bool())] }
+            }
+            4 | 5 if !writes_twice => {
+                Plan { label: "skew", isolation, reads: sides("skew"), writes: vec![side("skew", pair, random.bool())] }
+            }
+            _ => {
+                let (first, count) = (random.u8(..LISTS), if writes_twice { 2 } else { random.u8(1..=3) });
+                let lists: Vec<String> = (0..count).map(|next| format!("list {}", (first + next) % LISTS)).collect();
+                Plan { label: "append", isolation, reads: lists.clone(), writes: lists }
+            }
+        }
+    }
+}
+
+/// Runs transactions until told to quit.
+pub fn run(args: &ClientArgs) -> Result<(), Box<dyn std::error::Error>> {
+    let table = Table::new("few");
+    let mut random = fastrand::Rng::with_seed(args.seed);
+    let work = |worker: &Worker, _, halts| {
+        let plan = Plan::draw(&mut random, halts);
+        let done = if plan.writes.is_empty() { look(worker, &table, &plan) } else { write(worker, &table, &plan) };
+        match done {
+            // Its row says so, or has no end.
+            Err(Error::Unknown { .. }) => Ok(()),
+            // A look while the server is down.
+            Err(error) if error.is_retryable() => Ok(()),
+            done => done,
+        }
+    };
+    Ok(Worker::new(args, "anomalies")?.run(work)?)
+}
+
+fn write(worker: &Worker, table: &Table, plan: &Plan) -> Result<(), Error> {
+    let isolation = match plan.isolation {
+        Isolation::Snapshot => seriatim_kv::Isolation::Snapshot,
+        Isolation::Serializable => seriatim_kv::Isolation::Serializable,
+    };
+    let done = worker.db.run_with(RunOptions { isolation, ..worker.options }, |tx| {
+        let mut reads = Vec::new();
+        for key in &plan.reads {
+            reads.push(read(key, tx.entry(table, key.as_bytes())?.as_ref()));
+        }
+        let replaced = |read: &Read| Some(Overwrite { key: read.key.clone(), writer: read.writer? });
+        worker.moves(|| Row {
+            label: Some(plan.label.into()),
+            isolation: plan.isolation,
+            // First committer wins, so what was read is what is replaced.
+            overwrites: reads.iter().filter(|read| plan.writes.contains(&read.key)).filter_map(replaced).collect(),
+            reads,
+            writes: plan.writes.clone(),
+            ..Row::default()
+        });
+        plan.writes.iter().try_for_each(|key| tx.put(table, key.as_bytes(), b"longer"))
+    });
+    done.map(|_| ())
+}
+
+/// Reads in one snapshot, without a transaction.
+fn look(worker: &Worker, table: &Table, plan: &Plan) -> Result<(), Error> {
+    let sent = record::now();
+    let view = worker.db.snapshot()?;
+    let begin = Some(Interval { sent, answered: Some(record::now()) });
+    let reads = plan.reads.iter().map(|key| Ok(read(key, view.entry(table, key.as_bytes())?.as_ref())));
+    let row = Row {
+        label: Some(plan.label.into()),
+        begin,
+        snapshot: Some(record::point(view.snapshot())),
+        reads: reads.collect::<Result<_, Error>>()?,
+        outcome: Outcome::Committed,
+        ..Row::default()
+    };
+    worker.say(&Message::Closed(record::line(&row)));
+    Ok(())
+}
+
+fn read(key: &str, entry: Option<&Entry>) -> Read {
+    Read { key: key.to_string(), writer: entry.and_then(|entry| entry.version).map(|version| version.0), seq: None }
+}

@@ -1,0 +1,174 @@
+//! One run of the check, from an empty directory to its report.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::thread;
+use std::time::Duration;
+
+use seriatim_client::ClientOptions;
+use seriatim_history::{Outcome, Row};
+use seriatim_kv::{Db, Error};
+
+use super::accounts::{Bank, Opened};
+use super::audit::{Auditor, Findings};
+use super::expected_state::Books;
+use super::fault_schedule::Plot;
+use super::report::Report;
+use super::{BankArgs, rows};
+use crate::clients::record::Record;
+use crate::clients::{ClientSetup, Crew, Message};
+use crate::error::{CheckError, running};
+use crate::harness::RaiseOnDrop;
+use crate::host::{self, HostedStore};
+use crate::run_directory::RunDirectory;
+use crate::server::{Server, ServerSetup, connect};
+use crate::{interruption, say_seed};
+
+/// News are fresh if they are younger than a sync of lossy storage takes: what was committed so lately is durable only
+/// where it became durable before it became visible.
+const FRESH: Duration = Duration::from_millis(1);
+/// Pause of a full auditor between two audits, so that it leaves the machine to the clients.
+const AUDIT_PAUSE: Duration = Duration::from_millis(20);
+/// Pause of a quick auditor, while no strike is wanted.
+const QUICK_AUDIT_PAUSE: Duration = Duration::from_millis(2);
+/// Pause of an auditor whose question was not answered because the server is down.
+const SERVER_DOWN_PAUSE: Duration = Duration::from_millis(1);
+/// Quick auditors.
+const QUICK_AUDITORS: usize = 2;
+
+/// Carries the check out.
+pub fn run(args: &BankArgs) -> Result<Report, CheckError> {
+    let interrupted = interruption()?;
+    let seed = say_seed(args.seed);
+    let record = args.history.as_deref().map(Record::create).transpose()?.map(Arc::new);
+    let directory = RunDirectory::prepare(args.dir.as_deref(), "bank")?;
+    let result = run_in(directory.path(), args, seed, record.clone(), interrupted);
+    let result = result.and_then(|report| record.map_or(Ok(()), |record| record.finish()).map(|()| report));
+    directory.keep_if_of_use(&result, |report| report.failed, args.plant.is_some());
+    result
+}
+
+fn run_in(
+    directory: &Path,
+    args: &BankArgs,
+    seed: u64,
+    record: Option<Arc<Record>>,
+    interrupted: Arc<AtomicBool>,
+) -> Result<Report, CheckError> {
+    let path = |name: &str| directory.join(name);
+    let _host = host::start(directory)?;
+    let server =
+        Server::start(ServerSetup { storage: args.storage, plant: args.plant, ..ServerSetup::within(directory) })?;
+    let store = Arc::new(HostedStore::new(&host::socket(directory)));
+    // The run looks again by itself, and sooner than the client would.
+    let (label, request_timeout) = ("bank-auditors".into(), Duration::from_secs(10));
+    let options = ClientOptions { attempts_max: 1, request_timeout, label, ..ClientOptions::default() };
+    let db = Db::new(store.clone(), connect(server.address(), options)?);
+    let bank = Bank::new(args.accounts);
+    for opened in bank.open(&db).map_err(running("open the accounts"))? {
+        if let Some(record) = &record {
+            record.add(&opening(opened));
+        }
+    }
+
+    let (books, findings) = (Arc::new(Mutex::new(Books::default())), Arc::new(Findings::default()));
+    let note = {
+        let (books, findings) = (books.clone(), findings.clone());
+        move |client: u32, message: &Message| {
+            let acknowledged = lock(&books).note(client, message);
+            acknowledged.into_iter().for_each(|csn| findings.saw(csn));
+        }
+    };
+    let setup = ClientSetup {
+        command: ["bank-client", "--accounts", &args.accounts.to_string()].map(Into::into).into(),
+        servers: vec![server.address().to_string()],
+        store: host::socket(directory),
+        log: path("clients.log"),
+        seed,
+        note: Arc::new(note),
+        record: record.clone(),
+    };
+    let auditor = || Auditor::new(&bank, &db, &store, &findings, record.as_deref());
+    let audits_end = AtomicBool::new(false);
+    let report = thread::scope(|scope| {
+        // Dropped by an error or a panic as well, so that the scope does not wait for auditors for ever.
+        let ends_audits = RaiseOnDrop(&audits_end);
+        let mut auditors: Vec<_> = (0..QUICK_AUDITORS)
+            .map(|_| scope.spawn(|| watch(auditor(), &audits_end, |auditor| quick_watch(auditor, &server))))
+            .collect();
+        auditors.push(scope.spawn(|| {
+            watch(auditor(), &audits_end, |auditor| {
+                auditor.audit()?;
+                thread::sleep(AUDIT_PAUSE);
+                Ok(())
+            })
+        }));
+
+        let mut plot = Plot::new(args, &server, Crew::new(setup, interrupted), seed, &books, &findings);
+        plot.play()?;
+        plot.end_clients()?;
+        drop(ends_audits);
+        let mut seen = Vec::new();
+        for auditor in auditors {
+            // An auditor that panicked takes the run with it.
+            let watched = auditor.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            seen.push(watched.map_err(running("audit"))?);
+        }
+        let books = lock(&books);
+        let lost = auditor().close(seen, &books).map_err(running("make the last audit"))?;
+        Ok(plot.report(seed, lost, &books))
+    })?;
+    server.end();
+    if report.transfers == 0 {
+        return Err(CheckError::Nothing("no transfer was acknowledged"));
+    }
+    Ok(report)
+}
+
+pub fn lock(books: &Mutex<Books>) -> MutexGuard<'_, Books> {
+    books.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// The transaction that opened accounts, as a row of the history.
+fn opening(opened: Opened) -> Row {
+    Row {
+        tx: Some(opened.tx.0),
+        label: Some("opening".into()),
+        writes: opened.accounts.map(rows::account_key).collect(),
+        outcome: Outcome::Committed,
+        csn: opened.csn.map(|csn| csn.0),
+        ..Row::default()
+    }
+}
+
+/// Runs an auditor until the run ends. Questions that a server which is down did not answer are asked again.
+fn watch<'a>(
+    mut auditor: Auditor<'a>,
+    end: &AtomicBool,
+    mut look: impl FnMut(&mut Auditor<'a>) -> Result<(), Error>,
+) -> Result<Auditor<'a>, Error> {
+    while !end.load(Ordering::SeqCst) {
+        match look(&mut auditor) {
+            Ok(()) => {}
+            Err(Error::Transport(error)) if error.transient => thread::sleep(SERVER_DOWN_PAUSE),
+            Err(Error::SnapshotTooOld { .. }) => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(auditor)
+}
+
+/// A quick audit; and if one is wanted, a strike at the server at the worst of moments: as soon as somebody has seen what
+/// was committed just now.
+fn quick_watch(auditor: &mut Auditor<'_>, server: &Server) -> Result<(), Error> {
+    auditor.quick_audit(|age| {
+        if age <= FRESH {
+            server.strike();
+        }
+    })?;
+    if !server.is_strike_wanted() {
+        thread::sleep(QUICK_AUDIT_PAUSE);
+    }
+    Ok(())
+}

@@ -1,0 +1,233 @@
+//! `seriatim check cluster`: clients work while the members of a cluster are killed, stopped and cut off from each other,
+//! their disks hang and the cluster shrinks and grows, and everything that holds for a server of its own has to hold for them
+//! together.
+//!
+//! ```text
+//!  transactions on few keys ─▶ a history, judged as that of `check anomalies`
+//!  numbers ──────────────────▶ none comes twice or goes back, and who was taken over from hands out none, as in `check pointers`
+//!  commits ──────────────────▶ in the end each stands as its client was told, as in `check once`
+//!  this process ── `faults` ─▶ members
+//! ```
+
+mod faults;
+mod resize;
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
+use seriatim_client::{Client, ClientOptions};
+
+use self::faults::{Fault, HANDOVER_TIMEOUT};
+use super::anomalies::round::{Played, Round};
+use super::error::{CheckError, doing};
+use super::harness::{self, Contradictions, Needs, RaiseOnDrop, Stage, StageArgs, write_counts};
+use super::kills::Durations;
+use super::server::{StorageKind, connect};
+use super::{once, pointers};
+use seriatim_console::output::{Outcome, note};
+
+/// Threads that take numbers, and threads that commit, beside the client processes.
+const THREADS: u32 = 2;
+/// Pause after each commit, so that the members remember the outcomes of all that are asked about.
+const COMMIT_PAUSE: Duration = Duration::from_millis(1);
+/// The round before the first, for [`Fault::Resize`] alone, and its minimum length in seconds.
+const RESIZE_ROUND: u32 = 0;
+const RESIZE_SECS: u64 = 2;
+
+/// Bounds and choices of the check.
+#[derive(Clone, Debug, clap::Args)]
+pub struct ClusterArgs {
+    /// Rounds, each with an empty store and a history of its own
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
+    rounds: u32,
+    /// Length of a round in seconds
+    #[arg(long, value_name = "SECS", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=300))]
+    secs: u64,
+    /// Client processes that run at a time
+    #[arg(long, value_name = "N", default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..=128))]
+    clients: u32,
+    /// What happens to members, in turn. Those that cut them off take root; without it: kill,all,stop,transfer,hang,resize
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "FAULT,FAULT", default_values_t = Fault::ALL)]
+    faults: Vec<Fault>,
+    /// What the members keep their logs on
+    #[arg(long, value_enum, default_value_t = StorageKind::Disk)]
+    storage: StorageKind,
+    #[command(flatten)]
+    stage: StageArgs,
+}
+
+/// What happened. Field names are for programs and stay.
+#[derive(Debug, Default, Serialize)]
+struct Found {
+    /// How often each fault was there.
+    faults: BTreeMap<Fault, u64>,
+    /// From the hang of a leader's disk until a transaction has committed at another member.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    handover_ms: Option<Durations>,
+    #[serde(skip)]
+    handovers: Vec<Duration>,
+    client_kills: u64,
+    /// Transactions of the histories, refused ones and looks included.
+    transactions: u64,
+    committed: u64,
+    unknown: u64,
+    /// Timestamps and write pointers that were handed out, and compared.
+    numbers: u64,
+    /// Commits that were asked about in the end.
+    asked: u64,
+}
+
+/// Carries the check out, and prints what it found.
+pub fn run(args: &ClusterArgs) -> Outcome {
+    let cuts = args.faults.iter().any(|fault| fault.cuts());
+    let hangs = args.faults.contains(&Fault::Hang);
+    let needs = Needs { storage: args.storage, nodes: 3, cuts, hangs, ..Needs::SERVER };
+    harness::run("cluster", &args.stage, needs, |stage, against| check(args, stage, against))
+}
+
+fn check(args: &ClusterArgs, stage: &Stage, against: &mut Contradictions) -> Result<Found, CheckError> {
+    let mut random = fastrand::Rng::with_seed(stage.seed);
+    let client = connect(stage.servers.addresses(), ClientOptions::default())?;
+    let mut greatest = pointers::run_ahead(&client, stage)?;
+    let mut found = Found::default();
+    let first = if args.faults.contains(&Fault::Resize) { RESIZE_ROUND } else { 1 };
+    for round in first..=args.rounds {
+        let seen = play(args, stage, &client, round, &mut random, &mut found, against);
+        let Seen { played, mut numbers, told } = match seen {
+            // They go on whatever happens to members, so the members have done something that they must not.
+            Err(CheckError::Client { number, why }) => {
+                against.add(|| format!("client {number} cannot go on: {why}"));
+                return Ok(found);
+            }
+            Err(error @ CheckError::ServerEnded { .. }) if round == RESIZE_ROUND => {
+                against.add(|| format!("a member did not survive the resize: {error}"));
+                return Ok(found);
+            }
+            seen => seen?,
+        };
+        greatest = pointers::judge(&mut numbers, greatest, against);
+        once::audit(&client, &told, against)?;
+        played.judged.anomalies.iter().for_each(|anomaly| against.add(|| anomaly.to_string()));
+        found.client_kills += played.client_kills;
+        found.transactions += played.judged.transactions;
+        found.committed += played.judged.committed;
+        found.unknown += played.judged.unknown;
+        found.numbers += numbers.iter().map(|block| block.last - block.first + 1).sum::<u64>();
+        found.asked += told.len() as u64;
+        let name =
+            if round == RESIZE_ROUND { "resize round".to_owned() } else { format!("round {round} of {}", args.rounds) };
+        note!("{name}: {} transactions, {} contradictions", found.committed, against.count());
+    }
+    for _ in found.handovers.iter().filter(|took| **took >= HANDOVER_TIMEOUT) {
+        against.add(|| format!("the leader's disk hung for {HANDOVER_TIMEOUT:?}, and no other member served"));
+    }
+    found.handover_ms = (!found.handovers.is_empty()).then(|| Durations::of(&mut found.handovers));
+    if found.committed == 0 || found.numbers == 0 || found.asked == 0 {
+        return Err(CheckError::Nothing("nobody was served"));
+    }
+    Ok(found)
+}
+
+/// What was seen of a round, and by whom.
+struct Seen {
+    played: Played,
+    numbers: Vec<pointers::Taken>,
+    told: Vec<once::Ended>,
+}
+
+fn play(
+    args: &ClusterArgs,
+    stage: &Stage,
+    client: &Client,
+    round: u32,
+    random: &mut fastrand::Rng,
+    found: &mut Found,
+    against: &mut Contradictions,
+) -> Result<Seen, CheckError> {
+    let directory = stage.directory.join(format!("round-{round}"));
+    fs::create_dir(&directory).map_err(doing("make a directory for a round"))?;
+    let addresses = stage.servers.addresses();
+    let connect = |_| connect(addresses, ClientOptions::default());
+    let clients = (0..2 * THREADS).map(connect).collect::<Result<Vec<_>, _>>()?;
+    let (takers, committers) = clients.split_at(THREADS as usize);
+    let is_over = AtomicBool::new(false);
+    let others: Vec<_> = args.faults.iter().copied().filter(|fault| *fault != Fault::Resize).collect();
+    let faults = if round == RESIZE_ROUND || others.is_empty() { vec![Fault::Resize] } else { others };
+    let secs = if round == RESIZE_ROUND { RESIZE_SECS } else { args.secs };
+    let (mut next, mut fresh) = (Vec::new(), Vec::new());
+    thread::scope(|scope| {
+        let ends = RaiseOnDrop(&is_over);
+        let is_over = &is_over;
+        let takers: Vec<_> = takers
+            .iter()
+            .map(|client| {
+                let random = random.fork();
+                scope.spawn(move || pointers::take(client, random, is_over))
+            })
+            .collect();
+        let committers: Vec<_> = (round * THREADS..)
+            .zip(committers)
+            .map(|(number, client)| {
+                scope.spawn(move || {
+                    once::work(client, number, |_| {
+                        thread::sleep(COMMIT_PAUSE);
+                        !is_over.load(Ordering::Relaxed)
+                    })
+                })
+            })
+            .collect();
+        let servers = vec![addresses.to_owned()];
+        let (clients, interrupted) = (args.clients, &stage.interrupted);
+        let round = Round { directory: &directory, servers, clients, secs, interrupted };
+        let played = round.play(random, |crew, random| {
+            if next.is_empty() {
+                next.clone_from(&faults);
+                random.shuffle(&mut next);
+            }
+            let fault = next.pop().expect("there are some");
+            let from = Instant::now();
+            fresh.extend(fault.strike(stage, client, random, &mut found.handovers)?);
+            tracing::info!("{fault} took {:?}", from.elapsed());
+            *found.faults.entry(fault).or_default() += 1;
+            crew.choose_victim(random)
+        });
+        drop(ends);
+        let (mut numbers, mut told) = (Vec::new(), fresh);
+        for taker in takers {
+            let seen = taker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            numbers.extend(seen.blocks);
+            seen.broken.into_iter().for_each(|words| against.add(|| words));
+        }
+        for committer in committers {
+            let (its, broken) = committer.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            told.extend(its);
+            broken.into_iter().for_each(|words| against.add(|| words));
+        }
+        Ok(Seen { played: played?, numbers, told })
+    })
+}
+
+impl fmt::Display for Found {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (fault, count) in &self.faults {
+            writeln!(f, "{:<42} {count:>12}", fault.to_string())?;
+        }
+        if let Some(took) = &self.handover_ms {
+            writeln!(f, "{:<30} {took}", "served again after hang, p50")?;
+        }
+        let counts = [
+            ("clients killed", self.client_kills),
+            ("transactions", self.transactions),
+            ("  committed", self.committed),
+            ("  unknown", self.unknown),
+            ("numbers handed out", self.numbers),
+            ("commits asked about", self.asked),
+        ];
+        write_counts(f, counts)
+    }
+}

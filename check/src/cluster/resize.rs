@@ -1,0 +1,68 @@
+//! Shrinks the cluster to its founder, restarts the founder while clients connect, and grows the cluster again.
+
+use std::io::Write;
+use std::net::TcpStream;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use rustix::process::Signal;
+use seriatim_wire::MembersChange;
+
+use crate::error::CheckError;
+use crate::harness::{RaiseOnDrop, Stage};
+use crate::server::Server;
+
+/// Restarts of the lone founder. Every second one follows a clean stop.
+const RESTARTS: u32 = 3;
+/// Threads that keep opening connections, so that the founder has one to read in each turn of its election.
+const CONNECTORS: usize = 4;
+/// Bytes that each of those connections sends, one at a time, and the pause after each.
+const BYTES: usize = 8;
+const PAUSE: Duration = Duration::from_micros(200);
+/// Limit for a clean stop.
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Goes through all of it. A standalone server is only restarted.
+pub fn resize(stage: &Stage) -> Result<(), CheckError> {
+    let servers = &stage.servers;
+    let (founder, others) = servers.all().split_first().expect("there is a server");
+    for other in others {
+        let id = servers.member_id(other)?;
+        let is_removed = || servers.change(MembersChange::Remove { id }).is_ok();
+        stage.wait_until("a member cannot be removed", is_removed)?;
+        other.wipe()?;
+    }
+    let is_over = AtomicBool::new(false);
+    thread::scope(|scope| {
+        let _ends = RaiseOnDrop(&is_over);
+        for _ in 0..CONNECTORS {
+            scope.spawn(|| keep_connecting(founder.address(), &is_over));
+        }
+        (0..RESTARTS).try_for_each(|number| restart(stage, founder, number))
+    })?;
+    others.iter().try_for_each(Server::restart)?;
+    servers.wait_for_votes()
+}
+
+fn restart(stage: &Stage, founder: &Server, number: u32) -> Result<(), CheckError> {
+    if number % 2 == 1 {
+        founder.signal(Signal::TERM)?;
+        founder.ended_within(STOP_TIMEOUT)?;
+    }
+    founder.kill();
+    // Left to chance, an election hardly ever sees a write complete within a turn. The last run stays, and is a usual one.
+    founder.restart_with(if number + 1 < RESTARTS { &["--blocking-writes"] } else { &[] })?;
+    stage.wait_until("the founder does not serve", || founder.commits() || founder.is_down().unwrap_or(true))?;
+    founder.check_running()
+}
+
+fn keep_connecting(address: &str, is_over: &AtomicBool) {
+    while !is_over.load(Ordering::Relaxed) {
+        let mut stream = TcpStream::connect(address).and_then(|stream| stream.set_nodelay(true).map(|()| stream)).ok();
+        for _ in 0..BYTES {
+            stream.take_if(|stream| stream.write_all(&[0]).is_err());
+            thread::sleep(PAUSE);
+        }
+    }
+}

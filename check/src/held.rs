@@ -1,0 +1,133 @@
+//! `seriatim check held`: a transaction is held open while a million others commit and the server is killed. It must not undo
+//! what was written meanwhile.
+//!
+//! Two pairs are held, of which one commits before the kill and one after it. One of each pair wants a key that the very
+//! first of the others wrote: it has to be refused, however long ago that was. The other wants a key that nobody touched: it
+//! may commit, and it may be told that it is too old for that to be known.
+
+use std::fmt;
+
+use serde::Serialize;
+use seriatim_client::{Answer, BulkConnection, Client, ClientOptions, Error};
+use seriatim_core::{BeginOptions, ChangeSet, CommitError, WritePointer};
+
+use super::error::CheckError;
+use super::harness::{self, Contradictions, Needs, Stage, StageArgs, next_begun, pointers, write_counts};
+use super::server::connect;
+use seriatim_console::output::Outcome;
+
+/// Transactions that begin and commit together.
+const BATCH: u64 = 1000;
+/// The key that is written meanwhile.
+const TOUCHED: &[u8] = b"touched";
+/// For how long the held ones may stay open, in ms: a day.
+const HELD_MS: u64 = 24 * 3_600_000;
+
+/// Bounds and choices of the check.
+#[derive(Clone, Debug, clap::Args)]
+pub struct HeldArgs {
+    /// Transactions that commit meanwhile, in thousands
+    #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
+    thousands: u64,
+    /// Keys that each of them writes
+    #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=1000))]
+    writes: u64,
+    #[command(flatten)]
+    stage: StageArgs,
+}
+
+/// What happened. Field names are for programs and stay.
+#[derive(Debug, Default, Serialize)]
+struct Found {
+    /// Commits while the two pairs were held.
+    commits: u64,
+    /// Of the two whose key was written meanwhile, those that were refused.
+    touched_refused: u64,
+    /// Of the two whose key nobody touched, those that committed; the others were too old.
+    untouched_committed: u64,
+}
+
+/// Carries the check out, and prints what it found.
+pub fn run(args: &HeldArgs) -> Outcome {
+    harness::run("held", &args.stage, Needs::SERVER, |stage, against| check(args, stage, against))
+}
+
+fn check(args: &HeldArgs, stage: &Stage, against: &mut Contradictions) -> Result<Found, CheckError> {
+    let lost = |error: Error| CheckError::Connect(error.into());
+    let client = connect(stage.servers.addresses(), ClientOptions::default())?;
+    let mut others = client.bulk_connection().map_err(lost)?;
+    let mut found = Found::default();
+    // Not even the loss of their connection ends them.
+    let options = BeginOptions { timeout_ms: Some(HELD_MS), detached: true, ..BeginOptions::default() };
+    others.session().begin(options, 4);
+    let held: Vec<_> = pointers(&next_begun(&mut others, options, 4).map_err(lost)?).collect();
+    while found.commits < args.thousands * BATCH {
+        stage.go_on()?;
+        commit_batch(&mut others, found.commits, args.writes).map_err(lost)?;
+        found.commits += BATCH;
+    }
+    commit_pair(&client, &held[..2], "before the kill", &mut found, against)?;
+    stage.kill_and_restart()?;
+    commit_pair(&client, &held[2..], "after the kill", &mut found, against)?;
+    Ok(found)
+}
+
+/// Commits two that were held open: the first wants the key that was written meanwhile, the second one of its own.
+fn commit_pair(
+    client: &Client,
+    pair: &[WritePointer],
+    when: &str,
+    found: &mut Found,
+    against: &mut Contradictions,
+) -> Result<(), CheckError> {
+    let (touched, untouched) = (pair[0], pair[1]);
+    match client.commit(touched, &ChangeSet::of_writes([TOUCHED])) {
+        Ok(csn) => against
+            .add(|| format!("{touched}, committed {when} as number {csn}, undoes what was written since it began")),
+        Err(Error::Commit(CommitError::Conflict { .. } | CommitError::TooOld { .. })) => found.touched_refused += 1,
+        Err(error) => return Err(CheckError::Connect(error.into())),
+    }
+    match client.commit(untouched, &ChangeSet::of_writes([when.as_bytes()])) {
+        Ok(_) => found.untouched_committed += 1,
+        Err(Error::Commit(CommitError::TooOld { .. })) => {}
+        Err(Error::Commit(CommitError::Conflict { .. })) => {
+            against.add(|| format!("{untouched}, committed {when}, was refused for a key that nobody else wrote"));
+        }
+        Err(error) => return Err(CheckError::Connect(error.into())),
+    }
+    Ok(())
+}
+
+/// Begins and commits many transactions with keys of their own; the first of all writes the touched key as well.
+fn commit_batch(others: &mut BulkConnection, from: u64, writes: u64) -> Result<(), Error> {
+    others.session().begin(BeginOptions::default(), BATCH as u32);
+    let block = next_begun(others, BeginOptions::default(), BATCH as u32)?;
+    for (tx, turn) in pointers(&block).zip(from..) {
+        let first = turn * writes;
+        let keys: Vec<_> = (first..first + writes).map(u64::to_le_bytes).collect();
+        let touched = (turn == 0).then_some(TOUCHED);
+        let changes = ChangeSet::of_writes(keys.iter().map(|key| &key[..]).chain(touched));
+        others.session().commit(tx, &changes)?;
+    }
+    let mut committed = 0;
+    while committed < block.count {
+        if let (_, Answer::Committed(outcomes)) = others.next_answer()? {
+            for outcome in outcomes {
+                outcome?;
+                committed += 1;
+            }
+        }
+    }
+    Ok(())
+}
+
+impl fmt::Display for Found {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let counts = [
+            ("commits meanwhile", self.commits),
+            ("held, key written meanwhile, refused", self.touched_refused),
+            ("held, key untouched, committed", self.untouched_committed),
+        ];
+        write_counts(f, counts)
+    }
+}

@@ -1,0 +1,210 @@
+//! `seriatim check hostile`: servers under attack and at their limits, beside clients that behave and must hardly notice.
+//!
+//! Each scenario has a file of its own here, and starts servers of its own. What it found is held against limits; those of
+//! times can be left out on a machine that has other work. `beside.rs` has the clients that behave.
+
+mod beside;
+mod descriptors;
+mod half_open;
+mod large;
+mod malformed;
+mod overload;
+mod slow;
+mod stop;
+mod unauthenticated;
+mod verdict;
+
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use clap::ValueEnum;
+use serde::Serialize;
+
+use self::verdict::{Findings, Report, Verdict};
+use super::error::{CheckError, doing};
+use super::run_directory::RunDirectory;
+use super::{EXIT_FAILED, EXIT_INTERRUPTED, interruption, say_seed};
+use seriatim_console::open_files::raise_limit;
+use seriatim_console::output::{Outcome, OutputArgs, note, parse_id};
+
+/// Exit code if a scenario that was asked for cannot be played.
+const EXIT_COULD_NOT: u8 = 1;
+
+/// What can be done to a server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
+#[serde(rename_all = "kebab-case")]
+pub enum Scenario {
+    /// Frames that are none, whole and in pieces
+    Malformed,
+    /// Peers that read nothing, and others that send a byte a second
+    Slow,
+    /// The largest change sets beside small ones, and more begins than there is room for
+    Large,
+    /// Ten times the work that it can do
+    Overload,
+    /// The same for three members, of which the same one has to lead
+    ClusterOverload,
+    /// More clients than it may have files open
+    Descriptors,
+    /// Wrong tokens, no TLS where it is asked for, the other way round, and silent ones in every place
+    Strangers,
+    /// SIGTERM under load, a disk that is stuck then, and a panic
+    Stop,
+    /// Clients whose host vanishes without a word. Takes a minute and root
+    HalfOpen,
+}
+
+/// Choices and sizes of the check.
+#[derive(Clone, Debug, clap::Args)]
+pub struct HostileArgs {
+    /// Play these alone, with commas between them; by default all that are possible here
+    #[arg(long, value_enum, value_name = "NAME", value_delimiter = ',')]
+    only: Vec<Scenario>,
+    /// Take a tenth of the sizes below, and leave out what has to wait for a minute
+    #[arg(long)]
+    quick: bool,
+    /// Frames that are none
+    #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1_000..=1_000_000_000))]
+    frames: u64,
+    /// Peers that do not read, or hardly send, or vanish
+    #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(100..=9_000))]
+    peers: u32,
+    /// Logins with a wrong token
+    #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(100..=10_000_000))]
+    logins: u64,
+    /// Seconds of overload
+    #[arg(long, value_name = "S", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
+    overload_secs: u64,
+    /// Times that the clients that behave are measured alone and beside an attack
+    #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
+    rounds: u32,
+    /// For how long each time, in ms
+    #[arg(long, value_name = "MS", default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(50..=600_000))]
+    side_ms: u64,
+    /// Show times and judge none: on a machine that has other work they say little
+    #[arg(long)]
+    untimed: bool,
+    /// Chooses what is sent; random if not given
+    #[arg(long, value_name = "N", value_parser = parse_id)]
+    seed: Option<u64>,
+    #[command(flatten)]
+    output: OutputArgs,
+}
+
+impl HostileArgs {
+    /// What `--quick` makes of them.
+    fn sized(&self) -> HostileArgs {
+        if !self.quick {
+            return self.clone();
+        }
+        HostileArgs {
+            frames: self.frames / 10,
+            peers: self.peers / 10,
+            logins: self.logins / 10,
+            overload_secs: self.overload_secs.div_ceil(10),
+            rounds: self.rounds.min(3),
+            side_ms: self.side_ms / 4,
+            ..self.clone()
+        }
+    }
+}
+
+/// What a scenario is played with.
+struct Stage<'a> {
+    /// An empty directory.
+    directory: PathBuf,
+    args: &'a HostileArgs,
+    seed: u64,
+    interrupted: &'a AtomicBool,
+}
+
+impl Stage<'_> {
+    fn check_interrupted(&self) -> Result<(), CheckError> {
+        if self.interrupted.load(Ordering::SeqCst) { Err(CheckError::Interrupted) } else { Ok(()) }
+    }
+
+    /// Waits, unless somebody presses Ctrl-C.
+    fn wait(&self, time: Duration) -> Result<(), CheckError> {
+        let until = Instant::now() + time;
+        while let Some(left) = until.checked_duration_since(Instant::now()).filter(|left| !left.is_zero()) {
+            self.check_interrupted()?;
+            thread::sleep(left.min(Duration::from_millis(50)));
+        }
+        self.check_interrupted()
+    }
+}
+
+/// Carries the check out, and prints what it found.
+pub fn run(args: &HostileArgs) -> Outcome {
+    raise_limit();
+    match check(args) {
+        Ok(report) => {
+            args.output.print(&report, |report, out| writeln!(out, "{report}"))?;
+            Ok(match (report.failed, report.could_not && !args.only.is_empty()) {
+                (true, _) => ExitCode::from(EXIT_FAILED),
+                (false, true) => ExitCode::from(EXIT_COULD_NOT),
+                (false, false) => ExitCode::SUCCESS,
+            })
+        }
+        Err(CheckError::Interrupted) => Ok(ExitCode::from(EXIT_INTERRUPTED)),
+        Err(error) => Err(error.into()),
+    }
+}
+
+fn check(args: &HostileArgs) -> Result<Report, CheckError> {
+    let (interrupted, seed) = (interruption()?, say_seed(args.seed));
+    let directory = RunDirectory::prepare(None, "hostile")?;
+    let sized = args.sized();
+    let play = |scenario: Scenario| {
+        let name = scenario.to_possible_value().expect("no value is skipped").get_name().to_owned();
+        let stage = Stage { directory: directory.path().join(name), args: &sized, seed, interrupted: &interrupted };
+        play(scenario, &stage)
+    };
+    let all =
+        || Scenario::value_variants().iter().copied().filter(|scenario| !args.quick || !scenario.takes_a_minute());
+    let scenarios: Vec<Scenario> = if args.only.is_empty() { all().collect() } else { args.only.clone() };
+    // Who waits for a minute does it beside the others.
+    let (aside, in_turn): (Vec<_>, Vec<_>) = scenarios.into_iter().partition(|scenario| scenario.takes_a_minute());
+    let verdicts = thread::scope(|scope| {
+        let aside: Vec<_> = aside.into_iter().map(|scenario| scope.spawn(move || play(scenario))).collect();
+        let mut verdicts: Vec<_> = in_turn.into_iter().map(play).collect();
+        verdicts.extend(aside.into_iter().map(beside::joined));
+        verdicts.into_iter().collect::<Result<Vec<_>, _>>()
+    });
+    let report = verdicts.map(|verdicts| Report::new(seed, verdicts));
+    directory.keep_if_of_use(&report, |report| report.failed, false);
+    report
+}
+
+impl Scenario {
+    fn takes_a_minute(self) -> bool {
+        self == Scenario::HalfOpen
+    }
+}
+
+/// Plays one scenario. One that fails does not keep the others from their verdicts.
+fn play(scenario: Scenario, stage: &Stage<'_>) -> Result<Verdict, CheckError> {
+    stage.check_interrupted()?;
+    std::fs::create_dir(&stage.directory).map_err(doing("make a directory"))?;
+    let (mut findings, started) = (Findings::new(stage.args.untimed), Instant::now());
+    let played = match scenario {
+        Scenario::Malformed => malformed::play(stage, &mut findings),
+        Scenario::Slow => slow::play(stage, &mut findings),
+        Scenario::Large => large::play(stage, &mut findings),
+        Scenario::Overload => overload::play(stage, &mut findings),
+        Scenario::ClusterOverload => overload::play_cluster(stage, &mut findings),
+        Scenario::Descriptors => descriptors::play(stage, &mut findings),
+        Scenario::Strangers => unauthenticated::play(stage, &mut findings),
+        Scenario::Stop => stop::play(stage, &mut findings),
+        Scenario::HalfOpen => half_open::play(stage, &mut findings),
+    };
+    if matches!(played, Err(CheckError::Interrupted)) {
+        return Err(CheckError::Interrupted);
+    }
+    let verdict = Verdict::new(scenario, findings, played, started.elapsed());
+    note!("{verdict}");
+    Ok(verdict)
+}

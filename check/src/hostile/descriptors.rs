@@ -1,0 +1,103 @@
+//! More clients than the server may have files open: those who are in work on, the log gets the files that it needs, nobody
+//! spins, and when the crowd has gone others come in again.
+
+use std::io::{self, Read, Write};
+use std::net::TcpStream;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use seriatim_client::{Client, ClientOptions};
+use seriatim_core::{BeginOptions, ChangeId, ChangeSet};
+
+use super::Stage;
+use super::beside::{Neighbours, while_attacked};
+use super::verdict::Findings;
+use crate::children::Confined;
+use crate::error::{CheckError, doing};
+use crate::process::cpu_share;
+use crate::raw::hello;
+use crate::server::{Server, ServerSetup};
+
+/// Files that the server may have open.
+const FILES: u64 = 64;
+/// Clients that want in.
+const CROWD: usize = 200;
+/// Who was refused comes again after this time.
+const AGAIN_AFTER: Duration = Duration::from_millis(100);
+/// What the server may use of a processor while nobody works.
+const CPU_MAX: f64 = 0.2;
+/// For how long nobody works.
+const QUIET: Duration = Duration::from_secs(2);
+/// How much longer those who are in may wait.
+const SLOWER_MAX: f64 = 1.5;
+/// Change ids of a large commit, and how many of them fill two segments of the log, 64 MiB each.
+const LARGE_IDS: u64 = 1 << 18;
+const LARGE_COMMITS: u32 = 64;
+/// How long it may take until others come in again.
+const RECOVERS_WITHIN: Duration = Duration::from_secs(1);
+
+pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError> {
+    let confined = Confined { files: Some(FILES), ..Confined::default() };
+    let server = Server::start(ServerSetup { confined, ..ServerSetup::within(&stage.directory) })?;
+    let pid = server.process_id().ok_or(CheckError::Gone)?;
+    let connect = || Client::connect(server.address(), ClientOptions { attempts_max: 1, ..ClientOptions::default() });
+    let neighbours = Neighbours::connect(stage, &server, &ClientOptions::default())?;
+    let writer = connect().map_err(|error| CheckError::Connect(error.into()))?;
+    let crowd = |is_over: &AtomicBool| crowd(server.address(), is_over).map_err(doing("open the crowd's connections"));
+
+    let beside = neighbours.beside(|_, is_over| crowd(is_over))?;
+    let (share, failed) = while_attacked(crowd, || {
+        let share = cpu_share(pid, QUIET).map_err(doing("look at the server's processor time"))?;
+        let mut failed = 0;
+        for _ in 0..LARGE_COMMITS {
+            stage.check_interrupted()?;
+            let writes = (0..LARGE_IDS).map(|_| ChangeId(fastrand::u64(..))).collect();
+            let changes = ChangeSet { writes, ..ChangeSet::default() };
+            let committed = writer.begin(BeginOptions::default()).and_then(|tx| tx.commit(&changes));
+            if let Err(error) = committed {
+                findings.say(seriatim_console::output::chain(&error));
+                failed += 1;
+            }
+        }
+        Ok((share, failed))
+    })?;
+    let gone = Instant::now();
+    let mut is_in = connect().is_ok();
+    while !is_in && gone.elapsed() < 10 * RECOVERS_WITHIN {
+        thread::sleep(Duration::from_millis(5));
+        is_in = connect().is_ok();
+    }
+    let recovered = gone.elapsed().as_secs_f64();
+
+    findings.note("files that the server may have open", FILES as f64);
+    findings.note("  clients that want in besides", CROWD as f64);
+    findings.time_at_most("  share of a processor while nobody works", share, CPU_MAX);
+    neighbours.judge(&beside, SLOWER_MAX, findings);
+    findings.at_most("  large commits that failed, of 64 over two segments", f64::from(failed), 0.0);
+    findings.at_most("  others who never came in again", f64::from(u8::from(!is_in)), 0.0);
+    findings.time_at_most("  seconds until others came in again", recovered, RECOVERS_WITHIN.as_secs_f64());
+    Ok(())
+}
+
+/// So many clients say hello, stay if they are let in, and come again if they are not.
+fn crowd(address: &str, is_over: &AtomicBool) -> io::Result<()> {
+    let mut crowd: Vec<Option<TcpStream>> = (0..CROWD).map(|_| None).collect();
+    while !is_over.load(Ordering::Relaxed) {
+        for place in &mut crowd {
+            let is_there = place.as_mut().is_some_and(|stream| match stream.read(&mut [0; 1024]) {
+                Ok(count) => count > 0,
+                Err(error) => error.kind() == io::ErrorKind::WouldBlock,
+            });
+            if !is_there {
+                let mut stream = TcpStream::connect(address)?;
+                // It may have been closed already.
+                let _ = stream.write_all(&hello());
+                stream.set_nonblocking(true)?;
+                *place = Some(stream);
+            }
+        }
+        thread::sleep(AGAIN_AFTER);
+    }
+    Ok(())
+}

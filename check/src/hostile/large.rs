@@ -1,0 +1,163 @@
+//! The largest change sets over many connections beside small ones, and more transactions begun than there is room for: what is
+//! too much is refused by name, memory is bounded, and whoever asks for little waits little.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Mutex, PoisonError};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use fastrand::Rng;
+use seriatim_client::{Answer, BulkConnection, Client, ClientOptions, Error};
+use seriatim_core::{BeginError, BeginOptions, CHANGE_IDS_MAX, ChangeId, ChangeSet, CommitError, Full};
+
+use super::Stage;
+use super::beside::{Neighbours, while_attacked};
+use super::verdict::Findings;
+use crate::error::{CheckError, doing};
+use crate::process::resident_bytes;
+use crate::server::{Server, ServerSetup};
+
+/// Connections that commit the largest change sets,
+const CONNECTIONS: u64 = 64;
+/// and while others are measured, who have the same processors as their clients here.
+const CONNECTIONS_BESIDE: u64 = 2;
+/// How many times as many small ones are committed without them.
+const FEWER_MAX: f64 = 2.0;
+/// What the server may grow by: 640 MiB.
+const GROWN_MAX: u64 = 640 << 20;
+/// Transactions that may be open.
+const BEGUN: u32 = 1 << 20;
+/// Of these begun in one frame.
+const BLOCK: u32 = 1 << 10;
+/// How long after they have gone others can begin again: the grace of 5 s, and time to end so many.
+const ROOM_WITHIN: Duration = Duration::from_secs(15);
+
+/// What came of the large ones.
+#[derive(Default)]
+struct Tally {
+    committed: AtomicU64,
+    /// Refused with a reason that says what to do.
+    refused: AtomicU64,
+    failed: AtomicU64,
+    /// The first error of each kind.
+    examples: Mutex<BTreeMap<&'static str, String>>,
+}
+
+impl Tally {
+    fn say(&self, what: &'static str, error: &Error) {
+        let mut examples = self.examples.lock().unwrap_or_else(PoisonError::into_inner);
+        examples.entry(what).or_insert_with(|| seriatim_console::output::chain(error));
+    }
+}
+
+pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError> {
+    let server = Server::start(ServerSetup::within(&stage.directory))?;
+    let pid = server.process_id().ok_or(CheckError::Gone)?;
+    let memory = || resident_bytes(pid).map_err(doing("look at the server's memory"));
+    let neighbours = Neighbours::connect(stage, &server, &ClientOptions::default())?;
+    let ids = if stage.args.quick { CHANGE_IDS_MAX / 10 } else { CHANGE_IDS_MAX };
+    let (tally, grown, before) = (Tally::default(), AtomicU64::new(0), memory()?);
+    let attack = |connections, round: u32, is_over: &AtomicBool| {
+        thread::scope(|scope| {
+            for number in 0..connections {
+                let seed = stage.seed ^ (u64::from(round) << 32 | number);
+                let (server, tally) = (&server, &tally);
+                scope.spawn(move || commit_large(server.address(), ids, seed, tally, is_over));
+            }
+            while !is_over.load(Ordering::Relaxed) {
+                grown.fetch_max(memory()?.saturating_sub(before), Ordering::Relaxed);
+                thread::sleep(Duration::from_millis(10));
+            }
+            Ok(())
+        })
+    };
+    let beside = neighbours.beside(|round, is_over| attack(CONNECTIONS_BESIDE, round, is_over))?;
+    let side = Duration::from_millis(stage.args.side_ms);
+    while_attacked(|is_over| attack(CONNECTIONS, u32::MAX, is_over), || stage.wait(side))?;
+    let count = |count: &AtomicU64| count.load(Ordering::Relaxed) as f64;
+    findings.note("change ids of a large set", ids as f64);
+    findings.at_least("  committed over 64 connections", count(&tally.committed), 1.0);
+    findings.note("  refused for a time", count(&tally.refused));
+    findings.at_most("  that failed otherwise", count(&tally.failed), 0.0);
+    for (what, example) in tally.examples.into_inner().unwrap_or_else(PoisonError::into_inner) {
+        findings.say(format!("{what}, for example: {example}"));
+    }
+    neighbours.judge_rate(&beside, FEWER_MAX, findings);
+
+    let (begun, refused, other) = begin_too_many(&server)?;
+    grown.fetch_max(memory()?.saturating_sub(before), Ordering::Relaxed);
+    let gone = Instant::now();
+    let client = Client::connect(server.address(), ClientOptions::default());
+    let client = client.map_err(|error| CheckError::Connect(error.into()))?;
+    let mut may_begin = client.begin(BeginOptions::default()).is_ok();
+    while !may_begin && gone.elapsed() < 4 * ROOM_WITHIN {
+        stage.wait(Duration::from_millis(10))?;
+        may_begin = client.begin(BeginOptions::default()).is_ok();
+    }
+    let room_after = gone.elapsed().as_secs_f64();
+    findings.note("transactions begun and not ended", f64::from(begun));
+    findings.at_least("  refused, since too many are open", f64::from(refused), 1.0);
+    findings.at_most("  refused for other reasons", f64::from(other), 0.0);
+    findings.at_most("  others who could never begin again", f64::from(u8::from(!may_begin)), 0.0);
+    findings.time_at_most("  seconds until others could begin again", room_after, ROOM_WITHIN.as_secs_f64());
+    let [grown, limit] = [grown.into_inner(), GROWN_MAX].map(|bytes| (bytes >> 20) as f64);
+    findings.at_most("server's memory grew by, MiB", grown, limit);
+    Ok(())
+}
+
+fn commit_large(address: &str, ids: usize, seed: u64, tally: &Tally, is_over: &AtomicBool) {
+    let mut rng = Rng::with_seed(seed);
+    let mut work = || -> Result<(), Error> {
+        let client = Client::connect(address, ClientOptions::default())?;
+        while !is_over.load(Ordering::Relaxed) {
+            let writes = std::iter::repeat_with(|| ChangeId(rng.u64(..))).take(ids).collect();
+            let changes = ChangeSet { writes, ..ChangeSet::default() };
+            match client.begin(BeginOptions::default()).and_then(|tx| tx.commit(&changes)) {
+                Ok(_) => tally.committed.fetch_add(1, Ordering::Relaxed),
+                Err(error) if is_typed(&error) => {
+                    tally.say("refused for a time", &error);
+                    tally.refused.fetch_add(1, Ordering::Relaxed)
+                }
+                Err(error) => return Err(error),
+            };
+        }
+        Ok(())
+    };
+    if let Err(error) = work() {
+        tally.failed.fetch_add(1, Ordering::Relaxed);
+        tally.say("failed", &error);
+    }
+}
+
+/// True if the server has said what is too much.
+fn is_typed(error: &Error) -> bool {
+    let by_commit = matches!(
+        error,
+        Error::Commit(
+            CommitError::Overloaded(_)
+                | CommitError::TooOld { .. }
+                | CommitError::Conflict { .. }
+                | CommitError::Expired { .. }
+        )
+    );
+    by_commit || matches!(error, Error::Begin(BeginError::Overloaded(_)) | Error::Server(_))
+}
+
+/// Begins until there is no room, and goes. How many began, how many were refused for it, and how many for something else.
+fn begin_too_many(server: &Server) -> Result<(u32, u32, u32), CheckError> {
+    let lost = |error: Error| CheckError::Connect(error.into());
+    let mut bulk = BulkConnection::connect(server.address(), &ClientOptions::default()).map_err(lost)?;
+    let (mut begun, mut refused, mut other) = (0, 0, 0);
+    while refused == 0 && begun + other < 2 * BEGUN {
+        bulk.session().begin(BeginOptions::default(), BLOCK);
+        match bulk.next_answer().map_err(lost)?.1 {
+            Answer::Begun(Ok(_)) => begun += BLOCK,
+            Answer::Begun(Err(BeginError::Overloaded(Full::OpenTransactions))) => refused += BLOCK,
+            // The log is to keep up first.
+            Answer::Begun(Err(BeginError::Overloaded(_))) => thread::sleep(Duration::from_millis(1)),
+            _ => other += BLOCK,
+        }
+    }
+    Ok((begun, refused, other))
+}

@@ -1,0 +1,95 @@
+//! Ten times the work that a server can do, for a while. It may be slow then; soon afterwards it is as quick as before.
+
+use std::time::{Duration, Instant};
+
+use seriatim_client::{Address, ClientOptions};
+use seriatim_perf::{Error, Failed, Load, Report, drive_server};
+
+use super::Stage;
+use super::beside::{Neighbours, while_attacked};
+use super::verdict::Findings;
+use crate::error::{CheckError, doing};
+use crate::process::resident_bytes;
+use crate::server::{Server, ServerSetup, StorageKind};
+use crate::servers::{Servers, ServersSetup};
+
+/// How many times what it can do is asked for.
+const TIMES: f64 = 10.0;
+/// How long the others may take to be as quick as before.
+const NORMAL_WITHIN: Duration = Duration::from_secs(5);
+/// What counts as that.
+const SLOWER_MAX: f64 = 1.5;
+/// What the server may grow by: 512 MiB.
+const GROWN_MAX: u64 = 512 << 20;
+
+pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError> {
+    let server = Server::start(ServerSetup::within(&stage.directory))?;
+    let pid = server.process_id().ok_or(CheckError::Gone)?;
+    let memory = || resident_bytes(pid).map_err(doing("look at the server's memory"));
+    let side = Duration::from_millis(stage.args.side_ms);
+    let load = Load { warmup: side / 4, measured: side, seed: stage.seed, ..Load::default() };
+    // The first load takes the memory that the server will have from then on.
+    let can_do = drive(server.address(), &load)?.tx_per_s;
+    let neighbours = Neighbours::connect(stage, &server, &ClientOptions::default())?;
+    neighbours.p99_us(side)?;
+    let (alone, before) = (neighbours.p99_us(side)?, memory()?);
+
+    let time = Duration::from_secs(stage.args.overload_secs);
+    let overload = Load { rate: Some(TIMES * can_do), depth: 4_096, warmup: Duration::ZERO, measured: time, ..load };
+    let mut done = 0.0;
+    let mut attack = || {
+        done = drive(server.address(), &overload)?.tx_per_s;
+        Ok(())
+    };
+    let beside = while_attacked(|_| attack(), || neighbours.p99_us(time))?;
+    let grown = memory()?.saturating_sub(before);
+
+    let since = Instant::now();
+    let normal_after = loop {
+        let now = neighbours.p99_us(side)?;
+        let waited = since.elapsed().saturating_sub(side);
+        if now <= SLOWER_MAX * alone || waited > 2 * NORMAL_WITHIN {
+            break waited;
+        }
+    };
+    findings.note("transactions a second that it can do", can_do);
+    findings.note("  done while ten times as many were asked for", done);
+    findings.note("p99 of clients that behave, alone, us", alone);
+    findings.note("  beside the overload, us", beside);
+    findings.time_at_most(
+        "  seconds until it was normal again",
+        normal_after.as_secs_f64(),
+        NORMAL_WITHIN.as_secs_f64(),
+    );
+    findings.at_most("  transactions that failed", neighbours.failed() as f64, 0.0);
+    findings.at_most("server's memory grew by, MiB", (grown >> 20) as f64, (GROWN_MAX >> 20) as f64);
+    Ok(())
+}
+
+/// The members of a cluster are as busy as their machine can be, and still hear each other in time: the same one leads.
+pub fn play_cluster(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError> {
+    let setup =
+        ServersSetup { nodes: 3, storage: StorageKind::Disk, plant: None, cuts: false, hangs: false, arguments: &[] };
+    let servers = Servers::start(&stage.directory, &setup)?;
+    let leader = servers.all()[servers.leader()?].address();
+    let side = Duration::from_millis(stage.args.side_ms);
+    let load = Load { warmup: side / 4, measured: side, seed: stage.seed, ..Load::default() };
+    let can_do = drive(leader, &load)?.tx_per_s;
+    let before = servers.token()?;
+    let time = Duration::from_secs(stage.args.overload_secs);
+    let overload = Load { rate: Some(TIMES * can_do), depth: 4_096, warmup: Duration::ZERO, measured: time, ..load };
+    let done = drive(leader, &overload)?.tx_per_s;
+    findings.note("transactions a second that three members can do", can_do);
+    findings.note("  done while ten times as many were asked for", done);
+    findings.time_at_most("  times that another one led", (servers.token()? - before) as f64, 0.0);
+    Ok(())
+}
+
+fn drive(address: &str, load: &Load) -> Result<Report, CheckError> {
+    match drive_server(load, Address::from(address), &mut |_| {}) {
+        Ok(report) => Ok(report),
+        // Who asks for too much, and steps back for others, may not have heard all answers when its time is over.
+        Err(Failed { error: Error::Stalled { .. }, partial: Some(report) }) if load.rate.is_some() => Ok(*report),
+        Err(failed) => Err(CheckError::Load(failed.error)),
+    }
+}

@@ -1,0 +1,104 @@
+//! A stop under load: it takes less than ten seconds, whoever is connected is told, and what was acknowledged is there
+//! afterwards. A disk that is stuck then, or a panic anywhere, ends the process as well, and its exit code tells.
+
+use std::thread;
+use std::time::{Duration, Instant};
+
+use rustix::process::Signal;
+use seriatim_client::{Client, ClientOptions};
+use seriatim_core::Status;
+use seriatim_wire::ErrorCode;
+
+use super::Stage;
+use super::verdict::Findings;
+use crate::error::{CheckError, doing};
+use crate::kills::load;
+use crate::raw::{connect, hear_out};
+use crate::server::{Server, ServerSetup, StorageKind};
+
+/// Threads that begin and commit.
+const WORKERS: u32 = 16;
+/// Connections that listen to what the server says last.
+const LISTENERS: u32 = 50;
+/// How long a stop may take.
+const STOPS_WITHIN: Duration = Duration::from_secs(10);
+/// For how long it is waited for.
+const PATIENCE: Duration = Duration::from_secs(20);
+/// Exit code of a server that could not stop cleanly, and of one that panicked.
+const NOT_CLEAN: i32 = 1;
+const PANICKED: i32 = 101;
+
+pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError> {
+    under_load(stage, findings)?;
+    stage.check_interrupted()?;
+    // The disk is stuck when the server is to stop.
+    let stuck = planted(stage, "stuck-disk")?;
+    let (took, code) = stop(&stuck)?;
+    findings.time_at_most("with a stuck disk: seconds that a stop took", took, STOPS_WITHIN.as_secs_f64());
+    findings.at_most("  exit codes other than 1", f64::from(u8::from(code != Some(NOT_CLEAN))), 0.0);
+    // It is up for a moment, or not even that.
+    let code = match planted(stage, "panic-in-a-thread") {
+        Ok(server) => server.ended_within(PATIENCE)?.and_then(|status| status.code()),
+        Err(CheckError::ServerEnded { status, .. }) => status.code(),
+        Err(error) => return Err(error),
+    };
+    findings.at_most("after a panic: exit codes other than 101", f64::from(u8::from(code != Some(PANICKED))), 0.0);
+    Ok(())
+}
+
+/// A server with a known fault, which keeps nothing.
+fn planted(stage: &Stage<'_>, plant: &str) -> Result<Server, CheckError> {
+    let directory = stage.directory.join(plant);
+    std::fs::create_dir(&directory).map_err(doing("make a directory"))?;
+    let arguments = vec!["--plant".into(), plant.into()];
+    Server::start(ServerSetup { storage: StorageKind::Memory, arguments, ..ServerSetup::within(&directory) })
+}
+
+/// Asks a server to stop; how many seconds that took, and its exit code.
+fn stop(server: &Server) -> Result<(f64, Option<i32>), CheckError> {
+    let asked = Instant::now();
+    server.signal(Signal::TERM)?;
+    let ended = server.ended_within(PATIENCE)?;
+    Ok((asked.elapsed().as_secs_f64(), ended.and_then(|status| status.code())))
+}
+
+fn under_load(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError> {
+    let server = Server::start(ServerSetup::within(&stage.directory))?;
+    let mut stopped = (0.0, None);
+    let (mut told, mut left_hanging) = (0, 0);
+    let seen = load::run(server.address(), WORKERS, |_| {
+        let mut live = || {
+            let mut listeners = connect(server.address(), LISTENERS).map_err(doing("connect listeners"))?;
+            thread::sleep(Duration::from_millis(stage.args.side_ms));
+            stopped = stop(&server)?;
+            for listener in &mut listeners {
+                listener.set_read_timeout(Some(STOPS_WITHIN)).map_err(doing("listen"))?;
+                let heard = hear_out(listener).map_err(doing("listen"))?;
+                told += u32::from(heard.errors.last() == Some(&ErrorCode::ShuttingDown));
+                left_hanging += u32::from(!heard.is_closed);
+            }
+            Ok(())
+        };
+        let lived = live();
+        // Its clients wait for a server that has not ended.
+        server.kill();
+        lived
+    })?;
+    let (took, code) = stopped;
+    findings.time_at_most("under load: seconds that a stop took", took, STOPS_WITHIN.as_secs_f64());
+    findings.at_most("  exit codes other than 0", f64::from(u8::from(code != Some(0))), 0.0);
+    findings.at_least("  of 50 idle connections, told that it stops", f64::from(told), f64::from(LISTENERS));
+    findings.at_most("  neither told nor closed", f64::from(left_hanging), 0.0);
+
+    server.restart()?;
+    let client = Client::connect(server.address(), ClientOptions::default());
+    let client = client.map_err(|error| CheckError::Connect(error.into()))?;
+    let mut lost = 0;
+    for (tx, csn) in &seen.committed {
+        let status = client.status(*tx).map_err(|error| CheckError::Connect(error.into()))?;
+        lost += u32::from(status != Status::Committed(*csn));
+    }
+    findings.at_least("  commits that were acknowledged", seen.committed.len() as f64, 1.0);
+    findings.at_most("  of these not there after the next start", f64::from(lost), 0.0);
+    Ok(())
+}

@@ -1,0 +1,197 @@
+//! What scenarios found, against their limits; for people and for programs.
+
+use std::fmt;
+use std::time::Duration;
+
+use clap::ValueEnum;
+use serde::Serialize;
+
+use super::Scenario;
+use crate::error::CheckError;
+use seriatim_console::output::chain;
+
+/// One number, and what it may be. Field names are for programs and stay.
+#[derive(Debug, Serialize)]
+pub struct Finding {
+    what: &'static str,
+    value: f64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    at_most: Option<f64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    at_least: Option<f64>,
+    /// True if it is over a limit that is judged.
+    failed: bool,
+}
+
+/// The numbers of one scenario.
+#[derive(Debug)]
+pub struct Findings {
+    all: Vec<Finding>,
+    /// What was found besides, in words.
+    words: Vec<String>,
+    untimed: bool,
+}
+
+impl Findings {
+    pub fn new(untimed: bool) -> Findings {
+        Findings { all: Vec::new(), words: Vec::new(), untimed }
+    }
+
+    /// For information.
+    pub fn note(&mut self, what: &'static str, value: f64) {
+        self.all.push(Finding { what, value, at_most: None, at_least: None, failed: false });
+    }
+
+    /// A number with a limit, whatever else the machine does.
+    pub fn at_most(&mut self, what: &'static str, value: f64, limit: f64) {
+        // A number that is none is over every limit.
+        let failed = !matches!(value.partial_cmp(&limit), Some(order) if order.is_le());
+        self.all.push(Finding { what, value, at_most: Some(limit), at_least: None, failed });
+    }
+
+    /// As [`Findings::at_most`], the other way round.
+    pub fn at_least(&mut self, what: &'static str, value: f64, limit: f64) {
+        let failed = !matches!(value.partial_cmp(&limit), Some(order) if order.is_ge());
+        self.all.push(Finding { what, value, at_most: None, at_least: Some(limit), failed });
+    }
+
+    /// A time, or a ratio of times, with a limit that holds on a machine with no other work.
+    pub fn time_at_most(&mut self, what: &'static str, value: f64, limit: f64) {
+        self.at_most(what, value, limit);
+        if self.untimed
+            && let Some(finding) = self.all.last_mut()
+        {
+            finding.failed = false;
+        }
+    }
+
+    /// An example of what was wrong.
+    pub fn say(&mut self, words: impl Into<String>) {
+        self.words.push(words.into());
+    }
+}
+
+/// What became of a scenario.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+enum Came {
+    Passed,
+    Failed,
+    /// It could not be played here.
+    Impossible,
+}
+
+/// The findings of one scenario. Field names are for programs and stay.
+#[derive(Debug, Serialize)]
+pub struct Verdict {
+    scenario: Scenario,
+    verdict: Came,
+    secs: f64,
+    findings: Vec<Finding>,
+    words: Vec<String>,
+}
+
+impl Verdict {
+    /// Judges a scenario.
+    pub fn new(scenario: Scenario, findings: Findings, played: Result<(), CheckError>, took: Duration) -> Verdict {
+        let Findings { all, mut words, .. } = findings;
+        let verdict = match &played {
+            Ok(()) if all.iter().any(|finding| finding.failed) => Came::Failed,
+            Ok(()) => Came::Passed,
+            Err(CheckError::Impossible(_)) => Came::Impossible,
+            // Nobody else had reason to hinder it: a server that does not answer is what this is about.
+            Err(_) => Came::Failed,
+        };
+        words.extend(played.err().map(|error| chain(&error)));
+        Verdict { scenario, verdict, secs: took.as_secs_f64(), findings: all, words }
+    }
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.line(f)?;
+        for Finding { what, value, at_most, at_least, failed } in &self.findings {
+            let mark = if *failed { " <-- FAILED" } else { "" };
+            write!(f, "\n  {what:<62} {:>10}", number(*value))?;
+            match (at_most, at_least) {
+                (Some(limit), _) => write!(f, ", {} at most{mark}", number(*limit))?,
+                (_, Some(limit)) => write!(f, ", {} at least{mark}", number(*limit))?,
+                _ => {}
+            }
+        }
+        self.words.iter().try_for_each(|words| write!(f, "\n  {words}"))
+    }
+}
+
+impl Verdict {
+    fn line(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let name = self.scenario.to_possible_value().expect("no value is skipped").get_name().to_owned();
+        let verdict = match self.verdict {
+            Came::Passed => "passed",
+            Came::Failed => "FAILED",
+            Came::Impossible => "not possible here",
+        };
+        write!(f, "{name:<12} {verdict:<18} {:>6.1} s", self.secs)
+    }
+}
+
+/// Few digits where there is a fraction, and none where there is none.
+fn number(value: f64) -> String {
+    if value.fract() == 0.0 || value.abs() >= 1000.0 { format!("{value:.0}") } else { format!("{value:.2}") }
+}
+
+/// The findings of a run. Field names are for programs and stay.
+#[derive(Debug, Serialize)]
+pub struct Report {
+    /// True if a limit did not hold.
+    pub failed: bool,
+    /// True if a scenario could not be played here.
+    pub could_not: bool,
+    seed: u64,
+    scenarios: Vec<Verdict>,
+}
+
+impl Report {
+    /// Adds up.
+    pub fn new(seed: u64, scenarios: Vec<Verdict>) -> Report {
+        let has = |came| scenarios.iter().any(|verdict| verdict.verdict == came);
+        Report { failed: has(Came::Failed), could_not: has(Came::Impossible), seed, scenarios }
+    }
+}
+
+impl fmt::Display for Report {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for verdict in &self.scenarios {
+            verdict.line(f)?;
+            writeln!(f)?;
+        }
+        write!(f, "{} (seed {})", if self.failed { "FAILED" } else { "passed" }, self.seed)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn verdict(untimed: bool, find: impl FnOnce(&mut Findings), played: Result<(), CheckError>) -> Came {
+        let mut findings = Findings::new(untimed);
+        find(&mut findings);
+        Verdict::new(Scenario::Stop, findings, played, Duration::ZERO).verdict
+    }
+
+    #[test]
+    fn a_limit_that_does_not_hold_fails_and_that_of_a_time_only_where_times_are_judged() {
+        assert_eq!(verdict(false, |found| found.at_most("n", 1.0, 1.0), Ok(())), Came::Passed);
+        assert_eq!(verdict(true, |found| found.at_most("n", 2.0, 1.0), Ok(())), Came::Failed);
+        assert_eq!(verdict(true, |found| found.at_least("n", 0.0, 1.0), Ok(())), Came::Failed);
+        assert_eq!(verdict(true, |found| found.at_most("n", f64::NAN, 1.0), Ok(())), Came::Failed);
+        assert_eq!(verdict(false, |found| found.time_at_most("n", 2.0, 1.0), Ok(())), Came::Failed);
+        assert_eq!(verdict(true, |found| found.time_at_most("n", 2.0, 1.0), Ok(())), Came::Passed);
+    }
+
+    #[test]
+    fn what_cannot_be_played_here_has_not_failed_and_a_server_that_does_not_answer_has() {
+        assert_eq!(verdict(false, |_| {}, Err(CheckError::Impossible("no root"))), Came::Impossible);
+        assert_eq!(verdict(false, |_| {}, Err(CheckError::Nothing("no answer"))), Came::Failed);
+    }
+}

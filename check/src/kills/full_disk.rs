@@ -1,0 +1,76 @@
+//! A disk that runs full, and has room again: everything that is free is taken by one file.
+
+use std::fs::File;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use rustix::fs::{FallocateFlags, fallocate, statvfs};
+use tempfile::NamedTempFile;
+
+use crate::error::{CheckError, doing};
+
+/// Only a disk that was made for it is filled.
+const DISK_BYTES_MAX: u64 = 8 << 30;
+/// Less than this a file system does not give.
+const LEAST_BYTES: u64 = 512;
+
+/// A file system, and the file that takes its room while it is full.
+#[derive(Debug)]
+pub struct FullDisk {
+    directory: PathBuf,
+    /// The command that is run before each fill.
+    snapshot: Option<PathBuf>,
+    ballast: Option<NamedTempFile>,
+}
+
+impl FullDisk {
+    /// For the file system on which a directory is; it takes nothing yet.
+    pub fn beside(data: &Path, snapshot: Option<PathBuf>) -> Result<FullDisk, CheckError> {
+        let directory = data.parent().unwrap_or(data);
+        let system = statvfs(directory).map_err(|error| doing("look at the disk")(error.into()))?;
+        let bytes = system.f_blocks * system.f_frsize;
+        if bytes > DISK_BYTES_MAX {
+            return Err(CheckError::DiskTooLarge { bytes, bytes_max: DISK_BYTES_MAX });
+        }
+        Ok(FullDisk { directory: directory.to_owned(), snapshot, ballast: None })
+    }
+
+    /// Whether the log shares its blocks with a snapshot while the disk is full.
+    pub fn takes_snapshots(&self) -> bool {
+        self.snapshot.is_some()
+    }
+
+    /// Takes all that is free, to the last block.
+    pub fn fill(&mut self) -> Result<(), CheckError> {
+        if let Some(command) = &self.snapshot {
+            let check = |status: std::process::ExitStatus| {
+                status.success().then_some(()).ok_or_else(|| std::io::Error::other(status.to_string()))
+            };
+            Command::new(command).status().and_then(check).map_err(doing("take a snapshot"))?;
+        }
+        let mut fill = || -> std::io::Result<()> {
+            let ballast = self.ballast.insert(NamedTempFile::new_in(&self.directory)?);
+            let file = ballast.as_file();
+            let mut bytes = DISK_BYTES_MAX;
+            while bytes >= LEAST_BYTES {
+                match take(file, bytes) {
+                    Ok(()) => {}
+                    Err(rustix::io::Errno::NOSPC) => bytes /= 2,
+                    Err(error) => return Err(error.into()),
+                }
+            }
+            file.sync_all()
+        };
+        fill().map_err(doing("fill the disk"))
+    }
+
+    /// Gives everything back.
+    pub fn free(&mut self) -> Result<(), CheckError> {
+        self.ballast.take().map_or(Ok(()), NamedTempFile::close).map_err(doing("free the disk"))
+    }
+}
+
+fn take(file: &File, bytes: u64) -> Result<(), rustix::io::Errno> {
+    let end = rustix::fs::fstat(file)?.st_size as u64;
+    fallocate(file, FallocateFlags::empty(), end, bytes)
+}

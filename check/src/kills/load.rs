@@ -1,0 +1,129 @@
+//! Threads that begin and commit until the server is gone.
+
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::thread;
+use std::time::Duration;
+
+use seriatim_client::{Client, ClientOptions, Error};
+use seriatim_core::{BeginOptions, ChangeSet};
+use seriatim_wire::ErrorCode;
+
+use super::ledger::Seen;
+use crate::error::CheckError;
+use crate::went_back;
+use seriatim_console::output::chain;
+
+/// How long an answer is waited for; a server that is killed closes its connections at once.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
+/// Pause of a thread that was refused for a full disk.
+const PAUSE_WHEN_FULL: Duration = Duration::from_millis(1);
+/// Keys of each transaction under heavy load: 32 KB of log.
+const HEAVY_KEYS: u64 = 4_000;
+
+/// What the load has met so far.
+#[derive(Debug, Default)]
+pub struct Progress {
+    acknowledged: AtomicU64,
+    disk_full: AtomicU64,
+    is_heavy: AtomicBool,
+}
+
+impl Progress {
+    /// Switches to large transactions, which use up a segment quickly even if syncs are slow, or back.
+    pub fn set_heavy(&self, is_heavy: bool) {
+        self.is_heavy.store(is_heavy, Ordering::Relaxed);
+    }
+
+    /// Commits that were acknowledged.
+    pub fn acknowledged(&self) -> u64 {
+        self.acknowledged.load(Ordering::Relaxed)
+    }
+
+    /// Requests that were refused because the disk is full.
+    pub fn disk_full(&self) -> u64 {
+        self.disk_full.load(Ordering::Relaxed)
+    }
+}
+
+/// Loads a server while `live` lives; it ends by killing the server. Tells what the threads saw.
+pub fn run(
+    address: &str,
+    threads: u32,
+    live: impl FnOnce(&Progress) -> Result<(), CheckError>,
+) -> Result<Seen, CheckError> {
+    let options = ClientOptions { attempts_max: 1, request_timeout: ANSWER_TIMEOUT, ..ClientOptions::default() };
+    let client = Client::connect(address, options).map_err(|error| CheckError::Connect(error.into()))?;
+    let progress = Progress::default();
+    thread::scope(|scope| {
+        let workers: Vec<_> = (0..threads)
+            .map(|number| {
+                scope.spawn({
+                    let (client, progress) = (&client, &progress);
+                    move || work(client, number, progress)
+                })
+            })
+            .collect();
+        live(&progress)?;
+        let mut all = Seen::default();
+        for (worker, number) in workers.into_iter().zip(0..) {
+            let seen = worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            if let Some(why) = seen.went_back {
+                return Err(CheckError::Client { number, why });
+            }
+            all.begun.extend(seen.begun);
+            all.committed.extend(seen.committed);
+            all.doubtful.extend(seen.doubtful);
+            all.refused.extend(seen.refused);
+        }
+        Ok(all)
+    })
+}
+
+/// Every transaction has keys of its own, so that none is refused for a conflict; they differ in size, as groups do.
+fn work(client: &Client, number: u32, progress: &Progress) -> Seen {
+    let mut seen = Seen::default();
+    for turn in 0u64.. {
+        let tx = match client.begin(BeginOptions::default()) {
+            Ok(tx) => tx,
+            Err(error) if is_full(&error, progress) => continue,
+            // The window of pointers runs out while the disk is full, and is renewed a moment after it has space again.
+            Err(error) if error.retry_after().is_some() => {
+                thread::sleep(PAUSE_WHEN_FULL);
+                continue;
+            }
+            Err(error) => {
+                seen.went_back = went_back(&error).then(|| chain(&error));
+                break;
+            }
+        };
+        let pointer = tx.write_pointer();
+        seen.begun.push(pointer);
+        let key = |key: u64| [u64::from(number).to_le_bytes(), turn.to_le_bytes(), key.to_le_bytes()].concat();
+        let count = if progress.is_heavy.load(Ordering::Relaxed) { HEAVY_KEYS } else { 1 + turn % 7 };
+        let keys: Vec<_> = (0..count).map(key).collect();
+        match tx.commit(&ChangeSet::of_writes(keys.iter().map(Vec::as_slice))) {
+            Ok(csn) => {
+                progress.acknowledged.fetch_add(1, Ordering::Relaxed);
+                seen.committed.push((pointer, csn));
+            }
+            Err(error) if is_full(&error, progress) => seen.refused.push(pointer),
+            Err(error) => {
+                seen.doubtful.push(pointer);
+                if !matches!(error, Error::Commit(_)) {
+                    break;
+                }
+            }
+        }
+    }
+    seen
+}
+
+/// Whether a request was refused for a full disk; counts it, and waits a little if so.
+fn is_full(error: &Error, progress: &Progress) -> bool {
+    let full = matches!(error, Error::Server(error) if error.code == ErrorCode::DiskFull);
+    if full {
+        progress.disk_full.fetch_add(1, Ordering::Relaxed);
+        thread::sleep(PAUSE_WHEN_FULL);
+    }
+    full
+}

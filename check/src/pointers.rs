@@ -1,0 +1,284 @@
+//! `seriatim check pointers`: numbers that were handed out never come again and never go back, while the server is killed
+//! and started over and over.
+//!
+//! Threads take timestamps in blocks and begin transactions, each through a client of its own that finds its way back to the
+//! server by itself. Before that so many are taken that the numbers run ahead of the clock: else a server that forgot its
+//! predecessor's would have greater ones all the same.
+
+use std::collections::HashSet;
+use std::fmt;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+use std::time::{Duration, Instant};
+
+use serde::Serialize;
+use seriatim_client::{Client, ClientOptions, Error};
+use seriatim_core::{BeginError, BeginOptions, WritePointer};
+use seriatim_wire::HelloReply;
+
+use super::error::CheckError;
+use super::harness::{self, Contradictions, Needs, Stage, StageArgs, broken_promise, write_counts};
+use super::server::connect;
+use seriatim_console::output::Outcome;
+
+/// Pause of a thread that was refused because the window of durable numbers was used up.
+const PAUSE_WHEN_FULL: Duration = Duration::from_millis(1);
+
+/// Attempts at one call: they last for a second, and so over most starts of a server.
+const ATTEMPTS_MAX: u32 = 10;
+
+/// How far ahead of the clock the numbers are before the first kill: further than a start takes.
+const AHEAD_MS: u64 = 5_000;
+
+/// Bounds and choices of the check.
+#[derive(Clone, Debug, clap::Args)]
+pub struct PointersArgs {
+    /// How often the server is killed and started again
+    #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
+    restarts: u32,
+    /// Clients that take numbers, each with a thread and a connection of its own
+    #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=256))]
+    clients: u32,
+    /// The longest life of a server before it is killed, in ms; each is drawn between a tenth of it and all of it
+    #[arg(long, value_name = "MS", default_value_t = 50, value_parser = clap::value_parser!(u64).range(10..=60_000))]
+    life_ms: u64,
+    #[command(flatten)]
+    stage: StageArgs,
+}
+
+/// What happened. Field names are for programs and stay.
+#[derive(Debug, Default, Serialize)]
+struct Found {
+    restarts: u32,
+    /// Timestamps and write pointers that were handed out, and compared.
+    numbers: u64,
+    /// In so many blocks; a begin is one of its own.
+    blocks: u64,
+    /// Blocks that were asked for before a kill and received after it.
+    over_a_kill: u64,
+    /// Asked for in vain: the window was used up, or the server was away for too long.
+    refused: u64,
+}
+
+/// Numbers that a client was given together.
+#[derive(Clone, Copy, Debug)]
+pub struct Taken {
+    pub first: u64,
+    pub last: u64,
+    asked: Instant,
+    received: Instant,
+    /// The run of the server that handed them out, where that is sure.
+    by: Option<u64>,
+}
+
+/// Carries the check out, and prints what it found.
+pub fn run(args: &PointersArgs) -> Outcome {
+    harness::run("pointers", &args.stage, Needs::SERVER, |stage, against| check(args, stage, against))
+}
+
+fn check(args: &PointersArgs, stage: &Stage, against: &mut Contradictions) -> Result<Found, CheckError> {
+    let mut random = fastrand::Rng::with_seed(stage.seed);
+    let client = |number| {
+        let label = format!("pointers-{number}");
+        connect(
+            stage.servers.addresses(),
+            ClientOptions { attempts_max: ATTEMPTS_MAX, label, ..ClientOptions::default() },
+        )
+    };
+    let clients = (0..args.clients).map(client).collect::<Result<Vec<_>, _>>()?;
+    let mut found = Found::default();
+    // The greatest number of all lives before: to know it is enough, as whatever comes later has to be greater.
+    let mut greatest = run_ahead(&clients[0], stage)?;
+    // One contradiction is enough, and a server that contradicts itself may not start again.
+    while found.restarts < args.restarts && against.count() == 0 {
+        stage.go_on()?;
+        let life = Duration::from_millis(random.u64(args.life_ms / 10..=args.life_ms));
+        let is_over = AtomicBool::new(false);
+        let (seen, killed) = thread::scope(|scope| {
+            let takers: Vec<_> = clients
+                .iter()
+                .map(|client| {
+                    let (random, is_over) = (random.fork(), &is_over);
+                    scope.spawn(move || take(client, random, is_over))
+                })
+                .collect();
+            thread::sleep(life);
+            let killed = Instant::now();
+            let restarted = stage.kill_and_restart();
+            // Whoever was asking meanwhile is answered by the new server before it stops.
+            is_over.store(true, Ordering::Relaxed);
+            let join = |taker: thread::ScopedJoinHandle<'_, Seen>| {
+                taker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            };
+            let seen: Vec<Seen> = takers.into_iter().map(join).collect();
+            restarted.map(|()| (seen, killed))
+        })?;
+        found.restarts += 1;
+        let mut blocks = Vec::new();
+        for seen in seen {
+            found.refused += seen.refused;
+            blocks.extend(seen.blocks);
+            seen.broken.into_iter().for_each(|words| against.add(|| words));
+        }
+        found.blocks += blocks.len() as u64;
+        found.numbers += blocks.iter().map(|block| block.last - block.first + 1).sum::<u64>();
+        found.over_a_kill +=
+            blocks.iter().filter(|block| block.asked < killed && block.received > killed).count() as u64;
+        greatest = judge(&mut blocks, greatest, against);
+    }
+    if found.over_a_kill == 0 && against.count() == 0 {
+        return Err(CheckError::Nothing("nobody was asking for numbers when the server was killed"));
+    }
+    Ok(found)
+}
+
+/// Takes numbers until they are ahead of the clock; the greatest one.
+pub fn run_ahead(client: &Client, stage: &Stage) -> Result<u64, CheckError> {
+    let HelloReply { server_time_ms, limits, .. } = client.hello();
+    let goal = WritePointer::at_ms(server_time_ms + AHEAD_MS);
+    loop {
+        stage.go_on()?;
+        match client.timestamps(limits.block.into()) {
+            Ok(block) if block.first >= goal => return Ok(block.first.0 + block.count - 1),
+            Ok(_) => {}
+            Err(Error::Begin(BeginError::Overloaded(_))) => thread::sleep(PAUSE_WHEN_FULL),
+            // What is wrong already will be wrong for the others too, who enter it.
+            Err(error) if broken_promise(&error).is_some() => return Ok(0),
+            Err(error) => return Err(CheckError::Connect(error.into())),
+        }
+    }
+}
+
+/// What one client saw of one life of the server.
+#[derive(Debug, Default)]
+pub struct Seen {
+    pub blocks: Vec<Taken>,
+    refused: u64,
+    /// What the client library itself noticed.
+    pub broken: Vec<String>,
+}
+
+/// Takes numbers until it is over.
+pub fn take(client: &Client, mut random: fastrand::Rng, is_over: &AtomicBool) -> Seen {
+    let mut seen = Seen::default();
+    let most = u64::from(client.hello().limits.block);
+    while !is_over.load(Ordering::Relaxed) {
+        let (asked, run) = (Instant::now(), client.hello().boot);
+        let taken = match random.u8(0..8) {
+            0..4 => client.begin(BeginOptions::default()).map(|tx| (tx.id(), 1)),
+            4..7 => client.timestamps(random.u64(1..=1000)).map(|block| (block.first, block.count)),
+            _ => client.timestamps(most).map(|block| (block.first, block.count)),
+        };
+        match taken {
+            Ok((first, count)) => {
+                let received = Instant::now();
+                // It may have found another server meanwhile.
+                let by = Some(run).filter(|run| *run == client.hello().boot);
+                seen.blocks.push(Taken { first: first.0, last: first.0 + count - 1, asked, received, by });
+            }
+            Err(error) => {
+                seen.refused += 1;
+                seen.broken.extend(broken_promise(&error).map(ToString::to_string));
+                if matches!(error, Error::Begin(BeginError::Overloaded(_))) {
+                    thread::sleep(PAUSE_WHEN_FULL);
+                }
+            }
+        }
+    }
+    seen
+}
+
+/// Compares the numbers of one life with each other and with the greatest one before it; the greatest one now.
+pub fn judge(blocks: &mut [Taken], before: u64, against: &mut Contradictions) -> u64 {
+    blocks.sort_unstable_by_key(|block| block.first);
+    // The greatest number among blocks that start lower: one that starts at or below it shares numbers with them.
+    let mut reached = 0;
+    // Whoever serves now, and those that others have taken over from.
+    let (mut serves, mut over) = (None, HashSet::new());
+    for block in &*blocks {
+        if block.first <= reached {
+            against.add(|| format!("number {} was handed out twice", block.first));
+        }
+        reached = reached.max(block.last);
+        if block.by.is_some() && block.by != serves {
+            over.extend(serves);
+            serves = block.by;
+            if block.by.is_some_and(|run| over.contains(&run)) {
+                against.add(|| format!("number {} is of a server that another one had taken over from", block.first));
+            }
+        }
+    }
+    let mut received = blocks.to_vec();
+    received.sort_unstable_by_key(|block| block.received);
+    blocks.sort_unstable_by_key(|block| block.asked);
+    let (mut earlier, mut greatest) = (received.iter().peekable(), before);
+    for block in &*blocks {
+        while let Some(earlier) = earlier.next_if(|earlier| earlier.received < block.asked) {
+            greatest = greatest.max(earlier.last);
+        }
+        if block.first <= greatest {
+            against.add(|| format!("number {} was handed out after {greatest} had been received", block.first));
+        }
+    }
+    before.max(reached)
+}
+
+impl fmt::Display for Found {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let counts = [
+            ("kills", u64::from(self.restarts)),
+            ("numbers handed out", self.numbers),
+            ("  in blocks", self.blocks),
+            ("  of these asked for before a kill", self.over_a_kill),
+            ("refused for a while", self.refused),
+        ];
+        write_counts(f, counts)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Judges blocks given as first, last, asked, received.
+    fn contradictions(blocks: &[(u64, u64, u64, u64)], before: u64) -> (u64, u64) {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        let block =
+            |(first, last, asked, received)| Taken { first, last, asked: at(asked), received: at(received), by: None };
+        let mut against = Contradictions::default();
+        let greatest = judge(&mut blocks.iter().copied().map(block).collect::<Vec<_>>(), before, &mut against);
+        (against.count(), greatest)
+    }
+
+    #[test]
+    fn numbers_may_cross_on_the_way_and_nothing_else() {
+        // Asked for at the same time: either may be the greater one.
+        assert_eq!(contradictions(&[(20, 29, 0, 5), (10, 19, 1, 6), (30, 30, 7, 8)], 9), (0, 30));
+        // The same, but the second was asked for when the first was there.
+        assert_eq!(contradictions(&[(20, 29, 0, 5), (10, 19, 6, 7)], 9), (1, 29));
+        // One number in two blocks, one inside of another, and one of an earlier life.
+        assert_eq!(contradictions(&[(10, 20, 0, 5), (20, 29, 1, 6)], 9), (1, 29));
+        assert_eq!(contradictions(&[(10, 40, 0, 5), (20, 20, 1, 6), (30, 30, 2, 7)], 9), (2, 40));
+        assert_eq!(contradictions(&[(10, 19, 0, 5)], 10), (1, 19));
+    }
+
+    #[test]
+    fn who_was_taken_over_from_hands_out_nothing_more() {
+        let now = Instant::now();
+        let count = |by: &[Option<u64>]| {
+            let block = |(number, by): (u64, &Option<u64>)| Taken {
+                first: number,
+                last: number,
+                asked: now,
+                received: now,
+                by: *by,
+            };
+            let mut against = Contradictions::default();
+            judge(&mut (1..).zip(by).map(block).collect::<Vec<_>>(), 0, &mut against);
+            against.count()
+        };
+        assert_eq!(count(&[Some(1), None, Some(1), Some(2), None, Some(2)]), 0);
+        assert_eq!(count(&[Some(1), Some(2), Some(1)]), 1);
+    }
+}

@@ -1,0 +1,61 @@
+//! Where a run keeps its files.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use super::error::{CheckError, doing};
+use seriatim_console::output::note;
+
+/// See the head of this file.
+pub enum RunDirectory {
+    /// The user's.
+    Given(PathBuf),
+    /// Removed in the end, unless it is kept.
+    Temporary(tempfile::TempDir),
+}
+
+impl RunDirectory {
+    /// The given one, which has to be empty, or a temporary one of this name.
+    pub fn prepare(given: Option<&Path>, name: &str) -> Result<RunDirectory, CheckError> {
+        let Some(given) = given else {
+            let temporary = tempfile::Builder::new().prefix(&format!("seriatim-{name}-")).tempdir();
+            return temporary.map(RunDirectory::Temporary).map_err(doing("make a temporary directory"));
+        };
+        fs::create_dir_all(given).map_err(doing("make the directory"))?;
+        if fs::read_dir(given).map_err(doing("read the directory"))?.next().is_some() {
+            return Err(CheckError::DirectoryInUse(given.to_path_buf()));
+        }
+        // Absolute, for the processes that are told of it.
+        given.canonicalize().map(RunDirectory::Given).map_err(doing("find the directory"))
+    }
+
+    pub fn path(&self) -> &Path {
+        match self {
+            RunDirectory::Given(path) => path,
+            RunDirectory::Temporary(directory) => directory.path(),
+        }
+    }
+
+    fn keep(self) {
+        if let RunDirectory::Temporary(directory) = self {
+            note!("everything of this run is kept in {}", directory.keep().display());
+        }
+    }
+
+    /// Keeps it where that is of use: something went wrong that nobody planted.
+    pub fn keep_if_of_use<T>(
+        self,
+        result: &Result<T, CheckError>,
+        has_failed: impl FnOnce(&T) -> bool,
+        is_planted: bool,
+    ) {
+        let is_of_use = match result {
+            Ok(report) => has_failed(report) && !is_planted,
+            Err(CheckError::Interrupted) => false,
+            Err(_) => true,
+        };
+        if is_of_use {
+            self.keep();
+        }
+    }
+}

@@ -1,0 +1,124 @@
+//! `seriatim check storm`: many clients want the same key, round after round, and each round has exactly one winner.
+//!
+//! ```text
+//!  round:  everybody begins ─▶ all have begun ─▶ everybody commits the same change id ─▶ one wins, and the others are told
+//!                                                                                        by whom they were beaten
+//! ```
+//! The winner of a round was acknowledged before the next one begins, so nobody loses to an earlier round.
+
+use std::fmt;
+
+use serde::Serialize;
+use seriatim_client::{Answer, BulkConnection, ClientOptions, Error};
+use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, WritePointer};
+
+use super::error::CheckError;
+use super::harness::{self, Contradictions, Needs, Stage, StageArgs, next_begun, pointers, write_counts};
+use super::server::StorageKind;
+use seriatim_console::output::Outcome;
+
+/// Bounds and choices of the check.
+#[derive(Clone, Debug, clap::Args)]
+pub struct StormArgs {
+    /// Rounds, each with one winner
+    #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
+    rounds: u32,
+    /// Connections that take part
+    #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1024))]
+    connections: u32,
+    /// Clients on each of them, all of whom want the key
+    #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1024))]
+    clients: u32,
+    /// What the server keeps its log on. The decisions are the same on all, and a disk is waited for in each round
+    #[arg(long, value_enum, default_value_t = StorageKind::Memory)]
+    storage: StorageKind,
+    #[command(flatten)]
+    stage: StageArgs,
+}
+
+/// What happened. Field names are for programs and stay.
+#[derive(Debug, Default, Serialize)]
+struct Found {
+    rounds: u32,
+    committed: u64,
+    conflicts: u64,
+}
+
+/// Carries the check out, and prints what it found.
+pub fn run(args: &StormArgs) -> Outcome {
+    let needs = Needs { storage: args.storage, ..Needs::SERVER };
+    harness::run("storm", &args.stage, needs, |stage, against| check(args, stage, against))
+}
+
+fn check(args: &StormArgs, stage: &Stage, against: &mut Contradictions) -> Result<Found, CheckError> {
+    let lost = |error: Error| CheckError::Connect(error.into());
+    let connect = |_| BulkConnection::connect(stage.servers.addresses(), &ClientOptions::default());
+    let mut crowd = (0..args.connections).map(connect).collect::<Result<Vec<_>, _>>().map_err(lost)?;
+    let key = ChangeSet { writes: [ChangeId(stage.seed)].into_iter().collect(), ..ChangeSet::default() };
+    let mut found = Found::default();
+    while found.rounds < args.rounds {
+        stage.go_on()?;
+        let outcomes = round(&mut crowd, args.clients, &key).map_err(lost)?;
+        found.rounds += 1;
+        let winners: Vec<_> =
+            outcomes.iter().filter_map(|(tx, outcome)| Some((*tx, *outcome.as_ref().ok()?))).collect();
+        found.committed += winners.len() as u64;
+        found.conflicts += (outcomes.len() - winners.len()) as u64;
+        let [winner] = winners[..] else {
+            let first = &winners[..winners.len().min(2)];
+            against.add(|| format!("round {} has {} winners, the first {first:?}", found.rounds, winners.len()));
+            continue;
+        };
+        for (tx, outcome) in &outcomes {
+            if !outcome.as_ref().map_or_else(|error| is_beaten_by(winner, error), |_| true) {
+                against.add(|| format!("{tx} lost round {} to {winner:?}, and was told {outcome:?}", found.rounds));
+            }
+        }
+    }
+    Ok(found)
+}
+
+/// Whether this is what the losers of a round have to be told.
+fn is_beaten_by((tx, number): (WritePointer, CommitNumber), error: &CommitError) -> bool {
+    matches!(error, CommitError::Conflict { csn, winner, .. } if *csn == number && *winner == Some(tx))
+}
+
+/// What a commit was answered.
+type Committed = (WritePointer, Result<CommitNumber, CommitError>);
+
+/// Everybody begins; when all have, everybody commits.
+fn round(crowd: &mut [BulkConnection], clients: u32, key: &ChangeSet) -> Result<Vec<Committed>, Error> {
+    for bulk in &mut *crowd {
+        bulk.session().begin(BeginOptions::default(), clients);
+        bulk.send()?;
+    }
+    // The answers to the aborts of the last round come in between.
+    let begun = crowd.iter_mut().map(|bulk| next_begun(bulk, BeginOptions::default(), clients));
+    let begun = begun.collect::<Result<Vec<_>, _>>()?;
+    for (bulk, block) in crowd.iter_mut().zip(&begun) {
+        for tx in pointers(block) {
+            bulk.session().commit(tx, key)?;
+        }
+        bulk.send()?;
+    }
+    let mut outcomes = Vec::with_capacity(crowd.len() * clients as usize);
+    for (bulk, block) in crowd.iter_mut().zip(&begun) {
+        let of_this = outcomes.len();
+        while outcomes.len() == of_this {
+            if let (_, Answer::Committed(answers)) = bulk.next_answer()? {
+                outcomes.extend(pointers(block).zip(answers));
+            }
+        }
+        for (tx, _) in outcomes[of_this..].iter().filter(|(_, outcome)| outcome.is_err()) {
+            // Leaves with the next round's begins.
+            bulk.session().abort_patiently(*tx);
+        }
+    }
+    Ok(outcomes)
+}
+
+impl fmt::Display for Found {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write_counts(f, [("rounds", u64::from(self.rounds)), ("committed", self.committed), ("beaten", self.conflicts)])
+    }
+}
