@@ -3,13 +3,13 @@
 use std::hint::black_box;
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use seriatim_benches::{House, TURN, change_sets, in_turns};
+use seriatim_benches::{Harness, TURN, change_sets, in_turns};
 use seriatim_core::Decision;
 
 fn commit(c: &mut Criterion) {
     let mut group = c.benchmark_group("commit");
     for ids in [0, 1, 4, 16, 64, 1024] {
-        let mut house = House::small();
+        let mut harness = Harness::small();
         let sets = change_sets(2, 1 << 12, ids);
         let mut at = 0;
         group.throughput(Throughput::Elements(ids.max(1) as u64));
@@ -17,17 +17,17 @@ fn commit(c: &mut Criterion) {
             b.iter_custom(|operations| {
                 in_turns(
                     operations,
-                    &mut house,
-                    |house| house.begin_all(TURN),
-                    |house, open| {
+                    &mut harness,
+                    |harness| harness.begin_all(TURN),
+                    |harness, open| {
                         for (index, tx) in open.iter().enumerate() {
-                            let decided = house.commit(*tx, &sets[(at + index) % sets.len()]);
+                            let decided = harness.commit(*tx, &sets[(at + index) % sets.len()]);
                             debug_assert!(matches!(decided, Decision::Committed { .. }));
                             let _ = black_box(decided);
                         }
                         at += TURN;
                     },
-                    |house, ()| house.publish(),
+                    |harness, ()| harness.publish(),
                 )
             })
         });

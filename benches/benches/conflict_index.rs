@@ -3,7 +3,7 @@
 use std::hint::black_box;
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use seriatim_benches::{House, TURN, change_sets, in_turns};
+use seriatim_benches::{Harness, TURN, change_sets, in_turns};
 use seriatim_core::Advice;
 
 const IDS: usize = 4;
@@ -15,16 +15,16 @@ fn check(c: &mut Criterion) {
     for (name, bytes, as_turn) in
         [("1 MiB", 1 << 20, false), ("256 MiB", 256 << 20, false), ("256 MiB, asked for ahead", 256 << 20, true)]
     {
-        let mut house = House::new(bytes, bytes as u64 / 32);
+        let mut harness = Harness::new(bytes, bytes as u64 / 32);
         let sets = change_sets(3, 1 << 16, IDS);
-        let (sequencer, tx) = (house.sequencer.clone(), house.begin());
+        let (sequencer, tx) = (harness.sequencer.clone(), harness.begin());
         let mut at = 0;
         group.bench_function(BenchmarkId::new("check 4 ids", name), |b| {
             b.iter_custom(|operations| {
-                let check = |house: &mut House, ()| {
+                let check = |harness: &mut Harness, ()| {
                     let turn = (at..at + TURN).map(|index| (tx, &sets[index % sets.len()]));
                     let mut check = |set| {
-                        let advice = house.check(tx, set);
+                        let advice = harness.check(tx, set);
                         debug_assert!(matches!(advice, Advice::Passes { .. }));
                         black_box(&advice);
                     };
@@ -34,7 +34,7 @@ fn check(c: &mut Criterion) {
                     }
                     at += TURN;
                 };
-                in_turns(operations, &mut house, |_| (), check, |_, ()| ())
+                in_turns(operations, &mut harness, |_| (), check, |_, ()| ())
             })
         });
     }

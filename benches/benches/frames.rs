@@ -3,7 +3,7 @@
 use std::hint::black_box;
 
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use seriatim_benches::{House, TURN, change_sets, options};
+use seriatim_benches::{Harness, TURN, change_sets, options};
 use seriatim_core::{CommitNumber, WritePointer};
 use seriatim_wire::{BODY_BYTES_MAX, BeginRequest, Block, CommitItem, Frames, Reply, Request, reply, request};
 
@@ -47,11 +47,11 @@ fn requests(c: &mut Criterion) {
 fn replies(c: &mut Criterion) {
     let mut group = c.benchmark_group("frames/reply");
     group.throughput(Throughput::Elements(TURN as u64));
-    let mut house = House::small();
-    let old = house.sequencer.snapshot();
-    let open = house.begin_all(TURN);
-    house.publish();
-    let new = house.sequencer.snapshot();
+    let mut harness = Harness::small();
+    let old = harness.sequencer.snapshot();
+    let open = harness.begin_all(TURN);
+    harness.publish();
+    let new = harness.sequencer.snapshot();
     let block = Block { first: open[0], count: TURN as u64 };
     let mut out = Vec::new();
     group.bench_function("write a begin of 64, with a difference", |b| {

@@ -9,7 +9,7 @@ use std::hint::black_box;
 
 use gungraun::prelude::*;
 use gungraun::{Callgrind, EventKind};
-use seriatim_benches::{House, TURN, change_sets, options};
+use seriatim_benches::{Harness, TURN, change_sets, options};
 use seriatim_core::{ChangeSet, CommitNumber, Decision, WritePointer};
 use seriatim_wal::{Log, MemoryStorage, Options, Stamp};
 use seriatim_wire::{BODY_BYTES_MAX, BeginRequest, Block, Frames, Reply, Request, reply, request};
@@ -23,60 +23,60 @@ fn counted(instructions: u64) -> LibraryBenchmarkConfig {
 
 /// A house that has done all of it before, and a turn's transactions, open, with their change sets.
 struct Turn {
-    house: House,
+    harness: Harness,
     open: Vec<WritePointer>,
     sets: Vec<ChangeSet>,
 }
 
 fn turn(ids: usize) -> Turn {
-    let mut house = House::small();
+    let mut harness = Harness::small();
     for round in 0..3 {
-        let open = house.begin_all(TURN);
+        let open = harness.begin_all(TURN);
         for (tx, set) in open.iter().zip(change_sets(1_000 + round, TURN, ids)) {
-            commits(&mut house, *tx, &set);
+            commits(&mut harness, *tx, &set);
         }
-        house.publish();
+        harness.publish();
     }
-    Turn { open: house.begin_all(TURN), sets: change_sets(2_000, TURN, ids), house }
+    Turn { open: harness.begin_all(TURN), sets: change_sets(2_000, TURN, ids), harness }
 }
 
-fn commits(house: &mut House, tx: WritePointer, set: &ChangeSet) {
-    assert!(matches!(house.commit(tx, set), Decision::Committed { .. }));
+fn commits(harness: &mut Harness, tx: WritePointer, set: &ChangeSet) {
+    assert!(matches!(harness.commit(tx, set), Decision::Committed { .. }));
 }
 
 fn decided(ids: usize) -> Turn {
-    let Turn { mut house, open, sets } = turn(ids);
+    let Turn { mut harness, open, sets } = turn(ids);
     for (tx, set) in open.iter().zip(&sets) {
-        commits(&mut house, *tx, set);
+        commits(&mut harness, *tx, set);
     }
-    Turn { house, open, sets }
+    Turn { harness, open, sets }
 }
 
 /// A turn of those that are open has been decided; ten thousand are, they end in random order, and it has gone on for a while.
 fn decided_of_many_open(rounds: usize) -> Turn {
-    let (mut house, mut dice) = (House::small(), fastrand::Rng::with_seed(5));
+    let (mut harness, mut dice) = (Harness::small(), fastrand::Rng::with_seed(5));
     let set = ChangeSet::default();
-    let mut many: Vec<WritePointer> = (0..100).flat_map(|_| house.begin_all(100)).collect();
+    let mut many: Vec<WritePointer> = (0..100).flat_map(|_| harness.begin_all(100)).collect();
     let mut open = Vec::new();
     for round in 0..=rounds {
-        open = house.begin_all(TURN);
+        open = harness.begin_all(TURN);
         for tx in &mut open {
             let place = dice.usize(..many.len());
             std::mem::swap(tx, &mut many[place]);
-            commits(&mut house, *tx, &set);
+            commits(&mut harness, *tx, &set);
         }
         if round < rounds {
-            house.publish();
+            harness.publish();
         }
     }
-    Turn { house, open, sets: Vec::new() }
+    Turn { harness, open, sets: Vec::new() }
 }
 
 #[library_benchmark]
 #[bench::one_by_one(args = (0), setup = turn, config = counted(34_108))]
 fn begin(turn: Turn) -> Turn {
     for _ in 0..TURN {
-        black_box(turn.house.begin());
+        black_box(turn.harness.begin());
     }
     turn
 }
@@ -84,7 +84,7 @@ fn begin(turn: Turn) -> Turn {
 #[library_benchmark]
 #[bench::of_64(args = (0), setup = turn, config = counted(9_213))]
 fn begin_block(turn: Turn) -> Turn {
-    black_box(turn.house.begin_block(TURN as u32));
+    black_box(turn.harness.begin_block(TURN as u32));
     turn
 }
 
@@ -94,7 +94,7 @@ fn begin_block(turn: Turn) -> Turn {
 #[bench::of_64_ids(args = (64), setup = turn, config = counted(926_425))]
 fn commit(mut turn: Turn) -> Turn {
     for (tx, set) in turn.open.iter().zip(&turn.sets) {
-        commits(&mut turn.house, *tx, set);
+        commits(&mut turn.harness, *tx, set);
     }
     turn
 }
@@ -104,7 +104,7 @@ fn commit(mut turn: Turn) -> Turn {
 #[bench::commits_of_4_ids(args = (4), setup = decided, config = counted(111_908))]
 #[bench::ends_in_random_order(args = (500), setup = decided_of_many_open, config = counted(135_050))]
 fn publish(mut turn: Turn) -> Turn {
-    turn.house.publish();
+    turn.harness.publish();
     turn
 }
 
@@ -178,14 +178,14 @@ fn read_request(sent: Sent) -> Sent {
 /// What a server answers and a client reads: a snapshot by its difference, and 64 outcomes.
 fn to_answer() -> (Turn, Vec<u8>) {
     let mut answered = (turn(0), Vec::new());
-    answered.0.house.publish();
+    answered.0.harness.publish();
     write_replies(&mut answered);
     answered
 }
 
 fn write_replies((turn, bytes): &mut (Turn, Vec<u8>)) {
     bytes.clear();
-    let snapshot = turn.house.sequencer.snapshot();
+    let snapshot = turn.harness.sequencer.snapshot();
     let block = Block { first: turn.open[0], count: TURN as u64 };
     reply::begin(bytes, 1, block, &snapshot, Some(&snapshot));
     reply::commit(bytes, 2, (0..TURN as u64).map(|index| Ok(CommitNumber(5_000 + index))));

@@ -2,7 +2,7 @@
 //! open, ending in random order, and how many are invalid.
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
-use seriatim_benches::{House, TURN, change_sets, in_turns};
+use seriatim_benches::{Harness, TURN, change_sets, in_turns};
 use seriatim_core::{Decision, InvalidCause, WritePointer};
 
 fn publish(c: &mut Criterion) {
@@ -10,33 +10,33 @@ fn publish(c: &mut Criterion) {
     group.throughput(Throughput::Elements(1));
     for (open, invalid) in [(TURN, 0), (1_000, 0), (10_000, 0), (100_000, 0), (10_000, 1_000_000)] {
         // Who ends in random order may be old: an index that remembers long.
-        let mut house = House::new(256 << 20, 0);
+        let mut harness = Harness::new(256 << 20, 0);
         for _ in 0..invalid / 1_000 {
-            for tx in house.begin_all(1_000) {
-                let _ = house.sequencer.invalidate(tx, InvalidCause::Asked);
+            for tx in harness.begin_all(1_000) {
+                let _ = harness.sequencer.invalidate(tx, InvalidCause::Asked);
             }
-            house.publish();
+            harness.publish();
         }
-        let held = house.hold(open);
+        let held = harness.hold(open);
         let dice = fastrand::Rng::with_seed(5);
         // What is open is as old as it is many: nobody may meet an id a second time.
-        let mut state = (house, held, dice);
+        let mut state = (harness, held, dice);
         group.bench_function(BenchmarkId::new("begin+commit", format!("{open} open, {invalid} invalid")), |b| {
             b.iter_custom(|operations| {
                 in_turns(
                     operations,
                     &mut state,
-                    |(house, held, dice)| {
+                    |(harness, held, dice)| {
                         for changes in change_sets(dice.u64(..), TURN, 4) {
                             let ended: WritePointer = held.swap_remove(dice.usize(..held.len()));
-                            if !matches!(house.commit(ended, &changes), Decision::Committed { .. }) {
+                            if !matches!(harness.commit(ended, &changes), Decision::Committed { .. }) {
                                 // Few are too old to be checked: they end all the same.
-                                let _ = house.sequencer.abort(ended);
+                                let _ = harness.sequencer.abort(ended);
                             }
-                            held.push(house.begin());
+                            held.push(harness.begin());
                         }
                     },
-                    |(house, ..), ()| house.publish(),
+                    |(harness, ..), ()| harness.publish(),
                     |_, ()| (),
                 )
             })

@@ -26,7 +26,7 @@ pub fn options() -> BeginOptions {
 }
 
 /// See the head of this file.
-pub struct House {
+pub struct Harness {
     /// The decided state.
     pub sequencer: Arc<Sequencer>,
     publisher: Publisher,
@@ -37,9 +37,9 @@ pub struct House {
     payload: Vec<u8>,
 }
 
-impl House {
+impl Harness {
     /// A sequencer with a conflict index of so many bytes, in which so many random ids are remembered.
-    pub fn new(index_bytes: usize, ids: u64) -> House {
+    pub fn new(index_bytes: usize, ids: u64) -> Harness {
         let limits = Limits { conflict_index_bytes: index_bytes, ..Limits::default() };
         let mut published = Published::new(seriatim_core::OUTCOMES_MAX_DEFAULT);
         apply(&mut published, &Event::Start { boot: 1, first: FIRST, time: NOW });
@@ -56,20 +56,20 @@ impl House {
         };
         let (sequencer, publisher) = resume(limits, from);
         let scratch = Scratch::new();
-        let mut house = House { sequencer, publisher, published, scratch, group: Vec::new(), payload: Vec::new() };
+        let mut harness = Harness { sequencer, publisher, published, scratch, group: Vec::new(), payload: Vec::new() };
         for turn in 0..ids / (TURN * FILL_IDS) as u64 {
             for changes in change_sets(turn, TURN, FILL_IDS) {
-                let tx = house.begin();
-                let _ = house.commit(tx, &changes);
+                let tx = harness.begin();
+                let _ = harness.commit(tx, &changes);
             }
-            house.publish();
+            harness.publish();
         }
-        house
+        harness
     }
 
     /// With an index that fits the processor's caches, half full.
-    pub fn small() -> House {
-        House::new(1 << 20, 32 << 10)
+    pub fn small() -> Harness {
+        Harness::new(1 << 20, 32 << 10)
     }
 
     /// Begins one transaction.
@@ -185,20 +185,20 @@ mod tests {
 
     #[test]
     fn a_turn_begins_commits_and_publishes() {
-        let mut house = House::small();
-        let open = house.begin_all(TURN);
+        let mut harness = Harness::small();
+        let open = harness.begin_all(TURN);
         let changes = change_sets(7, TURN, 4);
         for (tx, changes) in open.iter().zip(&changes) {
-            assert!(matches!(house.commit(*tx, changes), Decision::Committed { .. }));
+            assert!(matches!(harness.commit(*tx, changes), Decision::Committed { .. }));
         }
-        let before = house.published().csn();
-        house.publish();
-        assert_eq!(house.published().csn(), CommitNumber(before.0 + TURN as u64));
-        assert_eq!(house.sequencer.open_len(), 0);
-        let next = house.begin();
-        assert!(house.sequencer.snapshot().is_visible(open[0]) && !house.sequencer.snapshot().is_visible(next));
-        house.end([next]);
-        assert_eq!(house.sequencer.open_len(), 0);
+        let before = harness.published().csn();
+        harness.publish();
+        assert_eq!(harness.published().csn(), CommitNumber(before.0 + TURN as u64));
+        assert_eq!(harness.sequencer.open_len(), 0);
+        let next = harness.begin();
+        assert!(harness.sequencer.snapshot().is_visible(open[0]) && !harness.sequencer.snapshot().is_visible(next));
+        harness.end([next]);
+        assert_eq!(harness.sequencer.open_len(), 0);
     }
 
     #[test]

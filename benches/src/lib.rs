@@ -5,7 +5,7 @@
 
 mod harness;
 
-pub use harness::{House, NOW, in_turns, options};
+pub use harness::{Harness, NOW, in_turns, options};
 
 use seriatim_core::{ChangeId, ChangeSet};
 
@@ -18,3 +18,7 @@ pub fn change_sets(seed: u64, sets: usize, ids: usize) -> Vec<ChangeSet> {
     let mut set = || ChangeSet { writes: (0..ids).map(|_| ChangeId(dice.u64(..))).collect(), ..ChangeSet::default() };
     (0..sets).map(|_| set()).collect()
 }
+
+/// Former name of [`Harness`].
+#[deprecated(note = "renamed to `Harness`")]
+pub type House = Harness;

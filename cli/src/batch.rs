@@ -7,7 +7,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use seriatim_client::Client;
 use seriatim_core::{Status, WritePointer};
-use seriatim_wire::{BatchAct, BatchLine, Writes};
+use seriatim_wire::{BatchAction, BatchInfo, Writes};
 
 use crate::confirm::ConsentArgs;
 use crate::status::duration;
@@ -126,11 +126,11 @@ pub fn run(command: &BatchCommand) -> Outcome {
         BatchCommand::Ls(args) => list(args),
         BatchCommand::Show(args) => show(args),
         BatchCommand::Retry(args) => retry(args),
-        BatchCommand::Quarantine(args) => manage(args.tx, &args.target, args.output, BatchAct::SetAside),
+        BatchCommand::Quarantine(args) => manage(args.tx, &args.target, args.output, BatchAction::SetAside),
         BatchCommand::Discard(args) => {
             let what =
                 format!("batch {} is never applied, though whoever recorded it was told that it would be", args.one.tx);
-            let discard = || manage(args.one.tx, &args.one.target, args.one.output, BatchAct::Discard);
+            let discard = || manage(args.one.tx, &args.one.target, args.one.output, BatchAction::Discard);
             args.consent.withheld(&what, args.one.output).unwrap_or_else(discard)
         }
     }
@@ -188,7 +188,7 @@ fn show(args: &OneArgs) -> Outcome {
     Ok(ExitCode::SUCCESS)
 }
 
-fn find(client: &Client, tx: WritePointer, with_writes: bool) -> Result<BatchLine, Box<dyn std::error::Error>> {
+fn find(client: &Client, tx: WritePointer, with_writes: bool) -> Result<BatchInfo, Box<dyn std::error::Error>> {
     let found = client.list_batches(WritePointer(tx.0 - 1), 1, with_writes)?.pop().filter(|line| line.tx == tx);
     match found {
         Some(line) => Ok(line),
@@ -203,10 +203,10 @@ fn find(client: &Client, tx: WritePointer, with_writes: bool) -> Result<BatchLin
 /// After an outage there may be thousands: they are taken up one after the other, the oldest first.
 fn retry(args: &RetryArgs) -> Outcome {
     if let Some(tx) = args.tx {
-        return manage(tx, &args.target, args.output, BatchAct::Retry);
+        return manage(tx, &args.target, args.output, BatchAction::Retry);
     }
     let client = args.target.connect()?;
-    let is_for = |line: &BatchLine, store: &str| {
+    let is_for = |line: &BatchInfo, store: &str| {
         let mut parts = line.parts.iter().enumerate();
         parts.any(|(number, part)| part.store.as_str() == store && line.applied >> number & 1 == 0)
     };
@@ -215,10 +215,10 @@ fn retry(args: &RetryArgs) -> Outcome {
         let page = client.list_batches(after, PAGE, false)?;
         let Some(last) = page.last() else { break };
         after = last.tx;
-        let is_meant = |line: &&BatchLine| line.is_aside && args.store.as_ref().is_none_or(|store| is_for(line, store));
+        let is_meant = |line: &&BatchInfo| line.is_aside && args.store.as_ref().is_none_or(|store| is_for(line, store));
         for line in page.iter().filter(is_meant) {
             // It may have been given up since.
-            retried += u64::from(client.manage_batch(line.tx, BatchAct::Retry)? == Status::Recorded);
+            retried += u64::from(client.manage_batch(line.tx, BatchAction::Retry)? == Status::Recorded);
         }
     }
     args.output.print(&Retried { retried }, |_, out| match (retried, &args.store) {
@@ -229,23 +229,23 @@ fn retry(args: &RetryArgs) -> Outcome {
     Ok(ExitCode::SUCCESS)
 }
 
-fn manage(tx: u64, target: &TargetArgs, output: OutputArgs, act: BatchAct) -> Outcome {
+fn manage(tx: u64, target: &TargetArgs, output: OutputArgs, act: BatchAction) -> Outcome {
     let client = target.connect()?;
     let tx = WritePointer(tx);
     find(&client, tx, false)?;
     let status = StatusReport::from(client.manage_batch(tx, act)?);
     output.print(&status, |status, out| match act {
-        BatchAct::SetAside => {
+        BatchAction::SetAside => {
             writeln!(out, "{tx} is {status} and waits for you: `seriatim batch retry {tx}` goes on")
         }
-        BatchAct::Retry => writeln!(out, "{tx} is {status}, and handed out again from now on"),
-        BatchAct::Discard => writeln!(out, "{tx} is {status}"),
+        BatchAction::Retry => writeln!(out, "{tx} is {status}, and handed out again from now on"),
+        BatchAction::Discard => writeln!(out, "{tx} is {status}"),
     })?;
     Ok(ExitCode::SUCCESS)
 }
 
-fn row(line: &BatchLine) -> Row {
-    let part = |(number, part): (usize, &seriatim_wire::PartLine)| Part {
+fn row(line: &BatchInfo) -> Row {
+    let part = |(number, part): (usize, &seriatim_wire::PartInfo)| Part {
         store: part.store.to_string(),
         bytes: part.bytes,
         applied: line.applied >> number & 1 == 1,

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use seriatim_client::Client;
-use seriatim_wire::{MemberLine, MemberRole, Members, MembersChange};
+use seriatim_wire::{MemberInfo, MemberRole, Members, MembersChange};
 
 use crate::confirm::ConsentArgs;
 use crate::status::duration;
@@ -116,7 +116,7 @@ struct Row {
 impl From<Members> for Report {
     fn from(members: Members) -> Report {
         let Members { me, leader, token, committed, applied, lines } = members;
-        let row = |line: MemberLine| Row {
+        let row = |line: MemberInfo| Row {
             id: line.id,
             role: line.role.name(),
             leads: line.id == leader,
@@ -275,9 +275,9 @@ fn text(report: &Report, out: &mut dyn Write) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    fn line(id: u64, role: MemberRole, matched: u64, heard_ms: Option<u64>) -> MemberLine {
+    fn line(id: u64, role: MemberRole, matched: u64, heard_ms: Option<u64>) -> MemberInfo {
         let [client, peer] = [7600, 7602].map(|port| format!("host{id}:{port}"));
-        MemberLine { id, peer, client, rack: "r\u{1b}".into(), role, matched, heard_ms }
+        MemberInfo { id, peer, client, rack: "r\u{1b}".into(), role, matched, heard_ms }
     }
 
     fn shown(members: Members) -> String {

@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 use seriatim_core::event::{Event, IdBytes, PointerContext};
 use seriatim_core::{Kind, SequencerTime, SliceRecord};
 use seriatim_quorum::raft::MemberRecord;
-use seriatim_wal::{Group, GroupHeader, StoreId};
+use seriatim_wal::{Group, GroupHeader, SequencerId};
 
 use seriatim_console::output::escape;
 
@@ -95,7 +95,7 @@ fn describe_member(record: &MemberRecord<'_>) -> (&'static str, Fields) {
             if let Some(change) = change {
                 fields.push(("change", format!("{change:?}").into()));
             } else if !group.is_empty() {
-                let store = GroupHeader::store_of_loose(group).unwrap_or(StoreId(0));
+                let store = GroupHeader::store_of_loose(group).unwrap_or(SequencerId(0));
                 let events = match Group::of_loose(group, store) {
                     Ok(group) => Row::of(&group).iter().map(Row::json).collect(),
                     Err(fault) => Value::from(fault.to_string()),

@@ -14,7 +14,7 @@ use serde::Serialize;
 use seriatim_client::Client;
 use seriatim_core::WritePointer;
 use seriatim_kv::{AnyStore, Db, Durability, Replayed, StoreName};
-use seriatim_wire::BatchLine;
+use seriatim_wire::BatchInfo;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use seriatim_console::output::{Outcome, OutputArgs, chain, escape};
@@ -140,7 +140,7 @@ pub fn run(args: &ReplayArgs) -> Outcome {
         writeln!(out, "{} batches applied, {} attempts failed", report.committed, report.failed)
     })?;
     if args.once && (report.failed > 0 || db.1 < stores.len()) {
-        let is_left = |batch: &BatchLine| batch.parts.iter().any(|part| names.contains(&part.store));
+        let is_left = |batch: &BatchInfo| batch.parts.iter().any(|part| names.contains(&part.store));
         let left = client.list_batches(WritePointer(0), LIST_MAX, false)?.iter().filter(|batch| is_left(batch)).count();
         if left > 0 {
             return Err(format!("{left} batches for these stores are left: see `seriatim batch ls`").into());

@@ -21,9 +21,10 @@ use clap::{Args, ValueEnum};
 use serde::Serialize;
 use seriatim_core::LabelRetention;
 use seriatim_net::{
-    Admin, AdminThread, BatchPlant, Gate, Identity, Planted, Server, ServerOptions, StartError, Stop, StorageKind,
+    Admin, AdminThread, Authenticator, BatchBug, Identity, InjectedBug, Server, ServerOptions, StartError, Stop,
+    StorageKind,
 };
-use seriatim_quorum::raft::RaftPlant;
+use seriatim_quorum::raft::RaftBug;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
@@ -192,14 +193,14 @@ impl ServeArgs {
                 | Plant::HalfBatch
                 | Plant::ReplayOlder
                 | Plant::LateApplier,
-            ) => Planted::Nothing,
-            Some(Plant::LostUpdate) => Planted::LostUpdate,
-            Some(Plant::EarlyVisible) => Planted::EarlyVisible,
-            Some(Plant::AbortOnDisconnect) => Planted::AbortOnDisconnect,
-            Some(Plant::AckBeforeSync) => Planted::AckBeforeSync,
-            Some(Plant::RepeatDenied) => Planted::RepeatDenied,
-            Some(Plant::ClockTimestamps) => Planted::ClockTimestamps,
-            Some(Plant::StuckDisk) => Planted::StopHangs,
+            ) => InjectedBug::Nothing,
+            Some(Plant::LostUpdate) => InjectedBug::LostUpdate,
+            Some(Plant::EarlyVisible) => InjectedBug::EarlyVisible,
+            Some(Plant::AbortOnDisconnect) => InjectedBug::AbortOnDisconnect,
+            Some(Plant::AckBeforeSync) => InjectedBug::AckBeforeSync,
+            Some(Plant::RepeatDenied) => InjectedBug::RepeatDenied,
+            Some(Plant::ClockTimestamps) => InjectedBug::ClockTimestamps,
+            Some(Plant::StuckDisk) => InjectedBug::StopHangs,
         };
         (options.gate, options.identity) = self.guards(reload)?;
         self.member.describe(&mut options)?;
@@ -219,7 +220,7 @@ impl ServeArgs {
     }
 
     /// Who is let in, and what is shown to them.
-    fn guards(&self, reload: &mut Reload) -> Result<(Option<Gate>, Option<Identity>), Box<dyn Error>> {
+    fn guards(&self, reload: &mut Reload) -> Result<(Option<Authenticator>, Option<Identity>), Box<dyn Error>> {
         let gate = self.tokens.as_deref().map(|file| reload.tokens(file)).transpose()?;
         let identity = match (&self.tls_cert, &self.tls_key) {
             (Some(certificate), Some(key)) => Some(reload.identity(certificate, key)?),
@@ -289,20 +290,20 @@ enum Plant {
 
 impl Plant {
     /// What a member of a cluster does wrong in agreeing with the others.
-    fn of_member(self) -> Option<RaftPlant> {
+    fn of_member(self) -> Option<RaftBug> {
         match self {
-            Plant::AnswerBeforeSync => Some(RaftPlant::AnswerBeforeSync),
-            Plant::LastEntryForgotten => Some(RaftPlant::LastEntryForgotten),
+            Plant::AnswerBeforeSync => Some(RaftBug::AnswerBeforeSync),
+            Plant::LastEntryForgotten => Some(RaftBug::LastEntryForgotten),
             _ => None,
         }
     }
 
     /// What is done wrong with batches.
-    fn of_batches(self) -> Option<BatchPlant> {
+    fn of_batches(self) -> Option<BatchBug> {
         match self {
-            Plant::HalfBatch => Some(BatchPlant::HalfBatch),
-            Plant::ReplayOlder => Some(BatchPlant::ReplayOlder),
-            Plant::LateApplier => Some(BatchPlant::LateApplier),
+            Plant::HalfBatch => Some(BatchBug::HalfBatch),
+            Plant::ReplayOlder => Some(BatchBug::ReplayOlder),
+            Plant::LateApplier => Some(BatchBug::LateApplier),
             _ => None,
         }
     }

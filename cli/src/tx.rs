@@ -8,7 +8,7 @@ use clap::{Args, Subcommand};
 use serde::Serialize;
 use seriatim_client::Client;
 use seriatim_core::{InvalidCause, Kind, Status, WritePointer};
-use seriatim_wire::{ListKind, ListRequest, Listed};
+use seriatim_wire::{ListKind, ListRequest, TransactionInfo};
 
 use crate::confirm::ConsentArgs;
 use crate::conflicts::{self, ConflictsArgs};
@@ -265,7 +265,7 @@ fn show(args: &OneArgs) -> Outcome {
     Ok(ExitCode::SUCCESS)
 }
 
-fn row(entry: &Listed) -> Row {
+fn row(entry: &TransactionInfo) -> Row {
     Row {
         tx: entry.tx.0,
         count: entry.count,
@@ -338,7 +338,11 @@ fn abort_refusal(client: &Client, tx: WritePointer, status: Status) -> Result<Op
 }
 
 /// The entry of a transaction in a list.
-pub fn find(client: &Client, kind: ListKind, tx: WritePointer) -> Result<Option<Listed>, seriatim_client::Error> {
+pub fn find(
+    client: &Client,
+    kind: ListKind,
+    tx: WritePointer,
+) -> Result<Option<TransactionInfo>, seriatim_client::Error> {
     let page = client.list(ListRequest { kind, after: WritePointer(tx.0 - 1), max: 1 })?;
     Ok(page.entries.into_iter().find(|entry| entry.tx == tx))
 }

@@ -3,7 +3,7 @@
 use crate::common::Served;
 use serde_json::{Value, json};
 use seriatim_client::Writes;
-use seriatim_wire::BatchAct;
+use seriatim_wire::BatchAction;
 
 fn json(output: &std::process::Output) -> Value {
     serde_json::from_slice(&output.stdout).unwrap_or_else(|error| panic!("{error}: {output:?}"))
@@ -48,7 +48,7 @@ fn all_that_wait_for_an_operator_are_taken_up_at_once_or_those_for_one_store() {
         let mut writes = Writes::new();
         writes.put(store, key.as_bytes(), b"1");
         let tx = client.record(&writes).unwrap().tx;
-        client.manage_batch(tx, BatchAct::SetAside).unwrap();
+        client.manage_batch(tx, BatchAction::SetAside).unwrap();
     };
     ["a", "b", "c"].iter().for_each(|key| record("bern", key));
     ["d", "e"].iter().for_each(|key| record("rome", key));
@@ -73,7 +73,7 @@ fn a_large_batch_is_recorded_and_told_of() {
         let mut writes = Writes::new();
         writes.put("bern", b"key", &vec![0; bytes]);
         let tx = client.record(&writes).unwrap().tx;
-        client.manage_batch(tx, BatchAct::Discard).unwrap();
+        client.manage_batch(tx, BatchAction::Discard).unwrap();
         std::fs::read_to_string(told.path()).unwrap().contains(&format!("batch {tx} takes "))
     };
     assert_eq!([60 << 10, 64 << 10].map(record), [false, true]);

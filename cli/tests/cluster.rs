@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::common::{Served, until};
 use seriatim_client::{Client, ClientOptions, Error};
 use seriatim_core::{BeginOptions, ChangeSet, CommitError, Status};
-use seriatim_wire::{MemberLine, MemberRole, Members, MembersChange};
+use seriatim_wire::{MemberInfo, MemberRole, Members, MembersChange};
 
 struct Member {
     /// `None` while it is down.
@@ -53,7 +53,7 @@ fn three_around(first: Member) -> [Member; 3] {
     [first, second, third]
 }
 
-fn voters(members: &Members) -> impl Iterator<Item = &MemberLine> {
+fn voters(members: &Members) -> impl Iterator<Item = &MemberInfo> {
     members.lines.iter().filter(|line| line.role == MemberRole::Voter)
 }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use common::Served;
 use seriatim_client::{
-    Answer, Cause, Client, ClientOptions, Error, Standing, StartOptions, TransactionContext, Writes,
+    Answer, Cause, Client, ClientOptions, Error, StartOptions, TransactionContext, TransactionState, Writes,
 };
 use seriatim_core::{BeginOptions, ChangeSet, Status};
 use seriatim_kv::{Db, MemoryStore};
@@ -93,7 +93,7 @@ fn child_ends_no_inherited_transaction(client: &Client) {
         assert!(matches!(tx.commit(&ChangeSet::default()), Err(Error::Forked { .. })));
         assert!(matches!(tx.commit_with(Writes::new().put("bern", b"a", b"x")), Err(Error::Forked { .. })));
         assert!(matches!((tx.abort(), tx.invalidate()), (Err(Error::Forked { .. }), Err(Error::Forked { .. }))));
-        assert_eq!(context.abort().unwrap_err().standing(), Standing::Unknown);
+        assert_eq!(context.abort().unwrap_err().standing(), TransactionState::Unknown);
         Vec::new()
     })();
     tx.commit(&ChangeSet::default()).unwrap();

@@ -24,7 +24,7 @@ pub(crate) enum Ending {
 
 /// The queue; shared by the client and its thread.
 #[derive(Debug)]
-pub(crate) struct Endings {
+pub(crate) struct BackgroundQueue {
     state: Mutex<State>,
     changed: Condvar,
     max: usize,
@@ -49,10 +49,10 @@ impl State {
     }
 }
 
-impl Endings {
+impl BackgroundQueue {
     /// A queue of at most `max` ends.
-    pub fn new(max: usize) -> Arc<Endings> {
-        Arc::new(Endings { state: Mutex::default(), changed: Condvar::new(), max, owner: OnceLock::new() })
+    pub fn new(max: usize) -> Arc<BackgroundQueue> {
+        Arc::new(BackgroundQueue { state: Mutex::default(), changed: Condvar::new(), max, owner: OnceLock::new() })
     }
 
     /// Starts the thread that sends them, for this client.

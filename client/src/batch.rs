@@ -22,7 +22,7 @@ use seriatim_core::{
     BATCH_PARTS_MAX, BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, Kind, Status, WritePointer,
     all_parts,
 };
-use seriatim_wire::{BatchAct, BatchLine, BatchReply, BatchRequest, RecordRequest, Recorded, put_write};
+use seriatim_wire::{BatchAction, BatchInfo, BatchReply, BatchRequest, RecordRequest, Recorded, put_write};
 
 use crate::call_retry::{self, at_once};
 use crate::client::Client;
@@ -170,7 +170,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of the connection, and the server's.
-    pub fn lease_batches(&self, stores: &[&str], max: u32, lease_ms: u64) -> Result<Vec<BatchLine>, Error> {
+    pub fn lease_batches(&self, stores: &[&str], max: u32, lease_ms: u64) -> Result<Vec<BatchInfo>, Error> {
         match self.ask_of_batch(&BatchRequest::Lease { stores: stores.to_vec(), max, lease_ms })? {
             BatchReply::Leased(lines) => Ok(lines),
             other => Err(unexpected(other)),
@@ -181,7 +181,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of the connection, and the server's.
-    pub fn list_batches(&self, after: WritePointer, max: u32, with_writes: bool) -> Result<Vec<BatchLine>, Error> {
+    pub fn list_batches(&self, after: WritePointer, max: u32, with_writes: bool) -> Result<Vec<BatchInfo>, Error> {
         match self.ask_of_batch(&BatchRequest::List { after, max, with_writes })? {
             BatchReply::Listed(lines) => Ok(lines),
             other => Err(unexpected(other)),
@@ -192,7 +192,7 @@ impl Client {
     ///
     /// # Errors
     /// Those of the connection, and the server's.
-    pub fn manage_batch(&self, tx: WritePointer, act: BatchAct) -> Result<Status, Error> {
+    pub fn manage_batch(&self, tx: WritePointer, act: BatchAction) -> Result<Status, Error> {
         match self.ask_of_batch(&BatchRequest::Manage { tx, act })? {
             BatchReply::Managed(status) => Ok(status),
             other => Err(unexpected(other)),

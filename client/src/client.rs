@@ -8,11 +8,12 @@ use std::time::{Duration, Instant};
 use once_cell::race::OnceBox;
 use seriatim_core::{BeginOptions, ChangeSet, Changes, CommitNumber, HotId, Status, Submission, WritePointer};
 use seriatim_wire::{
-    Block, Fenced, HelloReply, ImageRequest, ListRequest, Listed, Members, MembersChange, Op, State, StoreId, Truncated,
+    Block, Fenced, HelloReply, ImageRequest, ListRequest, Members, MembersChange, Op, SequencerId, State,
+    TransactionInfo, Truncated,
 };
 
 use crate::address::{Address, Addresses};
-use crate::background::Endings;
+use crate::background::BackgroundQueue;
 use crate::bulk_connection::BulkConnection;
 use crate::call_retry::{self, at_once, error_of};
 use crate::clock::{Clock, SystemClock, deadline_after};
@@ -21,7 +22,7 @@ use crate::link::{Call, Link};
 use crate::options::ClientOptions;
 use crate::pipeline::Pipeline;
 use crate::read_snapshot::ReadSnapshot;
-use crate::timestamp_cache::{self, Numbers};
+use crate::timestamp_cache::{self, TimestampCache};
 use crate::tx::Tx;
 use crate::waiters::Done;
 
@@ -40,7 +41,7 @@ pub struct Client {
 #[derive(Debug)]
 pub(crate) struct Inner {
     link: Arc<Link>,
-    numbers: Numbers,
+    numbers: TimestampCache,
     /// Tasks share the link. Relaxed: read only by a process that was forked later.
     serves_tasks: AtomicBool,
     /// In a forked process: the state that replaces this one.
@@ -50,10 +51,10 @@ pub(crate) struct Inner {
 impl Inner {
     /// The state of one process, and whether its background threads have started.
     fn start(link: Link, serves_tasks: bool) -> (Arc<Inner>, io::Result<()>) {
-        let (link, numbers) = (Arc::new(link), Numbers::default());
+        let (link, numbers) = (Arc::new(link), TimestampCache::default());
         let inner = Arc::new(Inner { link, numbers, serves_tasks: serves_tasks.into(), replacement: OnceBox::new() });
         let started = inner.link.endings().start(Arc::downgrade(&inner));
-        let started = started.and_then(|()| if serves_tasks { inner.link.hire_hands() } else { Ok(()) });
+        let started = started.and_then(|()| if serves_tasks { inner.link.start_io_threads() } else { Ok(()) });
         (inner, started)
     }
 
@@ -79,7 +80,7 @@ pub struct Page {
     /// True if there is at least one more page, after the last entry of this one.
     pub more: bool,
     /// The transactions.
-    pub entries: Vec<Listed>,
+    pub entries: Vec<TransactionInfo>,
 }
 
 impl Client {
@@ -120,7 +121,7 @@ impl Client {
     #[cfg(feature = "tokio")]
     pub(crate) fn serve_tasks(&self) -> io::Result<()> {
         self.local().serves_tasks.store(true, Ordering::Relaxed);
-        self.link().hire_hands()
+        self.link().start_io_threads()
     }
 
     /// What the server said when the newest connection was made: its store, its limits.
@@ -213,7 +214,7 @@ impl Client {
         u64::from(self.hello().limits.block.clamp(1, timestamp_cache::BLOCK))
     }
 
-    pub(crate) fn numbers(&self) -> &Numbers {
+    pub(crate) fn numbers(&self) -> &TimestampCache {
         &self.local().numbers
     }
 
@@ -440,7 +441,7 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Server`] if another store is served or the client may not.
-    pub fn reset(&self, store: StoreId) -> Result<WritePointer, Error> {
+    pub fn reset(&self, store: SequencerId) -> Result<WritePointer, Error> {
         let link = self.link();
         let deadline = link.deadline();
         loop {
@@ -484,7 +485,7 @@ impl Client {
         self.link().endings().flush(deadline_after(Instant::now(), time))
     }
 
-    pub(crate) fn endings(&self) -> &Endings {
+    pub(crate) fn endings(&self) -> &BackgroundQueue {
         self.link().endings()
     }
 

@@ -21,7 +21,7 @@ use seriatim_core::{CommitNumber, TransactionView, Visibility, WritePointer};
 use self::ending::Decision;
 use crate::clock::{Clock, SystemClock};
 use crate::error::Error;
-use crate::failure::{ContextError, Failure, Standing, Step};
+use crate::failure::{ContextError, Failure, Step, TransactionState};
 use crate::fork::Creator;
 use crate::participant::{BoxError, Participant};
 use crate::participants::Participants;
@@ -53,7 +53,7 @@ pub struct TransactionContext {
     settle_for: Duration,
     active: Option<Active>,
     /// How the last transaction stands that has committed here or may have.
-    irrevocable: Option<Standing>,
+    irrevocable: Option<TransactionState>,
 }
 
 struct Active {
@@ -132,7 +132,7 @@ impl TransactionContext {
             return Ok(true);
         }
         self.participants.remove(&participant);
-        Err(error(Some(active.open.tx), Standing::Active, failures))
+        Err(error(Some(active.open.tx), TransactionState::Active, failures))
     }
 
     /// Removes a participant; false if it was none.
@@ -154,7 +154,9 @@ impl TransactionContext {
         let deadline = options.deadline(self.clock.now());
         let begun = self.service.begin(options.begin(), options.label.as_deref());
         let view = begun
-            .map_err(|source| error(None, Standing::None, vec![Failure::Sequencer { step: Step::Begin, source }]))?
+            .map_err(|source| {
+                error(None, TransactionState::None, vec![Failure::Sequencer { step: Step::Begin, source }])
+            })?
             .with_visibility(options.visibility);
         let service = Arc::clone(&self.service);
         let mut open =
@@ -215,7 +217,7 @@ impl TransactionContext {
         match self.decide(&active, &mut failures) {
             Decision::Committed { csn, settled } => {
                 active.open.ended = true;
-                let standing = self.remember(Standing::Committed(csn));
+                let standing = self.remember(TransactionState::Committed(csn));
                 self.participants.all(Step::AfterCommit, &mut failures, |one| one.after_commit(csn));
                 match failures.is_empty() {
                     true => Ok(Committed { tx, csn, settled }),
@@ -227,12 +229,12 @@ impl TransactionContext {
     }
 
     /// Rolls every participant back and ends the active transaction: as aborted if all are clean, as invalid if not. A
-    /// LONG one becomes invalid anyhow. Without one it does nothing and says [`Standing::None`].
+    /// LONG one becomes invalid anyhow. Without one it does nothing and says [`TransactionState::None`].
     ///
     /// # Errors
     /// What failed on the way; the transaction is active no more all the same.
-    pub fn abort(&mut self) -> Result<Standing, ContextError> {
-        let Some(active) = self.take_active()? else { return Ok(Standing::None) };
+    pub fn abort(&mut self) -> Result<TransactionState, ContextError> {
+        let Some(active) = self.take_active()? else { return Ok(TransactionState::None) };
         let (tx, mut failures) = (active.open.tx, Vec::new());
         let standing = self.undo(active, &mut failures);
         if failures.is_empty() { Ok(standing) } else { Err(error(Some(tx), standing, failures)) }
@@ -243,7 +245,7 @@ impl TransactionContext {
         let mut failures = vec![Failure::Caller(reason.into())];
         let active = match self.take_active() {
             Ok(Some(active)) => active,
-            Ok(None) => return error(None, Standing::None, failures),
+            Ok(None) => return error(None, TransactionState::None, failures),
             Err(forked) => return forked,
         };
         let (tx, standing) = (active.open.tx, self.undo(active, &mut failures));
@@ -271,14 +273,14 @@ impl TransactionContext {
     }
 
     /// How a transaction stands that has committed here or may have, if there was one: what it did is not to be done again.
-    pub(crate) fn irrevocable(&self) -> Option<Standing> {
+    pub(crate) fn irrevocable(&self) -> Option<TransactionState> {
         self.irrevocable
     }
 
     /// Nothing is active, though the caller of [`TransactionExecutor`](crate::TransactionExecutor) has not failed: it has
     /// ended its transaction itself.
     pub(crate) fn ended_by_hand(&self) -> ContextError {
-        error(None, self.irrevocable.unwrap_or(Standing::None), vec![Failure::NotActive])
+        error(None, self.irrevocable.unwrap_or(TransactionState::None), vec![Failure::NotActive])
     }
 
     /// Takes the active transaction out. In a forked process it is dropped untouched: the parent may have committed it.
@@ -286,7 +288,7 @@ impl TransactionContext {
         match self.active.take() {
             Some(Active { open, .. }) if open.creator.is_other_process() => {
                 let failure = Failure::Unknown { tx: open.tx, source: Error::Forked { tx: open.tx } };
-                Err(error(Some(open.tx), self.remember(Standing::Unknown), vec![failure]))
+                Err(error(Some(open.tx), self.remember(TransactionState::Unknown), vec![failure]))
             }
             active => Ok(active),
         }
@@ -295,7 +297,7 @@ impl TransactionContext {
     fn refuse_if_active(&self) -> Result<(), ContextError> {
         match self.current().map(TransactionView::id) {
             None => Ok(()),
-            Some(tx) => Err(error(Some(tx), Standing::Active, vec![Failure::Active { tx }])),
+            Some(tx) => Err(error(Some(tx), TransactionState::Active, vec![Failure::Active { tx }])),
         }
     }
 }
@@ -311,11 +313,11 @@ impl fmt::Debug for TransactionContext {
 }
 
 fn not_active() -> ContextError {
-    error(None, Standing::None, vec![Failure::NotActive])
+    error(None, TransactionState::None, vec![Failure::NotActive])
 }
 
 /// The first failure, with the others attached.
-fn error(tx: Option<WritePointer>, standing: Standing, failures: Vec<Failure>) -> ContextError {
+fn error(tx: Option<WritePointer>, standing: TransactionState, failures: Vec<Failure>) -> ContextError {
     let mut failures = failures.into_iter();
     let first = failures.next().expect("an error has a reason");
     ContextError::new(tx, standing, first, failures.collect())

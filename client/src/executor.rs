@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::clock::{Clock, SystemClock};
 use crate::context::{Committed, SETTLE_FOR_DEFAULT, TransactionContext};
-use crate::failure::{ContextError, Standing};
+use crate::failure::{ContextError, TransactionState};
 use crate::panic::caught;
 use crate::participant::{BoxError, Participant};
 use crate::retry::{Retries, RetryPolicy};
@@ -42,7 +42,7 @@ pub struct Executed<T> {
 /// The executor has given up; this is why.
 #[derive(Debug, thiserror::Error)]
 #[error("gave up after {attempts} attempt{}: {last}", if *attempts == 1 { "" } else { "s" })]
-pub struct GaveUp {
+pub struct ExecuteError {
     /// How many attempts were made.
     pub attempts: u32,
     /// What ended the last one. Where its [`standing`](ContextError::standing) is `Unknown` the transaction may have committed, and
@@ -93,14 +93,14 @@ impl TransactionExecutor {
     /// Runs a closure as a transaction. `Ok` means that it has committed, durably.
     ///
     /// # Errors
-    /// [`GaveUp`], when the policy says so, or at once where the transaction has committed or may have.
+    /// [`ExecuteError`], when the policy says so, or at once where the transaction has committed or may have.
     ///
     /// # Panics
     /// If the closure does.
     pub fn execute<T>(
         &mut self,
         mut closure: impl FnMut(&mut TransactionContext) -> Result<T, BoxError>,
-    ) -> Result<Executed<T>, GaveUp> {
+    ) -> Result<Executed<T>, ExecuteError> {
         let mut attempts = 0;
         loop {
             attempts += 1;
@@ -114,7 +114,7 @@ impl TransactionExecutor {
             let may_again = last.has_come_to_nothing() && context.irrevocable().is_none();
             let pause = may_again.then(|| self.retries.pause(&last, attempts)).flatten();
             match pause {
-                None => return Err(GaveUp { attempts, last }),
+                None => return Err(ExecuteError { attempts, last }),
                 Some(pause) if pause.is_zero() => {}
                 Some(pause) => self.clock.sleep(pause),
             }
@@ -144,7 +144,7 @@ impl TransactionExecutor {
 /// reason.
 fn failed(context: &mut TransactionContext, reason: BoxError) -> ContextError {
     match reason.downcast::<ContextError>() {
-        Ok(error) if error.standing() != Standing::Active && context.current().is_none() => *error,
+        Ok(error) if error.standing() != TransactionState::Active && context.current().is_none() => *error,
         Ok(error) => context.abort_because(error),
         Err(reason) => context.abort_because(reason),
     }

@@ -207,7 +207,7 @@ impl fmt::Display for Conflict {
 
 /// How a transaction stands after an error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Standing {
+pub enum TransactionState {
     /// There was none: none was begun, or none was active.
     None,
     /// It is active still; the call that failed has left it as it was.
@@ -225,12 +225,15 @@ pub enum Standing {
     Unknown,
 }
 
-impl Standing {
+impl TransactionState {
     /// True if it did not commit and never will, and is over.
     pub(crate) fn is_nothing(self) -> bool {
         match self {
-            Standing::None | Standing::Aborted | Standing::Invalidated | Standing::Unfinished => true,
-            Standing::Active | Standing::Committed(_) | Standing::Unknown => false,
+            TransactionState::None
+            | TransactionState::Aborted
+            | TransactionState::Invalidated
+            | TransactionState::Unfinished => true,
+            TransactionState::Active | TransactionState::Committed(_) | TransactionState::Unknown => false,
         }
     }
 }
@@ -244,7 +247,7 @@ pub struct ContextError(Box<Parts>);
 
 struct Parts {
     tx: Option<WritePointer>,
-    standing: Standing,
+    standing: TransactionState,
     first: Failure,
     suppressed: Vec<Failure>,
 }
@@ -252,7 +255,7 @@ struct Parts {
 impl ContextError {
     pub(crate) fn new(
         tx: Option<WritePointer>,
-        standing: Standing,
+        standing: TransactionState,
         first: Failure,
         suppressed: Vec<Failure>,
     ) -> ContextError {
@@ -265,7 +268,7 @@ impl ContextError {
     }
 
     /// How it stands.
-    pub fn standing(&self) -> Standing {
+    pub fn standing(&self) -> TransactionState {
         self.0.standing
     }
 

@@ -32,7 +32,7 @@ const READ_FOR: Duration = Duration::from_secs(3600);
 
 /// What a link knows of the threads that work for tasks; guarded by its lock.
 #[derive(Debug, Default)]
-pub(crate) struct Hands {
+pub(crate) struct IoThreads {
     hired: bool,
     pub dismissed: bool,
     writer_sleeps: bool,
@@ -44,55 +44,55 @@ pub(crate) struct Hands {
 
 impl Link {
     /// Starts the two threads, unless they are there.
-    pub fn hire_hands(self: &Arc<Self>) -> io::Result<()> {
+    pub fn start_io_threads(self: &Arc<Self>) -> io::Result<()> {
         let mut state = self.lock();
-        if !state.hands.hired {
+        if !state.io_threads.hired {
             let (writer, reader) = (Arc::clone(self), Arc::clone(self));
             std::thread::Builder::new().name("seriatim-writes".into()).spawn(move || writer.write_for_tasks())?;
             // Already, so that the first is dismissed where the system gives no second.
-            state.hands.hired = true;
+            state.io_threads.hired = true;
             std::thread::Builder::new().name("seriatim-reads".into()).spawn(move || reader.read_for_tasks())?;
         }
         Ok(())
     }
 
     /// Ends them.
-    pub fn dismiss_hands(&self) {
+    pub fn stop_io_threads(&self) {
         let mut state = self.lock();
-        state.hands.dismissed = true;
+        state.io_threads.dismissed = true;
         // A thread may be reading, and a forked process may hold the socket open.
         state.stream.iter().for_each(|stream| stream.shutdown());
-        if state.hands.hired {
+        if state.io_threads.hired {
             [&self.connected, &self.writer_wake, &self.reader_wake].iter().for_each(|wake| wake.notify_all());
         }
     }
 
     /// Has the writing thread look for work; false if there is none.
     pub fn wake_writer(&self, state: &mut State) -> bool {
-        if take(&mut state.hands.writer_sleeps) {
+        if take(&mut state.io_threads.writer_sleeps) {
             self.writer_wake.notify_one();
         }
-        state.hands.hired
+        state.io_threads.hired
     }
 
     /// Has the reading thread look for work.
     pub fn wake_reader(&self, state: &mut State) {
-        if take(&mut state.hands.reader_sleeps) {
+        if take(&mut state.io_threads.reader_sleeps) {
             self.reader_wake.notify_one();
         }
     }
 
     fn write_for_tasks(&self) {
         let mut state = self.lock();
-        while !state.hands.dismissed {
+        while !state.io_threads.dismissed {
             if state.stream.is_some() && !state.writing && state.session.has_output() {
                 state = self.write(state);
-            } else if state.stream.is_none() && !state.hands.unconnected.is_empty() {
+            } else if state.stream.is_none() && !state.io_threads.unconnected.is_empty() {
                 drop(state);
                 // However it goes, the tasks are told by whoever tried.
                 state = self.ready(self.deadline()).unwrap_or_else(|_| self.lock());
             } else {
-                state.hands.writer_sleeps = true;
+                state.io_threads.writer_sleeps = true;
                 state = self.writer_wake.wait(state).unwrap_or_else(PoisonError::into_inner);
             }
         }
@@ -100,11 +100,11 @@ impl Link {
 
     fn read_for_tasks(&self) {
         let mut state = self.lock();
-        while !state.hands.dismissed {
+        while !state.io_threads.dismissed {
             if state.stream.is_some() && !state.reading {
                 state = self.read(state, READ_FOR);
             } else {
-                state.hands.reader_sleeps = true;
+                state.io_threads.reader_sleeps = true;
                 state = self.reader_wake.wait(state).unwrap_or_else(PoisonError::into_inner);
             }
         }
@@ -166,15 +166,15 @@ impl Future for Asking<'_, '_> {
             state.time_out_cancelled(this.link.options().request_timeout);
             state = this.link.tell(state);
             if state.stream.is_none() {
-                let State { hands, refusals, refusal, .. } = &mut *state;
+                let State { io_threads, refusals, refusal, .. } = &mut *state;
                 let (number, refused_before) = *this.unconnected.get_or_insert_with(|| {
-                    hands.next += 1;
-                    (hands.next, *refusals)
+                    io_threads.next += 1;
+                    (io_threads.next, *refusals)
                 });
                 if let Some(cause) = refusal.as_ref().filter(|_| *refusals != refused_before) {
                     return Poll::Ready(this.calls.iter().map(|_| Err(Failure::Connect(cause.clone()))).collect());
                 }
-                hands.unconnected.insert(number, task.clone());
+                io_threads.unconnected.insert(number, task.clone());
                 this.link.wake_writer(&mut state);
                 return Poll::Pending;
             }
@@ -205,7 +205,7 @@ impl Drop for Asking<'_, '_> {
         }
         let mut state = self.link.lock();
         if let Some((number, _)) = self.unconnected {
-            state.hands.unconnected.remove(&number);
+            state.io_threads.unconnected.remove(&number);
         }
         for me in self.callers.drain(..).flatten() {
             state.waiters.leave(me);

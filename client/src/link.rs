@@ -24,16 +24,16 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::{BeginOptions, ChangeSet, CommitError, Submission, WritePointer};
 use seriatim_wire::{
-    BatchRequest, ErrorCode, ErrorReply, HelloReply, ImageRequest, ListRequest, MembersChange, Op, StoreId,
+    BatchRequest, ErrorCode, ErrorReply, HelloReply, ImageRequest, ListRequest, MembersChange, Op, SequencerId,
     StoreRequest,
 };
 
 use crate::address::{Address, Addresses, READ_BYTES, Stream, is_timeout};
-use crate::background::Endings;
+use crate::background::BackgroundQueue;
 use crate::backoff::random;
 use crate::error::{Cause, ServerError};
 use crate::fork::Creator;
-use crate::io_threads::Hands;
+use crate::io_threads::IoThreads;
 use crate::options::ClientOptions;
 use crate::panic::caught;
 use crate::route::Route;
@@ -56,7 +56,7 @@ pub(crate) enum Call<'c> {
     Members,
     ChangeMembers(MembersChange<'c>),
     List(ListRequest),
-    Reset(StoreId),
+    Reset(SequencerId),
     TruncateBefore(WritePointer),
     Fence(u64),
     Image(ImageRequest),
@@ -72,7 +72,7 @@ pub(crate) struct Link {
     /// The addresses and the hello that it started with, for a forked process that cannot take the lock.
     origin: (Addresses, HelloReply),
     creator: Creator,
-    endings: Arc<Endings>,
+    endings: Arc<BackgroundQueue>,
     state: Mutex<State>,
     /// A connection was made, or could not be.
     pub(crate) connected: Condvar,
@@ -95,7 +95,7 @@ pub(crate) struct State {
     pub refusals: u64,
     pub refusal: Option<Cause>,
     pub waiters: Waiters,
-    pub hands: Hands,
+    pub io_threads: IoThreads,
     /// Where the next connection is made,
     pub route: Route,
     /// not before this time,
@@ -161,7 +161,7 @@ impl Link {
             refusals: 0,
             refusal: None,
             waiters: Waiters::default(),
-            hands: Hands::default(),
+            io_threads: IoThreads::default(),
             route,
             retry_at: now,
             ended: None,
@@ -173,7 +173,7 @@ impl Link {
             write_buffer: Vec::new(),
             read_buffer: Vec::new(),
         };
-        let endings = Endings::new(options.calls_max);
+        let endings = BackgroundQueue::new(options.calls_max);
         let [connected, writer_wake, reader_wake] = Default::default();
         let creator = Creator::default();
         Link { options, origin, creator, endings, state: Mutex::new(state), connected, writer_wake, reader_wake }
@@ -208,7 +208,7 @@ impl Link {
     }
 
     /// The ends of its dropped transactions.
-    pub fn endings(&self) -> &Arc<Endings> {
+    pub fn endings(&self) -> &Arc<BackgroundQueue> {
         &self.endings
     }
 
@@ -220,7 +220,7 @@ impl Link {
     /// Nobody will call any more.
     pub fn close(&self) {
         self.endings.close();
-        self.dismiss_hands();
+        self.stop_io_threads();
     }
 
     /// What the server said when the newest connection was made.
@@ -320,7 +320,7 @@ impl Link {
                 return Err(Failure::Connect(cause));
             }
             let now = Instant::now();
-            if now >= deadline || state.hands.dismissed {
+            if now >= deadline || state.io_threads.dismissed {
                 return Err(Failure::TimedOut { sent: false });
             }
             if !state.connecting && now >= state.retry_at {
@@ -342,8 +342,8 @@ impl Link {
         let mut state = self.lock();
         state.connecting = false;
         self.connected.notify_all();
-        let State { hands, waiters, .. } = &mut *state;
-        waiters.woken.extend(hands.unconnected.drain().map(|(_, task)| task));
+        let State { io_threads, waiters, .. } = &mut *state;
+        waiters.woken.extend(io_threads.unconnected.drain().map(|(_, task)| task));
         match opened {
             Ok((mut session, stream, hello)) => {
                 let snapshot = state.session.current_snapshot().filter(|old| old.id.boot == hello.boot).cloned();
@@ -608,7 +608,7 @@ pub(crate) type Opened = (Session, Stream, HelloReply);
 pub(crate) fn open(
     address: &Address,
     options: &ClientOptions,
-    store: Option<StoreId>,
+    store: Option<SequencerId>,
     wants_leader: bool,
 ) -> Result<Opened, Cause> {
     let deadline = Instant::now() + options.connect_timeout;

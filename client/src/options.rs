@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use seriatim_wire::{Hello, StoreId};
+use seriatim_wire::{Hello, SequencerId};
 
 use crate::backoff::random;
 use crate::clock::finite;
@@ -31,7 +31,7 @@ pub struct ClientOptions {
     /// process takes a random one.
     pub session: u64,
     /// The store to insist on; a server of another one is an error. Default none: the first one's is kept.
-    pub store: Option<StoreId>,
+    pub store: Option<SequencerId>,
     /// Name for people, shown by the server where it lists transactions. 64 bytes count. Default empty.
     pub label: String,
     /// Shown to a server that asks for one. Default none.
@@ -74,7 +74,7 @@ impl ClientOptions {
     }
 
     /// The hello of a connection with these options.
-    pub(crate) fn hello(&self, store: Option<StoreId>) -> Hello<'_> {
+    pub(crate) fn hello(&self, store: Option<SequencerId>) -> Hello<'_> {
         let credentials = self.token.as_ref().map_or(&[][..], Token::bytes);
         Hello { store: self.store.or(store), label: &self.label, credentials, ..Hello::new(self.session) }
     }

@@ -17,8 +17,8 @@ use seriatim_core::{
 use seriatim_wire::{
     BLOCK_MAX_DEFAULT, BODY_BYTES_MAX, BatchReply, BatchRequest, Block, Bools, DecodeError, ErrorReply, FLAG_MORE,
     Fenced, FrameBuffer, Hello, HelloLimits, HelloReply, ImagePage, ImageRequest, ListRequest, Listing, Members,
-    MembersChange, MembersRefusal, Op, Outcomes, Reply, Results, SnapshotBytes, State, Statuses, StoreId, StoreReply,
-    StoreRequest, Truncated, commit_item_bytes, request,
+    MembersChange, MembersRefusal, Op, Outcomes, Reply, Results, SequencerId, SnapshotBytes, State, Statuses,
+    StoreReply, StoreRequest, Truncated, commit_item_bytes, request,
 };
 
 use crate::requests::{Pending, Requests};
@@ -353,7 +353,7 @@ impl Session {
     }
 
     /// Drops everything that is open and invalid in this store.
-    pub fn reset(&mut self, store: StoreId) -> AnswerPlace {
+    pub fn reset(&mut self, store: SequencerId) -> AnswerPlace {
         self.requests.alone(Op::Reset, |out, id| request::reset(out, id, store))
     }
 

@@ -17,7 +17,7 @@ const AGE_MAX: Duration = Duration::from_secs(1);
 
 /// Numbers to be handed out, ascending.
 #[derive(Debug, Default)]
-pub(crate) struct Numbers {
+pub(crate) struct TimestampCache {
     state: Mutex<State>,
 }
 
@@ -36,7 +36,7 @@ pub(crate) struct Taken {
     pub renew: bool,
 }
 
-impl Numbers {
+impl TimestampCache {
     /// The next number; `None` if there is none that is young enough.
     pub fn take(&self, now: Instant) -> Option<Taken> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
@@ -79,7 +79,7 @@ mod tests {
 
     #[test]
     fn numbers_only_grow_whatever_blocks_come_in_which_order() {
-        let (numbers, now) = (Numbers::default(), Instant::now());
+        let (numbers, now) = (TimestampCache::default(), Instant::now());
         assert_eq!(numbers.take(now), None);
         for (first, count) in [(100, 2), (50, 9), (300, 1), (200, 5)] {
             numbers.put(block(first, count), now);
@@ -92,7 +92,7 @@ mod tests {
 
     #[test]
     fn one_caller_has_a_block_fetched_when_half_a_block_is_left() {
-        let (numbers, now) = (Numbers::default(), Instant::now());
+        let (numbers, now) = (TimestampCache::default(), Instant::now());
         let renewals = |count: u32| (0..count).filter(|_| numbers.take(now).unwrap().renew).count();
         numbers.put(block(1, u64::from(BLOCK)), now);
         assert_eq!(renewals(BLOCK / 2 - 1), 0);
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn a_block_is_thrown_away_when_it_is_old() {
-        let (numbers, now) = (Numbers::default(), Instant::now());
+        let (numbers, now) = (TimestampCache::default(), Instant::now());
         numbers.put(block(1, 10), now);
         assert!(numbers.take(now + AGE_MAX).is_some());
         assert_eq!(numbers.take(now + AGE_MAX + Duration::from_millis(1)), None);

@@ -48,7 +48,7 @@ fn every_call_gets_its_own_answer() {
         assert_eq!(client.state().unwrap().csn, CommitNumber(1));
         let page = client.list(ListRequest { kind: ListKind::Open, after: WritePointer(0), max: 10 }).unwrap();
         assert!(!page.more && page.entries.is_empty());
-        assert!(client.reset(StoreId(7)).unwrap() > block.first);
+        assert!(client.reset(SequencerId(7)).unwrap() > block.first);
         client.ping().unwrap();
         let again = one.commit(&changes(b"a")).unwrap_err();
         assert_eq!(again.outcome(), Outcome::Committed(CommitNumber(1)));

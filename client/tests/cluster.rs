@@ -58,10 +58,10 @@ impl Shared {
     }
 
     fn members(&self, me: usize) -> Members {
-        let line = |(n, client): (usize, &String)| MemberLine {
+        let line = |(n, client): (usize, &String)| MemberInfo {
             id: n as u64 + 1,
             client: client.clone(),
-            ..MemberLine::default()
+            ..MemberInfo::default()
         };
         let lines = self.addresses.get().expect("all have started").iter().enumerate().map(line).collect();
         let leader = self.leader.load(Ordering::SeqCst).wrapping_add(1) as u64;
@@ -129,7 +129,7 @@ fn a_member_that_does_not_lead_sends_its_clients_to_the_one_that_does() {
     let client = Client::connect(cluster.members[0].address(), options).unwrap();
     let tx = client.begin(SHORT).unwrap();
     assert_eq!(tx.commit(&changes()).unwrap(), CommitNumber(1));
-    assert_eq!(client.reset(StoreId(7)).unwrap(), cluster.shared.state.lock().unwrap().next);
+    assert_eq!(client.reset(SequencerId(7)).unwrap(), cluster.shared.state.lock().unwrap().next);
     assert_eq!(cluster.hellos(), [1, 0, 1]);
     // A further connection goes there at once, and one that is given all addresses finds its way.
     assert_eq!(*client.bulk_connection().unwrap().address(), cluster.members[2].address());
@@ -249,7 +249,7 @@ fn a_member_of_another_store_is_refused() {
     let cluster = Cluster::led_by(0);
     let client = cluster.connect(ClientOptions::default());
     for member in &cluster.members[1..] {
-        member.sequencer.lock().unwrap().hello.store = StoreId(8);
+        member.sequencer.lock().unwrap().hello.store = SequencerId(8);
     }
     cluster.members[0].stop();
     let error = client.begin(SHORT).unwrap_err();

@@ -267,7 +267,7 @@ fn a_commit_that_has_no_answer_in_time_is_unknown() {
 #[test]
 fn another_store_is_never_taken_for_the_one_that_was_served() {
     let fake = Fake::tcp();
-    let other = ClientOptions { store: Some(StoreId(8)), ..ClientOptions::default() };
+    let other = ClientOptions { store: Some(SequencerId(8)), ..ClientOptions::default() };
     match Client::connect(fake.address(), other).unwrap_err() {
         Error::Connect { cause: Cause::Server(error), .. } => assert_eq!(error.code, ErrorCode::WrongStore),
         error => panic!("{error:?}"),
@@ -277,7 +277,7 @@ fn another_store_is_never_taken_for_the_one_that_was_served() {
     {
         // The same address, another data directory.
         let mut sequencer = fake.sequencer.lock().unwrap();
-        sequencer.hello.store = StoreId(9);
+        sequencer.hello.store = SequencerId(9);
         sequencer.hook(Box::new(first(1, is_commit, |_, _| Verdict::Close)));
     }
     let error = tx.commit(&changes()).unwrap_err();

@@ -49,7 +49,7 @@ fn a_commit_that_was_lost_on_its_way_is_settled_first_and_rolled_back_then() {
     let error = context.finish().unwrap_err();
     // Settling made it invalid, so that the commit would be refused if it came now; a clean rollback makes it aborted.
     assert_eq!(from_commit(&stage), format!("settle, {ROLLED_BACK}, abort"));
-    assert_eq!((error.standing(), stage.service.status(TX)), (Standing::Aborted, Status::Aborted));
+    assert_eq!((error.standing(), stage.service.status(TX)), (TransactionState::Aborted, Status::Aborted));
     assert!(matches!(
         error.failure(),
         Failure::Sequencer { source: Error::NotCommitted { ended: Status::Invalid(InvalidCause::Settled), .. }, .. }
@@ -78,7 +78,7 @@ fn an_outcome_that_nobody_tells_in_time_leaves_everything_as_it_is() {
     let error = context.finish().unwrap_err();
     assert!(matches!(error.failure(), Failure::Unknown { tx: TX, source: Error::Lost(_) }));
     assert!(matches!(error.suppressed(), [Failure::Sequencer { step: Step::Settle, .. }]));
-    assert_eq!(error.standing(), Standing::Unknown);
+    assert_eq!(error.standing(), TransactionState::Unknown);
     assert!(!error.is_retryable() && !error.has_come_to_nothing());
     // It took its time and no more than that and one pause; then it was let go of, which at most makes it invalid.
     let waited: Duration = stage.clock.slept().iter().sum();
@@ -104,7 +104,7 @@ fn a_sequencer_that_has_failed_for_good_is_asked_once_and_the_outcome_is_unknown
     stage.service.script("settle", failed());
     let error = context.finish().unwrap_err();
     assert!(matches!(error.failure(), Failure::Unknown { tx: TX, source: Error::Service(_) }), "{error:?}");
-    assert_eq!((error.standing(), error.is_retryable()), (Standing::Unknown, false));
+    assert_eq!((error.standing(), error.is_retryable()), (TransactionState::Unknown, false));
     assert_eq!(from_commit(&stage), "settle, abandon written");
     assert!(stage.clock.slept().is_empty());
     // Where nothing was under way, nothing is in doubt.
@@ -122,7 +122,7 @@ fn a_forgotten_outcome_is_unknown_at_once() {
     stage.service.another_ends(TX, Status::Forgotten);
     let error = context.finish().unwrap_err();
     assert!(matches!(error.failure(), Failure::Unknown { .. }) && error.suppressed().is_empty());
-    assert_eq!(error.standing(), Standing::Unknown);
+    assert_eq!(error.standing(), TransactionState::Unknown);
     assert!(stage.clock.slept().is_empty());
 }
 
@@ -145,7 +145,7 @@ fn an_expired_transaction_is_rolled_back_and_cleaned() {
     stage.service.another_ends(TX, Status::Invalid(InvalidCause::Expired));
     let error = context.finish().unwrap_err();
     assert!(matches!(error.failure(), Failure::Sequencer { step: Step::CanCommit, .. }));
-    assert_eq!((error.standing(), stage.service.status(TX)), (Standing::Aborted, Status::Aborted));
+    assert_eq!((error.standing(), stage.service.status(TX)), (TransactionState::Aborted, Status::Aborted));
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn nothing_is_flushed_past_the_deadline() {
         error.failure(),
         Failure::Sequencer { step: Step::Flush, source: Error::Commit(CommitError::Expired { tx: TX }) }
     ));
-    assert!(error.is_retryable() && error.standing() == Standing::Aborted);
+    assert!(error.is_retryable() && error.standing() == TransactionState::Aborted);
     assert_eq!(stage.journal.told(), format!("d1 changes, d2 changes, can commit, {ROLLED_BACK}, abort"));
     // By default after 30 s, and never if the deadline is none.
     context.start(StartOptions::default()).unwrap();
@@ -180,7 +180,7 @@ fn a_refusal_that_leaves_it_open_is_no_doubt() {
     stage.service.script("commit checked", Script::Instead(CommitError::Overloaded(Full::EventRing).into()));
     let error = context.finish().unwrap_err();
     assert_eq!(from_commit(&stage), format!("{ROLLED_BACK}, abort"));
-    assert!(error.is_retryable() && error.standing() == Standing::Aborted);
+    assert!(error.is_retryable() && error.standing() == TransactionState::Aborted);
 }
 
 #[test]
@@ -191,14 +191,14 @@ fn a_transaction_that_somebody_else_commits_is_not_rolled_back() {
     stage.service.another_ends(TX, ended);
     let error = context.finish().unwrap_err();
     assert!(matches!(error.failure(), Failure::EndedByOther { tx: TX, ended: by } if *by == ended));
-    assert_eq!(error.standing(), Standing::Committed(CommitNumber(9)));
+    assert_eq!(error.standing(), TransactionState::Committed(CommitNumber(9)));
     assert!(!stage.journal.told().contains("rollback"));
     // An abort learns of it too late, and says so.
     let tx = context.start(StartOptions::default()).unwrap().id();
     stage.service.another_ends(tx, ended);
     let error = context.abort().unwrap_err();
     assert!(matches!(error.failure(), Failure::EndedByOther { .. }));
-    assert_eq!(error.standing(), Standing::Committed(CommitNumber(9)));
+    assert_eq!(error.standing(), TransactionState::Committed(CommitNumber(9)));
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn an_abort_that_is_not_answered_is_attached_and_told_again_in_the_background() 
     let error = context.finish().unwrap_err();
     assert_eq!(told(error.failure()), (Step::Flush, "flush".into()));
     assert!(matches!(error.suppressed(), [Failure::Sequencer { step: Step::Abort, .. }]));
-    assert_eq!(error.standing(), Standing::Unfinished);
+    assert_eq!(error.standing(), TransactionState::Unfinished);
     // All were rolled back cleanly, so letting go of it is an abort.
     assert!(stage.journal.told().ends_with(&format!("{ROLLED_BACK}, abort, abandon unwritten")));
 }
@@ -221,7 +221,7 @@ fn an_invalidate_that_is_not_answered_is_told_again_as_one() {
     stage.service.script("invalidate", Script::Instead(lost()));
     let error = context.abort().unwrap_err();
     assert_eq!(told(error.failure()), (Step::Rollback, "it panicked: rollback".into()));
-    assert_eq!(error.standing(), Standing::Unfinished);
+    assert_eq!(error.standing(), TransactionState::Unfinished);
     assert_eq!(stage.journal.told(), format!("{ROLLED_BACK}, invalidate, abandon written"));
 }
 
@@ -229,10 +229,10 @@ fn an_invalidate_that_is_not_answered_is_told_again_as_one() {
 fn a_dirty_transaction_that_has_ended_before_says_how() {
     let stage = Stage::planned(Plan { rollback: Act::Decline, ..plan() });
     for (ended, standing, told) in [
-        (Status::Invalid(InvalidCause::Expired), Standing::Invalidated, false),
+        (Status::Invalid(InvalidCause::Expired), TransactionState::Invalidated, false),
         // Whoever said that nothing of it is left was wrong.
-        (Status::Aborted, Standing::Aborted, true),
-        (Status::Committed(CommitNumber(3)), Standing::Committed(CommitNumber(3)), true),
+        (Status::Aborted, TransactionState::Aborted, true),
+        (Status::Committed(CommitNumber(3)), TransactionState::Committed(CommitNumber(3)), true),
     ] {
         let mut context = stage.context();
         let tx = context.start(StartOptions::default()).unwrap().id();
@@ -284,7 +284,7 @@ fn a_rollback_that_panics_is_dirty_and_the_others_are_rolled_back_all_the_same()
     assert!(matches!(error.failure(), Failure::Caller(_)));
     assert_eq!(error.suppressed()[0].panic().unwrap().message(), "rollback");
     assert_eq!(stage.journal.told(), format!("{ROLLED_BACK}, invalidate"));
-    assert_eq!(error.standing(), Standing::Invalidated);
+    assert_eq!(error.standing(), TransactionState::Invalidated);
 }
 
 #[test]
@@ -293,7 +293,7 @@ fn starting_twice_is_an_error_and_leaks_nothing() {
     let mut context = started(&stage);
     let error = context.start(StartOptions::default()).unwrap_err();
     assert!(matches!(error.failure(), Failure::Active { tx: TX }));
-    assert_eq!(error.standing(), Standing::Active);
+    assert_eq!(error.standing(), TransactionState::Active);
     assert!(!error.is_retryable() && !error.has_come_to_nothing());
     assert!(stage.journal.take().is_empty(), "the sequencer was not asked");
     assert_eq!(context.finish().unwrap().tx, TX);
@@ -305,10 +305,10 @@ fn without_a_transaction_there_is_nothing_to_finish_and_an_abort_does_nothing() 
     let mut context = stage.context();
     assert!(matches!(context.finish().unwrap_err().failure(), Failure::NotActive));
     assert!(matches!(context.checkpoint().unwrap_err().failure(), Failure::NotActive));
-    assert_eq!(context.abort().unwrap(), Standing::None);
+    assert_eq!(context.abort().unwrap(), TransactionState::None);
     let error = context.abort_because("a reason");
     assert!(matches!(error.failure(), Failure::Caller(_)));
-    assert_eq!((error.standing(), error.tx()), (Standing::None, None));
+    assert_eq!((error.standing(), error.tx()), (TransactionState::None, None));
     stage.service.script("begin", Script::Instead(BeginError::Overloaded(Full::Window).into()));
     let error = context.start(StartOptions::default()).unwrap_err();
     assert!(matches!(error.failure(), Failure::Sequencer { step: Step::Begin, .. }) && error.is_retryable());
@@ -343,7 +343,7 @@ fn one_that_cannot_be_started_is_not_added_and_the_transaction_goes_on() {
     let failing = Dummy::new("d3", &stage.journal, Plan { start: Act::Fail("start"), ..plan() });
     let mut context = started(&stage);
     let error = context.add(failing.clone()).unwrap_err();
-    assert_eq!((told(error.failure()), error.standing()), ((Step::Start, "start".into()), Standing::Active));
+    assert_eq!((told(error.failure()), error.standing()), ((Step::Start, "start".into()), TransactionState::Active));
     context.finish().unwrap();
     assert!(!stage.journal.told().contains("d3 changes"));
     assert!(!context.remove(&(failing as Arc<dyn Participant>)).unwrap());
@@ -356,5 +356,5 @@ fn contexts_and_executors_may_cross_threads() {
     is_send::<TransactionExecutor>();
     fn is_an_error_for_any_thread<T: std::error::Error + Send + Sync + 'static>() {}
     is_an_error_for_any_thread::<ContextError>();
-    is_an_error_for_any_thread::<GaveUp>();
+    is_an_error_for_any_thread::<ExecuteError>();
 }

@@ -24,7 +24,7 @@ fn snapshot(number: u64, in_progress: &[u64]) -> Snapshot {
 }
 
 fn hello(limits: HelloLimits) -> HelloReply {
-    HelloReply { version: 1, store: StoreId(1), boot: BOOT, server_time_ms: 0, limits }
+    HelloReply { version: 1, store: SequencerId(1), boot: BOOT, server_time_ms: 0, limits }
 }
 
 /// A session that has said hello and been answered.

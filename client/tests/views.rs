@@ -75,7 +75,7 @@ fn a_checkpoint_that_fails_anywhere_aborts() {
             matches!(error.failure(), Failure::Participant { step: at, .. } | Failure::Sequencer { step: at, .. } if *at == step)
         );
         assert_eq!(stage.journal.told(), format!("{STARTED}, {told}, {ROLLED_BACK}, abort"));
-        assert_eq!((error.standing(), stage.service.last_status()), (Standing::Aborted, Status::Aborted));
+        assert_eq!((error.standing(), stage.service.last_status()), (TransactionState::Aborted, Status::Aborted));
         assert!(context.current().is_none());
     }
 }
@@ -89,7 +89,7 @@ fn a_pointer_that_goes_back_is_never_written_under() {
     let error = context.checkpoint().unwrap_err();
     assert!(matches!(error.failure(), Failure::StaleCheckpoint { pointer, newest } if (*pointer, *newest) == (tx, tx)));
     assert!(!stage.journal.told().contains("update"));
-    assert_eq!(error.standing(), Standing::Aborted);
+    assert_eq!(error.standing(), TransactionState::Aborted);
 }
 
 #[test]
@@ -100,7 +100,7 @@ fn an_abort_after_checkpoints_ends_all_pointers() {
     context.checkpoint().unwrap();
     let pointers: Vec<WritePointer> = context.checkpoint().unwrap().pointers().collect();
     assert_eq!(pointers.len(), 3);
-    assert_eq!(context.abort().unwrap(), Standing::Aborted);
+    assert_eq!(context.abort().unwrap(), TransactionState::Aborted);
     let next = context.start(options()).unwrap();
     assert!(pointers.iter().all(|pointer| !next.snapshot().in_progress.contains(*pointer)));
 }
@@ -219,7 +219,7 @@ fn a_long_transaction_tells_no_changes_and_its_abort_makes_it_invalid() {
     context.finish().unwrap();
     assert_eq!(stage.journal.told(), format!("{STARTED}, {FLUSHED}, commit, {AFTER}"));
     let tx = context.start(long()).unwrap().id();
-    assert_eq!(context.abort().unwrap(), Standing::Invalidated);
+    assert_eq!(context.abort().unwrap(), TransactionState::Invalidated);
     assert_eq!(stage.service.status(tx), Status::Invalid(InvalidCause::LongAborted));
     assert_eq!(stage.journal.told(), format!("{STARTED}, {ROLLED_BACK}, abort"));
 }
@@ -275,7 +275,7 @@ fn too_many_changes_are_refused_before_anything_is_flushed() {
         Failure::Sequencer { step: Step::Changes, source: Error::Commit(CommitError::ChangeSetTooLarge { len, .. }) }
             if *len == max + 1
     ));
-    assert_eq!((error.standing(), stage.journal.told().as_str()), (Standing::Aborted, "begin, abort"));
+    assert_eq!((error.standing(), stage.journal.told().as_str()), (TransactionState::Aborted, "begin, abort"));
 }
 
 #[test]
@@ -289,7 +289,7 @@ fn keys_over_their_bytes_are_refused_before_anything_is_flushed() {
         match context.finish() {
             Ok(_) => assert!(fits),
             Err(error) => {
-                assert!(!fits && error.standing() == Standing::Aborted && !error.is_retryable());
+                assert!(!fits && error.standing() == TransactionState::Aborted && !error.is_retryable());
                 assert!(matches!(
                     error.failure(),
                     Failure::Sequencer { step: Step::Changes, source: Error::KeysTooLarge { bytes: 10, max: 9 } }

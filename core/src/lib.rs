@@ -9,6 +9,7 @@ mod change_set;
 mod conflict;
 #[allow(unsafe_code)]
 mod current;
+mod deprecated;
 pub mod event;
 mod hot_ids;
 mod image;
@@ -46,6 +47,8 @@ mod view;
 pub use batch::{BATCH_LEASE_MS_MAX, BATCH_PARTS_MAX, Batch, BatchPart, all_parts};
 pub use change_set::{CHANGE_IDS_MAX, CHANGE_IDS_WARN, ChangeId, ChangeIds, ChangeSet, Changes, Submission};
 pub use conflict::Scratch;
+#[doc(hidden)]
+pub use deprecated::*;
 pub use hot_ids::{HOT_IDS_MAX, HotId};
 pub use image::ImageError;
 pub use invalid::{InvalidTransaction, StillWriting, WRITES_WITHOUT_DEADLINE_MS};
@@ -55,10 +58,10 @@ pub use outcomes::OUTCOMES_MAX_DEFAULT;
 pub use pointer::{CommitNumber, POINTERS_PER_MS, SequencerTime, WritePointer};
 pub use pointer_page::{ChunkWords, chunk_start};
 pub use pointer_set::PointerSet;
-pub use prefetched_commits::Turn;
+pub use prefetched_commits::PrefetchedCommits;
 pub use published::{Applied, ApplyError, Published, RecordedBatch};
 pub use publisher::Publisher;
-pub use recovered_conflicts::History;
+pub use recovered_conflicts::RecoveredConflicts;
 pub use ring::Ticket;
 pub use sequencer::{
     Advice, Begun, Checkpointing, Decision, End, LargeCommit, Owner, Resume, Sequencer, resume, resume_with,

@@ -14,7 +14,7 @@ const AHEAD: usize = 4;
 
 /// See the head of this file; made by [`Sequencer::turn`].
 #[derive(Clone)]
-pub struct Turn<'s, I> {
+pub struct PrefetchedCommits<'s, I> {
     sequencer: &'s Sequencer,
     commits: I,
     /// The same, some commits further.
@@ -23,13 +23,13 @@ pub struct Turn<'s, I> {
 
 impl Sequencer {
     /// Yields these commits as they are, each some time after its memory was asked for: decide them as they come.
-    pub fn turn<'c, I, C>(&self, commits: I) -> Turn<'_, I::IntoIter>
+    pub fn turn<'c, I, C>(&self, commits: I) -> PrefetchedCommits<'_, I::IntoIter>
     where
         I: IntoIterator<Item = (WritePointer, C), IntoIter: Clone>,
         C: Into<Submission<'c>>,
     {
         let commits = commits.into_iter();
-        let mut turn = Turn { sequencer: self, ahead: commits.clone(), commits };
+        let mut turn = PrefetchedCommits { sequencer: self, ahead: commits.clone(), commits };
         (0..AHEAD).for_each(|_| turn.ask());
         turn
     }
@@ -44,7 +44,7 @@ impl Sequencer {
     }
 }
 
-impl<'c, I, C> Turn<'_, I>
+impl<'c, I, C> PrefetchedCommits<'_, I>
 where
     I: Iterator<Item = (WritePointer, C)>,
     C: Into<Submission<'c>>,
@@ -55,7 +55,7 @@ where
     }
 }
 
-impl<'c, I, C> Iterator for Turn<'_, I>
+impl<'c, I, C> Iterator for PrefetchedCommits<'_, I>
 where
     I: Iterator<Item = (WritePointer, C)>,
     C: Into<Submission<'c>>,

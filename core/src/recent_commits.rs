@@ -10,16 +10,16 @@ use crate::memory::{Pages, ZeroedArray};
 use crate::pointer::{CommitNumber, WritePointer};
 use crate::sync::{AtomicU32, AtomicU64, Ordering};
 
-pub(crate) struct Winners {
+pub(crate) struct RecentCommits {
     ring: ZeroedArray<AtomicU64>,
     labels: ZeroedArray<AtomicU32>,
 }
 
-impl Winners {
+impl RecentCommits {
     /// Room for the last `len` commits, a power of two.
-    pub(crate) fn new(len: u32) -> Winners {
+    pub(crate) fn new(len: u32) -> RecentCommits {
         assert!(len.is_power_of_two());
-        Winners {
+        RecentCommits {
             ring: ZeroedArray::new(len as usize, Pages::Small),
             labels: ZeroedArray::new(len as usize, Pages::Small),
         }
@@ -67,7 +67,7 @@ mod tests {
 
     #[test]
     fn only_the_last_commits_are_known() {
-        let winners = Winners::new(4);
+        let winners = RecentCommits::new(4);
         for csn in 1..=6 {
             winners.put(CommitNumber(csn), WritePointer(100 + csn), LabelId(csn as u16));
         }

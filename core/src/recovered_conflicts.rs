@@ -9,39 +9,39 @@ use crate::labels::LabelId;
 use crate::limits::Limits;
 use crate::memory::Pages;
 use crate::pointer::{CommitNumber, WritePointer};
-use crate::recent_commits::Winners;
+use crate::recent_commits::RecentCommits;
 use crate::sequencer::Sequencer;
 use crate::slice_record::{SliceAssembler, SliceRecord};
 
 /// The conflict index and the winners' names, before anybody decides.
-pub struct History {
+pub struct RecoveredConflicts {
     index: ConflictIndex,
-    winners: Winners,
+    winners: RecentCommits,
     slices: SliceAssembler,
     /// The last sliced commit, with those of its ids that are not in the index yet.
     backlog: Option<(CommitNumber, Vec<[u8; 8]>)>,
 }
 
-impl History {
+impl RecoveredConflicts {
     /// A history that knows nothing about commits up to `floor`: whoever began on a snapshot before it, and would have
     /// to be checked, is refused as too old.
     ///
     /// # Panics
     /// If the limits contradict each other.
-    pub fn new(limits: &Limits, floor: CommitNumber) -> History {
+    pub fn new(limits: &Limits, floor: CommitNumber) -> RecoveredConflicts {
         if let Err(error) = limits.check() {
             panic!("limits: {error}");
         }
         let pages = if limits.large_pages { Pages::Large } else { Pages::Small };
         let index = ConflictIndex::new(limits.conflict_index_bytes, pages, floor);
-        History::of_parts(index, Winners::new(limits.winners))
+        RecoveredConflicts::of_parts(index, RecentCommits::new(limits.winners))
     }
 
-    fn of_parts(index: ConflictIndex, winners: Winners) -> History {
-        History { index, winners, slices: SliceAssembler::default(), backlog: None }
+    fn of_parts(index: ConflictIndex, winners: RecentCommits) -> RecoveredConflicts {
+        RecoveredConflicts { index, winners, slices: SliceAssembler::default(), backlog: None }
     }
 
-    pub(crate) fn into_parts(mut self) -> (ConflictIndex, Winners) {
+    pub(crate) fn into_parts(mut self) -> (ConflictIndex, RecentCommits) {
         self.catch_up(usize::MAX);
         (self.index, self.winners)
     }
@@ -54,23 +54,23 @@ impl History {
 
     /// Takes back the memory of a sequencer that decides no more, if nobody else looks at it. What it decided may never have
     /// happened, so nothing is known about commits up to `floor`. Clears all of it, which takes a tenth of a second.
-    pub fn reclaim(sequencer: Arc<Sequencer>, floor: CommitNumber) -> Option<History> {
+    pub fn reclaim(sequencer: Arc<Sequencer>, floor: CommitNumber) -> Option<RecoveredConflicts> {
         let (mut index, winners) = Arc::into_inner(sequencer)?.into_parts();
         index.clear(floor);
-        Some(History::of_parts(index, winners))
+        Some(RecoveredConflicts::of_parts(index, winners))
     }
 
     /// The history of a sequencer that decides no more, as of its last published commit. Later commits may never happen and are
     /// forgotten; if there are any, the whole index is read once. Only ids that share a bucket with theirs become too old to check.
     /// `slices` holds the published slices of a commit that may still follow.
-    pub fn rewind(sequencer: Sequencer, published: CommitNumber, slices: SliceAssembler) -> History {
+    pub fn rewind(sequencer: Sequencer, published: CommitNumber, slices: SliceAssembler) -> RecoveredConflicts {
         let decided = sequencer.decided_csn();
         let (mut index, mut winners) = sequencer.into_parts();
         if decided > published {
             index.rewind(published);
         }
         winners.rewind(published, decided);
-        History { slices, ..History::of_parts(index, winners) }
+        RecoveredConflicts { slices, ..RecoveredConflicts::of_parts(index, winners) }
     }
 
     /// Takes the memory that commits will need before anybody decides; for large pages, of which the system clears one in 0.3 ms,
@@ -91,7 +91,7 @@ impl History {
     }
 
     /// Adds a record of a sliced commit; `csn` is the last commit up to and including it. The ids enter the index by
-    /// [`History::catch_up`], at the latest when a sequencer starts from this history.
+    /// [`RecoveredConflicts::catch_up`], at the latest when a sequencer starts from this history.
     pub fn remember_sliced(&mut self, csn: CommitNumber, record: SliceRecord<'_>) {
         let ids = self.slices.take(record);
         let SliceRecord::Commit { tx, .. } = record else { return };

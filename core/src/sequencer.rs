@@ -43,8 +43,8 @@ use crate::pending::PendingSets;
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::pointers::{Block, Pointers};
 use crate::publisher::Publisher;
-use crate::recent_commits::Winners;
-use crate::recovered_conflicts::History;
+use crate::recent_commits::RecentCommits;
+use crate::recovered_conflicts::RecoveredConflicts;
 use crate::ring::{Reserved, Ring, Ticket, ring};
 use crate::snapshot::Snapshot;
 use crate::sync::{AtomicBool, Ordering};
@@ -61,7 +61,7 @@ pub struct Sequencer {
     /// As many transactions are invalid as may be: LONG ones do not begin.
     pub(crate) invalid_full: AtomicBool,
     pub(crate) index: ConflictIndex,
-    winners: Winners,
+    winners: RecentCommits,
     labels: Labels,
     hot_ids: HotIds,
     pub(crate) pending: PendingSets,
@@ -234,7 +234,7 @@ pub enum End {
 /// # Panics
 /// If the limits contradict each other ([`Limits::check`]).
 pub fn resume(limits: Limits, from: Resume) -> (Arc<Sequencer>, Publisher) {
-    let history = History::new(&limits, from.index_floor);
+    let history = RecoveredConflicts::new(&limits, from.index_floor);
     resume_with(limits, from, history)
 }
 
@@ -242,7 +242,7 @@ pub fn resume(limits: Limits, from: Resume) -> (Arc<Sequencer>, Publisher) {
 ///
 /// # Panics
 /// If the limits contradict each other ([`Limits::check`]).
-pub fn resume_with(limits: Limits, from: Resume, history: History) -> (Arc<Sequencer>, Publisher) {
+pub fn resume_with(limits: Limits, from: Resume, history: RecoveredConflicts) -> (Arc<Sequencer>, Publisher) {
     let (mut index, winners) = history.into_parts();
     index.raise_floor(from.index_floor);
     let (ring, consumer) = ring(limits.event_ring_slots, from.csn);
@@ -290,7 +290,7 @@ pub fn resume_with(limits: Limits, from: Resume, history: History) -> (Arc<Seque
 }
 
 impl Sequencer {
-    pub(crate) fn into_parts(self) -> (ConflictIndex, Winners) {
+    pub(crate) fn into_parts(self) -> (ConflictIndex, RecentCommits) {
         (self.index, self.winners)
     }
 

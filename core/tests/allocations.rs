@@ -8,7 +8,7 @@ mod harness;
 use std::alloc::{GlobalAlloc, Layout, System};
 use std::cell::Cell;
 
-use harness::{NOW, house, writes};
+use harness::{NOW, harness, writes};
 use seriatim_core::*;
 
 /// The system's allocator, counting what each thread asks of it.
@@ -53,7 +53,7 @@ const ROUNDS: u64 = 1_000;
 /// Begins and commits with so many ids; what the begins and what the commits allocated in all rounds after the first.
 fn begins_and_commits(ids: u64, block: u32) -> (u64, u64) {
     let limits = Limits { conflict_index_bytes: 1 << 20, event_ring_slots: 1 << 10, ..Limits::default() };
-    let (sequencer, mut house) = house(limits, 1_000, 1 << 40);
+    let (sequencer, mut harness) = harness(limits, 1_000, 1 << 40);
     let (mut scratch, mut by_begins, mut by_commits) = (Scratch::new(), 0, 0);
     for round in 0..=ROUNDS {
         let options = BeginOptions::default();
@@ -71,7 +71,7 @@ fn begins_and_commits(ids: u64, block: u32) -> (u64, u64) {
             by_begins += by_begin;
             by_commits += by_turn;
         }
-        house.publish();
+        harness.publish();
     }
     (by_begins, by_commits)
 }
@@ -89,7 +89,7 @@ fn a_begin_allocates_nothing_and_a_commit_no_more_than_its_change_set() {
 #[test]
 fn a_refused_commit_and_an_abort_allocate_nothing_either() {
     let limits = Limits { conflict_index_bytes: 1 << 20, event_ring_slots: 1 << 10, ..Limits::default() };
-    let (sequencer, mut house) = house(limits, 1_000, 1 << 40);
+    let (sequencer, mut harness) = harness(limits, 1_000, 1 << 40);
     let (mut scratch, changes) = (Scratch::new(), writes(&[1, 2, 3, 4]));
     for round in 0..=ROUNDS {
         let begun = sequencer.begin(NOW, &BeginOptions::default(), 2, 0).expect("there is room");
@@ -101,6 +101,6 @@ fn a_refused_commit_and_an_abort_allocate_nothing_either() {
         let (by_abort, end) = allocations(|| sequencer.abort(loser));
         assert!(matches!(end, End::Ended { .. }), "{end:?}");
         assert_eq!((by_commit, by_abort), (0, 0), "round {round}");
-        house.publish();
+        harness.publish();
     }
 }

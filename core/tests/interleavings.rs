@@ -6,7 +6,7 @@ mod harness;
 use std::sync::Arc;
 use std::thread;
 
-use harness::{House, NOW, Random, begin, commit, house, writes};
+use harness::{Harness, NOW, Random, begin, commit, harness, writes};
 use seriatim_core::event::Event;
 use seriatim_core::*;
 
@@ -17,8 +17,8 @@ fn small() -> Limits {
     Limits { open_max: 8, conflict_index_bytes: 1 << 12, event_ring_slots: 64, winners: 16, ..Limits::default() }
 }
 
-fn started(limits: Limits) -> (Arc<Sequencer>, House) {
-    house(limits, FIRST, END)
+fn started(limits: Limits) -> (Arc<Sequencer>, Harness) {
+    harness(limits, FIRST, END)
 }
 
 fn refusal(decision: Decision) -> CommitError {
@@ -39,13 +39,13 @@ fn csn(decision: Decision) -> u64 {
 /// versions by pointer keeps T's write above A's.
 #[test]
 fn a_write_pointer_is_above_its_read_pointer_and_pointer_order_is_commit_order() {
-    let (sequencer, mut house) = started(small());
+    let (sequencer, mut harness) = started(small());
     let a = begin(&sequencer);
     let early = begin(&sequencer);
     assert_eq!(csn(commit(&sequencer, a.first, &[7])), 1);
     let t = begin(&sequencer);
     assert_eq!(t.snapshot.csn, CommitNumber(0), "not published, so not visible");
-    house.publish();
+    harness.publish();
     let late = begin(&sequencer);
     assert_eq!(late.snapshot.csn, CommitNumber(1));
     for begun in [&a, &early, &t, &late] {
@@ -71,20 +71,20 @@ fn a_write_pointer_is_above_its_read_pointer_and_pointer_order_is_commit_order()
 /// published may have the smaller pointer.
 #[test]
 fn a_commit_with_a_smaller_pointer_is_seen_by_the_check() {
-    let (sequencer, mut house) = started(small());
+    let (sequencer, mut harness) = started(small());
     let older = begin(&sequencer);
     let younger = begin(&sequencer);
     assert!(older.first < younger.first);
     assert_eq!(csn(commit(&sequencer, older.first, &[1])), 1);
     assert!(matches!(refusal(commit(&sequencer, younger.first, &[1])), CommitError::Conflict { .. }));
-    house.publish();
+    harness.publish();
 }
 
 /// Pointers that never become transactions are finished, whatever refused them.
 #[test]
 fn a_million_refused_begins_leave_nothing_open() {
     let limits = Limits { open_max: 2, ..small() };
-    let (sequencer, mut house) = house(limits, FIRST, FIRST + 10_000);
+    let (sequencer, mut harness) = harness(limits, FIRST, FIRST + 10_000);
     let (a, b) = (begin(&sequencer), begin(&sequencer));
     let mut refused = 0u64;
     let mut ask = |options: &BeginOptions, count| {
@@ -102,25 +102,25 @@ fn a_million_refused_begins_leave_nothing_open() {
     for tx in [a.first, b.first] {
         assert!(matches!(sequencer.abort(tx), End::Ended { status: Status::Aborted, .. }));
     }
-    house.publish();
+    harness.publish();
     // Now there are seats, and the window ends.
     assert!(sequencer.timestamps(9_998).is_ok());
     for turn in 0..400_000 {
         assert_eq!(ask(&options, 1 + turn % 2), BeginError::Overloaded(Full::Window));
-        house.publish();
+        harness.publish();
     }
     // And now there is a window, and the ring is full.
-    house.publisher.set_window_end(WritePointer(END));
+    harness.publisher.set_window_end(WritePointer(END));
     while sequencer.timestamps(3).is_ok() {}
     for _ in 0..100_000 {
         assert_eq!(ask(&options, 1), BeginError::Overloaded(Full::EventRing));
     }
     assert_eq!(refused, 1_100_000);
-    house.publish();
+    harness.publish();
     assert_eq!(sequencer.open_len(), 0);
     let snapshot = sequencer.snapshot();
     assert_eq!((snapshot.excluded_len(), snapshot.in_progress.len()), (0, 0));
-    assert_eq!(snapshot.read_pointer.0 + 1, house.publisher.next_pointer().0, "all that was handed out has ended");
+    assert_eq!(snapshot.read_pointer.0 + 1, harness.publisher.next_pointer().0, "all that was handed out has ended");
 }
 
 /// A commit, its expiry and an abort from another connection, in every order: one end, and the losers are told to wait
@@ -150,25 +150,25 @@ fn a_transaction_has_one_end_whoever_asks_first() {
         },
     ];
     for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
-        let (sequencer, mut house) = started(small());
+        let (sequencer, mut harness) = started(small());
         let tx = begin(&sequencer).first;
         let told = order.map(|ask| asks[ask](&sequencer, tx));
         assert_eq!(told, [None, Some(Ticket(1)), Some(Ticket(1))], "{order:?}");
         assert_eq!(sequencer.look(tx), Some(Status::Deciding));
-        house.publish();
-        assert_eq!(house.ends.len(), 1);
+        harness.publish();
+        assert_eq!(harness.ends.len(), 1);
         assert_eq!(sequencer.decided_csn().0, u64::from(order[0] == 0));
         assert_eq!(ended(sequencer.abort(begin(&sequencer).first)), None);
         assert_eq!(sequencer.abort(tx), End::Unknown);
         let expected = [Status::Committed(CommitNumber(1)), Status::Invalid(InvalidCause::Expired), Status::Aborted];
-        assert_eq!(house.published.status(tx), expected[order[0]]);
+        assert_eq!(harness.published.status(tx), expected[order[0]]);
     }
 }
 
 /// The deadline is checked when the commit takes hold of its transaction, and passing it is an end like others.
 #[test]
 fn a_commit_at_its_deadline_is_refused_and_the_transaction_invalid() {
-    let (sequencer, mut house) = started(small());
+    let (sequencer, mut harness) = started(small());
     let (a, b) = (begin(&sequencer), begin(&sequencer));
     let mut scratch = Scratch::new();
     let just_before = SequencerTime(a.deadline.0 - 1);
@@ -178,15 +178,15 @@ fn a_commit_at_its_deadline_is_refused_and_the_transaction_invalid() {
     ));
     let expired = sequencer.commit(b.deadline, b.first, &writes(&[2]), &mut scratch);
     assert_eq!(refusal(expired), CommitError::Expired { tx: b.first });
-    house.publish();
-    assert_eq!(house.published.status(b.first), Status::Invalid(InvalidCause::Expired));
+    harness.publish();
+    assert_eq!(harness.published.status(b.first), Status::Invalid(InvalidCause::Expired));
     assert_eq!(sequencer.decided_csn(), CommitNumber(1), "an expiry takes no commit number");
 }
 
 /// A refusal is an end of sorts: it comes after its winner in the log, and the transaction may then only end.
 #[test]
 fn a_refusal_follows_its_winner_and_lasts() {
-    let (sequencer, mut house) = started(small());
+    let (sequencer, mut harness) = started(small());
     let (a, b) = (begin(&sequencer).first, begin(&sequencer).first);
     let Decision::Committed { ticket: won, .. } = commit(&sequencer, a, &[1]) else { panic!() };
     let Decision::Refused { ticket: lost, .. } = commit(&sequencer, b, &[1]) else { panic!() };
@@ -194,10 +194,10 @@ fn a_refusal_follows_its_winner_and_lasts() {
     assert_eq!(sequencer.look(b), Some(Status::Refused));
     let again = Decision::Refused { error: CommitError::NotInProgress { tx: b, ended: Status::Refused }, ticket: lost };
     assert_eq!(commit(&sequencer, b, &[2]), again, "even for other ids, and no sooner than the first refusal");
-    house.publish();
-    assert_eq!(house.published.status(b), Status::Refused);
+    harness.publish();
+    assert_eq!(harness.published.status(b), Status::Refused);
     assert!(matches!(sequencer.abort(b), End::Ended { status: Status::Aborted, .. }));
-    house.publish();
+    harness.publish();
     assert_eq!(sequencer.open_len(), 0);
 }
 
@@ -227,7 +227,7 @@ fn the_log_holds_begins_before_commits_and_commits_in_their_order() {
     const THREADS: u64 = 3;
     const ROUNDS: u64 = 4_000;
     let limits = Limits { open_max: 1 << 10, event_ring_slots: 256, conflict_index_bytes: 64 << 20, ..small() };
-    let (sequencer, mut house) = house(limits, FIRST, END);
+    let (sequencer, mut harness) = harness(limits, FIRST, END);
     let (sender, receiver) = std::sync::mpsc::channel::<WritePointer>();
     let receiver = Arc::new(std::sync::Mutex::new(receiver));
     let workers: Vec<_> = (0..THREADS)
@@ -257,10 +257,10 @@ fn the_log_holds_begins_before_commits_and_commits_in_their_order() {
         .collect();
     let mut events = Vec::new();
     while workers.iter().any(|worker| !worker.is_finished()) {
-        events.extend(house.publish());
+        events.extend(harness.publish());
         thread::yield_now();
     }
-    events.extend(house.publish());
+    events.extend(harness.publish());
     assert!(events.iter().map(|(ticket, _)| ticket.0).eq(0..events.len() as u64), "no ticket is missing or twice");
     let commits = events.iter().filter_map(|(ticket, event)| match event {
         Event::Commit { tx, .. } => Some((*ticket, *tx)),
@@ -270,18 +270,18 @@ fn the_log_holds_begins_before_commits_and_commits_in_their_order() {
     let mut told: Vec<_> = workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect();
     told.sort();
     assert_eq!(drained, told, "the n-th commit in the log has number n");
-    // `House::apply` refuses a commit whose begin did not come before, so every begin did.
+    // `Harness::apply` refuses a commit whose begin did not come before, so every begin did.
 }
 
 /// A full bucket and an id that it does not hold: two transactions bring it, and one of them gets it. A refused commit
 /// has changed nothing.
 #[test]
 fn two_inserts_of_one_id_into_a_full_bucket_meet_and_a_refused_commit_restores_nothing() {
-    let (sequencer, mut house) = started(Limits { conflict_index_bytes: 64, ..small() });
+    let (sequencer, mut harness) = started(Limits { conflict_index_bytes: 64, ..small() });
     for id in 1..=4 {
         let tx = begin(&sequencer).first;
         assert_eq!(csn(commit(&sequencer, tx, &[id])), id);
-        house.publish();
+        harness.publish();
     }
     let [a, b, c, d] = [(); 4].map(|()| begin(&sequencer).first);
     assert_eq!(csn(commit(&sequencer, a, &[50])), 5);
@@ -289,18 +289,18 @@ fn two_inserts_of_one_id_into_a_full_bucket_meet_and_a_refused_commit_restores_n
     assert!(matches!(refusal(commit(&sequencer, b, &[60, 50])), CommitError::Conflict { change_id: 50, .. }));
     assert_eq!(csn(commit(&sequencer, c, &[60])), 6, "what a refused commit wanted to write stands in nobody's way");
     assert!(matches!(refusal(commit(&sequencer, d, &[50])), CommitError::Conflict { change_id: 50, .. }));
-    house.publish();
+    harness.publish();
 }
 
 /// An index of two cells: nothing is committed that should not be, and whoever began after the mark goes on.
 #[test]
 fn a_full_index_refuses_who_is_too_old_and_nobody_else() {
-    let (sequencer, mut house) = started(Limits { conflict_index_bytes: 128, ..small() });
+    let (sequencer, mut harness) = started(Limits { conflict_index_bytes: 128, ..small() });
     let old = begin(&sequencer).first;
     for n in 1..=20 {
         let tx = begin(&sequencer);
         assert_eq!(csn(commit(&sequencer, tx.first, &[2 * n])), n, "a transaction as young as the index goes on");
-        house.publish();
+        harness.publish();
     }
     let mark = CommitNumber(16);
     assert_eq!(
@@ -349,7 +349,7 @@ fn marks_are_for_those_who_read_them() {
 #[test]
 fn a_survivor_is_checked_against_what_recovery_replayed() {
     let limits = small();
-    let mut history = History::new(&limits, CommitNumber(10));
+    let mut history = RecoveredConflicts::new(&limits, CommitNumber(10));
     history.remember(CommitNumber(11), WritePointer(500), [ChangeId(7)]);
     let survivor = |tx, snapshot| OpenTransaction {
         tx: WritePointer(tx),
@@ -392,7 +392,7 @@ fn a_survivor_is_checked_against_what_recovery_replayed() {
 /// LONG transactions: no change set, an abort makes them invalid, and none begins when too many are invalid.
 #[test]
 fn a_long_transaction_commits_nothing_to_check_and_aborts_to_invalid() {
-    let (sequencer, mut house) = started(small());
+    let (sequencer, mut harness) = started(small());
     let options = BeginOptions { kind: Kind::Long, timeout_ms: Some(0), ..BeginOptions::default() };
     let long = sequencer.begin(NOW, &options, 2, 0).unwrap();
     assert_eq!(long.deadline, SequencerTime::NEVER);
@@ -403,9 +403,9 @@ fn a_long_transaction_commits_nothing_to_check_and_aborts_to_invalid() {
     assert_eq!(csn(commit(&sequencer, long.first, &[])), 1);
     let status = Status::Invalid(InvalidCause::LongAborted);
     assert!(matches!(sequencer.abort(second), End::Ended { status: ended, .. } if ended == status));
-    house.publish();
-    assert_eq!(house.published.status(second), status);
-    house.publisher.refuse_long(true);
+    harness.publish();
+    assert_eq!(harness.published.status(second), status);
+    harness.publisher.refuse_long(true);
     assert_eq!(sequencer.begin(NOW, &options, 1, 0).unwrap_err(), BeginError::Overloaded(Full::Invalid));
     assert!(sequencer.begin(NOW, &BeginOptions::default(), 1, 0).is_ok());
 }
@@ -413,7 +413,7 @@ fn a_long_transaction_commits_nothing_to_check_and_aborts_to_invalid() {
 /// A transaction takes as many checkpoints as may be, none more, and commits with all of them.
 #[test]
 fn checkpoints_are_bounded_and_the_last_of_them_commits() {
-    let (sequencer, mut house) = started(small());
+    let (sequencer, mut harness) = started(small());
     let tx = begin(&sequencer).first;
     let mut last = tx;
     for number in 1..=CHECKPOINTS_MAX {
@@ -422,7 +422,7 @@ fn checkpoints_are_bounded_and_the_last_of_them_commits() {
             other => panic!("{number}: {other:?}"),
         }
         if number % 32 == 0 {
-            house.publish();
+            harness.publish();
         }
     }
     let full = CommitError::TooManyCheckpoints { tx, max: CHECKPOINTS_MAX };
@@ -431,7 +431,7 @@ fn checkpoints_are_bounded_and_the_last_of_them_commits() {
     let submission = Submission { checkpoints: CHECKPOINTS_MAX, changes: Changes::Given(&changes) };
     let decision = sequencer.commit(NOW, tx, submission, &mut Scratch::default());
     assert!(matches!(decision, Decision::Committed { .. }), "{decision:?}");
-    house.publish();
+    harness.publish();
     let snapshot = sequencer.snapshot();
     assert!(snapshot.is_visible(last) && snapshot.excluded_len() == 0);
 }
@@ -439,18 +439,18 @@ fn checkpoints_are_bounded_and_the_last_of_them_commits() {
 /// A replaced snapshot counts for the bound until whoever began on it is published.
 #[test]
 fn the_floor_waits_for_begins_that_are_not_published() {
-    let (sequencer, mut house) = started(small());
+    let (sequencer, mut harness) = started(small());
     let (_, ticket) = sequencer.timestamps(1).unwrap();
     let straggler = begin(&sequencer);
     assert_eq!(straggler.snapshot.settled(), WritePointer(0));
-    house.publish_some(1);
+    harness.publish_some(1);
     assert_eq!(sequencer.snapshot().settled(), WritePointer(FIRST));
     for _ in 0..10 {
-        assert_eq!(house.publisher.settled_floor(Some(ticket)), WritePointer(0), "its begin is on its way");
+        assert_eq!(harness.publisher.settled_floor(Some(ticket)), WritePointer(0), "its begin is on its way");
     }
-    house.publish();
+    harness.publish();
     // Reclaiming takes some pins, and other tests of this process may hold one.
-    while house.publisher.settled_floor(Some(straggler.ticket)) < WritePointer(FIRST) {
+    while harness.publisher.settled_floor(Some(straggler.ticket)) < WritePointer(FIRST) {
         thread::yield_now();
     }
 }
@@ -480,7 +480,7 @@ fn sliced_commit_decides_like_a_whole_one() {
                 ..Limits::default()
             };
             let ((sequencer, mut harness), mut rng) =
-                (harness::house(limits, 10, 1_000), fastrand::Rng::with_seed(seed));
+                (harness::harness(limits, 10, 1_000), fastrand::Rng::with_seed(seed));
             let mut set = |len| {
                 let [writes, reads, marks] = [(); 3].map(|()| (0..len).map(|_| ChangeId(rng.u64(..64))).collect());
                 (ChangeSet { writes, reads, marks }, rng.u8(..4))

@@ -11,7 +11,7 @@ mod harness;
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
-use harness::{House, NOW, begin, commit, writes};
+use harness::{Harness, NOW, begin, commit, writes};
 use loom::thread;
 use seriatim_core::event::Event;
 use seriatim_core::*;
@@ -76,33 +76,33 @@ fn limits() -> Limits {
 }
 
 /// Pointers start just below the first millisecond, so that a tick jumps over few of them.
-fn house(limits: Limits) -> (Arc<Sequencer>, House) {
-    harness::house(limits, FIRST, 3_000_000)
+fn harness(limits: Limits) -> (Arc<Sequencer>, Harness) {
+    harness::harness(limits, FIRST, 3_000_000)
 }
 
 /// Nothing is excluded but what was handed out, which is known to be at most these.
-fn phantom_beside(house: &mut House, handed_out: &[u64]) -> Result<(), String> {
-    let snapshot = house.published.next_snapshot();
+fn phantom_beside(harness: &mut Harness, handed_out: &[u64]) -> Result<(), String> {
+    let snapshot = harness.published.next_snapshot();
     match snapshot.in_progress.iter().find(|pointer| !handed_out.contains(&pointer.0)) {
         Some(phantom) => Err(format!("phantom {phantom} in progress")),
         None => Ok(()),
     }
 }
 
-fn every_number_has_its_commit(house: &House) -> Result<(), String> {
-    let (published, decided) = (house.published.csn(), house.publisher.sequencer().decided_csn());
+fn every_number_has_its_commit(harness: &Harness) -> Result<(), String> {
+    let (published, decided) = (harness.published.csn(), harness.publisher.sequencer().decided_csn());
     claim(published == decided, || format!("{decided} commits were decided and {published} published"))
 }
 
 fn begin_against_publish(begin: fn(&Sequencer) -> Begun) -> impl Fn() -> Seen {
     move || {
-        let (sequencer, mut house) = house(limits());
+        let (sequencer, mut harness) = harness(limits());
         let beginner = thread::spawn({
             let sequencer = sequencer.clone();
             move || begin(&sequencer)
         });
         sequencer.timestamps(1).unwrap();
-        house.publish();
+        harness.publish();
         let begun = beginner.join().unwrap();
         let (write, read) = (begun.first, begun.snapshot.read_pointer);
         claim(write > read, || format!("write pointer {write} is not above its read pointer {read}"))?;
@@ -135,15 +135,15 @@ fn begin_and_commit(sequencer: &Sequencer) -> WritePointer {
 #[test]
 fn a_tick_leaves_no_phantom() {
     model(3, &["began after the tick", "began before the tick"], || {
-        let (sequencer, mut house) = house(limits());
+        let (sequencer, mut harness) = harness(limits());
         let client = thread::spawn(move || begin_and_commit(&sequencer));
-        house.tick(1);
-        house.publish();
-        phantom_beside(&mut house, &[FIRST, 1_000_000])?;
+        harness.tick(1);
+        harness.publish();
+        phantom_beside(&mut harness, &[FIRST, 1_000_000])?;
         let tx = client.join().unwrap();
-        house.publish();
-        phantom_beside(&mut house, &[])?;
-        claim(house.published.read_pointer() == tx, || format!("{tx} committed and is not visible"))?;
+        harness.publish();
+        phantom_beside(&mut harness, &[])?;
+        claim(harness.published.read_pointer() == tx, || format!("{tx} committed and is not visible"))?;
         Ok(if tx.0 == FIRST { "began before the tick" } else { "began after the tick" })
     });
 }
@@ -151,7 +151,7 @@ fn a_tick_leaves_no_phantom() {
 #[test]
 fn fault_separate_ticker_is_found() {
     model_fails(2, "phantom", || {
-        let (sequencer, mut house) = house(limits());
+        let (sequencer, mut harness) = harness(limits());
         let written = Arc::new(loom::sync::Mutex::new(None));
         let ticker = thread::spawn({
             let (sequencer, written) = (sequencer.clone(), written.clone());
@@ -162,10 +162,10 @@ fn fault_separate_ticker_is_found() {
         });
         let client = thread::spawn(move || begin_and_commit(&sequencer));
         if let Some(tick) = written.lock().unwrap().take() {
-            house.apply(tick);
+            harness.apply(tick);
         }
-        house.publish();
-        let found = phantom_beside(&mut house, &[FIRST, 1_000_000]);
+        harness.publish();
+        let found = phantom_beside(&mut harness, &[FIRST, 1_000_000]);
         ticker.join().unwrap();
         client.join().unwrap();
         found.map(|()| "no phantom")
@@ -174,7 +174,7 @@ fn fault_separate_ticker_is_found() {
 
 fn against_commit(end: fn(&Sequencer, WritePointer) -> End) -> impl Fn() -> Seen {
     move || {
-        let (sequencer, mut house) = house(limits());
+        let (sequencer, mut harness) = harness(limits());
         let tx = begin(&sequencer).first;
         let committer = thread::spawn({
             let sequencer = sequencer.clone();
@@ -188,9 +188,9 @@ fn against_commit(end: fn(&Sequencer, WritePointer) -> End) -> impl Fn() -> Seen
             both => return Err(format!("two ends or none: {both:?}")),
         };
         claim(seen == ticket, || format!("the loser was told {seen:?} of {ticket:?}"))?;
-        house.publish();
-        claim(house.ends.len() == 1, || format!("ends: {:?}", house.ends))?;
-        every_number_has_its_commit(&house)?;
+        harness.publish();
+        claim(harness.ends.len() == 1, || format!("ends: {:?}", harness.ends))?;
+        every_number_has_its_commit(&harness)?;
         claim(sequencer.open_len() == 0, || "an entry is left".into())?;
         Ok(winner)
     }
@@ -211,7 +211,7 @@ fn commit_and_abort_have_one_winner() {
 /// A checkpoint against the end of its transaction: `end` answers true if it was the end.
 fn against_checkpoint(end: fn(&Sequencer, WritePointer) -> bool) -> impl Fn() -> Seen {
     move || {
-        let (sequencer, mut house) = house(limits());
+        let (sequencer, mut harness) = harness(limits());
         let tx = begin(&sequencer).first;
         let taker = thread::spawn({
             let sequencer = sequencer.clone();
@@ -220,13 +220,13 @@ fn against_checkpoint(end: fn(&Sequencer, WritePointer) -> bool) -> impl Fn() ->
         let ended = end(&sequencer, tx);
         let taken = taker.join().unwrap();
         // Panics if the checkpoint follows the end.
-        house.publish();
+        harness.publish();
         if !ended {
             claim(matches!(taken, Checkpointing::Taken { .. }), || format!("neither: {taken:?}"))?;
             claim(matches!(sequencer.abort(tx), End::Ended { .. }), || "it has not ended".into())?;
-            house.publish();
+            harness.publish();
         }
-        phantom_beside(&mut house, &[])?;
+        phantom_beside(&mut harness, &[])?;
         claim(sequencer.open_len() == 0, || "an entry is left".into())?;
         match taken {
             Checkpointing::Taken { .. } if ended => Ok("the checkpoint, then the end"),
@@ -255,7 +255,7 @@ fn a_commit_counts_the_checkpoints_before_it() {
 #[test]
 fn a_commit_in_two_steps_takes_the_set_that_it_names() {
     model(3, &["committed what it named", "was asked for its changes"], || {
-        let (sequencer, mut house) = house(limits());
+        let (sequencer, mut harness) = harness(limits());
         let (tx, rival) = (begin(&sequencer).first, begin(&sequencer).first);
         let check =
             |sequencer: &Sequencer, ids: &[u64]| sequencer.can_commit(NOW, tx, &writes(ids), &mut Scratch::new());
@@ -267,7 +267,7 @@ fn a_commit_in_two_steps_takes_the_set_that_it_names() {
         let named = Submission { changes: Changes::Checked(writes(&[1]).digest()), checkpoints: 0 };
         let decision = sequencer.commit(NOW, tx, named, &mut Scratch::new());
         let advice = other.join().unwrap();
-        house.publish();
+        harness.publish();
         match (decision, advice) {
             (Decision::Committed { .. }, Advice::Passes { .. } | Advice::Ending { .. } | Advice::Unknown) => {
                 claim(sequencer.pending_len() == 0, || "a set was left behind".into())?;
@@ -286,22 +286,22 @@ fn a_commit_in_two_steps_takes_the_set_that_it_names() {
 
 /// Two transactions on one snapshot commit these ids at the same time; exactly one of them wins.
 fn two_commits(before: &[u64], first: &'static [u64], second: &'static [u64]) -> Seen {
-    let (sequencer, mut house) = house(limits());
+    let (sequencer, mut harness) = harness(limits());
     for id in before {
         let tx = begin(&sequencer).first;
         assert!(matches!(commit(&sequencer, tx, &[*id]), Decision::Committed { .. }));
-        house.publish();
+        harness.publish();
     }
     let (a, b) = (begin(&sequencer).first, begin(&sequencer).first);
-    house.publish();
+    harness.publish();
     let other = thread::spawn({
         let sequencer = sequencer.clone();
         move || commit(&sequencer, b, second)
     });
     let first = commit(&sequencer, a, first);
     let second = other.join().unwrap();
-    house.publish();
-    every_number_has_its_commit(&house)?;
+    harness.publish();
+    every_number_has_its_commit(&harness)?;
     let named = |decision: &Decision| match decision {
         Decision::Refused { error: CommitError::Conflict { winner, .. }, .. } => *winner,
         _ => None,
@@ -329,7 +329,7 @@ fn of_two_commits_of_one_new_id_into_a_full_bucket_one_wins() {
 #[test]
 fn a_slot_has_one_owner() {
     model(2, &["three events", "two events"], || {
-        let (sequencer, mut house) = house(Limits { event_ring_slots: 2, ..limits() });
+        let (sequencer, mut harness) = harness(Limits { event_ring_slots: 2, ..limits() });
         let take = |sequencer: &Sequencer, count| {
             let taken = sequencer.timestamps(count).ok()?;
             Some((taken.1, taken.0, u64::from(count)))
@@ -339,17 +339,17 @@ fn a_slot_has_one_owner() {
             thread::spawn(move || take(&sequencer, count))
         });
         let mut drained = Vec::new();
-        let drain = |house: &mut House, drained: &mut Vec<_>| {
-            house.publisher.drain(usize::MAX, |ticket, event| {
+        let drain = |harness: &mut Harness, drained: &mut Vec<_>| {
+            harness.publisher.drain(usize::MAX, |ticket, event| {
                 if let Event::Finished { first, count } = event {
                     drained.push((ticket, first, count));
                 }
             });
         };
         let mut told = Vec::from_iter(take(&sequencer, 4));
-        drain(&mut house, &mut drained);
+        drain(&mut harness, &mut drained);
         told.extend(takers.into_iter().filter_map(|taker| taker.join().unwrap()));
-        drain(&mut house, &mut drained);
+        drain(&mut harness, &mut drained);
         told.sort();
         claim(drained == told, || format!("drained {drained:?} of {told:?}"))?;
         claim(told.iter().map(|(ticket, ..)| ticket.0).eq(0..told.len() as u64), || format!("a hole in {told:?}"))?;
@@ -361,7 +361,7 @@ fn a_slot_has_one_owner() {
 #[test]
 fn a_late_end_does_not_meet_the_next_transaction() {
     model(3, &["ending", "unknown"], || {
-        let (sequencer, mut house) = house(Limits { open_max: 1, ..limits() });
+        let (sequencer, mut harness) = harness(Limits { open_max: 1, ..limits() });
         let tx = begin(&sequencer).first;
         assert!(matches!(commit(&sequencer, tx, &[]), Decision::Committed { .. }));
         // The pointer after the next one falls on the same entry.
@@ -370,7 +370,7 @@ fn a_late_end_does_not_meet_the_next_transaction() {
             let sequencer = sequencer.clone();
             move || sequencer.abort(tx)
         });
-        house.publish();
+        harness.publish();
         let next = begin(&sequencer).first;
         let late = late.join().unwrap();
         let status = sequencer.look(next);
@@ -393,14 +393,14 @@ fn the_floor_stays_below_begins_on_their_way() {
         "began on the older snapshot, the floor stayed",
     ];
     model(2, &outcomes, || {
-        let (sequencer, mut house) = house(limits());
+        let (sequencer, mut harness) = harness(limits());
         let beginner = thread::spawn({
             let sequencer = sequencer.clone();
             move || begin(&sequencer)
         });
         sequencer.timestamps(1).unwrap();
-        let published = house.publish().last().map(|(ticket, _)| *ticket);
-        let floor = house.publisher.settled_floor(published);
+        let published = harness.publish().last().map(|(ticket, _)| *ticket);
+        let floor = harness.publisher.settled_floor(published);
         let begun = beginner.join().unwrap();
         let settled = begun.snapshot.settled();
         let is_published = published.is_some_and(|published| begun.ticket <= published);
@@ -419,12 +419,12 @@ fn the_floor_stays_below_begins_on_their_way() {
 #[test]
 fn what_is_evicted_is_not_overlooked() {
     model(3, &["conflict", "too old"], || {
-        let (sequencer, mut house) = house(limits());
+        let (sequencer, mut harness) = harness(limits());
         let old = begin(&sequencer).first;
         for id in [1, 2, 3, 4] {
             let tx = begin(&sequencer).first;
             assert!(matches!(commit(&sequencer, tx, &[id]), Decision::Committed { .. }));
-            house.publish();
+            harness.publish();
         }
         let evicting = begin(&sequencer).first;
         let evictor = thread::spawn({
@@ -446,11 +446,11 @@ fn what_is_evicted_is_not_overlooked() {
 #[test]
 fn a_refused_commit_leaves_no_trace() {
     model(3, &["free"], || {
-        let (sequencer, mut house) = house(limits());
+        let (sequencer, mut harness) = harness(limits());
         let (old, other) = (begin(&sequencer).first, begin(&sequencer).first);
         let winner = begin(&sequencer).first;
         assert!(matches!(commit(&sequencer, winner, &[1]), Decision::Committed { .. }));
-        house.publish();
+        harness.publish();
         let loser = thread::spawn({
             let sequencer = sequencer.clone();
             // 5 comes first, and passes; 1 does not.
@@ -460,8 +460,8 @@ fn a_refused_commit_leaves_no_trace() {
         let lost = loser.join().unwrap();
         let is_conflict = matches!(lost, Decision::Refused { error: CommitError::Conflict { .. }, .. });
         claim(is_conflict, || format!("the loser: {lost:?}"))?;
-        house.publish();
-        every_number_has_its_commit(&house)?;
+        harness.publish();
+        every_number_has_its_commit(&harness)?;
         match free {
             Decision::Committed { csn: CommitNumber(2), .. } => Ok("free"),
             other => Err(format!("refused for what nobody committed: {other:?}")),
@@ -474,7 +474,7 @@ fn a_refused_commit_leaves_no_trace() {
 #[test]
 fn a_truncation_waits_for_begins_on_their_way() {
     model(2, &["began after it was forgotten", "began before, and is published", "began before, and it stays"], || {
-        let (sequencer, mut house) = house(limits());
+        let (sequencer, mut harness) = harness(limits());
         let lost = begin(&sequencer).first;
         assert!(matches!(sequencer.invalidate(lost, InvalidCause::Asked), End::Ended { .. }));
         let beginner = thread::spawn({
@@ -482,14 +482,14 @@ fn a_truncation_waits_for_begins_on_their_way() {
             move || begin(&sequencer)
         });
         sequencer.timestamps(1).unwrap();
-        let published = house.publish().last().map(|(ticket, _)| *ticket);
+        let published = harness.publish().last().map(|(ticket, _)| *ticket);
         // As the server does: what is open holds the bound back, and what was not published yet too.
-        let floor = house.publisher.settled_floor(published);
-        let open = house.published.open().map(|open| open.settled).min().unwrap_or(floor);
+        let floor = harness.publisher.settled_floor(published);
+        let open = harness.published.open().map(|open| open.settled).min().unwrap_or(floor);
         let bound = WritePointer(floor.min(open).0 + 1);
-        house.apply(Event::TruncateBefore { bound });
+        harness.apply(Event::TruncateBefore { bound });
         let begun = beginner.join().unwrap();
-        let is_forgotten = house.published.invalid_len() == 0;
+        let is_forgotten = harness.published.invalid_len() == 0;
         let knew = lost <= begun.snapshot.settled();
         let is_published = published.is_some_and(|published| begun.ticket <= published);
         match (is_forgotten, knew) {
@@ -507,7 +507,7 @@ fn a_truncation_waits_for_begins_on_their_way() {
 #[test]
 fn sliced_and_small_commit_have_one_winner() {
     model(3, &["the sliced commit", "the small commit"], || {
-        let (sequencer, _harness) = house(limits());
+        let (sequencer, _harness) = harness(limits());
         let (sliced, small) = (begin(&sequencer).first, begin(&sequencer).first);
         let other = thread::spawn({
             let sequencer = sequencer.clone();

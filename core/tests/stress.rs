@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::thread;
 
-use harness::{NOW, Random, house, writes};
+use harness::{NOW, Random, harness, writes};
 use seriatim_core::*;
 
 const ROUNDS: u64 = 120_000;
@@ -65,7 +65,7 @@ fn work(sequencer: &Sequencer, seed: u64, ids: u64) -> Vec<Committed> {
 
 fn first_committer_wins(conflict_index_bytes: usize, ids: u64) {
     let limits = Limits { open_max: 64, conflict_index_bytes, event_ring_slots: 128, winners: 16, ..Limits::default() };
-    let (sequencer, mut house) = house(limits, 1_000, 1 << 40);
+    let (sequencer, mut harness) = harness(limits, 1_000, 1 << 40);
     let workers = [1, 2].map(|seed| {
         let sequencer = sequencer.clone();
         thread::spawn(move || work(&sequencer, seed, ids))
@@ -74,13 +74,13 @@ fn first_committer_wins(conflict_index_bytes: usize, ids: u64) {
     let mut now_ms = 0;
     while workers.iter().any(|worker| !worker.is_finished()) {
         now_ms += 1;
-        house.tick(now_ms / 8);
-        if !house.publish().is_empty() {
+        harness.tick(now_ms / 8);
+        if !harness.publish().is_empty() {
             shown.push(sequencer.snapshot());
         }
         thread::yield_now();
     }
-    house.publish();
+    harness.publish();
     let mut committed: Vec<Committed> = workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect();
     committed.sort_by_key(|commit| commit.csn);
     assert!(committed.iter().map(|commit| commit.csn).eq(1..=committed.len() as u64), "commit numbers have no hole");
@@ -113,7 +113,7 @@ fn every_transaction_has_one_end() {
     const BLOCKS: u64 = 40;
     let limits =
         Limits { open_max: 2 * BLOCK, conflict_index_bytes: 1 << 16, event_ring_slots: 4 * BLOCK, ..Limits::default() };
-    let (sequencer, mut house) = house(limits, 1_000, 1 << 40);
+    let (sequencer, mut harness) = harness(limits, 1_000, 1 << 40);
     let both = Arc::new(std::sync::Barrier::new(2));
     let (sender, receiver) = std::sync::mpsc::channel::<WritePointer>();
     let pointers = |first: WritePointer| (first.0..first.0 + u64::from(BLOCK)).map(WritePointer);
@@ -165,15 +165,15 @@ fn every_transaction_has_one_end() {
         }
     });
     while !committer.is_finished() || !aborter.is_finished() {
-        house.publish();
+        harness.publish();
         thread::yield_now();
     }
-    house.publish();
+    harness.publish();
     // A second end of any of them would have been refused by the published state, and a missing one left it open.
-    let commits = house.published.csn().0;
+    let commits = harness.published.csn().0;
     let (committed, aborted) = (committer.join().unwrap(), aborter.join().unwrap());
     assert_eq!((committed, committed + aborted), (commits, BLOCKS * u64::from(BLOCK)));
-    assert_eq!((sequencer.open_len(), house.published.open_len()), (0, 0));
+    assert_eq!((sequencer.open_len(), harness.published.open_len()), (0, 0));
 }
 
 #[test]

@@ -5,7 +5,7 @@
 
 use libfuzzer_sys::fuzz_target;
 use seriatim_core::{OUTCOMES_MAX_DEFAULT, Published};
-use seriatim_wal::{ImageFile, Lsn, StoreId};
+use seriatim_wal::{ImageFile, Lsn, SequencerId};
 
 fuzz_target!(|input: &[u8]| {
     let Some((&mode, bytes)) = input.split_first() else { return };
@@ -13,7 +13,7 @@ fuzz_target!(|input: &[u8]| {
         bytes.to_vec()
     } else {
         let mut file = Vec::new();
-        let image = ImageFile { store: StoreId(1), covers: Lsn(2), token: 3, created_ms: 4, content: bytes };
+        let image = ImageFile { store: SequencerId(1), covers: Lsn(2), token: 3, created_ms: 4, content: bytes };
         image.write(&mut file).expect("memory");
         file
     };

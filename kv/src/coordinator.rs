@@ -14,7 +14,7 @@ use seriatim_core::{
     StoreRefusal, WritePointer,
 };
 
-use seriatim_wire::BatchLine;
+use seriatim_wire::BatchInfo;
 
 use crate::error::BoxError;
 use crate::view::SNAPSHOT_AGE_MAX;
@@ -81,7 +81,7 @@ pub trait Coordinator: Send + Sync + 'static {
     ///
     /// # Errors
     /// If there was no answer.
-    fn lease_batches(&self, stores: &[&str]) -> Result<Vec<BatchLine>, TransportError> {
+    fn lease_batches(&self, stores: &[&str]) -> Result<Vec<BatchInfo>, TransportError> {
         let _ = stores;
         Err(no_batches())
     }
@@ -234,7 +234,7 @@ impl<C: Coordinator> Coordinator for Arc<C> {
         (**self).record(tx, changes, parts)
     }
 
-    fn lease_batches(&self, stores: &[&str]) -> Result<Vec<BatchLine>, TransportError> {
+    fn lease_batches(&self, stores: &[&str]) -> Result<Vec<BatchInfo>, TransportError> {
         (**self).lease_batches(stores)
     }
 

@@ -10,7 +10,7 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
 use seriatim_core::{BATCH_LEASE_MS_MAX, BatchPart, CommitError, Status, StoreName, WritePointer};
-use seriatim_wire::{BatchLine, Writes, put_write};
+use seriatim_wire::{BatchInfo, Writes, put_write};
 
 use crate::coordinator::{CommitFailure, Coordinator};
 use crate::db::RunOptions;
@@ -210,7 +210,7 @@ pub(crate) fn replay(shards: &Shards, coordinator: &dyn Coordinator, resting: &R
         return Ok(Replayed::default());
     }
     let batches = coordinator.lease_batches(&names).map_err(Error::Transport)?;
-    let mut tried: Vec<(&BatchLine, Vec<(usize, Part)>)> = Vec::new();
+    let mut tried: Vec<(&BatchInfo, Vec<(usize, Part)>)> = Vec::new();
     let mut pass = Pass { resting, blamed: BTreeSet::new() };
     for batch in &batches {
         let parts = batch.parts.iter().enumerate().filter_map(|(number, part)| {

@@ -43,7 +43,7 @@ use prometheus_client::registry::Registry;
 use serde_json::json;
 use seriatim_core::{HotId, WritePointer};
 use seriatim_wire::{
-    Alarm, AlarmInfo, Alarms, ListKind, ListRequest, Listed, Members, Reply as Answer, request as ask,
+    Alarm, AlarmInfo, Alarms, ListKind, ListRequest, Members, Reply as Answer, TransactionInfo, request as ask,
 };
 use tokio::sync::{Mutex, Semaphore, oneshot};
 use tokio::time::Instant;
@@ -52,7 +52,7 @@ use crate::clock::{Clock, SystemClock};
 use crate::failure::StartError;
 use crate::monitoring::counts::Counts;
 use crate::server::{Inside, Server, outlasting_a_dying_server};
-use internal_client::{Refused, Visitor, unavailable, unexpected};
+use internal_client::{InternalClient, Refused, unavailable, unexpected};
 use status::About;
 
 /// Connections at once: one more waits until another has ended.
@@ -300,7 +300,7 @@ impl Site {
         if self.counts.voters.get() == 0 {
             return Ok(None);
         }
-        let mut visitor = Visitor::enter(&self.inside, &self.visiting, None).await?;
+        let mut visitor = InternalClient::enter(&self.inside, &self.visiting, None).await?;
         let asked = visitor.ask(ask::members, |reply| match reply {
             Answer::Members(members) => Ok(members),
             other => Err(unexpected(&other)),
@@ -316,14 +316,14 @@ impl Site {
     }
 
     async fn transactions(&self) -> Result<serde_json::Value, Refused> {
-        let mut visitor = Visitor::enter(&self.inside, &self.visiting, None).await?;
+        let mut visitor = InternalClient::enter(&self.inside, &self.visiting, None).await?;
         let list = ListRequest { kind: ListKind::Open, after: WritePointer(0), max: OLDEST_SHOWN };
         let wall_ms = SystemClock::default().wall_ms();
         let asked = visitor.ask(
             |out, id| ask::list(out, id, &list),
             |reply| match reply {
                 Answer::List(listed) => {
-                    Ok(listed.map(|listed: Listed| status::transaction(&listed, wall_ms)).collect::<Vec<_>>())
+                    Ok(listed.map(|listed: TransactionInfo| status::transaction(&listed, wall_ms)).collect::<Vec<_>>())
                 }
                 other => Err(unexpected(&other)),
             },
@@ -343,7 +343,7 @@ impl Site {
         }
         let given = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
         let token = self.inside.asks_for_tokens.then(|| given.unwrap_or_default());
-        let status = Visitor::enter(&self.inside, &self.visiting, token).await?.invalidate(tx).await?;
+        let status = InternalClient::enter(&self.inside, &self.visiting, token).await?.invalidate(tx).await?;
         match status {
             seriatim_core::Status::Invalid(_) => Ok(json!({ "status": status::name(status) })),
             _ => Err(Refused(StatusCode::CONFLICT, format!("the transaction is {} already", status::name(status)))),
@@ -382,7 +382,8 @@ impl Site {
             return text(StatusCode::SERVICE_UNAVAILABLE, "another member of the cluster leads\n");
         }
         if writes {
-            let committed = async { Visitor::enter(&self.inside, &self.visiting, None).await?.commit_nothing().await };
+            let committed =
+                async { InternalClient::enter(&self.inside, &self.visiting, None).await?.commit_nothing().await };
             if let Err(Refused(status, why)) = committed.await {
                 return text(status, format!("a transaction could not be committed: {why}\n"));
             }

@@ -7,18 +7,20 @@
 use std::sync::Arc;
 
 use seriatim_core::event::Event;
-use seriatim_core::{CommitNumber, History, Limits, Published, Resume, Sequencer, WritePointer, resume_with};
-use seriatim_quorum::raft::{Malformed, Member, MemberId, Members, Memory, Raft, RaftOptions, RaftPlant, Reach};
+use seriatim_core::{
+    CommitNumber, Limits, Published, RecoveredConflicts, Resume, Sequencer, WritePointer, resume_with,
+};
+use seriatim_quorum::raft::{Malformed, Member, MemberId, Members, Memory, Raft, RaftBug, RaftOptions, Reach};
 use seriatim_quorum::{Outcome, Quorum, QuorumCommit, ReplicatedLog};
-use seriatim_wal::{Log, Recovered, Storage, StoreId};
+use seriatim_wal::{Log, Recovered, SequencerId, Storage};
 
 use crate::clock::{Clock, Now, Times};
 use crate::failure::{Failure, StartError};
-use crate::group_commit::Publication;
+use crate::group_commit::GroupCommit;
 use crate::group_commit::append_guard::AppendGuard;
 use crate::recovery::replay::{apply_group, remember, replay_error};
 use crate::recovery::{Mark, Options, Ready, Replayed, Run, stamp};
-use crate::testing::Plant;
+use crate::testing::BugHooks;
 
 /// Bytes of groups after which a follower stops applying for this turn: 1 MiB.
 const FOLLOW_BYTES: usize = 1 << 20;
@@ -29,7 +31,7 @@ const CATCH_UP_IDS: usize = 4096;
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ClusterOptions {
     /// What becomes of a directory that is no member's yet. One that is stays what it is.
-    pub birth: Birth,
+    pub birth: ClusterStart,
     /// Where the other members reach this one, `host:port`.
     pub peers: String,
     /// Where clients reach this one, `host:port`.
@@ -40,14 +42,14 @@ pub struct ClusterOptions {
     pub two_racks: bool,
     /// A planted bug, for simulations that have to find it.
     #[doc(hidden)]
-    pub plant: Option<RaftPlant>,
+    pub plant: Option<RaftBug>,
     /// Ask a majority before each begin whether this member still leads, and rely on no clock. Takes a round trip.
     pub strict: bool,
 }
 
 /// What becomes of a directory that is no member's yet.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
-pub enum Birth {
+pub enum ClusterStart {
     /// It stays that of a single server.
     #[default]
     None,
@@ -68,7 +70,7 @@ pub(crate) fn memory_of_image(recovered: &Recovered) -> Result<Memory, Malformed
 pub(crate) fn replay_entries(
     mut published: Published,
     memory: &Memory,
-    store: StoreId,
+    store: SequencerId,
     mut each: impl FnMut(u64),
 ) -> Result<Published, StartError> {
     let Some(id) = memory.member()? else { return Ok(published) };
@@ -92,7 +94,7 @@ pub(crate) fn is_member(replayed: &Replayed, options: &Options) -> Result<bool, 
     match (replayed.memory.member()?, &options.cluster) {
         (None, None) => Ok(false),
         (Some(_), None) => Err(StartError::IsMember),
-        (None, Some(cluster)) => Ok(cluster.birth != Birth::None),
+        (None, Some(cluster)) => Ok(cluster.birth != ClusterStart::None),
         (Some(_), Some(_)) => Ok(true),
     }
 }
@@ -101,7 +103,7 @@ pub(crate) fn is_member(replayed: &Replayed, options: &Options) -> Result<bool, 
 pub(crate) fn take_part<S: Storage>(
     mut log: Log<S>,
     replayed: Replayed,
-    store: StoreId,
+    store: SequencerId,
     options: &Options,
     clock: &impl Clock,
 ) -> Result<Ready<S>, StartError> {
@@ -114,9 +116,9 @@ pub(crate) fn take_part<S: Storage>(
             let id = (log.random() >> 32).max(1);
             let (peers, clients, rack) = (cluster.peers.clone(), cluster.clients.clone(), cluster.rack.clone());
             let members = match cluster.birth {
-                Birth::Joiner if published.boot() != 0 => return Err(StartError::HasState),
-                Birth::Joiner | Birth::None => Members::default(),
-                Birth::Founder => Members::founder(Member { id, peers, clients, rack, votes: true }),
+                ClusterStart::Joiner if published.boot() != 0 => return Err(StartError::HasState),
+                ClusterStart::Joiner | ClusterStart::None => Members::default(),
+                ClusterStart::Founder => Members::founder(Member { id, peers, clients, rack, votes: true }),
             };
             Raft::found(&mut log, id, members, &published.save_image())?
         }
@@ -131,7 +133,7 @@ pub(crate) fn take_part<S: Storage>(
 
 /// What a member goes on with alone.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct Survivor {
+pub struct RecoveredMember {
     /// Its name.
     pub member: MemberId,
     /// How many members the cluster had that it leaves.
@@ -150,8 +152,8 @@ pub struct Survivor {
 pub fn force_new<S: Storage>(
     storage: S,
     options: &Options,
-    confirm: impl FnOnce(&Survivor) -> bool,
-) -> Result<Option<Survivor>, StartError> {
+    confirm: impl FnOnce(&RecoveredMember) -> bool,
+) -> Result<Option<RecoveredMember>, StartError> {
     let (mut log, recovered) = Log::open(storage, options.log.clone())?;
     let mut published = crate::recovery::from_image(&recovered, options.outcomes_max)?;
     let mut memory = memory_of_image(&recovered)?;
@@ -171,7 +173,7 @@ pub fn force_new<S: Storage>(
     })?;
     let commits = published.csn().0;
     let members = stands.members().iter().count();
-    let survivor = Survivor { member, members, commits, doubtful: commits.saturating_sub(agreed) };
+    let survivor = RecoveredMember { member, members, commits, doubtful: commits.saturating_sub(agreed) };
     if !confirm(&survivor) {
         return Ok(None);
     }
@@ -180,7 +182,7 @@ pub fn force_new<S: Storage>(
 }
 
 /// A run in which nobody decides anything here.
-fn idle(published: &mut Published, history: History) -> Run {
+fn idle(published: &mut Published, history: RecoveredConflicts) -> Run {
     let limits = idle_limits();
     let snapshot = published.next_snapshot();
     // A window without a pointer in it.
@@ -194,7 +196,7 @@ fn idle(published: &mut Published, history: History) -> Run {
         open: Vec::new(),
         batches: Vec::new(),
     };
-    let nothing = History::new(&limits, published.csn());
+    let nothing = RecoveredConflicts::new(&limits, published.csn());
     let (_, publisher) = resume_with(limits, resume, nothing);
     Run { publisher, snapshot, first: None, following: Some(history) }
 }
@@ -210,7 +212,7 @@ fn idle_limits() -> Limits {
     }
 }
 
-impl<S: Storage, P: Plant> Publication<S, P> {
+impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
     /// The member that this server is.
     pub(crate) fn member(&self) -> &Raft<S> {
         self.log.member().expect("a member of a cluster")
@@ -233,7 +235,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
             bytes += group.header().payload_bytes as usize;
             apply_group(&mut self.published, &group, |_| ()).map_err(|(_, error)| Failure::Replay(error))?;
             if let Some(history) = &mut self.following
-                && !P::history_forgotten()
+                && !B::history_forgotten()
             {
                 remember(history, &group).map_err(|(_, error)| Failure::Replay(error))?;
             }
@@ -287,7 +289,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         let boot = self.random().max(1);
         let mark = Mark::new(&self.published, boot, now);
         let mut events = mark.events(now);
-        if P::unaccounted_visible() && !self.published.stopped_cleanly() {
+        if B::unaccounted_visible() && !self.published.stopped_cleanly() {
             events.insert(0, Event::Stop { next: mark.first });
         }
         Ok(self.prepare_events(&events, now)?.then_some(mark))
@@ -295,7 +297,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
 
     /// Hands events to the members that no sequencer has decided. False if they were not taken, and nothing is left of them.
     pub(crate) fn prepare_events(&mut self, events: &[Event], now: Now) -> Result<bool, Failure> {
-        for (kind, payload) in AppendGuard::encode_group(&self.published, events, P::shadow_replay())? {
+        for (kind, payload) in AppendGuard::encode_group(&self.published, events, B::shadow_replay())? {
             if let Err(error) = self.log.append(kind, &payload) {
                 tracing::error!("this member cannot lead: {error}");
                 self.log.abort_2phase(self.member().epoch());
@@ -322,8 +324,9 @@ impl<S: Storage, P: Plant> Publication<S, P> {
 
     /// The mark is agreed on: from now on this server decides.
     pub(crate) fn lead(&mut self, mark: &Mark, options: &Options) {
-        let history = self.following.take().unwrap_or_else(|| History::new(&options.limits, self.published.csn()));
-        let next = if P::window_reused() { WritePointer(self.published.read_pointer().0 + 1) } else { mark.first };
+        let history =
+            self.following.take().unwrap_or_else(|| RecoveredConflicts::new(&options.limits, self.published.csn()));
+        let next = if B::window_reused() { WritePointer(self.published.read_pointer().0 + 1) } else { mark.first };
         let run = mark.serve(&mut self.published, next, options.limits.clone(), history);
         self.begin_run(run);
     }
@@ -333,15 +336,15 @@ impl<S: Storage, P: Plant> Publication<S, P> {
     pub(crate) fn stand_down(&mut self, options: &Options, let_go: impl FnOnce(&Arc<Sequencer>)) {
         let csn = self.published.csn();
         let small = Limits { large_pages: false, ..options.limits.clone() };
-        let placeholder = History::new(&idle_limits(), csn);
+        let placeholder = RecoveredConflicts::new(&idle_limits(), csn);
         let run = idle(&mut self.published, placeholder);
         let slices = self.take_published_slices();
         let before = self.begin_run(run);
         let_go(self.core());
         // Open transactions are checked against this index if the lead comes back.
         let history = match Arc::into_inner(before) {
-            Some(before) => History::rewind(before, csn, slices),
-            None => History::new(&small, csn),
+            Some(before) => RecoveredConflicts::rewind(before, csn, slices),
+            None => RecoveredConflicts::new(&small, csn),
         };
         self.following = Some(history);
     }

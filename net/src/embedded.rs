@@ -22,21 +22,21 @@ use std::time::{Duration, Instant};
 
 use seriatim_core::{
     Advice, BeginError, BeginOptions, Begun, ChangeSet, Changes, Checkpointing, CommitError, CommitNumber, Decision,
-    End, Full, InvalidCause, Owner, Scratch, Sequencer, SequencerTime, Snapshot, Status, Submission, Ticket, Turn,
-    WritePointer,
+    End, Full, InvalidCause, Owner, PrefetchedCommits, Scratch, Sequencer, SequencerTime, Snapshot, Status, Submission,
+    Ticket, WritePointer,
 };
 use seriatim_quorum::Activity;
 use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, Storage};
 
-use self::log_writer::{Lead, Leader};
-use self::wait_queue::Sleepers;
+use self::log_writer::{LogWriter, LogWriterGuard};
+use self::wait_queue::WaitQueue;
 use crate::clock::SystemClock;
 use crate::failure::{Failure, StartError};
-use crate::group_commit::Publication;
+use crate::group_commit::GroupCommit;
 use crate::monitoring::alarms::StallAlarm;
 use crate::monitoring::large_sets::LargeSets;
 use crate::recovery::{Options, RecoveryReport, recover};
-use crate::testing::Honest;
+use crate::testing::NoBugs;
 
 /// How often the keeper looks.
 const KEEPER_EVERY: Duration = Duration::from_millis(10);
@@ -51,10 +51,10 @@ const LOOKS: u32 = 40;
 /// In a process made by `fork()`, every call that can fail returns [`Failure::Forked`].
 #[derive(Clone)]
 pub struct Embedded {
-    house: Arc<House>,
+    inner: Arc<Inner>,
 }
 
-struct House {
+struct Inner {
     shared: Arc<Shared>,
     keeper: Option<JoinHandle<()>>,
 }
@@ -74,13 +74,13 @@ struct Shared {
     is_idle: AtomicBool,
     /// A write is under way. Relaxed: the keeper only times it, and cannot take the lock while a caller waits for the disk.
     is_writing: AtomicBool,
-    lead: Mutex<Lead>,
+    lead: Mutex<LogWriter>,
     large_sets: Mutex<LargeSets>,
     /// Held by the one thread that commits a large set.
     large_commit: Mutex<()>,
     /// How often a thread looks whether a leader has left before it sleeps. Not at all where leaders wait for a disk.
     looks: u32,
-    sleepers: Sleepers,
+    sleepers: WaitQueue,
     /// The keeper is to end.
     stopping: Mutex<bool>,
     /// Where the keeper rests. It is woken for the end alone: a keeper that heard every leader leave would take the lead,
@@ -112,12 +112,12 @@ impl Embedded {
     /// See [`StartError`].
     pub fn over(storage: Box<dyn Storage>, options: &Options) -> Result<(Embedded, RecoveryReport), StartError> {
         let clock = SystemClock::default();
-        let mut ready = recover::<_, Honest>(storage, options, &clock)?;
+        let mut ready = recover::<_, NoBugs>(storage, options, &clock)?;
         let report = std::mem::take(&mut ready.report);
         let mut times = ready.times.take().expect("recovery started them");
         let started = (Instant::now(), times.look(&clock).sequencer);
         // Nobody is sent differences here, and what is let go at once is at hand for the next snapshot.
-        let half: Publication<_, Honest> = Publication::new(ready, options, 1);
+        let half: GroupCommit<_, NoBugs> = GroupCommit::new(ready, options, 1);
         let looks = if half.log().wake_fd().is_none() { LOOKS } else { 0 };
         let shared = Arc::new(Shared {
             core: half.core().clone(),
@@ -128,18 +128,18 @@ impl Embedded {
             is_short: AtomicBool::new(false),
             is_idle: AtomicBool::new(true),
             is_writing: AtomicBool::new(false),
-            lead: Mutex::new(Lead { half: Box::new(half), times, clock, failure: None }),
+            lead: Mutex::new(LogWriter { half: Box::new(half), times, clock, failure: None }),
             large_sets: Mutex::default(),
             large_commit: Mutex::default(),
             looks,
-            sleepers: Sleepers::default(),
+            sleepers: WaitQueue::default(),
             stopping: Mutex::default(),
             rest: Condvar::new(),
         });
         let kept = shared.clone();
         let keeper = std::thread::Builder::new().name("seriatim-keeper".to_owned()).spawn(move || kept.keep());
         let keeper = keeper.map_err(|source| StartError::Thread { source })?;
-        Ok((Embedded { house: Arc::new(House { shared, keeper: Some(keeper) }) }, report))
+        Ok((Embedded { inner: Arc::new(Inner { shared, keeper: Some(keeper) }) }, report))
     }
 
     /// Begins a transaction. Does not wait for the disk.
@@ -163,12 +163,12 @@ impl Embedded {
     /// # Errors
     /// See [`BeginError`].
     pub fn begin_as(&self, options: &BeginOptions, label: &str) -> Result<Begun, EmbeddedError<BeginError>> {
-        let label = self.house.shared.check_process()?.core.label_id(label);
+        let label = self.inner.shared.check_process()?.core.label_id(label);
         self.begin_for(options, 1, Owner { session: 0, label })
     }
 
     fn begin_for(&self, options: &BeginOptions, count: u32, owner: Owner) -> Result<Begun, EmbeddedError<BeginError>> {
-        let shared = self.house.shared.check_process()?;
+        let shared = self.inner.shared.check_process()?;
         if shared.is_short.load(Ordering::Relaxed) {
             return Err(EmbeddedError::Refused(BeginError::Overloaded(Full::Disk)));
         }
@@ -206,7 +206,7 @@ impl Embedded {
         commits: impl IntoIterator<Item = (WritePointer, C)>,
         scratch: &mut Scratch,
     ) -> Result<Vec<Result<CommitNumber, CommitError>>, Failure> {
-        let shared = self.house.shared.check_process()?;
+        let shared = self.inner.shared.check_process()?;
         let now = shared.now();
         let mut latest = None;
         let mut undecided = Vec::new();
@@ -256,7 +256,7 @@ impl Embedded {
     /// # Errors
     /// As a commit would; the transaction stays as it is. After a conflict the winner is visible.
     pub fn can_commit(&self, tx: WritePointer, changes: &ChangeSet) -> Result<(), EmbeddedError<CommitError>> {
-        let shared = self.house.shared.check_process()?;
+        let shared = self.inner.shared.check_process()?;
         shared.note_large(tx, changes);
         let error = match shared.can_commit(tx, changes) {
             Advice::Passes { .. } => return Ok(()),
@@ -285,7 +285,7 @@ impl Embedded {
     /// # Errors
     /// If the transaction is not open, or has fewer than `number - 1` or too many, or the log failed or is full.
     pub fn checkpoint(&self, tx: WritePointer, number: u32) -> Result<WritePointer, EmbeddedError<CommitError>> {
-        let shared = self.house.shared.check_process()?;
+        let shared = self.inner.shared.check_process()?;
         if shared.is_short.load(Ordering::Relaxed) {
             return Err(EmbeddedError::Refused(CommitError::Overloaded(Full::Disk)));
         }
@@ -315,12 +315,12 @@ impl Embedded {
 
     /// The same commits, for [`Embedded::commit_many`]: the memory of each is asked for while those before it are decided.
     /// Worth it from some commits on.
-    pub fn turn<'c, I, C>(&self, commits: I) -> Turn<'_, I::IntoIter>
+    pub fn turn<'c, I, C>(&self, commits: I) -> PrefetchedCommits<'_, I::IntoIter>
     where
         I: IntoIterator<Item = (WritePointer, C), IntoIter: Clone>,
         C: Into<Submission<'c>>,
     {
-        self.house.shared.core.turn(commits)
+        self.inner.shared.core.turn(commits)
     }
 
     /// Ends a transaction whose writes were rolled back, and says how it ended. Waits until that is durable.
@@ -328,7 +328,7 @@ impl Embedded {
     /// # Errors
     /// If the log failed or is full.
     pub fn abort(&self, tx: WritePointer) -> Result<Status, EmbeddedError<Full>> {
-        let shared = self.house.shared.check_process()?;
+        let shared = self.inner.shared.check_process()?;
         match shared.core.abort(tx) {
             End::Unknown => {
                 let pushed = shared.leader()?.half.abort_invalid(tx);
@@ -347,7 +347,7 @@ impl Embedded {
     /// # Errors
     /// If the log failed or is full.
     pub fn invalidate(&self, tx: WritePointer) -> Result<bool, EmbeddedError<Full>> {
-        let shared = self.house.shared.check_process()?;
+        let shared = self.inner.shared.check_process()?;
         match shared.core.invalidate(tx, InvalidCause::Asked) {
             End::Unknown => Ok(false),
             end => {
@@ -362,7 +362,7 @@ impl Embedded {
     /// # Errors
     /// If the log failed or is full.
     pub fn settle(&self, tx: WritePointer) -> Result<Status, EmbeddedError<Full>> {
-        let shared = self.house.shared.check_process()?;
+        let shared = self.inner.shared.check_process()?;
         if shared.core.look(tx) == Some(Status::Refused) {
             // Refused for good, and its client may still roll it back. The refusal may be younger than the group in
             // flight, so everything decided so far is waited for.
@@ -381,7 +381,7 @@ impl Embedded {
     /// Ends a transaction that its owner has let go of, without waiting for the disk: as aborted if nothing of it was
     /// written anywhere, else as invalid. If there is no room for that now, its deadline ends it.
     pub fn abandon(&self, tx: WritePointer, may_have_written: bool) {
-        let Ok(Shared { core, .. }) = self.house.shared.check_process() else { return };
+        let Ok(Shared { core, .. }) = self.inner.shared.check_process() else { return };
         // Nobody hears how it ended; the keeper carries the end to the disk.
         let _ = match may_have_written {
             true => core.invalidate(tx, InvalidCause::Asked),
@@ -394,17 +394,17 @@ impl Embedded {
     /// # Errors
     /// [`Failure::Forked`].
     pub fn check_process(&self) -> Result<(), Failure> {
-        self.house.shared.check_process().map(drop)
+        self.inner.shared.check_process().map(drop)
     }
 
     /// Where a transaction stands.
     pub fn status(&self, tx: WritePointer) -> Status {
-        self.house.shared.status(tx)
+        self.inner.shared.status(tx)
     }
 
     /// The newest snapshot. It holds every commit that was acknowledged before this call.
     pub fn snapshot(&self) -> Arc<Snapshot> {
-        self.house.shared.core.snapshot()
+        self.inner.shared.core.snapshot()
     }
 
     /// Takes `count` neighbouring numbers that are unique and grow, and never become transactions.
@@ -412,7 +412,7 @@ impl Embedded {
     /// # Errors
     /// See [`BeginError`].
     pub fn timestamps(&self, count: u32) -> Result<WritePointer, EmbeddedError<BeginError>> {
-        let shared = self.house.shared.check_process()?;
+        let shared = self.inner.shared.check_process()?;
         if shared.is_short.load(Ordering::Relaxed) {
             return Err(EmbeddedError::Refused(BeginError::Overloaded(Full::Disk)));
         }
@@ -455,18 +455,18 @@ impl Shared {
     }
 
     /// Takes the lead, waiting for whoever has it.
-    fn leader(&self) -> Result<Leader<'_>, Failure> {
+    fn leader(&self) -> Result<LogWriterGuard<'_>, Failure> {
         self.check_process()?;
-        let leader = Leader::new(self, self.lead.lock());
+        let leader = LogWriterGuard::new(self, self.lead.lock());
         leader.check()?;
         Ok(leader)
     }
 
     /// Takes the lead if nobody has it, whatever became of the log.
-    fn try_leader(&self) -> Option<Leader<'_>> {
+    fn try_leader(&self) -> Option<LogWriterGuard<'_>> {
         match self.lead.try_lock() {
-            Ok(lead) => Some(Leader::new(self, Ok(lead))),
-            Err(TryLockError::Poisoned(panicked)) => Some(Leader::new(self, Err(panicked))),
+            Ok(lead) => Some(LogWriterGuard::new(self, Ok(lead))),
+            Err(TryLockError::Poisoned(panicked)) => Some(LogWriterGuard::new(self, Err(panicked))),
             Err(TryLockError::WouldBlock) => None,
         }
     }
@@ -490,8 +490,8 @@ impl Shared {
         self.lead_on(&mut leader, block)
     }
 
-    fn lead_on(&self, lead: &mut Lead, block: bool) -> Result<(), Failure> {
-        let Lead { half, times, clock, failure } = lead;
+    fn lead_on(&self, lead: &mut LogWriter, block: bool) -> Result<(), Failure> {
+        let LogWriter { half, times, clock, failure } = lead;
         if block {
             self.is_writing.store(true, Ordering::Relaxed);
         }
@@ -591,7 +591,7 @@ impl Shared {
     }
 }
 
-impl Drop for House {
+impl Drop for Inner {
     fn drop(&mut self) {
         if self.shared.check_process().is_err() {
             // The threads and the log are the parent's.
@@ -603,7 +603,7 @@ impl Drop for House {
             let _ = keeper.join();
         }
         if let Ok(mut lead) = self.shared.leader() {
-            let Lead { half, times, clock, .. } = &mut *lead;
+            let LogWriter { half, times, clock, .. } = &mut *lead;
             if let Err(failure) = half.stop(times, clock) {
                 tracing::error!("stop: {failure}");
             }

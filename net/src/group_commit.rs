@@ -26,11 +26,11 @@ use std::time::Duration;
 
 use seriatim_core::event::{Begin, Event, PointerContext};
 use seriatim_core::{
-    Applied, CommitError, CommitNumber, End, Full, History, InvalidCause, Kind, Published, Publisher, Sequencer,
-    Snapshot, SnapshotId, Status, Ticket, WritePointer,
+    Applied, CommitError, CommitNumber, End, Full, InvalidCause, Kind, Published, Publisher, RecoveredConflicts,
+    Sequencer, Snapshot, SnapshotId, Status, Ticket, WritePointer,
 };
 use seriatim_quorum::{Outcome, Prepared, Quorum, QuorumCommit, ReplicatedLog};
-use seriatim_wal::{AppendError, Log, SaveError, Storage, StoreId, SubmitError};
+use seriatim_wal::{AppendError, Log, SaveError, SequencerId, Storage, SubmitError};
 
 use crate::clock::Now;
 use crate::failure::Failure;
@@ -39,11 +39,11 @@ use crate::group_commit::batches::Appliers;
 use crate::group_commit::bounds::Bounds;
 use crate::group_commit::fences::Fences;
 use crate::group_commit::maintenance::Statistics;
-use crate::monitoring::log_limiter::Notice;
+use crate::monitoring::log_limiter::LogLimiter;
 use crate::monitoring::tally::Tally;
 use crate::recovery::replay::{apply_event, apply_group};
 use crate::recovery::{Options, Ready, Run, stamp};
-use crate::testing::Plant;
+use crate::testing::BugHooks;
 use slices::LoggedSlices;
 
 /// How far ahead of the clock the window of durable pointers reaches while pointers are asked for: 2 s, or more on a slow disk.
@@ -66,7 +66,7 @@ const EXPIRIES_IN_A_TURN: usize = 2_048;
 const IMAGE_EVERY_BYTES: u64 = 256 << 20;
 
 /// The durable half of the pipeline; see the head of this file.
-pub(crate) struct Publication<S: Storage, P> {
+pub(crate) struct GroupCommit<S: Storage, B> {
     core: Arc<Sequencer>,
     publisher: Publisher,
     pub(crate) published: Published,
@@ -74,8 +74,8 @@ pub(crate) struct Publication<S: Storage, P> {
     /// The group that was handed to the quorum and is not published yet.
     pub(crate) prepared: Option<Prepared>,
     /// Somebody else decides: this is what will be checked against when this server does.
-    pub(crate) following: Option<History>,
-    store: StoreId,
+    pub(crate) following: Option<RecoveredConflicts>,
+    store: SequencerId,
     invalid_max: u64,
     /// Events that left the ring and found no room in the open group, in order; nothing overtakes them.
     held: VecDeque<(Option<Ticket>, Event)>,
@@ -116,7 +116,7 @@ pub(crate) struct Publication<S: Storage, P> {
     has_accounted: bool,
     /// The kind of the shortage that was logged last, while it lasts.
     said_shortage: Option<std::io::ErrorKind>,
-    expired: Notice,
+    expired: LogLimiter,
     bounds: Bounds,
     pub(crate) appliers: Appliers,
     /// The last reset, and below which pointer it dropped everything.
@@ -126,21 +126,21 @@ pub(crate) struct Publication<S: Storage, P> {
     pub(crate) tally: Tally,
     /// What the planted early publisher has still to see durable.
     early: Vec<Event>,
-    plant: PhantomData<P>,
+    plant: PhantomData<B>,
 }
 
-impl<S: Storage, P: Plant> Publication<S, P> {
+impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
     /// Keeps so many snapshots, from 1 up, as bases of differences.
-    pub(crate) fn new(ready: Ready<S>, options: &Options, snapshots_max: usize) -> Publication<S, P> {
+    pub(crate) fn new(ready: Ready<S>, options: &Options, snapshots_max: usize) -> GroupCommit<S, B> {
         let Ready { run: Run { publisher, snapshot, first, following }, published, log, store, .. } = ready;
         let csn = published.csn();
         let acknowledged = published.stores().iter().map(|(_, store)| store.bound).max();
-        let left_over_ms = if P::window_left_over() { WINDOW_IDLE_MS } else { 0 };
-        Publication {
+        let left_over_ms = if B::window_left_over() { WINDOW_IDLE_MS } else { 0 };
+        GroupCommit {
             bounds: Bounds::new(options, acknowledged.unwrap_or_default()),
             core: publisher.sequencer().clone(),
             window_asked: WritePointer::at_ms(published.window_end().ms_since_epoch() + left_over_ms),
-            guard: AppendGuard::new(&published, first, P::shadow_replay() && first.is_some()),
+            guard: AppendGuard::new(&published, first, B::shadow_replay() && first.is_some()),
             publisher,
             published,
             log,
@@ -171,7 +171,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
             no_room: false,
             has_accounted: false,
             said_shortage: None,
-            expired: Notice::default(),
+            expired: LogLimiter::default(),
             appliers: Appliers::new(options),
             reset: None,
             fences: Fences::default(),
@@ -196,7 +196,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         // Only an append clears this, and the events that found no space are gone.
         self.no_room = false;
         (self.slices, self.has_backlog) = (LoggedSlices::default(), false);
-        self.guard = AppendGuard::new(&self.published, first, P::shadow_replay() && first.is_some());
+        self.guard = AppendGuard::new(&self.published, first, B::shadow_replay() && first.is_some());
         (self.appended_to, self.submitted_to, self.released_to, self.awaited_to) = (0, 0, 0, 0);
         (self.appended_csn, self.submitted_csn) = (csn, csn);
         (self.is_hastened, self.opened_at, self.reset, self.has_accounted) = (false, None, None, false);
@@ -236,7 +236,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         self.log.log_mut().random()
     }
 
-    pub(crate) fn store(&self) -> StoreId {
+    pub(crate) fn store(&self) -> SequencerId {
         self.store
     }
 
@@ -257,7 +257,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
 
     /// True if what this ticket claims may be answered.
     pub(crate) fn is_released(&self, ticket: Ticket) -> bool {
-        ticket.0 < self.released_to || P::ack_before_sync()
+        ticket.0 < self.released_to || B::ack_before_sync()
     }
 
     /// Tickets below this one are released.
@@ -281,14 +281,14 @@ impl<S: Storage, P: Plant> Publication<S, P> {
     /// back, and what it dropped come again though the published state has not seen it yet.
     pub(crate) fn status(&self, tx: WritePointer) -> Status {
         let durable = || match self.published.status(tx) {
-            Status::Forgotten if P::forgotten_outcome() => Status::Aborted,
+            Status::Forgotten if B::forgotten_outcome() => Status::Aborted,
             status => status,
         };
         match self.core.look(tx) {
-            Some(Status::Refused) if durable() != Status::Refused && !P::refusal_seen_early() => Status::Deciding,
+            Some(Status::Refused) if durable() != Status::Refused && !B::refusal_seen_early() => Status::Deciding,
             Some(decided) => decided,
             None => match durable() {
-                Status::Forgotten if self.reset_is_on_its_way(tx) && !P::reset_seen_early() => Status::Deciding,
+                Status::Forgotten if self.reset_is_on_its_way(tx) && !B::reset_seen_early() => Status::Deciding,
                 status => status,
             },
         }
@@ -338,7 +338,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
     /// Somebody is about to ask for pointers: lifts them to the clock and writes the jump down before any event that may
     /// name a pointer beyond it.
     pub(crate) fn tick(&mut self, now: Now) {
-        if self.has_no_room() || self.has_accounted || (self.following.is_some() && !P::follower_publishes()) {
+        if self.has_no_room() || self.has_accounted || (self.following.is_some() && !B::follower_publishes()) {
             // Nothing new is taken on, and the room that is left is for the ends of what is open.
             return;
         }
@@ -350,7 +350,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         self.ticked_to = self.publisher.next_pointer();
     }
 
-    /// As [`Publication::tick`], where pointers are taken without a word: lifts them if any was taken since they were last
+    /// As [`GroupCommit::tick`], where pointers are taken without a word: lifts them if any was taken since they were last
     /// lifted. So the clock alone writes nothing, and whoever takes the first one after a while lifts them before.
     pub(crate) fn tick_after_use(&mut self, now: Now) {
         if !self.is_idle() {
@@ -382,7 +382,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
             self.say_shortage(shortage.as_ref());
         }
         let (core, publisher, expired) = (&self.core, &mut self.publisher, &mut self.expired);
-        let due = if P::expiry_early() { now.sequencer.plus_ms(500) } else { now.sequencer };
+        let due = if B::expiry_early() { now.sequencer.plus_ms(500) } else { now.sequencer };
         self.published.for_some_due(due, EXPIRIES_IN_A_TURN, |open| {
             // An end that finds the ring full is tried again a second later; any other answer ends the matter.
             let end = core.invalidate(open.tx, InvalidCause::Expired);
@@ -394,7 +394,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
                 let (tx, label) = (open.tx.0, label.as_deref().unwrap_or("-"));
                 tracing::warn!(tx, tx_str = %tx, label, others, "a transaction was not ended within its time, and is invalid");
             }
-            if P::expiry_during_commit() && matches!(end, End::Ending { .. }) {
+            if B::expiry_during_commit() && matches!(end, End::Ending { .. }) {
                 let _ = publisher.push(Event::Invalidated { tx: open.tx, cause: InvalidCause::Expired });
             }
         });
@@ -430,7 +430,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         let ahead_ms = match (reach.ms_since_epoch() - clock.ms_since_epoch() > COUNTER_AHEAD_MS_MAX, idle) {
             (true, _) => WINDOW_AHEAD_MS,
             (false, true) => WINDOW_IDLE_MS,
-            (false, false) if P::window_fixed() => WINDOW_MS,
+            (false, false) if B::window_fixed() => WINDOW_MS,
             (false, false) => window_ms(self.tally.expected_sync()),
         };
         let half = WritePointer::at_ms(reach.ms_since_epoch() + ahead_ms / 2);
@@ -466,7 +466,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
                     Err(error) => panic!("an event within its limits was not taken: {error}"),
                 }
                 self.guard.check(event)?;
-                if P::shadow_replay() {
+                if B::shadow_replay() {
                     self.guard.replay(kind, &self.payload)?;
                 }
                 self.context = context;
@@ -477,7 +477,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
                 // Whoever begins next needs it.
                 self.is_hastened |= matches!(event, Event::Window { .. });
                 let (_, event) = self.held.pop_front().expect("the front was just looked at");
-                if P::early_visible() {
+                if B::early_visible() {
                     self.early.push(event);
                 }
             }
@@ -540,10 +540,10 @@ impl<S: Storage, P: Plant> Publication<S, P> {
             self.submitted_csn = self.appended_csn;
             self.waited = self.opened_at.map(|at| now.monotonic.saturating_sub(at));
             (self.is_hastened, self.opened_at) = (false, None);
-            if P::early_visible() {
+            if B::early_visible() {
                 self.publish_early()?;
             }
-            if P::late_visible() {
+            if B::late_visible() {
                 self.swap_snapshot();
             }
         }
@@ -585,7 +585,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
     /// releases what waited. Never blocks.
     pub(crate) fn publish(&mut self, now: Now) -> Result<bool, Failure> {
         // Until a member leads, `follow` takes every group, its own mark included: the window in there is not the idle sequencer's.
-        if self.following.is_some() && !(P::follower_publishes() && self.prepared.is_some()) {
+        if self.following.is_some() && !(B::follower_publishes() && self.prepared.is_some()) {
             return Ok(false);
         }
         let outcome = match &self.prepared {
@@ -596,7 +596,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         self.publish_if(outcome, now)
     }
 
-    /// As [`Publication::publish`], but waits for the group in flight.
+    /// As [`GroupCommit::publish`], but waits for the group in flight.
     pub(crate) fn publish_blocking(&mut self, now: Now) -> Result<bool, Failure> {
         let outcome = self.log.commit_blocking(self.prepared.as_ref())?;
         self.publish_if(outcome, now)
@@ -613,11 +613,11 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         }
         let group = self.log.group().expect("a group that was committed stays until the next one is prepared");
         self.slices.note_published(&group);
-        if !P::early_visible() {
+        if !B::early_visible() {
             let (publisher, fences, appliers) = (&mut self.publisher, &mut self.fences, &mut self.appliers);
             apply_group(&mut self.published, &group, |applied| settle_up(publisher, fences, appliers, applied))
                 .map_err(|(_, error)| Failure::Replay(error))?;
-            if !P::late_visible() {
+            if !B::late_visible() {
                 self.swap_snapshot();
             }
         }
@@ -661,7 +661,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
             Some(Err(error)) => tracing::warn!("{error}: {}", error.source),
             None => {}
         }
-        if P::early_visible() || !self.log().wants_image(IMAGE_EVERY_BYTES) {
+        if B::early_visible() || !self.log().wants_image(IMAGE_EVERY_BYTES) {
             return;
         }
         self.start_image();

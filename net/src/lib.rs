@@ -8,6 +8,7 @@ mod admin;
 mod clock;
 #[cfg(feature = "cluster")]
 mod cluster;
+mod deprecated;
 mod embedded;
 mod failure;
 mod group_commit;
@@ -26,12 +27,14 @@ mod transport;
 pub use admin::{Admin, AdminThread};
 pub use clock::{Clock, Now, START_AHEAD_MS_MAX, STEP_MS_MAX, SystemClock, Times};
 #[cfg(feature = "cluster")]
-pub use cluster::{Birth, ClusterOptions, Survivor, force_new};
-pub use embedded::admin::StoreError;
+pub use cluster::{ClusterOptions, ClusterStart, RecoveredMember, force_new};
+#[doc(hidden)]
+pub use deprecated::*;
+pub use embedded::admin::StoreReportError;
 pub use embedded::statistics::EmbeddedStatistics;
 pub use embedded::{Embedded, EmbeddedError};
 pub use failure::{Failure, ReplayError, StartError};
-pub use group_commit::batches::{BATCH_GRACE_MS, BatchPlant};
+pub use group_commit::batches::{BATCH_GRACE_MS, BatchBug};
 pub use group_commit::{WINDOW_IDLE_MS, WINDOW_MS};
 pub use monitoring::counts::{Count, Counts, Histogram, REFUSALS};
 #[cfg(feature = "tls")]
@@ -46,8 +49,8 @@ pub use server::PeerPort;
 pub use server::{Server, ServerOptions, StorageKind};
 #[doc(hidden)]
 pub use slicing::Slicing;
-pub use testing::{Honest, Plant, Planted};
-pub use tokens::{Gate, TokenFault, Tokens, TokensError};
+pub use testing::{BugHooks, InjectedBug, NoBugs};
+pub use tokens::{Authenticator, TokenFault, Tokens, TokensError};
 pub use transport::connection::OUTPUT_BYTES_MAX;
 pub use transport::network::{ConnectionId, Network, NetworkEvent, ReadOutcome};
 pub use transport::sockets::{Sockets, Stop};

@@ -34,23 +34,23 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use seriatim_core::{Sequencer, Snapshot, WritePointer};
 use seriatim_quorum::{Activity, ReplicatedLog};
 use seriatim_wal::Storage;
-use seriatim_wire::{DecodeError, ErrorCode, ErrorReply, FLAG_PATIENT, Frame, Op, Request, Role, reply};
+use seriatim_wire::{DecodeError, ErrorCode, ErrorReply, FLAG_DEFER_SYNC, Frame, Op, Request, Role, reply};
 
 use crate::clock::{Clock, Now, Times};
 use crate::failure::{Failure, StartError};
-use crate::group_commit::Publication;
+use crate::group_commit::GroupCommit;
 use crate::monitoring::alarms::StallAlarm;
 use crate::monitoring::counts::Counts;
-use crate::monitoring::log_limiter::Notice;
+use crate::monitoring::log_limiter::LogLimiter;
 use crate::monitoring::rejections::Rejection;
 use crate::pipeline::sessions::Sessions;
 use crate::recovery::{Options, RecoveryReport, recover};
-use crate::request_handler::{Desk, Step};
-use crate::testing::Plant;
+use crate::request_handler::{RequestHandler, Step};
+use crate::testing::BugHooks;
 use crate::transport::connection::{Connection, OUTPUT_BYTES_MAX, Phase, SLOW_READER_AFTER};
 use crate::transport::network::{ConnectionId, Network, NetworkEvent, ReadOutcome};
 use admission::Admission;
-use backpressure::Room;
+use backpressure::BufferLimits;
 use large::{LARGE_BYTES, LargeRequests, is_large};
 use leadership::Agreement;
 use sliced::{Named, SlicedQueue};
@@ -96,24 +96,24 @@ impl Default for ServerLimits {
 }
 
 /// A pipeline that has started, and what it found.
-pub type Started<N, C, S, P> = (Pipeline<N, C, S, P>, RecoveryReport);
+pub type Started<N, C, S, B> = (Pipeline<N, C, S, B>, RecoveryReport);
 
 /// The pipeline; see the head of this file.
-pub struct Pipeline<N, C, S: Storage, P> {
+pub struct Pipeline<N, C, S: Storage, B> {
     network: N,
     clock: C,
     times: Times,
     now: Now,
     started: Duration,
     limits: ServerLimits,
-    desk: Desk<S, P>,
+    handler: RequestHandler<S, B>,
     connections: FxHashMap<ConnectionId, Box<Connection>>,
     events: Vec<NetworkEvent>,
     /// Connections with something to read, and with something to send.
     ready: Vec<ConnectionId>,
     touched: FxHashSet<ConnectionId>,
     admission: Admission,
-    room: Room,
+    room: BufferLimits,
     sessions: Sessions,
     /// The search for the transactions of sessions that are gone goes on in the next turn.
     has_more_orphans: bool,
@@ -121,7 +121,7 @@ pub struct Pipeline<N, C, S: Storage, P> {
     looked_after_all_at: Duration,
     /// When the group in flight was handed to the disk.
     submitted_at: Duration,
-    slow_syncs: Notice,
+    slow_syncs: LogLimiter,
     disk: StallAlarm,
     /// This turn has made its walk over everything that is open or invalid.
     has_walked: bool,
@@ -148,7 +148,7 @@ impl CoreNow {
     }
 }
 
-impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
+impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
     /// Recovers what the storage remembers and makes this run's first group durable. Serves nobody yet.
     ///
     /// # Errors
@@ -159,16 +159,16 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         storage: S,
         options: &Options,
         limits: ServerLimits,
-    ) -> Result<Started<N, C, S, P>, StartError> {
-        let mut ready = recover::<S, P>(storage, options, &clock)?;
+    ) -> Result<Started<N, C, S, B>, StartError> {
+        let mut ready = recover::<S, B>(storage, options, &clock)?;
         let report = std::mem::take(&mut ready.report);
         let mut times = ready.times.take().expect("recovery started them");
         let now = times.look(&clock);
         let counts = Counts { certificate_until_s: options.certificate_until_s.clone(), ..Counts::default() };
         counts.panicked_ms.set(options.panicked_ms);
-        let publication = Publication::new(ready, options, SNAPSHOTS_MAX);
-        let desk = Desk::new(publication, Arc::new(counts), limits.waiting_bytes_max);
-        let core_now = CoreNow(Arc::new(Mutex::new(desk.publication.core().clone())));
+        let group_commit = GroupCommit::new(ready, options, SNAPSHOTS_MAX);
+        let handler = RequestHandler::new(group_commit, Arc::new(counts), limits.waiting_bytes_max);
+        let core_now = CoreNow(Arc::new(Mutex::new(handler.group_commit.core().clone())));
         let pipeline = Pipeline {
             core_now,
             agreement: None,
@@ -178,11 +178,11 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             now,
             started: now.monotonic,
             admission: Admission::default(),
-            room: Room::default(),
+            room: BufferLimits::default(),
             sessions: Sessions::default(),
             has_more_orphans: false,
             limits,
-            desk,
+            handler,
             connections: FxHashMap::default(),
             events: Vec::new(),
             ready: Vec::new(),
@@ -190,7 +190,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             kept_at: now.monotonic,
             looked_after_all_at: now.monotonic,
             submitted_at: now.monotonic,
-            slow_syncs: Notice::default(),
+            slow_syncs: LogLimiter::default(),
             disk: StallAlarm::of_disk(),
             has_walked: false,
             large: LargeRequests::default(),
@@ -206,22 +206,22 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
 
     /// Whether what is acknowledged outlives the process and a power cut.
     pub fn is_durable(&self) -> bool {
-        self.desk.publication.log().is_durable()
+        self.handler.group_commit.log().is_durable()
     }
 
     /// The store that it serves.
-    pub(crate) fn store(&self) -> seriatim_wal::StoreId {
-        self.desk.publication.store()
+    pub(crate) fn store(&self) -> seriatim_wal::SequencerId {
+        self.handler.group_commit.store()
     }
 
     /// Which way the log is written.
     pub fn write_path(&self) -> String {
-        self.desk.publication.log().write_path()
+        self.handler.group_commit.log().write_path()
     }
 
     /// Starts an image of what is published, whatever the log has grown since the last one.
     pub fn save_image_now(&mut self) {
-        self.desk.publication.start_image();
+        self.handler.group_commit.start_image();
     }
 
     /// Has the network watch the log's completions.
@@ -229,7 +229,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
     /// # Errors
     /// If the system does not allow it.
     pub(crate) fn watch_log(&mut self) -> std::io::Result<()> {
-        match self.desk.publication.log().wake_fd() {
+        match self.handler.group_commit.log().wake_fd() {
             Some(fd) => self.network.watch(fd.as_raw_fd()),
             None => Ok(()),
         }
@@ -237,7 +237,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
 
     /// What it counts. They can be read from any thread.
     pub fn counts(&self) -> Arc<Counts> {
-        self.desk.counts.clone()
+        self.handler.counts.clone()
     }
 
     /// The decided state. It can be asked from any thread.
@@ -248,7 +248,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
     /// What garbage collection may go by: versions at or below are settled for everybody who reads, so of each key's the
     /// newest one that counts in the snapshot will do.
     pub fn visibility_bound(&mut self) -> (WritePointer, Arc<Snapshot>) {
-        (self.desk.publication.visibility_bound(self.now), self.desk.publication.snapshot().clone())
+        (self.handler.group_commit.visibility_bound(self.now), self.handler.group_commit.snapshot().clone())
     }
 
     /// One turn: every request that has arrived goes as far as it can.
@@ -287,10 +287,10 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
 
     /// Appends what was decided and starts the write of the open group, if it is time.
     fn submit(&mut self) -> Result<(), Failure> {
-        self.desk.publication.append()?;
-        if self.desk.publication.submit(self.now)? {
+        self.handler.group_commit.append()?;
+        if self.handler.group_commit.submit(self.now)? {
             self.submitted_at = self.times.monotonic(&self.clock);
-            let (counts, waited) = (&self.desk.counts, self.desk.publication.waited);
+            let (counts, waited) = (&self.handler.counts, self.handler.group_commit.waited);
             waited.into_iter().for_each(|waited| counts.group_wait.note(waited.as_micros() as u64));
         }
         Ok(())
@@ -298,16 +298,16 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
 
     /// Publishes what has become durable, if anything has.
     fn publish(&mut self) -> Result<bool, Failure> {
-        if !self.desk.publication.publish(self.now)? {
+        if !self.handler.group_commit.publish(self.now)? {
             return Ok(false);
         }
         let seen_at = self.times.monotonic(&self.clock);
-        if let Some(group) = self.desk.publication.log.group() {
-            let (header, counts) = (group.header(), &self.desk.counts);
+        if let Some(group) = self.handler.group_commit.log.group() {
+            let (header, counts) = (group.header(), &self.handler.counts);
             counts.group_records.note(u64::from(header.records));
             counts.group_bytes.note(u64::from(header.payload_bytes));
             let took = seen_at.saturating_sub(self.submitted_at);
-            self.desk.publication.tally.note_sync(took);
+            self.handler.group_commit.tally.note_sync(took);
             counts.sync_time.note(took.as_micros() as u64);
             if took >= SLOW_SYNC
                 && let Some(others) = self.slow_syncs.happened(self.now.monotonic)
@@ -323,7 +323,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
     /// # Errors
     /// If the log failed on the way.
     pub fn stop(&mut self) -> Result<(), Failure> {
-        while P::stop_hangs() {
+        while B::stop_hangs() {
             std::thread::park();
         }
         match self.agreement {
@@ -331,7 +331,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             None => {
                 self.finish_sliced()?;
                 let (times, clock) = (&mut self.times, &self.clock);
-                self.desk.publication.stop(|| times.look(clock))?;
+                self.handler.group_commit.stop(|| times.look(clock))?;
             }
         }
         self.reply();
@@ -351,18 +351,18 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             self.events.clear();
             let _ = self.network.poll(Some(TURN_MAX), &mut self.events);
         }
-        self.desk.publication.finish_image();
+        self.handler.group_commit.finish_image();
         Ok(())
     }
 
     /// Waits until something happens, or something is due.
     fn wait(&mut self) -> Result<(), Failure> {
         let due = [
-            self.desk.publication.closing_due_in(self.now),
+            self.handler.group_commit.closing_due_in(self.now),
             self.large.due_in(self.now.monotonic, self.room.has_large()),
-            self.desk.publication.log.due_in(self.now.monotonic),
+            self.handler.group_commit.log.due_in(self.now.monotonic),
             self.sliced_due_in(),
-            (self.desk.publication.has_backlog || self.has_more_orphans).then_some(Duration::ZERO),
+            (self.handler.group_commit.has_backlog || self.has_more_orphans).then_some(Duration::ZERO),
         ];
         let due = due.into_iter().flatten().fold(TURN_MAX, Duration::min);
         let is_idle = self.ready.is_empty() && !self.admission.has_callers() && !self.room.is_awaited();
@@ -409,8 +409,8 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         let connections = &self.connections;
         self.admission.let_some_speak(&mut self.ready, |id| connections.contains_key(&id));
         self.room.let_some_on(&mut self.ready);
-        let publication = &self.desk.publication;
-        let mut resumed = self.large.resume(self.now.monotonic, |ticket| publication.is_released(ticket));
+        let group_commit = &self.handler.group_commit;
+        let mut resumed = self.large.resume(self.now.monotonic, |ticket| group_commit.is_released(ticket));
         let is_large_decided = !resumed.is_empty();
         self.ready.append(&mut resumed);
         for place in 0..self.ready.len() {
@@ -434,7 +434,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             return;
         }
         connection.was_read = true;
-        let most = Room::turn_bytes(connection);
+        let most = BufferLimits::turn_bytes(connection);
         match self.network.read(id, &mut connection.input, most) {
             ReadOutcome::More => {}
             ReadOutcome::Drained => connection.has_more = false,
@@ -448,7 +448,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
     /// Decides every whole frame, connection by connection, each in the order in which it was sent.
     fn decide(&mut self) {
         if !self.ready.is_empty() {
-            self.desk.publication.tick(self.now);
+            self.handler.group_commit.tick(self.now);
         }
         self.has_walked = false;
         let ready = std::mem::take(&mut self.ready);
@@ -526,7 +526,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
                         break;
                     }
                     self.decide_frame(connection, &frame);
-                    self.large.started(from, self.times.monotonic(&self.clock), self.desk.last_awaited());
+                    self.large.started(from, self.times.monotonic(&self.clock), self.handler.last_awaited());
                 }
                 Ok(Some(frame)) => {
                     self.large.note_small(connection, self.now.monotonic);
@@ -567,7 +567,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
                 self.not_hello(connection, frame, &format!("a connection starts with a hello: {error}"))
             }
             (_, Err(DecodeError::CountTooLarge { value, .. })) if frame.op == Op::Begin as u8 => {
-                self.desk.refuse_block(connection, frame.id, value)
+                self.handler.refuse_block(connection, frame.id, value)
             }
             (_, Err(error)) => self.refuse(connection, frame.id, &error),
             (Phase::New, Ok(Request::Hello(hello))) => self.hello(connection, frame.id, &hello),
@@ -586,14 +586,14 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             Request::Members => reply::members(&mut connection.output, frame.id, &self.members()),
             Request::ChangeMembers(change) => self.change_members(connection, frame.id, &change),
             Request::State => {
-                let mut state = self.desk.state(self.now);
+                let mut state = self.handler.state(self.now);
                 state.uptime_ms = (self.now.monotonic - self.started).as_millis() as u64;
                 state.connections = self.connections.len() as u64 + 1;
                 reply::state(&mut connection.output, frame.id, &state);
             }
             request => {
-                self.desk.is_patient = frame.flags & FLAG_PATIENT != 0;
-                self.desk.decide(connection, frame.id, request, self.now);
+                self.handler.is_patient = frame.flags & FLAG_DEFER_SYNC != 0;
+                self.handler.decide(connection, frame.id, request, self.now);
             }
         }
     }
@@ -631,9 +631,9 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         connection.phase = Phase::Ending;
         self.admission.no_stranger(connection);
         self.room.give_back(connection);
-        self.desk.forget(connection);
+        self.handler.forget(connection);
         if connection.session != 0 {
-            let grace = if P::abort_on_disconnect() { 0 } else { self.limits.grace_ms };
+            let grace = if B::abort_on_disconnect() { 0 } else { self.limits.grace_ms };
             self.sessions.leave(connection.session, connection.has_begun, self.now.sequencer.plus_ms(grace));
         }
     }
@@ -645,24 +645,25 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
 
     /// Housekeeping: the window, deadlines, sessions that did not come back, readers that do not read.
     fn keep(&mut self) {
-        self.desk.publication.keep(self.now);
+        self.handler.group_commit.keep(self.now);
         let is_due = self.now.monotonic - self.kept_at >= TURN_MAX;
         if is_due {
             self.sessions.start_search(self.now.sequencer);
         }
-        let step = self.sessions.search(|after, gone| self.desk.end_orphans(after, |session| gone.contains(&session)));
+        let step =
+            self.sessions.search(|after, gone| self.handler.end_orphans(after, |session| gone.contains(&session)));
         self.has_more_orphans = step == Step::More;
         if !is_due {
             return;
         }
         self.kept_at = self.now.monotonic;
         self.keep_out();
-        let mut writes = Activity::of_log(self.desk.publication.log());
+        let mut writes = Activity::of_log(self.handler.group_commit.log());
         // A write that waits for space is reported as a full disk.
-        writes.is_pending &= !self.desk.publication.has_no_room();
-        self.disk.report(writes, self.now.monotonic, &self.desk.counts);
-        self.desk.keep(self.now);
-        self.desk.counts.connections.set(self.connections.len() as u64);
+        writes.is_pending &= !self.handler.group_commit.has_no_room();
+        self.disk.report(writes, self.now.monotonic, &self.handler.counts);
+        self.handler.keep(self.now);
+        self.handler.counts.connections.set(self.connections.len() as u64);
         self.count_members();
         if self.now.monotonic - self.looked_after_all_at < LOOK_AFTER_ALL_EVERY {
             return;
@@ -694,12 +695,12 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
     /// Writes what was released to its connections, and sends what every touched connection takes.
     fn reply(&mut self) {
         let now = Now { monotonic: self.times.monotonic(&self.clock), ..self.now };
-        if let begins @ 1.. = std::mem::take(&mut self.desk.begins) {
+        if let begins @ 1.. = std::mem::take(&mut self.handler.begins) {
             let took = now.monotonic - self.now.monotonic;
-            self.desk.counts.begin_time.note_all(took.as_micros() as u64, begins);
+            self.handler.counts.begin_time.note_all(took.as_micros() as u64, begins);
         }
         let (connections, touched) = (&mut self.connections, &mut self.touched);
-        self.desk.release(now, |id, write| {
+        self.handler.release(now, |id, write| {
             if let Some(connection) = connections.get_mut(&id) {
                 connection.waiting -= 1;
                 write(&mut connection.output);

@@ -14,20 +14,20 @@ use std::time::Duration;
 
 use seriatim_core::event::Event;
 use seriatim_core::{
-    CommitNumber, History, Kind, Limits, OUTCOMES_MAX_DEFAULT, Published, Publisher, Resume, SliceRecord, Snapshot,
-    WritePointer, resume_with,
+    CommitNumber, Kind, Limits, OUTCOMES_MAX_DEFAULT, Published, Publisher, RecoveredConflicts, Resume, SliceRecord,
+    Snapshot, WritePointer, resume_with,
 };
 use seriatim_quorum::{Quorum, Solo};
-use seriatim_wal::{Log, Options as LogOptions, Recovered, Stamp, Storage, StoreId};
+use seriatim_wal::{Log, Options as LogOptions, Recovered, SequencerId, Stamp, Storage};
 
 use crate::clock::{Clock, Now, START_AHEAD_MS_MAX, STEP_MS_MAX, Times};
 use crate::failure::{Failure, StartError};
 use crate::group_commit::append_guard::AppendGuard;
-use crate::group_commit::batches::BatchPlant;
+use crate::group_commit::batches::BatchBug;
 use crate::group_commit::{WINDOW_MS, window_ms};
 use crate::monitoring::counts::Count;
 use crate::recovery::replay::{apply_group, remember, remember_slices, replay_error};
-use crate::testing::Plant;
+use crate::testing::BugHooks;
 
 /// How often a long replay says how far it is.
 const TELL_EVERY: Duration = Duration::from_secs(1);
@@ -52,7 +52,7 @@ pub struct Options {
     pub replay_bytes_s: u64,
     /// A planted bug, for checks that have to find it.
     #[doc(hidden)]
-    pub batch_plant: Option<BatchPlant>,
+    pub batch_plant: Option<BatchBug>,
     /// Settings of the log.
     pub log: LogOptions,
     /// Follow the wall clock at start however far it is ahead of the last durable time.
@@ -95,7 +95,7 @@ pub struct Ready<S: Storage> {
     pub(crate) published: Published,
     pub(crate) log: Quorum<S>,
     pub(crate) times: Option<Times>,
-    pub(crate) store: StoreId,
+    pub(crate) store: SequencerId,
     /// For the operator: what was found.
     pub report: RecoveryReport,
 }
@@ -107,7 +107,7 @@ pub(crate) struct Run {
     /// The first pointer that its mark names; `None` if it left no mark.
     pub(crate) first: Option<WritePointer>,
     /// Nobody decides here: this is what commits will be checked against when somebody does.
-    pub(crate) following: Option<History>,
+    pub(crate) following: Option<RecoveredConflicts>,
 }
 
 /// What was found in a data directory.
@@ -128,7 +128,7 @@ pub struct RecoveryReport {
 }
 
 /// Opens the log, replays it, and makes this run's first group durable.
-pub(crate) fn recover<S: Storage, P: Plant>(
+pub(crate) fn recover<S: Storage, B: BugHooks>(
     mut storage: S,
     options: &Options,
     clock: &impl Clock,
@@ -139,7 +139,7 @@ pub(crate) fn recover<S: Storage, P: Plant>(
     let mut log_options = options.log.clone();
     log_options.created_ms = clock.wall_ms();
     let (mut log, recovered, replayed) =
-        Log::open_with(storage, log_options, |recovered| replay::<P>(recovered, options, clock, |_| ()))?;
+        Log::open_with(storage, log_options, |recovered| replay::<B>(recovered, options, clock, |_| ()))?;
     let mut replayed = replayed?;
     if options.limits.large_pages {
         // Before the clock is looked at: the first window of pointers lasts no longer than this may take.
@@ -172,21 +172,21 @@ pub(crate) fn recover<S: Storage, P: Plant>(
     let now = times.look(clock);
     let mark = Mark::new(&published, boot, now);
     let mut events = mark.events(now);
-    if P::unaccounted_visible() && !published.stopped_cleanly() {
+    if B::unaccounted_visible() && !published.stopped_cleanly() {
         events.insert(0, Event::Stop { next: mark.first });
     }
-    first_group::<S, P>(&mut log, &mut published, &events, now, options.log.segment_bytes)?;
+    first_group::<S, B>(&mut log, &mut published, &events, now, options.log.segment_bytes)?;
     let now = times.look(clock);
     let mark = match mark.is_short(now) {
         true => {
             let longer = mark.with_longer_window(now);
-            first_group::<S, P>(&mut log, &mut published, &[longer.window()], now, options.log.segment_bytes)?;
+            first_group::<S, B>(&mut log, &mut published, &[longer.window()], now, options.log.segment_bytes)?;
             longer
         }
         false => mark,
     };
 
-    let next = if P::window_reused() { WritePointer::at_ms(now.wall_ms) } else { mark.first };
+    let next = if B::window_reused() { WritePointer::at_ms(now.wall_ms) } else { mark.first };
     memory_check::check_tables(&options.limits)?;
     let run = mark.serve(&mut published, next, options.limits.clone(), history);
     Ok(Ready { run, published, log: Quorum::Solo(Solo::new(log)), times: Some(times), store, report })
@@ -229,7 +229,13 @@ impl Mark {
     }
 
     /// The mark is durable: from `next` on pointers are handed out.
-    pub(crate) fn serve(&self, published: &mut Published, next: WritePointer, limits: Limits, history: History) -> Run {
+    pub(crate) fn serve(
+        &self,
+        published: &mut Published,
+        next: WritePointer,
+        limits: Limits,
+        history: RecoveredConflicts,
+    ) -> Run {
         let snapshot = published.next_snapshot();
         let resume = Resume {
             next,
@@ -248,7 +254,7 @@ impl Mark {
 /// What the log remembers, as state.
 pub(crate) struct Replayed {
     pub published: Published,
-    pub history: History,
+    pub history: RecoveredConflicts,
     pub report: RecoveryReport,
     /// What it remembers of a cluster.
     #[cfg(feature = "cluster")]
@@ -256,7 +262,7 @@ pub(crate) struct Replayed {
 }
 
 /// Replays image and groups; `each` gets the number of commits after every group.
-pub(crate) fn replay<P: Plant>(
+pub(crate) fn replay<B: BugHooks>(
     recovered: &Recovered,
     options: &Options,
     clock: &impl Clock,
@@ -293,8 +299,11 @@ pub(crate) fn replay<P: Plant>(
     memory_check::check_all(&options.limits, 0)?;
     let history = match is_member {
         // What was agreed after the image is still to come.
-        true => History::new(&options.limits, if P::image_without_floor() { CommitNumber(0) } else { published.csn() }),
-        false => recall::<P>(recovered, &published, &options.limits, image)?,
+        true => RecoveredConflicts::new(
+            &options.limits,
+            if B::image_without_floor() { CommitNumber(0) } else { published.csn() },
+        ),
+        false => recall::<B>(recovered, &published, &options.limits, image)?,
     };
     report.commits = published.csn().0 - image.0;
     report.open = published.open_len() as u64;
@@ -319,14 +328,14 @@ pub(crate) fn from_image(recovered: &Recovered, outcomes_max: usize) -> Result<P
 }
 
 /// Makes this run's mark durable, and waits for it.
-fn first_group<S: Storage, P: Plant>(
+fn first_group<S: Storage, B: BugHooks>(
     log: &mut Log<S>,
     published: &mut Published,
     mark: &[Event],
     now: Now,
     needed_bytes: u64,
 ) -> Result<(), StartError> {
-    for (kind, payload) in AppendGuard::encode_group(published, mark, P::shadow_replay())? {
+    for (kind, payload) in AppendGuard::encode_group(published, mark, B::shadow_replay())? {
         log.append(kind, &payload).map_err(|source| StartError::FirstGroup { needed_bytes, source })?;
     }
     let stamp = stamp(published.csn(), 0, now);
@@ -345,17 +354,17 @@ fn first_group<S: Storage, P: Plant>(
 /// Mostly that is next to nothing, as who survives a crash began shortly before it; so the log is gone over for it again,
 /// when it is known who did. Nobody else can be older: a LONG is not checked, and who begins from here on has a new snapshot.
 /// What only the image up to `image` holds is not known, and who needs it is too old.
-fn recall<P: Plant>(
+fn recall<B: BugHooks>(
     recovered: &Recovered,
     published: &Published,
     limits: &Limits,
     image: CommitNumber,
-) -> Result<History, StartError> {
+) -> Result<RecoveredConflicts, StartError> {
     let survivors = published.open().filter(|open| open.kind == Kind::Short && !open.refused);
     let oldest = survivors.map(|open| open.snapshot).min().unwrap_or(published.csn());
     let floor = oldest.max(image);
-    let mut history = History::new(limits, if P::image_without_floor() { CommitNumber(0) } else { floor });
-    if P::history_forgotten() {
+    let mut history = RecoveredConflicts::new(limits, if B::image_without_floor() { CommitNumber(0) } else { floor });
+    if B::history_forgotten() {
         return Ok(history);
     }
     let needed = || recovered.groups().filter(|group| group.stamp().commits > floor.0);

@@ -26,13 +26,13 @@ use seriatim_wire::{
 };
 
 use crate::clock::Now;
-use crate::group_commit::Publication;
+use crate::group_commit::GroupCommit;
 use crate::group_commit::batches::Said;
 use crate::monitoring::counts::Counts;
 use crate::monitoring::hot_spot::HotSpot;
 use crate::monitoring::large_sets::LargeSets;
-use crate::monitoring::log_limiter::Notice;
-use crate::testing::Plant;
+use crate::monitoring::log_limiter::LogLimiter;
+use crate::testing::BugHooks;
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
 
@@ -43,8 +43,8 @@ const SLOW_COMMIT: Duration = Duration::from_secs(1);
 const LITTLE: usize = 4 << 10;
 
 /// The desk; see the head of this file.
-pub(crate) struct Desk<S: Storage, P> {
-    pub publication: Publication<S, P>,
+pub(crate) struct RequestHandler<S: Storage, B> {
+    pub group_commit: GroupCommit<S, B>,
     pub counts: Arc<Counts>,
     /// Requests to begin that this turn has answered.
     pub begins: u64,
@@ -61,7 +61,7 @@ pub(crate) struct Desk<S: Storage, P> {
     large_sets: LargeSets,
     sliced: sliced::Sliced,
     unpublished: listing::UnpublishedBegins,
-    slow_commits: Notice,
+    slow_commits: LogLimiter,
     hot_spot: HotSpot,
     images: Vec<admin::HeldImage>,
     last_image: u64,
@@ -138,10 +138,10 @@ impl Latest {
     }
 }
 
-impl<S: Storage, P: Plant> Desk<S, P> {
-    pub fn new(publication: Publication<S, P>, counts: Arc<Counts>, waiting_bytes_max: usize) -> Desk<S, P> {
-        Desk {
-            publication,
+impl<S: Storage, B: BugHooks> RequestHandler<S, B> {
+    pub fn new(group_commit: GroupCommit<S, B>, counts: Arc<Counts>, waiting_bytes_max: usize) -> RequestHandler<S, B> {
+        RequestHandler {
+            group_commit,
             counts,
             begins: 0,
             waiting: VecDeque::new(),
@@ -154,7 +154,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
             large_sets: LargeSets::default(),
             sliced: Default::default(),
             unpublished: Default::default(),
-            slow_commits: Notice::default(),
+            slow_commits: LogLimiter::default(),
             hot_spot: HotSpot::default(),
             images: Vec::new(),
             last_image: 0,
@@ -177,7 +177,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
                 | Request::TruncateBefore { .. }
         ) || matches!(request, Request::Store(request) if request.changes())
             || matches!(request, Request::Batch(BatchRequest::Manage { .. }));
-        if changes && self.publication.has_no_room() {
+        if changes && self.group_commit.has_no_room() {
             return self.refuse_for_space(connection, id);
         }
         match request {
@@ -197,8 +197,8 @@ impl<S: Storage, P: Plant> Desk<S, P> {
                 }
             }
             Request::Snapshot { base } => {
-                let base = base.and_then(|base| self.publication.recent(base));
-                reply::snapshot(&mut connection.output, id, self.publication.snapshot(), base.map(AsRef::as_ref));
+                let base = base.and_then(|base| self.group_commit.recent(base));
+                reply::snapshot(&mut connection.output, id, self.group_commit.snapshot(), base.map(AsRef::as_ref));
             }
             Request::Timestamps { count } => self.timestamps(connection, id, count, now),
             Request::State => {
@@ -215,7 +215,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
             Request::Store(request) => self.store(connection, id, request, now),
             Request::Batch(request) => self.batch(connection, id, request, now),
             Request::HotIds => {
-                let hot = self.publication.core().hot_ids(now.wall_ms);
+                let hot = self.group_commit.core().hot_ids(now.wall_ms);
                 reply::hot_ids(&mut connection.output, id, &hot);
             }
             // This server is one of its own.
@@ -224,7 +224,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
     }
 
     fn refuse_for_space(&self, connection: &mut Connection, id: u64) {
-        if let Some(error) = self.publication.log().segment_failure() {
+        if let Some(error) = self.group_commit.log().segment_failure() {
             let message = format!("the log cannot make another segment: {error}; nothing was done");
             let reply = ErrorReply::new(ErrorCode::Overloaded, &message).with_numbers(Full::Disk as u64, 0);
             return reply.encode(&mut connection.output, id);
@@ -247,7 +247,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
             Request::Abort(all) => LateReply::Statuses(Op::Abort, id, each(all, |tx| self.abort(tx, latest))?),
             Request::Settle(all) => LateReply::Statuses(Op::Settle, id, each(all, |tx| self.settle(tx, latest))?),
             Request::Status(all) => {
-                LateReply::Statuses(Op::Status, id, each(all, |tx| Ok(Answer::Known(self.publication.status(tx))))?)
+                LateReply::Statuses(Op::Status, id, each(all, |tx| Ok(Answer::Known(self.group_commit.status(tx))))?)
             }
             Request::Invalidate(all) => {
                 LateReply::Bools(Op::Invalidate, id, each(all, |tx| self.invalidate(tx, latest))?)
@@ -262,28 +262,28 @@ impl<S: Storage, P: Plant> Desk<S, P> {
         if bytes > 0 && self.waiting_bytes > self.waiting_bytes_max {
             return overloaded(connection, id, Full::EventRing);
         }
-        match self.publication.batch(request, now, &mut self.scratch) {
+        match self.group_commit.batch(request, now, &mut self.scratch) {
             Ok((said, ticket)) => self.answer_to(connection, Latest(ticket), LateReply::Batch(id, said), (bytes, None)),
             Err(full) => overloaded(connection, id, full),
         }
     }
 
     fn begin(&mut self, connection: &mut Connection, id: u64, request: &BeginRequest<'_>, now: Now) {
-        let core = self.publication.core();
+        let core = self.group_commit.core();
         let label = request.label.map_or(connection.label, |label| core.label_id(label));
         let owner = Owner { session: connection.session, label };
         // The request's bytes were read before this: the snapshot that the begin loads is not older than they are.
-        let count = request.count.saturating_add(P::extra_pointers());
+        let count = request.count.saturating_add(B::extra_pointers());
         self.begins += 1;
-        match core.begin(now.sequencer, &request.options, count, owner).map(P::begun) {
+        match core.begin(now.sequencer, &request.options, count, owner).map(B::begun) {
             Ok(begun) => {
                 connection.has_begun = true;
-                self.unpublished.push(&begun, self.publication.released_to());
+                self.unpublished.push(&begun, self.group_commit.released_to());
                 self.counts.begun.add(u64::from(begun.count));
                 let block = Block { first: begun.first, count: u64::from(begun.count) };
-                let base = request.base.and_then(|base| self.publication.recent(base));
-                let base = base.map(|base| if P::wrong_base() { self.publication.oldest() } else { base });
-                if P::begin_waits() {
+                let base = request.base.and_then(|base| self.group_commit.recent(base));
+                let base = base.map(|base| if B::wrong_base() { self.group_commit.oldest() } else { base });
+                if B::begin_waits() {
                     let mut bytes = Vec::new();
                     reply::begin(&mut bytes, id, block, &begun.snapshot, base.map(AsRef::as_ref));
                     return self.answer(connection, Latest(Some(begun.ticket)), LateReply::Ready(bytes));
@@ -299,20 +299,20 @@ impl<S: Storage, P: Plant> Desk<S, P> {
 
     /// Refuses a begin of more transactions than a request can hold.
     pub fn refuse_block(&self, connection: &mut Connection, id: u64, asked: u64) {
-        let max = self.publication.core().limits().block_max.into();
+        let max = self.group_commit.core().limits().block_max.into();
         self.counts.begins_refused.add(1);
         reply::begin_refused(&mut connection.output, id, &BeginError::BlockSize { asked, max });
     }
 
     fn timestamps(&mut self, connection: &mut Connection, id: u64, count: u64, now: Now) {
-        let max = u64::from(self.publication.core().limits().block_max);
+        let max = u64::from(self.group_commit.core().limits().block_max);
         let block = match u32::try_from(count) {
-            Ok(count) => self.publication.core().timestamps(count),
+            Ok(count) => self.group_commit.core().timestamps(count),
             Err(_) => Err(BeginError::BlockSize { asked: count, max }),
         };
         let mut block = block.map(|(first, _)| Block { first, count });
         if let Ok(block) = &mut block
-            && P::clock_timestamps()
+            && B::clock_timestamps()
         {
             block.first = WritePointer::at_ms(now.wall_ms);
         }
@@ -341,15 +341,15 @@ impl<S: Storage, P: Plant> Desk<S, P> {
             let (checked, checkpoints) = (item.checked, item.checkpoints);
             Asked { tx: item.tx, changes: item.change_set(), checked, checkpoints }
         }));
-        if P::lost_update() {
+        if B::lost_update() {
             for Asked { changes, .. } in &mut commits {
                 changes.marks = std::mem::take(&mut changes.writes);
             }
         }
-        if P::reads_unchecked() {
+        if B::reads_unchecked() {
             commits.iter_mut().for_each(|commit| commit.changes.reads.clear());
         }
-        let core = self.publication.core().clone();
+        let core = self.group_commit.core().clone();
         let mut outcomes = Vec::with_capacity(commits.len());
         for (tx, submission) in core.turn(commits.iter().map(|commit| (commit.tx, commit.submission()))) {
             if let Changes::Given(changes) = submission.changes {
@@ -373,13 +373,13 @@ impl<S: Storage, P: Plant> Desk<S, P> {
                 Answer::Known(Ok(csn))
             }
             Decision::Refused { error, ticket } => {
-                if !P::unlogged_refusal() {
+                if !B::unlogged_refusal() {
                     latest.note(ticket);
                 }
                 Answer::Known(Err(error))
             }
             Decision::Denied(error) => Answer::Known(Err(error)),
-            Decision::Ending { .. } | Decision::Unknown if P::repeat_denied() => {
+            Decision::Ending { .. } | Decision::Unknown if B::repeat_denied() => {
                 Answer::Known(Err(CommitError::NotInProgress { tx, ended: Status::Aborted }))
             }
             Decision::Ending { ticket } => {
@@ -400,7 +400,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
 
     /// Where a transaction stands that is not open.
     fn status_not_open(&self, tx: WritePointer, latest: &mut Latest) -> Answer<Status> {
-        match self.publication.status(tx) {
+        match self.group_commit.status(tx) {
             // A reset has dropped it and is not published yet.
             Status::Open | Status::Refused | Status::Deciding => {
                 self.wait_for_all(latest);
@@ -412,11 +412,11 @@ impl<S: Storage, P: Plant> Desk<S, P> {
 
     /// The answer waits until all that is decided is published.
     fn wait_for_all(&self, latest: &mut Latest) {
-        self.publication.last_ticket().into_iter().for_each(|ticket| latest.note(ticket));
+        self.group_commit.last_ticket().into_iter().for_each(|ticket| latest.note(ticket));
     }
 
     fn can_commit(&mut self, item: &CommitItem<'_>, now: Now, latest: &mut Latest) -> Answer<Result<(), CommitError>> {
-        let (core, changes) = (self.publication.core(), item.change_set());
+        let (core, changes) = (self.group_commit.core(), item.change_set());
         self.large_sets.note(core.limits(), now.monotonic, item.tx, changes.len());
         let advice = core.can_commit(now.sequencer, item.tx, &changes, &mut self.scratch);
         self.check_answer(item.tx, advice, latest)
@@ -445,13 +445,13 @@ impl<S: Storage, P: Plant> Desk<S, P> {
     }
 
     fn checkpoint(&mut self, connection: &mut Connection, id: u64, items: Checkpoints<'_>, now: Now) {
-        let core = self.publication.core().clone();
+        let core = self.group_commit.core().clone();
         let mut latest = Latest::default();
         let mut answers = Vec::with_capacity(items.len());
         for (tx, number) in items {
             let answer = match core.checkpoint(now.sequencer, tx, number) {
                 Checkpointing::Taken { pointer, ticket } => {
-                    if !P::unlogged_checkpoint() {
+                    if !B::unlogged_checkpoint() {
                         latest.note(ticket);
                     }
                     Answer::Known(Ok(pointer))
@@ -478,12 +478,12 @@ impl<S: Storage, P: Plant> Desk<S, P> {
     }
 
     fn abort(&mut self, tx: WritePointer, latest: &mut Latest) -> Result<Answer<Status>, Full> {
-        let end = self.publication.core().abort(tx);
+        let end = self.group_commit.core().abort(tx);
         if matches!(end, End::Ended { .. }) {
             self.counts.aborted.add(1);
         }
         match end {
-            End::Unknown => match self.publication.abort_invalid(tx) {
+            End::Unknown => match self.group_commit.abort_invalid(tx) {
                 Some(ticket) => {
                     latest.note(ticket?);
                     Ok(Answer::Known(Status::Aborted))
@@ -495,15 +495,15 @@ impl<S: Storage, P: Plant> Desk<S, P> {
     }
 
     fn settle(&self, tx: WritePointer, latest: &mut Latest) -> Result<Answer<Status>, Full> {
-        if P::settle_looks() {
-            return Ok(Answer::Known(self.publication.status(tx)));
+        if B::settle_looks() {
+            return Ok(Answer::Known(self.group_commit.status(tx)));
         }
-        if self.publication.core().look(tx) == Some(Status::Refused) {
+        if self.group_commit.core().look(tx) == Some(Status::Refused) {
             // Refused for good, and its client may still roll it back: that is an answer, and no doubt.
             self.wait_for_all(latest);
             return Ok(Answer::Asked(tx));
         }
-        match self.publication.core().invalidate(tx, InvalidCause::Settled) {
+        match self.group_commit.core().invalidate(tx, InvalidCause::Settled) {
             End::Unknown => Ok(self.status_not_open(tx, latest)),
             end => known(end, tx, latest),
         }
@@ -511,16 +511,16 @@ impl<S: Storage, P: Plant> Desk<S, P> {
 
     /// True if this request ended the transaction.
     fn invalidate(&self, tx: WritePointer, latest: &mut Latest) -> Result<bool, Full> {
-        let end = self.publication.core().invalidate(tx, InvalidCause::Asked);
+        let end = self.group_commit.core().invalidate(tx, InvalidCause::Asked);
         known(end, tx, latest).map(|answer| matches!(answer, Answer::Known(_)))
     }
 
     fn reset(&mut self, connection: &mut Connection, id: u64, store: u128) {
-        if store != self.publication.store().0 {
+        if store != self.group_commit.store().0 {
             let message = "this is another store than the one to be reset";
             return ErrorReply::new(ErrorCode::WrongStore, message).encode(&mut connection.output, id);
         }
-        match self.publication.reset() {
+        match self.group_commit.reset() {
             Ok((floor, ticket)) => {
                 let mut bytes = Vec::new();
                 reply::reset(&mut bytes, id, floor);
@@ -532,28 +532,28 @@ impl<S: Storage, P: Plant> Desk<S, P> {
 
     /// The counters; what the desk does not know of is left for the pipeline.
     pub fn state(&mut self, now: Now) -> State {
-        let visibility_bound = self.publication.visibility_bound(now);
-        let (publication, published) = (&self.publication, self.publication.published());
-        let snapshot = publication.snapshot();
+        let visibility_bound = self.group_commit.visibility_bound(now);
+        let (group_commit, published) = (&self.group_commit, self.group_commit.published());
+        let snapshot = group_commit.snapshot();
         State {
-            store: seriatim_wire::StoreId(publication.store().0),
+            store: seriatim_wire::SequencerId(group_commit.store().0),
             boot: published.boot(),
             server_time_ms: now.wall_ms,
             sequencer_time_ms: now.sequencer.0,
             snapshot: snapshot.id.number,
             read_pointer: published.read_pointer(),
             csn: published.csn(),
-            next_pointer: publication.next_pointer(),
+            next_pointer: group_commit.next_pointer(),
             window_end: published.window_end(),
             visibility_bound,
-            open: publication.core().open_len(),
+            open: group_commit.core().open_len(),
             invalid: published.invalid().len(),
             excluded: snapshot.excluded_len(),
             outcomes: published.outcomes_len() as u64,
-            durable_lsn: publication.log().durable().0,
+            durable_lsn: group_commit.log().durable().0,
             alarms: Alarms(self.counts.alarms.get()),
-            durable: publication.log().is_durable(),
-            storage: publication.log().write_path(),
+            durable: group_commit.log().is_durable(),
+            storage: group_commit.log().write_path(),
             version: env!("CARGO_PKG_VERSION").to_owned(),
             ..State::default()
         }
@@ -564,7 +564,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
         self.answer_to(connection, latest, reply, (0, None));
     }
 
-    /// As [`Desk::answer`], where the disk has so many bytes of change ids to take first; and when it was read, if the request was a
+    /// As [`RequestHandler::answer`], where the disk has so many bytes of change ids to take first; and when it was read, if the request was a
     /// commit.
     fn answer_to(
         &mut self,
@@ -573,13 +573,13 @@ impl<S: Storage, P: Plant> Desk<S, P> {
         reply: LateReply,
         (bytes, committed_at): (usize, Option<Duration>),
     ) {
-        match latest.0.filter(|ticket| !self.publication.is_released(*ticket)) {
-            None => reply.write(&self.publication, &mut connection.output),
+        match latest.0.filter(|ticket| !self.group_commit.is_released(*ticket)) {
+            None => reply.write(&self.group_commit, &mut connection.output),
             Some(ticket) => {
                 if !self.is_patient {
                     // An older ticket than the last one (of an end that somebody else asked for) waits behind that.
                     let last = self.waiting.back().map_or(ticket, |last| last.ticket.max(ticket));
-                    self.publication.hasten_to(last);
+                    self.group_commit.hasten_to(last);
                 }
                 connection.waiting += 1;
                 self.waiting_bytes += bytes;
@@ -605,7 +605,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
 
     /// Hands out the replies whose tickets are released: to whom, and what writes it.
     pub fn release(&mut self, now: Now, mut deliver: impl FnMut(ConnectionId, &mut dyn FnMut(&mut Vec<u8>))) {
-        while self.waiting.front().is_some_and(|first| self.publication.is_released(first.ticket)) {
+        while self.waiting.front().is_some_and(|first| self.group_commit.is_released(first.ticket)) {
             let Waiting { connection, reply, bytes, committed_at, .. } =
                 self.waiting.pop_front().expect("the front was just looked at");
             self.waiting_bytes -= bytes;
@@ -616,7 +616,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
             }
             let mut reply = Some(reply);
             deliver(connection, &mut |output| {
-                reply.take().into_iter().for_each(|reply| reply.write(&self.publication, output));
+                reply.take().into_iter().for_each(|reply| reply.write(&self.group_commit, output));
             });
         }
         self.release_fences(now, &mut deliver);
@@ -644,42 +644,42 @@ impl LateReply {
         }
     }
 
-    fn write<S: Storage, P: Plant>(self, publication: &Publication<S, P>, output: &mut Vec<u8>) {
+    fn write<S: Storage, B: BugHooks>(self, group_commit: &GroupCommit<S, B>, output: &mut Vec<u8>) {
         match self {
             LateReply::Ready(bytes) => output.extend_from_slice(&bytes),
             LateReply::Commit(id, outcomes) => {
-                reply::commit(output, id, outcomes.into_iter().map(|outcome| known_by_now(outcome, publication)));
+                reply::commit(output, id, outcomes.into_iter().map(|outcome| known_by_now(outcome, group_commit)));
             }
             LateReply::Statuses(op, id, statuses) => {
                 let statuses = statuses.into_iter().map(|status| match status {
                     Answer::Known(status) => status,
-                    Answer::Asked(tx) => publication.published().status(tx),
+                    Answer::Asked(tx) => group_commit.published().status(tx),
                 });
                 reply::statuses(output, op, id, statuses);
             }
             LateReply::Bools(op, id, bools) => reply::bools(output, op, id, bools),
             LateReply::Checks(id, checks) => {
-                reply::can_commit(output, id, checks.into_iter().map(|check| known_by_now(check, publication)));
+                reply::can_commit(output, id, checks.into_iter().map(|check| known_by_now(check, group_commit)));
             }
             LateReply::Checkpoints(id, answers) => {
                 let answers = answers.into_iter().map(|answer| match answer {
-                    CheckpointAnswer::Now(answer) => known_by_now(answer, publication),
-                    CheckpointAnswer::Repeated(tx, number) => publication.given_before(tx, number),
+                    CheckpointAnswer::Now(answer) => known_by_now(answer, group_commit),
+                    CheckpointAnswer::Repeated(tx, number) => group_commit.given_before(tx, number),
                 });
                 reply::checkpoint(output, id, answers);
             }
-            LateReply::Batch(id, said) => reply::batch(output, id, &said.by(publication.published())),
+            LateReply::Batch(id, said) => reply::batch(output, id, &said.by(group_commit.published())),
         }
     }
 }
 
-fn known_by_now<T, S: Storage, P: Plant>(
+fn known_by_now<T, S: Storage, B: BugHooks>(
     answer: Answer<Result<T, CommitError>>,
-    publication: &Publication<S, P>,
+    group_commit: &GroupCommit<S, B>,
 ) -> Result<T, CommitError> {
     match answer {
         Answer::Known(known) => known,
-        Answer::Asked(tx) => Err(CommitError::NotInProgress { tx, ended: publication.published().status(tx) }),
+        Answer::Asked(tx) => Err(CommitError::NotInProgress { tx, ended: group_commit.published().status(tx) }),
     }
 }
 

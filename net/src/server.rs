@@ -11,7 +11,7 @@ use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, OpenError, Storage};
 
 use crate::clock::{Clock, SystemClock};
 #[cfg(feature = "cluster")]
-use crate::cluster::Birth;
+use crate::cluster::ClusterStart;
 use crate::failure::{Failure, StartError};
 use crate::monitoring::counts::Counts;
 use crate::monitoring::rejections::RejectionCounts;
@@ -21,8 +21,8 @@ use crate::peers::{MemberId, PeerOptions, PeerSockets, Peers};
 use crate::pipeline::{CoreNow, Pipeline, ServerLimits};
 use crate::recovery::memory_check;
 use crate::recovery::{Options, RecoveryReport};
-use crate::testing::{Honest, Named, Plant, Planted};
-use crate::tokens::Gate;
+use crate::testing::{BugHooks, InjectedBug, Named, NoBugs};
+use crate::tokens::Authenticator;
 use crate::transport::io_threads::IoThreads;
 use crate::transport::network::Network;
 use crate::transport::sockets::{Door, Sockets, Stop};
@@ -63,7 +63,7 @@ pub struct ServerOptions {
     #[cfg(feature = "tls")]
     pub identity: Option<Identity>,
     /// Whose tokens are asked for, on the Unix socket too. Without it everybody is trusted with everything.
-    pub gate: Option<Gate>,
+    pub gate: Option<Authenticator>,
     /// A Unix socket to listen on as well.
     pub unix: Option<PathBuf>,
     /// Where the log is kept.
@@ -82,7 +82,7 @@ pub struct ServerOptions {
     #[cfg(feature = "cluster")]
     pub peers: PeerPort,
     /// A bug planted on purpose.
-    pub plant: Planted,
+    pub plant: InjectedBug,
 }
 
 /// Where the members of a cluster meet.
@@ -118,7 +118,7 @@ impl ServerOptions {
                 options: PeerOptions::default(),
                 contacts: Vec::new(),
             },
-            plant: Planted::Nothing,
+            plant: InjectedBug::Nothing,
         }
     }
 
@@ -132,7 +132,7 @@ impl ServerOptions {
             return Err(StartError::NotLoopback { address: self.listen });
         }
         #[cfg(feature = "cluster")]
-        if self.pipeline.cluster.as_ref().is_some_and(|cluster| cluster.birth != Birth::None) {
+        if self.pipeline.cluster.as_ref().is_some_and(|cluster| cluster.birth != ClusterStart::None) {
             check_peers(self)?;
         }
         Ok(())
@@ -173,7 +173,7 @@ pub struct Server {
     core: CoreNow,
     #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the admin port"))]
     inside: Inside,
-    store: seriatim_wire::StoreId,
+    store: seriatim_wire::SequencerId,
     serve: Box<dyn FnOnce() -> Result<(), Failure> + Send>,
 }
 
@@ -201,7 +201,7 @@ impl Server {
         };
         let storage = wrap(storage);
         match options.plant {
-            Planted::Nothing => Server::planted::<Honest>(storage, options),
+            InjectedBug::Nothing => Server::planted::<NoBugs>(storage, options),
             named => {
                 named.plant();
                 Server::planted::<Named>(storage, options)
@@ -214,11 +214,11 @@ impl Server {
     /// # Errors
     /// See [`StartError`].
     pub fn start_over(storage: Box<dyn Storage>, options: ServerOptions) -> Result<Server, StartError> {
-        Server::planted::<Honest>(storage, options)
+        Server::planted::<NoBugs>(storage, options)
     }
 
     /// The storage is asked a few times for each group, which does not call for a pipeline of its own.
-    fn planted<P: Plant>(storage: Box<dyn Storage>, options: ServerOptions) -> Result<Server, StartError> {
+    fn planted<B: BugHooks>(storage: Box<dyn Storage>, options: ServerOptions) -> Result<Server, StartError> {
         options.check()?;
         memory_check::warn_of_growth(
             &options.pipeline.limits,
@@ -250,7 +250,7 @@ impl Server {
         #[cfg(feature = "cluster")]
         let mut peers = introduce(&mut settings, &options, address)?;
         let (mut pipeline, report) =
-            Pipeline::<_, _, _, P>::start(network, SystemClock::default(), storage, &settings, options.limits.clone())?;
+            Pipeline::<_, _, _, B>::start(network, SystemClock::default(), storage, &settings, options.limits.clone())?;
         #[cfg(feature = "tls")]
         options.identity.iter().for_each(|identity| identity.count_failures_in(pipeline.rejections()));
         pipeline.watch_log().map_err(listen)?;
@@ -274,7 +274,7 @@ impl Server {
         pipeline.trust(inside.secret);
         options.gate.into_iter().for_each(|gate| pipeline.ask_for_tokens(gate));
         let (write_path, durable) = (pipeline.write_path(), pipeline.is_durable());
-        let store = seriatim_wire::StoreId(pipeline.store().0);
+        let store = seriatim_wire::SequencerId(pipeline.store().0);
         let (counts, core) = (pipeline.counts(), pipeline.core());
         let asked = stop.clone();
         let serve = Box::new(move || {
@@ -331,7 +331,7 @@ impl Server {
     }
 
     /// The store that it serves.
-    pub fn store(&self) -> seriatim_wire::StoreId {
+    pub fn store(&self) -> seriatim_wire::SequencerId {
         self.store
     }
 
@@ -368,7 +368,7 @@ fn introduce(
     options: &ServerOptions,
     clients: SocketAddr,
 ) -> Result<Option<PeerSockets>, StartError> {
-    let Some(cluster) = settings.cluster.as_mut().filter(|cluster| cluster.birth != Birth::None) else {
+    let Some(cluster) = settings.cluster.as_mut().filter(|cluster| cluster.birth != ClusterStart::None) else {
         return Ok(None);
     };
     let peers = listen_for_peers(options)?;
@@ -436,7 +436,7 @@ mod tests {
         let name = || {
             let mut options = ServerOptions::new(StorageKind::Memory);
             options.pipeline.cluster = Some(ClusterOptions {
-                birth: Birth::Joiner,
+                birth: ClusterStart::Joiner,
                 peers: String::new(),
                 clients: String::new(),
                 rack: String::new(),

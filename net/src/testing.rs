@@ -1,6 +1,6 @@
 //! Planted bugs, so that a check can show that it fails when it should.
 //!
-//! A pipeline is compiled for a plant, and [`Honest`] answers every question with a constant: the shipped pipeline
+//! A pipeline is compiled for a plant, and [`NoBugs`] answers every question with a constant: the shipped pipeline
 //! holds no trace of the others. [`Named`] and a simulation have one that answers by name.
 
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -10,7 +10,7 @@ use seriatim_core::Begun;
 use crate::slicing::Slicing;
 
 /// What a pipeline does wrong on purpose.
-pub trait Plant: Send + 'static {
+pub trait BugHooks: Send + 'static {
     /// Commits are not checked for conflicts: updates get lost.
     fn lost_update() -> bool {
         false
@@ -175,38 +175,38 @@ pub trait Plant: Send + 'static {
 
 /// Nothing wrong.
 #[derive(Debug)]
-pub enum Honest {}
-impl Plant for Honest {}
+pub enum NoBugs {}
+impl BugHooks for NoBugs {}
 
 /// The bug of this name, or none.
 ///
 /// A pipeline takes long to compile, so one that answers by name stands for all of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[repr(u8)]
-pub enum Planted {
+pub enum InjectedBug {
     /// None: the server that ships.
     #[default]
     Nothing,
-    /// [`Plant::lost_update`].
+    /// [`BugHooks::lost_update`].
     LostUpdate,
-    /// [`Plant::early_visible`].
+    /// [`BugHooks::early_visible`].
     EarlyVisible,
-    /// [`Plant::abort_on_disconnect`].
+    /// [`BugHooks::abort_on_disconnect`].
     AbortOnDisconnect,
-    /// [`Plant::ack_before_sync`].
+    /// [`BugHooks::ack_before_sync`].
     AckBeforeSync,
-    /// [`Plant::repeat_denied`].
+    /// [`BugHooks::repeat_denied`].
     RepeatDenied,
-    /// [`Plant::clock_timestamps`].
+    /// [`BugHooks::clock_timestamps`].
     ClockTimestamps,
-    /// [`Plant::stop_hangs`].
+    /// [`BugHooks::stop_hangs`].
     StopHangs,
 }
 
 /// What all servers of this process have that have a bug.
-static NAMED: AtomicU8 = AtomicU8::new(Planted::Nothing as u8);
+static NAMED: AtomicU8 = AtomicU8::new(InjectedBug::Nothing as u8);
 
-impl Planted {
+impl InjectedBug {
     /// From now on [`Named`] has this bug.
     pub(crate) fn plant(self) {
         NAMED.store(self as u8, Ordering::Relaxed);
@@ -220,26 +220,26 @@ impl Planted {
 /// Whatever was named last.
 #[derive(Debug)]
 pub(crate) enum Named {}
-impl Plant for Named {
+impl BugHooks for Named {
     fn lost_update() -> bool {
-        Planted::LostUpdate.is_planted()
+        InjectedBug::LostUpdate.is_planted()
     }
     fn early_visible() -> bool {
-        Planted::EarlyVisible.is_planted()
+        InjectedBug::EarlyVisible.is_planted()
     }
     fn abort_on_disconnect() -> bool {
-        Planted::AbortOnDisconnect.is_planted()
+        InjectedBug::AbortOnDisconnect.is_planted()
     }
     fn ack_before_sync() -> bool {
-        Planted::AckBeforeSync.is_planted()
+        InjectedBug::AckBeforeSync.is_planted()
     }
     fn repeat_denied() -> bool {
-        Planted::RepeatDenied.is_planted()
+        InjectedBug::RepeatDenied.is_planted()
     }
     fn clock_timestamps() -> bool {
-        Planted::ClockTimestamps.is_planted()
+        InjectedBug::ClockTimestamps.is_planted()
     }
     fn stop_hangs() -> bool {
-        Planted::StopHangs.is_planted()
+        InjectedBug::StopHangs.is_planted()
     }
 }

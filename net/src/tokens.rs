@@ -144,7 +144,7 @@ impl Entry {
 
 /// Lets connections in by their tokens. Clones are the same gate: one is held by whoever reads the tokens again.
 #[derive(Clone, Debug)]
-pub struct Gate(Arc<Watched>);
+pub struct Authenticator(Arc<Watched>);
 
 #[derive(Debug)]
 struct Watched {
@@ -165,10 +165,10 @@ impl Pass {
     pub const TRUSTED: Pass = Pass { role: Role::Admin, token: None };
 }
 
-impl Gate {
+impl Authenticator {
     /// A gate for these tokens.
-    pub fn new(tokens: Tokens) -> Gate {
-        Gate(Arc::new(Watched { tokens: Mutex::new(tokens), version: AtomicU64::new(0) }))
+    pub fn new(tokens: Tokens) -> Authenticator {
+        Authenticator(Arc::new(Watched { tokens: Mutex::new(tokens), version: AtomicU64::new(0) }))
     }
 
     /// Takes these tokens from now on. Who came in by one that is not among them goes within a moment; who came in by one
@@ -202,7 +202,7 @@ mod tests {
     #[test]
     fn a_token_has_the_role_of_its_line_until_the_line_is_gone() {
         let (client, admin) = (Tokens::line(Role::Client, "orders", "one"), Tokens::line(Role::Admin, "me", "two"));
-        let gate = Gate::new(Tokens::parse(&format!("# who\n\n{client} # since May\n{admin}\n")).unwrap());
+        let gate = Authenticator::new(Tokens::parse(&format!("# who\n\n{client} # since May\n{admin}\n")).unwrap());
         let role = |token: &str| gate.admit(token.as_bytes()).map(|pass| pass.role);
         assert_eq!([role("one"), role("two")], [Some(Role::Client), Some(Role::Admin)]);
         assert_eq!([role(""), role("on"), role("one "), role(&client)], [None; 4]);
@@ -234,7 +234,7 @@ mod tests {
     fn the_hash_is_what_sha256sum_prints_and_debug_output_holds_none() {
         let line = Tokens::line(Role::Client, "a", "abc");
         assert!(line.ends_with(" ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"), "{line}");
-        let shown = format!("{:?}", Gate::new(Tokens::parse(&line).unwrap()));
+        let shown = format!("{:?}", Authenticator::new(Tokens::parse(&line).unwrap()));
         assert!(shown.contains("TokenHash(…)") && !shown.contains("ba78"), "{shown}");
     }
 }

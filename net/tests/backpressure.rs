@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
-use crate::common::harness::{House, Machine};
+use crate::common::harness::{Harness, Machine};
 use seriatim_core::{ChangeId, ChangeSet, Status, WritePointer};
 use seriatim_net::ConnectionId;
 use seriatim_wire::{ErrorCode, Op, Reply, request};
 
 /// A server with room for 1 MiB of everything that waits.
-fn house() -> House {
+fn harness() -> Harness {
     let mut machine = Machine::new();
     machine.limits.waiting_bytes_max = 1 << 20;
     machine.start()
@@ -22,97 +22,100 @@ fn halves(id: u64, bytes: usize) -> [Vec<u8>; 2] {
     [frame, rest]
 }
 
-fn say(house: &mut House, connection: ConnectionId, bytes: &[u8]) {
-    house.send(connection, |out, _| out.extend_from_slice(bytes));
-    (0..10).for_each(|_| house.turn());
+fn say(harness: &mut Harness, connection: ConnectionId, bytes: &[u8]) {
+    harness.send(connection, |out, _| out.extend_from_slice(bytes));
+    (0..10).for_each(|_| harness.turn());
 }
 
 #[test]
 fn large_frames_that_come_in_parts_wait_for_each_other() {
-    let mut house = house();
-    let [first, second, small] = [1, 2, 3].map(|session| house.connect(session));
+    let mut harness = harness();
+    let [first, second, small] = [1, 2, 3].map(|session| harness.connect(session));
     let ([one, its_rest], [other, others_rest]) = (halves(1_001, 600_000), halves(1_002, 600_000));
-    say(&mut house, first, &one);
-    say(&mut house, second, &other);
-    assert_eq!(house.unread(first), 0);
-    assert!(house.unread(second) > 200_000, "there is no room for both");
-    house.state(small);
-    say(&mut house, second, &others_rest);
-    assert!(!house.has_reply(second, 1_002));
-    say(&mut house, first, &its_rest);
-    assert!(house.has_reply(first, 1_001) && house.has_reply(second, 1_002));
+    say(&mut harness, first, &one);
+    say(&mut harness, second, &other);
+    assert_eq!(harness.unread(first), 0);
+    assert!(harness.unread(second) > 200_000, "there is no room for both");
+    harness.state(small);
+    say(&mut harness, second, &others_rest);
+    assert!(!harness.has_reply(second, 1_002));
+    say(&mut harness, first, &its_rest);
+    assert!(harness.has_reply(first, 1_001) && harness.has_reply(second, 1_002));
     // It can be used again, by one that is larger than all of it.
     let [one, its_rest] = halves(1_003, 3 << 20);
-    say(&mut house, first, &one);
-    say(&mut house, first, &its_rest);
-    assert!(house.has_reply(first, 1_003));
+    say(&mut harness, first, &one);
+    say(&mut harness, first, &its_rest);
+    assert!(harness.has_reply(first, 1_003));
 }
 
 #[test]
 fn who_does_not_go_on_with_a_large_frame_goes_when_others_wait_for_its_room() {
-    let mut house = house();
-    let [idle, next, gone] = [1, 2, 3].map(|session| house.connect(session));
-    say(&mut house, idle, &halves(1_001, 900_000)[0]);
-    house.pass(Duration::from_secs(60));
-    assert!(!house.is_closed(idle), "nobody else wants it");
+    let mut harness = harness();
+    let [idle, next, gone] = [1, 2, 3].map(|session| harness.connect(session));
+    say(&mut harness, idle, &halves(1_001, 900_000)[0]);
+    harness.pass(Duration::from_secs(60));
+    assert!(!harness.is_closed(idle), "nobody else wants it");
     let [one, rest] = halves(1_002, 900_000);
-    say(&mut house, gone, &one);
-    say(&mut house, next, &[one, rest].concat());
-    house.disconnect(gone);
-    house.pass(Duration::from_secs(30));
-    assert!(house.is_closed(idle) && house.is_closed(gone));
-    assert!(house.has_reply(next, 1_002));
+    say(&mut harness, gone, &one);
+    say(&mut harness, next, &[one, rest].concat());
+    harness.disconnect(gone);
+    harness.pass(Duration::from_secs(30));
+    assert!(harness.is_closed(idle) && harness.is_closed(gone));
+    assert!(harness.has_reply(next, 1_002));
 }
 
 #[test]
 fn who_reads_least_goes_when_too_much_is_unread() {
-    let mut house = house();
-    let [deaf, slow, small] = [1, 2, 3].map(|session| house.connect(session));
-    house.block(deaf, true);
-    house.block(slow, true);
-    say(&mut house, slow, &halves(1_001, 500_000).concat());
-    say(&mut house, deaf, &halves(1_002, 400_000).concat());
-    house.pass(Duration::from_secs(2));
-    assert!(!house.is_closed(deaf) && !house.is_closed(slow));
-    say(&mut house, deaf, &halves(1_003, 400_000).concat());
-    assert!(house.is_closed(deaf) && !house.is_closed(slow));
-    house.state(small);
-    house.block(slow, false);
-    house.turn();
-    assert!(house.has_reply(slow, 1_001));
+    let mut harness = harness();
+    let [deaf, slow, small] = [1, 2, 3].map(|session| harness.connect(session));
+    harness.block(deaf, true);
+    harness.block(slow, true);
+    say(&mut harness, slow, &halves(1_001, 500_000).concat());
+    say(&mut harness, deaf, &halves(1_002, 400_000).concat());
+    harness.pass(Duration::from_secs(2));
+    assert!(!harness.is_closed(deaf) && !harness.is_closed(slow));
+    say(&mut harness, deaf, &halves(1_003, 400_000).concat());
+    assert!(harness.is_closed(deaf) && !harness.is_closed(slow));
+    harness.state(small);
+    harness.block(slow, false);
+    harness.turn();
+    assert!(harness.has_reply(slow, 1_001));
 }
 
 #[test]
 fn while_the_disk_takes_a_large_commit_the_next_waits_and_others_are_refused_when_much_waits() {
-    let mut house = house();
-    let [client, behind, busy] = [1, 2, 3].map(|session| house.connect(session));
-    let commit = |house: &mut House, connection: ConnectionId, tx: WritePointer, ids: u64| {
+    let mut harness = harness();
+    let [client, behind, busy] = [1, 2, 3].map(|session| harness.connect(session));
+    let commit = |harness: &mut Harness, connection: ConnectionId, tx: WritePointer, ids: u64| {
         let changes = ChangeSet { marks: (0..ids).map(ChangeId).collect(), ..ChangeSet::default() };
-        let id = house.send(connection, |out, id| request::commit(out, id, [(tx, &changes)]));
-        (0..10).for_each(|_| house.turn());
+        let id = harness.send(connection, |out, id| request::commit(out, id, [(tx, &changes)]));
+        (0..10).for_each(|_| harness.turn());
         id
     };
-    let [one, two] = [client, behind].map(|connection| house.begin(connection).0);
-    house.stall_disk(true);
-    let large = [commit(&mut house, client, one, 70_000), commit(&mut house, behind, two, 70_000)];
+    let [one, two] = [client, behind].map(|connection| harness.begin(connection).0);
+    harness.stall_disk(true);
+    let large = [commit(&mut harness, client, one, 70_000), commit(&mut harness, behind, two, 70_000)];
     // The first is decided when the disk has taken its slices.
-    assert_eq!(house.status_by(busy, Op::Status, one), Status::Open);
-    assert_eq!(house.status_by(busy, Op::Status, two), Status::Open);
+    assert_eq!(harness.status_by(busy, Op::Status, one), Status::Open);
+    assert_eq!(harness.status_by(busy, Op::Status, two), Status::Open);
     // As large as a small one may be.
     let mut taken = Vec::new();
     let refused = loop {
-        let tx = house.begin(busy).0;
-        let id = commit(&mut house, busy, tx, 7_000);
-        match house.reply(busy, id, |reply| matches!(reply, Reply::Error(error) if error.code == ErrorCode::Overloaded))
-        {
+        let tx = harness.begin(busy).0;
+        let id = commit(&mut harness, busy, tx, 7_000);
+        match harness.reply(
+            busy,
+            id,
+            |reply| matches!(reply, Reply::Error(error) if error.code == ErrorCode::Overloaded),
+        ) {
             Some(is_overloaded) => break is_overloaded,
             None => taken.push(id),
         }
     };
     assert!(refused && (1..20).contains(&taken.len()), "{} were taken", taken.len());
-    house.stall_disk(false);
-    (0..5).for_each(|_| house.pass(Duration::from_secs(1)));
+    harness.stall_disk(false);
+    (0..5).for_each(|_| harness.pass(Duration::from_secs(1)));
     for (connection, id) in taken.into_iter().map(|id| (busy, id)).chain([(client, large[0]), (behind, large[1])]) {
-        house.outcome(connection, id).expect("answered").expect("committed");
+        harness.outcome(connection, id).expect("answered").expect("committed");
     }
 }

@@ -9,7 +9,9 @@ use crate::common::{Raw, Refused, Running, change_set, small};
 use seriatim_core::{BeginError, BeginOptions, ChangeSet, CommitError, Status, WritePointer};
 use seriatim_net::{Server, ServerOptions, StartError, StorageKind};
 use seriatim_wal::OpenError;
-use seriatim_wire::{BeginRequest, ErrorCode, FrameWriter, Hello, ImageRequest, MAGIC, Op, Reply, StoreId, request};
+use seriatim_wire::{
+    BeginRequest, ErrorCode, FrameWriter, Hello, ImageRequest, MAGIC, Op, Reply, SequencerId, request,
+};
 
 /// Runs a case on a connection of its own beside a bystander.
 fn beside_a_bystander(connect: impl Fn(&Running) -> Raw, case: impl Fn(&mut Raw)) {
@@ -111,7 +113,7 @@ fn a_hello_with_another_magic_number_or_a_second_hello_is_refused() {
 #[test]
 fn a_client_of_another_store_is_refused() {
     beside_a_bystander(silent, |raw| {
-        let refused = hello_refusal(raw, &Hello { store: Some(StoreId(42)), ..Hello::new(1) });
+        let refused = hello_refusal(raw, &Hello { store: Some(SequencerId(42)), ..Hello::new(1) });
         assert_eq!((refused.code, refused.closes), (ErrorCode::WrongStore, true));
     });
 }
@@ -283,7 +285,7 @@ fn a_reset_that_names_another_store_is_refused_and_one_that_names_this_one_forge
     let server = Running::in_memory();
     let mut raw = server.connect();
     let (open, _) = raw.begin_as(&BeginOptions::default(), 1).unwrap();
-    let refused = raw.ask(|out, id| request::reset(out, id, StoreId(1)), |reply| panic!("{reply:?}")).unwrap_err();
+    let refused = raw.ask(|out, id| request::reset(out, id, SequencerId(1)), |reply| panic!("{reply:?}")).unwrap_err();
     assert_eq!((refused.code, refused.closes), (ErrorCode::WrongStore, false));
     assert_eq!(raw.statuses(Op::Status, open), Status::Open);
     let floor = raw.reset();

@@ -3,24 +3,24 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::common::harness::{House, Machine};
+use crate::common::harness::{Harness, Machine};
 use seriatim_core::{
     BATCH_PARTS_MAX, BeginOptions, ChangeId, ChangeSet, CommitError, InvalidCause, Status, WritePointer,
 };
 use seriatim_net::{ConnectionId, Embedded, EmbeddedError, Failure, Options};
 use seriatim_wire::{
-    BatchAct, BatchLine, BatchReply, BatchRequest, CleanHolder, Op, RecordRequest, Recorded, Reply, Writes, put_write,
-    request,
+    BatchAction, BatchInfo, BatchReply, BatchRequest, CleanHolder, Op, RecordRequest, Recorded, Reply, Writes,
+    put_write, request,
 };
 
 const SECOND: Duration = Duration::from_secs(1);
 const BOTH: [&str; 2] = ["bern", "rome"];
 const LEASE_MS: u64 = 10_000;
 
-fn ask(house: &mut House, client: ConnectionId, asked: &BatchRequest<'_>) -> BatchReply {
-    let id = house.send(client, |out, id| request::batch(out, id, asked));
-    house.settle_down();
-    let said = house.reply(client, id, |reply| match reply {
+fn ask(harness: &mut Harness, client: ConnectionId, asked: &BatchRequest<'_>) -> BatchReply {
+    let id = harness.send(client, |out, id| request::batch(out, id, asked));
+    harness.settle_down();
+    let said = harness.reply(client, id, |reply| match reply {
         Reply::Batch(said) => said,
         other => panic!("{other:?}"),
     });
@@ -32,112 +32,114 @@ fn to_record<'a>(tx: WritePointer, keys: &[&str], parts: Vec<(&'a str, &'a [u8])
     RecordRequest { tx, blind: false, checkpoints: 0, changes, parts }
 }
 
-fn record_as(house: &mut House, client: ConnectionId, request: RecordRequest<'_>) -> Result<Recorded, CommitError> {
-    let BatchReply::Recorded(recorded) = ask(house, client, &BatchRequest::Record(Box::new(request))) else { panic!() };
+fn record_as(harness: &mut Harness, client: ConnectionId, request: RecordRequest<'_>) -> Result<Recorded, CommitError> {
+    let BatchReply::Recorded(recorded) = ask(harness, client, &BatchRequest::Record(Box::new(request))) else {
+        panic!()
+    };
     recorded
 }
 
 /// Records a transaction that writes these keys to both stores.
-fn record(house: &mut House, client: ConnectionId, keys: &[&str]) -> WritePointer {
-    let (tx, _) = house.begin_as(client, BeginOptions { deferred: true, ..BeginOptions::default() });
+fn record(harness: &mut Harness, client: ConnectionId, keys: &[&str]) -> WritePointer {
+    let (tx, _) = harness.begin_as(client, BeginOptions { deferred: true, ..BeginOptions::default() });
     let parts = BOTH.map(|store| (store, store.as_bytes())).to_vec();
-    assert_eq!(record_as(house, client, to_record(tx, keys, parts)).unwrap().version, tx);
+    assert_eq!(record_as(harness, client, to_record(tx, keys, parts)).unwrap().version, tx);
     tx
 }
 
-fn lease(house: &mut House, client: ConnectionId, stores: &[&str]) -> Vec<BatchLine> {
+fn lease(harness: &mut Harness, client: ConnectionId, stores: &[&str]) -> Vec<BatchInfo> {
     let asked = BatchRequest::Lease { stores: stores.to_vec(), max: 100, lease_ms: LEASE_MS };
-    let BatchReply::Leased(lines) = ask(house, client, &asked) else { panic!() };
+    let BatchReply::Leased(lines) = ask(harness, client, &asked) else { panic!() };
     lines
 }
 
-fn leased(house: &mut House, client: ConnectionId, stores: &[&str]) -> Vec<WritePointer> {
-    lease(house, client, stores).iter().map(|line| line.tx).collect()
+fn leased(harness: &mut Harness, client: ConnectionId, stores: &[&str]) -> Vec<WritePointer> {
+    lease(harness, client, stores).iter().map(|line| line.tx).collect()
 }
 
-fn applied(house: &mut House, client: ConnectionId, tx: WritePointer, parts: u64) -> Status {
-    let BatchReply::Applied(status) = ask(house, client, &BatchRequest::Applied { tx, parts }) else { panic!() };
+fn applied(harness: &mut Harness, client: ConnectionId, tx: WritePointer, parts: u64) -> Status {
+    let BatchReply::Applied(status) = ask(harness, client, &BatchRequest::Applied { tx, parts }) else { panic!() };
     status
 }
 
-fn failed(house: &mut House, client: ConnectionId, tx: WritePointer, unreadable: bool) -> Status {
-    let BatchReply::Failed(status) = ask(house, client, &BatchRequest::Failed { tx, unreadable }) else { panic!() };
+fn failed(harness: &mut Harness, client: ConnectionId, tx: WritePointer, unreadable: bool) -> Status {
+    let BatchReply::Failed(status) = ask(harness, client, &BatchRequest::Failed { tx, unreadable }) else { panic!() };
     status
 }
 
-fn manage(house: &mut House, client: ConnectionId, tx: WritePointer, act: BatchAct) -> Status {
-    let BatchReply::Managed(status) = ask(house, client, &BatchRequest::Manage { tx, act }) else { panic!() };
+fn manage(harness: &mut Harness, client: ConnectionId, tx: WritePointer, act: BatchAction) -> Status {
+    let BatchReply::Managed(status) = ask(harness, client, &BatchRequest::Manage { tx, act }) else { panic!() };
     status
 }
 
-fn list(house: &mut House, client: ConnectionId) -> Vec<BatchLine> {
+fn list(harness: &mut Harness, client: ConnectionId) -> Vec<BatchInfo> {
     let asked = BatchRequest::List { after: WritePointer(0), max: 100, with_writes: false };
-    let BatchReply::Listed(lines) = ask(house, client, &asked) else { panic!() };
+    let BatchReply::Listed(lines) = ask(harness, client, &asked) else { panic!() };
     lines
 }
 
-fn finish(house: &mut House, client: ConnectionId) -> WritePointer {
-    let (tx, _) = house.begin(client);
-    house.commit(client, tx, &[]).expect("commits");
+fn finish(harness: &mut Harness, client: ConnectionId) -> WritePointer {
+    let (tx, _) = harness.begin(client);
+    harness.commit(client, tx, &[]).expect("commits");
     tx
 }
 
 #[test]
 fn a_batch_is_seen_when_all_of_it_is_applied_and_whole() {
-    let mut house = Machine::new().start();
-    let client = house.connect(7);
-    let tx = record(&mut house, client, &["a", "b"]);
-    let later = finish(&mut house, client);
-    let snapshot = house.snapshot(client);
+    let mut harness = Machine::new().start();
+    let client = harness.connect(7);
+    let tx = record(&mut harness, client, &["a", "b"]);
+    let later = finish(&mut harness, client);
+    let snapshot = harness.snapshot(client);
     assert!(snapshot.is_visible(later) && !snapshot.is_visible(tx));
-    assert_eq!(applied(&mut house, client, tx, 0b01), Status::Recorded);
-    assert!(!house.snapshot(client).is_visible(tx));
-    let Status::Committed(csn) = applied(&mut house, client, tx, 0b10) else { panic!() };
-    let snapshot = house.snapshot(client);
+    assert_eq!(applied(&mut harness, client, tx, 0b01), Status::Recorded);
+    assert!(!harness.snapshot(client).is_visible(tx));
+    let Status::Committed(csn) = applied(&mut harness, client, tx, 0b10) else { panic!() };
+    let snapshot = harness.snapshot(client);
     assert!(snapshot.is_visible(tx) && snapshot.csn == csn);
-    assert_eq!(applied(&mut house, client, tx, 0b10), Status::Committed(csn), "said again");
-    assert!(list(&mut house, client).is_empty());
+    assert_eq!(applied(&mut harness, client, tx, 0b10), Status::Committed(csn), "said again");
+    assert!(list(&mut harness, client).is_empty());
 }
 
 /// Its writes lie in the log. Whoever recorded it may be gone, and so may the server have been.
 #[test]
 fn who_recorded_a_batch_may_die_and_another_one_applies_it_after_the_grace() {
     let machine = Machine::new();
-    let mut house = machine.start();
-    let client = house.connect(7);
-    let tx = record(&mut house, client, &["a"]);
-    house.disconnect(client);
-    drop(house);
-    let mut house = machine.start();
-    let applier = house.connect(8);
-    assert_eq!(house.status_by(applier, Op::Status, tx), Status::Recorded);
-    assert!(leased(&mut house, applier, &BOTH).is_empty(), "its client may be about to");
-    house.pass(4 * SECOND);
-    let lines = lease(&mut house, applier, &BOTH);
+    let mut harness = machine.start();
+    let client = harness.connect(7);
+    let tx = record(&mut harness, client, &["a"]);
+    harness.disconnect(client);
+    drop(harness);
+    let mut harness = machine.start();
+    let applier = harness.connect(8);
+    assert_eq!(harness.status_by(applier, Op::Status, tx), Status::Recorded);
+    assert!(leased(&mut harness, applier, &BOTH).is_empty(), "its client may be about to");
+    harness.pass(4 * SECOND);
+    let lines = lease(&mut harness, applier, &BOTH);
     assert_eq!(lines.len(), 1);
     let writes: Vec<_> = lines[0].parts.iter().map(|part| part.writes.as_deref().unwrap()).collect();
     assert_eq!((lines[0].tx, lines[0].version, writes), (tx, tx, vec![&b"bern"[..], b"rome"]));
-    assert!(matches!(applied(&mut house, applier, tx, 0b11), Status::Committed(_)));
+    assert!(matches!(applied(&mut harness, applier, tx, 0b11), Status::Committed(_)));
 }
 
 /// What each store holds: keys, and the versions that they stand under.
 type Stores = [BTreeMap<Vec<u8>, WritePointer>; 2];
 
 /// Each store has an applier of its own. They write what was left and say so, until they have done so many of these steps.
-fn apply(house: &mut House, stores: &mut Stores, mut steps: usize) {
-    let appliers = [8, 9].map(|session| house.connect(session));
+fn apply(harness: &mut Harness, stores: &mut Stores, mut steps: usize) {
+    let appliers = [8, 9].map(|session| harness.connect(session));
     for _ in 0..60 {
         for place in 0..BOTH.len() {
-            for line in lease(house, appliers[place], &BOTH[place..=place]) {
+            for line in lease(harness, appliers[place], &BOTH[place..=place]) {
                 let Some(left) = steps.checked_sub(1) else { return };
                 let writes = line.parts[place].writes.as_deref().expect("those of the store that was asked for");
                 stores[place].extend(Writes::new(writes).unwrap().map(|(key, _)| (key.to_vec(), line.version)));
                 let Some(left) = left.checked_sub(1) else { return };
-                applied(house, appliers[place], line.tx, 1 << place);
+                applied(harness, appliers[place], line.tx, 1 << place);
                 steps = left;
             }
         }
-        house.pass(SECOND);
+        harness.pass(SECOND);
     }
 }
 
@@ -147,9 +149,9 @@ fn a_batch_of_any_size_is_whole_wherever_everybody_dies() {
     for size in [1_u32, 2, 100, 10_000] {
         for steps in 0..=4 {
             let machine = Machine::new();
-            let mut house = machine.start();
-            let client = house.connect(7);
-            let (tx, _) = house.begin(client);
+            let mut harness = machine.start();
+            let client = harness.connect(7);
+            let (tx, _) = harness.begin(client);
             let mut parts = [Vec::new(), Vec::new()];
             let keys: Vec<_> = (0..size).map(|key| key.to_string()).collect();
             for (key, place) in keys.iter().zip([0, 1].into_iter().cycle()) {
@@ -157,16 +159,16 @@ fn a_batch_of_any_size_is_whole_wherever_everybody_dies() {
             }
             let keys: Vec<_> = keys.iter().map(String::as_str).collect();
             let named = BOTH.into_iter().zip(parts.iter().map(Vec::as_slice)).collect();
-            record_as(&mut house, client, to_record(tx, &keys, named)).unwrap();
+            record_as(&mut harness, client, to_record(tx, &keys, named)).unwrap();
             let mut stores = Stores::default();
-            apply(&mut house, &mut stores, steps);
-            assert_eq!(house.snapshot(client).is_visible(tx), steps == 4, "{size} writes, {steps} steps");
-            drop(house);
-            let mut house = machine.start();
-            let client = house.connect(7);
-            assert_eq!(house.snapshot(client).is_visible(tx), steps == 4, "{size} writes, {steps} steps");
-            apply(&mut house, &mut stores, usize::MAX);
-            assert!(house.snapshot(client).is_visible(tx), "{size} writes, {steps} steps");
+            apply(&mut harness, &mut stores, steps);
+            assert_eq!(harness.snapshot(client).is_visible(tx), steps == 4, "{size} writes, {steps} steps");
+            drop(harness);
+            let mut harness = machine.start();
+            let client = harness.connect(7);
+            assert_eq!(harness.snapshot(client).is_visible(tx), steps == 4, "{size} writes, {steps} steps");
+            apply(&mut harness, &mut stores, usize::MAX);
+            assert!(harness.snapshot(client).is_visible(tx), "{size} writes, {steps} steps");
             let held: Vec<_> = stores.iter().flatten().collect();
             assert!(held.len() == keys.len() && held.iter().all(|(_, version)| **version == tx));
         }
@@ -176,97 +178,97 @@ fn a_batch_of_any_size_is_whole_wherever_everybody_dies() {
 /// What expiry, an abort, an invalidation and a settled doubt do to others, they do not do to what was recorded.
 #[test]
 fn nothing_but_an_operators_word_ends_a_recorded_batch() {
-    let mut house = Machine::new().start();
-    let client = house.connect(7);
-    let tx = record(&mut house, client, &["a"]);
-    house.disconnect(client);
-    house.pass(100 * SECOND);
-    let client = house.connect(8);
+    let mut harness = Machine::new().start();
+    let client = harness.connect(7);
+    let tx = record(&mut harness, client, &["a"]);
+    harness.disconnect(client);
+    harness.pass(100 * SECOND);
+    let client = harness.connect(8);
     for op in [Op::Abort, Op::Settle, Op::Status] {
-        assert_eq!(house.status_by(client, op, tx), Status::Recorded, "{op:?}");
+        assert_eq!(harness.status_by(client, op, tx), Status::Recorded, "{op:?}");
     }
     let ended = Err(CommitError::NotInProgress { tx, ended: Status::Recorded });
-    assert_eq!(house.commit(client, tx, &["a"]), ended);
-    assert_eq!(manage(&mut house, client, tx, BatchAct::Discard), Status::Invalid(InvalidCause::Asked));
-    assert!(!house.snapshot(client).is_visible(tx));
-    assert_eq!(house.status_by(client, Op::Abort, tx), Status::Invalid(InvalidCause::Asked), "parts of it may stand");
-    let (next, _) = house.begin(client);
-    house.commit(client, next, &["a"]).expect("its keys are free again");
+    assert_eq!(harness.commit(client, tx, &["a"]), ended);
+    assert_eq!(manage(&mut harness, client, tx, BatchAction::Discard), Status::Invalid(InvalidCause::Asked));
+    assert!(!harness.snapshot(client).is_visible(tx));
+    assert_eq!(harness.status_by(client, Op::Abort, tx), Status::Invalid(InvalidCause::Asked), "parts of it may stand");
+    let (next, _) = harness.begin(client);
+    harness.commit(client, next, &["a"]).expect("its keys are free again");
 }
 
 #[test]
 fn who_writes_a_key_of_a_pending_batch_is_refused_and_told_which_one() {
-    let mut house = Machine::new().start();
-    let client = house.connect(7);
-    let (before, _) = house.begin(client);
-    let tx = record(&mut house, client, &["a", "b"]);
+    let mut harness = Machine::new().start();
+    let client = harness.connect(7);
+    let (before, _) = harness.begin(client);
+    let tx = record(&mut harness, client, &["a", "b"]);
     let held = |tx, batch| Err(CommitError::Held { tx, change_id: ChangeId::of(b"b").0, batch });
-    let (after, _) = house.begin(client);
-    assert_eq!(house.commit(client, before, &["b"]), held(before, tx));
-    assert_eq!(house.commit(client, after, &["c", "b"]), held(after, tx));
-    let (free, _) = house.begin(client);
-    house.commit(client, free, &["c"]).expect("has nothing in common with it");
+    let (after, _) = harness.begin(client);
+    assert_eq!(harness.commit(client, before, &["b"]), held(before, tx));
+    assert_eq!(harness.commit(client, after, &["c", "b"]), held(after, tx));
+    let (free, _) = harness.begin(client);
+    harness.commit(client, free, &["c"]).expect("has nothing in common with it");
     // Who began before it was applied has not seen it.
-    let (late, _) = house.begin(client);
-    applied(&mut house, client, tx, 0b11);
+    let (late, _) = harness.begin(client);
+    applied(&mut harness, client, tx, 0b11);
     assert!(
-        matches!(house.commit(client, late, &["b"]), Err(CommitError::Conflict { winner: Some(by), .. }) if by == tx)
+        matches!(harness.commit(client, late, &["b"]), Err(CommitError::Conflict { winner: Some(by), .. }) if by == tx)
     );
-    let (next, _) = house.begin(client);
-    house.commit(client, next, &["b"]).expect("has seen it");
+    let (next, _) = harness.begin(client);
+    harness.commit(client, next, &["b"]).expect("has seen it");
 }
 
 /// Were it put under a pointer of its begin, whoever committed meanwhile under a greater one would hide it.
 #[test]
 fn a_blind_batch_lies_above_whatever_was_committed_before_it() {
     let machine = Machine::new();
-    let mut house = machine.start();
-    let client = house.connect(7);
-    let (tx, _) = house.begin(client);
-    let (other, _) = house.begin(client);
-    house.commit(client, other, &["a"]).unwrap();
+    let mut harness = machine.start();
+    let client = harness.connect(7);
+    let (tx, _) = harness.begin(client);
+    let (other, _) = harness.begin(client);
+    harness.commit(client, other, &["a"]).unwrap();
     let asked = RecordRequest { blind: true, ..to_record(tx, &["a"], vec![("bern", b"")]) };
-    let version = record_as(&mut house, client, asked.clone()).unwrap().version;
+    let version = record_as(&mut harness, client, asked.clone()).unwrap().version;
     assert!(version > other && other > tx);
-    assert_eq!(record_as(&mut house, client, asked).unwrap().version, version, "asked again after a lost reply");
-    drop(house);
-    let mut house = machine.start();
-    let client = house.connect(7);
-    assert!(!house.snapshot(client).is_visible(version));
-    applied(&mut house, client, tx, 1);
-    let snapshot = house.snapshot(client);
+    assert_eq!(record_as(&mut harness, client, asked).unwrap().version, version, "asked again after a lost reply");
+    drop(harness);
+    let mut harness = machine.start();
+    let client = harness.connect(7);
+    assert!(!harness.snapshot(client).is_visible(version));
+    applied(&mut harness, client, tx, 1);
+    let snapshot = harness.snapshot(client);
     assert!(snapshot.is_visible(version) && snapshot.is_visible(tx));
 }
 
 /// A reads x and writes y, B reads y and writes x. A is recorded; B sees neither, so it would be before A, and A before B.
 #[test]
 fn what_a_serializable_batch_read_is_not_written_before_it_is_applied() {
-    let mut house = Machine::new().start();
-    let client = house.connect(7);
-    let (a, _) = house.begin(client);
+    let mut harness = Machine::new().start();
+    let client = harness.connect(7);
+    let (a, _) = harness.begin(client);
     let mut asked = to_record(a, &["y"], vec![("bern", b"")]);
     asked.changes.reads.push(ChangeId::of(b"x"));
-    record_as(&mut house, client, asked).unwrap();
-    let (b, _) = house.begin(client);
-    assert!(matches!(house.commit(client, b, &["x"]), Err(CommitError::Held { batch, .. }) if batch == a));
+    record_as(&mut harness, client, asked).unwrap();
+    let (b, _) = harness.begin(client);
+    assert!(matches!(harness.commit(client, b, &["x"]), Err(CommitError::Held { batch, .. }) if batch == a));
 }
 
 /// A is recorded and writes x; B has read the x before it. Both commit later, so B may not commit after A.
 #[test]
 fn a_serializable_batch_that_read_what_a_pending_one_writes_is_refused() {
-    let mut house = Machine::new().start();
-    let client = house.connect(7);
-    let a = record(&mut house, client, &["x"]);
-    let (b, _) = house.begin(client);
+    let mut harness = Machine::new().start();
+    let client = harness.connect(7);
+    let a = record(&mut harness, client, &["x"]);
+    let (b, _) = harness.begin(client);
     let mut asked = to_record(b, &["y"], vec![("bern", b"")]);
     asked.changes.reads.push(ChangeId::of(b"x"));
-    assert!(matches!(record_as(&mut house, client, asked), Err(CommitError::Held { batch, .. }) if batch == a));
-    let (c, _) = house.begin(client);
+    assert!(matches!(record_as(&mut harness, client, asked), Err(CommitError::Held { batch, .. }) if batch == a));
+    let (c, _) = harness.begin(client);
     let mut changes = ChangeSet::of_writes([b"y".as_slice()]);
     changes.reads.push(ChangeId::of(b"x"));
-    let id = house.send(client, |out, id| request::commit(out, id, [(c, &changes)]));
-    house.settle_down();
-    assert!(house.outcome(client, id).unwrap().is_ok(), "who commits at once is before it");
+    let id = harness.send(client, |out, id| request::commit(out, id, [(c, &changes)]));
+    harness.settle_down();
+    assert!(harness.outcome(client, id).unwrap().is_ok(), "who commits at once is before it");
 }
 
 /// What a reset drops is dropped as soon as it is decided. A word about it that came behind would have no place in the log.
@@ -274,136 +276,136 @@ fn a_serializable_batch_that_read_what_a_pending_one_writes_is_refused() {
 fn a_batch_that_a_reset_is_about_to_drop_is_not_committed_any_more() {
     for gives_up in [false, true] {
         let machine = Machine::new();
-        let mut house = machine.start();
-        let client = house.connect(7);
-        let tx = record(&mut house, client, &["a"]);
-        let store = house.state(client).store;
-        house.stall_disk(true);
-        house.send(client, |out, id| request::reset(out, id, store));
-        house.turn();
+        let mut harness = machine.start();
+        let client = harness.connect(7);
+        let tx = record(&mut harness, client, &["a"]);
+        let store = harness.state(client).store;
+        harness.stall_disk(true);
+        harness.send(client, |out, id| request::reset(out, id, store));
+        harness.turn();
         let asked = match gives_up {
-            true => BatchRequest::Manage { tx, act: BatchAct::Discard },
+            true => BatchRequest::Manage { tx, act: BatchAction::Discard },
             false => BatchRequest::Applied { tx, parts: 0b11 },
         };
-        house.send(client, |out, id| request::batch(out, id, &asked));
-        house.turn();
-        house.stall_disk(false);
-        house.settle_down();
-        assert_eq!(house.status_by(client, Op::Status, tx), Status::Forgotten);
-        drop(house);
-        let mut house = machine.start();
-        let client = house.connect(7);
-        assert!(list(&mut house, client).is_empty());
+        harness.send(client, |out, id| request::batch(out, id, &asked));
+        harness.turn();
+        harness.stall_disk(false);
+        harness.settle_down();
+        assert_eq!(harness.status_by(client, Op::Status, tx), Status::Forgotten);
+        drop(harness);
+        let mut harness = machine.start();
+        let client = harness.connect(7);
+        assert!(list(&mut harness, client).is_empty());
     }
 }
 
 /// An applier whose lease is over puts an old value again. What hid it may not have been cleaned away by then.
 #[test]
 fn stores_keep_what_hides_a_batch_while_a_late_applier_may_write() {
-    let mut house = Machine::new().start();
-    let client = house.connect(7);
-    let tx = record(&mut house, client, &["a"]);
-    finish(&mut house, client);
-    assert_eq!(house.pruning(client).holder, CleanHolder::Recorded(tx));
-    applied(&mut house, client, tx, 0b11);
-    finish(&mut house, client);
+    let mut harness = Machine::new().start();
+    let client = harness.connect(7);
+    let tx = record(&mut harness, client, &["a"]);
+    finish(&mut harness, client);
+    assert_eq!(harness.pruning(client).holder, CleanHolder::Recorded(tx));
+    applied(&mut harness, client, tx, 0b11);
+    finish(&mut harness, client);
     // 30 s for the longest lease, and 300 s for a write that was on its way.
     for passed in [0, 30, 295] {
-        house.pass(passed * SECOND);
-        let bounds = house.clean_bound(client);
+        harness.pass(passed * SECOND);
+        let bounds = harness.clean_bound(client);
         assert!(bounds.clean < tx && bounds.visible < tx, "after {passed} s more: {bounds:?}");
-        let holder = house.pruning(client).holder;
+        let holder = harness.pruning(client).holder;
         assert!(matches!(holder, CleanHolder::Applying { tx: held, .. } if held == tx), "{holder:?}");
     }
-    house.pass(20 * SECOND);
-    finish(&mut house, client);
-    house.pass(70 * SECOND);
-    let bounds = house.clean_bound(client);
+    harness.pass(20 * SECOND);
+    finish(&mut harness, client);
+    harness.pass(70 * SECOND);
+    let bounds = harness.clean_bound(client);
     assert!(bounds.clean > tx && bounds.visible > tx, "{bounds:?}");
 }
 
 #[test]
 fn a_store_that_is_down_keeps_its_batches_and_no_others() {
-    let mut house = Machine::new().start();
-    let client = house.connect(7);
-    let (tx, _) = house.begin(client);
-    record_as(&mut house, client, to_record(tx, &["a"], vec![("bern", b"")])).unwrap();
-    let other = record(&mut house, client, &["b"]);
-    house.pass(4 * SECOND);
+    let mut harness = Machine::new().start();
+    let client = harness.connect(7);
+    let (tx, _) = harness.begin(client);
+    record_as(&mut harness, client, to_record(tx, &["a"], vec![("bern", b"")])).unwrap();
+    let other = record(&mut harness, client, &["b"]);
+    harness.pass(4 * SECOND);
     let mut attempts = 0;
     for _ in 0..6_000 {
-        for tx in leased(&mut house, client, &["bern"]) {
+        for tx in leased(&mut harness, client, &["bern"]) {
             if tx == other {
                 // Its part for the other store is for whoever reaches that.
-                assert_eq!(applied(&mut house, client, tx, 0b01), Status::Recorded);
-                assert_eq!(leased(&mut house, client, &["rome"]), [other]);
-                assert!(matches!(applied(&mut house, client, tx, 0b10), Status::Committed(_)));
+                assert_eq!(applied(&mut harness, client, tx, 0b01), Status::Recorded);
+                assert_eq!(leased(&mut harness, client, &["rome"]), [other]);
+                assert!(matches!(applied(&mut harness, client, tx, 0b10), Status::Committed(_)));
             } else {
                 attempts += 1;
-                assert_eq!(failed(&mut house, client, tx, false), Status::Recorded);
+                assert_eq!(failed(&mut harness, client, tx, false), Status::Recorded);
             }
         }
-        house.pass(SECOND);
+        harness.pass(SECOND);
     }
     assert_eq!(attempts, 20, "with longer and longer pauses");
-    let lines = list(&mut house, client);
+    let lines = list(&mut harness, client);
     assert!(lines.len() == 1 && lines[0].is_aside && lines[0].tx == tx, "{lines:?}");
     // It is still there, and what stands above it is not cleaned.
-    assert!(house.clean_bound(client).clean < tx);
-    assert_eq!(manage(&mut house, client, tx, BatchAct::Retry), Status::Recorded);
-    assert_eq!(leased(&mut house, client, &["bern"]), [tx]);
+    assert!(harness.clean_bound(client).clean < tx);
+    assert_eq!(manage(&mut harness, client, tx, BatchAction::Retry), Status::Recorded);
+    assert_eq!(leased(&mut harness, client, &["bern"]), [tx]);
 }
 
 #[test]
 fn writes_that_do_not_read_wait_for_an_operator_at_once_and_over_a_restart() {
     let machine = Machine::new();
-    let mut house = machine.start();
-    let client = house.connect(7);
-    let tx = record(&mut house, client, &["a"]);
-    house.pass(4 * SECOND);
-    assert_eq!(leased(&mut house, client, &BOTH), [tx]);
-    failed(&mut house, client, tx, true);
-    drop(house);
-    let mut house = machine.start();
-    let client = house.connect(7);
-    house.pass(400 * SECOND);
-    assert!(leased(&mut house, client, &BOTH).is_empty());
-    assert!(list(&mut house, client)[0].is_aside);
+    let mut harness = machine.start();
+    let client = harness.connect(7);
+    let tx = record(&mut harness, client, &["a"]);
+    harness.pass(4 * SECOND);
+    assert_eq!(leased(&mut harness, client, &BOTH), [tx]);
+    failed(&mut harness, client, tx, true);
+    drop(harness);
+    let mut harness = machine.start();
+    let client = harness.connect(7);
+    harness.pass(400 * SECOND);
+    assert!(leased(&mut harness, client, &BOTH).is_empty());
+    assert!(list(&mut harness, client)[0].is_aside);
 }
 
 #[test]
 fn a_batch_is_given_to_one_applier_at_a_time() {
-    let mut house = Machine::new().start();
-    let client = house.connect(7);
-    let tx = record(&mut house, client, &["a"]);
-    house.pass(4 * SECOND);
-    assert_eq!(leased(&mut house, client, &BOTH), [tx]);
-    house.pass(9 * SECOND);
-    assert!(leased(&mut house, client, &BOTH).is_empty());
-    house.pass(2 * SECOND);
-    assert!(leased(&mut house, client, &BOTH).is_empty(), "who says nothing has failed, and the pause begins");
-    house.pass(2 * SECOND);
-    assert_eq!(leased(&mut house, client, &BOTH), [tx]);
+    let mut harness = Machine::new().start();
+    let client = harness.connect(7);
+    let tx = record(&mut harness, client, &["a"]);
+    harness.pass(4 * SECOND);
+    assert_eq!(leased(&mut harness, client, &BOTH), [tx]);
+    harness.pass(9 * SECOND);
+    assert!(leased(&mut harness, client, &BOTH).is_empty());
+    harness.pass(2 * SECOND);
+    assert!(leased(&mut harness, client, &BOTH).is_empty(), "who says nothing has failed, and the pause begins");
+    harness.pass(2 * SECOND);
+    assert_eq!(leased(&mut harness, client, &BOTH), [tx]);
 }
 
 /// The one thread that serves everybody looks at some, and at the others when it is asked again.
 #[test]
 fn what_waits_for_one_store_keeps_nobody_and_hides_nothing_from_another() {
-    let mut house = Machine::new().start();
-    let client = house.connect(7);
+    let mut harness = Machine::new().start();
+    let client = harness.connect(7);
     for number in 0..(1_u32 << 14) + 10 {
-        let (tx, _) = house.begin(client);
+        let (tx, _) = harness.begin(client);
         let parts = vec![("bern", &b""[..])];
         let asked = BatchRequest::Record(Box::new(to_record(tx, &[&number.to_string()], parts)));
-        house.send(client, |out, id| request::batch(out, id, &asked));
-        house.turn();
+        harness.send(client, |out, id| request::batch(out, id, &asked));
+        harness.turn();
     }
-    house.settle_down();
-    let tx = record(&mut house, client, &["a"]);
-    house.pass(4 * SECOND);
-    assert!(leased(&mut house, client, &["rome"]).is_empty(), "not in one go");
-    assert!(leased(&mut house, client, &["paris"]).is_empty(), "who has a walk of his own");
-    assert_eq!(leased(&mut house, client, &["rome"]), [tx]);
+    harness.settle_down();
+    let tx = record(&mut harness, client, &["a"]);
+    harness.pass(4 * SECOND);
+    assert!(leased(&mut harness, client, &["rome"]).is_empty(), "not in one go");
+    assert!(leased(&mut harness, client, &["paris"]).is_empty(), "who has a walk of his own");
+    assert_eq!(leased(&mut harness, client, &["rome"]), [tx]);
 }
 
 /// How old a batch is, the wall clock says. Where it steps, an applier may come early, which does no harm, or a few seconds late:
@@ -412,13 +414,13 @@ fn what_waits_for_one_store_keeps_nobody_and_hides_nothing_from_another() {
 fn a_clock_that_steps_keeps_no_batch_from_being_applied() {
     for step_ms in [-3_600_000, -1_000, 1_000, 3_600_000] {
         let machine = Machine::new();
-        let mut house = machine.start();
-        let client = house.connect(7);
-        let tx = record(&mut house, client, &["a"]);
+        let mut harness = machine.start();
+        let client = harness.connect(7);
+        let tx = record(&mut harness, client, &["a"]);
         machine.clock.step_wall_ms(step_ms);
-        house.pass(9 * SECOND);
-        assert_eq!(leased(&mut house, client, &BOTH), [tx], "{step_ms} ms");
-        assert!(matches!(applied(&mut house, client, tx, 0b11), Status::Committed(_)));
+        harness.pass(9 * SECOND);
+        assert_eq!(leased(&mut harness, client, &BOTH), [tx], "{step_ms} ms");
+        assert!(matches!(applied(&mut harness, client, tx, 0b11), Status::Committed(_)));
     }
 }
 
@@ -428,23 +430,23 @@ fn stale_batches_are_handed_out_at_the_rate_of_the_budget() {
     for (bytes_s, seconds) in [(10 << 10, 9..=14), (0, 60..=60)] {
         let mut machine = Machine::new();
         machine.options = Options { replay_bytes_s: bytes_s, ..machine.options.clone() };
-        let mut house = machine.start();
-        let client = house.connect(7);
+        let mut harness = machine.start();
+        let client = harness.connect(7);
         for number in 0..100 {
-            let (tx, _) = house.begin(client);
+            let (tx, _) = harness.begin(client);
             let (key, writes) = (number.to_string(), vec![0; 512]);
-            record_as(&mut house, client, to_record(tx, &[&key], vec![("bern", &writes)])).unwrap();
+            record_as(&mut harness, client, to_record(tx, &[&key], vec![("bern", &writes)])).unwrap();
         }
-        house.pass(4 * SECOND);
+        harness.pass(4 * SECOND);
         let mut left = 100;
         let took = (0..60).find(|_| {
             let asked = BatchRequest::Lease { stores: vec!["bern"], max: 10, lease_ms: LEASE_MS };
-            let BatchReply::Leased(lines) = ask(&mut house, client, &asked) else { panic!() };
+            let BatchReply::Leased(lines) = ask(&mut harness, client, &asked) else { panic!() };
             left -= lines.len();
             for line in &lines {
-                assert!(matches!(applied(&mut house, client, line.tx, 1), Status::Committed(_)));
+                assert!(matches!(applied(&mut harness, client, line.tx, 1), Status::Committed(_)));
             }
-            house.pass(SECOND);
+            harness.pass(SECOND);
             left == 0
         });
         assert!(seconds.contains(&took.unwrap_or(60)), "{took:?} s at {bytes_s} bytes a second");
@@ -453,41 +455,41 @@ fn stale_batches_are_handed_out_at_the_rate_of_the_budget() {
 
 #[test]
 fn a_batch_over_the_limits_is_refused_before_anything_is_written() {
-    let mut house = Machine::new().start();
-    let client = house.connect(7);
-    let (tx, _) = house.begin(client);
+    let mut harness = Machine::new().start();
+    let client = harness.connect(7);
+    let (tx, _) = harness.begin(client);
     let large = vec![0; (1 << 20) + 1];
     let many = vec![("bern", &b""[..]); BATCH_PARTS_MAX + 1];
     for parts in [vec![("bern", &large[..])], many, Vec::new()] {
-        let refused = record_as(&mut house, client, to_record(tx, &["a"], parts));
+        let refused = record_as(&mut harness, client, to_record(tx, &["a"], parts));
         assert!(matches!(refused, Err(CommitError::BatchSize { max: 0x10_0000, .. })), "{refused:?}");
     }
-    assert!(list(&mut house, client).is_empty());
-    assert_eq!(house.status_by(client, Op::Status, tx), Status::Open);
+    assert!(list(&mut harness, client).is_empty());
+    assert_eq!(harness.status_by(client, Op::Status, tx), Status::Open);
 }
 
 #[test]
 fn record_repeated_with_other_writes_is_refused() {
     let machine = Machine::new();
-    let mut house = machine.start();
-    let mut client = house.connect(7);
-    let (tx, _) = house.begin(client);
+    let mut harness = machine.start();
+    let mut client = harness.connect(7);
+    let (tx, _) = harness.begin(client);
     let with = |keys, store, writes: &'static str| to_record(tx, keys, vec![(store, writes.as_bytes())]);
     // The first repetition arrives before the record is durable; the second round follows a restart.
     let first = BatchRequest::Record(Box::new(with(&["a", "b"], "bern", "x")));
-    house.send(client, |out, id| request::batch(out, id, &first));
+    harness.send(client, |out, id| request::batch(out, id, &first));
     for _ in 0..2 {
         for other in [with(&["a", "b"], "bern", "y"), with(&["a", "b"], "rome", "x"), with(&["a"], "bern", "x")] {
             let refused = CommitError::NotInProgress { tx, ended: Status::Recorded };
-            assert_eq!(record_as(&mut house, client, other), Err(refused));
+            assert_eq!(record_as(&mut harness, client, other), Err(refused));
         }
-        assert_eq!(record_as(&mut house, client, with(&["b", "a"], "bern", "x")).unwrap().version, tx);
-        drop(house);
-        house = machine.start();
-        client = house.connect(7);
+        assert_eq!(record_as(&mut harness, client, with(&["b", "a"], "bern", "x")).unwrap().version, tx);
+        drop(harness);
+        harness = machine.start();
+        client = harness.connect(7);
     }
-    house.pass(5 * SECOND);
-    assert_eq!(lease(&mut house, client, &BOTH)[0].parts[0].writes.as_deref(), Some(&b"x"[..]));
+    harness.pass(5 * SECOND);
+    assert_eq!(lease(&mut harness, client, &BOTH)[0].parts[0].writes.as_deref(), Some(&b"x"[..]));
 }
 
 #[test]

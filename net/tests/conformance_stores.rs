@@ -6,7 +6,7 @@
 
 use crate::common::{OverTcp, System, cases_that_start, small};
 use seriatim_core::{BeginOptions, InvalidCause, Kind, RegisteredStore, STORES_MAX, Status, StoreName, WritePointer};
-use seriatim_net::{Embedded, EmbeddedError, Options, StorageKind, StoreError};
+use seriatim_net::{Embedded, EmbeddedError, Options, StorageKind, StoreReportError};
 use seriatim_wire::{
     CleanBound, CleanHolder, Op, PruneReport, Reply, StoreRefusal, StoreReply, StoreRequest, Truncated, request,
 };
@@ -73,9 +73,9 @@ fn name(name: &str) -> StoreName {
     StoreName::new(name).unwrap()
 }
 
-fn or_refusal<T>(said: Result<T, EmbeddedError<StoreError>>) -> Result<T, StoreRefusal> {
+fn or_refusal<T>(said: Result<T, EmbeddedError<StoreReportError>>) -> Result<T, StoreRefusal> {
     said.map_err(|error| match error {
-        EmbeddedError::Refused(StoreError::Refused(refusal)) => refusal,
+        EmbeddedError::Refused(StoreReportError::Refused(refusal)) => refusal,
         other => panic!("{other}"),
     })
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::common::{change_set, small};
 use seriatim_core::{BeginError, BeginOptions, CommitError, Full, HotId, Status, StoreName, WritePointer};
-use seriatim_net::{Embedded, EmbeddedError, SavedState, StoreError};
+use seriatim_net::{Embedded, EmbeddedError, SavedState, StoreReportError};
 use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage};
 
 #[test]
@@ -31,7 +31,7 @@ fn a_full_disk_refuses_what_is_new_keeps_what_was_decided_and_passes() {
     assert!(refused);
     // So are stores and forgetting, while a fence asks nothing of the disk.
     let name = StoreName::new("orders").unwrap();
-    let no_room = EmbeddedError::Refused(StoreError::Overloaded(Full::Disk)).to_string();
+    let no_room = EmbeddedError::Refused(StoreReportError::Overloaded(Full::Disk)).to_string();
     assert_eq!(embedded.register_store(&name).unwrap_err().to_string(), no_room);
     assert_eq!(embedded.remove_store(&name).unwrap_err().to_string(), no_room);
     assert_eq!(embedded.store_cleaned(&name, WritePointer(0)).unwrap_err().to_string(), no_room);

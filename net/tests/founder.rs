@@ -8,17 +8,17 @@ use std::time::Duration;
 
 use seriatim_core::event::{Event, PointerContext};
 use seriatim_core::{ApplyError, CommitNumber, WritePointer};
-use seriatim_net::{Birth, Failure, Honest, Plant, ReplayError, SavedState, StartError, Until, force_new};
+use seriatim_net::{BugHooks, ClusterStart, Failure, NoBugs, ReplayError, SavedState, StartError, Until, force_new};
 use seriatim_quorum::raft::{Memory, Raft, RaftOptions};
 use seriatim_quorum::{QuorumCommit, QuorumMember, ReplicatedLog};
 use seriatim_wal::{FileName, Log, Recovered, Stamp};
 
-use crate::common::harness::{House, Machine};
+use crate::common::harness::{Harness, Machine};
 
 /// Starts the founder with a new connection in every turn, and commits once.
-fn restart_and_commit<P: Plant>(machine: &Machine) -> Result<CommitNumber, Failure> {
+fn restart_and_commit<P: BugHooks>(machine: &Machine) -> Result<CommitNumber, Failure> {
     machine.clock.pass(Duration::from_secs(40));
-    let mut founder: House<P> = machine.start_member(&Arc::default());
+    let mut founder: Harness<P> = machine.start_member(&Arc::default());
     for _ in 0..40 {
         founder.open();
         machine.clock.pass(Duration::from_millis(50));
@@ -36,9 +36,9 @@ fn recovered(machine: &Machine) -> Recovered {
 
 #[test]
 fn founder_restarted_under_connections_keeps_its_commits() {
-    let machine = Machine::of_member(Birth::Founder);
+    let machine = Machine::of_member(ClusterStart::Founder);
     for run in 1..=5 {
-        assert_eq!(restart_and_commit::<Honest>(&machine).unwrap(), CommitNumber(run));
+        assert_eq!(restart_and_commit::<NoBugs>(&machine).unwrap(), CommitNumber(run));
         assert_eq!(SavedState::replay(&recovered(&machine), |_| ()).unwrap().published.csn(), CommitNumber(run));
     }
 }
@@ -46,7 +46,7 @@ fn founder_restarted_under_connections_keeps_its_commits() {
 #[test]
 fn tick_of_an_idle_sequencer_never_reaches_the_log() {
     enum FollowerPublishes {}
-    impl Plant for FollowerPublishes {
+    impl BugHooks for FollowerPublishes {
         fn follower_publishes() -> bool {
             true
         }
@@ -54,15 +54,15 @@ fn tick_of_an_idle_sequencer_never_reaches_the_log() {
             false
         }
     }
-    let machine = Machine::of_member(Birth::Founder);
-    restart_and_commit::<Honest>(&machine).unwrap();
+    let machine = Machine::of_member(ClusterStart::Founder);
+    restart_and_commit::<NoBugs>(&machine).unwrap();
     let failure = restart_and_commit::<FollowerPublishes>(&machine).unwrap_err();
     assert!(matches!(&failure, Failure::Unreplayable(why) if why.starts_with("Tick")), "{failure}");
-    assert_eq!(restart_and_commit::<Honest>(&machine).unwrap(), CommitNumber(2));
+    assert_eq!(restart_and_commit::<NoBugs>(&machine).unwrap(), CommitNumber(2));
 }
 
 fn poisoned() -> Machine {
-    let mut machine = Machine::of_member(Birth::Founder);
+    let mut machine = Machine::of_member(ClusterStart::Founder);
     machine.options.accept_clock = true;
     for file in std::fs::read_dir(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/stray-tick")).unwrap() {
         let file = file.unwrap();
@@ -76,7 +76,7 @@ fn poisoned() -> Machine {
 fn directory_with_a_stray_tick_opens_with_all_commits() {
     let machine = poisoned();
     for csn in [51, 52] {
-        assert_eq!(restart_and_commit::<Honest>(&machine).unwrap(), CommitNumber(csn));
+        assert_eq!(restart_and_commit::<NoBugs>(&machine).unwrap(), CommitNumber(csn));
     }
     let restored = SavedState::replay_until(&recovered(&poisoned()), Until::Commit(51)).unwrap();
     assert_eq!(restored.published.csn(), CommitNumber(50));
@@ -87,8 +87,8 @@ fn directory_with_a_stray_tick_opens_with_all_commits() {
 /// No vote record says that the last entry is committed, and a start applies it all the same.
 #[test]
 fn verification_replays_the_last_entry_of_a_member() {
-    let machine = Machine::of_member(Birth::Founder);
-    restart_and_commit::<Honest>(&machine).unwrap();
+    let machine = Machine::of_member(ClusterStart::Founder);
+    restart_and_commit::<NoBugs>(&machine).unwrap();
     let (log, found) = Log::open(machine.disk.clone(), machine.options.log.clone()).unwrap();
     let (mut memory, _) = Memory::of_image(found.image.as_ref().unwrap().bytes()).unwrap();
     found.groups().for_each(|group| assert!(memory.take(&group).unwrap()));
@@ -104,5 +104,5 @@ fn verification_replays_the_last_entry_of_a_member() {
     let expected = ReplayError::Apply(ApplyError::NotOpen { event: "refusal", tx: WritePointer(7) });
     let verified = SavedState::replay(&recovered(&machine), |_| ());
     assert!(matches!(verified, Err(StartError::Replay { source, .. }) if source == expected));
-    assert!(matches!(restart_and_commit::<Honest>(&machine), Err(Failure::Replay(error)) if error == expected));
+    assert!(matches!(restart_and_commit::<NoBugs>(&machine), Err(Failure::Replay(error)) if error == expected));
 }

@@ -1,6 +1,6 @@
 //! What comes again changes nothing: a log that is replayed over and over, and requests that arrive more than once.
 
-use crate::common::harness::{House, Machine};
+use crate::common::harness::{Harness, Machine};
 use crate::common::{change_set, small};
 use seriatim_core::{BeginOptions, CommitError, CommitNumber, Kind, Status, WritePointer};
 use seriatim_net::{ConnectionId, SavedState};
@@ -14,10 +14,10 @@ const TIMES: [usize; 2] = [2, 5];
 type Named<'r> = (&'static str, &'r dyn Fn(&mut Vec<u8>));
 
 /// The published state as the server would save it: equal states have equal bytes.
-fn image(house: &mut House, client: ConnectionId) -> SavedState {
-    let id = house.send(client, |out, id| request::image(out, id, ImageRequest { number: 0, offset: 0 }));
-    house.turn();
-    let file = house.reply(client, id, |reply| match reply {
+fn image(harness: &mut Harness, client: ConnectionId) -> SavedState {
+    let id = harness.send(client, |out, id| request::image(out, id, ImageRequest { number: 0, offset: 0 }));
+    harness.turn();
+    let file = harness.reply(client, id, |reply| match reply {
         Reply::Image(page) if page.total == page.bytes.len() as u64 => page.bytes.to_vec(),
         other => panic!("{other:?}"),
     });
@@ -34,26 +34,26 @@ struct Transactions {
     long: WritePointer,
 }
 
-fn run_some(house: &mut House, client: ConnectionId) -> Transactions {
+fn run_some(harness: &mut Harness, client: ConnectionId) -> Transactions {
     let detached = BeginOptions { detached: true, ..BeginOptions::default() };
-    let mut begin = |options| house.begin_as(client, options).0;
+    let mut begin = |options| harness.begin_as(client, options).0;
     let [committed, refused, aborted, invalid, open] = [(); 5].map(|()| begin(detached));
     let long = begin(BeginOptions { kind: Kind::Long, ..detached });
-    house.commit(client, committed, &["k"]).unwrap();
-    assert!(matches!(house.commit(client, refused, &["k"]), Err(CommitError::Conflict { .. })));
-    house.status_by(client, Op::Abort, aborted);
-    house.status_by(client, Op::Settle, invalid);
+    harness.commit(client, committed, &["k"]).unwrap();
+    assert!(matches!(harness.commit(client, refused, &["k"]), Err(CommitError::Conflict { .. })));
+    harness.status_by(client, Op::Abort, aborted);
+    harness.status_by(client, Op::Settle, invalid);
     Transactions { committed, refused, aborted, invalid, open, long }
 }
 
 #[test]
 fn a_log_that_is_replayed_again_and_again_gives_the_same_state() {
     let machine = Machine::new();
-    let mut house = machine.start();
-    let client = house.connect(7);
-    run_some(&mut house, client);
-    let served = image(&mut house, client).published.save_image();
-    drop(house);
+    let mut harness = machine.start();
+    let client = harness.connect(7);
+    run_some(&mut harness, client);
+    let served = image(&mut harness, client).published.save_image();
+    drop(harness);
     for _ in 0..TIMES[1] {
         let (_log, recovered) = Log::open(machine.disk.fork(), small().log).unwrap();
         let replayed = SavedState::replay(&recovered, |_| ()).unwrap();
@@ -65,15 +65,15 @@ fn a_log_that_is_replayed_again_and_again_gives_the_same_state() {
 #[test]
 fn a_server_that_is_started_again_and_again_has_the_same_transactions() {
     let machine = Machine::new();
-    let mut house = machine.start();
-    let client = house.connect(7);
-    let known = run_some(&mut house, client);
-    drop(house);
+    let mut harness = machine.start();
+    let client = harness.connect(7);
+    let known = run_some(&mut harness, client);
+    drop(harness);
     let known = [known.committed, known.refused, known.aborted, known.invalid, known.open, known.long];
     let mut starts = (0..=TIMES[1]).map(|_| {
-        let mut house = machine.start();
-        let client = house.connect(7);
-        let state = image(&mut house, client).published;
+        let mut harness = machine.start();
+        let client = harness.connect(7);
+        let state = image(&mut harness, client).published;
         let mut open: Vec<_> = state.open().copied().collect();
         open.sort_by_key(|open| open.tx);
         let invalid: Vec<_> = state.invalid_after(WritePointer(0)).collect();
@@ -90,10 +90,10 @@ fn a_server_that_is_started_again_and_again_has_the_same_transactions() {
 fn a_request_that_comes_again_changes_nothing() {
     for times in TIMES {
         let machine = Machine::new();
-        let mut house = machine.start();
-        let client = house.connect(7);
-        let Transactions { committed, refused, aborted, invalid, open, long } = run_some(&mut house, client);
-        let (more, changes) = (house.begin(client).0, change_set(&["j"]));
+        let mut harness = machine.start();
+        let client = harness.connect(7);
+        let Transactions { committed, refused, aborted, invalid, open, long } = run_some(&mut harness, client);
+        let (more, changes) = (harness.begin(client).0, change_set(&["j"]));
         let (bound, name) = (WritePointer(committed.0 + 1), "orders");
         let requests: [Named<'_>; 15] = [
             ("can commit", &|out| request::can_commit(out, 900, [(open, &changes)])),
@@ -115,12 +115,12 @@ fn a_request_that_comes_again_changes_nothing() {
         for (name, request) in requests {
             let mut send = |times: usize| {
                 for _ in 0..times {
-                    house.send(client, |out, _| request(out));
+                    harness.send(client, |out, _| request(out));
                 }
                 // Time stands still, so nothing else happens meanwhile.
-                (0..6).for_each(|_| house.turn());
-                assert!(house.has_reply(client, 900), "{name}");
-                image(&mut house, client).published.save_image()
+                (0..6).for_each(|_| harness.turn());
+                assert!(harness.has_reply(client, 900), "{name}");
+                image(&mut harness, client).published.save_image()
             };
             let once = send(1);
             assert!(send(times - 1) == once, "{name}, {times} times");

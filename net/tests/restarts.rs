@@ -3,10 +3,10 @@
 use seriatim_core::CommitNumber;
 use seriatim_wal::Files;
 
-use crate::common::harness::{House, Machine};
+use crate::common::harness::{Harness, Machine};
 
 /// Each run commits once and crashes. No run writes enough for an image by itself.
-fn assert_bounded(machine: &Machine, start: impl Fn() -> House) {
+fn assert_bounded(machine: &Machine, start: impl Fn() -> Harness) {
     for run in 1..=100 {
         let mut server = start();
         server.settle_down();
@@ -28,6 +28,6 @@ fn often_restarted_server_saves_images() {
 #[cfg(feature = "cluster")]
 #[test]
 fn often_restarted_member_saves_images() {
-    let machine = Machine::of_member(seriatim_net::Birth::Founder);
+    let machine = Machine::of_member(seriatim_net::ClusterStart::Founder);
     assert_bounded(&machine, || machine.start_member(&Default::default()));
 }

@@ -10,7 +10,7 @@ use seriatim_net::{ConnectionId, Embedded};
 use seriatim_wal::Log;
 use seriatim_wire::{ListKind, ListRequest, Op, Reply, request};
 
-use crate::common::harness::{House, Machine};
+use crate::common::harness::{Harness, Machine};
 use crate::common::{change_set, large_set};
 
 /// Turns within which a large commit is read, decided, logged and stored.
@@ -23,12 +23,12 @@ fn machine() -> Machine {
     machine
 }
 
-fn turns(server: &mut House, count: usize) {
+fn turns(server: &mut Harness, count: usize) {
     (0..count).for_each(|_| server.turn());
 }
 
 /// A server with a connection, and three durable open transactions.
-fn start(machine: &Machine) -> (House, ConnectionId, [WritePointer; 3]) {
+fn start(machine: &Machine) -> (Harness, ConnectionId, [WritePointer; 3]) {
     let mut server = machine.start();
     let client = server.connect(1);
     let open = [(); 3].map(|()| server.begin(client).0);
@@ -36,7 +36,7 @@ fn start(machine: &Machine) -> (House, ConnectionId, [WritePointer; 3]) {
     (server, client, open)
 }
 
-fn send(server: &mut House, client: ConnectionId, tx: WritePointer, changes: &ChangeSet) -> u64 {
+fn send(server: &mut Harness, client: ConnectionId, tx: WritePointer, changes: &ChangeSet) -> u64 {
     server.send(client, |out, id| request::commit(out, id, [(tx, changes)]))
 }
 
@@ -215,7 +215,7 @@ fn embedded_large_commit_is_logged_in_slices() {
     assert_eq!(winner(&outcomes[0]), Some(two_steps));
 }
 
-fn begin_many(server: &mut House, client: ConnectionId, count: u32) -> Vec<WritePointer> {
+fn begin_many(server: &mut Harness, client: ConnectionId, count: u32) -> Vec<WritePointer> {
     let id = server.send_begin(client, BeginOptions::default(), count);
     server.turn();
     let first = server.reply(client, id, |reply| match reply {

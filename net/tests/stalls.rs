@@ -51,7 +51,7 @@ fn io_error_of_a_new_segment_is_not_called_a_full_disk() {
     const EIO: i32 = 5;
     let machine = Machine::new();
     machine.disk.set_prepare_error(Some(EIO));
-    let refused = machine.try_start::<seriatim_net::Honest>().err().unwrap().to_string();
+    let refused = machine.try_start::<seriatim_net::NoBugs>().err().unwrap().to_string();
     assert!(refused.starts_with("cannot make a segment"), "{refused}");
     machine.disk.set_prepare_error(None);
     let mut server = machine.start();

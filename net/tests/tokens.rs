@@ -9,13 +9,13 @@ use crate::common::harness::FakeClock;
 use crate::common::{Raw, Refused, Running, change_set, small};
 use seriatim_core::{BeginOptions, Status, WritePointer};
 use seriatim_net::{
-    ConnectionId, Gate, Honest, Network, NetworkEvent, Pipeline, ReadOutcome, ServerLimits, ServerOptions, StorageKind,
-    Tokens,
+    Authenticator, ConnectionId, Network, NetworkEvent, NoBugs, Pipeline, ReadOutcome, ServerLimits, ServerOptions,
+    StorageKind, Tokens,
 };
 use seriatim_wal::MemoryStorage;
 use seriatim_wire::{
     ErrorCode, FrameBuffer, HELLO_BYTES_MAX, Hello, ImageRequest, ListKind, ListRequest, MembersChange, Op, Reply,
-    Role, StoreId, StoreRequest, request,
+    Role, SequencerId, StoreRequest, request,
 };
 
 fn line(role: Role, token: &str) -> String {
@@ -27,9 +27,12 @@ fn tokens(lines: &[String]) -> Tokens {
 }
 
 /// A server that takes the tokens `orders` and `billing` of clients and `boss` of an admin.
-fn guarded() -> (Running, Gate) {
-    let gate =
-        Gate::new(tokens(&[line(Role::Client, "orders"), line(Role::Client, "billing"), line(Role::Admin, "boss")]));
+fn guarded() -> (Running, Authenticator) {
+    let gate = Authenticator::new(tokens(&[
+        line(Role::Client, "orders"),
+        line(Role::Client, "billing"),
+        line(Role::Admin, "boss"),
+    ]));
     let options =
         ServerOptions { pipeline: small(), gate: Some(gate.clone()), ..ServerOptions::new(StorageKind::Memory) };
     (Running::start(options), gate)
@@ -103,7 +106,7 @@ fn a_client_runs_its_own_transactions_and_what_is_an_admins_is_denied() {
     let (open, _) = client.begin_as(&BeginOptions::default(), 1).unwrap();
     let store = client.hello.unwrap().store;
     is_denied(&mut client, |out, id| request::reset(out, id, store));
-    is_denied(&mut client, |out, id| request::reset(out, id, StoreId(1)));
+    is_denied(&mut client, |out, id| request::reset(out, id, SequencerId(1)));
     is_denied(&mut client, |out, id| request::pointers(out, Op::Truncate, id, [open]));
     is_denied(&mut client, |out, id| request::truncate_before(out, id, WritePointer(1)));
     is_denied(&mut client, |out, id| request::fence(out, id, 0));
@@ -213,7 +216,7 @@ fn a_crowd_of_strangers_is_heard_a_few_in_a_turn() {
     let reads = crowd.reads.clone();
     let (storage, limits) = (MemoryStorage::new(), ServerLimits::default());
     let (mut pipeline, _) =
-        Pipeline::<_, _, _, Honest>::start(crowd, FakeClock::new(), storage, &small(), limits).unwrap();
+        Pipeline::<_, _, _, NoBugs>::start(crowd, FakeClock::new(), storage, &small(), limits).unwrap();
     (0..60).for_each(|_| pipeline.turn().unwrap());
     let [all, most] = [0, 1].map(|which: usize| reads[which].load(Ordering::Relaxed));
     assert!(all == 100 && most <= 2, "{all} reads, {most} in one turn");
@@ -273,8 +276,8 @@ fn a_stranger_is_lent_no_more_than_64_kib_whatever_it_sends() {
             let network = Flood { start: start.clone(), step, is_open: false, held: held.clone() };
             let (storage, limits) = (MemoryStorage::new(), ServerLimits::default());
             let (mut pipeline, _) =
-                Pipeline::<_, _, _, Honest>::start(network, FakeClock::new(), storage, &small(), limits).unwrap();
-            pipeline.ask_for_tokens(Gate::new(tokens(&[line(Role::Client, "right")])));
+                Pipeline::<_, _, _, NoBugs>::start(network, FakeClock::new(), storage, &small(), limits).unwrap();
+            pipeline.ask_for_tokens(Authenticator::new(tokens(&[line(Role::Client, "right")])));
             let is_closed = (0..10).any(|_| {
                 pipeline.turn().unwrap();
                 held.load(Ordering::Relaxed) >> 63 == 1

@@ -42,9 +42,9 @@ fn machine(with_image: bool) -> Machine {
 fn a_store_of_the_first_version_goes_on_where_it_was() {
     for with_image in [true, false] {
         let machine = machine(with_image);
-        let mut house = machine.start();
-        assert_eq!(house.report.image.is_some(), with_image);
-        let client = house.connect(9);
+        let mut harness = machine.start();
+        assert_eq!(harness.report.image.is_some(), with_image);
+        let client = harness.connect(9);
         let expected = [
             (BEFORE, Status::Committed(CommitNumber(1))),
             (SHORT, Status::Open),
@@ -58,32 +58,32 @@ fn a_store_of_the_first_version_goes_on_where_it_was() {
             (LATE, Status::Invalid(InvalidCause::Asked)),
         ];
         for (tx, status) in expected {
-            assert_eq!(house.status_by(client, Op::Status, tx), status, "{tx}");
+            assert_eq!(harness.status_by(client, Op::Status, tx), status, "{tx}");
         }
-        let snapshot = house.snapshot(client);
+        let snapshot = harness.snapshot(client);
         for (tx, status) in expected {
             let seen = matches!(status, Status::Committed(_) | Status::Aborted);
             assert_eq!(snapshot.is_visible(tx), seen, "{tx}");
         }
         // Kinds and promises are kept, and so is what the conflict index knew.
-        match house.commit(client, SHORT, &["k"]) {
+        match harness.commit(client, SHORT, &["k"]) {
             Err(CommitError::Conflict { csn: CommitNumber(2), .. }) => assert!(!with_image),
             Err(CommitError::TooOld { mark: CommitNumber(2), .. }) => assert!(with_image, "an image holds no index"),
             other => panic!("{other:?}"),
         }
-        house.commit(client, LONG, &[]).unwrap();
-        assert_eq!(house.status_by(client, Op::Abort, DEFERRED), Status::Aborted);
-        assert_eq!(house.status_by(client, Op::Abort, LATE), Status::Invalid(InvalidCause::Asked), "a LONG");
-        let (next, _) = house.begin(client);
+        harness.commit(client, LONG, &[]).unwrap();
+        assert_eq!(harness.status_by(client, Op::Abort, DEFERRED), Status::Aborted);
+        assert_eq!(harness.status_by(client, Op::Abort, LATE), Status::Invalid(InvalidCause::Asked), "a LONG");
+        let (next, _) = harness.begin(client);
         assert!(next > LATE);
         // What this version writes over it is read again.
-        house.pipeline.save_image_now();
-        house.settle_down();
-        drop(house);
-        let mut house = machine.start();
-        let client = house.connect(9);
-        assert_eq!(house.status_by(client, Op::Status, LONG), Status::Committed(CommitNumber(4)));
-        assert_eq!(house.status_by(client, Op::Status, next), Status::Open);
+        harness.pipeline.save_image_now();
+        harness.settle_down();
+        drop(harness);
+        let mut harness = machine.start();
+        let client = harness.connect(9);
+        assert_eq!(harness.status_by(client, Op::Status, LONG), Status::Committed(CommitNumber(4)));
+        assert_eq!(harness.status_by(client, Op::Status, next), Status::Open);
     }
 }
 

@@ -12,7 +12,7 @@ use crate::raft::Raft;
 use crate::solo::Solo;
 #[cfg(feature = "raft")]
 use crate::two_phase::QuorumMember;
-use crate::two_phase::{AbortEffect, CommitError, Outcome, Prepared, QuorumCommit, ReplicatedLog, Token};
+use crate::two_phase::{AbortEffect, CommitError, Outcome, Prepared, QuorumCommit, ReplicatedLog, Term};
 
 /// One member or several.
 #[cfg_attr(
@@ -158,7 +158,7 @@ impl<S: Storage> ReplicatedLog for Quorum<S> {
 }
 
 impl<S: Storage> QuorumCommit for Quorum<S> {
-    fn token(&self) -> Option<Token> {
+    fn token(&self) -> Option<Term> {
         each!(self, member => member.token())
     }
 
@@ -174,7 +174,7 @@ impl<S: Storage> QuorumCommit for Quorum<S> {
         each!(self, member => member.commit_2phase(prepared))
     }
 
-    fn abort_2phase(&mut self, token: Token) -> AbortEffect {
+    fn abort_2phase(&mut self, token: Term) -> AbortEffect {
         each!(self, member => member.abort_2phase(token))
     }
 }

@@ -27,6 +27,7 @@
 
 #![forbid(unsafe_code)]
 
+mod deprecated;
 mod engine;
 #[cfg(feature = "raft")]
 pub mod raft;
@@ -34,10 +35,12 @@ mod solo;
 mod stall;
 mod two_phase;
 
+#[doc(hidden)]
+pub use deprecated::*;
 pub use engine::Quorum;
 pub use solo::Solo;
 pub use stall::{Activity, STALLED_AFTER, StallDetector};
 pub use two_phase::{
     AbortEffect, CommitError, Divergence, NoReason, Outcome, Prepared, QuorumCommit, QuorumMember, ReplicatedLog, Tail,
-    Token, Vote,
+    Term, Vote,
 };

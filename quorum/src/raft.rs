@@ -39,11 +39,14 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
-use seriatim_wal::{ImageFailed, Log, LooseGroup, Lsn, Poisoned, Storage, StoreId};
+use seriatim_wal::{ImageFailed, Log, LooseGroup, Lsn, Poisoned, SequencerId, Storage};
 
 pub use bootstrap::FoundError;
 pub use changes::{ChangeRefusal, MemberStatus};
-pub use injected_bugs::RaftPlant;
+pub use injected_bugs::RaftBug;
+// Its former name.
+#[doc(hidden)]
+pub use injected_bugs::RaftBug as RaftPlant;
 pub use lease::{LEASE, PROMISE};
 pub use members::{Change, Member, MemberId, Members};
 pub use persistent_state::{
@@ -51,7 +54,7 @@ pub use persistent_state::{
 };
 
 use crate::stall::{Activity, StallDetector};
-use crate::two_phase::{Prepared, Tail, Token};
+use crate::two_phase::{Prepared, Tail, Term};
 use disk::CLOSE_AFTER;
 use election::Election;
 use handover::{Handover, UNLESS_STALLED};
@@ -86,7 +89,7 @@ pub struct RaftOptions {
     pub two_racks: bool,
     /// A planted bug, for simulations that have to find it.
     #[doc(hidden)]
-    pub plant: Option<RaftPlant>,
+    pub plant: Option<RaftBug>,
 }
 
 /// What a member is doing.
@@ -97,7 +100,7 @@ pub enum Standing {
     /// It was chosen, and what was agreed before is not all published yet.
     Elected,
     /// It leads and may serve.
-    Leads(Token),
+    Leads(Term),
 }
 
 /// What [`QuorumMember::on_commit`] found besides groups.
@@ -139,7 +142,7 @@ enum Saving {
 /// A member; see the head of this file.
 pub struct Raft<S: Storage> {
     id: MemberId,
-    store: StoreId,
+    store: SequencerId,
     log: Log<S>,
     core: RawNode<entries::Entries>,
     options: RaftOptions,
@@ -214,7 +217,7 @@ impl<S: Storage> Raft<S> {
         let written_commit = memory.ballot.commit;
         let mut entries = memory.entries;
         entries.hard = hard;
-        if options.plant == Some(RaftPlant::LastEntryForgotten) {
+        if options.plant == Some(RaftBug::LastEntryForgotten) {
             entries.forget_last();
         }
         entries.conf = section.members.conf_state();
@@ -269,7 +272,7 @@ impl<S: Storage> Raft<S> {
             heard: Vec::new(),
             lease: Lease::default(),
             // What was promised before the start is not known any more.
-            promised_until: if options.plant == Some(RaftPlant::NoPromiseAfterStart) { now } else { now + PROMISE },
+            promised_until: if options.plant == Some(RaftBug::NoPromiseAfterStart) { now } else { now + PROMISE },
             ballot,
             written_commit,
             seen: (0, StateRole::Follower),
@@ -295,7 +298,7 @@ impl<S: Storage> Raft<S> {
         Ok(member)
     }
 
-    fn is_planted(&self, plant: RaftPlant) -> bool {
+    fn is_planted(&self, plant: RaftBug) -> bool {
         self.options.plant == Some(plant)
     }
 
@@ -336,8 +339,8 @@ impl<S: Storage> Raft<S> {
     pub fn standing(&self) -> Standing {
         let core = &self.core.raft;
         match core.state {
-            StateRole::Leader if self.served_term == core.term || self.is_planted(RaftPlant::ServeWhenChosen) => {
-                Standing::Leads(Token(core.term))
+            StateRole::Leader if self.served_term == core.term || self.is_planted(RaftBug::ServeWhenChosen) => {
+                Standing::Leads(Term(core.term))
             }
             StateRole::Leader => Standing::Elected,
             _ => Standing::Follows(Some(core.leader_id).filter(|id| *id != raft::INVALID_ID)),
@@ -345,8 +348,8 @@ impl<S: Storage> Raft<S> {
     }
 
     /// The epoch it is in.
-    pub fn epoch(&self) -> Token {
-        Token(self.core.raft.term)
+    pub fn epoch(&self) -> Term {
+        Term(self.core.raft.term)
     }
 
     /// When the last group was committed that was handed out, ms since the Unix epoch; 0 if there was none.
@@ -473,7 +476,7 @@ impl<S: Storage> Raft<S> {
     pub fn holds_lease(&self, now: Duration) -> bool {
         // Who votes alone has nobody to ask.
         let now = match self.options.plant {
-            Some(RaftPlant::LeaseTooLong) => now.saturating_sub(PROMISE),
+            Some(RaftBug::LeaseTooLong) => now.saturating_sub(PROMISE),
             _ => now,
         };
         self.core.raft.state == StateRole::Leader && (self.voters == [self.id] || self.lease.holds(now))
@@ -563,7 +566,7 @@ impl<S: Storage> Raft<S> {
             work.messages = others;
             self.post(heard, now);
         }
-        if self.is_planted(RaftPlant::AnswerBeforeSync) {
+        if self.is_planted(RaftBug::AnswerBeforeSync) {
             let early = std::mem::take(&mut work.messages);
             self.post(early, now);
         }
@@ -575,7 +578,7 @@ impl<S: Storage> Raft<S> {
 
     fn ballot_now(&self) -> Ballot {
         let core = &self.core.raft;
-        let vote = if self.is_planted(RaftPlant::VoteForgotten) { 0 } else { core.vote };
+        let vote = if self.is_planted(RaftBug::VoteForgotten) { 0 } else { core.vote };
         Ballot { member: self.id, term: core.term, vote, commit: core.raft_log.committed }
     }
 

@@ -4,7 +4,7 @@ use seriatim_wal::{
     AppendError, Group, ImageFailed, Log, Lsn, Poisoned, SaveError, Stamp, Storage, SubmitError, Submitted,
 };
 
-use crate::two_phase::{AbortEffect, CommitError, Outcome, Prepared, QuorumCommit, ReplicatedLog, Token};
+use crate::two_phase::{AbortEffect, CommitError, Outcome, Prepared, QuorumCommit, ReplicatedLog, Term};
 
 /// The only member; see the head of this file.
 pub struct Solo<S: Storage> {
@@ -56,7 +56,7 @@ impl<S: Storage> Solo<S> {
 
     fn note(&mut self, submitted: Option<Submitted>, stamp: &Stamp) -> Option<Prepared> {
         submitted?;
-        let (token, commit_time_ms) = (Token(stamp.token), self.log.latest_time_ms());
+        let (token, commit_time_ms) = (Term(stamp.token), self.log.latest_time_ms());
         self.prepared = Some(Prepared { token, commit_time_ms, digest: self.log.written_digest() });
         self.prepared
     }
@@ -102,8 +102,8 @@ impl<S: Storage> ReplicatedLog for Solo<S> {
 }
 
 impl<S: Storage> QuorumCommit for Solo<S> {
-    fn token(&self) -> Option<Token> {
-        Some(Token(0))
+    fn token(&self) -> Option<Term> {
+        Some(Term(0))
     }
 
     fn prepare_2phase(&mut self, stamp: &Stamp) -> Result<Option<Prepared>, SubmitError> {
@@ -124,7 +124,7 @@ impl<S: Storage> QuorumCommit for Solo<S> {
     }
 
     /// The open group stays: nobody else could have made another one.
-    fn abort_2phase(&mut self, _token: Token) -> AbortEffect {
+    fn abort_2phase(&mut self, _token: Term) -> AbortEffect {
         if self.log.is_in_flight() { AbortEffect::TooLate } else { AbortEffect::IgnoredUnseen }
     }
 }

@@ -3,14 +3,15 @@
 use std::fmt;
 
 use seriatim_wal::{
-    AppendError, Digest, Fault, Group, GroupHeader, ImageFailed, Lsn, Poisoned, SaveError, Stamp, StoreId, SubmitError,
+    AppendError, Digest, Fault, Group, GroupHeader, ImageFailed, Lsn, Poisoned, SaveError, SequencerId, Stamp,
+    SubmitError,
 };
 
 /// The epoch in which one member leads. Never used again, and greater than every one before. A single server's is 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
-pub struct Token(pub u64);
+pub struct Term(pub u64);
 
-impl fmt::Display for Token {
+impl fmt::Display for Term {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.0.fmt(f)
     }
@@ -20,7 +21,7 @@ impl fmt::Display for Token {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Prepared {
     /// Under which token.
-    pub token: Token,
+    pub token: Term,
     /// Its commit time, ms since the Unix epoch.
     pub commit_time_ms: u64,
     /// Its digest, and by it everything before it.
@@ -91,9 +92,9 @@ pub enum NoReason {
     #[error("token {token} is older than {current}")]
     StaleToken {
         /// The group's.
-        token: Token,
+        token: Term,
         /// The member's.
-        current: Token,
+        current: Term,
     },
     /// The group is of another store, damaged, or no group.
     #[error(transparent)]
@@ -160,12 +161,12 @@ impl Tail {
     }
 
     /// A member's vote on a group that is to follow this tail, with all that has to agree.
-    pub fn vote(&self, store: StoreId, current: Token, group: &[u8]) -> Vote {
+    pub fn vote(&self, store: SequencerId, current: Term, group: &[u8]) -> Vote {
         let header = match Group::of_loose(group, store) {
             Ok(group) => *group.header(),
             Err(fault) => return Vote::No(fault.into()),
         };
-        let token = Token(header.stamp.token);
+        let token = Term(header.stamp.token);
         if token < current {
             return Vote::No(NoReason::StaleToken { token, current });
         }
@@ -217,7 +218,7 @@ pub trait ReplicatedLog {
 /// was decided in it is asked for by transaction, of what is published: `status` and `settle` of a client do that.
 pub trait QuorumCommit: ReplicatedLog {
     /// The token under which this member leads and may serve: everything that was agreed before is in what it has published.
-    fn token(&self) -> Option<Token>;
+    fn token(&self) -> Option<Term>;
 
     /// Closes the open group and hands it to the members. `None` if it is empty, or the one before is still under way.
     ///
@@ -235,7 +236,7 @@ pub trait QuorumCommit: ReplicatedLog {
     fn commit_2phase(&mut self, prepared: &Prepared) -> Result<Outcome, CommitError>;
 
     /// Drops the open group. A single server keeps it and ignores the call: nobody else can lead in its place.
-    fn abort_2phase(&mut self, token: Token) -> AbortEffect;
+    fn abort_2phase(&mut self, token: Term) -> AbortEffect;
 }
 
 /// A member's side. It votes by itself on whatever comes, by [`Tail::vote`].
@@ -253,7 +254,7 @@ mod tests {
 
     use super::*;
 
-    const STORE: StoreId = StoreId(7);
+    const STORE: SequencerId = SequencerId(7);
 
     fn group(tail: &Tail, token: u64, commit_time_ms: u64) -> (GroupHeader, Vec<u8>) {
         let mut group = LooseGroup::default();
@@ -268,14 +269,14 @@ mod tests {
     #[test]
     fn a_group_that_follows_is_taken() {
         let (header, bytes) = group(&tail(), 4, 500);
-        assert_eq!(tail().vote(STORE, Token(4), &bytes), Vote::Yes);
+        assert_eq!(tail().vote(STORE, Term(4), &bytes), Vote::Yes);
         assert_eq!(Tail::after(&header), Tail { next: Lsn(11), digest: header.digest, commit_time_ms: 500 });
     }
 
     #[test]
     fn a_stale_token_is_refused() {
         let (_, bytes) = group(&tail(), 4, 500);
-        let (token, current) = (Token(4), Token(5));
+        let (token, current) = (Term(4), Term(5));
         assert_eq!(tail().vote(STORE, current, &bytes), Vote::No(NoReason::StaleToken { token, current }));
     }
 
@@ -283,31 +284,31 @@ mod tests {
     fn a_group_that_is_not_the_next_is_refused() {
         let (_, bytes) = group(&Tail { next: Lsn(12), ..tail() }, 4, 500);
         let (expected, found) = (Lsn(10), Lsn(12));
-        assert_eq!(tail().vote(STORE, Token(4), &bytes), Vote::No(NoReason::Counter { expected, found }));
+        assert_eq!(tail().vote(STORE, Term(4), &bytes), Vote::No(NoReason::Counter { expected, found }));
     }
 
     #[test]
     fn a_group_older_than_the_one_before_is_refused() {
         let (_, bytes) = group(&tail(), 4, 499);
-        assert_eq!(tail().vote(STORE, Token(4), &bytes), Vote::No(NoReason::Time { last: 500, found: 499 }));
+        assert_eq!(tail().vote(STORE, Term(4), &bytes), Vote::No(NoReason::Time { last: 500, found: 499 }));
     }
 
     #[test]
     fn a_group_with_other_ancestors_is_refused() {
         let (_, bytes) = group(&Tail { digest: Digest(4), ..tail() }, 4, 500);
-        assert_eq!(tail().vote(STORE, Token(4), &bytes), Vote::No(NoReason::Chain));
+        assert_eq!(tail().vote(STORE, Term(4), &bytes), Vote::No(NoReason::Chain));
     }
 
     #[test]
     fn a_group_of_another_store_is_refused() {
         let (_, bytes) = group(&tail(), 4, 500);
-        assert_eq!(tail().vote(StoreId(8), Token(4), &bytes), Vote::No(NoReason::Fault(Fault::OtherUse)));
+        assert_eq!(tail().vote(SequencerId(8), Term(4), &bytes), Vote::No(NoReason::Fault(Fault::OtherUse)));
     }
 
     #[test]
     fn a_damaged_group_is_refused() {
         let (_, mut bytes) = group(&tail(), 4, 500);
         *bytes.last_mut().unwrap() ^= 1;
-        assert_eq!(tail().vote(STORE, Token(4), &bytes), Vote::No(NoReason::Fault(Fault::Digest)));
+        assert_eq!(tail().vote(STORE, Term(4), &bytes), Vote::No(NoReason::Fault(Fault::Digest)));
     }
 }

@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use members::{Cluster, STORE, options, remembered, who};
 use seriatim_quorum::raft::{
-    Change, ChangeRefusal, Forgetful, LEASE, MemberId, MemberRecord, Members, Memory, Raft, RaftOptions, RaftPlant,
+    Change, ChangeRefusal, Forgetful, LEASE, MemberId, MemberRecord, Members, Memory, Raft, RaftBug, RaftOptions,
     Reach, Standing, TICK,
 };
-use seriatim_quorum::{AbortEffect, CommitError, Outcome, Prepared, QuorumCommit, ReplicatedLog, Token};
+use seriatim_quorum::{AbortEffect, CommitError, Outcome, Prepared, QuorumCommit, ReplicatedLog, Term};
 use seriatim_wal::{Digest, FileName, Log, Stamp};
 
 #[test]
@@ -113,7 +113,7 @@ fn an_abort_reaches_what_nobody_has_seen_and_no_more() {
     let token = cluster.raft(1).token().unwrap();
     assert_eq!(cluster.raft(1).abort_2phase(token), AbortEffect::IgnoredUnseen);
     cluster.raft(1).append(1, b"x").unwrap();
-    assert_eq!(cluster.raft(1).abort_2phase(Token(token.0 - 1)), AbortEffect::IgnoredStale);
+    assert_eq!(cluster.raft(1).abort_2phase(Term(token.0 - 1)), AbortEffect::IgnoredStale);
     assert_eq!(cluster.raft(1).open_len(), 1);
     assert_eq!(cluster.raft(1).abort_2phase(token), AbortEffect::Discarded(1));
     let prepared = cluster.prepare(1, b"y");
@@ -511,7 +511,7 @@ fn a_member_that_lost_the_end_of_its_log_is_sent_it_again_by_the_one_that_leads(
     let leader = cluster.leader().unwrap();
     cluster.until_all_have(b"ab");
     let other = (1..=3).find(|id| *id != leader).unwrap();
-    cluster.options.plant = Some(RaftPlant::LastEntryForgotten);
+    cluster.options.plant = Some(RaftBug::LastEntryForgotten);
     cluster.restart(other);
     cluster.commit(b"c");
     cluster.until_all_have(b"abc");
@@ -541,7 +541,7 @@ fn a_directory_that_has_lost_its_images_does_not_vote() {
 
 impl Cluster {
     /// The second member leads, and may answer without asking anybody.
-    fn led_by_the_second(count: u64, plant: Option<RaftPlant>) -> Cluster {
+    fn led_by_the_second(count: u64, plant: Option<RaftBug>) -> Cluster {
         let mut cluster = Cluster::of(count, RaftOptions { plant, ..RaftOptions::default() });
         cluster.until("another one than the founder leads", |cluster| match cluster.leader() {
             Some(2) => true,
@@ -580,7 +580,7 @@ impl Cluster {
 }
 
 /// Whether there can be two who answer, in a mishap that begins at any of many moments.
-fn two_answer(count: u64, plant: Option<RaftPlant>, mishap: fn(&mut Cluster, Duration)) -> bool {
+fn two_answer(count: u64, plant: Option<RaftBug>, mishap: fn(&mut Cluster, Duration)) -> bool {
     (0..80).step_by(4).any(|steps| {
         let mut cluster = Cluster::led_by_the_second(count, plant);
         mishap(&mut cluster, Duration::from_millis(500 + steps * 5));
@@ -598,7 +598,7 @@ fn leader_is_left(cluster: &mut Cluster, after: Duration) {
 #[test]
 fn a_promise_keeps_a_second_one_from_answering() {
     assert!(!two_answer(3, None, leader_is_left));
-    assert!(two_answer(3, Some(RaftPlant::PromiseBroken), leader_is_left));
+    assert!(two_answer(3, Some(RaftBug::PromiseBroken), leader_is_left));
 }
 
 #[test]
@@ -608,7 +608,7 @@ fn a_member_that_was_restarted_keeps_the_promise_that_it_has_forgotten() {
         cluster.restart(1);
     };
     assert!(!two_answer(3, None, mishap));
-    assert!(two_answer(3, Some(RaftPlant::NoPromiseAfterStart), mishap));
+    assert!(two_answer(3, Some(RaftBug::NoPromiseAfterStart), mishap));
 }
 
 #[test]
@@ -619,7 +619,7 @@ fn a_lease_runs_from_before_the_question_however_late_the_answers_are() {
         cluster.cut = (1..=3).map(|other| (2, other)).collect();
     };
     assert!(!two_answer(3, None, mishap));
-    assert!(two_answer(3, Some(RaftPlant::LeaseFromAnswer), mishap));
+    assert!(two_answer(3, Some(RaftBug::LeaseFromAnswer), mishap));
 }
 
 #[test]
@@ -629,7 +629,7 @@ fn a_lease_takes_the_answers_of_a_majority() {
         cluster.part(&[2, 3], &[1, 4, 5]);
     };
     assert!(!two_answer(5, None, mishap));
-    assert!(two_answer(5, Some(RaftPlant::LeaseByOne), mishap));
+    assert!(two_answer(5, Some(RaftBug::LeaseByOne), mishap));
 }
 
 #[test]
@@ -643,7 +643,7 @@ fn a_lease_takes_the_answers_of_those_who_vote() {
         cluster.part(&[2, 4, 5], &[1, 3]);
     };
     assert!(!two_answer(3, None, mishap));
-    assert!(two_answer(3, Some(RaftPlant::LearnersCount), mishap));
+    assert!(two_answer(3, Some(RaftBug::LearnersCount), mishap));
 }
 
 #[test]
@@ -661,7 +661,7 @@ fn for_whom_a_member_voted_is_in_its_log() {
         votes.last()
     };
     assert_eq!(voted_for(None), Some(2));
-    assert_eq!(voted_for(Some(RaftPlant::VoteForgotten)), Some(0));
+    assert_eq!(voted_for(Some(RaftBug::VoteForgotten)), Some(0));
 }
 
 #[test]

@@ -5,7 +5,7 @@ mod maintenance;
 use std::sync::Arc;
 
 use seriatim_core::{ChangeSet, CommitError, InvalidCause, Snapshot, Status, WritePointer};
-use seriatim_wire::{Fenced, ListKind, Listed, State};
+use seriatim_wire::{Fenced, ListKind, State, TransactionInfo};
 
 use crate::client::{Call, Facts, Heard};
 use crate::disk::{Landed, lock};
@@ -180,7 +180,7 @@ impl World {
     }
 
     /// A list says of each what the log says.
-    fn judge_list(&self, kind: ListKind, entries: &[Listed]) -> Judged {
+    fn judge_list(&self, kind: ListKind, entries: &[TransactionInfo]) -> Judged {
         for entry in entries {
             let Some(known) = self.reference.transactions.get(&entry.tx) else { continue };
             let fits = match (kind, known.standing) {

@@ -10,8 +10,8 @@ use seriatim_client::{Answer, Session};
 use seriatim_core::{BATCH_LEASE_MS_MAX, BeginError, CommitError, CommitNumber, Snapshot, Status, WritePointer};
 use seriatim_net::Clock;
 use seriatim_wire::{
-    BatchAct, BatchLine, BatchReply, BatchRequest, ErrorCode, Fenced, Hello, ImageRequest, ListKind, ListRequest,
-    Listed, RecordRequest, State, StoreId, StoreReply, StoreRequest, Truncated,
+    BatchAction, BatchInfo, BatchReply, BatchRequest, ErrorCode, Fenced, Hello, ImageRequest, ListKind, ListRequest,
+    RecordRequest, SequencerId, State, StoreReply, StoreRequest, TransactionInfo, Truncated,
 };
 
 use crate::client_network::Wire;
@@ -41,7 +41,7 @@ struct Link {
     session: Session,
     waiting: FxHashMap<u64, Vec<Waiting>>,
     /// Which store the server has, once it has said hello.
-    store: StoreId,
+    store: SequencerId,
     will_flush: bool,
 }
 
@@ -124,12 +124,12 @@ pub(crate) enum Heard {
     Reset(WritePointer),
     Store(StoreReply),
     Recorded(Result<(), CommitError>),
-    Leased(Vec<BatchLine>),
+    Leased(Vec<BatchInfo>),
     /// An image, or its first page, and how many bytes it has.
     Image(Vec<u8>, u64),
     Fenced(Fenced),
     State(Box<State>),
-    Listed(Vec<Listed>),
+    Listed(Vec<TransactionInfo>),
     /// The request was not done.
     Error(ErrorCode, u64),
 }
@@ -217,7 +217,7 @@ impl World {
         let grace_us = self.knobs.limits.grace_ms * 1_000;
         self.probes.hit_if(me.left_us > 0 && gone_us < grace_us, Probe::BackInGrace);
         me.link =
-            Some(Link { connection, session, waiting: FxHashMap::default(), store: StoreId(0), will_flush: false });
+            Some(Link { connection, session, waiting: FxHashMap::default(), store: SequencerId(0), will_flush: false });
         self.note("connect", &[("client", client as u64), ("connection", connection)]);
         for worker in 0..self.clients[client].workers.len() {
             self.put(client, worker);
@@ -309,7 +309,7 @@ impl World {
                 Ok(session.batch(&BatchRequest::Lease { stores: PARTS.into(), max: 1, lease_ms: BATCH_LEASE_MS_MAX }))
             }
             Call::Applied(tx, parts) => Ok(session.batch(&BatchRequest::Applied { tx, parts })),
-            Call::Retry(tx) => Ok(session.batch(&BatchRequest::Manage { tx, act: BatchAct::Retry })),
+            Call::Retry(tx) => Ok(session.batch(&BatchRequest::Manage { tx, act: BatchAction::Retry })),
             Call::Reset => Ok(session.reset(link.store)),
             Call::Image => Ok(session.image(ImageRequest { number: 0, offset: 0 })),
         };

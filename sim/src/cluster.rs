@@ -45,7 +45,7 @@ use faults::Paths;
 use knobs::Knobs;
 use ledger::Ledger;
 use lifecycle::{Lifecycle, REDUNDANT};
-use node::Place;
+use node::Node;
 
 /// Virtual time for everybody to finish once the faults are over: elections, states that are sent again, deadlines.
 const LIVENESS_US: u64 = 90_000_000;
@@ -86,7 +86,7 @@ struct Cluster {
     rng: fastrand::Rng,
     clock: SimClock,
     queue: Queue<Event>,
-    places: Vec<Place>,
+    places: Vec<Node>,
     clients: Vec<Client>,
     wires: FxHashMap<u64, Wire>,
     last_wire: u64,
@@ -134,7 +134,7 @@ impl Cluster {
         let mut rng = fastrand::Rng::with_seed(seed);
         let knobs = Knobs::draw(&mut rng, options);
         let clock = SimClock::new();
-        let places = (0..options.nodes.max(REDUNDANT)).map(|place| Place::new(place, &mut rng, &knobs)).collect();
+        let places = (0..options.nodes.max(REDUNDANT)).map(|place| Node::new(place, &mut rng, &knobs)).collect();
         Cluster {
             lifecycle: Lifecycle::draw(&mut rng, &knobs, options.nodes, clock.now_us()),
             has_load: false,
@@ -263,12 +263,12 @@ impl Cluster {
     }
 
     /// The places whose servers belong to the cluster. The others wait to be added.
-    fn member_places(&self) -> impl Iterator<Item = &Place> {
+    fn member_places(&self) -> impl Iterator<Item = &Node> {
         self.places.iter().filter(|place| self.members.1.get(place.id).is_some())
     }
 
     fn describe_unfinished(&self) -> String {
-        let members: Vec<String> = self.places.iter().map(Place::describe).collect();
+        let members: Vec<String> = self.places.iter().map(Node::describe).collect();
         let clients: Vec<String> =
             self.clients.iter().filter(|client| !client.has_finished()).map(Client::describe).collect();
         format!("members: {}; clients that have not finished: {}", members.join(", "), clients.join(", "))

@@ -15,7 +15,7 @@
 use std::sync::{Arc, Mutex};
 
 use seriatim_core::{BeginError, BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, WritePointer};
-use seriatim_net::{Gate, Honest, Options, Pipeline, ServerLimits, StartError, Tokens};
+use seriatim_net::{Authenticator, NoBugs, Options, Pipeline, ServerLimits, StartError, Tokens};
 use seriatim_wal::MemoryStorage;
 use seriatim_wire::{
     BODY_BYTES_MAX, BeginRequest, ErrorCode, FrameBuffer, HEADER_BYTES, Hello, Op, Reply, Role, request, samples,
@@ -47,7 +47,7 @@ const BODY_MAX: u32 = 64 << 10;
 /// Any bytes will do.
 const TOKEN: &str = "thrower";
 
-type House = Pipeline<SimNetwork, SimClock, MemoryStorage, Honest>;
+type Harness = Pipeline<SimNetwork, SimClock, MemoryStorage, NoBugs>;
 
 /// Runs one seed, until so many broken frames were answered as the options have events.
 pub(crate) fn run(seed: u64, options: &RunOptions) -> Outcome {
@@ -76,7 +76,7 @@ struct Storm {
     random: fastrand::Rng,
     clock: SimClock,
     disk: MemoryStorage,
-    house: House,
+    harness: Harness,
     /// Nobody can end what is not theirs.
     is_guarded: bool,
     throwers: Vec<Thrower>,
@@ -115,7 +115,7 @@ struct Asked {
     since: u64,
 }
 
-fn start(clock: &SimClock, random: &mut fastrand::Rng, disk: MemoryStorage) -> Result<House, StartError> {
+fn start(clock: &SimClock, random: &mut fastrand::Rng, disk: MemoryStorage) -> Result<Harness, StartError> {
     // The network asks a disk of the simulation whether it has failed. This one is never written to.
     let manners = Manners {
         write_us: (0, 0),
@@ -133,18 +133,18 @@ fn start(clock: &SimClock, random: &mut fastrand::Rng, disk: MemoryStorage) -> R
     options.limits.winners = 1 << 14;
     options.log.segment_bytes = 4 << 20;
     let limits = ServerLimits { body_bytes_max: BODY_MAX, ..ServerLimits::default() };
-    Pipeline::start(network, clock.clone(), disk, &options, limits).map(|(house, _)| house)
+    Pipeline::start(network, clock.clone(), disk, &options, limits).map(|(harness, _)| harness)
 }
 
 impl Storm {
     fn start(seed: u64, prints: bool) -> Result<Storm, crate::verdict::Violation> {
         let mut random = fastrand::Rng::with_seed(seed);
         let (clock, disk) = (SimClock::new(), MemoryStorage::with_seed(seed));
-        let mut house = start(&clock, &mut random, disk.clone()).expect("an empty directory");
+        let mut harness = start(&clock, &mut random, disk.clone()).expect("an empty directory");
         let is_guarded = seed.is_multiple_of(2);
         if is_guarded {
             let line = Tokens::line(Role::Client, TOKEN, TOKEN);
-            house.ask_for_tokens(Gate::new(Tokens::parse(&line).expect("one line")));
+            harness.ask_for_tokens(Authenticator::new(Tokens::parse(&line).expect("one line")));
         }
         let input = || FrameBuffer::new(BODY_BYTES_MAX);
         let throwers = (0..THROWERS).map(|_| Thrower { session: random.u64(1..), connection: None, input: input() });
@@ -153,7 +153,7 @@ impl Storm {
             bystanders: Vec::new(),
             clock,
             disk,
-            house,
+            harness,
             is_guarded,
             last_connection: 0,
             samples: Vec::new(),
@@ -182,14 +182,14 @@ impl Storm {
 
     fn connect(&mut self) -> u64 {
         self.last_connection += 1;
-        self.house.network().open(self.last_connection, 1 << 20);
+        self.harness.network().open(self.last_connection, 1 << 20);
         self.last_connection
     }
 
     fn send(&mut self, connection: u64, write: impl FnOnce(&mut Vec<u8>)) {
         let mut bytes = Vec::new();
         write(&mut bytes);
-        self.house.network().deliver(connection, &bytes);
+        self.harness.network().deliver(connection, &bytes);
     }
 
     /// Throws until so many frames were answered.
@@ -212,14 +212,14 @@ impl Storm {
         hold(idle == 0 || !has_lasted, invariants::OUTCOME, || format!("{idle} bystanders never committed"))?;
         for thrower in &mut self.throwers {
             if let Some(connection) = thrower.connection.take() {
-                self.house.network().end(connection);
+                self.harness.network().end(connection);
             }
         }
         for _ in 0..ANSWERED_WITHIN {
             self.turn()?;
         }
-        self.house.network().waits = true;
-        self.house.stop().or_else(|failure| broken(invariants::DURABLE, format!("a stop failed: {failure}")))?;
+        self.harness.network().waits = true;
+        self.harness.stop().or_else(|failure| broken(invariants::DURABLE, format!("a stop failed: {failure}")))?;
         let (disk, csn) = (self.disk.fork(), self.bystanders.iter().map(|one| one.last_csn).max());
         match start(&self.clock, &mut self.random, disk) {
             Ok(mut next) => {
@@ -243,11 +243,11 @@ impl Storm {
                 if self.random.u8(..16) == 0 {
                     bytes = self.broken(&bytes);
                 }
-                self.house.network().deliver(connection, &bytes);
+                self.harness.network().deliver(connection, &bytes);
                 connection
             }
         };
-        if self.house.network().unread(connection) > UNREAD_MAX {
+        if self.harness.network().unread(connection) > UNREAD_MAX {
             return;
         }
         let mut bytes = Vec::new();
@@ -267,9 +267,9 @@ impl Storm {
             ];
             self.trace.note(self.clock.now_us(), "thrown", &facts);
         }
-        self.house.network().deliver(connection, &bytes);
+        self.harness.network().deliver(connection, &bytes);
         if self.random.u8(..64) == 0 {
-            self.house.network().end(connection);
+            self.harness.network().end(connection);
             self.throwers[thrower].connection = None;
         }
     }
@@ -316,12 +316,12 @@ impl Storm {
         let passed_us = if self.random.u8(..) == 0 { 100_000 } else { self.random.u64(20..400) };
         self.clock.pass_to(self.clock.now_us() + passed_us);
         (0..BYSTANDERS).try_for_each(|bystander| self.ask(bystander))?;
-        self.house
+        self.harness
             .turn()
             .or_else(|failure| broken(invariants::DURABLE, format!("the server ended by itself: {failure}")))?;
-        for Sent { connection, bytes, is_closed } in self.house.network().take_sent() {
+        for Sent { connection, bytes, is_closed } in self.harness.network().take_sent() {
             self.trace.mix_bytes(&bytes);
-            self.house.network().make_room(connection, bytes.len());
+            self.harness.network().make_room(connection, bytes.len());
             if let Some(bystander) = self.bystanders.iter().position(|one| one.connection == connection) {
                 hold(!is_closed, invariants::PROTOCOL, || {
                     format!("connection {connection} was closed, which broke nothing")

@@ -1,15 +1,15 @@
 //! The planted bugs, by name. The simulation has to find each of them.
 //!
 //! One pipeline is compiled for [`Planted`], which answers by the name that its thread has been told. Hooks of the pipeline
-//! are in its [`Plant`]; some bugs are of the disk, the log or the store and are asked about where they live.
+//! are in its [`BugHooks`]; some bugs are of the disk, the log or the store and are asked about where they live.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::{Begun, Snapshot, WritePointer};
-use seriatim_net::{BatchPlant, Plant, Slicing};
-use seriatim_quorum::raft::RaftPlant;
+use seriatim_net::{BatchBug, BugHooks, Slicing};
+use seriatim_quorum::raft::RaftBug;
 
 macro_rules! plants {
     ($($(#[$about:meta])* $table:ident { $($name:ident, $text:literal: $doc:literal,)* })*) => {
@@ -109,24 +109,24 @@ pub fn plants_of_cluster() -> impl Iterator<Item = &'static (&'static str, Plant
 }
 
 /// What of a planted bug is in the quorum.
-pub(crate) fn raft_plant(name: PlantName) -> Option<RaftPlant> {
+pub(crate) fn raft_plant(name: PlantName) -> Option<RaftBug> {
     Some(match name {
-        PlantName::AnswerBeforeSync => RaftPlant::AnswerBeforeSync,
-        PlantName::ServeWhenChosen => RaftPlant::ServeWhenChosen,
-        PlantName::LeaseTooLong => RaftPlant::LeaseTooLong,
-        PlantName::LeaseKeptOnTransfer => RaftPlant::LeaseKeptOnTransfer,
-        PlantName::StateNotSaved => RaftPlant::StateNotSaved,
-        PlantName::LastEntryForgotten => RaftPlant::LastEntryForgotten,
+        PlantName::AnswerBeforeSync => RaftBug::AnswerBeforeSync,
+        PlantName::ServeWhenChosen => RaftBug::ServeWhenChosen,
+        PlantName::LeaseTooLong => RaftBug::LeaseTooLong,
+        PlantName::LeaseKeptOnTransfer => RaftBug::LeaseKeptOnTransfer,
+        PlantName::StateNotSaved => RaftBug::StateNotSaved,
+        PlantName::LastEntryForgotten => RaftBug::LastEntryForgotten,
         _ => return None,
     })
 }
 
 /// What of a planted bug is in what is done with batches.
-pub(crate) fn batch_plant() -> Option<BatchPlant> {
+pub(crate) fn batch_plant() -> Option<BatchBug> {
     Some(match PLANTED.get()? {
-        PlantName::HalfBatch => BatchPlant::HalfBatch,
-        PlantName::ReplayOlder => BatchPlant::ReplayOlder,
-        PlantName::LateApplier => BatchPlant::LateApplier,
+        PlantName::HalfBatch => BatchBug::HalfBatch,
+        PlantName::ReplayOlder => BatchBug::ReplayOlder,
+        PlantName::LateApplier => BatchBug::LateApplier,
         _ => return None,
     })
 }
@@ -166,7 +166,7 @@ pub(crate) fn is_planted(name: PlantName) -> bool {
 /// The pipeline's plant.
 pub(crate) enum Planted {}
 
-impl Plant for Planted {
+impl BugHooks for Planted {
     fn lost_update() -> bool {
         is_planted(PlantName::LostUpdate)
     }

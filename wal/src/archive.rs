@@ -17,7 +17,7 @@ use crate::error::{ForeignReason, OpenError, Successor};
 use crate::field::BLOCK_BYTES;
 use crate::file_name::FileName;
 use crate::group::{Fault, GroupHeader};
-use crate::identity::{StoreId, Unreadable};
+use crate::identity::{SequencerId, Unreadable};
 use crate::image::ImageFile;
 use crate::inspection::ReadOnly;
 use crate::lsn::Lsn;
@@ -137,7 +137,7 @@ struct Copying {
     /// Not locked: what is read of it may change at any time, so none of it is ever mapped.
     source: ReadOnly,
     target: ReadOnly,
-    store: StoreId,
+    store: SequencerId,
     done: Archived,
 }
 

@@ -5,7 +5,7 @@
 
 use crate::field::u128_at;
 use crate::group::{Digest, Fault, GROUP_HEADER_BYTES, Group, GroupHeader, Stamp, digest};
-use crate::identity::StoreId;
+use crate::identity::SequencerId;
 use crate::lsn::Lsn;
 use crate::record::{are_records, put_record, record_bytes};
 use crate::segment::Origin;
@@ -50,7 +50,7 @@ impl LooseGroup {
 
     /// Closes it: its header, and all its bytes. Its first record gets the number `first`; `previous` is the digest of the
     /// group before.
-    pub fn seal(mut self, store: StoreId, stamp: &Stamp, first: Lsn, previous: Digest) -> (GroupHeader, Vec<u8>) {
+    pub fn seal(mut self, store: SequencerId, stamp: &Stamp, first: Lsn, previous: Digest) -> (GroupHeader, Vec<u8>) {
         let (head, payload) = self.bytes.split_at_mut(GROUP_HEADER_BYTES);
         let mut header = GroupHeader {
             segment: 0,
@@ -69,15 +69,15 @@ impl LooseGroup {
 
 impl GroupHeader {
     /// The store that a group says it is of; for who only looks.
-    pub fn store_of_loose(bytes: &[u8]) -> Option<StoreId> {
-        (bytes.len() >= GROUP_HEADER_BYTES).then(|| StoreId(u128_at(bytes, 16)))
+    pub fn store_of_loose(bytes: &[u8]) -> Option<SequencerId> {
+        (bytes.len() >= GROUP_HEADER_BYTES).then(|| SequencerId(u128_at(bytes, 16)))
     }
 
     /// The header of a group that travels. Its records are not looked at.
     ///
     /// # Errors
     /// If there is none, it is damaged, or it is of another store.
-    pub fn of_loose(bytes: &[u8], store: StoreId) -> Result<GroupHeader, Fault> {
+    pub fn of_loose(bytes: &[u8], store: SequencerId) -> Result<GroupHeader, Fault> {
         GroupHeader::read(bytes, 0, Origin { store, segment: 0, salt: 0 })
     }
 }
@@ -87,7 +87,7 @@ impl<'a> Group<'a> {
     ///
     /// # Errors
     /// If it is damaged, or of another store.
-    pub fn of_loose(bytes: &'a [u8], store: StoreId) -> Result<Group<'a>, Fault> {
+    pub fn of_loose(bytes: &'a [u8], store: SequencerId) -> Result<Group<'a>, Fault> {
         let header = GroupHeader::of_loose(bytes, store)?;
         let payload = &bytes[GROUP_HEADER_BYTES..];
         if payload.len() != header.payload_bytes as usize {
@@ -113,20 +113,20 @@ mod tests {
         group.push(1, b"begin");
         group.push(2, &[9; 300]);
         let stamp = Stamp { token: 3, ..Stamp::default() };
-        let (header, mut bytes) = group.seal(StoreId(5), &stamp, Lsn(7), Digest(11));
-        let read = Group::of_loose(&bytes, StoreId(5)).unwrap();
+        let (header, mut bytes) = group.seal(SequencerId(5), &stamp, Lsn(7), Digest(11));
+        let read = Group::of_loose(&bytes, SequencerId(5)).unwrap();
         assert_eq!(*read.header(), header);
         assert_eq!(
             read.records().map(|record| (record.lsn, record.kind)).collect::<Vec<_>>(),
             [(Lsn(7), 1), (Lsn(8), 2)]
         );
-        assert_eq!(Group::of_loose(&bytes, StoreId(6)).unwrap_err(), Fault::OtherUse);
+        assert_eq!(Group::of_loose(&bytes, SequencerId(6)).unwrap_err(), Fault::OtherUse);
         for bit in 0..bytes.len() * 8 {
             bytes[bit / 8] ^= 1 << (bit % 8);
-            assert!(Group::of_loose(&bytes, StoreId(5)).is_err(), "bit {bit}");
+            assert!(Group::of_loose(&bytes, SequencerId(5)).is_err(), "bit {bit}");
             bytes[bit / 8] ^= 1 << (bit % 8);
         }
         bytes.push(0);
-        assert!(matches!(Group::of_loose(&bytes, StoreId(5)), Err(Fault::Length { .. })));
+        assert!(matches!(Group::of_loose(&bytes, SequencerId(5)), Err(Fault::Length { .. })));
     }
 }

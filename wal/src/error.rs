@@ -99,7 +99,7 @@ pub enum ForeignReason {
     #[error("is no data directory: it has no identity of a store")]
     NoStore,
     /// It has another store's id.
-    #[error("belongs to store {found}, not to {expected}", found = crate::StoreId(*found), expected = crate::StoreId(*expected))]
+    #[error("belongs to store {found}, not to {expected}", found = crate::SequencerId(*found), expected = crate::SequencerId(*expected))]
     OtherStore {
         /// The id it has.
         found: u128,

@@ -7,7 +7,7 @@ use xxhash_rust::xxh3::Xxh3;
 use crate::field::{
     BLOCK_BYTES, is_sealed, put_u16, put_u32, put_u64, put_u128, seal, u16_at, u32_at, u64_at, u128_at,
 };
-use crate::identity::{FORMAT_VERSION, StoreId};
+use crate::identity::{FORMAT_VERSION, SequencerId};
 use crate::lsn::Lsn;
 use crate::record::{Records, are_records};
 use crate::segment::Origin;
@@ -160,7 +160,7 @@ impl GroupHeader {
     }
 
     /// The header at `offset` of segment number `segment`, whichever use of the file it is from.
-    pub(crate) fn read_any_salt(bytes: &[u8], offset: usize, store: StoreId, segment: u64) -> Option<GroupHeader> {
+    pub(crate) fn read_any_salt(bytes: &[u8], offset: usize, store: SequencerId, segment: u64) -> Option<GroupHeader> {
         let salt = GroupHeader::salt_at(bytes, offset)?;
         GroupHeader::read(bytes, offset, Origin { store, segment, salt }).ok()
     }
@@ -327,7 +327,7 @@ mod tests {
     use super::*;
     use crate::record::{put_record, record_bytes};
 
-    const ORIGIN: Origin = Origin { store: StoreId(77), segment: 5, salt: 0xdead_beef };
+    const ORIGIN: Origin = Origin { store: SequencerId(77), segment: 5, salt: 0xdead_beef };
 
     fn example(payload_bytes: usize) -> (GroupHeader, Vec<u8>) {
         let mut payload = vec![0; record_bytes(payload_bytes)];

@@ -10,15 +10,15 @@ pub const FORMAT_VERSION: u16 = 1;
 /// Names one store for ever; drawn at random when its directory is made. In every header, so that a file of another
 /// store is recognised wherever it turns up.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
-pub struct StoreId(pub u128);
+pub struct SequencerId(pub u128);
 
-impl fmt::Display for StoreId {
+impl fmt::Display for SequencerId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)
     }
 }
 
-impl fmt::Debug for StoreId {
+impl fmt::Debug for SequencerId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "store:{self}")
     }
@@ -30,7 +30,7 @@ const BYTES: usize = 64;
 /// What the identity file says.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Identity {
-    pub store: StoreId,
+    pub store: SequencerId,
     /// Wall clock, informational.
     pub created_ms: u64,
 }
@@ -63,7 +63,7 @@ impl Identity {
         if bytes.len() != BYTES {
             return Err(Unreadable::Damaged);
         }
-        Ok(Identity { store: StoreId(u128_at(header, 16)), created_ms: u64_at(header, 32) })
+        Ok(Identity { store: SequencerId(u128_at(header, 16)), created_ms: u64_at(header, 32) })
     }
 }
 
@@ -88,7 +88,7 @@ mod tests {
 
     #[test]
     fn an_identity_reads_back_and_a_changed_one_does_not() {
-        let identity = Identity { store: StoreId(0x1234), created_ms: 1_700_000_000_000 };
+        let identity = Identity { store: SequencerId(0x1234), created_ms: 1_700_000_000_000 };
         let bytes = identity.encode();
         assert_eq!(Identity::decode(&bytes), Ok(identity));
         assert_eq!(Identity::decode(&bytes[..40]), Err(Unreadable::NotOurs));

@@ -7,7 +7,7 @@ use std::os::unix::fs::FileExt;
 use xxhash_rust::xxh3::Xxh3;
 
 use crate::field::{is_sealed, put_u16, put_u64, put_u128, seal, u64_at, u128_at};
-use crate::identity::{FORMAT_VERSION, StoreId, Unreadable, check_header};
+use crate::identity::{FORMAT_VERSION, SequencerId, Unreadable, check_header};
 use crate::lsn::Lsn;
 
 const MAGIC: [u8; 8] = *b"SERIAIMG";
@@ -20,7 +20,7 @@ const PIPED_BYTES_MAX: u64 = 4 << 30;
 /// What an image's header says.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ImageHeader {
-    pub store: StoreId,
+    pub store: SequencerId,
     /// The last record whose effect it holds.
     pub covers: Lsn,
     pub token: u64,
@@ -77,7 +77,7 @@ impl ImageHeader {
             return Err(Unreadable::Damaged);
         }
         Ok(ImageHeader {
-            store: StoreId(u128_at(header, 16)),
+            store: SequencerId(u128_at(header, 16)),
             covers: Lsn(u64_at(header, 32)),
             token: u64_at(header, 40),
             created_ms: u64_at(header, 48),
@@ -100,7 +100,7 @@ pub(crate) fn image_created_ms(head: &[u8]) -> Option<u64> {
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ImageFile<'a> {
     /// Which store it is of.
-    pub store: StoreId,
+    pub store: SequencerId,
     /// The last record whose effect it holds.
     pub covers: Lsn,
     /// Fencing token of whoever wrote it.
@@ -203,7 +203,7 @@ mod tests {
     use super::*;
 
     fn example(content: &[u8]) -> (ImageHeader, Vec<u8>) {
-        let header = ImageHeader { store: StoreId(1), covers: Lsn(2), token: 3, created_ms: 4 };
+        let header = ImageHeader { store: SequencerId(1), covers: Lsn(2), token: 3, created_ms: 4 };
         let mut file = Vec::new();
         header.write(&mut file, |out| out.write_all(content)).unwrap();
         (header, file)
@@ -247,7 +247,7 @@ mod tests {
 
     #[test]
     fn an_error_of_the_content_is_the_images_error() {
-        let header = ImageHeader { store: StoreId(1), covers: Lsn(2), token: 3, created_ms: 4 };
+        let header = ImageHeader { store: SequencerId(1), covers: Lsn(2), token: 3, created_ms: 4 };
         let result = header.write(&mut Vec::new(), |_| Err(io::Error::other("no")));
         assert_eq!(result.unwrap_err().to_string(), "no");
     }

@@ -13,7 +13,7 @@ use crate::error::{ForeignReason, OpenError};
 use crate::field::BLOCK_BYTES;
 use crate::file_name::FileName;
 use crate::group::{Fault, GROUP_HEADER_BYTES, Group};
-use crate::identity::StoreId;
+use crate::identity::SequencerId;
 use crate::image::{ImageFile, ImageFileError};
 use crate::lsn::Lsn;
 use crate::options::Options;
@@ -27,7 +27,7 @@ use crate::storage::{FileBytes, Files, Listing};
 /// A data directory that is looked at.
 pub struct Inspection {
     pub(crate) files: ReadOnly,
-    pub(crate) store: StoreId,
+    pub(crate) store: SequencerId,
     pub(crate) listing: Listing,
     /// By segment, the offset from which a later segment replaces its content; read on first use.
     replaced: Option<BTreeMap<u64, usize>>,
@@ -108,7 +108,7 @@ impl Inspection {
     }
 
     /// Whose it is.
-    pub fn store(&self) -> StoreId {
+    pub fn store(&self) -> SequencerId {
         self.store
     }
 

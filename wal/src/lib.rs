@@ -52,6 +52,7 @@
 mod archive;
 mod backlog;
 mod chain;
+mod deprecated;
 mod detached_group;
 mod error;
 mod field;
@@ -78,12 +79,14 @@ mod storage;
 mod tail_check;
 
 pub use archive::{ArchiveError, Archived, archive};
+#[doc(hidden)]
+pub use deprecated::*;
 pub use detached_group::LooseGroup;
 pub use error::{AppendError, ForeignReason, ImageFailed, OpenError, Poisoned, SaveError, SubmitError, Successor};
 pub use field::BLOCK_BYTES;
 pub use file_name::FileName;
 pub use group::{Digest, Fault, GROUP_HEADER_BYTES, Group, GroupHeader, Stamp};
-pub use identity::{FORMAT_VERSION, StoreId};
+pub use identity::{FORMAT_VERSION, SequencerId};
 pub use image::{ImageFile, ImageFileError};
 pub use inspection::{FoundImage, Inspection, SegmentFile, SegmentGroups, SegmentState};
 pub use log::{Log, Stats, Submitted};

@@ -19,7 +19,7 @@ use crate::error::{AppendError, ImageFailed, Poisoned, SaveError, SubmitError};
 use crate::field::BLOCK_BYTES;
 use crate::file_name::FileName;
 use crate::group::{Digest, Group, GroupHeader, Stamp, padded_group_bytes};
-use crate::identity::StoreId;
+use crate::identity::SequencerId;
 use crate::image::ImageHeader;
 use crate::lsn::Lsn;
 use crate::open_group::{OpenGroup, payload_in};
@@ -38,7 +38,7 @@ const FULL_DISK_ATTEMPTS: u32 = 30;
 pub struct Log<S: Storage> {
     storage: S,
     options: Options,
-    store: StoreId,
+    store: SequencerId,
     segments: Segments,
     open: OpenGroup,
     other: Other,
@@ -319,7 +319,7 @@ impl<S: Storage> Log<S> {
     }
 
     /// The store.
-    pub fn store(&self) -> StoreId {
+    pub fn store(&self) -> SequencerId {
         self.store
     }
 

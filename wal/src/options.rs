@@ -2,7 +2,7 @@
 
 use crate::field::{BLOCK_BYTES, blocks_bytes};
 use crate::group::GROUP_HEADER_BYTES;
-use crate::identity::StoreId;
+use crate::identity::SequencerId;
 use crate::record::RECORD_OVERHEAD_MAX;
 
 /// The smallest segment.
@@ -29,7 +29,7 @@ pub struct Options {
     /// has something to fall back to.
     pub images_kept: usize,
     /// Which store this must be; `None` takes any. A new directory gets it as its identity.
-    pub store: Option<StoreId>,
+    pub store: Option<SequencerId>,
     /// Wall clock, written into the identity of a new store; informational. Default 0.
     pub created_ms: u64,
     /// A planted bug, for simulations that have to find it: damage is cut off though something follows it. Default false.

@@ -4,15 +4,15 @@ use std::io;
 
 use crate::error::{ForeignReason, OpenError};
 use crate::file_name::FileName;
-use crate::identity::{FORMAT_VERSION, Identity, StoreId, Unreadable};
+use crate::identity::{FORMAT_VERSION, Identity, SequencerId, Unreadable};
 use crate::storage::{Files, Listing, LockError, Storage};
 
 /// Takes the directory, and reads or, in an empty one, writes its identity.
 pub(crate) fn identify(
     storage: &mut dyn Storage,
-    expected: Option<StoreId>,
+    expected: Option<SequencerId>,
     created_ms: u64,
-) -> Result<(StoreId, Listing), OpenError> {
+) -> Result<(SequencerId, Listing), OpenError> {
     storage.lock().map_err(not_taken)?;
     let listing = list(storage)?;
     if let Some(store) = read_identity(storage, &listing)? {
@@ -26,7 +26,7 @@ pub(crate) fn identify(
         return Err(OpenError::Foreign { file, reason: ForeignReason::NoIdentity });
     }
     let drawn = u128::from(storage.random()) << 64 | u128::from(storage.random());
-    let store = expected.unwrap_or(StoreId(drawn));
+    let store = expected.unwrap_or(SequencerId(drawn));
     let identity = Identity { store, created_ms };
     let name = FileName::Identity;
     storage.create(name, &identity.encode()).map_err(io_error(storage, "write", name))?;
@@ -46,7 +46,7 @@ pub(crate) fn list(files: &mut dyn Files) -> Result<Listing, OpenError> {
 }
 
 /// Whose directory it is; `None` if it says nothing of that.
-pub(crate) fn read_identity(files: &mut dyn Files, listing: &Listing) -> Result<Option<StoreId>, OpenError> {
+pub(crate) fn read_identity(files: &mut dyn Files, listing: &Listing) -> Result<Option<SequencerId>, OpenError> {
     let name = FileName::Identity;
     if !listing.files.iter().any(|(file, _)| *file == name) {
         return Ok(None);
@@ -69,7 +69,7 @@ pub(crate) fn io_error(
     move |source| OpenError::Io { action, file, source }
 }
 
-pub(crate) fn other_store(files: &dyn Files, file: FileName, found: StoreId, expected: StoreId) -> OpenError {
+pub(crate) fn other_store(files: &dyn Files, file: FileName, found: SequencerId, expected: SequencerId) -> OpenError {
     let reason = ForeignReason::OtherStore { found: found.0, expected: expected.0 };
     OpenError::Foreign { file: files.display(file), reason }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use crate::field::BLOCK_BYTES;
 use crate::group::{Fault, GROUP_HEADER_BYTES, Group, GroupHeader, Stamp};
-use crate::identity::StoreId;
+use crate::identity::SequencerId;
 use crate::image::image_content;
 use crate::lsn::Lsn;
 use crate::segment::Origin;
@@ -16,7 +16,7 @@ use crate::storage::FileBytes;
 #[derive(Debug)]
 pub struct Recovered {
     /// The store.
-    pub store: StoreId,
+    pub store: SequencerId,
     /// The newest image that is whole.
     pub image: Option<Image>,
     /// Images that are not whole: say so to the operator.

@@ -18,7 +18,7 @@ use crate::error::{ForeignReason, OpenError, Successor};
 use crate::field::{BLOCK_BYTES, u64_at};
 use crate::file_name::FileName;
 use crate::group::{Digest, Fault, GROUP_HEADER_BYTES, GroupHeader, Stamp, digest};
-use crate::identity::{StoreId, Unreadable};
+use crate::identity::{SequencerId, Unreadable};
 use crate::image::{ImageHeader, image_created_ms};
 use crate::lsn::Lsn;
 use crate::options::Options;
@@ -78,7 +78,7 @@ pub(crate) struct Findings {
 /// suspicions are cleared.
 pub(crate) fn recover(
     files: &mut dyn Files,
-    store: StoreId,
+    store: SequencerId,
     listing: &Listing,
     options: &Options,
     pin: Arc<()>,
@@ -148,7 +148,7 @@ pub(crate) fn recover(
 }
 
 /// Checks every group that is there from the first segment on, needed or not.
-pub(crate) fn check_all(files: &mut dyn Files, store: StoreId, listing: &Listing) -> Result<Recovered, OpenError> {
+pub(crate) fn check_all(files: &mut dyn Files, store: SequencerId, listing: &Listing) -> Result<Recovered, OpenError> {
     let segments = Segments::classify(files, store, listing)?;
     let covers = segments.before_first();
     let mut walk = Walk::over(files, &segments, store);
@@ -175,7 +175,7 @@ pub(crate) fn check_all(files: &mut dyn Files, store: StoreId, listing: &Listing
 /// back to, and segments are let go of by what there is to fall back to.
 fn newest_image(
     files: &mut dyn Files,
-    store: StoreId,
+    store: SequencerId,
     images: &mut Vec<Lsn>,
 ) -> Result<(Option<Image>, Vec<BadImage>), OpenError> {
     let (mut newest, mut bad) = (None, Vec::new());
@@ -212,7 +212,7 @@ struct Segments {
 }
 
 impl Segments {
-    fn classify(files: &mut dyn Files, store: StoreId, listing: &Listing) -> Result<Segments, OpenError> {
+    fn classify(files: &mut dyn Files, store: SequencerId, listing: &Listing) -> Result<Segments, OpenError> {
         let mut segments = Segments::default();
         for (name, bytes) in &listing.files {
             let FileName::Segment(id) = *name else { continue };
@@ -282,7 +282,7 @@ struct Walk<'a> {
     files: &'a mut dyn Files,
     segments: &'a Segments,
     extents: Vec<Extent>,
-    store: StoreId,
+    store: SequencerId,
     tail: Tail,
     last_group: Option<GroupHeader>,
     /// What is wrong behind the last whole group.
@@ -300,7 +300,7 @@ struct Walk<'a> {
 }
 
 impl<'a> Walk<'a> {
-    fn over(files: &'a mut dyn Files, segments: &'a Segments, store: StoreId) -> Walk<'a> {
+    fn over(files: &'a mut dyn Files, segments: &'a Segments, store: SequencerId) -> Walk<'a> {
         Walk {
             files,
             segments,

@@ -2,7 +2,7 @@
 
 use crate::field::{BLOCK_BYTES, put_u16, put_u32, put_u64, put_u128, seal, u16_at, u32_at, u64_at, u128_at};
 use crate::group::Digest;
-use crate::identity::{FORMAT_VERSION, StoreId, Unreadable, check_header};
+use crate::identity::{FORMAT_VERSION, SequencerId, Unreadable, check_header};
 use crate::lsn::Lsn;
 
 const MAGIC: [u8; 8] = *b"SERIASEG";
@@ -19,7 +19,7 @@ const VERSION_COPIES_RECORDS: u16 = 2;
 /// What every header within one use of a segment must say; anything else there is of another use or another store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Origin {
-    pub store: StoreId,
+    pub store: SequencerId,
     pub segment: u64,
     /// Drawn anew for each use of a file, so that groups of an earlier use are never taken for groups of this one.
     pub salt: u64,
@@ -124,7 +124,7 @@ impl SegmentHeader {
         }
         Ok(SegmentHeader {
             origin: Origin {
-                store: StoreId(u128_at(header, 16)),
+                store: SequencerId(u128_at(header, 16)),
                 segment: u64_at(header, 32),
                 salt: u64_at(header, 40),
             },
@@ -149,7 +149,7 @@ mod tests {
 
     fn example() -> SegmentHeader {
         SegmentHeader {
-            origin: Origin { store: StoreId(9), segment: 8, salt: 7 },
+            origin: Origin { store: SequencerId(9), segment: 8, salt: 7 },
             token: 6,
             first: Lsn(5),
             created_ms: 4,

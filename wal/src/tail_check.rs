@@ -9,7 +9,7 @@ use std::sync::Arc;
 use crate::error::{OpenError, Successor};
 use crate::field::BLOCK_BYTES;
 use crate::group::{Fault, GroupHeader};
-use crate::identity::StoreId;
+use crate::identity::SequencerId;
 use crate::segment::Origin;
 use crate::storage::FileBytes;
 
@@ -31,7 +31,7 @@ enum Wanted {
     /// Those of this use of a segment.
     Of(Origin),
     /// Those of a segment, whatever use of it they name.
-    OfSegment(StoreId, u64),
+    OfSegment(SequencerId, u64),
 }
 
 impl Suspicion {
@@ -48,7 +48,7 @@ impl Suspicion {
 
     /// The same of any use of it.
     pub(crate) fn of_any_use(
-        store: StoreId,
+        store: SequencerId,
         segment: u64,
         bytes: Arc<FileBytes>,
         from: usize,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use crate::common::{Random, Writer, payload, records, seed, small, stamp};
 use seriatim_wal::{
     AppendError, DiskOptions, DiskStorage, Engine, FileName, ForeignReason, Log, Lsn, MemoryStorage, OpenError,
-    Options, Storage, StoreId, SubmitError, SyncMode,
+    Options, SequencerId, Storage, SubmitError, SyncMode,
 };
 
 /// A place that can be opened again and again.
@@ -355,7 +355,7 @@ fn a_second_opener_is_refused(medium: &impl Medium) {
 fn another_store_is_refused(medium: &impl Medium) {
     let (writer, _) = Writer::open(medium.storage(), small());
     drop(writer);
-    let other = Options { store: Some(StoreId(1)), ..small() };
+    let other = Options { store: Some(SequencerId(1)), ..small() };
     let refused = Log::open(medium.storage(), other).err().unwrap();
     assert!(matches!(refused, OpenError::Foreign { reason: ForeignReason::OtherStore { expected: 1, .. }, .. }));
 }

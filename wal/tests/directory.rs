@@ -5,7 +5,8 @@ use std::path::{Path, PathBuf};
 
 use crate::common::{Writer, payload, records, small};
 use seriatim_wal::{
-    DiskOptions, DiskStorage, FileName, ForeignReason, Log, Lsn, MemoryStorage, OpenError, Options, Storage, StoreId,
+    DiskOptions, DiskStorage, FileName, ForeignReason, Log, Lsn, MemoryStorage, OpenError, Options, SequencerId,
+    Storage,
 };
 
 fn disk(directory: &Path) -> Box<dyn Storage> {
@@ -125,7 +126,7 @@ fn a_panic_in_an_image_is_an_error_of_that_image_alone() {
 /// Writes the log whose bytes are kept in `golden/v1`.
 fn golden_run() -> MemoryStorage {
     let storage = MemoryStorage::with_seed(1);
-    let options = Options { store: Some(StoreId(0x5e71_a71e)), created_ms: 1_700_000_000_000, ..small() };
+    let options = Options { store: Some(SequencerId(0x5e71_a71e)), created_ms: 1_700_000_000_000, ..small() };
     let (mut writer, _) = Writer::open(Box::new(storage.clone()), options.clone());
     for number in 0..3u64 {
         writer.append(number as u8, &payload(number, 100 << (2 * number))).unwrap();
@@ -182,7 +183,7 @@ fn version_1_is_read_as_ever() {
         fs::copy(golden().join(name.to_string()), directory.path().join(name.to_string())).unwrap();
     }
     let (writer, recovered) = Writer::open(disk(directory.path()), small());
-    assert_eq!(recovered.store, StoreId(0x5e71_a71e));
+    assert_eq!(recovered.store, SequencerId(0x5e71_a71e));
     assert_eq!(recovered.image.as_ref().unwrap().bytes(), payload(77, 500));
     assert_eq!(records(&recovered), [(32, b"after the image".to_vec())]);
     assert_eq!((recovered.durable, recovered.last_stamp.unwrap().token), (Lsn(7), 2));

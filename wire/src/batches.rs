@@ -29,7 +29,7 @@ pub struct RecordRequest<'a> {
 /// What an operator does with a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
-pub enum BatchAct {
+pub enum BatchAction {
     /// Nobody applies it until it is taken up again.
     SetAside = 0,
     /// Takes it up again, and at once.
@@ -80,7 +80,7 @@ pub enum BatchRequest<'a> {
         /// The transaction.
         tx: WritePointer,
         /// What to do with it.
-        act: BatchAct,
+        act: BatchAction,
     },
 }
 
@@ -183,9 +183,9 @@ impl<'a> BatchRequest<'a> {
             Op::ManageBatch => {
                 let (tx, code) = (reader.pointer()?, reader.u8()?);
                 let act = match code {
-                    0 => BatchAct::SetAside,
-                    1 => BatchAct::Retry,
-                    2 => BatchAct::Discard,
+                    0 => BatchAction::SetAside,
+                    1 => BatchAction::Retry,
+                    2 => BatchAction::Discard,
                     _ => return Err(DecodeError::UnknownNumber { what: "what to do with a batch", code: code.into() }),
                 };
                 BatchRequest::Manage { tx, act }
@@ -221,7 +221,7 @@ pub struct Recorded {
 
 /// A batch that is recorded and not committed.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct BatchLine {
+pub struct BatchInfo {
     /// The transaction.
     pub tx: WritePointer,
     /// What its writes are put under.
@@ -235,12 +235,12 @@ pub struct BatchLine {
     /// It waits for an operator.
     pub is_aside: bool,
     /// Its parts.
-    pub parts: Vec<PartLine>,
+    pub parts: Vec<PartInfo>,
 }
 
 /// What a batch writes to one store.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct PartLine {
+pub struct PartInfo {
     /// The store.
     pub store: StoreName,
     /// Bytes of its writes.
@@ -255,13 +255,13 @@ pub enum BatchReply {
     /// To `Record`. What was recorded before is told again.
     Recorded(Result<Recorded, CommitError>),
     /// To `Lease`: those that are the applier's for the time. Parts that are for other stores, or applied, come without writes.
-    Leased(Vec<BatchLine>),
+    Leased(Vec<BatchInfo>),
     /// To `Applied`: `Committed` once all parts are applied, `Recorded` before.
     Applied(Status),
     /// To `Failed`.
     Failed(Status),
     /// To `List`.
-    Listed(Vec<BatchLine>),
+    Listed(Vec<BatchInfo>),
     /// To `Manage`: how the transaction stands.
     Managed(Status),
 }
@@ -302,8 +302,8 @@ impl BatchReply {
                 }
                 BatchReply::Recorded(version.map(|version| Recorded { version, lease_ms }))
             }
-            Op::LeaseBatches => BatchReply::Leased(BatchLine::take_all(reader)?),
-            Op::ListBatches => BatchReply::Listed(BatchLine::take_all(reader)?),
+            Op::LeaseBatches => BatchReply::Leased(BatchInfo::take_all(reader)?),
+            Op::ListBatches => BatchReply::Listed(BatchInfo::take_all(reader)?),
             Op::BatchApplied => BatchReply::Applied(take_status(reader)?),
             Op::BatchFailed => BatchReply::Failed(take_status(reader)?),
             Op::ManageBatch => BatchReply::Managed(take_status(reader)?),
@@ -312,7 +312,7 @@ impl BatchReply {
     }
 }
 
-impl BatchLine {
+impl BatchInfo {
     fn encode(&self, body: &mut Vec<u8>) {
         put_u64(body, self.tx.0);
         put_u64(body, self.version.0);
@@ -328,15 +328,15 @@ impl BatchLine {
         }
     }
 
-    fn take_all(reader: &mut Reader<'_>) -> Result<Vec<BatchLine>, DecodeError> {
+    fn take_all(reader: &mut Reader<'_>) -> Result<Vec<BatchInfo>, DecodeError> {
         let mut lines = Vec::new();
         while !reader.is_empty() {
-            lines.push(BatchLine::take(reader)?);
+            lines.push(BatchInfo::take(reader)?);
         }
         Ok(lines)
     }
 
-    fn take(reader: &mut Reader<'_>) -> Result<BatchLine, DecodeError> {
+    fn take(reader: &mut Reader<'_>) -> Result<BatchInfo, DecodeError> {
         let (tx, version, at_ms) = (reader.pointer()?, reader.pointer()?, reader.varint()?);
         let (failed, applied) = (reader.varint_u32("number of attempts")?, reader.u64()?);
         let (is_aside, count) = (take_bool(reader)?, reader.u8()?);
@@ -350,8 +350,8 @@ impl BatchLine {
             let store = StoreName::new(name).map_err(too_long)?;
             let bytes = reader.varint()?;
             let writes = if take_bool(reader)? { Some(reader.bytes(bytes)?.to_vec()) } else { None };
-            parts.push(PartLine { store, bytes, writes });
+            parts.push(PartInfo { store, bytes, writes });
         }
-        Ok(BatchLine { tx, version, at_ms, failed, applied, is_aside, parts })
+        Ok(BatchInfo { tx, version, at_ms, failed, applied, is_aside, parts })
     }
 }

@@ -14,7 +14,7 @@ use crate::{BODY_BYTES_MAX, HEADER_BYTES};
 pub const FLAG_MORE: u8 = 1;
 /// In a request: nobody waits for the answer. What it changes is written with whatever somebody waits for next, or after a
 /// moment.
-pub const FLAG_PATIENT: u8 = 1;
+pub const FLAG_DEFER_SYNC: u8 = 1;
 
 /// What a request asks for. A reply carries its request's op with the highest bit set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
@@ -142,7 +142,7 @@ impl Op {
 pub struct Frame<'a> {
     /// See [`Op`]; a reply's with [`Op::REPLY`], an error's [`Op::ERROR`].
     pub op: u8,
-    /// Replies: [`FLAG_MORE`]. Requests: [`FLAG_PATIENT`].
+    /// Replies: [`FLAG_MORE`]. Requests: [`FLAG_DEFER_SYNC`].
     pub flags: u8,
     /// Chosen by the client, echoed by the server.
     pub id: u64,
@@ -211,9 +211,9 @@ impl<'o> FrameWriter<'o> {
         FrameWriter::open(out, op as u8, id)
     }
 
-    /// Nobody waits for the answer: [`FLAG_PATIENT`].
+    /// Nobody waits for the answer: [`FLAG_DEFER_SYNC`].
     pub fn patient(self) -> FrameWriter<'o> {
-        self.out[self.start + 5] = FLAG_PATIENT;
+        self.out[self.start + 5] = FLAG_DEFER_SYNC;
         self
     }
 

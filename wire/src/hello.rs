@@ -12,9 +12,9 @@ use crate::{BLOCK_MAX_DEFAULT, BODY_BYTES_MAX, MAGIC, VERSION};
 
 /// Which store a server serves: random, made with the data directory, for life.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, Default)]
-pub struct StoreId(pub u128);
+pub struct SequencerId(pub u128);
 
-impl fmt::Display for StoreId {
+impl fmt::Display for SequencerId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:032x}", self.0)
     }
@@ -30,7 +30,7 @@ pub struct Hello<'a> {
     /// Chosen at random by the client, kept over its reconnects: transactions belong to it, not to the connection.
     pub session: u64,
     /// The store that the client expects, if it knows; a server of another one refuses.
-    pub store: Option<StoreId>,
+    pub store: Option<SequencerId>,
     /// Name for people, shown where the client's transactions are listed. At most 64 bytes count.
     pub label: &'a str,
     /// The client's token, by which a server knows its role. Empty where none is asked for.
@@ -72,7 +72,7 @@ impl<'a> Hello<'a> {
         body.extend_from_slice(&self.version_max.to_le_bytes());
         put_u64(body, self.session);
         body.push(if self.store.is_some() { FLAG_STORE } else { 0 });
-        if let Some(StoreId(store)) = self.store {
+        if let Some(SequencerId(store)) = self.store {
             body.extend_from_slice(&store.to_le_bytes());
         }
         put_text(body, self.label);
@@ -98,7 +98,7 @@ impl<'a> Hello<'a> {
             return Err(DecodeError::UnknownFlags { what: "hello", flags: u32::from(flags) });
         }
         if flags & FLAG_STORE != 0 {
-            hello.store = Some(StoreId(reader.u128()?));
+            hello.store = Some(SequencerId(reader.u128()?));
         }
         hello.label = reader.text("label")?;
         let length = reader.varint()?;
@@ -140,7 +140,7 @@ pub struct HelloReply {
     /// The version that is spoken from here on.
     pub version: u16,
     /// The store that is served.
-    pub store: StoreId,
+    pub store: SequencerId,
     /// Names this run of the server; snapshots are numbered within it.
     pub boot: u64,
     /// The server's wall clock, in ms since the Unix epoch.
@@ -169,7 +169,7 @@ impl HelloReply {
         let mut reader = Reader(body);
         Ok(HelloReply {
             version: reader.u16()?,
-            store: StoreId(reader.u128()?),
+            store: SequencerId(reader.u128()?),
             boot: reader.u64()?,
             server_time_ms: reader.u64()?,
             limits: HelloLimits {

@@ -20,6 +20,7 @@ mod admin;
 mod alarm;
 mod batches;
 mod bytes;
+mod deprecated;
 mod error;
 mod frame;
 mod frame_buffer;
@@ -38,16 +39,18 @@ mod stores;
 mod writes;
 
 pub use alarm::{Alarm, AlarmInfo, Alarms};
-pub use batches::{BatchAct, BatchLine, BatchReply, BatchRequest, PartLine, RecordRequest, Recorded};
+pub use batches::{BatchAction, BatchInfo, BatchReply, BatchRequest, PartInfo, RecordRequest, Recorded};
+#[doc(hidden)]
+pub use deprecated::*;
 pub use error::{DecodeError, ErrorCode, ErrorReply};
-pub use frame::{FLAG_MORE, FLAG_PATIENT, Frame, FrameWriter, Frames, Op};
+pub use frame::{FLAG_DEFER_SYNC, FLAG_MORE, Frame, FrameWriter, Frames, Op};
 pub use frame_buffer::FrameBuffer;
-pub use hello::{Hello, HelloLimits, HelloReply, StoreId};
+pub use hello::{Hello, HelloLimits, HelloReply, SequencerId};
 pub use items::{
     Checkpoints, CommitItem, CommitItems, Pointers, commit_item_bytes, put_checkpoint_item, put_commit_item,
 };
 pub use members::{
-    MEMBER_TEXT_BYTES_MAX, MEMBERS_MAX, MemberLine, MemberRole, Members, MembersChange, MembersRefusal,
+    MEMBER_TEXT_BYTES_MAX, MEMBERS_MAX, MemberInfo, MemberRole, Members, MembersChange, MembersRefusal,
     is_member_address,
 };
 pub use outcome::{Bools, Outcomes, Results, Statuses};
@@ -55,7 +58,7 @@ pub use reply::{Block, Reply};
 pub use request::{BeginRequest, Request};
 pub use role::Role;
 pub use snapshot::{SnapshotBytes, decode_snapshot, encode_snapshot};
-pub use state::{ListKind, ListRequest, Listed, Listing, State};
+pub use state::{ListKind, ListRequest, Listing, State, TransactionInfo};
 // What stores are answered, in core's words.
 pub use admin::{Fenced, IMAGE_PAGE_BYTES_MAX, ImagePage, ImageRequest, Truncated};
 pub use seriatim_core::{CleanBound, StoreRefusal};

@@ -25,12 +25,12 @@ pub struct Members {
     /// How far this member has applied it.
     pub applied: u64,
     /// The members in the order of their ids.
-    pub lines: Vec<MemberLine>,
+    pub lines: Vec<MemberInfo>,
 }
 
 /// One member, as another or itself sees it.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
-pub struct MemberLine {
+pub struct MemberInfo {
     /// Its id, never 0.
     pub id: u64,
     /// `host:port` where the other members reach it.
@@ -217,7 +217,7 @@ impl<'a> MembersChange<'a> {
 
 impl Members {
     /// The member that leads, if one is known to.
-    pub fn leading(&self) -> Option<&MemberLine> {
+    pub fn leading(&self) -> Option<&MemberInfo> {
         self.lines.iter().find(|line| line.id == self.leader)
     }
 
@@ -226,7 +226,7 @@ impl Members {
         [me, leader].into_iter().for_each(|id| put_u64(body, *id));
         [token, committed, applied].into_iter().for_each(|number| put_varint(body, *number));
         put_varint(body, lines.len() as u64);
-        for MemberLine { id, peer, client, rack, role, matched, heard_ms } in lines {
+        for MemberInfo { id, peer, client, rack, role, matched, heard_ms } in lines {
             put_u64(body, *id);
             [peer, client, rack].into_iter().for_each(|text| put_text(body, text));
             body.push(u8::from(*role == MemberRole::Learner));
@@ -242,13 +242,13 @@ impl Members {
         if count > MEMBERS_MAX as u64 {
             return Err(DecodeError::OutOfRange { what: "number of members", value: count });
         }
-        let lines = (0..count).map(|_| MemberLine::take(reader)).collect::<Result<_, _>>()?;
+        let lines = (0..count).map(|_| MemberInfo::take(reader)).collect::<Result<_, _>>()?;
         Ok(Members { me, leader, token, committed, applied, lines })
     }
 }
 
-impl MemberLine {
-    fn take(reader: &mut Reader<'_>) -> Result<MemberLine, DecodeError> {
+impl MemberInfo {
+    fn take(reader: &mut Reader<'_>) -> Result<MemberInfo, DecodeError> {
         let id = reader.u64()?;
         let (peer, client, rack) = (take_text(reader)?, take_text(reader)?, take_text(reader)?);
         let role = match reader.u8()? {
@@ -257,7 +257,7 @@ impl MemberLine {
             code => return Err(DecodeError::UnknownNumber { what: "role of a member", code: u64::from(code) }),
         };
         let (matched, heard_ms) = (reader.varint()?, Some(reader.u64()?).filter(|ms| *ms != u64::MAX));
-        Ok(MemberLine { id, peer: peer.into(), client: client.into(), rack: rack.into(), role, matched, heard_ms })
+        Ok(MemberInfo { id, peer: peer.into(), client: client.into(), rack: rack.into(), role, matched, heard_ms })
     }
 }
 

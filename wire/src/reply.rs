@@ -14,7 +14,7 @@ use crate::outcome::{
     take_begin_error,
 };
 use crate::snapshot::{SnapshotBytes, encode_snapshot};
-use crate::state::{Listed, Listing, State};
+use crate::state::{Listing, State, TransactionInfo};
 use crate::stores::StoreReply;
 
 /// Neighbouring pointers.
@@ -257,7 +257,7 @@ pub fn state(out: &mut Vec<u8>, id: u64, state: &State) {
 }
 
 /// Appends one page of a list; `more` if there is another.
-pub fn list<'l>(out: &mut Vec<u8>, id: u64, more: bool, entries: impl IntoIterator<Item = &'l Listed>) {
+pub fn list<'l>(out: &mut Vec<u8>, id: u64, more: bool, entries: impl IntoIterator<Item = &'l TransactionInfo>) {
     let mut frame = FrameWriter::reply(out, Op::List, id);
     frame.body().push(u8::from(more));
     for entry in entries {

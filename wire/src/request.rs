@@ -6,8 +6,8 @@ use crate::admin::ImageRequest;
 use crate::batches::BatchRequest;
 use crate::bytes::{Reader, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
-use crate::frame::{FLAG_PATIENT, Frame, FrameWriter, Op};
-use crate::hello::{Hello, StoreId};
+use crate::frame::{FLAG_DEFER_SYNC, Frame, FrameWriter, Op};
+use crate::hello::{Hello, SequencerId};
 use crate::items::{Checkpoints, CommitItems, Pointers, put_checkpoint_item, put_commit_item};
 use crate::members::MembersChange;
 use crate::state::ListRequest;
@@ -60,7 +60,7 @@ pub enum Request<'a> {
     /// See [`Op::Reset`].
     Reset {
         /// The store that is meant; a server of another one refuses.
-        store: StoreId,
+        store: SequencerId,
     },
     /// See [`Op::Ping`].
     Ping(&'a [u8]),
@@ -101,7 +101,7 @@ impl<'a> Request<'a> {
     /// If the op is unknown, or the body is not what the op asks for. Nothing of the frame has been handed out then.
     pub fn decode(frame: &Frame<'a>) -> Result<Request<'a>, DecodeError> {
         let op = Op::from_u8(frame.op).ok_or(DecodeError::UnknownOp(frame.op))?;
-        if frame.flags & !FLAG_PATIENT != 0 {
+        if frame.flags & !FLAG_DEFER_SYNC != 0 {
             return Err(DecodeError::UnknownFlags { what: "request", flags: u32::from(frame.flags) });
         }
         let body = frame.body;
@@ -125,7 +125,7 @@ impl<'a> Request<'a> {
             Op::HotIds => Request::HotIds,
             Op::Members => Request::Members,
             Op::ChangeMembers => Request::ChangeMembers(MembersChange::take(&mut reader)?),
-            Op::Reset => Request::Reset { store: StoreId(reader.u128()?) },
+            Op::Reset => Request::Reset { store: SequencerId(reader.u128()?) },
             Op::TruncateBefore => Request::TruncateBefore { bound: reader.pointer()? },
             Op::Fence => Request::Fence { timeout_ms: reader.varint()? },
             Op::Image => Request::Image(ImageRequest { number: reader.u64()?, offset: reader.varint()? }),
@@ -366,7 +366,7 @@ pub fn list(out: &mut Vec<u8>, id: u64, request: &ListRequest) {
 }
 
 /// Appends a request to drop everything that is open and invalid in this store.
-pub fn reset(out: &mut Vec<u8>, id: u64, store: StoreId) {
+pub fn reset(out: &mut Vec<u8>, id: u64, store: SequencerId) {
     with_body(out, Op::Reset, id, &store.0.to_le_bytes());
 }
 

@@ -45,7 +45,7 @@ pub fn requests(first: WritePointer, random: &mut fastrand::Rng) -> Vec<Vec<u8>>
         build(&mut out);
         frames.push(out);
     };
-    let hello = Hello { store: Some(StoreId(5 << 100)), label: "bank", credentials: b"secret", ..Hello::new(99) };
+    let hello = Hello { store: Some(SequencerId(5 << 100)), label: "bank", credentials: b"secret", ..Hello::new(99) };
     push(&mut |out| hello.encode(out, 1));
     push(&mut |out| Hello::new(99).encode(out, 1));
     let options = BeginOptions { kind: Kind::Long, timeout_ms: Some(5), deferred: true, detached: true };
@@ -69,7 +69,7 @@ pub fn requests(first: WritePointer, random: &mut fastrand::Rng) -> Vec<Vec<u8>>
     for kind in [ListKind::Open, ListKind::Invalid] {
         push(&mut |out| request::list(out, 8, &ListRequest { kind, after: pointer(4), max: 100 }));
     }
-    push(&mut |out| request::reset(out, 9, StoreId(u128::MAX)));
+    push(&mut |out| request::reset(out, 9, SequencerId(u128::MAX)));
     push(&mut |out| {
         let sets: Vec<ChangeSet> = (0..5).map(|_| change_set(random)).collect();
         let submissions = sets.iter().enumerate().map(|(n, set)| {
@@ -118,21 +118,21 @@ fn batch_requests(tx: WritePointer, changes: &ChangeSet) -> [BatchRequest<'stati
         BatchRequest::Applied { tx, parts: 1 << 63 },
         BatchRequest::Failed { tx, unreadable: true },
         BatchRequest::List { after: tx, max: 1_000, with_writes: true },
-        BatchRequest::Manage { tx, act: BatchAct::SetAside },
-        BatchRequest::Manage { tx, act: BatchAct::Discard },
+        BatchRequest::Manage { tx, act: BatchAction::SetAside },
+        BatchRequest::Manage { tx, act: BatchAction::Discard },
     ]
 }
 
 /// One of each answer about batches.
 pub fn batch_replies() -> Vec<BatchReply> {
-    let part = |store, writes: Option<&[u8]>| PartLine {
+    let part = |store, writes: Option<&[u8]>| PartInfo {
         store: StoreName::new(store).unwrap(),
         bytes: writes.map_or(1 << 20, |writes| writes.len() as u64),
         writes: writes.map(<[u8]>::to_vec),
     };
     let (tx, version) = (pointer(3), pointer(8));
     let parts = vec![part("bern", Some(b"\x01a\x02b")), part("rome", None)];
-    let line = BatchLine { tx, version, at_ms: NOW_MS, failed: 300, applied: 2, is_aside: true, parts };
+    let line = BatchInfo { tx, version, at_ms: NOW_MS, failed: 300, applied: 2, is_aside: true, parts };
     vec![
         BatchReply::Recorded(Ok(Recorded { version, lease_ms: 4_000 })),
         BatchReply::Recorded(Err(CommitError::Held { tx, change_id: 5, batch: pointer(2) })),
@@ -147,7 +147,7 @@ pub fn batch_replies() -> Vec<BatchReply> {
 /// A server's counters.
 pub fn state() -> State {
     State {
-        store: StoreId(5 << 100),
+        store: SequencerId(5 << 100),
         boot: 77,
         uptime_ms: 1,
         server_time_ms: NOW_MS,
@@ -178,8 +178,8 @@ pub fn hot_ids() -> Vec<HotId> {
 }
 
 /// Entries of a list.
-pub fn listed() -> Vec<Listed> {
-    let open = Listed {
+pub fn listed() -> Vec<TransactionInfo> {
+    let open = TransactionInfo {
         tx: pointer(1),
         count: 1,
         status: Status::Open,
@@ -192,7 +192,7 @@ pub fn listed() -> Vec<Listed> {
         checkpoints: 300,
         label: Some("nightly".into()),
     };
-    let interval = Listed {
+    let interval = TransactionInfo {
         tx: pointer(2),
         count: 2_000_000_000,
         status: Status::Invalid(InvalidCause::Unaccounted),
@@ -249,7 +249,7 @@ pub fn outcomes() -> Vec<Result<CommitNumber, CommitError>> {
 pub fn replies() -> Vec<Vec<u8>> {
     let hello = HelloReply {
         version: 1,
-        store: StoreId(5 << 100),
+        store: SequencerId(5 << 100),
         boot: 77,
         server_time_ms: NOW_MS,
         limits: HelloLimits { block: 64, ..HelloLimits::default() },
@@ -331,7 +331,7 @@ pub fn members_changed() -> [Result<(), MembersRefusal>; 11] {
 
 /// What the leader of two knows.
 pub fn members() -> Members {
-    let member = |id: u64, name: &str, role| MemberLine {
+    let member = |id: u64, name: &str, role| MemberInfo {
         id,
         peer: format!("{name}:7602"),
         client: format!("{name}:7600"),

@@ -7,7 +7,7 @@ use seriatim_core::{CommitNumber, Kind, Status, WritePointer};
 use crate::alarm::Alarms;
 use crate::bytes::{Reader, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
-use crate::hello::StoreId;
+use crate::hello::SequencerId;
 use crate::outcome::{put_status, take_label, take_status};
 
 /// A server's counters at one moment: of its published state, which is durable, but for the open transactions and the
@@ -15,7 +15,7 @@ use crate::outcome::{put_status, take_label, take_status};
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct State {
     /// The store.
-    pub store: StoreId,
+    pub store: SequencerId,
     /// Names this run of the server.
     pub boot: u64,
     /// Time since the start, in ms.
@@ -99,7 +99,7 @@ impl State {
     /// Numbers that this version does not know are skipped, those that an older server does not send are 0.
     pub(crate) fn decode(body: &[u8]) -> Result<State, DecodeError> {
         let mut reader = Reader(body);
-        let mut state = State { store: StoreId(reader.u128()?), boot: reader.u64()?, ..State::default() };
+        let mut state = State { store: SequencerId(reader.u128()?), boot: reader.u64()?, ..State::default() };
         state.durable = reader.u8()? & 1 != 0;
         state.storage = reader.text("storage")?.to_owned();
         state.version = reader.text("version")?.to_owned();
@@ -158,7 +158,7 @@ impl ListRequest {
 
 /// One line of a list.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct Listed {
+pub struct TransactionInfo {
     /// The transaction, or the first pointer of an interval that a crash left unaccounted.
     pub tx: WritePointer,
     /// Pointers: 1, or the length of the interval.
@@ -190,7 +190,7 @@ const FLAG_REMAINING: u8 = 8;
 const FLAG_CHECKPOINTS: u8 = 16;
 const FLAG_LABEL: u8 = 32;
 
-impl Listed {
+impl TransactionInfo {
     pub(crate) fn encode(&self, body: &mut Vec<u8>) {
         put_u64(body, self.tx.0);
         put_varint(body, self.count);
@@ -217,12 +217,12 @@ impl Listed {
         }
     }
 
-    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<Listed, DecodeError> {
+    pub(crate) fn decode(reader: &mut Reader<'_>) -> Result<TransactionInfo, DecodeError> {
         let (tx, count, flags) = (reader.pointer()?, reader.varint()?, reader.u8()?);
         if flags & !(FLAG_LONG | FLAG_DEFERRED | FLAG_DETACHED | FLAG_REMAINING | FLAG_CHECKPOINTS | FLAG_LABEL) != 0 {
             return Err(DecodeError::UnknownFlags { what: "list entry", flags: u32::from(flags) });
         }
-        Ok(Listed {
+        Ok(TransactionInfo {
             tx,
             count,
             status: take_status(reader)?,
@@ -256,7 +256,7 @@ impl<'a> Listing<'a> {
         };
         let (rest, mut left) = (reader, 0);
         while !reader.is_empty() {
-            Listed::decode(&mut reader)?;
+            TransactionInfo::decode(&mut reader)?;
             left += 1;
         }
         Ok(Listing { more, rest, left })
@@ -264,11 +264,11 @@ impl<'a> Listing<'a> {
 }
 
 impl Iterator for Listing<'_> {
-    type Item = Listed;
+    type Item = TransactionInfo;
 
-    fn next(&mut self) -> Option<Listed> {
+    fn next(&mut self) -> Option<TransactionInfo> {
         self.left = self.left.checked_sub(1)?;
-        Listed::decode(&mut self.rest).ok()
+        TransactionInfo::decode(&mut self.rest).ok()
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {

@@ -8,7 +8,7 @@ use crate::bytes::{Reader, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
 use crate::frame::Op;
 use crate::outcome::{put_status, take_status};
-use crate::state::Listed;
+use crate::state::TransactionInfo;
 
 /// A request that is about registered stores.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -154,7 +154,7 @@ pub enum CleanHolder {
     #[default]
     Nothing,
     /// This transaction is open.
-    Open(Box<Listed>),
+    Open(Box<TransactionInfo>),
     /// The transaction with this pointer began, or is ending, in a part of the log that is not durable yet.
     Deciding(WritePointer),
     /// This transaction is recorded with its writes, not all of which are applied.
@@ -230,7 +230,7 @@ impl PruneReport {
         let invalid = reader.varint()?;
         let holder = match reader.u8()? {
             0 => CleanHolder::Nothing,
-            1 => CleanHolder::Open(Box::new(Listed::decode(reader)?)),
+            1 => CleanHolder::Open(Box::new(TransactionInfo::decode(reader)?)),
             2 => CleanHolder::Deciding(reader.pointer()?),
             3 => {
                 let (tx, is_long) = (reader.pointer()?, take_bool(reader)?);

@@ -20,7 +20,7 @@ fn written(build: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
 
 #[test]
 fn hello_and_its_reply_read_back_and_skip_what_a_later_version_adds() {
-    let hello = Hello { store: Some(StoreId(1 << 127)), label: "bank", credentials: b"c", ..Hello::new(u64::MAX) };
+    let hello = Hello { store: Some(SequencerId(1 << 127)), label: "bank", credentials: b"c", ..Hello::new(u64::MAX) };
     let mut bytes = written(|out| hello.encode(out, 1));
     let longer = (bytes.len() as u32 - HEADER_BYTES as u32 + 3).to_le_bytes();
     bytes.extend_from_slice(b"new");
@@ -29,7 +29,7 @@ fn hello_and_its_reply_read_back_and_skip_what_a_later_version_adds() {
 
     let reply = HelloReply {
         version: 1,
-        store: StoreId(3),
+        store: SequencerId(3),
         boot: 4,
         server_time_ms: 5,
         limits: HelloLimits { body_bytes: 6, change_ids: 7, block: 8, snapshot_age_ms: 9, grace_ms: 10 },
@@ -110,7 +110,7 @@ fn the_other_requests_read_back() {
     assert!(matches!(read(&written(|out| request::hot_ids(out, 1))), Request::HotIds));
     let list = ListRequest { kind: ListKind::Invalid, after: pointer(3), max: 7 };
     assert!(matches!(read(&written(|out| request::list(out, 1, &list))), Request::List(read) if read == list));
-    let store = StoreId(u128::MAX - 5);
+    let store = SequencerId(u128::MAX - 5);
     assert!(
         matches!(read(&written(|out| request::reset(out, 1, store))), Request::Reset { store: read } if read == store)
     );
@@ -186,7 +186,7 @@ fn the_examples_in_the_protocol_page_are_what_is_written() {
     let block = Block { first: tx, count: 1 };
     let hello_reply = HelloReply {
         version: 1,
-        store: StoreId(0xabcd),
+        store: SequencerId(0xabcd),
         boot: 77,
         server_time_ms: 1_790_000_000_000,
         limits: HelloLimits::default(),

@@ -5,7 +5,7 @@ use std::process::ExitCode;
 
 use clap::Args;
 use serde::Serialize;
-use seriatim_net::{Options, Survivor, force_new};
+use seriatim_net::{Options, RecoveredMember, force_new};
 use seriatim_wal::{DiskOptions, DiskStorage};
 
 use crate::confirm::ConsentArgs;
@@ -42,7 +42,7 @@ pub fn run(args: &RecoverArgs) -> Outcome {
         found = Some(*survivor);
         args.consent.yes
     })?;
-    let Some(Survivor { member, members, commits, doubtful }) = recovered else {
+    let Some(RecoveredMember { member, members, commits, doubtful }) = recovered else {
         let commits = found.map_or(0, |survivor| survivor.commits);
         let what = format!(
             "the member here goes on alone with its {commits} commits, what only others had is lost, and none of them may ever be \

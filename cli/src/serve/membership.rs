@@ -8,8 +8,8 @@ use std::time::Duration;
 use clap::Args;
 use seriatim_client::{Client, ClientOptions, Error as ClientError};
 use seriatim_files::secret::printable;
-use seriatim_net::{Birth, ClusterOptions, PeerSecret, PeerTls, Server, ServerOptions};
-use seriatim_wire::{MemberRole, MembersChange, MembersRefusal, StoreId};
+use seriatim_net::{ClusterOptions, ClusterStart, PeerSecret, PeerTls, Server, ServerOptions};
+use seriatim_wire::{MemberRole, MembersChange, MembersRefusal, SequencerId};
 
 use super::listen_address::ListenAddress;
 use super::reload::describe_identity;
@@ -98,9 +98,9 @@ impl MemberArgs {
     /// Tells the server how it takes part, if it does.
     pub fn describe(&self, options: &mut ServerOptions) -> Result<(), Box<dyn Error>> {
         let birth = match (self.cluster_init, &self.join) {
-            (true, _) => Birth::Founder,
-            (_, Some(_)) => Birth::Joiner,
-            _ => Birth::None,
+            (true, _) => ClusterStart::Founder,
+            (_, Some(_)) => ClusterStart::Joiner,
+            _ => ClusterStart::None,
         };
         if self.cluster_init && self.advertise.is_some() && [self.peers.port(), options.listen.port()].contains(&0) {
             tracing::warn!("--advertise is ignored for an address with port 0: give --listen and --peers fixed ports");
@@ -137,7 +137,7 @@ impl MemberArgs {
         let client = servers.options(ASK_WITHIN)?;
         match whom_to_join(&servers, &client) {
             Ok((store, contacts)) => {
-                options.pipeline.log.store = Some(seriatim_wal::StoreId(store.0));
+                options.pipeline.log.store = Some(seriatim_wal::SequencerId(store.0));
                 options.peers.contacts = contacts;
             }
             // A member that comes back knows the others.
@@ -163,7 +163,7 @@ fn read_secret(file: &Path) -> Result<PeerSecret, Box<dyn Error>> {
 
 type Contacts = Vec<(u64, String)>;
 
-fn whom_to_join(servers: &ServerArgs, options: &ClientOptions) -> Result<(StoreId, Contacts), Box<dyn Error>> {
+fn whom_to_join(servers: &ServerArgs, options: &ClientOptions) -> Result<(SequencerId, Contacts), Box<dyn Error>> {
     let client = Client::connect(servers.addr.as_str(), options.clone()).map_err(|error| describe(&error))?;
     let members = client.members()?;
     if members.me == 0 {

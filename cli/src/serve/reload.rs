@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use seriatim_files::secret::printable;
 use seriatim_files::tls::{explain, explain_pem};
-use seriatim_net::{Gate, Identity, IdentityError, Tokens};
+use seriatim_net::{Authenticator, Identity, IdentityError, Tokens};
 
 use seriatim_console::output::chain;
 use seriatim_console::small_file;
@@ -13,14 +13,14 @@ use seriatim_console::small_file;
 /// The files that are read again, and what goes by them.
 #[derive(Default)]
 pub struct Reload {
-    tokens: Option<(PathBuf, Gate)>,
+    tokens: Option<(PathBuf, Authenticator)>,
     identity: Option<(PathBuf, PathBuf, Identity)>,
 }
 
 impl Reload {
     /// Reads the tokens that a server asks for.
-    pub fn tokens(&mut self, file: &Path) -> Result<Gate, Box<dyn Error>> {
-        let gate = Gate::new(read_tokens(file)?);
+    pub fn tokens(&mut self, file: &Path) -> Result<Authenticator, Box<dyn Error>> {
+        let gate = Authenticator::new(read_tokens(file)?);
         self.tokens = Some((file.to_owned(), gate.clone()));
         Ok(gate)
     }

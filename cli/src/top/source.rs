@@ -7,7 +7,7 @@ use std::time::Duration;
 use serde::de::DeserializeOwned;
 use seriatim_client::Client;
 use seriatim_core::WritePointer;
-use seriatim_wire::{ErrorCode, ListKind, ListRequest, Listed, MemberLine, Members, State};
+use seriatim_wire::{ErrorCode, ListKind, ListRequest, MemberInfo, Members, State, TransactionInfo};
 
 use super::reading::{Alarm, Cluster, Counters, Member, Oldest, Status, Transactions};
 use crate::tx::kind_name;
@@ -86,7 +86,7 @@ fn sample(client: &Client, may_list: &mut bool) -> Result<Sample, seriatim_clien
         }
     }
     let state = client.state()?;
-    let oldest = |entry: &Listed| Oldest {
+    let oldest = |entry: &TransactionInfo| Oldest {
         tx: entry.tx.to_string(),
         label: entry.label.as_deref().map(str::to_owned),
         kind: kind_name(entry.kind).to_lowercase(),
@@ -98,7 +98,7 @@ fn sample(client: &Client, may_list: &mut bool) -> Result<Sample, seriatim_clien
 
 fn status(address: String, state: State, members: &Members) -> Status {
     let leads = members.me == members.leader;
-    let member = |line: &MemberLine| Member {
+    let member = |line: &MemberInfo| Member {
         id: line.id,
         client: line.client.clone(),
         role: line.role.name().to_owned(),

@@ -10,7 +10,7 @@ use super::{Active, Open, TransactionContext, error};
 use crate::backoff::{pause, random};
 use crate::clock::deadline_after;
 use crate::error::{Error, Outcome};
-use crate::failure::{Conflict, ConflictKey, ContextError, Failure, Standing, Step};
+use crate::failure::{Conflict, ConflictKey, ContextError, Failure, Step, TransactionState};
 use crate::keyed_changes::KeyedChanges;
 use crate::participant::{Participant, Rollback};
 use crate::start_options::CommitForm;
@@ -24,7 +24,7 @@ pub(super) enum Decision {
     /// And it never will.
     NotCommitted,
     /// It ended without this side, or nobody could say how: nothing may be undone.
-    OutOfHand(Standing),
+    OutOfHand(TransactionState),
 }
 
 impl TransactionContext {
@@ -93,7 +93,7 @@ impl TransactionContext {
     ) -> Decision {
         if let Outcome::Committed(csn) = refusal.outcome() {
             failures.push(Failure::EndedByOther { tx, ended: Status::Committed(csn) });
-            return Decision::OutOfHand(Standing::Committed(csn));
+            return Decision::OutOfHand(TransactionState::Committed(csn));
         }
         let Error::Commit(CommitError::Conflict { tx, change_id, csn, winner, label }) = refusal else {
             failures.push(Failure::Sequencer { step, source: refusal });
@@ -137,7 +137,7 @@ impl TransactionContext {
         };
         failures.push(Failure::Unknown { tx, source: unanswered });
         failures.extend(last.map(|source| Failure::Sequencer { step: Step::Settle, source }));
-        Decision::OutOfHand(Standing::Unknown)
+        Decision::OutOfHand(TransactionState::Unknown)
     }
 
     /// Ends a transaction that came to nothing; if it is out of hand it is let go of, which at most makes it invalid.
@@ -151,7 +151,7 @@ impl TransactionContext {
     }
 
     /// Rolls everybody back, and tells the sequencer what is left.
-    pub(super) fn undo(&mut self, active: Active, failures: &mut Vec<Failure>) -> Standing {
+    pub(super) fn undo(&mut self, active: Active, failures: &mut Vec<Failure>) -> TransactionState {
         let standing = match self.participants.roll_back(failures) {
             Rollback::Clean => self.end_clean(active.open, failures),
             Rollback::Dirty => self.end_dirty(active.open, failures),
@@ -160,32 +160,32 @@ impl TransactionContext {
     }
 
     /// Remembers an end that is not to come twice.
-    pub(super) fn remember(&mut self, standing: Standing) -> Standing {
+    pub(super) fn remember(&mut self, standing: TransactionState) -> TransactionState {
         if !standing.is_nothing() {
             self.irrevocable = Some(standing);
         }
         standing
     }
 
-    pub(super) fn end_clean(&self, mut open: Open, failures: &mut Vec<Failure>) -> Standing {
+    pub(super) fn end_clean(&self, mut open: Open, failures: &mut Vec<Failure>) -> TransactionState {
         open.may_have_written = false;
         let tx = open.tx;
         match self.service.abort(tx) {
             Ok(status) => self.ended(open, status, failures),
             Err(source) => {
                 failures.push(Failure::Sequencer { step: Step::Abort, source });
-                Standing::Unfinished
+                TransactionState::Unfinished
             }
         }
     }
 
-    fn end_dirty(&self, mut open: Open, failures: &mut Vec<Failure>) -> Standing {
+    fn end_dirty(&self, mut open: Open, failures: &mut Vec<Failure>) -> TransactionState {
         let tx = open.tx;
         // It may have ended before: by its deadline as invalid, which is as good, or by somebody who knew better.
         let status = match self.service.invalidate(tx) {
             Ok(true) => {
                 open.ended = true;
-                return Standing::Invalidated;
+                return TransactionState::Invalidated;
             }
             Ok(false) => self.service.settle(tx),
             Err(error) => Err(error),
@@ -194,32 +194,32 @@ impl TransactionContext {
             Ok(Status::Aborted) => {
                 open.ended = true;
                 failures.push(Failure::EndedByOther { tx, ended: Status::Aborted });
-                Standing::Aborted
+                TransactionState::Aborted
             }
             Ok(status) => self.ended(open, status, failures),
             Err(source) => {
                 failures.push(Failure::Sequencer { step: Step::Invalidate, source });
-                Standing::Unfinished
+                TransactionState::Unfinished
             }
         }
     }
 
     /// What the sequencer says about a transaction that was rolled back.
-    fn ended(&self, mut open: Open, status: Status, failures: &mut Vec<Failure>) -> Standing {
+    fn ended(&self, mut open: Open, status: Status, failures: &mut Vec<Failure>) -> TransactionState {
         open.ended = true;
         match status {
-            Status::Aborted => Standing::Aborted,
-            Status::Invalid(_) => Standing::Invalidated,
+            Status::Aborted => TransactionState::Aborted,
+            Status::Invalid(_) => TransactionState::Invalidated,
             Status::Committed(csn) => {
                 failures.push(Failure::EndedByOther { tx: open.tx, ended: status });
-                Standing::Committed(csn)
+                TransactionState::Committed(csn)
             }
             Status::Open | Status::Deciding | Status::Refused => {
                 // It did not do what it was asked: ask once more, behind everybody's back.
                 open.ended = false;
-                Standing::Unfinished
+                TransactionState::Unfinished
             }
-            Status::Forgotten | Status::Recorded => Standing::Unfinished,
+            Status::Forgotten | Status::Recorded => TransactionState::Unfinished,
         }
     }
 }

@@ -66,7 +66,7 @@ impl Sequencer {
             ..Snapshot::default()
         });
         let hello =
-            HelloReply { version: 1, store: StoreId(7), boot, server_time_ms: 0, limits: HelloLimits::default() };
+            HelloReply { version: 1, store: SequencerId(7), boot, server_time_ms: 0, limits: HelloLimits::default() };
         let bases = vec![Arc::clone(&snapshot)];
         Sequencer {
             hello,

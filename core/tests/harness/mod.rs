@@ -10,7 +10,7 @@ use seriatim_core::*;
 pub const NOW: SequencerTime = SequencerTime(100);
 
 /// The publisher's side of a sequencer.
-pub struct House {
+pub struct Harness {
     /// The publisher.
     pub publisher: Publisher,
     /// The published state.
@@ -20,7 +20,7 @@ pub struct House {
 }
 
 /// A sequencer from an empty log that may hand out `[first, window_end)`.
-pub fn house(limits: Limits, first: u64, window_end: u64) -> (Arc<Sequencer>, House) {
+pub fn harness(limits: Limits, first: u64, window_end: u64) -> (Arc<Sequencer>, Harness) {
     let mut published = Published::new(16);
     let (first, window_end) = (WritePointer(first), WritePointer(window_end));
     apply(&mut published, &Event::Start { boot: 1, first, time: NOW });
@@ -30,7 +30,7 @@ pub fn house(limits: Limits, first: u64, window_end: u64) -> (Arc<Sequencer>, Ho
     let from =
         Resume { next: first, window_end, csn, index_floor: csn, snapshot, open: Vec::new(), batches: Vec::new() };
     let (sequencer, publisher) = resume(limits, from);
-    (sequencer, House { publisher, published, ends: Vec::new() })
+    (sequencer, Harness { publisher, published, ends: Vec::new() })
 }
 
 /// Applies an event as it would be read from the log.
@@ -41,7 +41,7 @@ pub fn apply(published: &mut Published, event: &Event) -> Applied {
     published.apply(&read).unwrap_or_else(|error| panic!("{event:?} cannot follow: {error}"))
 }
 
-impl House {
+impl Harness {
     /// Applies an event and does for the decided state what it asks for.
     pub fn apply(&mut self, event: Event) {
         match apply(&mut self.published, &event) {

@@ -10,7 +10,7 @@ mod naive;
 
 use std::collections::BTreeMap;
 
-use harness::{House, Random, apply, house};
+use harness::{Harness, Random, apply, harness};
 use ledger::Ledger;
 use naive::{Naive, Tx};
 use seriatim_core::event::Event;
@@ -31,7 +31,7 @@ struct Run {
     random: Random,
     now: SequencerTime,
     sequencer: std::sync::Arc<Sequencer>,
-    house: House,
+    harness: Harness,
     naive: Naive,
     ledger: Ledger,
     /// Every transaction that began.
@@ -57,10 +57,10 @@ impl Run {
             block_max: 5,
             ..Limits::default()
         };
-        let (sequencer, house) = house(limits.clone(), FIRST, FIRST + WINDOW);
+        let (sequencer, harness) = harness(limits.clone(), FIRST, FIRST + WINDOW);
         let naive = Naive::new(limits, exact_index, FIRST, FIRST + WINDOW);
         let ledger = Ledger::new(FIRST, FIRST + WINDOW);
-        Run { random: Random::new(seed), now: harness::NOW, sequencer, house, naive, ledger, known: vec![3], boot: 1 }
+        Run { random: Random::new(seed), now: harness::NOW, sequencer, harness, naive, ledger, known: vec![3], boot: 1 }
     }
 
     fn some_tx(&mut self) -> u64 {
@@ -204,7 +204,7 @@ impl Run {
 
     /// An event of the publisher's own.
     fn push(&mut self, event: Event) -> bool {
-        let pushed = self.house.publisher.push(event.clone());
+        let pushed = self.harness.publisher.push(event.clone());
         let expected = self.naive.room().map(|()| Ticket(self.naive.push(Some(event))));
         assert_eq!(pushed, expected);
         pushed.is_ok()
@@ -278,7 +278,7 @@ impl Run {
 
     fn publish(&mut self) -> &'static str {
         let max = self.random.below(12) as usize;
-        let events = self.house.publish_some(max);
+        let events = self.harness.publish_some(max);
         assert_eq!(events, self.naive.drain(max));
         events.iter().for_each(|(_, event)| self.ledger.apply(event));
         "publish"
@@ -297,11 +297,11 @@ impl Run {
 
     fn tick(&mut self) -> &'static str {
         // One millisecond in pointers is more than a window, so ticks go to its end.
-        let Some(tick) = self.house.publisher.tick(1) else { return "tick, nothing moved" };
+        let Some(tick) = self.harness.publisher.tick(1) else { return "tick, nothing moved" };
         let (old_end, new_start) = (WritePointer(self.naive.next), WritePointer(self.naive.window_end));
         assert_eq!(tick, Event::Tick { old_end, new_start });
         self.naive.next = new_start.0;
-        self.house.apply(tick);
+        self.harness.apply(tick);
         "tick"
     }
 
@@ -314,9 +314,9 @@ impl Run {
         if self.naive.room().is_err() || !self.random.one_in(3) {
             return "no reset";
         }
-        let floor = self.house.publisher.reset();
+        let floor = self.harness.publisher.reset();
         assert_eq!(floor, WritePointer(self.naive.next));
-        self.house.publisher.push(Event::Reset { floor }).expect("there is room");
+        self.harness.publisher.push(Event::Reset { floor }).expect("there is room");
         self.naive.push(Some(Event::Reset { floor }));
         self.naive.table.clear();
         "reset"
@@ -327,7 +327,7 @@ impl Run {
         if !self.random.one_in(3) {
             return "no crash";
         }
-        let published = &mut self.house.published;
+        let published = &mut self.harness.published;
         let first = published.first_free();
         self.boot += 1;
         apply(published, &Event::Start { boot: self.boot, first, time: self.now });
@@ -346,7 +346,7 @@ impl Run {
             batches: Vec::new(),
         };
         let (sequencer, publisher) = resume(self.naive.limits.clone(), from);
-        (self.sequencer, self.house.publisher) = (sequencer, publisher);
+        (self.sequencer, self.harness.publisher) = (sequencer, publisher);
         self.ledger.restart(&self.naive.handed_out, first.0, window_end.0);
         self.naive.restart(first.0, window_end.0, csn.0, open.into_iter());
         "crash"
@@ -358,8 +358,8 @@ impl Run {
         assert_eq!(self.sequencer.look(WritePointer(tx)), self.naive.look(tx));
         assert_eq!(self.sequencer.open_len(), self.naive.table.len() as u64);
         assert_eq!(self.sequencer.decided_csn().0, self.naive.csn);
-        assert_eq!(self.house.publisher.next_pointer().0, self.naive.next);
-        assert_eq!(self.house.publisher.next_ticket().0, self.naive.next_ticket);
+        assert_eq!(self.harness.publisher.next_pointer().0, self.naive.next);
+        assert_eq!(self.harness.publisher.next_ticket().0, self.naive.next_ticket);
         let mut seen = BTreeMap::new();
         self.sequencer.for_each_open(|view| {
             let label = self.sequencer.label(view.label).map(|label| label.to_string());
@@ -375,13 +375,13 @@ impl Run {
         let pending = self.naive.table.values().filter(|tx| tx.pending.is_some()).count();
         assert_eq!(self.sequencer.pending_len(), pending);
         let snapshot = self.sequencer.snapshot();
-        assert_eq!(snapshot.csn, self.house.published.csn());
+        assert_eq!(snapshot.csn, self.harness.published.csn());
         self.compare_published(&snapshot);
     }
 
     /// The published state holds what the ledger does, and the snapshot shows it.
     fn compare_published(&self, snapshot: &Snapshot) {
-        let (ledger, published) = (&self.ledger, &self.house.published);
+        let (ledger, published) = (&self.ledger, &self.harness.published);
         assert_eq!(snapshot.csn.0, ledger.csn);
         let open: BTreeMap<u64, Vec<u64>> = published.open().map(|open| self.pointers(open.tx)).collect();
         assert_eq!(open, ledger.open.iter().map(|(tx, entry)| (*tx, entry.pointers.clone())).collect());
@@ -408,7 +408,7 @@ impl Run {
 
     /// A transaction and all of its pointers.
     fn pointers(&self, tx: WritePointer) -> (u64, Vec<u64>) {
-        let further = self.house.published.checkpoints(tx).iter();
+        let further = self.harness.published.checkpoints(tx).iter();
         (tx.0, [tx.0].into_iter().chain(further.map(|pointer| pointer.0)).collect())
     }
 }

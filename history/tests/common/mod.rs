@@ -44,7 +44,7 @@ struct Version {
     deleted: bool,
 }
 
-struct House {
+struct Harness {
     options: Options,
     random: fastrand::Rng,
     clock: u64,
@@ -57,7 +57,7 @@ struct House {
 
 /// Runs transactions. One seed has one history.
 pub fn run(options: Options, seed: u64) -> Ran {
-    let mut house = House {
+    let mut harness = Harness {
         options,
         random: fastrand::Rng::with_seed(seed),
         clock: 0,
@@ -70,20 +70,20 @@ pub fn run(options: Options, seed: u64) -> Ran {
     let mut open: Vec<Option<Row>> = vec![None; options.sessions];
     let mut rows = Vec::with_capacity(options.transactions);
     while rows.len() < options.transactions {
-        let session = house.random.usize(0..options.sessions);
+        let session = harness.random.usize(0..options.sessions);
         match open[session].take() {
-            None => open[session] = Some(house.begin(session as u64)),
-            Some(row) if house.random.u32(0..5) == 0 => rows.push(house.end(row)),
+            None => open[session] = Some(harness.begin(session as u64)),
+            Some(row) if harness.random.u32(0..5) == 0 => rows.push(harness.end(row)),
             Some(mut row) => {
-                house.work(&mut row);
+                harness.work(&mut row);
                 open[session] = Some(row);
             }
         }
     }
-    Ran { rows, wrongly_committed: house.wrongly_committed }
+    Ran { rows, wrongly_committed: harness.wrongly_committed }
 }
 
-impl House {
+impl Harness {
     /// A request and its answer.
     fn interval(&mut self) -> Interval {
         self.clock += 2;

@@ -8,7 +8,7 @@ use seriatim_core::{
     BATCH_LEASE_MS_MAX, BatchPart, BeginOptions, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot, Status,
     StoreName, WritePointer,
 };
-use seriatim_wire::{BatchLine, RecordRequest};
+use seriatim_wire::{BatchInfo, RecordRequest};
 
 use super::{BeginFailure, Begun, CommitFailure, Coordinator, StoreFailure, TransportError};
 
@@ -55,7 +55,7 @@ impl Coordinator for Client {
         self.record_as(request).map(drop).map_err(failure_of)
     }
 
-    fn lease_batches(&self, stores: &[&str]) -> Result<Vec<BatchLine>, TransportError> {
+    fn lease_batches(&self, stores: &[&str]) -> Result<Vec<BatchInfo>, TransportError> {
         Ok(Client::lease_batches(self, stores, u32::MAX, BATCH_LEASE_MS_MAX)?)
     }
 

@@ -7,8 +7,8 @@ use seriatim_core::{
     BATCH_LEASE_MS_MAX, BatchPart, BeginOptions, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot, Status,
     StoreName, WritePointer,
 };
-use seriatim_net::{Embedded, EmbeddedError, StoreError};
-use seriatim_wire::{BatchLine, BatchReply, BatchRequest, RecordRequest};
+use seriatim_net::{Embedded, EmbeddedError, StoreReportError};
+use seriatim_wire::{BatchInfo, BatchReply, BatchRequest, RecordRequest};
 
 use super::{BeginFailure, Begun, CommitFailure, Coordinator, StoreFailure, TransportError};
 
@@ -61,7 +61,7 @@ impl Coordinator for Embedded {
         }
     }
 
-    fn lease_batches(&self, stores: &[&str]) -> Result<Vec<BatchLine>, TransportError> {
+    fn lease_batches(&self, stores: &[&str]) -> Result<Vec<BatchInfo>, TransportError> {
         let asked = BatchRequest::Lease { stores: stores.to_vec(), max: u32::MAX, lease_ms: BATCH_LEASE_MS_MAX };
         match self.batch(asked)? {
             BatchReply::Leased(batches) => Ok(batches),
@@ -96,10 +96,10 @@ impl Coordinator for Embedded {
     }
 }
 
-impl From<EmbeddedError<StoreError>> for StoreFailure {
-    fn from(error: EmbeddedError<StoreError>) -> StoreFailure {
+impl From<EmbeddedError<StoreReportError>> for StoreFailure {
+    fn from(error: EmbeddedError<StoreReportError>) -> StoreFailure {
         match error {
-            EmbeddedError::Refused(StoreError::Refused(refusal)) => StoreFailure::Refused(refusal),
+            EmbeddedError::Refused(StoreReportError::Refused(refusal)) => StoreFailure::Refused(refusal),
             error => StoreFailure::Transport(error.into()),
         }
     }

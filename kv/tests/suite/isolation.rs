@@ -4,7 +4,7 @@ use std::cell::Cell;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
-use crate::support::{House, Op, once};
+use crate::support::{Harness, Op, once};
 use seriatim_kv::core::{Status, WritePointer};
 use seriatim_kv::{Db, Error, Isolation, RunOptions, Store, Table};
 
@@ -33,7 +33,7 @@ fn number(bytes: Option<Vec<u8>>) -> u64 {
 }
 
 fn a_lost_update_is_refused_and_the_retry_keeps_both(store: impl Store) {
-    let house = House::new(store);
+    let harness = Harness::new(store);
     let table = Table::new("counters");
     let add = |db: &Db, amount: u64| {
         db.run(|tx| {
@@ -42,27 +42,27 @@ fn a_lost_update_is_refused_and_the_retry_keeps_both(store: impl Store) {
         })
     };
     let runs = Cell::new(0);
-    let done = house.db.run_with(RunOptions::default(), |tx| {
+    let done = harness.db.run_with(RunOptions::default(), |tx| {
         let old = number(tx.get(&table, b"n")?);
         if runs.replace(runs.get() + 1) == 0 {
-            add(&house.db, 1)?;
+            add(&harness.db, 1)?;
         }
         tx.put(&table, b"n", &(old + 10).to_le_bytes())
     });
     assert_eq!(done.unwrap().attempts, 2);
-    assert_eq!(number(house.now(&table, b"n")), 11);
-    assert_eq!(house.versions(), 2, "the refused attempt left a version");
-    assert_eq!(house.sequencer.unended(), 0);
+    assert_eq!(number(harness.now(&table, b"n")), 11);
+    assert_eq!(harness.versions(), 2, "the refused attempt left a version");
+    assert_eq!(harness.sequencer.unended(), 0);
 }
 
 fn a_conflict_names_table_key_and_winner(store: impl Store) {
-    let house = House::new(store);
+    let harness = Harness::new(store);
     let table = Table::new("t");
     let winner = Cell::new(WritePointer(0));
-    let refused = house.db.run_with(once(), |tx| {
+    let refused = harness.db.run_with(once(), |tx| {
         tx.put(&table, b"other", b"")?;
         tx.put(&table, b"k\0", b"mine")?;
-        winner.set(house.db.run_with(once(), |other| other.put(&table, b"k\0", b"theirs"))?.tx);
+        winner.set(harness.db.run_with(once(), |other| other.put(&table, b"k\0", b"theirs"))?.tx);
         Ok(())
     });
     let error = refused.unwrap_err();
@@ -74,13 +74,13 @@ fn a_conflict_names_table_key_and_winner(store: impl Store) {
 }
 
 /// Two on call, each signs off as long as the other is on: returns what became of both.
-fn write_skew(house: &House<impl Store>, isolation: Isolation) -> (Result<(), Error>, Result<(), Error>) {
+fn write_skew(harness: &Harness<impl Store>, isolation: Isolation) -> (Result<(), Error>, Result<(), Error>) {
     let table = Table::new("on_call");
-    house.set(&table, b"alice", b"yes");
-    house.set(&table, b"bob", b"yes");
+    harness.set(&table, b"alice", b"yes");
+    harness.set(&table, b"bob", b"yes");
     let options = RunOptions { isolation, ..once() };
     let sign_off = |mine: &'static [u8], other: &'static [u8], between: &mut dyn FnMut()| {
-        let done = house.db.run_with(options, |tx| {
+        let done = harness.db.run_with(options, |tx| {
             if tx.get(&table, other)?.as_deref() == Some(b"yes") {
                 tx.put(&table, mine, b"no")?;
             }
@@ -95,56 +95,56 @@ fn write_skew(house: &House<impl Store>, isolation: Isolation) -> (Result<(), Er
 }
 
 fn write_skew_is_possible_under_snapshot_isolation(store: impl Store) {
-    let house = House::new(store);
-    let (first, second) = write_skew(&house, Isolation::Snapshot);
+    let harness = Harness::new(store);
+    let (first, second) = write_skew(&harness, Isolation::Snapshot);
     first.unwrap();
     second.unwrap();
     let table = Table::new("on_call");
-    assert_eq!(house.now(&table, b"alice").as_deref(), Some(&b"no"[..]));
-    assert_eq!(house.now(&table, b"bob").as_deref(), Some(&b"no"[..]));
+    assert_eq!(harness.now(&table, b"alice").as_deref(), Some(&b"no"[..]));
+    assert_eq!(harness.now(&table, b"bob").as_deref(), Some(&b"no"[..]));
 }
 
 fn write_skew_is_refused_where_both_are_serializable(store: impl Store) {
-    let house = House::new(store);
-    let (first, second) = write_skew(&house, Isolation::Serializable);
+    let harness = Harness::new(store);
+    let (first, second) = write_skew(&harness, Isolation::Serializable);
     second.unwrap();
     let error = first.unwrap_err();
     let Error::RetriesExhausted { last, .. } = &error else { panic!("{error}") };
     let Error::Conflict { key, .. } = &**last else { panic!("{last}") };
     assert_eq!(key, b"bob", "the conflict is on what was read");
-    assert_eq!(house.now(&Table::new("on_call"), b"alice").as_deref(), Some(&b"yes"[..]));
+    assert_eq!(harness.now(&Table::new("on_call"), b"alice").as_deref(), Some(&b"yes"[..]));
 }
 
 fn a_serializable_scan_refuses_phantoms(store: impl Store) {
-    let house = House::new(store);
+    let harness = Harness::new(store);
     let table = Table::new("t");
     let options = RunOptions { isolation: Isolation::Serializable, ..once() };
-    let refused = house.db.run_with(options, |tx| {
+    let refused = harness.db.run_with(options, |tx| {
         tx.put(&table, b"own", b"")?;
         assert_eq!(tx.scan(&table, ..)?.count(), 1);
-        house.db.run_with(options, |other| other.put(&table, b"phantom", b"")).map(drop)
+        harness.db.run_with(options, |other| other.put(&table, b"phantom", b"")).map(drop)
     });
     let Err(Error::RetriesExhausted { last, .. }) = &refused else { panic!("{refused:?}") };
     assert!(matches!(&**last, Error::RangeConflict { prefix, .. } if prefix.is_empty()), "{last}");
-    assert_eq!((house.versions(), house.sequencer.unended()), (1, 0), "what was refused was taken back");
+    assert_eq!((harness.versions(), harness.sequencer.unended()), (1, 0), "what was refused was taken back");
     // Its own writes into the range are no conflict.
-    let own = house.db.run_with(options, |tx| {
+    let own = harness.db.run_with(options, |tx| {
         let seen = tx.scan(&table, ..)?.count();
         tx.put(&table, b"own", &[seen as u8])
     });
     own.unwrap();
-    assert_eq!(house.now(&table, b"own"), Some(vec![1]));
+    assert_eq!(harness.now(&table, b"own"), Some(vec![1]));
 }
 
 fn a_half_written_transaction_is_seen_by_nobody(store: impl Store) {
-    let house = House::new(store);
+    let harness = Harness::new(store);
     let table = Table::new("t");
     for key in [b"a", b"b", b"c"] {
-        house.set(&table, key, b"old");
+        harness.set(&table, key, b"old");
     }
     let seen = Arc::new(Mutex::new(Vec::new()));
-    let (db, read_table, note) = (house.db.clone(), table.clone(), seen.clone());
-    house.store.before(move |_| {
+    let (db, read_table, note) = (harness.db.clone(), table.clone(), seen.clone());
+    harness.store.before(move |_| {
         let view = db.snapshot().unwrap();
         let values = [b"a", b"b", b"c"].map(|key| view.get(&read_table, key).unwrap().unwrap());
         let scanned = view.scan(&read_table, ..).unwrap().map(|entry| entry.unwrap().value);
@@ -152,45 +152,45 @@ fn a_half_written_transaction_is_seen_by_nobody(store: impl Store) {
         Ok(())
     });
     let put_all = |tx: &mut seriatim_kv::Tx<'_>| [b"a", b"b", b"c"].iter().try_for_each(|k| tx.put(&table, *k, b"new"));
-    house.db.run(put_all).unwrap();
+    harness.db.run(put_all).unwrap();
     let seen = std::mem::take(&mut *seen.lock().unwrap());
     assert_eq!(seen.len(), 4, "before each of three puts and the flush");
     let old = vec![b"old".to_vec(); 3];
     assert!(seen.iter().all(|(got, scanned)| *got == old && *scanned == old), "{seen:?}");
-    assert_eq!(house.now(&table, b"c").as_deref(), Some(&b"new"[..]));
+    assert_eq!(harness.now(&table, b"c").as_deref(), Some(&b"new"[..]));
 }
 
 fn a_dead_writers_versions_stay_excluded(store: impl Store) {
-    let house = House::new(store);
+    let harness = Harness::new(store);
     let table = Table::new("t");
-    house.set(&table, b"a", b"old");
-    house.set(&table, b"b", b"old");
+    harness.set(&table, b"a", b"old");
+    harness.set(&table, b"b", b"old");
     let mut puts = 0;
-    house.store.before(move |op| {
+    harness.store.before(move |op| {
         puts += usize::from(op == Op::Put);
         assert!(puts < 2, "planted: the writer dies between its two writes");
         Ok(())
     });
     let died = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        house.db.run(|tx| tx.put(&table, b"a", b"half").and_then(|()| tx.put(&table, b"b", b"half")))
+        harness.db.run(|tx| tx.put(&table, b"a", b"half").and_then(|()| tx.put(&table, b"b", b"half")))
     }));
     assert!(died.is_err());
-    house.store.unhook();
-    assert!(matches!(house.sequencer.last_status(), Status::Invalid(_)), "{:?}", house.sequencer.last_status());
-    assert_eq!(house.versions(), 3, "the half that was written is still there");
-    assert_eq!(house.now(&table, b"a").as_deref(), Some(&b"old"[..]));
-    house.db.run(|tx| tx.put(&table, b"a", b"next")).unwrap();
-    assert_eq!(house.now(&table, b"a").as_deref(), Some(&b"next"[..]));
+    harness.store.unhook();
+    assert!(matches!(harness.sequencer.last_status(), Status::Invalid(_)), "{:?}", harness.sequencer.last_status());
+    assert_eq!(harness.versions(), 3, "the half that was written is still there");
+    assert_eq!(harness.now(&table, b"a").as_deref(), Some(&b"old"[..]));
+    harness.db.run(|tx| tx.put(&table, b"a", b"next")).unwrap();
+    assert_eq!(harness.now(&table, b"a").as_deref(), Some(&b"next"[..]));
 }
 
 fn a_transaction_reads_its_own_writes_and_one_snapshot(store: impl Store) {
-    let house = House::new(store);
+    let harness = Harness::new(store);
     let table = Table::new("t");
-    house.set(&table, b"theirs", b"1");
-    house.set(&table, b"mine", b"1");
-    let done = house.db.run(|tx| {
-        house.set(&table, b"theirs", b"2");
-        house.set(&table, b"new", b"2");
+    harness.set(&table, b"theirs", b"1");
+    harness.set(&table, b"mine", b"1");
+    let done = harness.db.run(|tx| {
+        harness.set(&table, b"theirs", b"2");
+        harness.set(&table, b"new", b"2");
         assert_eq!(tx.get(&table, b"theirs")?.as_deref(), Some(&b"1"[..]), "a snapshot stands still");
         assert_eq!(tx.get(&table, b"new")?, None);
         tx.put(&table, b"mine", b"2")?;
@@ -200,29 +200,29 @@ fn a_transaction_reads_its_own_writes_and_one_snapshot(store: impl Store) {
         Ok(())
     });
     done.unwrap();
-    assert_eq!(house.now(&table, b"mine"), None);
+    assert_eq!(harness.now(&table, b"mine"), None);
 }
 
 fn a_scan_merges_own_writes_and_the_snapshot(store: impl Store) {
-    let house = House::new(store);
+    let harness = Harness::new(store);
     let table = Table::new("t");
     for key in ["b", "d", "f", "h"] {
-        house.set(&table, key.as_bytes(), b"old");
+        harness.set(&table, key.as_bytes(), b"old");
     }
-    house.db.run(|tx| tx.delete(&table, b"h")).unwrap();
-    house.set(&Table::new("s"), b"z", b"another table");
-    house.set(&Table::new("u"), b"a", b"another table");
+    harness.db.run(|tx| tx.delete(&table, b"h")).unwrap();
+    harness.set(&Table::new("s"), b"z", b"another table");
+    harness.set(&Table::new("u"), b"a", b"another table");
     let scan = |scan: seriatim_kv::Scan<'_>| -> Vec<String> {
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).unwrap();
         scan.map(|entry| entry.unwrap()).map(|e| format!("{}={}", text(e.key), text(e.value))).collect()
     };
-    let done = house.db.run(|tx| {
+    let done = harness.db.run(|tx| {
         for key in ["a", "d", "e", "g"] {
             tx.put(&table, key.as_bytes(), b"own")?;
         }
         tx.delete(&table, b"f")?;
         tx.delete(&table, b"c")?;
-        house.set(&table, b"cc", b"too late to be seen");
+        harness.set(&table, b"cc", b"too late to be seen");
         assert_eq!(scan(tx.scan(&table, ..)?), ["a=own", "b=old", "d=own", "e=own", "g=own"]);
         assert_eq!(scan(tx.scan(&table, "b".."e")?), ["b=old", "d=own"]);
         assert_eq!(scan(tx.scan(&table, "d"..="e")?), ["d=own", "e=own"]);
@@ -231,7 +231,7 @@ fn a_scan_merges_own_writes_and_the_snapshot(store: impl Store) {
         Ok(())
     });
     done.unwrap();
-    let now = house.db.snapshot().unwrap();
+    let now = harness.db.snapshot().unwrap();
     assert_eq!(
         scan(now.scan(&table, ..).unwrap()),
         ["a=own", "b=old", "cc=too late to be seen", "d=own", "e=own", "g=own"]
@@ -239,19 +239,19 @@ fn a_scan_merges_own_writes_and_the_snapshot(store: impl Store) {
 }
 
 fn a_view_stands_still_while_others_commit(store: impl Store) {
-    let house = House::new(store);
+    let harness = Harness::new(store);
     let table = Table::new("t");
     for n in 0..600_u32 {
-        house.set(&table, &n.to_be_bytes(), b"0");
+        harness.set(&table, &n.to_be_bytes(), b"0");
     }
-    let view = house.db.snapshot().unwrap();
+    let view = harness.db.snapshot().unwrap();
     let mut scan = view.scan(&table, ..).unwrap();
     let mut seen = 0;
     for round in 1..=2_u8 {
         // Overwritten, deleted and new keys, before and behind the place where the scan stands, over page borders.
         for n in (0..700_u32).step_by(7) {
-            house.set(&table, &n.to_be_bytes(), &[round]);
-            house.db.run(|tx| tx.delete(&table, &(n + 1).to_be_bytes())).unwrap();
+            harness.set(&table, &n.to_be_bytes(), &[round]);
+            harness.db.run(|tx| tx.delete(&table, &(n + 1).to_be_bytes())).unwrap();
         }
         for entry in scan.by_ref().take(200) {
             assert_eq!(entry.unwrap().value, b"0");
@@ -262,36 +262,36 @@ fn a_view_stands_still_while_others_commit(store: impl Store) {
 }
 
 fn a_newest_version_is_found_below_many_excluded_ones(store: impl Store) {
-    let house = House::new(store);
+    let harness = Harness::new(store);
     let table = Table::new("t");
-    house.set(&table, b"a", b"good");
-    house.set(&table, b"b", b"good");
-    house.store.fail_from(Op::Flush, 1, false);
+    harness.set(&table, b"a", b"good");
+    harness.set(&table, b"b", b"good");
+    harness.store.fail_from(Op::Flush, 1, false);
     for _ in 0..100 {
         let lost =
-            house.db.run_with(once(), |tx| tx.put(&table, b"a", b"bad").and_then(|()| tx.put(&table, b"b", b"bad")));
+            harness.db.run_with(once(), |tx| tx.put(&table, b"a", b"bad").and_then(|()| tx.put(&table, b"b", b"bad")));
         assert!(matches!(lost, Err(Error::Store(_))));
     }
-    house.store.unhook();
-    house.set(&table, b"c", b"good");
-    let view = house.db.snapshot().unwrap();
+    harness.store.unhook();
+    harness.set(&table, b"c", b"good");
+    let view = harness.db.snapshot().unwrap();
     assert_eq!(view.get(&table, b"a").unwrap().as_deref(), Some(&b"good"[..]));
     let scanned: Vec<_> = view.scan(&table, ..).unwrap().map(|entry| entry.unwrap().value).collect();
     assert_eq!(scanned, [b"good", b"good", b"good"]);
 }
 
 fn committed_invalid_and_open_versions_of_one_key_are_told_apart(store: impl Store) {
-    let house = House::new(store);
+    let harness = Harness::new(store);
     let table = Table::new("t");
-    house.set(&table, b"k", b"first");
-    house.set(&table, b"k", b"second");
-    house.store.leave_versions_from(2);
+    harness.set(&table, b"k", b"first");
+    harness.set(&table, b"k", b"second");
+    harness.store.leave_versions_from(2);
     let left =
-        house.db.run_with(once(), |tx| tx.put(&table, b"k", b"invalid").and_then(|()| tx.put(&table, b"l", b"")));
+        harness.db.run_with(once(), |tx| tx.put(&table, b"k", b"invalid").and_then(|()| tx.put(&table, b"l", b"")));
     left.unwrap_err();
     let seen = Arc::new(Mutex::new(Vec::new()));
-    let (db, of, note) = (house.db.clone(), table.clone(), seen.clone());
-    house.store.before(move |op| {
+    let (db, of, note) = (harness.db.clone(), table.clone(), seen.clone());
+    harness.store.before(move |op| {
         let mut seen = note.lock().unwrap();
         if op == Op::Flush && seen.is_empty() {
             // The version of an open transaction is the newest one now. Somebody is quicker, and puts one above it.
@@ -306,44 +306,44 @@ fn committed_invalid_and_open_versions_of_one_key_are_told_apart(store: impl Sto
         }
         Ok(())
     });
-    house.db.run_with(once(), |tx| tx.put(&table, b"k", b"open")).expect_err("it has lost the race");
+    harness.db.run_with(once(), |tx| tx.put(&table, b"k", b"open")).expect_err("it has lost the race");
     assert_eq!(*seen.lock().unwrap(), [&b"second"[..], b"second", b"third", b"third"]);
-    assert_eq!(house.now(&table, b"k").as_deref(), Some(&b"third"[..]));
-    assert_eq!(house.versions(), 4, "what was invalid is still there");
+    assert_eq!(harness.now(&table, b"k").as_deref(), Some(&b"third"[..]));
+    assert_eq!(harness.versions(), 4, "what was invalid is still there");
 }
 
 fn a_deletion_that_does_not_commit_leaves_the_value(store: impl Store) {
-    let house = House::new(store);
+    let harness = Harness::new(store);
     let table = Table::new("t");
-    house.set(&table, b"k", b"kept");
-    let lost = house.db.run_with(once(), |tx| {
+    harness.set(&table, b"k", b"kept");
+    let lost = harness.db.run_with(once(), |tx| {
         tx.delete(&table, b"k")?;
         tx.put(&table, b"other", b"mine")?;
-        house.set(&table, b"other", b"theirs");
+        harness.set(&table, b"other", b"theirs");
         Ok(())
     });
     lost.expect_err("it has lost the race for the other key");
-    assert!(house.store.take_ops().contains(&Op::Remove), "the deletion was in the store");
-    assert_eq!(house.now(&table, b"k").as_deref(), Some(&b"kept"[..]));
+    assert!(harness.store.take_ops().contains(&Op::Remove), "the deletion was in the store");
+    assert_eq!(harness.now(&table, b"k").as_deref(), Some(&b"kept"[..]));
 }
 
 fn a_transaction_that_wrote_nothing_commits_nothing(store: impl Store) {
-    let house = House::new(store);
-    let done = house.db.run_with(RunOptions::default(), |tx| tx.get(&Table::new("t"), b"k")).unwrap();
+    let harness = Harness::new(store);
+    let done = harness.db.run_with(RunOptions::default(), |tx| tx.get(&Table::new("t"), b"k")).unwrap();
     assert_eq!((done.value, done.csn), (None, None));
-    assert_eq!(house.sequencer.status(done.tx), Status::Aborted);
-    assert_eq!(house.store.take_ops(), []);
+    assert_eq!(harness.sequencer.status(done.tx), Status::Aborted);
+    assert_eq!(harness.store.take_ops(), []);
 }
 
 fn two_tables_commit_together(store: impl Store) {
-    let house = House::new(store);
-    let (first, second) = (house.db.table("first"), house.db.table("second"));
-    let done = house.db.run_with(once(), |tx| {
+    let harness = Harness::new(store);
+    let (first, second) = (harness.db.table("first"), harness.db.table("second"));
+    let done = harness.db.run_with(once(), |tx| {
         tx.put(&first, b"k", b"1")?;
         tx.put(&second, b"k", b"2")
     });
     let csn = done.unwrap().csn.unwrap();
-    let view = house.db.snapshot().unwrap();
+    let view = harness.db.snapshot().unwrap();
     assert!(view.snapshot().csn >= csn);
     assert_eq!(view.get(&first, b"k").unwrap().as_deref(), Some(&b"1"[..]));
     assert_eq!(view.get(&second, b"k").unwrap().as_deref(), Some(&b"2"[..]));
@@ -351,11 +351,11 @@ fn two_tables_commit_together(store: impl Store) {
 }
 
 fn a_transaction_goes_back_to_its_checkpoints(store: impl Store) {
-    let house = House::new(store);
+    let harness = Harness::new(store);
     let table = Table::new("t");
-    house.set(&table, b"kept", b"1");
+    harness.set(&table, b"kept", b"1");
     let add = |value: Option<&[u8]>| Some([value.unwrap_or_default(), b"+"].concat());
-    house
+    harness
         .db
         .run(|tx| {
             tx.fetch_update(&table, b"kept", add)?;
@@ -375,35 +375,35 @@ fn a_transaction_goes_back_to_its_checkpoints(store: impl Store) {
             tx.put(&table, b"last", b"5")
         })
         .unwrap();
-    let values = [&b"kept"[..], b"new", b"other", b"last"].map(|key| house.now(&table, key));
+    let values = [&b"kept"[..], b"new", b"other", b"last"].map(|key| harness.now(&table, key));
     assert_eq!(values, [Some(b"1+".to_vec()), None, None, Some(b"5".to_vec())]);
 }
 
 fn a_value_lives_for_as_long_as_its_table_says(store: impl Store) {
-    let house = House::new(store);
+    let harness = Harness::new(store);
     let lasting = Table::new("t");
     // The sequencer here counts one by one, and a pointer stands for a nanosecond.
     let passing = lasting.clone().with_time_to_live(Duration::from_nanos(2));
-    house.set(&lasting, b"k", b"old");
-    house.set(&lasting, b"k", b"new");
+    harness.set(&lasting, b"k", b"old");
+    harness.set(&lasting, b"k", b"new");
     for passed in 0..4 {
         let wanted = (passed <= 2).then(|| b"new".to_vec());
-        assert_eq!(house.now(&passing, b"k"), wanted, "after {passed}");
-        let view = house.db.snapshot().unwrap();
+        assert_eq!(harness.now(&passing, b"k"), wanted, "after {passed}");
+        let view = harness.db.snapshot().unwrap();
         assert_eq!(view.scan(&passing, ..).unwrap().count(), usize::from(wanted.is_some()), "after {passed}");
-        house.set(&Table::new("another"), b"k", b"");
+        harness.set(&Table::new("another"), b"k", b"");
     }
     assert_eq!(
-        house.now(&lasting, b"k").as_deref(),
+        harness.now(&lasting, b"k").as_deref(),
         Some(&b"new"[..]),
         "it is a matter of the table, not of the value"
     );
     // What is written again lives again, and a transaction sees its own writes whatever the time.
-    let seen = house.db.run(|tx| {
+    let seen = harness.db.run(|tx| {
         assert_eq!(tx.get(&passing, b"k")?, None);
         tx.put(&passing, b"k", b"again")?;
         tx.get(&passing, b"k")
     });
     assert_eq!(seen.unwrap().as_deref(), Some(&b"again"[..]));
-    assert_eq!(house.now(&passing, b"k").as_deref(), Some(&b"again"[..]));
+    assert_eq!(harness.now(&passing, b"k").as_deref(), Some(&b"again"[..]));
 }

@@ -8,7 +8,7 @@ use std::sync::atomic::Ordering;
 use seriatim_kv::core::WritePointer;
 use seriatim_kv::{Error, PageLimits, Scan, Store, StoreName, Table, Versions, View};
 
-use crate::support::{CommitFault, House, Op, once, steps};
+use crate::support::{CommitFault, Harness, Op, once, steps};
 
 crate::on_every_store!(
     every_view_agrees_with_the_model,
@@ -53,19 +53,19 @@ fn every_view_agrees_with_the_model_while_the_store_is_cleaned(store: impl Store
 }
 
 /// Cleans, and is stopped somewhere as often as not.
-fn clean(house: &House<impl Store>, random: &mut fastrand::Rng) {
+fn clean(harness: &Harness<impl Store>, random: &mut fastrand::Rng) {
     let name = StoreName::new("model").unwrap();
     match random.u8(0..6) {
-        0 => house.store.fail_from(Op::Remove, random.usize(1..20), random.bool()),
-        1 => house.store.fail_from(Op::Flush, random.usize(1..3), random.bool()),
-        2 => house.sequencer.deaf_to_stores.store(true, Ordering::SeqCst),
+        0 => harness.store.fail_from(Op::Remove, random.usize(1..20), random.bool()),
+        1 => harness.store.fail_from(Op::Flush, random.usize(1..3), random.bool()),
+        2 => harness.sequencer.deaf_to_stores.store(true, Ordering::SeqCst),
         _ => {}
     }
-    let cleaned = house.db.clean(&name);
-    house.store.unhook();
-    house.sequencer.deaf_to_stores.store(false, Ordering::SeqCst);
+    let cleaned = harness.db.clean(&name);
+    harness.store.unhook();
+    harness.sequencer.deaf_to_stores.store(false, Ordering::SeqCst);
     if let Ok(cleaned) = cleaned {
-        assert!(house.sequencer.invalid().iter().all(|tx| *tx > cleaned.bounds.clean));
+        assert!(harness.sequencer.invalid().iter().all(|tx| *tx > cleaned.bounds.clean));
     }
 }
 
@@ -73,7 +73,7 @@ fn views_agree(store: impl Store, cleans: bool) {
     let seed = fastrand::u64(..);
     println!("seed {seed}");
     let mut random = fastrand::Rng::with_seed(seed);
-    let house = House::new(store);
+    let harness = Harness::new(store);
     let table = Table::new("model");
     let mut model = Model::new();
     let mut views: Vec<(View, Model)> = Vec::new();
@@ -82,13 +82,13 @@ fn views_agree(store: impl Store, cleans: bool) {
         // One transaction in four does not commit, for one reason or another.
         let fate = random.u8(0..16);
         match fate {
-            0 => house.store.fail_from(Op::Put, random.usize(1..4), random.bool()),
-            1 => house.store.fail_from(Op::Flush, 1, random.bool()),
-            3 => house.store.leave_versions_from(random.usize(1..5)),
-            2 => house.sequencer.faults.lock().unwrap().push_back(CommitFault::RequestLost),
-            _ => house.store.unhook(),
+            0 => harness.store.fail_from(Op::Put, random.usize(1..4), random.bool()),
+            1 => harness.store.fail_from(Op::Flush, 1, random.bool()),
+            3 => harness.store.leave_versions_from(random.usize(1..5)),
+            2 => harness.sequencer.faults.lock().unwrap().push_back(CommitFault::RequestLost),
+            _ => harness.store.unhook(),
         }
-        let done = house.db.run_with(once(), |tx| {
+        let done = harness.db.run_with(once(), |tx| {
             for _ in 0..random.usize(0..6) {
                 let key = key(&mut random);
                 if random.u8(0..3) == 0 {
@@ -109,17 +109,17 @@ fn views_agree(store: impl Store, cleans: bool) {
             Ok(_) => model = after,
             Err(_) => assert!(fate < 5, "step {step}"),
         }
-        house.sequencer.faults.lock().unwrap().clear();
-        house.store.unhook();
-        let view = house.db.snapshot().unwrap();
-        house.sequencer.add_reader(view.snapshot());
+        harness.sequencer.faults.lock().unwrap().clear();
+        harness.store.unhook();
+        let view = harness.db.snapshot().unwrap();
+        harness.sequencer.add_reader(view.snapshot());
         views.push((view, model.clone()));
         if views.len() > VIEWS_KEPT {
             let (view, _) = views.swap_remove(random.usize(0..VIEWS_KEPT));
-            house.sequencer.remove_reader(view.snapshot());
+            harness.sequencer.remove_reader(view.snapshot());
         }
         if cleans && random.u8(0..4) == 0 {
-            clean(&house, &mut random);
+            clean(&harness, &mut random);
         }
         let (view, then) = &views[random.usize(0..views.len())];
         let (low, high) = (bound(&mut random), bound(&mut random));
@@ -128,13 +128,13 @@ fn views_agree(store: impl Store, cleans: bool) {
         let key = key(&mut random);
         assert_eq!(view.get(&table, &key).unwrap(), then.get(&key).cloned(), "{key:02x?} at step {step}");
     }
-    assert_eq!(house.sequencer.unended(), 0);
+    assert_eq!(harness.sequencer.unended(), 0);
     if cleans {
-        views.iter().for_each(|(view, _)| house.sequencer.remove_reader(view.snapshot()));
-        house.db.clean(&StoreName::new("model").unwrap()).unwrap();
-        assert_eq!(house.versions(), model.len(), "one version of each key that is there");
-        assert_eq!(house.sequencer.invalid(), []);
-        assert_eq!(collect(house.db.snapshot().unwrap().scan(&table, ..).unwrap()), Vec::from_iter(model));
+        views.iter().for_each(|(view, _)| harness.sequencer.remove_reader(view.snapshot()));
+        harness.db.clean(&StoreName::new("model").unwrap()).unwrap();
+        assert_eq!(harness.versions(), model.len(), "one version of each key that is there");
+        assert_eq!(harness.sequencer.invalid(), []);
+        assert_eq!(collect(harness.db.snapshot().unwrap().scan(&table, ..).unwrap()), Vec::from_iter(model));
     }
 }
 

@@ -6,145 +6,145 @@ use std::time::Duration;
 use seriatim_core::{BeginOptions, ChangeSet, CommitError, Status, StoreName, WritePointer};
 use seriatim_kv::{Db, Error, MemoryStore, PageLimits, Replayed, RunOptions, Store, StoreError, Table};
 use seriatim_net::{Embedded, Options};
-use seriatim_wire::{BatchAct, BatchReply, BatchRequest, RecordRequest, put_write};
+use seriatim_wire::{BatchAction, BatchReply, BatchRequest, RecordRequest, put_write};
 
 use crate::support::{HookedStore, Op, Sequencer, once};
 
 type Shard = Arc<HookedStore<MemoryStore>>;
 
-struct House {
+struct Harness {
     db: Db,
     shards: Vec<Shard>,
     sequencer: Embedded,
 }
 
-fn house() -> House {
+fn harness() -> Harness {
     // What is left is handed out at once, whatever was handed out just before.
     let options = Options { replay_bytes_s: u64::MAX, ..Options::default() };
     let sequencer = Embedded::in_memory(&options).unwrap();
     let shards: Vec<Shard> = (0..3).map(|_| Arc::new(HookedStore::new(MemoryStore::new()))).collect();
     let named = ["a", "b", "c"].map(|name| StoreName::new(name).unwrap()).into_iter().zip(shards.iter().cloned());
-    House { db: Db::sharded(named, sequencer.clone()), shards, sequencer }
+    Harness { db: Db::sharded(named, sequencer.clone()), shards, sequencer }
 }
 
 fn recorded() -> RunOptions {
     RunOptions { recorded: true, ..once() }
 }
 
-fn set_all(house: &House, table: &Table, value: &[u8]) -> seriatim_kv::Done<()> {
+fn set_all(harness: &Harness, table: &Table, value: &[u8]) -> seriatim_kv::Done<()> {
     let write = |tx: &mut seriatim_kv::Tx<'_>| (0..20u8).try_for_each(|key| tx.put(table, &[key], value));
-    house.db.run_with(recorded(), write).unwrap()
+    harness.db.run_with(recorded(), write).unwrap()
 }
 
-fn all(house: &House, table: &Table) -> Vec<Option<Vec<u8>>> {
-    let view = house.db.snapshot().unwrap();
+fn all(harness: &Harness, table: &Table) -> Vec<Option<Vec<u8>>> {
+    let view = harness.db.snapshot().unwrap();
     (0..20u8).map(|key| view.get(table, &[key]).unwrap()).collect()
 }
 
 /// Its client may be about to apply it for some seconds. An operator need not wait for that.
-fn release(house: &House, tx: WritePointer) {
-    let released = house.sequencer.batch(BatchRequest::Manage { tx, act: BatchAct::Retry }).unwrap();
+fn release(harness: &Harness, tx: WritePointer) {
+    let released = harness.sequencer.batch(BatchRequest::Manage { tx, act: BatchAction::Retry }).unwrap();
     assert_eq!(released, BatchReply::Managed(Status::Recorded));
 }
 
 #[test]
 fn shards_hold_the_rows_between_them_and_are_read_as_one_store() {
-    let (house, table) = (house(), Table::new("purses"));
-    let done = set_all(&house, &table, b"1");
+    let (harness, table) = (harness(), Table::new("purses"));
+    let done = set_all(&harness, &table, b"1");
     assert!(done.csn.is_some() && !done.pending);
-    let view = house.db.snapshot().unwrap();
+    let view = harness.db.snapshot().unwrap();
     let keys: Vec<_> = view.scan(&table, ..).unwrap().map(|entry| entry.unwrap().key).collect();
     assert_eq!(keys, (0..20u8).map(|key| vec![key]).collect::<Vec<_>>());
     let every = PageLimits { rows: 100, versions: 1 };
     let rows = |shard: &Shard| shard.scan(b"", &[0xff], WritePointer::MAX, every).unwrap().rows.len();
-    let rows: Vec<usize> = house.shards.iter().map(rows).collect();
+    let rows: Vec<usize> = harness.shards.iter().map(rows).collect();
     assert!(rows.iter().sum::<usize>() == 20 && !rows.contains(&0), "{rows:?}");
 }
 
 /// The failure matrix of atomic batches: a store that is down when the batch is applied.
 #[test]
 fn a_batch_that_one_store_did_not_take_is_seen_by_nobody_and_then_whole() {
-    let (house, table) = (house(), Table::new("purses"));
-    set_all(&house, &table, b"1");
-    house.shards[1].fail_from(Op::Put, 1, false);
-    let done = set_all(&house, &table, b"2");
+    let (harness, table) = (harness(), Table::new("purses"));
+    set_all(&harness, &table, b"1");
+    harness.shards[1].fail_from(Op::Put, 1, false);
+    let done = set_all(&harness, &table, b"2");
     assert!(done.pending && done.csn.is_none());
-    assert_eq!(all(&house, &table), vec![Some(b"1".to_vec()); 20], "no half of it");
-    let Err(Error::RetriesExhausted { last, .. }) = house.db.run_with(once(), |tx| tx.put(&table, &[7], b"3")) else {
+    assert_eq!(all(&harness, &table), vec![Some(b"1".to_vec()); 20], "no half of it");
+    let Err(Error::RetriesExhausted { last, .. }) = harness.db.run_with(once(), |tx| tx.put(&table, &[7], b"3")) else {
         panic!("its keys are held");
     };
     assert!(matches!(*last, Error::Refused(CommitError::Held { batch, .. }) if batch == done.tx), "{last:?}");
-    assert_eq!(house.db.replay().unwrap(), Replayed::default(), "its client may be about to apply it");
-    release(&house, done.tx);
-    assert_eq!(house.db.replay().unwrap(), Replayed { failed: 1, ..Replayed::default() });
-    assert_eq!(all(&house, &table), vec![Some(b"1".to_vec()); 20]);
-    house.shards[1].unhook();
-    release(&house, done.tx);
-    assert_eq!(house.db.replay().unwrap(), Replayed { committed: 1, ..Replayed::default() });
-    assert_eq!(all(&house, &table), vec![Some(b"2".to_vec()); 20]);
+    assert_eq!(harness.db.replay().unwrap(), Replayed::default(), "its client may be about to apply it");
+    release(&harness, done.tx);
+    assert_eq!(harness.db.replay().unwrap(), Replayed { failed: 1, ..Replayed::default() });
+    assert_eq!(all(&harness, &table), vec![Some(b"1".to_vec()); 20]);
+    harness.shards[1].unhook();
+    release(&harness, done.tx);
+    assert_eq!(harness.db.replay().unwrap(), Replayed { committed: 1, ..Replayed::default() });
+    assert_eq!(all(&harness, &table), vec![Some(b"2".to_vec()); 20]);
 }
 
 /// Each batch of a store that takes connections and says nothing would cost as long as one is waited for, and the lease of all
 /// others would be over meanwhile.
 #[test]
 fn a_store_that_does_not_answer_holds_up_no_others() {
-    let (house, table) = (house(), Table::new("purses"));
+    let (harness, table) = (harness(), Table::new("purses"));
     let mut left = Vec::new();
     for key in 0..8u8 {
-        for (name, shard) in ["a", "b"].into_iter().zip(&house.shards) {
-            let alone = Db::sharded([(StoreName::new(name).unwrap(), shard.clone())], house.sequencer.clone());
+        for (name, shard) in ["a", "b"].into_iter().zip(&harness.shards) {
+            let alone = Db::sharded([(StoreName::new(name).unwrap(), shard.clone())], harness.sequencer.clone());
             shard.fail_from(Op::Put, 1, true);
             let key = [name.as_bytes(), &[key]].concat();
             left.push(alone.run_with(recorded(), |tx| tx.put(&table, &key, b"1")).unwrap().tx);
             shard.unhook();
         }
     }
-    house.shards[0].before(|_| {
+    harness.shards[0].before(|_| {
         std::thread::sleep(Duration::from_secs(1));
         Err(StoreError::Doubtful { action: "answer", source: "planted".into() })
     });
-    house.shards.iter().for_each(|shard| drop(shard.take_ops()));
-    left.iter().for_each(|tx| release(&house, *tx));
-    assert_eq!(house.db.replay().unwrap(), Replayed { committed: 8, failed: 1, ..Replayed::default() });
-    assert_eq!(house.shards[0].take_ops(), [Op::Put], "asked once");
-    assert_eq!(house.db.replay().unwrap(), Replayed::default(), "it is left alone for a while");
+    harness.shards.iter().for_each(|shard| drop(shard.take_ops()));
+    left.iter().for_each(|tx| release(&harness, *tx));
+    assert_eq!(harness.db.replay().unwrap(), Replayed { committed: 8, failed: 1, ..Replayed::default() });
+    assert_eq!(harness.shards[0].take_ops(), [Op::Put], "asked once");
+    assert_eq!(harness.db.replay().unwrap(), Replayed::default(), "it is left alone for a while");
     // An applier that reaches it takes what was given back at once. But one of them, nobody has failed.
-    house.shards[0].unhook();
-    let other = Db::sharded([(StoreName::new("a").unwrap(), house.shards[0].clone())], house.sequencer.clone());
+    harness.shards[0].unhook();
+    let other = Db::sharded([(StoreName::new("a").unwrap(), harness.shards[0].clone())], harness.sequencer.clone());
     assert_eq!(other.replay().unwrap(), Replayed { committed: 7, ..Replayed::default() });
 }
 
 /// Nothing is written of them, and what can be read beside them is applied.
 #[test]
 fn writes_that_do_not_read_are_told_apart_from_a_store_that_fails() {
-    let house = house();
-    let tx = house.sequencer.begin(&BeginOptions { deferred: true, ..BeginOptions::default() }).unwrap().first;
+    let harness = harness();
+    let tx = harness.sequencer.begin(&BeginOptions { deferred: true, ..BeginOptions::default() }).unwrap().first;
     let mut writes = Vec::new();
     put_write(&mut writes, b"key", Some(b"value"));
     let changes = ChangeSet::of_writes([b"key".as_slice()]);
     let parts = vec![("a", &writes[..]), ("b", &writes[..writes.len() - 1])];
     let request = RecordRequest { tx, blind: false, checkpoints: 0, changes, parts };
-    house.sequencer.batch(BatchRequest::Record(Box::new(request))).unwrap();
-    release(&house, tx);
-    assert_eq!(house.db.replay().unwrap(), Replayed { failed: 1, ..Replayed::default() });
+    harness.sequencer.batch(BatchRequest::Record(Box::new(request))).unwrap();
+    release(&harness, tx);
+    assert_eq!(harness.db.replay().unwrap(), Replayed { failed: 1, ..Replayed::default() });
     let all = BatchRequest::List { after: WritePointer(0), max: 9, with_writes: false };
-    let BatchReply::Listed(lines) = house.sequencer.batch(all).unwrap() else { panic!() };
+    let BatchReply::Listed(lines) = harness.sequencer.batch(all).unwrap() else { panic!() };
     assert!(lines[0].is_aside && lines[0].applied == 0b01, "an operator has to look: {lines:?}");
-    assert_eq!(house.shards[1].take_ops(), []);
+    assert_eq!(harness.shards[1].take_ops(), []);
 }
 
 #[test]
 fn nothing_is_recorded_where_a_store_is_down_and_that_was_asked_for() {
-    let (house, table) = (house(), Table::new("purses"));
-    house.shards[1].fail_reads(true);
+    let (harness, table) = (harness(), Table::new("purses"));
+    harness.shards[1].fail_reads(true);
     let options = RunOptions { if_available: true, ..recorded() };
     let write = |tx: &mut seriatim_kv::Tx<'_>| (0..20u8).try_for_each(|key| tx.put(&table, &[key], b"1"));
-    let refused = house.db.run_with(options, write);
+    let refused = harness.db.run_with(options, write);
     assert!(matches!(&refused, Err(Error::StoresDown { stores }) if stores == &["b"]), "{refused:?}");
     let all = BatchRequest::List { after: WritePointer(0), max: 9, with_writes: false };
-    assert_eq!(house.sequencer.batch(all).unwrap(), BatchReply::Listed(Vec::new()));
-    house.shards[1].fail_reads(false);
-    assert!(house.db.run_with(options, write).unwrap().csn.is_some());
+    assert_eq!(harness.sequencer.batch(all).unwrap(), BatchReply::Listed(Vec::new()));
+    harness.shards[1].fail_reads(false);
+    assert!(harness.db.run_with(options, write).unwrap().csn.is_some());
 }
 
 #[test]
@@ -156,10 +156,10 @@ fn a_store_without_a_name_gets_no_batches() {
 
 #[test]
 fn a_recorded_transaction_that_loses_a_race_leaves_nothing_behind() {
-    let (house, table) = (house(), Table::new("purses"));
-    let lost = house.db.run_with(recorded(), |tx| {
+    let (harness, table) = (harness(), Table::new("purses"));
+    let lost = harness.db.run_with(recorded(), |tx| {
         let before = tx.get(&table, b"x")?;
-        house.db.run(|other| other.put(&table, b"x", b"other"))?;
+        harness.db.run(|other| other.put(&table, b"x", b"other"))?;
         assert_eq!(before, None);
         tx.put(&table, b"x", b"mine")
     });
@@ -169,7 +169,7 @@ fn a_recorded_transaction_that_loses_a_race_leaves_nothing_behind() {
         let rows = shard.scan(b"", &[0xff], WritePointer::MAX, every).unwrap().rows;
         rows.iter().map(|row| row.versions.newest.len()).sum::<usize>()
     };
-    assert_eq!(house.shards.iter().map(versions).sum::<usize>(), 1);
+    assert_eq!(harness.shards.iter().map(versions).sum::<usize>(), 1);
 }
 
 #[test]

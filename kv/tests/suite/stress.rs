@@ -5,7 +5,7 @@ use std::thread;
 
 use seriatim_kv::{Db, Error, RetryPolicy, RunOptions, Store, Table};
 
-use crate::support::{House, steps};
+use crate::support::{Harness, steps};
 
 crate::on_every_store!(coins_are_neither_made_nor_lost);
 
@@ -39,10 +39,10 @@ fn move_coins(db: &Db, accounts: &Table, ledger: &Table, mover: u64, moves: u64,
 fn coins_are_neither_made_nor_lost(store: impl Store) {
     let seed = fastrand::u64(..);
     println!("seed {seed}");
-    let (house, moves) = (House::new(store), steps(MOVES));
+    let (harness, moves) = (Harness::new(store), steps(MOVES));
     let (accounts, ledger) = (Table::new("accounts"), Table::new("ledger"));
     let filled: Result<(), Error> =
-        house.db.run(|tx| (0..ACCOUNTS).try_for_each(|n| tx.put(&accounts, &n.to_be_bytes(), &COINS.to_le_bytes())));
+        harness.db.run(|tx| (0..ACCOUNTS).try_for_each(|n| tx.put(&accounts, &n.to_be_bytes(), &COINS.to_le_bytes())));
     filled.unwrap();
     let (stop, audits) = (AtomicBool::new(false), AtomicU64::new(0));
     let audit = |db: &Db| {
@@ -54,14 +54,14 @@ fn coins_are_neither_made_nor_lost(store: impl Store) {
     thread::scope(|scope| {
         let movers: Vec<_> = (0..MOVERS)
             .map(|mover| {
-                let (db, accounts, ledger) = (house.db.clone(), &accounts, &ledger);
+                let (db, accounts, ledger) = (harness.db.clone(), &accounts, &ledger);
                 let mut random = fastrand::Rng::with_seed(seed.wrapping_add(mover));
                 scope.spawn(move || move_coins(&db, accounts, ledger, mover, moves, &mut random))
             })
             .collect();
         let auditor = scope.spawn(|| {
             while !stop.load(Ordering::Relaxed) {
-                audit(&house.db);
+                audit(&harness.db);
             }
         });
         let moved: Vec<_> = movers.into_iter().map(|mover| mover.join()).collect();
@@ -69,16 +69,16 @@ fn coins_are_neither_made_nor_lost(store: impl Store) {
         auditor.join().unwrap();
         assert!(moved.iter().all(Result::is_ok));
     });
-    audit(&house.db);
-    let rows = house.db.snapshot().unwrap().scan(&ledger, ..).unwrap().count() as u64;
-    assert_eq!((rows, house.sequencer.unended()), (MOVERS * moves, 0));
+    audit(&harness.db);
+    let rows = harness.db.snapshot().unwrap().scan(&ledger, ..).unwrap().count() as u64;
+    assert_eq!((rows, harness.sequencer.unended()), (MOVERS * moves, 0));
     // Each transfer left its three versions, and each refused attempt none.
-    assert_eq!(house.versions() as u64, u64::from(ACCOUNTS) + 3 * MOVERS * moves);
+    assert_eq!(harness.versions() as u64, u64::from(ACCOUNTS) + 3 * MOVERS * moves);
 }
 
 #[test]
 fn a_database_crosses_threads_and_spawn_blocking() {
-    let db = House::new(seriatim_kv::MemoryStore::new()).db;
+    let db = Harness::new(seriatim_kv::MemoryStore::new()).db;
     let runtime = tokio::runtime::Builder::new_current_thread().build().unwrap();
     let table = db.table("t");
     runtime.block_on(async {

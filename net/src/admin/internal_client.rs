@@ -28,7 +28,7 @@ impl From<io::Error> for Refused {
 }
 
 /// A connection that has said hello.
-pub(super) struct Visitor<'t> {
+pub(super) struct InternalClient<'t> {
     /// One at a time: each takes two descriptors that clients could have.
     _turn: MutexGuard<'t, ()>,
     stream: UnixStream,
@@ -36,14 +36,18 @@ pub(super) struct Visitor<'t> {
     asked: u64,
 }
 
-impl<'t> Visitor<'t> {
+impl<'t> InternalClient<'t> {
     /// Comes in as whoever has this token; without one as this process itself, which may do everything.
-    pub async fn enter(inside: &Inside, turn: &'t Mutex<()>, token: Option<&str>) -> Result<Visitor<'t>, Refused> {
+    pub async fn enter(
+        inside: &Inside,
+        turn: &'t Mutex<()>,
+        token: Option<&str>,
+    ) -> Result<InternalClient<'t>, Refused> {
         let turn = turn.lock().await;
         let stream = inside.door.enter()?;
         stream.set_nonblocking(true)?;
         let input = FrameBuffer::new(BODY_BYTES_MAX);
-        let mut visitor = Visitor { _turn: turn, stream: UnixStream::from_std(stream)?, input, asked: 0 };
+        let mut visitor = InternalClient { _turn: turn, stream: UnixStream::from_std(stream)?, input, asked: 0 };
         let credentials = token.map_or(inside.secret.as_slice(), str::as_bytes);
         let hello = Hello { credentials, label: "admin port", ..Hello::new(0) };
         visitor.ask(|out, id| hello.encode(out, id), |_| ()).await?;

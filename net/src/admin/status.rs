@@ -5,7 +5,7 @@
 
 use serde_json::{Value, json};
 use seriatim_core::{Status, WritePointer};
-use seriatim_wire::{AlarmInfo, Alarms, Listed, Members};
+use seriatim_wire::{AlarmInfo, Alarms, Members, TransactionInfo};
 
 use crate::monitoring::counts::{Counts, Histogram, REFUSALS};
 
@@ -78,7 +78,7 @@ fn histogram(counted: &Histogram) -> Value {
 
 fn cluster(members: &Members, counts: &Counts) -> Value {
     let knows_all = members.leader == members.me;
-    let line = |line: &seriatim_wire::MemberLine| {
+    let line = |line: &seriatim_wire::MemberInfo| {
         json!({
             "id": line.id,
             "id_str": line.id.to_string(),
@@ -103,7 +103,7 @@ fn cluster(members: &Members, counts: &Counts) -> Value {
 }
 
 /// An open transaction, without its session: who names that owns it. Numbers of 64 bits are strings: not every reader of JSON keeps all their digits.
-pub(super) fn transaction(listed: &Listed, wall_ms: u64) -> Value {
+pub(super) fn transaction(listed: &TransactionInfo, wall_ms: u64) -> Value {
     json!({
         "tx": listed.tx.0.to_string(),
         "tx_str": listed.tx.0.to_string(),
@@ -115,7 +115,7 @@ pub(super) fn transaction(listed: &Listed, wall_ms: u64) -> Value {
     })
 }
 
-fn kind(listed: &Listed) -> &'static str {
+fn kind(listed: &TransactionInfo) -> &'static str {
     match listed.kind {
         seriatim_core::Kind::Short => "short",
         seriatim_core::Kind::Long => "long",

@@ -7,7 +7,7 @@ use std::time::Duration;
 use seriatim_core::{Full, HotId, Scratch, StoreName, Ticket, WritePointer};
 use seriatim_wire::{BatchReply, BatchRequest, CleanBound, Fenced, PruneReport, StoreRefusal, Truncated};
 
-use super::log_writer::Leader;
+use super::log_writer::LogWriterGuard;
 use super::statistics::EmbeddedStatistics;
 use super::{Embedded, EmbeddedError, KEEPER_EVERY};
 use crate::clock::{Clock, SystemClock};
@@ -15,7 +15,7 @@ use crate::failure::Failure;
 
 /// Why an embedded sequencer did not do what a registered store asked.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum StoreError {
+pub enum StoreReportError {
     /// It would not be right.
     #[error(transparent)]
     Refused(#[from] StoreRefusal),
@@ -24,21 +24,23 @@ pub enum StoreError {
     Overloaded(#[from] Full),
 }
 
-fn refused<T>(said: Result<Result<T, StoreRefusal>, Full>) -> Result<T, EmbeddedError<StoreError>> {
-    said.map_err(StoreError::from).and_then(|said| said.map_err(StoreError::from)).map_err(EmbeddedError::Refused)
+fn refused<T>(said: Result<Result<T, StoreRefusal>, Full>) -> Result<T, EmbeddedError<StoreReportError>> {
+    said.map_err(StoreReportError::from)
+        .and_then(|said| said.map_err(StoreReportError::from))
+        .map_err(EmbeddedError::Refused)
 }
 
 impl Embedded {
     /// The lead, for a change that is no end of a transaction: refused while the log has no room for another segment.
-    fn lead_to_change(&self) -> Result<Leader<'_>, EmbeddedError<Full>> {
-        let shared = &self.house.shared;
+    fn lead_to_change(&self) -> Result<LogWriterGuard<'_>, EmbeddedError<Full>> {
+        let shared = &self.inner.shared;
         match shared.is_short.load(Ordering::Relaxed) {
             true => Err(EmbeddedError::Refused(Full::Disk)),
             false => Ok(shared.leader()?),
         }
     }
 
-    fn lead_for_a_store(&self) -> Result<Leader<'_>, EmbeddedError<StoreError>> {
+    fn lead_for_a_store(&self) -> Result<LogWriterGuard<'_>, EmbeddedError<StoreReportError>> {
         self.lead_to_change().map_err(|error| match error {
             EmbeddedError::Refused(full) => EmbeddedError::Refused(full.into()),
             EmbeddedError::Failed(failure) => EmbeddedError::Failed(failure),
@@ -56,7 +58,7 @@ impl Embedded {
     /// # Errors
     /// If the log failed or is full.
     pub fn truncate(&self, tx: WritePointer) -> Result<bool, EmbeddedError<Full>> {
-        let shared = &self.house.shared;
+        let shared = &self.inner.shared;
         let ticket = self.lead_to_change()?.half.truncate(tx).map_err(EmbeddedError::Refused)?;
         shared.wait_for(ticket)?;
         Ok(ticket.is_some())
@@ -68,7 +70,7 @@ impl Embedded {
     /// # Errors
     /// If the log failed or is full.
     pub fn truncate_before(&self, bound: WritePointer) -> Result<Truncated, EmbeddedError<Full>> {
-        let shared = &self.house.shared;
+        let shared = &self.inner.shared;
         let truncated = self.lead_to_change()?.half.truncate_before(bound).map_err(EmbeddedError::Refused)?;
         match truncated {
             Ok((forgotten, ticket)) => {
@@ -83,9 +85,9 @@ impl Embedded {
     /// may still hold. False if it was registered before. Waits until that is durable.
     ///
     /// # Errors
-    /// See [`StoreError`].
-    pub fn register_store(&self, name: &StoreName) -> Result<bool, EmbeddedError<StoreError>> {
-        let shared = &self.house.shared;
+    /// See [`StoreReportError`].
+    pub fn register_store(&self, name: &StoreName) -> Result<bool, EmbeddedError<StoreReportError>> {
+        let shared = &self.inner.shared;
         let mut leader = self.lead_for_a_store()?;
         let now = leader.now();
         let ticket = refused(leader.half.register_store(name.clone(), now))?;
@@ -98,9 +100,9 @@ impl Embedded {
     /// registered. Waits until that is durable.
     ///
     /// # Errors
-    /// See [`StoreError`].
-    pub fn remove_store(&self, name: &StoreName) -> Result<bool, EmbeddedError<StoreError>> {
-        let shared = &self.house.shared;
+    /// See [`StoreReportError`].
+    pub fn remove_store(&self, name: &StoreName) -> Result<bool, EmbeddedError<StoreReportError>> {
+        let shared = &self.inner.shared;
         let ticket = refused(self.lead_for_a_store()?.half.remove_store(name.clone()).map(Ok))?;
         shared.wait_for(ticket)?;
         Ok(ticket.is_some())
@@ -111,7 +113,7 @@ impl Embedded {
     /// # Errors
     /// If the log failed.
     pub fn clean_bound(&self) -> Result<CleanBound, Failure> {
-        let mut leader = self.house.shared.leader()?;
+        let mut leader = self.inner.shared.leader()?;
         let now = leader.now();
         Ok(leader.half.clean_bounds(now))
     }
@@ -120,9 +122,9 @@ impl Embedded {
     /// of every registered store is forgotten. A lower bound than before changes nothing. Waits until that is durable.
     ///
     /// # Errors
-    /// See [`StoreError`].
-    pub fn store_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), EmbeddedError<StoreError>> {
-        let shared = &self.house.shared;
+    /// See [`StoreReportError`].
+    pub fn store_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), EmbeddedError<StoreReportError>> {
+        let shared = &self.inner.shared;
         let mut leader = self.lead_for_a_store()?;
         let now = leader.now();
         let ticket = refused(leader.half.store_cleaned(name.clone(), bound, now))?;
@@ -136,7 +138,7 @@ impl Embedded {
     /// # Errors
     /// If the log failed or is full.
     pub fn batch(&self, request: BatchRequest<'_>) -> Result<BatchReply, EmbeddedError<Full>> {
-        let shared = &self.house.shared;
+        let shared = &self.inner.shared;
         request.check().map_err(Failure::InvalidArgument)?;
         // What was recorded may be applied, and so end, while there is no room for more.
         let mut leader = match request {
@@ -156,14 +158,14 @@ impl Embedded {
     /// # Errors
     /// If the log failed.
     pub fn pruning(&self) -> Result<PruneReport, Failure> {
-        let mut leader = self.house.shared.leader()?;
+        let mut leader = self.inner.shared.leader()?;
         let now = leader.now();
         Ok(leader.half.prune_report(now))
     }
 
     /// How long a snapshot may be read through without a transaction.
     pub fn snapshot_age_max(&self) -> Duration {
-        self.house.shared.snapshot_age
+        self.inner.shared.snapshot_age
     }
 
     /// Waits until every transaction that was open at this call has ended: what was committed before it has then been
@@ -172,7 +174,7 @@ impl Embedded {
     /// # Errors
     /// If the log failed, or too many fences are waited for.
     pub fn fence(&self, timeout: Duration) -> Result<Fenced, EmbeddedError<Full>> {
-        let shared = &self.house.shared;
+        let shared = &self.inner.shared;
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         let mut leader = shared.leader()?;
         let now = leader.now();
@@ -195,7 +197,7 @@ impl Embedded {
     /// # Errors
     /// What `out` says, or the failure of the log.
     pub fn dump_image(&self, out: &mut dyn Write) -> io::Result<()> {
-        let file = self.house.shared.leader().map_err(io::Error::other)?.half.image_file();
+        let file = self.inner.shared.leader().map_err(io::Error::other)?.half.image_file();
         out.write_all(&file)
     }
 
@@ -205,16 +207,16 @@ impl Embedded {
     /// # Errors
     /// If the log failed.
     pub fn statistics(&self) -> Result<EmbeddedStatistics, Failure> {
-        Ok(self.house.shared.leader()?.half.statistics())
+        Ok(self.inner.shared.leader()?.half.statistics())
     }
 
     /// The change ids that most conflicts are about, the surest first: see [`HotId`]. Waits for nothing.
     pub fn hot_ids(&self) -> Vec<HotId> {
-        self.house.shared.core.hot_ids(SystemClock::default().wall_ms())
+        self.inner.shared.core.hot_ids(SystemClock::default().wall_ms())
     }
 
     /// Which way the log is written, for people.
     pub fn storage(&self) -> Result<String, Failure> {
-        Ok(self.house.shared.leader()?.half.write_path())
+        Ok(self.inner.shared.leader()?.half.write_path())
     }
 }

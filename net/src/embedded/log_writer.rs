@@ -13,13 +13,13 @@ use super::Shared;
 use super::statistics::{EmbeddedStatistics, statistics};
 use crate::clock::{Now, SystemClock, Times};
 use crate::failure::Failure;
-use crate::group_commit::Publication;
+use crate::group_commit::GroupCommit;
 use crate::group_commit::batches::Said;
 use crate::group_commit::fences::FenceId;
-use crate::testing::Honest;
+use crate::testing::NoBugs;
 
 /// The durable half, and whose turn it is to carry it.
-pub(super) struct Lead {
+pub(super) struct LogWriter {
     pub(super) half: Box<dyn DurableHalf>,
     pub(super) times: Times,
     pub(super) clock: SystemClock,
@@ -27,26 +27,26 @@ pub(super) struct Lead {
 }
 
 /// The lead in somebody's hands. Whoever lets go of it, by a panic too, tells those who wait: for a ticket, or to lead.
-pub(super) struct Leader<'s> {
+pub(super) struct LogWriterGuard<'s> {
     shared: &'s Shared,
     /// `None` only while it is being let go of.
-    lead: Option<MutexGuard<'s, Lead>>,
+    lead: Option<MutexGuard<'s, LogWriter>>,
 }
 
-impl<'s> Leader<'s> {
-    pub(super) fn new(shared: &'s Shared, lead: LockResult<MutexGuard<'s, Lead>>) -> Leader<'s> {
+impl<'s> LogWriterGuard<'s> {
+    pub(super) fn new(shared: &'s Shared, lead: LockResult<MutexGuard<'s, LogWriter>>) -> LogWriterGuard<'s> {
         let lead = lead.unwrap_or_else(|panicked| {
             let mut lead = panicked.into_inner();
             // A panic leaves the log in an unknown place, like a failed write.
             lead.failure.get_or_insert(Failure::Panicked);
             lead
         });
-        Leader { shared, lead: Some(lead) }
+        LogWriterGuard { shared, lead: Some(lead) }
     }
 
     /// Looks at the clock.
     pub(super) fn now(&mut self) -> Now {
-        let Lead { times, clock, .. } = &mut **self;
+        let LogWriter { times, clock, .. } = &mut **self;
         times.look(clock)
     }
 
@@ -56,21 +56,21 @@ impl<'s> Leader<'s> {
     }
 }
 
-impl Deref for Leader<'_> {
-    type Target = Lead;
+impl Deref for LogWriterGuard<'_> {
+    type Target = LogWriter;
 
-    fn deref(&self) -> &Lead {
+    fn deref(&self) -> &LogWriter {
         self.lead.as_ref().expect("a leader has the lead")
     }
 }
 
-impl DerefMut for Leader<'_> {
-    fn deref_mut(&mut self) -> &mut Lead {
+impl DerefMut for LogWriterGuard<'_> {
+    fn deref_mut(&mut self) -> &mut LogWriter {
         self.lead.as_mut().expect("a leader has the lead")
     }
 }
 
-impl Drop for Leader<'_> {
+impl Drop for LogWriterGuard<'_> {
     fn drop(&mut self) {
         // First the lead and then the word, so that whoever is told can have it; see the head of `sleepers`.
         self.lead = None;
@@ -121,7 +121,7 @@ pub(super) trait DurableHalf: Send {
     fn stop(&mut self, times: &mut Times, clock: &SystemClock) -> Result<(), Failure>;
 }
 
-impl<S: Storage> DurableHalf for Publication<S, Honest> {
+impl<S: Storage> DurableHalf for GroupCommit<S, NoBugs> {
     fn step(&mut self, times: &mut Times, clock: &SystemClock, block: bool) -> Result<(), Failure> {
         let now = times.look(clock);
         // Where nothing is durable nothing is synced, and there a look at the clock would be felt.
@@ -146,11 +146,11 @@ impl<S: Storage> DurableHalf for Publication<S, Honest> {
     }
 
     fn released_to(&self) -> u64 {
-        Publication::released_to(self)
+        GroupCommit::released_to(self)
     }
 
     fn last_ticket(&self) -> Option<Ticket> {
-        Publication::last_ticket(self)
+        GroupCommit::last_ticket(self)
     }
 
     fn is_writing(&self) -> bool {
@@ -158,31 +158,31 @@ impl<S: Storage> DurableHalf for Publication<S, Honest> {
     }
 
     fn has_no_room(&self) -> bool {
-        Publication::has_no_room(self)
+        GroupCommit::has_no_room(self)
     }
 
     fn status(&self, tx: WritePointer) -> Status {
-        Publication::status(self, tx)
+        GroupCommit::status(self, tx)
     }
 
     fn abort_invalid(&mut self, tx: WritePointer) -> Option<Result<Ticket, Full>> {
-        Publication::abort_invalid(self, tx)
+        GroupCommit::abort_invalid(self, tx)
     }
 
     fn given_before(&self, tx: WritePointer, number: u32) -> Result<WritePointer, CommitError> {
-        Publication::given_before(self, tx, number)
+        GroupCommit::given_before(self, tx, number)
     }
 
     fn append_slice(&mut self, tx: WritePointer, ids: &[ChangeId], ids_max: usize) -> bool {
-        Publication::append_slice(self, tx, ids, ids_max)
+        GroupCommit::append_slice(self, tx, ids, ids_max)
     }
 
     fn forget_slices(&mut self, tx: WritePointer) {
-        Publication::forget_slices(self, tx);
+        GroupCommit::forget_slices(self, tx);
     }
 
     fn is_idle(&self) -> bool {
-        Publication::is_idle(self)
+        GroupCommit::is_idle(self)
     }
 
     fn wake(&mut self, now: Now) {
@@ -190,23 +190,23 @@ impl<S: Storage> DurableHalf for Publication<S, Honest> {
     }
 
     fn truncate(&mut self, tx: WritePointer) -> Result<Option<Ticket>, Full> {
-        Publication::truncate(self, tx)
+        GroupCommit::truncate(self, tx)
     }
 
     fn truncate_before(&mut self, bound: WritePointer) -> Result<Result<(u64, Ticket), WritePointer>, Full> {
-        Publication::truncate_before(self, bound)
+        GroupCommit::truncate_before(self, bound)
     }
 
     fn clean_bounds(&mut self, now: Now) -> CleanBound {
-        Publication::clean_bounds(self, now)
+        GroupCommit::clean_bounds(self, now)
     }
 
     fn register_store(&mut self, name: StoreName, now: Now) -> Result<Result<Option<Ticket>, StoreRefusal>, Full> {
-        Publication::register_store(self, name, now)
+        GroupCommit::register_store(self, name, now)
     }
 
     fn remove_store(&mut self, name: StoreName) -> Result<Option<Ticket>, Full> {
-        Publication::remove_store(self, name)
+        GroupCommit::remove_store(self, name)
     }
 
     fn store_cleaned(
@@ -215,11 +215,11 @@ impl<S: Storage> DurableHalf for Publication<S, Honest> {
         bound: WritePointer,
         now: Now,
     ) -> Result<Result<Ticket, StoreRefusal>, Full> {
-        Publication::store_cleaned(self, name, bound, now)
+        GroupCommit::store_cleaned(self, name, bound, now)
     }
 
     fn prune_report(&mut self, now: Now) -> PruneReport {
-        Publication::prune_report(self, now)
+        GroupCommit::prune_report(self, now)
     }
 
     fn batch(
@@ -228,7 +228,7 @@ impl<S: Storage> DurableHalf for Publication<S, Honest> {
         now: Now,
         scratch: &mut Scratch,
     ) -> Result<(Said, Option<Ticket>), Full> {
-        Publication::batch(self, request, now, scratch)
+        GroupCommit::batch(self, request, now, scratch)
     }
 
     fn say(&self, said: Said) -> BatchReply {
@@ -236,15 +236,15 @@ impl<S: Storage> DurableHalf for Publication<S, Honest> {
     }
 
     fn raise_fence(&mut self, now: Now, timeout_ms: u64) -> Result<FenceId, Full> {
-        Publication::raise_fence(self, now, timeout_ms)
+        GroupCommit::raise_fence(self, now, timeout_ms)
     }
 
     fn fence_outcome(&mut self, fence: FenceId, now: Now) -> Option<Fenced> {
-        Publication::fence_outcome(self, fence, now)
+        GroupCommit::fence_outcome(self, fence, now)
     }
 
     fn image_file(&self) -> Vec<u8> {
-        Publication::image_file(self)
+        GroupCommit::image_file(self)
     }
 
     fn write_path(&self) -> String {
@@ -256,6 +256,6 @@ impl<S: Storage> DurableHalf for Publication<S, Honest> {
     }
 
     fn stop(&mut self, times: &mut Times, clock: &SystemClock) -> Result<(), Failure> {
-        Publication::stop(self, || times.look(clock)).map(|()| self.finish_image())
+        GroupCommit::stop(self, || times.look(clock)).map(|()| self.finish_image())
     }
 }

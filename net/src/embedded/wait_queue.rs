@@ -23,7 +23,7 @@ use seriatim_core::Ticket;
 
 /// Threads that sleep; see the head of this file.
 #[derive(Default)]
-pub(super) struct Sleepers(Mutex<List>);
+pub(super) struct WaitQueue(Mutex<List>);
 
 #[derive(Default)]
 struct List {
@@ -32,7 +32,7 @@ struct List {
     came: u64,
 }
 
-impl Sleepers {
+impl WaitQueue {
     /// Sleeps until a leader leaves that released the ticket or has nobody else to lead next, or for so long. Returns at once
     /// unless `has_to`, which is asked when no leader can pass by unnoticed any more.
     pub(super) fn sleep(&self, ticket: Ticket, within: Duration, has_to: impl FnOnce() -> bool) {
@@ -80,7 +80,7 @@ mod tests {
 
     #[test]
     fn those_whose_group_it_was_are_woken_and_one_to_lead() {
-        let sleepers = Sleepers::default();
+        let sleepers = WaitQueue::default();
         scope(|scope| {
             let threads = [1, 2, 7, 9].map(|ticket| {
                 let sleepers = &sleepers;
@@ -102,7 +102,7 @@ mod tests {
 
     #[test]
     fn who_need_not_sleep_does_not_and_who_woke_by_itself_is_gone() {
-        let sleepers = Sleepers::default();
+        let sleepers = WaitQueue::default();
         sleepers.sleep(Ticket(1), FOR_EVER, || false);
         sleepers.sleep(Ticket(1), Duration::ZERO, || true);
         assert!(sleepers.list().asleep.is_empty());
@@ -114,7 +114,7 @@ mod tests {
     fn no_wake_up_is_lost() {
         const THREADS: u64 = 4;
         const ROUNDS: u64 = 20_000;
-        let (lead, sleepers) = (Mutex::new(()), Sleepers::default());
+        let (lead, sleepers) = (Mutex::new(()), WaitQueue::default());
         let (taken, released_to) = (AtomicU64::new(0), AtomicU64::new(0));
         let round = || {
             let ticket = taken.fetch_add(1, Ordering::AcqRel);

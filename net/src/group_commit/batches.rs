@@ -18,12 +18,12 @@ use seriatim_core::{
     RecordedBatch, Scratch, Status, StoreName, Ticket, WritePointer,
 };
 use seriatim_wal::Storage;
-use seriatim_wire::{BatchAct, BatchLine, BatchReply, BatchRequest, PartLine, RecordRequest, Recorded};
+use seriatim_wire::{BatchAction, BatchInfo, BatchReply, BatchRequest, PartInfo, RecordRequest, Recorded};
 
 use crate::clock::Now;
-use crate::group_commit::Publication;
+use crate::group_commit::GroupCommit;
 use crate::recovery::Options;
-use crate::testing::Plant;
+use crate::testing::BugHooks;
 
 /// For so long after it was recorded a batch is left to the client that did: 4 s.
 pub const BATCH_GRACE_MS: u64 = 4_000;
@@ -46,7 +46,7 @@ const LINE_BYTES: usize = 512;
 
 /// What is done wrong with batches on purpose, so that a check can show that it would find it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum BatchPlant {
+pub enum BatchBug {
     /// A batch is seen before all of it is applied.
     HalfBatch,
     /// What is applied for others is put above what was written since.
@@ -67,7 +67,7 @@ pub(crate) struct Appliers {
     paced_until: Duration,
     /// Nothing is said of large batches before.
     silent_until: Duration,
-    plant: Option<BatchPlant>,
+    plant: Option<BatchBug>,
 }
 
 /// A batch that somebody has or had.
@@ -154,7 +154,7 @@ fn refused(error: CommitError, ticket: Option<Ticket>) -> Answer {
     (Said::Known(BatchReply::Recorded(Err(error))), ticket)
 }
 
-impl<S: Storage, P: Plant> Publication<S, P> {
+impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
     /// Does what is asked about a batch. What is said of it may leave when the ticket is released.
     pub(crate) fn batch(&mut self, request: BatchRequest<'_>, now: Now, scratch: &mut Scratch) -> Result<Answer, Full> {
         match request {
@@ -196,7 +196,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         }
         match core.record(now.sequencer, tx, checkpoints, &batch, blind, scratch) {
             Ok((version, ticket)) => {
-                if self.for_batches().1.plant == Some(BatchPlant::HalfBatch) {
+                if self.for_batches().1.plant == Some(BatchBug::HalfBatch) {
                     let _ = core.commit_recorded(tx, &batch, scratch);
                 }
                 let (_, appliers) = self.for_batches();
@@ -215,7 +215,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
     }
 
     /// Hands out batches that write to one of these stores and that nobody has: from where it stopped for them, once around.
-    fn lease(&mut self, stores: &[&str], max: u32, lease_ms: u64, now: Now) -> Result<Vec<BatchLine>, Full> {
+    fn lease(&mut self, stores: &[&str], max: u32, lease_ms: u64, now: Now) -> Result<Vec<BatchInfo>, Full> {
         let at = now.monotonic;
         let (published, appliers) = self.for_batches();
         if at < appliers.paced_until {
@@ -260,7 +260,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
             }
             (work.is_leased, work.free_at) = (true, until);
             let mut line = line(tx, recorded, work.failed, wants);
-            if appliers.plant == Some(BatchPlant::ReplayOlder) {
+            if appliers.plant == Some(BatchBug::ReplayOlder) {
                 line.version = published.read_pointer();
             }
             bytes += budgeted(&line);
@@ -324,7 +324,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         Ok(ticket)
     }
 
-    fn manage_batch(&mut self, tx: WritePointer, act: BatchAct) -> Result<Answer, Full> {
+    fn manage_batch(&mut self, tx: WritePointer, act: BatchAction) -> Result<Answer, Full> {
         let (core, is_dropped) = (self.core().clone(), self.reset_is_on_its_way(tx));
         let (published, appliers) = self.for_batches();
         let standing = Said::Standing(BatchReply::Managed, tx);
@@ -336,13 +336,13 @@ impl<S: Storage, P: Plant> Publication<S, P> {
             return Ok((standing, Some(ticket)));
         }
         let ticket = match act {
-            BatchAct::SetAside => self.set_aside(tx, "somebody set it aside")?,
-            BatchAct::Retry => {
+            BatchAction::SetAside => self.set_aside(tx, "somebody set it aside")?,
+            BatchAction::Retry => {
                 let work = appliers.works.entry(tx).or_default();
                 *work = Work { applied: work.applied, ..Work::default() };
                 self.push(Event::BatchAside { tx, is_aside: false })?
             }
-            BatchAct::Discard => {
+            BatchAction::Discard => {
                 let ticket = core.discard_recorded(tx, &batch)?;
                 appliers.works.entry(tx).or_default().ended = Some(ticket);
                 tracing::warn!("batch {tx} is given up on an operator's word: what stands of it is excluded for good");
@@ -352,13 +352,13 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         Ok((standing, Some(ticket)))
     }
 
-    fn list_batches(&mut self, after: WritePointer, max: u32, with_writes: bool) -> Vec<BatchLine> {
+    fn list_batches(&mut self, after: WritePointer, max: u32, with_writes: bool) -> Vec<BatchInfo> {
         let (published, appliers) = self.for_batches();
         let mut bytes = 0;
         let lines = published.batches_after(after).take(LINES_MAX.min(max as usize)).map(|(tx, recorded)| {
             line(tx, recorded, appliers.works.get(&tx).map_or(0, |work| work.failed), |_, _| with_writes)
         });
-        let fits = |line: &BatchLine| {
+        let fits = |line: &BatchInfo| {
             let is_first = bytes == 0;
             bytes += budgeted(line);
             is_first || bytes <= PAGE_BYTES
@@ -368,7 +368,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
 }
 
 /// What a batch counts for where bytes are budgeted.
-fn budgeted(line: &BatchLine) -> usize {
+fn budgeted(line: &BatchInfo) -> usize {
     LINE_BYTES + line.parts.iter().map(|part| part.writes.as_ref().map_or(0, Vec::len)).sum::<usize>()
 }
 
@@ -382,13 +382,13 @@ fn line(
     recorded: &RecordedBatch,
     failed: u32,
     with_writes: impl Fn(usize, &StoreName) -> bool,
-) -> BatchLine {
+) -> BatchInfo {
     let RecordedBatch { batch, version, applied, is_aside, .. } = recorded;
-    let part = |(number, part): (usize, &BatchPart)| PartLine {
+    let part = |(number, part): (usize, &BatchPart)| PartInfo {
         store: part.store.clone(),
         bytes: part.writes.len() as u64,
         writes: with_writes(number, &part.store).then(|| part.writes.to_vec()),
     };
     let parts = batch.parts.iter().enumerate().map(part).collect();
-    BatchLine { tx, version: *version, at_ms: batch.at_ms, failed, applied: *applied, is_aside: *is_aside, parts }
+    BatchInfo { tx, version: *version, at_ms: batch.at_ms, failed, applied: *applied, is_aside: *is_aside, parts }
 }

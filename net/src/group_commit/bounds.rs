@@ -23,11 +23,11 @@ use seriatim_wal::Storage;
 use seriatim_wire::{CleanBound, CleanHolder, PruneReport, StoreRefusal};
 
 use crate::clock::Now;
-use crate::group_commit::Publication;
-use crate::group_commit::batches::BatchPlant;
+use crate::group_commit::GroupCommit;
+use crate::group_commit::batches::BatchBug;
 use crate::recovery::Options;
 use crate::request_handler::listed;
-use crate::testing::Plant;
+use crate::testing::BugHooks;
 
 /// How often what is settled is noted down.
 const NOTE_EVERY: Duration = Duration::from_millis(250);
@@ -63,7 +63,7 @@ impl Bounds {
             age_ms: options.snapshot_age_ms,
             age: Duration::from_millis(u64::from(options.snapshot_age_ms)) + AGE_MARGIN,
             write_delay_ms: options.write_delay_ms,
-            forgets_appliers: options.batch_plant == Some(BatchPlant::LateApplier),
+            forgets_appliers: options.batch_plant == Some(BatchBug::LateApplier),
             settled: VecDeque::new(),
             visible: None,
             given: acknowledged,
@@ -96,7 +96,7 @@ impl Bounds {
     }
 }
 
-impl<S: Storage, P: Plant> Publication<S, P> {
+impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
     /// For how long somebody may read through a snapshot without a transaction.
     pub(crate) fn snapshot_age_ms(&mut self) -> u32 {
         self.for_bounds().2.age_ms
@@ -111,7 +111,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         {
             return bound;
         }
-        if P::bound_by_pointers() {
+        if B::bound_by_pointers() {
             let smallest = published.open().map(|open| open.tx.0 - 1).min();
             return smallest.map_or(published.read_pointer(), WritePointer);
         }
@@ -134,7 +134,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         let past = SequencerTime(now.sequencer.0.saturating_sub(bounds.write_delay_ms));
         let writing = published.first_writing_after(past);
         let (clean, holder) = match (writing, in_progress) {
-            (Some(writing), _) if writing.tx <= settled && !P::clean_early() => {
+            (Some(writing), _) if writing.tx <= settled && !B::clean_early() => {
                 (WritePointer(writing.tx.0 - 1), Some(Holder::Writing(writing)))
             }
             (_, Some(tx)) => (settled, Some(Holder::InProgress(tx))),
@@ -196,7 +196,7 @@ impl<S: Storage, P: Plant> Publication<S, P> {
         if bound > greatest {
             return Ok(Err(StoreRefusal::NotHandedOut { bound, greatest }));
         }
-        let bound = if P::cleaned_beyond() { greatest } else { bound };
+        let bound = if B::cleaned_beyond() { greatest } else { bound };
         self.push(Event::StoreCleaned { name, bound, at_ms: now.wall_ms }).map(Ok)
     }
 

@@ -9,10 +9,10 @@ use seriatim_wal::Storage;
 use seriatim_wire::{AlarmInfo, Alarms, Fenced};
 
 use crate::clock::Now;
-use crate::group_commit::Publication;
+use crate::group_commit::GroupCommit;
 use crate::group_commit::fences::FenceId;
 use crate::monitoring::counts::Counts;
-use crate::testing::Plant;
+use crate::testing::BugHooks;
 
 /// How often statistics are logged, if anything has changed: 10 s.
 const STATISTICS_EVERY: Duration = Duration::from_secs(10);
@@ -32,7 +32,7 @@ pub(crate) struct Statistics {
     warned_of_truncation: bool,
 }
 
-impl<S: Storage, P: Plant> Publication<S, P> {
+impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
     /// Forgets an invalid transaction. `None` if it is not invalid, or lost in a crash.
     pub(crate) fn truncate(&mut self, tx: WritePointer) -> Result<Option<Ticket>, Full> {
         if !self.published().may_truncate(tx) {

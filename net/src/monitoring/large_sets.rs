@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use seriatim_core::{Limits, WritePointer};
 
-use crate::monitoring::log_limiter::Notice;
+use crate::monitoring::log_limiter::LogLimiter;
 
 /// How many have been seen.
 #[derive(Default)]
-pub(crate) struct LargeSets(Notice);
+pub(crate) struct LargeSets(LogLimiter);
 
 impl LargeSets {
     /// Whether a set of so many ids is one of them.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use crate::monitoring::counts::Count;
-use crate::monitoring::log_limiter::Notice;
+use crate::monitoring::log_limiter::LogLimiter;
 
 #[derive(Clone, Copy)]
 pub(crate) enum Rejection {
@@ -32,7 +32,7 @@ pub(crate) type RejectionCounts = Arc<[Count; REASONS.len()]>;
 #[derive(Default)]
 pub(crate) struct Rejections {
     pub counts: RejectionCounts,
-    logged: [Notice; REASONS.len()],
+    logged: [LogLimiter; REASONS.len()],
 }
 
 impl Rejections {

@@ -17,8 +17,8 @@ use super::Pipeline;
 use super::sliced::names_any;
 use crate::clock::Clock;
 use crate::monitoring::rejections::{Rejection, RejectionCounts, Rejections};
-use crate::testing::Plant;
-use crate::tokens::{Gate, Pass};
+use crate::testing::BugHooks;
+use crate::tokens::{Authenticator, Pass};
 use crate::transport::connection::{Connection, Phase};
 use crate::transport::network::{ConnectionId, Network};
 
@@ -29,7 +29,7 @@ const HEARD_IN_A_TURN: usize = 2;
 /// What a server without tokens and one with them go by.
 #[derive(Default)]
 pub(super) struct Admission {
-    gate: Option<Gate>,
+    gate: Option<Authenticator>,
     /// What this process says to be let in, whatever the gate asks for.
     own_secret: Option<[u8; 32]>,
     /// The gate's, when everybody who is in was last looked at.
@@ -76,9 +76,9 @@ impl Admission {
     }
 }
 
-impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
+impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
     /// From now on lets in only who has a token.
-    pub fn ask_for_tokens(&mut self, gate: Gate) {
+    pub fn ask_for_tokens(&mut self, gate: Authenticator) {
         self.admission.version = gate.version();
         self.admission.gate = Some(gate);
     }
@@ -140,7 +140,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             };
             return self.refuse_with(connection, id, unauthorized(Role::Client, None, message));
         };
-        let store = seriatim_wire::StoreId(self.desk.publication.store().0);
+        let store = seriatim_wire::SequencerId(self.handler.group_commit.store().0);
         if hello.store.is_some_and(|wanted| wanted != store) {
             let message = format!("this is store {store}");
             return self.refuse_with(connection, id, ErrorReply::new(ErrorCode::WrongStore, &message));
@@ -148,20 +148,20 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         connection.phase = Phase::Open;
         self.admission.no_stranger(connection);
         connection.pass = pass;
-        let session = if P::return_ignored() { 0 } else { hello.session };
-        connection.session = self.sessions.join(session, || self.desk.publication.random());
-        connection.label = self.desk.publication.core().label_id(hello.label);
-        let limits = self.desk.publication.core().limits();
+        let session = if B::return_ignored() { 0 } else { hello.session };
+        connection.session = self.sessions.join(session, || self.handler.group_commit.random());
+        connection.label = self.handler.group_commit.core().label_id(hello.label);
+        let limits = self.handler.group_commit.core().limits();
         let answer = HelloReply {
             version,
             store,
-            boot: self.desk.publication.published().boot(),
+            boot: self.handler.group_commit.published().boot(),
             server_time_ms: self.now.wall_ms,
             limits: HelloLimits {
                 body_bytes: self.limits.body_bytes_max,
                 change_ids: limits.change_ids_max as u32,
                 block: limits.block_max,
-                snapshot_age_ms: self.desk.publication.snapshot_age_ms(),
+                snapshot_age_ms: self.handler.group_commit.snapshot_age_ms(),
                 grace_ms: self.limits.grace_ms as u32,
             },
         };
@@ -176,7 +176,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         }
         let message = if role_of(request) > has {
             "this takes a token with the role admin"
-        } else if names_others(self.desk.publication.core(), connection.session, request) {
+        } else if names_others(self.handler.group_commit.core(), connection.session, request) {
             "this is another session's transaction, which takes a token with the role admin"
         } else {
             return false;
@@ -187,7 +187,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
 
     /// The same for a request that is decided later: a pointer that is not handed out yet may be another session's by then.
     pub(super) fn is_denied_later(&self, connection: &mut Connection, id: u64, request: &Request<'_>) -> bool {
-        let (has, next) = (connection.pass.role, self.desk.publication.next_pointer());
+        let (has, next) = (connection.pass.role, self.handler.group_commit.next_pointer());
         let is_denied = has != Role::Admin && changes_any(request, |tx| tx >= next);
         if is_denied {
             let message = "a long request that names a pointer not yet handed out takes a token with the role admin";
@@ -215,7 +215,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             }
         }
         let Admission { gate, version, .. } = &mut self.admission;
-        let has_changed = |gate: &&Gate| {
+        let has_changed = |gate: &&Authenticator| {
             let newest = gate.version();
             std::mem::replace(version, newest) != newest
         };

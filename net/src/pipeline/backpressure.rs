@@ -20,7 +20,7 @@ use super::Pipeline;
 use super::large::LARGE_BYTES;
 use crate::clock::Clock;
 use crate::monitoring::rejections::Rejection;
-use crate::testing::Plant;
+use crate::testing::BugHooks;
 use crate::transport::connection::{Connection, Phase, TURN_BYTES};
 use crate::transport::network::{ConnectionId, Network};
 
@@ -35,7 +35,7 @@ const DEAF_AFTER: Duration = Duration::from_secs(1);
 
 /// See the head of this file.
 #[derive(Default)]
-pub(super) struct Room {
+pub(super) struct BufferLimits {
     /// Bytes of the large frames that are being read, as their headers say, or decided in slices.
     pub lent: usize,
     /// Who has sent the beginning of another one.
@@ -48,7 +48,7 @@ pub(super) struct Room {
     coming: VecDeque<ConnectionId>,
 }
 
-impl Room {
+impl BufferLimits {
     /// Bytes read from a connection in one turn.
     pub fn turn_bytes(connection: &Connection) -> usize {
         match connection.phase {
@@ -137,7 +137,7 @@ impl Room {
     }
 }
 
-impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
+impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
     /// Reads on from those who waited for room, as far as there is some.
     pub(super) fn make_use_of_room(&mut self) {
         while let Some(id) = self.room.queue.front().copied() {

@@ -12,24 +12,24 @@
 use std::time::Duration;
 
 use seriatim_core::Published;
-use seriatim_quorum::Token;
+use seriatim_quorum::Term;
 use seriatim_quorum::raft::{
     Change, ChangeRefusal, Member, MemberId, MemberStatus, Members as Everybody, Raft, Standing,
 };
 use seriatim_wal::Storage;
 use seriatim_wire::{
-    AlarmInfo, ErrorCode, ErrorReply, Frame, MemberLine, MemberRole, Members, MembersChange, MembersRefusal, Op,
+    AlarmInfo, ErrorCode, ErrorReply, Frame, MemberInfo, MemberRole, Members, MembersChange, MembersRefusal, Op,
     Request, reply,
 };
 
 use super::Pipeline;
 use crate::clock::{Clock, START_AHEAD_MS_MAX};
-use crate::cluster::Birth;
+use crate::cluster::ClusterStart;
 use crate::failure::Failure;
 use crate::monitoring::alarms::StallAlarm;
 use crate::peers::Peers;
 use crate::recovery::{Mark, Options};
-use crate::testing::Plant;
+use crate::testing::BugHooks;
 use crate::transport::connection::{Connection, Phase};
 use crate::transport::network::{ConnectionId, Network};
 
@@ -68,8 +68,8 @@ pub(super) struct Agreement {
 
 enum Role {
     Follows,
-    TakesOver(Mark, Token),
-    Leads(Token),
+    TakesOver(Mark, Term),
+    Leads(Term),
 }
 
 /// What a leader that stops is doing.
@@ -96,7 +96,7 @@ enum Wanted {
     Leader(MemberId),
 }
 
-impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
+impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
     /// From now on the members are reached this way. Before that a member of a cluster waits.
     ///
     /// # Errors
@@ -106,7 +106,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
     /// If the pipeline is none of a cluster.
     pub fn meet(&mut self, peers: Box<dyn Peers>, options: &Options) -> std::io::Result<()> {
         let cluster = options.cluster.as_ref().expect("options of a member");
-        let (strict, would_found) = (cluster.strict, cluster.birth == Birth::Founder);
+        let (strict, would_found) = (cluster.strict, cluster.birth == ClusterStart::Founder);
         if let Some(fd) = peers.wake_fd() {
             self.network.watch(fd)?;
         }
@@ -131,19 +131,19 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
 
     /// The name of this member, if it is one.
     pub fn member_id(&self) -> Option<MemberId> {
-        self.desk.publication.log.member().map(|member| member.id())
+        self.handler.group_commit.log.member().map(|member| member.id())
     }
 
     /// This member as the quorum knows it, what it has published, and the token under which it serves, if it does: for simulations,
     /// which compare members.
     #[doc(hidden)]
-    pub fn inspect_member(&self) -> Option<(&Raft<S>, &Published, Option<Token>)> {
-        let publication = &self.desk.publication;
+    pub fn inspect_member(&self) -> Option<(&Raft<S>, &Published, Option<Term>)> {
+        let group_commit = &self.handler.group_commit;
         let token = match self.agreement.as_deref()?.role {
             Role::Leads(token) => Some(token),
             _ => None,
         };
-        Some((publication.log.member()?, publication.published(), token))
+        Some((group_commit.log.member()?, group_commit.published(), token))
     }
 
     /// Takes what the others said, and takes on or gives up the lead.
@@ -159,7 +159,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         peers.receive(&mut |from, message| inbox.push((from, message)));
         // After they were read: what a member promises counts from here.
         let now = self.times.monotonic(&self.clock);
-        let member = self.desk.publication.member_mut();
+        let member = self.handler.group_commit.member_mut();
         if self.times.leapt() {
             member.doubt_clock();
         }
@@ -168,7 +168,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         }
         member.drive(now)?;
         let waited = member.write_pending_for();
-        if !P::stall_ignored(waited)
+        if !B::stall_ignored(waited)
             && let Some(to) = member.hand_over_if_stalled()
         {
             tracing::warn!(ms = waited.as_millis() as u64, "the leader's disk is stalled: handing over to member {to}");
@@ -177,13 +177,13 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             (Role::Leads(token), Standing::Leads(same)) if *token == same => self.step_aside(agreement),
             (Role::Leads(_), _) => self.stand_down(agreement)?,
             (Role::Follows | Role::TakesOver(..), _) => {
-                self.desk.publication.follow(&agreement.options, self.now)?;
+                self.handler.group_commit.follow(&agreement.options, self.now)?;
                 self.take_over(agreement)?;
             }
         }
-        self.desk.publication.offer_state();
+        self.handler.group_commit.offer_state();
         self.answer_changes(agreement);
-        let member = self.desk.publication.member();
+        let member = self.handler.group_commit.member();
         if !agreement.in_doubt.is_empty() && !matches!(member.standing(), Standing::Elected) {
             self.ready.append(&mut agreement.in_doubt);
         }
@@ -194,9 +194,9 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
     /// Who has no room for what it decides lets another one lead. If nobody has, each tries in its turn.
     fn step_aside(&mut self, agreement: &mut Agreement) {
         let now = self.now.monotonic;
-        if self.desk.publication.has_no_room() && now >= agreement.steps_aside_at {
+        if self.handler.group_commit.has_no_room() && now >= agreement.steps_aside_at {
             agreement.steps_aside_at = now + STEPS_ASIDE_EVERY;
-            if let Ok(to) = self.desk.publication.member_mut().hand_over(None) {
+            if let Ok(to) = self.handler.group_commit.member_mut().hand_over(None) {
                 tracing::warn!("the disk is full or fails: member {to} is to lead");
             }
         }
@@ -204,52 +204,52 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
 
     /// A member that follows looks whether it was chosen, and one that was, whether it may begin.
     fn take_over(&mut self, agreement: &mut Agreement) -> Result<(), Failure> {
-        let publication = &mut self.desk.publication;
-        let Standing::Leads(token) = publication.member().standing() else {
+        let group_commit = &mut self.handler.group_commit;
+        let Standing::Leads(token) = group_commit.member().standing() else {
             if matches!(agreement.role, Role::TakesOver(..)) {
                 agreement.role = Role::Follows;
-                publication.prepared = None;
+                group_commit.prepared = None;
             }
             return Ok(());
         };
         match &mut agreement.role {
             Role::TakesOver(mark, marked) if *marked == token => {
-                if !publication.is_settled() && !P::mark_not_awaited() {
+                if !group_commit.is_settled() && !B::mark_not_awaited() {
                     return Ok(());
                 }
                 self.now = self.times.look(&self.clock);
                 if mark.is_short(self.now) {
                     let longer = mark.with_longer_window(self.now);
-                    if publication.prepare_events(&[longer.window()], self.now)? {
+                    if group_commit.prepare_events(&[longer.window()], self.now)? {
                         *mark = longer;
                     }
                     return Ok(());
                 }
                 crate::recovery::memory_check::check_tables(&agreement.options.limits)
                     .map_err(|error| Failure::Memory(error.to_string()))?;
-                publication.lead(mark, &agreement.options);
+                group_commit.lead(mark, &agreement.options);
                 tracing::info!("leads, token {token}");
                 agreement.role = Role::Leads(token);
-                let here = self.address_of(self.desk.publication.member().id());
+                let here = self.address_of(self.handler.group_commit.member().id());
                 self.begin_run(&here);
             }
             _ => {
                 // Deadlines go on from where they were agreed to be.
-                self.times.go_on_from(publication.published.time());
+                self.times.go_on_from(group_commit.published.time());
                 self.now = self.times.look(&self.clock);
-                let agreed_ms = publication.member().last_commit_time_ms();
+                let agreed_ms = group_commit.member().last_commit_time_ms();
                 let is_ahead = agreed_ms != 0 && self.now.wall_ms.saturating_sub(agreed_ms) > START_AHEAD_MS_MAX;
                 if is_ahead && !agreement.options.accept_clock {
                     tracing::error!(
                         "this member's clock is more than 7 days ahead of what was agreed last: another one is to lead"
                     );
-                    let _ = publication.member_mut().hand_over(None);
+                    let _ = group_commit.member_mut().hand_over(None);
                     return Ok(());
                 }
-                match publication.leave_mark(self.now)? {
+                match group_commit.leave_mark(self.now)? {
                     Some(mark) => agreement.role = Role::TakesOver(mark, token),
                     // Who has no room on its disk must not lead.
-                    None => drop(publication.member_mut().hand_over(None).is_ok()),
+                    None => drop(group_commit.member_mut().hand_over(None).is_ok()),
                 }
             }
         }
@@ -263,18 +263,18 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         let shown = seriatim_core::text::escape(&leader);
         tracing::warn!("leads no more; {}", if leader.is_empty() { "nobody does that it knows of" } else { &shown });
         self.end_sliced();
-        self.desk.publication.stand_down(&agreement.options, |core| self.core_now.set(core));
+        self.handler.group_commit.stand_down(&agreement.options, |core| self.core_now.set(core));
         self.begin_run(&leader);
-        self.desk.publication.follow(&agreement.options, self.now)
+        self.handler.group_commit.follow(&agreement.options, self.now)
     }
 
     /// Parts with everybody who has said hello: what was asked and not answered is in doubt.
     fn begin_run(&mut self, leader: &str) {
-        if !P::answers_kept() {
-            self.desk.begin_run();
+        if !B::answers_kept() {
+            self.handler.begin_run();
         }
         self.large = Default::default();
-        self.core_now.set(self.desk.publication.core());
+        self.core_now.set(self.handler.group_commit.core());
         let mut connections: Vec<_> = self.connections.keys().copied().collect();
         // In an order that does not depend on how they are kept.
         connections.sort_unstable();
@@ -292,13 +292,13 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
     }
 
     fn address_of_leader(&self) -> String {
-        let member = self.desk.publication.member();
+        let member = self.handler.group_commit.member();
         let Standing::Follows(Some(leader)) = member.standing() else { return String::new() };
         self.address_of(leader)
     }
 
     fn address_of(&self, member: MemberId) -> String {
-        let member = self.desk.publication.member().members().get(member);
+        let member = self.handler.group_commit.member().members().get(member);
         member.map_or_else(String::new, |member| member.clients.clone())
     }
 
@@ -311,7 +311,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
     }
 
     fn tell(&mut self, agreement: &mut Agreement) {
-        let member = self.desk.publication.member_mut();
+        let member = self.handler.group_commit.member_mut();
         if agreement.known != *member.members() || agreement.unknown_leader.as_ref() != member.unknown_leader() {
             agreement.known = member.members().clone();
             agreement.unknown_leader = member.unknown_leader().cloned();
@@ -330,7 +330,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             }
         }
         member.send(|to, message| agreement.peers.send(to, message));
-        self.desk.publication.may_slice = agreement.peers.all_read_slices();
+        self.handler.group_commit.may_slice = agreement.peers.all_read_slices();
     }
 
     /// True for a request that has to wait until it is sure that nobody else leads.
@@ -339,10 +339,10 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         if connection.phase != Phase::Open || !matches!(agreement.role, Role::Leads(_)) || is_for_anybody(frame) {
             return false;
         }
-        let now = if P::old_look() { self.now.monotonic } else { self.times.monotonic(&self.clock) };
-        let member = self.desk.publication.member_mut();
+        let now = if B::old_look() { self.now.monotonic } else { self.times.monotonic(&self.clock) };
+        let member = self.handler.group_commit.member_mut();
         let is_sure = member.holds_lease(now) && (!agreement.strict || waits_for_members(frame));
-        if is_sure || P::lease_ignored() {
+        if is_sure || B::lease_ignored() {
             return false;
         }
         match connection.round {
@@ -366,7 +366,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
     /// Answers what only the leader can if this is another one. True if that was so.
     pub(super) fn is_for_leader(&mut self, connection: &mut Connection, id: u64, request: &Request<'_>) -> bool {
         let Some(agreement) = &self.agreement else { return false };
-        let leads = (matches!(agreement.role, Role::Leads(_)) && agreement.leaving.is_none()) || P::follower_answers();
+        let leads = (matches!(agreement.role, Role::Leads(_)) && agreement.leaving.is_none()) || B::follower_answers();
         if leads || matches!(request, Request::Hello(_) | Request::Ping(_) | Request::State | Request::Members) {
             return false;
         }
@@ -377,14 +377,14 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
 
     /// What this member knows of the others.
     pub(super) fn members(&mut self) -> Members {
-        let Some(member) = self.desk.publication.log.member() else { return Members::default() };
+        let Some(member) = self.handler.group_commit.log.member() else { return Members::default() };
         let leader = match member.standing() {
             Standing::Follows(leader) => leader.unwrap_or_default(),
             Standing::Elected | Standing::Leads(_) => member.id(),
         };
         let (committed, applied) = member.positions();
         let now = self.now.monotonic;
-        let lines = member.statuses().into_iter().map(|status| MemberLine {
+        let lines = member.statuses().into_iter().map(|status| MemberInfo {
             id: status.member.id,
             peer: status.member.peers,
             client: status.member.clients,
@@ -401,9 +401,9 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
 
     /// Tells how the cluster is, as far as this member knows.
     pub(super) fn count_members(&mut self) {
-        let Some(member) = self.desk.publication.log.member() else { return };
+        let Some(member) = self.handler.group_commit.log.member() else { return };
         let Some(agreement) = self.agreement.as_mut() else { return };
-        let (counts, now) = (&self.desk.counts, self.now.monotonic);
+        let (counts, now) = (&self.handler.counts, self.now.monotonic);
         let voters: Vec<_> = member.statuses().into_iter().filter(|status| status.member.votes).collect();
         let is_heard = |status: &&MemberStatus| {
             let heard = status.heard.is_some_and(|at| now.saturating_sub(at) < SILENT_AFTER);
@@ -438,7 +438,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
             return Err(MembersRefusal::NoCluster);
         }
         let now = self.now.monotonic;
-        let member = self.desk.publication.member_mut();
+        let member = self.handler.group_commit.member_mut();
         let change = match *change {
             MembersChange::Transfer { id } => {
                 let voter = member.members().get(id).ok_or(MembersRefusal::NotFound)?.votes;
@@ -484,7 +484,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
         if agreement.changes.is_empty() {
             return;
         }
-        let (member, now) = (self.desk.publication.member(), self.now.monotonic);
+        let (member, now) = (self.handler.group_commit.member(), self.now.monotonic);
         let connections = &mut self.connections;
         let touched = &mut self.touched;
         agreement.changes.retain(|asked| {
@@ -519,20 +519,20 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
     #[doc(hidden)]
     pub fn leave(&mut self) -> Result<bool, Failure> {
         let now = self.times.monotonic(&self.clock);
-        let (leads, has_sliced, publication) = (self.leads(), self.has_sliced(), &mut self.desk.publication);
+        let (leads, has_sliced, group_commit) = (self.leads(), self.has_sliced(), &mut self.handler.group_commit);
         let Some(agreement) = &mut self.agreement else { return Ok(true) };
         let (step, since) = *agreement.leaving.get_or_insert((Leaving::Finishes, now));
         if !leads {
             return Ok(true);
         }
-        if now - since < LEAVING_TAKES && (step == Leaving::HandsOver || publication.is_behind() || has_sliced) {
+        if now - since < LEAVING_TAKES && (step == Leaving::HandsOver || group_commit.is_behind() || has_sliced) {
             self.turn()?;
             return Ok(false);
         }
         let next = match step {
-            Leaving::Finishes if publication.account_for_all() => Leaving::SaysSo,
+            Leaving::Finishes if group_commit.account_for_all() => Leaving::SaysSo,
             Leaving::HandsOver => return Ok(true),
-            _ if publication.member_mut().hand_over(None).is_ok() => Leaving::HandsOver,
+            _ if group_commit.member_mut().hand_over(None).is_ok() => Leaving::HandsOver,
             _ => return Ok(true),
         };
         agreement.leaving = Some((next, now));

@@ -10,13 +10,13 @@ use std::time::Duration;
 use rustc_hash::FxHashSet;
 use seriatim_core::WritePointer;
 use seriatim_wal::Storage;
-use seriatim_wire::{BatchRequest, FLAG_PATIENT, Frame, FrameBuffer, Request};
+use seriatim_wire::{BatchRequest, FLAG_DEFER_SYNC, Frame, FrameBuffer, Request};
 
 use super::Pipeline;
 use crate::clock::Clock;
 use crate::failure::Failure;
 use crate::request_handler::Step;
-use crate::testing::Plant;
+use crate::testing::BugHooks;
 use crate::transport::connection::Connection;
 use crate::transport::network::{ConnectionId, Network};
 
@@ -92,13 +92,13 @@ impl SlicedQueue {
     }
 }
 
-impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
+impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
     /// Whether a frame is long, or names a transaction of a queued frame of its connection.
     pub(super) fn is_for_queue(&self, connection: &Connection, frame: &Frame<'_>) -> bool {
         let is_named = |tx| {
             self.sliced.of(connection.id).any(|queued| queued.named.0.as_ref().is_none_or(|all| all.contains(&tx)))
         };
-        self.desk.is_sliced(frame)
+        self.handler.is_sliced(frame)
             || (connection.queued > 0 && Request::decode(frame).is_ok_and(|request| names_any(&request, is_named)))
     }
 
@@ -140,7 +140,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
     pub(super) fn abandon_sliced(&mut self, id: ConnectionId) {
         self.room.lent -= self.sliced.of(id).map(|queued| queued.buffer.len()).sum::<usize>();
         self.sliced.requests.retain(|queued| queued.connection != id);
-        self.desk.abandon_sliced(id);
+        self.handler.abandon_sliced(id);
     }
 
     /// The run ends, and its long requests with it.
@@ -153,26 +153,26 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
                 .and_modify(|connection| connection.waiting -= std::mem::take(&mut connection.queued));
             self.touched.insert(id);
         }
-        self.desk.end_sliced();
+        self.handler.end_sliced();
     }
 
     /// A standalone server stops: the request that has begun is decided to its end. Blocks for the disk.
     pub(super) fn finish_sliced(&mut self) -> Result<(), Failure> {
         while self.sliced.requests.front().is_some_and(|queued| queued.has_begun) {
             self.decide_sliced();
-            self.desk.publication.drain_blocking(&mut || self.times.look(&self.clock))?;
+            self.handler.group_commit.drain_blocking(&mut || self.times.look(&self.clock))?;
         }
         Ok(())
     }
 
     pub(super) fn has_sliced(&self) -> bool {
-        !self.sliced.requests.is_empty() || self.desk.is_storing()
+        !self.sliced.requests.is_empty() || self.handler.is_storing()
     }
 
     /// How long until the next step is due.
     pub(super) fn sliced_due_in(&self) -> Option<Duration> {
         // An open group waits for a write or a segment, whose end starts a turn by itself.
-        let waits = self.sliced.waits_for_log && self.desk.publication.has_open_group();
+        let waits = self.sliced.waits_for_log && self.handler.group_commit.has_open_group();
         (self.has_sliced() && !waits).then(|| self.large.rest_left(self.now.monotonic))
     }
 
@@ -185,7 +185,7 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
     pub(super) fn decide_sliced(&mut self) {
         let from = self.times.monotonic(&self.clock);
         let mut now = from;
-        for _ in 0..STEPS_MAX.min(P::slicing().step_ids) {
+        for _ in 0..STEPS_MAX.min(B::slicing().step_ids) {
             let step = self.step_sliced();
             now = self.times.monotonic(&self.clock);
             self.sliced.waits_for_log = step == Step::WaitsForLog;
@@ -197,18 +197,18 @@ impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
     }
 
     fn step_sliced(&mut self) -> Step {
-        if self.desk.is_storing() {
-            self.desk.step_storing();
+        if self.handler.is_storing() {
+            self.handler.step_storing();
             return Step::More;
         }
         let Some(queued) = self.sliced.requests.front_mut() else { return Step::Done };
         let connection = self.connections.get_mut(&queued.connection).expect("closing abandons the request");
         let frame = queued.buffer.frames().next().ok().flatten().expect("a whole frame");
-        let step = if std::mem::replace(&mut queued.has_begun, true) || self.desk.is_sliced(&frame) {
-            self.desk.step_sliced(connection, &frame, self.now, self.large.is_alone(self.now.monotonic))
+        let step = if std::mem::replace(&mut queued.has_begun, true) || self.handler.is_sliced(&frame) {
+            self.handler.step_sliced(connection, &frame, self.now, self.large.is_alone(self.now.monotonic))
         } else {
-            self.desk.is_patient = frame.flags & FLAG_PATIENT != 0;
-            self.desk.decide(
+            self.handler.is_patient = frame.flags & FLAG_DEFER_SYNC != 0;
+            self.handler.decide(
                 connection,
                 frame.id,
                 Request::decode(&frame).expect("a frame that was admitted"),

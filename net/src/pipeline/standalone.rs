@@ -6,14 +6,14 @@ use seriatim_wire::{Frame, Members, MembersChange, MembersRefusal, Request, repl
 use super::Pipeline;
 use crate::clock::Clock;
 use crate::failure::Failure;
-use crate::testing::Plant;
+use crate::testing::BugHooks;
 use crate::transport::connection::Connection;
 use crate::transport::network::{ConnectionId, Network};
 
 /// Nobody.
 pub(super) struct Agreement;
 
-impl<N: Network, C: Clock, S: Storage, P: Plant> Pipeline<N, C, S, P> {
+impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
     pub(super) fn agree(&mut self) -> Result<(), Failure> {
         Ok(())
     }

@@ -1,7 +1,7 @@
 //! Applies durable groups to the published state and to the conflict history: for publishing, following and recovery alike.
 
 use seriatim_core::event::{Event, EventError, EventKind, IdBytes, PointerContext};
-use seriatim_core::{Applied, CommitNumber, History, Published, SequencerTime, SliceRecord, WritePointer};
+use seriatim_core::{Applied, CommitNumber, Published, RecoveredConflicts, SequencerTime, SliceRecord, WritePointer};
 use seriatim_wal::{Group, Lsn, Records};
 
 use crate::failure::{ReplayError, StartError};
@@ -79,7 +79,7 @@ fn decode_sliced(error: EventError, payload: &[u8]) -> Result<Option<Event<IdByt
 }
 
 /// Adds the commits of a group to what later ones are checked against.
-pub(crate) fn remember(history: &mut History, group: &Group<'_>) -> Result<(), (Lsn, ReplayError)> {
+pub(crate) fn remember(history: &mut RecoveredConflicts, group: &Group<'_>) -> Result<(), (Lsn, ReplayError)> {
     let mut commits = 0;
     for_each_stored(group, |stored| {
         commits += stored.commits();
@@ -98,7 +98,7 @@ pub(crate) fn remember(history: &mut History, group: &Group<'_>) -> Result<(), (
 }
 
 /// Adds only the slices of a group, for a commit in a later group.
-pub(crate) fn remember_slices(history: &mut History, group: &Group<'_>) -> Result<(), (Lsn, ReplayError)> {
+pub(crate) fn remember_slices(history: &mut RecoveredConflicts, group: &Group<'_>) -> Result<(), (Lsn, ReplayError)> {
     for record in group.records().filter(|record| record.kind == SliceRecord::KIND_SLICE) {
         let slice = SliceRecord::decode(record.kind, record.payload).map_err(|error| (record.lsn, error.into()))?;
         history.remember_sliced(CommitNumber(group.stamp().commits), slice);

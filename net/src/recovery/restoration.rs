@@ -28,7 +28,7 @@
 use seriatim_core::event::{Event, PointerContext};
 use seriatim_core::{InvalidCause, OUTCOMES_MAX_DEFAULT, Published, WritePointer};
 use seriatim_wal::{Group, Log, Lsn, Options as LogOptions, Recovered, SEGMENT_BYTES_MIN, Stamp, Storage};
-use seriatim_wire::StoreId;
+use seriatim_wire::SequencerId;
 
 use crate::clock::Now;
 use crate::failure::{Failure, ReplayError, StartError};
@@ -128,7 +128,7 @@ impl SavedState {
             })?;
         }
         let token = recovered.last_stamp.map_or(0, |stamp| stamp.token);
-        Ok(SavedState { store: StoreId(recovered.store.0), lsn: recovered.durable.0, written_ms, token, published })
+        Ok(SavedState { store: SequencerId(recovered.store.0), lsn: recovered.durable.0, written_ms, token, published })
     }
 
     /// Whether a log is that of a cluster's member.
@@ -168,7 +168,7 @@ impl SavedState {
             // A handful of records goes there; the server makes longer ones.
             segment_bytes: SEGMENT_BYTES_MIN,
             segments_ahead: 1,
-            store: Some(seriatim_wal::StoreId(self.store.0)),
+            store: Some(seriatim_wal::SequencerId(self.store.0)),
             created_ms: now_ms,
             ..LogOptions::default()
         };

@@ -4,17 +4,17 @@ use std::io;
 
 use seriatim_core::{ImageError, Limits, OUTCOMES_MAX_DEFAULT, Published};
 use seriatim_wal::{ImageFile, ImageFileError, Recovered};
-use seriatim_wire::StoreId;
+use seriatim_wire::SequencerId;
 
 use crate::clock::SystemClock;
 use crate::failure::StartError;
 use crate::recovery::{Options, replay};
-use crate::testing::Honest;
+use crate::testing::NoBugs;
 
 /// A published state.
 pub struct SavedState {
     /// Which store it is of.
-    pub store: StoreId,
+    pub store: SequencerId,
     /// The last record of the log whose effect it holds.
     pub lsn: u64,
     /// When the group with that record was written, in ms since the Unix epoch; 0 if no record was.
@@ -50,7 +50,7 @@ impl SavedState {
         #[cfg(feature = "cluster")]
         let content = seriatim_quorum::raft::state_of(content)?;
         let published = Published::load_image(content, OUTCOMES_MAX_DEFAULT)?;
-        Ok(SavedState { store: StoreId(store.0), lsn: covers.0, written_ms: created_ms, token, published })
+        Ok(SavedState { store: SequencerId(store.0), lsn: covers.0, written_ms: created_ms, token, published })
     }
 
     /// Replays what a directory remembers, by the code of a start, up to its last durable record. `each` is told how many commits
@@ -63,13 +63,13 @@ impl SavedState {
         // No commit is decided here, so the smallest conflict index will do.
         let limits = Limits { conflict_index_bytes: 64, winners: 1, ..Limits::default() };
         let options = Options { limits, ..Options::default() };
-        let replayed = replay::<Honest>(recovered, &options, &SystemClock::default(), &mut each)?;
+        let replayed = replay::<NoBugs>(recovered, &options, &SystemClock::default(), &mut each)?;
         let published = replayed.published;
         #[cfg(feature = "cluster")]
         let published = crate::cluster::replay_entries(published, &replayed.memory, recovered.store, each)?;
         let stamp = recovered.last_stamp.unwrap_or_default();
         Ok(SavedState {
-            store: StoreId(recovered.store.0),
+            store: SequencerId(recovered.store.0),
             lsn: recovered.durable.0,
             written_ms: stamp.commit_time_ms,
             token: stamp.token,
@@ -84,7 +84,7 @@ impl SavedState {
     pub fn write(&self, out: &mut dyn io::Write) -> io::Result<()> {
         let content = self.published.save_image();
         ImageFile {
-            store: seriatim_wal::StoreId(self.store.0),
+            store: seriatim_wal::SequencerId(self.store.0),
             covers: seriatim_wal::Lsn(self.lsn),
             token: self.token,
             created_ms: self.written_ms,

@@ -6,12 +6,12 @@ use seriatim_core::{Full, WritePointer};
 use seriatim_wal::Storage;
 use seriatim_wire::{IMAGE_PAGE_BYTES_MAX, ImagePage, ImageRequest, StoreReply, StoreRequest, Truncated, reply};
 
-use super::{Desk, LateReply, Latest, overloaded};
+use super::{LateReply, Latest, RequestHandler, overloaded};
 use crate::clock::Now;
 use crate::group_commit::batches::name as store_name;
 use crate::group_commit::fences::FenceId;
 use crate::monitoring::alarms;
-use crate::testing::Plant;
+use crate::testing::BugHooks;
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
 
@@ -35,14 +35,14 @@ pub(super) struct HeldImage {
     read_at: Duration,
 }
 
-impl<S: Storage, P: Plant> Desk<S, P> {
+impl<S: Storage, B: BugHooks> RequestHandler<S, B> {
     /// True if the transaction is forgotten.
     pub(super) fn truncate(&mut self, tx: WritePointer, latest: &mut Latest) -> Result<bool, Full> {
-        Ok(self.publication.truncate(tx)?.inspect(|ticket| latest.note(*ticket)).is_some())
+        Ok(self.group_commit.truncate(tx)?.inspect(|ticket| latest.note(*ticket)).is_some())
     }
 
     pub(super) fn truncate_before(&mut self, connection: &mut Connection, id: u64, bound: WritePointer) {
-        let (truncated, latest) = match self.publication.truncate_before(bound) {
+        let (truncated, latest) = match self.group_commit.truncate_before(bound) {
             Ok(Ok((forgotten, ticket))) => (Truncated::Done(forgotten), Latest(Some(ticket))),
             Ok(Err(open)) => (Truncated::InProgress(open), Latest(None)),
             Err(full) => return overloaded(connection, id, full),
@@ -56,7 +56,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
         let mut latest = Latest::default();
         let said = match request {
             StoreRequest::Register { name } => {
-                self.publication.register_store(store_name(name), now).map(|registered| {
+                self.group_commit.register_store(store_name(name), now).map(|registered| {
                     let is_new = registered.map(|ticket| {
                         ticket.into_iter().for_each(|ticket| latest.note(ticket));
                         ticket.is_some()
@@ -64,16 +64,16 @@ impl<S: Storage, P: Plant> Desk<S, P> {
                     StoreReply::Registered(is_new)
                 })
             }
-            StoreRequest::Remove { name } => self.publication.remove_store(store_name(name)).map(|ticket| {
+            StoreRequest::Remove { name } => self.group_commit.remove_store(store_name(name)).map(|ticket| {
                 ticket.into_iter().for_each(|ticket| latest.note(ticket));
                 StoreReply::Removed(ticket.is_some())
             }),
-            StoreRequest::CleanBound => Ok(StoreReply::CleanBound(self.publication.clean_bounds(now))),
+            StoreRequest::CleanBound => Ok(StoreReply::CleanBound(self.group_commit.clean_bounds(now))),
             StoreRequest::Cleaned { name, bound } => self
-                .publication
+                .group_commit
                 .store_cleaned(store_name(name), bound, now)
                 .map(|cleaned| StoreReply::Cleaned(cleaned.map(|ticket| latest.note(ticket)))),
-            StoreRequest::Pruning => Ok(StoreReply::Pruning(Box::new(self.publication.prune_report(now)))),
+            StoreRequest::Pruning => Ok(StoreReply::Pruning(Box::new(self.group_commit.prune_report(now)))),
         };
         match said {
             Ok(said) => {
@@ -86,7 +86,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
     }
 
     pub(super) fn fence(&mut self, connection: &mut Connection, id: u64, timeout_ms: u64, now: Now) {
-        match self.publication.raise_fence(now, timeout_ms) {
+        match self.group_commit.raise_fence(now, timeout_ms) {
             Ok(fence) => {
                 connection.waiting += 1;
                 self.fences.push(Waiter { fence, connection: connection.id, request: id });
@@ -101,9 +101,9 @@ impl<S: Storage, P: Plant> Desk<S, P> {
         now: Now,
         deliver: &mut impl FnMut(ConnectionId, &mut dyn FnMut(&mut Vec<u8>)),
     ) {
-        let publication = &mut self.publication;
+        let group_commit = &mut self.group_commit;
         self.fences.retain(|waiter| {
-            let Some(fenced) = publication.fence_outcome(waiter.fence, now) else { return true };
+            let Some(fenced) = group_commit.fence_outcome(waiter.fence, now) else { return true };
             deliver(waiter.connection, &mut |output| reply::fence(output, waiter.request, fenced));
             false
         });
@@ -120,7 +120,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
                 }
                 self.last_image += 1;
                 let (number, reader, read_at) = (self.last_image, connection.id, now.monotonic);
-                self.images.push(HeldImage { number, reader, file: self.publication.image_file(), read_at });
+                self.images.push(HeldImage { number, reader, file: self.group_commit.image_file(), read_at });
                 (self.images.len() - 1, 0)
             }
         };
@@ -138,10 +138,10 @@ impl<S: Storage, P: Plant> Desk<S, P> {
 
     /// Housekeeping: images that nobody reads any more, and what is counted by looking.
     pub fn keep(&mut self, now: Now) {
-        self.publication.count(&self.counts, now);
+        self.group_commit.count(&self.counts, now);
         self.counts.waiting_commits_bytes.set(self.waiting_bytes as u64);
         alarms::keep(&self.counts, now);
-        let core = self.publication.core();
+        let core = self.group_commit.core();
         self.hot_spot.look(&self.counts, now, || core.hot_ids(now.wall_ms).into_iter().next());
         self.sliced.forget_ended(core);
         self.images.retain(|held| now.monotonic.saturating_sub(held.read_at) < IMAGE_KEPT);
@@ -150,11 +150,11 @@ impl<S: Storage, P: Plant> Desk<S, P> {
     /// No more requests come from this connection. Nobody waits for its fences, and nobody reads its image.
     pub fn forget(&mut self, connection: &mut Connection) {
         self.images.retain(|held| held.reader != connection.id);
-        let publication = &mut self.publication;
+        let group_commit = &mut self.group_commit;
         self.fences.retain(|waiter| {
             let goes = waiter.connection == connection.id;
             if goes {
-                publication.fences.lower(waiter.fence);
+                group_commit.fences.lower(waiter.fence);
                 connection.waiting -= 1;
             }
             !goes

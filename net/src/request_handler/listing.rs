@@ -7,11 +7,11 @@ use seriatim_core::{
     Begun, CommitNumber, End, InvalidCause, Kind, OpenView, Sequencer, SequencerTime, Status, Ticket, WritePointer,
 };
 use seriatim_wal::Storage;
-use seriatim_wire::{ListKind, ListRequest, Listed, reply};
+use seriatim_wire::{ListKind, ListRequest, TransactionInfo, reply};
 
-use super::{Desk, Step};
+use super::{RequestHandler, Step};
 use crate::clock::Now;
-use crate::testing::Plant;
+use crate::testing::BugHooks;
 use crate::transport::connection::Connection;
 
 /// Transactions that one page of a list holds at most.
@@ -36,14 +36,14 @@ impl UnpublishedBegins {
     }
 }
 
-impl<S: Storage, P: Plant> Desk<S, P> {
+impl<S: Storage, B: BugHooks> RequestHandler<S, B> {
     pub(super) fn list(&self, connection: &mut Connection, id: u64, request: &ListRequest, now: Now) {
         let max = (request.max as usize).clamp(1, LIST_MAX);
         let mut entries = match request.kind {
             ListKind::Open => self
                 .open_after(request.after)
                 .take(max + 1)
-                .map(|open| listed(&open, self.publication.core(), now))
+                .map(|open| listed(&open, self.group_commit.core(), now))
                 .collect(),
             ListKind::Invalid => self.list_invalid(request.after, max + 1),
         };
@@ -55,15 +55,15 @@ impl<S: Storage, P: Plant> Desk<S, P> {
 
     /// The open transactions behind `after`, ascending. The table has no order, so their pointers come from elsewhere.
     fn open_after(&self, after: WritePointer) -> impl Iterator<Item = OpenView> {
-        let (publication, from) = (&self.publication, WritePointer(after.0.saturating_add(1)));
-        let published = publication.published().open_from(from).map(|open| open.tx);
-        let all = published.chain(self.unpublished.from(from, publication.released_to()));
-        all.filter_map(|tx| publication.core().view(tx))
+        let (group_commit, from) = (&self.group_commit, WritePointer(after.0.saturating_add(1)));
+        let published = group_commit.published().open_from(from).map(|open| open.tx);
+        let all = published.chain(self.unpublished.from(from, group_commit.released_to()));
+        all.filter_map(|tx| group_commit.core().view(tx))
     }
 
-    fn list_invalid(&self, after: WritePointer, max: usize) -> Vec<Listed> {
-        let published = self.publication.published();
-        let listed = |tx: WritePointer, count: u64, kind: Kind, cause: InvalidCause| Listed {
+    fn list_invalid(&self, after: WritePointer, max: usize) -> Vec<TransactionInfo> {
+        let published = self.group_commit.published();
+        let listed = |tx: WritePointer, count: u64, kind: Kind, cause: InvalidCause| TransactionInfo {
             tx,
             count,
             status: Status::Invalid(cause),
@@ -85,10 +85,10 @@ impl<S: Storage, P: Plant> Desk<S, P> {
 
     /// Ends the open SHORT transactions of sessions that are gone, in the page behind `after`, and advances `after`.
     pub fn end_orphans(&self, after: &mut WritePointer, is_gone: impl Fn(u64) -> bool) -> Step {
-        let (core, mut all) = (self.publication.core(), self.open_after(*after));
+        let (core, mut all) = (self.group_commit.core(), self.open_after(*after));
         for open in all.by_ref().take(ORPHAN_PAGE) {
             if open.kind == Kind::Short && !open.detached && is_gone(open.owner) {
-                let end = match open.deferred || P::abort_on_disconnect() {
+                let end = match open.deferred || B::abort_on_disconnect() {
                     // No write of it reached a store.
                     true => core.abort(open.tx),
                     false => core.invalidate(open.tx, InvalidCause::Disconnected),
@@ -104,9 +104,9 @@ impl<S: Storage, P: Plant> Desk<S, P> {
 }
 
 /// An open transaction as a line of a list.
-pub(crate) fn listed(open: &OpenView, core: &Sequencer, now: Now) -> Listed {
+pub(crate) fn listed(open: &OpenView, core: &Sequencer, now: Now) -> TransactionInfo {
     let remaining = open.deadline.0.saturating_sub(now.sequencer.0);
-    Listed {
+    TransactionInfo {
         tx: open.tx,
         count: 1,
         status: open.status,

@@ -13,11 +13,11 @@ use std::time::Duration;
 use seriatim_core::event::IdBytes;
 use seriatim_core::{Advice, ChangeSet, CommitError, Decision, Full, LargeCommit, Sequencer, WritePointer};
 use seriatim_wal::Storage;
-use seriatim_wire::{CommitItem, FLAG_PATIENT, Frame, Op, Request};
+use seriatim_wire::{CommitItem, FLAG_DEFER_SYNC, Frame, Op, Request};
 
-use super::{Desk, LateReply, Latest, overloaded};
+use super::{LateReply, Latest, RequestHandler, overloaded};
 use crate::clock::Now;
-use crate::testing::Plant;
+use crate::testing::BugHooks;
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
 
@@ -81,10 +81,10 @@ impl LongRequest {
     }
 }
 
-impl<S: Storage, P: Plant> Desk<S, P> {
+impl<S: Storage, B: BugHooks> RequestHandler<S, B> {
     /// Whether a request is decided by [`Self::step_sliced`].
     pub fn is_sliced(&self, frame: &Frame<'_>) -> bool {
-        if frame.body.len() > WORD_BYTES * P::slicing().large_ids {
+        if frame.body.len() > WORD_BYTES * B::slicing().large_ids {
             let lists = [Op::Commit, Op::CanCommit, Op::Abort, Op::Invalidate, Op::Settle, Op::Status, Op::Truncate];
             return lists.iter().any(|op| *op as u8 == frame.op);
         }
@@ -94,7 +94,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
     }
 
     fn is_large(&self, item: &CommitItem<'_>) -> bool {
-        item.ids_len() > P::slicing().large_ids || (item.checked.is_some() && self.sliced.checked.contains(&item.tx))
+        item.ids_len() > B::slicing().large_ids || (item.checked.is_some() && self.sliced.checked.contains(&item.tx))
     }
 
     /// Whether a large commit is still being stored.
@@ -104,7 +104,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
 
     /// One step of storing it.
     pub fn step_storing(&mut self) {
-        self.sliced.storing.take_if(|commit| commit.store(P::slicing().step_ids));
+        self.sliced.storing.take_if(|commit| commit.store(B::slicing().step_ids));
     }
 
     /// One step of a valid request for which [`Self::is_sliced`] held. The caller brings the same frame until it is done or
@@ -114,7 +114,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
         let is_commit = frame.op == Op::Commit as u8;
         let mut request = match self.sliced.request.take() {
             Some(request) => request,
-            None if writes && self.publication.has_no_room() => {
+            None if writes && self.group_commit.has_no_room() => {
                 self.refuse_for_space(connection, frame.id);
                 return Step::Done;
             }
@@ -138,7 +138,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
             self.sliced.request = Some(request);
             return step;
         }
-        self.is_patient = frame.flags & FLAG_PATIENT != 0;
+        self.is_patient = frame.flags & FLAG_DEFER_SYNC != 0;
         let weight = if is_commit { (frame.body.len(), Some(request.started)) } else { (0, None) };
         self.answer_to(connection, request.latest, request.answers.expect("a long request has items"), weight);
         Step::Done
@@ -152,7 +152,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
         is_alone: bool,
     ) -> Result<Step, Full> {
         let rest = Frame { body: &frame.body[request.done..], ..*frame };
-        let step_bytes = WORD_BYTES * P::slicing().step_ids;
+        let step_bytes = WORD_BYTES * B::slicing().step_ids;
         let mut bytes = step_bytes.min(rest.body.len());
         if frame.op == Op::Commit as u8 || frame.op == Op::CanCommit as u8 {
             bytes = 0;
@@ -168,14 +168,14 @@ impl<S: Storage, P: Plant> Desk<S, P> {
         let answers = self.decide_list(frame.id, slice, now, &mut request.latest)?;
         request.answer(answers, bytes);
         // Otherwise many slices would collect in one group, which is published whole.
-        request.latest.0.into_iter().for_each(|ticket| self.publication.hasten_to(ticket));
+        request.latest.0.into_iter().for_each(|ticket| self.group_commit.hasten_to(ticket));
         Ok(Step::More)
     }
 
     /// One step of the first item of `rest`.
     fn step_large_item(&mut self, request: &mut LongRequest, rest: &Frame<'_>, now: Now, is_alone: bool) -> Step {
         let (item, bytes) = items(rest.body).next().expect("an item of a valid request");
-        let (core, tx, slicing) = (self.publication.core().clone(), item.tx, P::slicing());
+        let (core, tx, slicing) = (self.group_commit.core().clone(), item.tx, B::slicing());
         let start =
             |changes, seed| core.start_large(now.sequencer, tx, item.checkpoints, changes, seed).map(Phase::Committing);
         let mut step = Step::More;
@@ -185,7 +185,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
                 Ok(Phase::Copying(ChangeSet::default()))
             }
             (None, Some(digest)) => match core.checked_changes(tx, digest) {
-                Some(changes) => start(changes, self.publication.random()),
+                Some(changes) => start(changes, self.group_commit.random()),
                 None => {
                     // The code for short requests says why there is no such set.
                     self.sliced.checked.retain(|checked| *checked != tx);
@@ -199,7 +199,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
             (Some(Phase::Copying(changes)), _) if rest.op == Op::CanCommit as u8 => {
                 Ok(Phase::Advising(Arc::new(changes), 0))
             }
-            (Some(Phase::Copying(changes)), _) => start(Arc::new(changes), self.publication.random()),
+            (Some(Phase::Copying(changes)), _) => start(Arc::new(changes), self.group_commit.random()),
             (Some(Phase::Advising(changes, mut done)), _) => {
                 if let Some(advice) = core.can_commit_slice(now.sequencer, tx, &changes, &mut done, slicing.step_ids) {
                     if matches!(advice, Advice::Passes { digest } if core.checked_changes(tx, digest).is_some())
@@ -213,14 +213,14 @@ impl<S: Storage, P: Plant> Desk<S, P> {
                 }
                 Ok(Phase::Advising(changes, done))
             }
-            (Some(Phase::Committing(_)), _) if self.publication.has_no_room() => {
+            (Some(Phase::Committing(_)), _) if self.group_commit.has_no_room() => {
                 Err(Decision::Denied(CommitError::Overloaded(Full::Disk)))
             }
             (Some(Phase::Committing(mut commit)), _) => {
                 let group_ids = slicing.group_ids * if is_alone { ALONE_FACTOR } else { 1 };
                 if !commit.check(slicing.step_ids) {
                     Ok(Phase::Committing(commit))
-                } else if commit.has_lost() || self.publication.append_slice(tx, commit.stored(), group_ids) {
+                } else if commit.has_lost() || self.group_commit.append_slice(tx, commit.stored(), group_ids) {
                     Err(self.sliced.storing.insert(commit).commit(now.sequencer))
                 } else {
                     step = Step::WaitsForLog;
@@ -232,7 +232,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
             Ok(phase) => request.item = Some((tx, phase)),
             Err(decision) => {
                 if !matches!(decision, Decision::Committed { .. }) {
-                    self.publication.forget_slices(tx);
+                    self.group_commit.forget_slices(tx);
                 }
                 let answer = self.commit_answer(tx, decision, &mut request.latest);
                 request.answer(LateReply::Commit(rest.id, vec![answer]), bytes);
@@ -245,7 +245,7 @@ impl<S: Storage, P: Plant> Desk<S, P> {
     pub fn abandon_sliced(&mut self, connection: ConnectionId) {
         let request = self.sliced.request.take_if(|request| request.connection == connection);
         if let Some((tx, _)) = request.and_then(|request| request.item) {
-            self.publication.forget_slices(tx);
+            self.group_commit.forget_slices(tx);
         }
     }
 

@@ -5,11 +5,11 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use seriatim_core::{ChangeSet, CommitError, CommitNumber, WritePointer};
-use seriatim_net::{Birth, ClusterOptions, MemberId, Peers, Plant};
-use seriatim_wal::StoreId;
+use seriatim_net::{BugHooks, ClusterOptions, ClusterStart, MemberId, Peers};
+use seriatim_wal::SequencerId;
 use seriatim_wire::{MembersChange, request};
 
-use super::harness::{House, Machine};
+use super::harness::{Harness, Machine};
 
 /// The network between members.
 #[derive(Default)]
@@ -59,7 +59,7 @@ impl Peers for MemoryPeers {
 }
 
 impl Machine {
-    pub fn of_member(birth: Birth) -> Machine {
+    pub fn of_member(birth: ClusterStart) -> Machine {
         let mut machine = Machine::new();
         let (peers, clients, rack) = ("member:1".to_owned(), "member:2".to_owned(), String::new());
         machine.options.cluster =
@@ -67,7 +67,7 @@ impl Machine {
         machine
     }
 
-    pub fn start_member<P: Plant>(&self, links: &Arc<Mutex<Links>>) -> House<P> {
+    pub fn start_member<P: BugHooks>(&self, links: &Arc<Mutex<Links>>) -> Harness<P> {
         let mut member = self.try_start::<P>().unwrap_or_else(|error| panic!("{error}"));
         let peers = MemoryPeers(member.pipeline.member_id().unwrap(), links.clone());
         member.pipeline.meet(Box::new(peers), &self.options).unwrap();
@@ -75,7 +75,7 @@ impl Machine {
     }
 }
 
-impl<P: Plant> House<P> {
+impl<P: BugHooks> Harness<P> {
     pub fn leads(&self) -> bool {
         self.pipeline.inspect_member().is_some_and(|(_, _, term)| term.is_some())
     }
@@ -83,7 +83,7 @@ impl<P: Plant> House<P> {
 
 /// Three voters, of which the first leads at the beginning.
 pub struct Cluster {
-    pub members: Vec<House>,
+    pub members: Vec<Harness>,
     pub links: Arc<Mutex<Links>>,
 }
 
@@ -92,13 +92,17 @@ impl Cluster {
         let links = Arc::default();
         let start = |(place, birth)| {
             let mut machine = Machine::of_member(birth);
-            machine.options.log.store = Some(StoreId(7));
+            machine.options.log.store = Some(SequencerId(7));
             machine.options.limits.conflict_index_bytes = 16 << 20;
             // Members draw their names from their storage.
             (0..100 * place).for_each(|_| _ = seriatim_wal::Storage::random(&mut machine.disk));
             machine.start_member(&links)
         };
-        let members = [Birth::Founder, Birth::Joiner, Birth::Joiner].into_iter().enumerate().map(start).collect();
+        let members = [ClusterStart::Founder, ClusterStart::Joiner, ClusterStart::Joiner]
+            .into_iter()
+            .enumerate()
+            .map(start)
+            .collect();
         let mut cluster = Cluster { members, links };
         cluster.pass_ms(100);
         for place in 1..3 {
@@ -119,7 +123,7 @@ impl Cluster {
         }
     }
 
-    pub fn leader(&mut self) -> &mut House {
+    pub fn leader(&mut self) -> &mut Harness {
         self.members.iter_mut().find(|member| member.leads()).expect("a leader")
     }
 

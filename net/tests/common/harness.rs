@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use seriatim_core::{BeginOptions, ChangeSet, CommitError, CommitNumber, Snapshot, Status, WritePointer};
 use seriatim_net::{
-    Clock, ConnectionId, Failure, Honest, Network, NetworkEvent, Options, Pipeline, Plant, ReadOutcome, RecoveryReport,
-    ServerLimits, StartError,
+    BugHooks, Clock, ConnectionId, Failure, Network, NetworkEvent, NoBugs, Options, Pipeline, ReadOutcome,
+    RecoveryReport, ServerLimits, StartError,
 };
 use seriatim_wal::{
     Buffer, FileBytes, FileName, Files, Finished, Job, Listing, LockError, MemoryStorage, SegmentWrite, Storage, Wait,
@@ -241,7 +241,7 @@ pub struct Machine {
 }
 
 /// A pipeline that runs on a machine, turn by turn. Dropping it is a crash.
-pub struct House<P: Plant = Honest> {
+pub struct Harness<P: BugHooks = NoBugs> {
     pub pipeline: Pipeline<FakeNetwork, FakeClock, Gated, P>,
     pub report: RecoveryReport,
     clock: FakeClock,
@@ -264,11 +264,11 @@ impl Machine {
         }
     }
 
-    pub fn start(&self) -> House {
+    pub fn start(&self) -> Harness {
         self.try_start().unwrap_or_else(|error| panic!("{error}"))
     }
 
-    pub fn try_start<P: Plant>(&self) -> Result<House<P>, StartError> {
+    pub fn try_start<P: BugHooks>(&self) -> Result<Harness<P>, StartError> {
         let (stalled, broken) = (self.stalled.clone(), self.broken.clone());
         let (next_takes_ms, clock) = (self.next_takes_ms.clone(), self.clock.clone());
         let stalls_after_next = self.stalls_after_next.clone();
@@ -276,7 +276,7 @@ impl Machine {
         let started =
             Pipeline::start(FakeNetwork::default(), self.clock.clone(), storage, &self.options, self.limits.clone());
         let (pipeline, report) = started?;
-        Ok(House {
+        Ok(Harness {
             pipeline,
             report,
             clock: self.clock.clone(),
@@ -287,7 +287,7 @@ impl Machine {
     }
 }
 
-impl<P: Plant> House<P> {
+impl<P: BugHooks> Harness<P> {
     pub fn turn(&mut self) {
         self.try_turn().unwrap_or_else(|failure| panic!("{failure}"));
     }

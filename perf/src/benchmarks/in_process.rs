@@ -29,7 +29,7 @@ const TURN: usize = 64;
 const FILL_WRITES: u32 = 64;
 
 /// A sequencer over memory, and what drives it.
-struct House {
+struct Harness {
     sequencer: Embedded,
     options: Options,
 }
@@ -41,22 +41,22 @@ pub(crate) fn as_served() -> Options {
     options
 }
 
-impl House {
+impl Harness {
     /// With so many ids in the conflict index, of 16 million places by default.
-    fn filled(storage: MemoryStorage, seed: u64, ids: u64) -> Result<House, Error> {
+    fn filled(storage: MemoryStorage, seed: u64, ids: u64) -> Result<Harness, Error> {
         let options = as_served();
         let (sequencer, _) = Embedded::over(Box::new(storage), &options)?;
-        let house = House { sequencer, options };
-        let mut driver = Driver::new(&house.sequencer, seed_of(seed, 1), FILL_WRITES);
+        let harness = Harness { sequencer, options };
+        let mut driver = Driver::new(&harness.sequencer, seed_of(seed, 1), FILL_WRITES);
         for _ in 0..ids / (TURN as u64 * u64::from(FILL_WRITES)) {
             driver.turn(TURN, true)?;
         }
-        Ok(house)
+        Ok(harness)
     }
 
     /// With an index that is half full and more.
-    fn usual(sizes: &Sizes) -> Result<House, Error> {
-        House::filled(MemoryStorage::new(), sizes.seed, 12_000_000)
+    fn usual(sizes: &Sizes) -> Result<Harness, Error> {
+        Harness::filled(MemoryStorage::new(), sizes.seed, 12_000_000)
     }
 }
 
@@ -145,7 +145,7 @@ pub(crate) fn rate_on(threads: u64, share: impl Fn(u64) -> Result<f64, Error> + 
 
 /// P1: against the same table without a sequencer.
 struct AgainstTable {
-    house: House,
+    harness: Harness,
     table: Table,
     side: Duration,
     seed: u64,
@@ -153,9 +153,9 @@ struct AgainstTable {
 }
 
 fn against_table(sizes: &Sizes, one_by_one: bool) -> Result<Box<dyn Pair>, Error> {
-    let house = House::usual(sizes)?;
-    let table = Table::half_full(house.options.limits.conflict_index_bytes, sizes.seed);
-    Ok(Box::new(AgainstTable { house, table, side: sizes.side, seed: sizes.seed, one_by_one }))
+    let harness = Harness::usual(sizes)?;
+    let table = Table::half_full(harness.options.limits.conflict_index_bytes, sizes.seed);
+    Ok(Box::new(AgainstTable { harness, table, side: sizes.side, seed: sizes.seed, one_by_one }))
 }
 
 /// P1.
@@ -181,7 +181,7 @@ impl Pair for AgainstTable {
     }
 
     fn product(&mut self) -> Result<f64, Error> {
-        let mut driver = Driver::new(&self.house.sequencer, seed_of(self.seed, 3), WRITES);
+        let mut driver = Driver::new(&self.harness.sequencer, seed_of(self.seed, 3), WRITES);
         let one_by_one = self.one_by_one;
         rate(self.side, TURN, || if one_by_one { driver.turn_one_by_one() } else { driver.turn(TURN, true) })
     }
@@ -189,8 +189,8 @@ impl Pair for AgainstTable {
 
 /// P2 and P3: a sequencer against one that has less on its mind.
 struct AgainstUsual {
-    usual: House,
-    burdened: House,
+    usual: Harness,
+    burdened: Harness,
     /// What stays open.
     open: Vec<WritePointer>,
     /// Those that are open end in random order, and as many new ones take their place.
@@ -203,7 +203,7 @@ struct AgainstUsual {
 pub(super) fn many_open(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
     const OPEN: usize = 10_000;
     const INVALID: usize = 1_000_000;
-    let (usual, burdened) = (House::usual(sizes)?, House::usual(sizes)?);
+    let (usual, burdened) = (Harness::usual(sizes)?, Harness::usual(sizes)?);
     let mut driver = Driver::new(&burdened.sequencer, seed_of(sizes.seed, 4), WRITES);
     for _ in 0..INVALID / 1_000 {
         driver.begin(1_000)?;
@@ -220,11 +220,11 @@ pub(super) fn many_open(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
 /// P3.
 pub(super) fn one_open(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
     const COMMITS: usize = 1_000_000;
-    let (usual, burdened) = (House::usual(sizes)?, House::usual(sizes)?);
+    let (usual, burdened) = (Harness::usual(sizes)?, Harness::usual(sizes)?);
     let options = BeginOptions { timeout_ms: Some(3_600_000), ..BEGIN };
     let open = vec![burdened.sequencer.begin(&options).map_err(refused)?.first];
-    for house in [&usual, &burdened] {
-        let mut driver = Driver::new(&house.sequencer, seed_of(sizes.seed, 5), WRITES);
+    for harness in [&usual, &burdened] {
+        let mut driver = Driver::new(&harness.sequencer, seed_of(sizes.seed, 5), WRITES);
         for _ in 0..COMMITS / TURN {
             driver.turn(TURN, true)?;
         }
@@ -257,7 +257,7 @@ impl Pair for AgainstUsual {
 
 /// P12.
 struct TwoThreads {
-    house: House,
+    harness: Harness,
     side: Duration,
     seed: u64,
 }
@@ -267,13 +267,13 @@ const SHORT_TURN: usize = 16;
 
 /// P12: two threads against one, on one sequencer.
 pub(super) fn two_threads(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
-    Ok(Box::new(TwoThreads { house: House::usual(sizes)?, side: sizes.side, seed: sizes.seed }))
+    Ok(Box::new(TwoThreads { harness: Harness::usual(sizes)?, side: sizes.side, seed: sizes.seed }))
 }
 
 impl TwoThreads {
     fn on(&mut self, threads: u64) -> Result<f64, Error> {
         self.seed += threads;
-        let (sequencer, side, seed) = (&self.house.sequencer, self.side, self.seed);
+        let (sequencer, side, seed) = (&self.harness.sequencer, self.side, self.seed);
         rate_on(threads, |thread| {
             let mut driver = Driver::new(sequencer, seed_of(seed, 10 + thread), WRITES);
             rate(side, SHORT_TURN, || driver.turn(SHORT_TURN, true))
@@ -336,7 +336,7 @@ impl Pair for LogBytes {
 
 /// P11.
 struct TooOld {
-    house: House,
+    harness: Harness,
     seed: u64,
     note: Option<String>,
 }
@@ -350,8 +350,8 @@ const TOO_OLD_MAX: f64 = 0.001;
 
 /// P11: how many transactions that are so old are refused for it. Time has no part in it, so it runs as fast as it can.
 pub(super) fn too_old(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
-    let house = House::filled(MemoryStorage::new(), sizes.seed, FULL_INDEX_IDS)?;
-    Ok(Box::new(TooOld { house, seed: sizes.seed, note: None }))
+    let harness = Harness::filled(MemoryStorage::new(), sizes.seed, FULL_INDEX_IDS)?;
+    Ok(Box::new(TooOld { harness, seed: sizes.seed, note: None }))
 }
 
 impl Pair for TooOld {
@@ -363,7 +363,7 @@ impl Pair for TooOld {
         /// Of a turn, these wait until they are old.
         const WAITING: usize = 4;
         self.seed += 1;
-        let mut driver = Driver::new(&self.house.sequencer, seed_of(self.seed, 6), WRITES);
+        let mut driver = Driver::new(&self.harness.sequencer, seed_of(self.seed, 6), WRITES);
         let (mut old, mut commits, mut tried, mut too_old) = (VecDeque::new(), 0, 0u64, 0u64);
         while tried < 100_000 {
             driver.begin(TURN)?;
@@ -377,7 +377,7 @@ impl Pair for TooOld {
             too_old += refusals.iter().filter(|error| matches!(error, CommitError::TooOld { .. })).count() as u64;
         }
         for (tx, _) in old {
-            self.house.sequencer.abort(tx).map_err(refused)?;
+            self.harness.sequencer.abort(tx).map_err(refused)?;
         }
         self.note = Some(format!("{too_old} of {tried} in the last round"));
         Ok(too_old as f64 / tried as f64)

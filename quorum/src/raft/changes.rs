@@ -6,7 +6,7 @@ use raft::StateRole;
 use raft::eraftpb::Entry;
 use seriatim_wal::Storage;
 
-use super::injected_bugs::RaftPlant;
+use super::injected_bugs::RaftBug;
 use super::members::{Change, Member, MemberId, Members};
 use super::persistent_state::KIND_VOTE;
 use super::{Raft, Standing};
@@ -128,7 +128,7 @@ impl<S: Storage> Raft<S> {
     }
 
     pub(super) fn transfer(&mut self, to: MemberId, is_optional: bool) {
-        if !self.is_planted(RaftPlant::LeaseKeptOnTransfer) {
+        if !self.is_planted(RaftBug::LeaseKeptOnTransfer) {
             self.lease.end();
         }
         self.handover.is_optional = is_optional;

@@ -9,7 +9,7 @@ use seriatim_wal::{
 use super::persistent_state::ENTRY_OVERHEAD;
 use super::{Delivery, Raft, Saving, Standing, Write, is_group};
 use crate::two_phase::{
-    AbortEffect, CommitError, Divergence, Outcome, Prepared, QuorumCommit, QuorumMember, ReplicatedLog, Tail, Token,
+    AbortEffect, CommitError, Divergence, Outcome, Prepared, QuorumCommit, QuorumMember, ReplicatedLog, Tail, Term,
 };
 
 /// Kind and length of a record, at most.
@@ -102,7 +102,7 @@ impl<S: Storage> ReplicatedLog for Raft<S> {
 }
 
 impl<S: Storage> QuorumCommit for Raft<S> {
-    fn token(&self) -> Option<Token> {
+    fn token(&self) -> Option<Term> {
         match self.standing() {
             Standing::Leads(token) => Some(token),
             _ => None,
@@ -153,7 +153,7 @@ impl<S: Storage> QuorumCommit for Raft<S> {
         Ok(Outcome::Committed)
     }
 
-    fn abort_2phase(&mut self, token: Token) -> AbortEffect {
+    fn abort_2phase(&mut self, token: Term) -> AbortEffect {
         if self.token() != Some(token) {
             return AbortEffect::IgnoredStale;
         }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use seriatim_wal::{AppendError, GroupHeader, Lsn, Poisoned, Stamp, Storage, SubmitError};
 
-use super::injected_bugs::RaftPlant;
+use super::injected_bugs::RaftBug;
 use super::persistent_state::Memory;
 use super::{Delivery, Raft, Saving, Write, is_group};
 
@@ -41,7 +41,7 @@ impl<S: Storage> Raft<S> {
                     Err(_) => break,
                 },
                 Write::State(index, _) if self.installed >= *index => {}
-                Write::State(index, _) if self.is_planted(RaftPlant::StateNotSaved) => {
+                Write::State(index, _) if self.is_planted(RaftBug::StateNotSaved) => {
                     let index = *index;
                     self.install(index, self.log.durable());
                 }

@@ -2,7 +2,7 @@
 
 /// What a member does wrong on purpose.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum RaftPlant {
+pub enum RaftBug {
     /// It says that it has a group, or has voted, before that is on its disk.
     AnswerBeforeSync,
     /// It does not write down for whom it voted.

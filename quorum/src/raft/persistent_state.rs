@@ -13,7 +13,7 @@
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType, HardState};
-use seriatim_wal::{Digest, Group, Lsn, StoreId};
+use seriatim_wal::{Digest, Group, Lsn, SequencerId};
 
 use super::codec::{In, Out};
 use super::entries::Entries;
@@ -205,7 +205,7 @@ impl Memory {
     /// If the directory is none of a member, or an entry does not read.
     pub fn replay<E: From<Forgetful> + From<Malformed>>(
         &self,
-        store: StoreId,
+        store: SequencerId,
         reach: Reach,
         mut each: impl FnMut(&Group<'_>) -> Result<(), E>,
     ) -> Result<Standpoint, E> {

@@ -7,13 +7,13 @@ use raft::{CAMPAIGN_TRANSFER, StateRole};
 use seriatim_wal::{Group, GroupHeader, Storage};
 
 use super::handover::UNLESS_STALLED;
-use super::injected_bugs::RaftPlant;
+use super::injected_bugs::RaftBug;
 use super::lease::PROMISE;
 use super::members::MemberId;
 use super::message::Said;
 use super::persistent_state::Memory;
 use super::{ELECTION_TICKS_MAX, Raft, is_group};
-use crate::two_phase::{Tail, Token, Vote};
+use crate::two_phase::{Tail, Term, Vote};
 
 /// Entries that wait for the disk: beyond so many bytes no more are taken, and the leader sends them again later. 64 MiB.
 const UNWRITTEN_BYTES_MAX: usize = 64 << 20;
@@ -39,11 +39,11 @@ impl<S: Storage> Raft<S> {
                 let one = [self.id];
                 let everybody: Vec<_> = self.members.iter().map(|member| member.id).collect();
                 let voters = match self.options.plant {
-                    Some(RaftPlant::LeaseByOne) => &one[..],
-                    Some(RaftPlant::LearnersCount) => &everybody,
+                    Some(RaftBug::LeaseByOne) => &one[..],
+                    Some(RaftBug::LearnersCount) => &everybody,
                     _ => &self.voters,
                 };
-                if self.is_planted(RaftPlant::LeaseFromAnswer) {
+                if self.is_planted(RaftBug::LeaseFromAnswer) {
                     self.lease.sent_at(round, self.now);
                 }
                 self.lease.answered(from, round, voters, self.id);
@@ -67,7 +67,7 @@ impl<S: Storage> Raft<S> {
         }
         let asks_for_vote = matches!(message.msg_type, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
         // A leader that hands over has ended its lease before it asked for this.
-        if self.is_planted(RaftPlant::PromiseBroken) && asks_for_vote {
+        if self.is_planted(RaftBug::PromiseBroken) && asks_for_vote {
             self.core.raft.election_elapsed = ELECTION_TICKS_MAX;
         } else if asks_for_vote && self.now < self.promised_until && message.context != CAMPAIGN_TRANSFER {
             return;
@@ -125,7 +125,7 @@ impl<S: Storage> Raft<S> {
         let mut tail = if fits { self.tail_at(message.index) } else { None };
         for entry in message.entries.iter().filter(|entry| is_group(entry)) {
             let vote = match &tail {
-                Some(tail) => tail.vote(self.store, Token(entry.term), &entry.data),
+                Some(tail) => tail.vote(self.store, Term(entry.term), &entry.data),
                 None => match Group::of_loose(&entry.data, self.store) {
                     Ok(_) => Vote::Yes,
                     Err(fault) => Vote::No(fault.into()),

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use seriatim_quorum::raft::{Change, Member, MemberId, Members, Memory, Raft, RaftOptions};
 use seriatim_quorum::{Outcome, Prepared, QuorumCommit, QuorumMember, ReplicatedLog};
-use seriatim_wal::{Log, MemoryStorage, Options, Recovered, Stall, Stallable, Stamp, StoreId};
+use seriatim_wal::{Log, MemoryStorage, Options, Recovered, SequencerId, Stall, Stallable, Stamp};
 
-pub const STORE: StoreId = StoreId(1);
+pub const STORE: SequencerId = SequencerId(1);
 /// The sync time of a disk that hangs.
 pub const HANGS: Duration = Duration::MAX;
 

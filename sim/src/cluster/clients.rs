@@ -10,7 +10,7 @@ use seriatim_core::{BeginError, BeginOptions, ChangeSet, CommitError, CommitNumb
 use seriatim_wire::{ErrorCode, Hello, MembersRefusal};
 
 use super::ledger::Told;
-use super::node::Place;
+use super::node::Node;
 use super::operator::Order;
 use super::{Cluster, Event};
 use crate::invariants;
@@ -378,7 +378,7 @@ impl Cluster {
         self.note("refused", &[("client", client as u64), ("request", request), ("code", u64::from(code.to_u16()))]);
         match code {
             ErrorCode::NotLeader | ErrorCode::ShuttingDown => {
-                let leader = Place::of_address(text);
+                let leader = Node::of_address(text);
                 self.probes.hit(if leader.is_some() { Probe::Redirected } else { Probe::NobodyLeads });
                 self.hang_up(client, leader);
             }

@@ -1,8 +1,8 @@
 //! What the run of a cluster is like: every seed draws its own limits, delays, faults and workload.
 
 use seriatim_core::Limits;
-use seriatim_net::{Birth, ClusterOptions, Options, ServerLimits};
-use seriatim_wal::StoreId;
+use seriatim_net::{ClusterOptions, ClusterStart, Options, ServerLimits};
+use seriatim_wal::SequencerId;
 
 use crate::disk::Manners;
 use crate::injected_bugs::raft_plant;
@@ -10,7 +10,7 @@ use crate::knobs::weigh;
 use crate::world::RunOptions;
 
 /// The store that all members serve.
-pub(super) const STORE: StoreId = StoreId(7);
+pub(super) const STORE: SequencerId = SequencerId(7);
 
 /// See the head of this file. Times are in µs unless the name says otherwise.
 #[derive(Clone, Debug)]
@@ -109,7 +109,7 @@ impl Knobs {
         options.log.images_kept = rng.usize(1..=2);
         options.log.store = Some(STORE);
         options.cluster = Some(ClusterOptions {
-            birth: Birth::Joiner,
+            birth: ClusterStart::Joiner,
             peers: String::new(),
             clients: String::new(),
             rack: String::new(),

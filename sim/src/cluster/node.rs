@@ -3,15 +3,15 @@
 use std::sync::{Arc, Mutex};
 
 use seriatim_core::Published;
-use seriatim_net::{Birth, MemberId, Pipeline, StartError};
-use seriatim_quorum::Token;
+use seriatim_net::{ClusterStart, MemberId, Pipeline, StartError};
+use seriatim_quorum::Term;
 use seriatim_quorum::raft::{PROMISE, Raft};
 use seriatim_wal::OpenError;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::clock::MemberClock;
 use super::knobs::Knobs;
-use super::peer_network::Post;
+use super::peer_network::PeerNetwork;
 use super::stalls::{MemberStorage, Stalls};
 use super::{Cluster, Event};
 use crate::disk::{Disk, Torn, lock};
@@ -30,7 +30,7 @@ const LATER: u64 = 300;
 const RESTLESS_MAX: u32 = 2_000;
 
 /// See the head of this file.
-pub(super) struct Place {
+pub(super) struct Node {
     /// Its number.
     pub name: usize,
     pub disk: Arc<Mutex<Disk>>,
@@ -41,7 +41,7 @@ pub(super) struct Place {
     pub life: u64,
     /// The member's name, 0 while it has none.
     pub id: MemberId,
-    birth: Birth,
+    birth: ClusterStart,
     /// It was taken into the cluster, and cannot be again under this name.
     pub was_member: bool,
     pub was_sent_state: bool,
@@ -56,7 +56,7 @@ pub(super) struct Place {
     /// The last entry that the ledger has seen it apply.
     pub seen: u64,
     /// Under which token it leads.
-    pub leads: Option<Token>,
+    pub leads: Option<Term>,
     /// When another member was last heard here.
     pub heard_us: u64,
     /// Until then its disk is full.
@@ -68,15 +68,15 @@ pub(super) struct Place {
 /// A run of the server.
 pub(super) struct Server {
     pub pipeline: Pipeline<SimNetwork, MemberClock, MemberStorage, Planted>,
-    pub post: Post,
+    pub post: PeerNetwork,
 }
 
-impl Place {
-    pub fn new(name: usize, rng: &mut fastrand::Rng, knobs: &Knobs) -> Place {
+impl Node {
+    pub fn new(name: usize, rng: &mut fastrand::Rng, knobs: &Knobs) -> Node {
         let wall_off_ms = if rng.u8(..4) == 0 { rng.i64(-3_600_000..3_600_000) } else { rng.i64(-200..200) };
         let clock = MemberClock::new(rng.u64(900..=1_100), rng.u64(..1 << 40), wall_off_ms);
         let disk = Disk::new(clock.lived().clone(), rng.fork(), knobs.manners);
-        Place {
+        Node {
             name,
             disk: Arc::new(Mutex::new(disk)),
             clock,
@@ -84,7 +84,7 @@ impl Place {
             server: None,
             life: 0,
             id: 0,
-            birth: if name == 0 { Birth::Founder } else { Birth::Joiner },
+            birth: if name == 0 { ClusterStart::Founder } else { ClusterStart::Joiner },
             was_member: name == 0,
             was_sent_state: false,
             next_turn_us: u64::MAX,
@@ -100,7 +100,7 @@ impl Place {
     }
 
     /// The member as the quorum knows it, its published state, and the token under which it serves.
-    pub fn inspect(&self) -> Option<(&Raft<MemberStorage>, &Published, Option<Token>)> {
+    pub fn inspect(&self) -> Option<(&Raft<MemberStorage>, &Published, Option<Term>)> {
         self.server.as_ref()?.pipeline.inspect_member()
     }
 
@@ -141,7 +141,7 @@ impl Cluster {
         let mut options = self.knobs.options.clone();
         if let Some(cluster) = &mut options.cluster {
             cluster.birth = member.birth;
-            (cluster.clients, cluster.peers) = Place::addresses(place);
+            (cluster.clients, cluster.peers) = Node::addresses(place);
         }
         let storage = member.storage();
         let started = Pipeline::start(network, member.clock.clone(), storage, &options, self.knobs.limits.clone());
@@ -149,7 +149,7 @@ impl Cluster {
             Ok(started) => started,
             Err(error) => return self.not_started(place, &error),
         };
-        let post = Post::new(lived.clone());
+        let post = PeerNetwork::new(lived.clone());
         pipeline.meet(Box::new(post.clone()), &options).expect("there is nothing to watch");
         let heard_ago_us = now - member.heard_us;
         member.id = pipeline.member_id().unwrap_or_default();
@@ -431,13 +431,13 @@ impl Cluster {
         let disk = Disk::new(self.places[place].clock.lived().clone(), self.rng.fork(), self.knobs.manners);
         let member = &mut self.places[place];
         member.disk = Arc::new(Mutex::new(disk));
-        member.birth = Birth::Joiner;
+        member.birth = ClusterStart::Joiner;
         (member.id, member.was_member, member.was_sent_state, member.full_to_us) = (0, false, false, 0);
     }
 
     /// Who leads, as far as the world can see: of several the newest.
     pub fn leader(&self) -> Option<usize> {
-        let leads = |place: &&Place| place.server.is_some() && place.leads.is_some();
+        let leads = |place: &&Node| place.server.is_some() && place.leads.is_some();
         self.places.iter().filter(leads).max_by_key(|place| place.leads).map(|place| place.name)
     }
 }

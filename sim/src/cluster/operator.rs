@@ -7,7 +7,7 @@ use seriatim_net::MemberId;
 use seriatim_wire::{MembersChange, MembersRefusal};
 
 use super::Cluster;
-use super::node::Place;
+use super::node::Node;
 use crate::probes::Probe;
 use crate::world::Phase;
 
@@ -25,7 +25,7 @@ impl Order {
     pub fn put(self, session: &mut Session) -> AnswerPlace {
         match self {
             Order::Add(id, place) => {
-                let (client, peer) = Place::addresses(place);
+                let (client, peer) = Node::addresses(place);
                 session.change_members(&MembersChange::Add { id, peer: &peer, client: &client, rack: "" })
             }
             Order::Promote(id) => session.change_members(&MembersChange::Promote { id }),
@@ -39,7 +39,7 @@ impl Cluster {
     /// Whether the cluster has the planned size, and all its members vote and have their directories.
     pub fn is_complete(&self) -> bool {
         let (_, members) = &self.members;
-        let votes = |place: &&Place| members.get(place.id).is_some_and(|member| member.votes);
+        let votes = |place: &&Node| members.get(place.id).is_some_and(|member| member.votes);
         members.iter().count() == self.lifecycle.size && self.places.iter().filter(votes).count() == self.lifecycle.size
     }
 
@@ -55,7 +55,7 @@ impl Cluster {
         };
         let out: Vec<bool> = self.places.iter().map(|place| place.name != leader && is_out(place.id)).collect();
         for (place, is_out) in out.into_iter().enumerate() {
-            let Place { id, was_member, .. } = self.places[place];
+            let Node { id, was_member, .. } = self.places[place];
             let is_member = known.get(id).is_some();
             self.places[place].was_member |= is_member;
             if was_member && !is_member && is_out {

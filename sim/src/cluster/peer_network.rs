@@ -32,12 +32,12 @@ pub(super) struct Mail {
 
 /// A member's way to the others.
 #[derive(Clone)]
-pub(super) struct Post(Arc<Mutex<Mail>>);
+pub(super) struct PeerNetwork(Arc<Mutex<Mail>>);
 
-impl Post {
-    pub fn new(lived: SimClock) -> Post {
+impl PeerNetwork {
+    pub fn new(lived: SimClock) -> PeerNetwork {
         let mail = Mail { lived, inbox: Vec::new(), outbox: Vec::new(), known: None, away: Vec::new() };
-        Post(Arc::new(Mutex::new(mail)))
+        PeerNetwork(Arc::new(Mutex::new(mail)))
     }
 
     fn mail(&self) -> MutexGuard<'_, Mail> {
@@ -55,7 +55,7 @@ impl Post {
     }
 }
 
-impl Peers for Post {
+impl Peers for PeerNetwork {
     fn set_members(&mut self, members: &[(MemberId, String)]) {
         self.mail().known = Some(members.iter().map(|(id, _)| *id).collect());
     }

@@ -11,7 +11,7 @@ use seriatim_wire::{Alarm, AlarmInfo, Alarms};
 
 use super::ledger::Told;
 use super::lifecycle::REDUNDANT;
-use super::node::Place;
+use super::node::Node;
 use super::{Cluster, LIVENESS_US};
 use crate::disk::{SimStorage, lock};
 use crate::invariants;
@@ -46,7 +46,7 @@ impl Stalls {
     }
 }
 
-impl Place {
+impl Node {
     /// The storage for a new process. Its blocking calls pass: no other event could end the hang during one.
     pub fn storage(&self) -> MemberStorage {
         let (hang, clock) = (self.stalls.hang.clone(), self.clock.lived().clone());
@@ -112,14 +112,14 @@ impl Cluster {
             }
             2 if self.lifecycle.size >= REDUNDANT => {
                 self.crash(leader);
-                let elected = |cluster: &Cluster| cluster.places.iter().position(Place::is_elected);
+                let elected = |cluster: &Cluster| cluster.places.iter().position(Node::is_elected);
                 self.run_until(invariants::LIVE, "no election", LIVENESS_US, |cluster| elected(cluster).is_some())?;
                 let next = elected(self).expect("it was just awaited");
                 self.places[next].stalls.hang(Stall::Writes, u64::MAX);
                 self.expect_reaction(next)?;
             }
             _ => {
-                let is_follower = |place: &Place| place.name != leader && self.members.1.get(place.id).is_some();
+                let is_follower = |place: &Node| place.name != leader && self.members.1.get(place.id).is_some();
                 let victim = self.places.iter().position(is_follower).filter(|_| scenario == 3).unwrap_or(leader);
                 match self.rng.bool() {
                     true => self.places[victim].stalls.hang(Stall::Writes, u64::MAX),
@@ -130,7 +130,7 @@ impl Cluster {
         }
         self.places.iter_mut().for_each(|place| place.stalls.end());
         self.set_load(false);
-        let is_quiet = |cluster: &Cluster| !cluster.places.iter().any(Place::reports_stall);
+        let is_quiet = |cluster: &Cluster| !cluster.places.iter().any(Node::reports_stall);
         self.run_until(invariants::STALL_REPORTED, "the alarm outlasts the stall", LIVENESS_US, is_quiet)
     }
 

@@ -1,7 +1,7 @@
 //! Writes that are recorded with a commit, and those who apply them: whoever recorded them, or somebody else if he is gone or slow.
 
 use seriatim_core::{BATCH_LEASE_MS_MAX, Status, WritePointer};
-use seriatim_wire::{BatchLine, Writes, put_write};
+use seriatim_wire::{BatchInfo, Writes, put_write};
 
 use super::Worker;
 use crate::client::Call;
@@ -49,7 +49,7 @@ impl World {
     }
 
     /// It was handed batches that others have left.
-    pub(super) fn leased(&mut self, client: usize, worker: usize, lines: &[BatchLine]) -> Judged {
+    pub(super) fn leased(&mut self, client: usize, worker: usize, lines: &[BatchInfo]) -> Judged {
         let Some(line) = lines.first() else {
             self.rest(client, worker);
             return Ok(());

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use seriatim_core::Snapshot;
-use seriatim_wire::{ListKind, Listed, StoreRefusal, StoreReply, StoreRequest};
+use seriatim_wire::{ListKind, StoreRefusal, StoreReply, StoreRequest, TransactionInfo};
 
 use crate::client::{Call, LISTED_MAX};
 use crate::invariants;
@@ -86,7 +86,7 @@ impl World {
 
     /// Below which pointer everything invalid can be forgotten: what has further pointers may have one above the bound,
     /// where nobody has cleaned, and a list that was cut tells nothing of the rest.
-    pub(super) fn bound_forgetting(&mut self, client: usize, worker: usize, entries: &[Listed]) {
+    pub(super) fn bound_forgetting(&mut self, client: usize, worker: usize, entries: &[TransactionInfo]) {
         let think_us = self.knobs.think_us;
         let job = self.job(client, worker);
         let cut = entries.last().filter(|_| entries.len() >= LISTED_MAX as usize);

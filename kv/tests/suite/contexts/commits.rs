@@ -5,8 +5,8 @@ use std::thread;
 use std::time::Duration;
 
 use seriatim_client::{
-    Access, Cell, CommitForm, ConflictLevel, Error, Participant, Retries, RetryPolicy, Standing, StartOptions, Step,
-    TransactionContext, TransactionExecutor, TransactionService,
+    Access, Cell, CommitForm, ConflictLevel, Error, Participant, Retries, RetryPolicy, StartOptions, Step,
+    TransactionContext, TransactionExecutor, TransactionService, TransactionState,
 };
 use seriatim_kv::EmbeddedService;
 use seriatim_kv::core::{
@@ -56,7 +56,7 @@ fn two_participants_commit_together(rig: &Rig) {
     // The next one reads it.
     assert_eq!(context.start(options()).unwrap().snapshot().csn, committed.csn);
     assert_eq!((rig.left.get("k"), rig.right.get("k")), (Some(1), Some(2)));
-    assert_eq!(context.abort().unwrap(), Standing::Aborted);
+    assert_eq!(context.abort().unwrap(), TransactionState::Aborted);
 }
 
 fn a_conflict_names_key_winner_and_label_in_either_form(rig: &Rig) {
@@ -81,7 +81,7 @@ fn a_conflict_names_key_winner_and_label_in_either_form(rig: &Rig) {
         assert_eq!(conflict.step, if form == CommitForm::TwoSteps { Step::CanCommit } else { Step::Commit });
         // By the time it is told of the winner, its next snapshot has it.
         assert!(rig.snapshot().csn >= won.csn);
-        assert_eq!((error.standing(), rig.status(tx)), (Standing::Aborted, Status::Aborted));
+        assert_eq!((error.standing(), rig.status(tx)), (TransactionState::Aborted, Status::Aborted));
         assert_eq!((rig.versions(), error.suppressed().len()), ([0, 0], 0));
     }
     assert_eq!([rig.left.rollbacks(), rig.right.rollbacks()], [2, 2]);
@@ -100,7 +100,7 @@ fn a_race_lost_after_the_check_is_lost_at_the_commit_and_undone(rig: &Rig) {
     let conflict = error.conflict().unwrap_or_else(|| panic!("{error:?}"));
     assert_eq!((conflict.step, conflict.label.as_deref()), (Step::Commit, Some("quick")));
     assert_eq!(conflict.key.as_ref().unwrap().key, b"left/k");
-    assert_eq!((error.standing(), rig.status(tx)), (Standing::Aborted, Status::Aborted));
+    assert_eq!((error.standing(), rig.status(tx)), (TransactionState::Aborted, Status::Aborted));
     assert_eq!(rig.versions(), [0, 0], "both had flushed, and took it back");
 }
 
@@ -148,7 +148,7 @@ fn an_abort_takes_back_all_checkpoints(rig: &Rig) {
     }
     let pointers: Vec<WritePointer> = context.current().unwrap().pointers().collect();
     assert_eq!((pointers.len(), rig.versions()), (4, [3, 3]));
-    assert_eq!(context.abort().unwrap(), Standing::Aborted);
+    assert_eq!(context.abort().unwrap(), TransactionState::Aborted);
     assert_eq!((rig.versions(), rig.status(pointers[0])), ([0, 0], Status::Aborted));
     let snapshot = rig.snapshot();
     for pointer in pointers {
@@ -168,7 +168,7 @@ fn a_rollback_that_leaves_something_makes_all_pointers_invalid(rig: &Rig) {
     let error = context.abort().unwrap_err();
     assert_eq!(
         (error.standing(), error.to_string().as_str()),
-        (Standing::Invalidated, "right could not undo all of its writes")
+        (TransactionState::Invalidated, "right could not undo all of its writes")
     );
     assert_eq!(rig.status(pointers[0]), Status::Invalid(InvalidCause::Asked));
     let snapshot = rig.snapshot();
@@ -308,7 +308,7 @@ fn an_expired_transaction_is_rolled_back_and_ends_as_aborted(rig: &Rig) {
     until("it has expired", || rig.status(tx) == Status::Invalid(InvalidCause::Expired));
     let error = context.finish().unwrap_err();
     // A clean rollback lets it go from the invalid ones.
-    assert_eq!((error.standing(), rig.status(tx)), (Standing::Aborted, Status::Aborted));
+    assert_eq!((error.standing(), rig.status(tx)), (TransactionState::Aborted, Status::Aborted));
     assert!(!error.is_conflict());
     assert_eq!((rig.versions(), rig.left.rollbacks(), rig.right.rollbacks()), ([0, 0], 1, 1));
 }
@@ -335,7 +335,7 @@ fn a_long_transaction_commits_without_changes_and_its_abort_is_invalid(rig: &Rig
     assert_eq!(rig.now("k"), [Some(1), None]);
     let tx = context.start(long()).unwrap().id();
     rig.left.put("k", 2);
-    assert_eq!(context.abort().unwrap(), Standing::Invalidated);
+    assert_eq!(context.abort().unwrap(), TransactionState::Invalidated);
     assert_eq!((rig.status(tx), rig.now("k")), (Status::Invalid(InvalidCause::LongAborted), [Some(1), None]));
 }
 

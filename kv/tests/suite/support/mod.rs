@@ -19,17 +19,17 @@ pub use sequencer::{CommitFault, GoesDeaf, Sequencer};
 pub use store::{HookedStore, Op};
 
 /// A database with handles on both of its halves.
-pub struct House<S: Store> {
+pub struct Harness<S: Store> {
     pub db: Db,
     pub store: Arc<HookedStore<S>>,
     pub sequencer: Arc<Sequencer>,
 }
 
-impl<S: Store> House<S> {
-    pub fn new(store: S) -> House<S> {
+impl<S: Store> Harness<S> {
+    pub fn new(store: S) -> Harness<S> {
         let store = Arc::new(HookedStore::new(store));
         let sequencer = Arc::new(Sequencer::default());
-        House { db: Db::new(store.clone(), sequencer.clone()), store, sequencer }
+        Harness { db: Db::new(store.clone(), sequencer.clone()), store, sequencer }
     }
 
     /// Commits one value, without any hook.
