@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Each room and the rooms that it reaches, with its tests. Only rooms further up in this list: nothing points back.
-const ROOMS: [(&str, &[&str]); 15] = [
+const ROOMS: [(&str, &[&str]); 16] = [
     ("core", &[]),
     ("files", &[]),
     ("wal", &[]),
@@ -17,6 +17,7 @@ const ROOMS: [(&str, &[&str]); 15] = [
     ("history", &["files"]),
     ("sim", &["core", "wal", "quorum", "wire", "net", "client", "history"]),
     ("benches", &["core", "wal", "wire", "net"]),
+    ("compat", &["core", "wal", "quorum", "wire", "net", "client", "kv", "perf", "history", "sim"]),
     ("console", &["core", "files", "client", "perf"]),
     ("check", &["core", "wal", "wire", "net", "client", "kv", "perf", "history", "console"]),
     ("cli", &["console", "check", "core", "files", "wal", "quorum", "wire", "net", "client", "kv", "perf", "history"]),

@@ -1,0 +1,22 @@
+//! The old program, built against this tree, on an embedded database that the first release wrote.
+
+use std::process::Command;
+
+#[test]
+fn old_program_continues_an_old_database() {
+    let directory = tempfile::tempdir().unwrap();
+    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/stored.tar.gz");
+    assert!(
+        Command::new("tar").args(["-xzf", archive, "embedded"]).current_dir(&directory).status().unwrap().success()
+    );
+    // The release deposited three coins.
+    for coins in [4, 5] {
+        let output =
+            Command::new(env!("CARGO_BIN_EXE_old-program")).arg(directory.path().join("embedded")).output().unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        assert_eq!(
+            String::from_utf8_lossy(&output.stdout),
+            format!("alice: Some([{coins}])\nNothing: committed [true, false]\nLostUpdate: committed [true, true]\n")
+        );
+    }
+}
