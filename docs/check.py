@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""Checks the pages: links, blocks, commands, and that every message of the code stands in `failures.md`.
+"""Checks the documentation: links, code blocks, commands, and that `failures.md` covers every error and warning.
 
-What the quick start shows is run; the commands of other pages are only read as the program would.
+The commands of the quick start are run. Commands on other pages are only parsed.
 
     python3 docs/check.py --seriatim target/release/seriatim
 
@@ -23,17 +23,17 @@ from typing import Iterator, NamedTuple, Optional
 
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
-OTHERS = ("README.md", "ARCHITECTURE.md", "wire/PROTOCOL.md", "wal/FORMAT.md", "history/FORMAT.md", "perf/README.md",
+OTHERS = ("README.md", "ARCHITECTURE.md", "wire/PROTOCOL.md", "wal/FORMAT.md", "history/FORMAT.md",
           "benches/README.md", "clients/python/README.md", "packaging/README.md")  # fmt: skip
-# What people may meet: each of their messages has a line in the handbook.
+# Files with user-facing errors. Each message needs an entry in `failures.md`.
 MESSAGES = """net/src/failure.rs net/src/tokens.rs net/src/transport/tls.rs wal/src/error.rs wal/src/options.rs client/src/error.rs
     client/src/failure.rs client/src/executor.rs client/src/tls.rs core/src/transaction.rs core/src/stores.rs core/src/limits.rs
     kv/src/error.rs kv/src/store.rs wire/src/members.rs quorum/src/raft/bootstrap.rs quorum/src/raft/persistent_state.rs
     quorum/src/two_phase.rs cli/src/time_arg.rs""".split()
 SETTINGS = "packaging/seriatim.toml"
 LOGGING = ("cli/src", "net/src", "wal/src", "quorum/src")
-ADDRESS = "127.0.0.1:7600"  # as the pages have it: what they show runs as it stands
-COMMAND_WITHIN = 120  # seconds
+ADDRESS = "127.0.0.1:7600"  # the address in the pages, so that their examples run unchanged
+COMMAND_TIMEOUT = 120  # seconds
 
 
 class Block(NamedTuple):
@@ -41,7 +41,7 @@ class Block(NamedTuple):
     line: int
     language: str
     text: str
-    file: Optional[str]  # the file whose text it is, if a comment before it names one
+    file: Optional[str]  # the file that the block quotes, if a preceding comment names one
 
     def where(self) -> str:
         return f"{self.page.relative_to(ROOT)}:{self.line}"
@@ -71,7 +71,7 @@ def prose(page: Path) -> str:
 
 
 def anchors(page: Path) -> set[str]:
-    """The anchors of a page's headings, as code hosts and books make them."""
+    """The anchors of a page's headings, as code hosts and mdBook generate them."""
     found: set[str] = set()
     for heading in re.findall(r"^#+ +(.+)$", prose(page), re.MULTILINE):
         text = re.sub(r"\[([^]]*)\]\([^)]*\)", r"\1", heading).lower()
@@ -91,9 +91,9 @@ def check_links(pages: list[Path]) -> Iterator[str]:
             name, _, anchor = target.partition("#")
             file = (page.parent / name).resolve() if name else page
             if not file.exists():
-                yield f"{page.relative_to(ROOT)}: {target} leads nowhere"
+                yield f"{page.relative_to(ROOT)}: broken link to {target}"
             elif anchor and file.suffix == ".md" and anchor not in anchors(file):
-                yield f"{page.relative_to(ROOT)}: {target}: no heading there has this anchor"
+                yield f"{page.relative_to(ROOT)}: {target}: no heading has this anchor"
 
 
 def check_summary() -> Iterator[str]:
@@ -102,11 +102,11 @@ def check_summary() -> Iterator[str]:
     for name in sorted(there - listed):
         yield f"docs/SUMMARY.md does not list {name}"
     for name in sorted(listed - there):
-        yield f"docs/SUMMARY.md lists {name}, which is not there"
+        yield f"docs/SUMMARY.md lists {name}, which does not exist"
 
 
-def is_told(message: str, handbook: str) -> bool:
-    """Whether the handbook has a message: at least the start of its first words that are always the same."""
+def is_documented(message: str, handbook: str) -> bool:
+    """Whether the handbook contains the start of the message's first constant fragment."""
     message = re.sub(r"\\\n\s*", "", message).replace('\\"', '"')
     pieces = [piece.strip(" ,()") for piece in re.split(r"\{[^}]*\}|[:;]", message)]
     words = next((piece for piece in pieces if len(piece) >= 8), max(pieces, key=len))
@@ -114,7 +114,7 @@ def is_told(message: str, handbook: str) -> bool:
 
 
 def warnings() -> Iterator[tuple[Path, str]]:
-    """What a server may log that is worth somebody's attention: of the texts in the brackets the first with several words."""
+    """The message of each `warn!` and `error!` call: its first string literal with more than one word."""
     text = r'"(?:[^"\\]|\\.)*"'
     inner = rf"(?:{text}|[^\"()])*"
     brackets = rf"{inner}(?:\({inner}(?:\({inner}\){inner})*\){inner})*"
@@ -124,39 +124,39 @@ def warnings() -> Iterator[tuple[Path, str]]:
                 continue
             for call in re.findall(rf"tracing::(?:warn|error)!\(({brackets})\)", file.read_text(), re.DOTALL):
                 texts = re.findall(text, call, re.DOTALL)
-                yield file.relative_to(ROOT), next((said for said in texts if " " in said), texts[0])[1:-1]
+                yield file.relative_to(ROOT), next((literal for literal in texts if " " in literal), texts[0])[1:-1]
 
 
 def check_messages() -> Iterator[str]:
-    """Every error of the code is in the handbook, and every warning of the log."""
+    """Reports errors, log warnings and alarms that `failures.md` does not document."""
     handbook = " ".join((DOCS / "failures.md").read_text().split())
     for file in MESSAGES:
         for message in re.findall(r'#\[error\(\s*"((?:[^"\\]|\\.|\\\n)*)"', (ROOT / file).read_text()):
-            if not is_told(message, handbook):
-                yield f"docs/failures.md does not have this error of {file}: {message}"
+            if not is_documented(message, handbook):
+                yield f"docs/failures.md lacks this error of {file}: {message}"
     for logged, message in warnings():
-        if not is_told(message, handbook):
-            yield f"docs/failures.md does not have what {logged} logs: {message}"
+        if not is_documented(message, handbook):
+            yield f"docs/failures.md lacks this log message of {logged}: {message}"
     alarms = ROOT / "wire/src/alarm.rs"
     if alarms.exists():
         for name in set(re.findall(r'=> "([a-z_]+)"', alarms.read_text())):
             if f"| `{name}` |" not in handbook:
-                yield f"docs/failures.md does not have the alarm {name}"
+                yield f"docs/failures.md lacks the alarm {name}"
 
 
 class Server:
-    """A server to run the pages against, in a directory of its own."""
+    """A temporary server for the examples."""
 
     def __init__(self, binary: Path, directory: Path) -> None:
-        self.ports, self.told = directory / "ports.json", directory / "told"
+        self.ports, self.output = directory / "ports.json", directory / "output"
         arguments = ["serve", "--data", str(directory / "data"), "--listen", ADDRESS, "--ports-file", str(self.ports)]
-        with self.told.open("wb") as told:
-            self.process = subprocess.Popen([binary, *arguments], stdout=told, stderr=told)
+        with self.output.open("wb") as output:
+            self.process = subprocess.Popen([binary, *arguments], stdout=output, stderr=output)
         deadline = time.monotonic() + 30
         while not self.ports.exists():
             if self.process.poll() is not None or time.monotonic() > deadline:
                 self.process.kill()
-                sys.exit(f"the server did not start: {self.told.read_text()}")
+                sys.exit(f"the server did not start: {self.output.read_text()}")
             time.sleep(0.01)
         self.address = json.loads(self.ports.read_text())["client"]
 
@@ -170,7 +170,7 @@ class Server:
 
 
 class Runner:
-    """Runs what the pages show, against a server and with the binary that was given."""
+    """Runs the examples with the given binary and server."""
 
     def __init__(self, binary: Path, server: Server, directory: Path, with_cargo: bool) -> None:
         self.binary, self.server, self.directory, self.with_cargo = binary, server, directory, with_cargo
@@ -178,12 +178,12 @@ class Runner:
         self.environment = {**os.environ, "PYTHONPATH": path}
 
     def run(self, where: str, command: list[str], shown: str) -> Optional[str]:
-        """Runs a command; what is wrong, if it fails."""
+        """Runs a command, and returns an error message if it fails."""
         try:
             done = subprocess.run(command, cwd=ROOT, env=self.environment, capture_output=True, text=True,
-                                  timeout=COMMAND_WITHIN)  # fmt: skip
+                                  timeout=COMMAND_TIMEOUT)  # fmt: skip
         except subprocess.TimeoutExpired:
-            return f"{where}: not done within {COMMAND_WITHIN} s: {shown}"
+            return f"{where}: timed out after {COMMAND_TIMEOUT} s: {shown}"
         if done.returncode != 0:
             return f"{where}: exit code {done.returncode}: {shown}\n    " + "\n    ".join(done.stderr.splitlines()[-8:])
         return None
@@ -193,18 +193,18 @@ class Runner:
         return self.run(block.where(), [sys.executable, "-c", text], "the Python block")
 
     def parse(self, where: str, line: str) -> Optional[str]:
-        """Whether one line of a page would be understood; it is not run."""
+        """Checks that a `seriatim` command line parses, without running it."""
         typed = re.sub(r"\bcargo run --release -- ", "seriatim ", line)
         ours = re.match(r"(?:\w+=\S+ |docker exec \S+ )*seriatim ([^|>]*)", typed)
         words = shlex.split(ours[1], comments=True) if ours else []
         return self.run(where, [str(self.binary), "parse", *words], line) if ours else None
 
     def line(self, where: str, line: str) -> Optional[str]:
-        """Runs one line of a page, as somebody would type it."""
+        """Runs one command line from a page."""
         typed = re.sub(r"\bcargo run --release -- ", "seriatim ", line)
         if "seriatim serve" in typed:
-            return None  # That one runs already.
-        # An example was built beside the program where the tests were.
+            return None  # The server is already running.
+        # Reuse the example binary if `cargo test` has built it.
         example = re.search(r"\bcargo run --release -p [\w-]+ --example (\w+)", typed)
         built = self.binary.parent / "examples" / example[1] if example else None
         if example and built and built.exists():
@@ -217,7 +217,7 @@ class Runner:
             words[0] = str(self.binary)
             words += ["--addr", self.server.address]
         for place, word in enumerate(words):
-            if word.endswith(".py"):  # It knows the usual address.
+            if word.endswith(".py"):  # The script hard-codes the default address.
                 copy = self.directory / Path(word).name
                 copy.write_text((ROOT / word).read_text().replace(ADDRESS, self.server.address))
                 words[place] = str(copy)
@@ -227,16 +227,16 @@ class Runner:
 def check_blocks(every: list[Block], runner: Runner) -> Iterator[Optional[str]]:
     for block in every:
         if not block.language:
-            yield f"{block.where()}: the block has no language, or no end"
+            yield f"{block.where()}: the block has no language, or no closing fence"
         if block.file:
-            # Behind the line that says what the file is, and an empty one.
+            # Skip the file's header comment and the blank line after it.
             shown = (ROOT / block.file).read_text().split("\n", 2)[2]
             if shown.strip() != block.text.strip():
-                yield f"{block.where()}: {block.file} has another text"
+                yield f"{block.where()}: the block differs from {block.file}"
         if block.language == "python" and block.page.parent == DOCS:
             yield runner.python(block)
         if block.language == "toml" and block.page.parent == DOCS and not block.text.startswith("[dependencies]"):
-            # Not `check`, which looks for the files that it names.
+            # `config check` would require the files named in the settings to exist.
             file = runner.directory / "checked.toml"
             file.write_text(block.text)
             yield runner.run(block.where(), [str(runner.binary), "config", "show", "-c", str(file)], "the configuration")
@@ -249,11 +249,11 @@ def check_blocks(every: list[Block], runner: Runner) -> Iterator[Optional[str]]:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seriatim", type=Path, default=ROOT / "target/release/seriatim", help="the binary to run")
-    parser.add_argument("--cargo", action="store_true", help="run the lines that build something with cargo as well")
+    parser.add_argument("--cargo", action="store_true", help="also run the commands that build with cargo")
     arguments = parser.parse_args()
     binary = arguments.seriatim.resolve()
     if not binary.exists():
-        parser.error(f"{binary} is not there: build it with `cargo build --release`, or name one with --seriatim")
+        parser.error(f"{binary} does not exist: build it with `cargo build --release`, or name one with --seriatim")
 
     pages = sorted(DOCS.glob("*.md")) + [ROOT / name for name in OTHERS]
     every = [block for page in pages for block in blocks(page)]
@@ -268,7 +268,7 @@ def main() -> int:
         finally:
             code = server.stop()
         if code != 0:
-            wrong.append(f"the server ended with {code}: {server.told.read_text()}")
+            wrong.append(f"the server exited with {code}: {server.output.read_text()}")
     for line in wrong:
         print(line, file=sys.stderr)
     print(f"{len(pages)} pages, {len(every)} blocks: {len(wrong) or 'nothing'} wrong")

@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
-"""For mdBook: brings pages that stand elsewhere in the repository into the book, where the book's own pages link to them.
+"""An mdBook preprocessor that adds pages from outside `docs/` to the book and rewrites the links to them.
 
-A link to any other file, which a book cannot hold, becomes that file's name. mdBook calls this as a preprocessor, with its context
+A link to a file that is not in the book is replaced by the file's path. mdBook passes its context
 and the book as JSON on stdin, and reads the book back from stdout.
 """
 
@@ -13,27 +13,26 @@ from pathlib import Path
 from typing import Any
 
 ROOT = Path(__file__).resolve().parents[1]
-# By their places in the repository.
+# Chapter titles, by path in the repository.
 NEIGHBOURS = {
-    "ARCHITECTURE.md": "The house at a glance",
-    "wire/PROTOCOL.md": "The protocol, every byte",
-    "wal/FORMAT.md": "The log, every byte",
-    "history/FORMAT.md": "Recorded histories",
-    "perf/README.md": "How fast it ought to be",
-    "benches/README.md": "What single steps cost",
+    "ARCHITECTURE.md": "Architecture",
+    "wire/PROTOCOL.md": "Wire protocol",
+    "wal/FORMAT.md": "Log format",
+    "history/FORMAT.md": "History format",
+    "benches/README.md": "Microbenchmarks",
 }
 LINK = re.compile(r"\[([^\]]*)\]\(([^)\s]+)\)")
 
 
 def in_book(file: str) -> str:
-    """Where a file of the repository is in the book; empty if it is not."""
+    """The path of a repository file in the book, or an empty string if the book does not include it."""
     if file in NEIGHBOURS:
-        return file.replace("/README.md", ".md")  # mdBook has ideas of its own about that name.
+        return file.replace("/README.md", ".md")  # mdBook would rename README.md to index.md.
     return file.removeprefix("docs/") if file.startswith("docs/") and file.endswith(".md") else ""
 
 
 def linked(text: str, file: str) -> str:
-    """The text of a file of the repository, with links as they are in the book."""
+    """The text of a repository file, with its links rewritten for the book."""
 
     def link(match: re.Match[str]) -> str:
         words, target = match.groups()
@@ -60,11 +59,11 @@ def rewrite(items: list[Any]) -> None:
 
 def main() -> None:
     if sys.argv[1:2] == ["supports"]:
-        return  # Whatever the renderer: only text changes.
+        return  # Every renderer is supported, because only the Markdown changes.
     _context, book = json.load(sys.stdin)
     items = book["items"]
     rewrite(items)
-    items.append({"PartTitle": "To look up"})
+    items.append({"PartTitle": "Reference"})
     for file, name in NEIGHBOURS.items():
         content = linked((ROOT / file).read_text(), file)
         items.append({"Chapter": {"name": name, "content": content, "number": None, "sub_items": [], "path": in_book(file),
