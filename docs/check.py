@@ -23,7 +23,7 @@ from typing import Iterator, NamedTuple, Optional
 
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
-OTHERS = ("README.md", "ARCHITECTURE.md", "wire/PROTOCOL.md", "wal/FORMAT.md", "history/FORMAT.md",
+OTHERS = ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "wire/PROTOCOL.md", "wal/FORMAT.md", "history/FORMAT.md",
           "benches/README.md", "clients/python/README.md", "packaging/README.md")  # fmt: skip
 # Files with user-facing errors. Each message needs an entry in `failures.md`.
 MESSAGES = """net/src/failure.rs net/src/tokens.rs net/src/transport/tls.rs wal/src/error.rs wal/src/options.rs client/src/error.rs
@@ -31,7 +31,7 @@ MESSAGES = """net/src/failure.rs net/src/tokens.rs net/src/transport/tls.rs wal/
     kv/src/error.rs kv/src/store.rs wire/src/members.rs quorum/src/raft/bootstrap.rs quorum/src/raft/persistent_state.rs
     quorum/src/two_phase.rs cli/src/time_arg.rs""".split()
 SETTINGS = "packaging/seriatim.toml"
-LOGGING = ("cli/src", "net/src", "wal/src", "quorum/src")
+LOGGING = ("cli/src", "console/src", "net/src", "wal/src", "quorum/src")
 ADDRESS = "127.0.0.1:7600"  # the address in the pages, so that their examples run unchanged
 COMMAND_TIMEOUT = 120  # seconds
 
@@ -120,8 +120,6 @@ def warnings() -> Iterator[tuple[Path, str]]:
     brackets = rf"{inner}(?:\({inner}(?:\({inner}\){inner})*\){inner})*"
     for directory in LOGGING:
         for file in sorted((ROOT / directory).rglob("*.rs")):
-            if "check" in file.relative_to(ROOT).parts:
-                continue
             for call in re.findall(rf"tracing::(?:warn|error)!\(({brackets})\)", file.read_text(), re.DOTALL):
                 texts = re.findall(text, call, re.DOTALL)
                 yield file.relative_to(ROOT), next((literal for literal in texts if " " in literal), texts[0])[1:-1]

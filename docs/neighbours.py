@@ -16,6 +16,7 @@ ROOT = Path(__file__).resolve().parents[1]
 # Chapter titles, by path in the repository.
 NEIGHBOURS = {
     "ARCHITECTURE.md": "Architecture",
+    "CONTRIBUTING.md": "Contributing",
     "wire/PROTOCOL.md": "Wire protocol",
     "wal/FORMAT.md": "Log format",
     "history/FORMAT.md": "History format",

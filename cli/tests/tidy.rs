@@ -1,10 +1,11 @@
-//! Rules of the house that a compiler does not check, for all rooms. Those of one room stand in its own tests.
+//! Workspace rules that the compiler does not check.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// Each room and the rooms that it reaches, with its tests. Only rooms further up in this list: nothing points back.
-const ROOMS: [(&str, &[&str]); 16] = [
+/// Each crate with its dependencies, those of its tests included. A crate may depend only on earlier ones.
+const CRATES: [(&str, &[&str]); 16] = [
     ("core", &[]),
     ("files", &[]),
     ("wal", &[]),
@@ -23,7 +24,7 @@ const ROOMS: [(&str, &[&str]); 16] = [
     ("cli", &["console", "check", "core", "files", "wal", "quorum", "wire", "net", "client", "kv", "perf", "history"]),
 ];
 
-/// The only files with unsafe code. A further one is a decision of its own: say here why safe code cannot do it.
+/// The only files with unsafe code. Each entry says why safe code is not enough.
 const UNSAFE: [&str; 10] = [
     // A real fork.
     "cli/tests/fork.rs",
@@ -48,25 +49,26 @@ const UNSAFE: [&str; 10] = [
 ];
 
 fn root() -> &'static Path {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("a room stands in the house")
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("the crate is in the workspace")
 }
 
-/// Every Rust file of every room, by its path from the root.
+/// Every Rust file of every crate, by its path from the root.
 fn sources() -> Vec<(String, String)> {
-    let mut folders: Vec<PathBuf> = ROOMS
+    let mut folders: Vec<PathBuf> = CRATES
         .iter()
-        .flat_map(|(room, _)| ["src", "tests", "benches"].map(|part| root().join(room).join(part)))
+        .flat_map(|(krate, _)| ["src", "tests", "benches"].map(|part| root().join(krate).join(part)))
         .collect();
     let mut sources = Vec::new();
     while let Some(folder) = folders.pop() {
-        // Not every room has every part.
+        // Not every crate has every part.
         let Ok(entries) = fs::read_dir(&folder) else { continue };
         for entry in entries {
             let path = entry.expect("the folder can be read").path();
             if path.is_dir() {
                 folders.push(path);
             } else if path.extension().is_some_and(|extension| extension == "rs") {
-                let name = path.strip_prefix(root()).expect("it is in the house").to_str().expect("names are plain");
+                let name =
+                    path.strip_prefix(root()).expect("it is in the workspace").to_str().expect("names are plain");
                 sources.push((name.to_owned(), fs::read_to_string(&path).expect("a source is text")));
             }
         }
@@ -75,84 +77,96 @@ fn sources() -> Vec<(String, String)> {
     sources
 }
 
+/// The Markdown pages of the root, the handbook and the crates, without their code blocks.
+fn pages() -> Vec<(String, String)> {
+    let folders = CRATES.iter().map(|(krate, _)| *krate).chain([".", "docs"]);
+    let files =
+        folders.flat_map(|folder| fs::read_dir(root().join(folder)).unwrap()).map(|entry| entry.unwrap().path());
+    files
+        .filter(|path| path.extension().is_some_and(|extension| extension == "md"))
+        .map(|path| (path.display().to_string(), fs::read_to_string(&path).unwrap().split("```").step_by(2).collect()))
+        .collect()
+}
+
 /// The code of a line, without its comment.
 fn code(line: &str) -> &str {
     line.split("//").next().unwrap_or_default()
 }
 
-/// The rooms that a manifest names as dependencies, whatever the section.
-fn reaches(manifest: &str) -> Vec<&str> {
+/// The crates that a manifest names as dependencies, whatever the section.
+fn dependencies(manifest: &str) -> Vec<&str> {
     let names = manifest.lines().filter_map(|line| line.strip_prefix("seriatim-"));
     names.filter_map(|line| line.split(['.', ' ', '=']).next()).collect()
 }
 
 #[test]
-fn rooms_reach_only_the_rooms_they_may() {
-    for (place, (room, may)) in ROOMS.into_iter().enumerate() {
-        let further_up = |reached: &&str| ROOMS[..place].iter().any(|(room, _)| room == reached);
-        assert!(may.iter().all(further_up), "{room} may reach only rooms that stand further up in ROOMS");
-        let manifest = fs::read_to_string(root().join(room).join("Cargo.toml")).expect("a room has a manifest");
-        let (mut reached, mut may) = (reaches(&manifest), may.to_vec());
-        // Tests of a room may ask for features of its own.
-        reached.retain(|reached| *reached != room);
-        reached.sort();
+fn crates_have_only_the_allowed_dependencies() {
+    for (index, (krate, allowed)) in CRATES.into_iter().enumerate() {
+        let is_earlier = |found: &&str| CRATES[..index].iter().any(|(krate, _)| krate == found);
+        assert!(allowed.iter().all(is_earlier), "{krate} may depend only on earlier entries of CRATES");
+        let manifest = fs::read_to_string(root().join(krate).join("Cargo.toml")).expect("a crate has a manifest");
+        let (mut found, mut allowed) = (dependencies(&manifest), allowed.to_vec());
+        // Tests of a crate may ask for features of its own.
+        found.retain(|found| *found != krate);
+        found.sort();
         // Or for further ones of another.
-        reached.dedup();
-        may.sort();
-        assert_eq!(reached, may, "{room} reaches other rooms than ROOMS says: move what it needs, or who needs it");
+        found.dedup();
+        allowed.sort();
+        assert_eq!(found, allowed, "{krate} has other dependencies than CRATES allows");
     }
 }
 
 #[test]
-fn every_member_is_a_room_with_a_rule() {
-    let manifest = fs::read_to_string(root().join("Cargo.toml")).expect("the house has a manifest");
+fn every_workspace_member_has_a_dependency_rule() {
+    let manifest = fs::read_to_string(root().join("Cargo.toml")).expect("the workspace has a manifest");
     let members = manifest.lines().find(|line| line.starts_with("members")).expect("it names its members");
     let members: Vec<&str> = members.split('"').skip(1).step_by(2).collect();
-    assert_eq!(members.len(), ROOMS.len(), "a room came or went: give it its place in ROOMS");
+    assert_eq!(members.len(), CRATES.len(), "a crate was added or removed: update CRATES");
     for member in members {
-        assert!(ROOMS.iter().any(|(room, _)| *room == member), "{member}: say in ROOMS what it may reach");
+        assert!(CRATES.iter().any(|(krate, _)| *krate == member), "{member}: list it in CRATES");
     }
 }
 
 #[test]
-fn unsafe_stays_behind_its_doors() {
+fn unsafe_code_is_only_in_the_listed_files() {
     let words = ["{", "impl", "fn", "trait"].map(|what| ["unsafe", what].join(" "));
-    let opens = |text: &str| text.lines().any(|line| words.iter().any(|word| code(line).contains(word.as_str())));
-    let mut found: Vec<String> = sources().into_iter().filter(|(_, text)| opens(text)).map(|(name, _)| name).collect();
+    let has_unsafe = |text: &str| text.lines().any(|line| words.iter().any(|word| code(line).contains(word.as_str())));
+    let mut found: Vec<String> =
+        sources().into_iter().filter(|(_, text)| has_unsafe(text)).map(|(name, _)| name).collect();
     found.sort();
-    assert_eq!(found, UNSAFE, "unsafe code came or went: name the file in UNSAFE, with the reason");
+    assert_eq!(found, UNSAFE, "unsafe code was added or removed: list the file in UNSAFE, with the reason");
 }
 
 #[test]
-fn every_room_forbids_unsafe_or_denies_it() {
-    for (room, _) in ROOMS {
-        let library = root().join(room).join("src/lib.rs");
-        let crate_root = if library.exists() { library } else { root().join(room).join("src/main.rs") };
-        let text = fs::read_to_string(crate_root).expect("a room has a root");
-        let opens = UNSAFE.iter().any(|file| file.starts_with(&format!("{room}/src/")));
-        let lint = if opens { "deny" } else { "forbid" };
-        assert!(text.contains(&format!("#![{lint}(unsafe_code)]")), "{room}: its root has to {lint} unsafe_code");
+fn every_crate_forbids_or_denies_unsafe_code() {
+    for (krate, _) in CRATES {
+        let library = root().join(krate).join("src/lib.rs");
+        let crate_root = if library.exists() { library } else { root().join(krate).join("src/main.rs") };
+        let text = fs::read_to_string(crate_root).expect("a crate has a root");
+        let has_unsafe = UNSAFE.iter().any(|file| file.starts_with(&format!("{krate}/src/")));
+        let lint = if has_unsafe { "deny" } else { "forbid" };
+        assert!(text.contains(&format!("#![{lint}(unsafe_code)]")), "{krate}: its root has to {lint} unsafe_code");
     }
 }
 
 #[test]
-fn every_file_opens_with_what_it_is() {
+fn every_file_has_a_module_header() {
     for (name, text) in sources() {
         assert!(text.starts_with("//! "), "{name}: say in the first line what the file is");
     }
 }
 
-/// Nobody can keep more than that in mind at once.
+/// A longer file has more than one job.
 #[test]
 fn no_file_is_longer_than_800_lines() {
     for (name, text) in sources() {
         let lines = text.lines().count();
-        assert!(lines <= 800, "{name}: {lines} lines are two files, or more");
+        assert!(lines <= 800, "{name}: {lines} lines; split the file");
     }
 }
 
 #[test]
-fn nothing_is_left_for_later() {
+fn no_placeholders_or_ignored_tests_remain() {
     // Put together here, so that this file holds none of them.
     let later = [["todo", "!"], ["unimplemented", "!"], ["dbg", "!"], ["#[ig", "nore"]].map(|parts| parts.concat());
     for (name, text) in sources() {
@@ -162,38 +176,15 @@ fn nothing_is_left_for_later() {
     }
 }
 
-/// Pages age when files move.
+/// Moving a file must not leave a stale path in a page.
 #[test]
-fn every_file_that_a_page_names_is_there() {
+fn files_named_in_pages_exist() {
     let mut named = 0;
-    for page in [
-        "README.md",
-        "ARCHITECTURE.md",
-        "wire/PROTOCOL.md",
-        "wal/FORMAT.md",
-        "history/FORMAT.md",
-        "docs/tephra.md",
-        "docs/metrics.md",
-        "docs/start.md",
-        "docs/concepts.md",
-        "docs/guarantees.md",
-        "docs/operating.md",
-        "docs/cluster.md",
-        "docs/batches.md",
-        "docs/protocol.md",
-        "docs/rust.md",
-        "docs/python.md",
-        "docs/migrating.md",
-        "docs/tuning.md",
-        "docs/benchmarks.md",
-        "docs/failures.md",
-        "perf/README.md",
-    ] {
-        let text = fs::read_to_string(root().join(page)).expect("the page is there");
+    for (page, text) in pages() {
         let is_test = |word: &str| word.contains("::");
-        let in_a_room =
-            |word: &&str| !is_test(word) && ROOMS.iter().any(|(room, _)| word.starts_with(&format!("{room}/")));
-        for name in text.split('`').skip(1).step_by(2).filter(in_a_room) {
+        let in_a_crate =
+            |word: &&str| !is_test(word) && CRATES.iter().any(|(krate, _)| word.starts_with(&format!("{krate}/")));
+        for name in text.split('`').skip(1).step_by(2).filter(in_a_crate) {
             named += 1;
             assert!(root().join(name).exists(), "{page} names {name}, which is not there");
         }
@@ -201,24 +192,24 @@ fn every_file_that_a_page_names_is_there() {
     assert!(named > 20, "only {named} files were found on the pages");
 }
 
-/// These pages say what is promised, and by which tests.
+/// Pages name the tests behind a guarantee as `crate/file::test`.
 #[test]
-fn every_test_that_a_page_names_is_there() {
+fn tests_named_in_pages_exist() {
     let sources = sources();
-    let read = |page: &str| fs::read_to_string(root().join(page)).expect("the page is there");
-    let text = ["docs/tephra.md", "docs/guarantees.md", "docs/batches.md", "docs/cluster.md"].map(read).concat();
+    let text: String = pages().into_iter().map(|(_, text)| text).collect();
     let mut named = 0;
     for name in text.split('`').skip(1).step_by(2) {
         let Some((file, test)) = name.split_once("::") else { continue };
-        let Some((room, file)) = file.split_once('/').filter(|(room, _)| ROOMS.iter().any(|(name, _)| name == room))
+        let Some((krate, file)) =
+            file.split_once('/').filter(|(krate, _)| CRATES.iter().any(|(name, _)| name == krate))
         else {
             continue;
         };
         named += 1;
         // A test, or a case of a macro that makes tests of it.
-        let places = [format!("{room}/tests/"), format!("{room}/src/")];
+        let places = [format!("{krate}/tests/"), format!("{krate}/src/")];
         let is_file = |name: &str| {
-            let file_of = |place: &String| name.strip_prefix(place.as_str()).map(|rest| rest.trim_end_matches(".rs"));
+            let file_of = |folder: &String| name.strip_prefix(folder.as_str()).map(|rest| rest.trim_end_matches(".rs"));
             places.iter().filter_map(file_of).any(|rest| rest.split('/').any(|part| part == file))
         };
         let function = format!("fn {test}");
@@ -246,4 +237,52 @@ fn every_test_file_is_compiled() {
             || read("tests/suite.rs").contains(&format!("mod {stem};"));
         assert!(is_listed || !manifest.contains("autotests = false"), "{name}: list it in tests/suite.rs");
     }
+}
+
+#[test]
+fn function_and_test_names_have_at_most_60_characters() {
+    for (file, text) in sources() {
+        for signature in text.lines().filter_map(|line| code(line).split("fn ").nth(1)) {
+            let name = signature.split(['(', '<', ' ']).next().unwrap_or_default();
+            assert!(name.len() <= 60, "{file}: shorten {name}, and move the reason into a comment");
+        }
+    }
+}
+
+/// The module among `modules` that a top-level `use` line of `importer` refers to. Modules are paths without `.rs`.
+fn imported_module(importer: &Path, line: &str, modules: &BTreeSet<PathBuf>) -> Option<PathBuf> {
+    let mut path = importer.to_owned();
+    for part in line.strip_prefix("use ")?.trim_end_matches(';').split("::") {
+        path = match part {
+            "crate" => importer.iter().take(2).collect(),
+            "super" => path.parent()?.to_owned(),
+            _ => path.join(part),
+        };
+    }
+    path.ancestors().find(|module| modules.contains(*module)).map(Path::to_owned)
+}
+
+/// A submodule may extend its parent's type, so imports from ancestors do not count.
+#[test]
+fn net_and_client_have_no_import_cycles() {
+    let mut sources = sources();
+    sources.retain(|(name, _)| name.starts_with("net/src/") || name.starts_with("client/src/"));
+    let module = |name: &String| Path::new(name).with_extension("");
+    let modules: BTreeSet<PathBuf> = sources.iter().map(|(name, _)| module(name)).collect();
+    let mut imports = BTreeMap::<PathBuf, Vec<PathBuf>>::new();
+    for (name, text) in &sources {
+        let importer = module(name);
+        let imported = text.lines().filter_map(|line| imported_module(&importer, line, &modules));
+        imports.insert(module(name), imported.filter(|other| !importer.starts_with(other)).collect());
+    }
+    assert!(imports.values().flatten().count() > 200, "the imports were not recognised");
+    let is_in_cycle = |start: &&PathBuf| {
+        let (mut seen, mut next) = (BTreeSet::new(), vec![*start]);
+        while let Some(module) = next.pop() {
+            next.extend(imports[module].iter().filter(|other| seen.insert(*other)));
+        }
+        seen.contains(start)
+    };
+    let cyclic: Vec<_> = modules.iter().filter(is_in_cycle).collect();
+    assert!(cyclic.is_empty(), "{} modules are in import cycles: {cyclic:?}", cyclic.len());
 }
