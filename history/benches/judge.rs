@@ -1,4 +1,4 @@
-//! How long a history of a million transactions takes, against the mere parsing of its lines.
+//! Time to read and check a million transactions, compared with only parsing their lines.
 //!
 //! `cargo bench -p seriatim-history`; another number of transactions may be given after `--`.
 
@@ -44,7 +44,7 @@ fn main() -> io::Result<()> {
         let judged = started.elapsed();
         assert!(!report.failed, "{report}");
         let ratio = (read + judged).as_secs_f64() / parsed.as_secs_f64();
-        println!("parse {parsed:.2?}, read {read:.2?}, judge {judged:.2?}; whole against parse {ratio:.2}");
+        println!("parse {parsed:.2?}, read {read:.2?}, check {judged:.2?}; (read + check) / parse {ratio:.2}");
     }
     Ok(())
 }

@@ -1,16 +1,16 @@
-//! The kinds of anomalies, and one of them with its evidence.
+//! Anomalies: their kinds and their evidence.
 
 use std::fmt;
 
 use serde::Serialize;
 
-/// What can be wrong with a history. The name in brackets is that of the literature.
+/// The kind of an anomaly. Names in parentheses are those used in the literature.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
-    /// Two transactions have one write pointer.
+    /// Two transactions have the same write pointer.
     DuplicatePointer,
-    /// Two transactions have one commit number.
+    /// Two transactions have the same commit number.
     DuplicateCsn,
     /// A transaction's own numbers contradict each other: its write pointer is not above its read pointer, or its
     /// commit number not above its snapshot's.
@@ -19,37 +19,39 @@ pub enum Kind {
     UnwrittenRead,
     /// A version of a transaction that did not commit was read (G1a).
     AbortedRead,
-    /// A version was read that its writer overwrote itself (G1b).
+    /// A read returned a version that its own writer later overwrote (G1b).
     IntermediateRead,
     /// A version was read that was not in the snapshot: it was committed later, or not yet committed (G-SIa).
     DirtyRead,
-    /// An older version was read than the snapshot holds (G-SIb).
+    /// A read returned an older version than the newest in its snapshot (G-SIb).
     StaleRead,
-    /// Two transactions that overlap have both committed a write of one key: the first committer has not won.
+    /// Two concurrent transactions both committed a write to the same key, which violates first-committer-wins.
     BothCommitted,
     /// Of two versions of a key the one committed later has the smaller write pointer.
     PointerOrder,
     /// A commit was acknowledged before a begin was sent, and is not in its snapshot.
     StaleSnapshot,
-    /// A snapshot holds a commit that was asked for only after the snapshot had been answered.
+    /// A snapshot contains a commit that was requested only after the snapshot was returned.
     EarlySnapshot,
-    /// A snapshot is older than one that was answered before it was asked for, or a later one of its session.
+    /// A snapshot is older than a snapshot returned before it was requested, or than an earlier snapshot of its
+    /// session.
     SnapshotBack,
-    /// A write pointer is smaller than one that was answered before it was asked for.
+    /// A write pointer is smaller than a pointer returned before it was requested.
     PointerBack,
-    /// A commit has a smaller number than one that was acknowledged before it was asked for.
+    /// A commit has a smaller number than a commit acknowledged before it was requested.
     CommitBack,
-    /// A cycle of overwrites (G0).
+    /// A cycle of write-write dependencies (G0).
     WriteCycle,
-    /// A cycle of reads and overwrites, each of what was committed before (G1c).
+    /// A cycle of write-read and write-write dependencies (G1c).
     CircularFlow,
-    /// A transaction overwrote a key that somebody else had overwritten since it read it.
+    /// A transaction read a key and overwrote it, although another transaction had overwritten it in between.
     LostUpdate,
     /// A transaction saw one part of another's effects and missed the other (G-single).
     ReadSkew,
     /// Two transactions saw two others in opposite orders (G-nonadjacent).
     LongFork,
-    /// Serializable transactions each missed what the next one wrote (G2-item). Allowed under snapshot isolation.
+    /// A cycle of serializable transactions with consecutive anti-dependencies (G2-item). Allowed under snapshot
+    /// isolation.
     WriteSkew,
 }
 
@@ -79,7 +81,7 @@ impl Kind {
         Kind::WriteSkew,
     ];
 
-    /// Its name, as in JSON.
+    /// The name used in JSON and in reports.
     pub fn name(self) -> &'static str {
         match self {
             Kind::DuplicatePointer => "duplicate-pointer",
@@ -113,14 +115,14 @@ impl fmt::Display for Kind {
     }
 }
 
-/// A transaction of the history.
+/// A transaction involved in an anomaly.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Member {
-    /// The row's number, from 1; for a file without blank lines that of the line.
+    /// Row number, from 1. Equals the line number if the file has no blank lines.
     pub row: u32,
     /// Its write pointer, if it has one.
     pub tx: Option<u64>,
-    /// Its name for people, if it has one.
+    /// Its label, if it has one.
     pub label: Option<String>,
 }
 
@@ -135,16 +137,16 @@ impl fmt::Display for Member {
     }
 }
 
-/// Something that a history must not hold.
+/// A violation found in a history, with its evidence.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Anomaly {
-    /// What it is.
+    /// The kind of violation.
     pub kind: Kind,
-    /// Who takes part; those of a cycle in its order.
+    /// The transactions involved; for a cycle, in cycle order.
     pub members: Vec<Member>,
-    /// The keys it happened on; those of a cycle in its order.
+    /// The keys involved; for a cycle, in cycle order.
     pub keys: Vec<String>,
-    /// What happened, in a sentence.
+    /// A one-sentence explanation.
     pub why: String,
 }
 
@@ -159,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_kind_has_one_name() {
+    fn kind_name_matches_its_json_value() {
         for kind in Kind::ALL {
             assert_eq!(serde_json::to_value(kind).unwrap(), kind.name());
         }

@@ -1,19 +1,18 @@
-//! Cycles of dependencies, by what they rule out.
+//! Finds and classifies cycles in the dependency graph.
 //!
-//! | cycle | kind |
+//! | edges of the cycle | kind |
 //! |---|---|
-//! | overwrites alone | write-cycle |
-//! | overwrites and reads | circular-flow |
-//! | one step that missed | read-skew, or lost-update if all is about one key |
-//! | several, no two in a row | long-fork |
-//! | two or more in a row | write-skew: allowed, unless all members are serializable |
+//! | write-write only | write-cycle |
+//! | write-write and write-read | circular-flow |
+//! | one anti-dependency | read-skew, or lost-update if all edges concern one key |
+//! | several anti-dependencies, none adjacent | long-fork |
+//! | adjacent anti-dependencies | write-skew: allowed, unless all transactions are serializable |
 //!
-//! The first four are what snapshot isolation rules out, and the last one what it allows: whoever misses another ran
-//! beside it, and of two that follow each other so, the first began before the last committed.
+//! Snapshot isolation rules out the first four and allows the last. An anti-dependency only means that the reader began
+//! before the writer committed, so two in a row do not put their transactions in commit order.
 //!
-//! Knots are found in linear time; a cycle in a knot is found by breadth-first search, a bounded number of times. So
-//! whether there are cycles of a kind is exact but for kinds that hide behind others in one large knot, and how many
-//! is a lower bound.
+//! Strongly connected components are found in linear time. Each then gets a bounded number of breadth-first searches
+//! for cycles. Counts are therefore lower bounds, and in a large component cycles of one kind may hide another kind.
 
 use std::collections::VecDeque;
 
@@ -26,13 +25,13 @@ use crate::history::History;
 use crate::row::Isolation;
 use crate::versions::{Source, Versions};
 
-/// Cycles looked for in one knot.
+/// Maximum number of cycle searches in one component.
 const SEARCHES_MAX: usize = 64;
 
-/// A cycle: each step with its origin.
+/// The edges of a cycle, each with its source transaction.
 type Cycle = Vec<(u32, Edge)>;
 
-/// Finds what cycles there are. Answers the number of knots that are tied by allowed write skew alone.
+/// Reports forbidden cycles. Returns the number of components that contain only allowed write skew.
 pub fn judge(history: &History, versions: &Versions, findings: &mut Findings<'_>) -> u64 {
     lost_updates(history, versions, findings);
     let graph = Graph::new(history, versions);
@@ -41,7 +40,7 @@ pub fn judge(history: &History, versions: &Versions, findings: &mut Findings<'_>
     if all.is_empty() {
         return 0;
     }
-    // Every cycle lies within one of these.
+    // Every cycle is within one of these components.
     let mut groups = vec![0; history.len()];
     for (group, knot) in (1..).zip(&all) {
         knot.iter().for_each(|node| groups[transaction(*node) as usize] = group);
@@ -59,7 +58,7 @@ pub fn judge(history: &History, versions: &Versions, findings: &mut Findings<'_>
     (all.len() - tied.len()) as u64
 }
 
-/// Whoever reads a key and writes it must overwrite what it read. Every such update that does not is found here.
+/// Reports every read-modify-write that did not overwrite the version it read.
 fn lost_updates(history: &History, versions: &Versions, findings: &mut Findings<'_>) {
     for (number, tx) in history.transactions().filter(|(number, _)| versions.counts(*number)) {
         let range = history.read_range(number);
@@ -94,7 +93,7 @@ struct Cycles<'a, 'f> {
 }
 
 impl Cycles<'_, '_> {
-    /// Reports the shortest cycle found in each knot that has a step of `cause`.
+    /// Reports, for each component, the shortest cycle found that has an edge of kind `cause`.
     fn one_per_knot(&mut self, kind: Kind, rule: Rule, cause: Cause) {
         for knot in self.graph.knots(rule, self.groups) {
             if let Some(cycle) = self.cycles_in(&knot, rule, cause).into_iter().min_by_key(Vec::len) {
@@ -103,14 +102,14 @@ impl Cycles<'_, '_> {
         }
     }
 
-    /// Cycles with steps that missed, but no two in a row.
+    /// Reports cycles whose anti-dependencies are not adjacent.
     fn skews(&mut self) {
         for knot in self.graph.knots(Rule::NoTwoMissed, self.groups) {
             for cycle in self.cycles_in(&knot, Rule::NoTwoMissed, Cause::Missed) {
                 let missed = cycle.iter().filter(|(_, edge)| edge.cause == Cause::Missed).count();
                 let key = cycle[0].1.key;
                 if cycle.iter().all(|(_, edge)| edge.key == key && edge.cause != Cause::Read) && missed == 1 {
-                    // A lost update, and already found as such.
+                    // `lost_updates` has already reported this cycle.
                     self.tied.insert(self.groups[cycle[0].0 as usize]);
                 } else {
                     self.report(if missed == 1 { Kind::ReadSkew } else { Kind::LongFork }, &cycle);
@@ -119,7 +118,7 @@ impl Cycles<'_, '_> {
         }
     }
 
-    /// Cycles with two steps in a row that missed, among those whose groups are given.
+    /// Reports cycles with adjacent anti-dependencies, among the transactions in `self.groups`.
     fn write_skews(&mut self) {
         for knot in self.graph.knots(Rule::All, self.groups) {
             let misses = |(_, edge): &(u32, Edge)| edge.cause == Cause::Missed;
@@ -132,7 +131,7 @@ impl Cycles<'_, '_> {
         }
     }
 
-    /// Shortest cycles of a knot through steps of `cause`, each set of members once.
+    /// The shortest cycles through a component's edges of kind `cause`, one for each set of transactions.
     fn cycles_in(&self, knot: &[Node], rule: Rule, cause: Cause) -> Vec<Cycle> {
         let within: FxHashSet<Node> = knot.iter().copied().collect();
         let steps = knot.iter().flat_map(|from| {
@@ -154,7 +153,7 @@ impl Cycles<'_, '_> {
         cycles
     }
 
-    /// The shortest way from one node to another within a knot.
+    /// The shortest path between two nodes of a component.
     fn path(&self, from: Node, to: Node, rule: Rule, within: &FxHashSet<Node>) -> Option<Cycle> {
         let mut came: FxHashMap<Node, (Node, Edge)> = FxHashMap::default();
         let mut queue = VecDeque::from([from]);

@@ -1,9 +1,9 @@
-//! Anomalies while they are being found: all are counted, the first of each kind kept with their evidence.
+//! Collects anomalies during a check.
 
 use crate::anomaly::{Anomaly, Kind, Member};
 use crate::history::History;
 
-/// See the head of this file.
+/// Counts of all anomalies, and the first few of each kind with their evidence.
 pub struct Findings<'a> {
     history: &'a History,
     kept_max: u64,
@@ -17,7 +17,7 @@ impl<'a> Findings<'a> {
         Findings { history, kept_max, counts: [0; Kind::ALL.len()], anomalies: Vec::new() }
     }
 
-    /// Adds an anomaly. `why` is asked only if it is kept.
+    /// Adds an anomaly. `why` is called only if the anomaly is kept.
     pub fn add(&mut self, kind: Kind, members: &[u32], keys: &[u32], why: impl FnOnce() -> String) {
         let count = &mut self.counts[kind as usize];
         *count += 1;
@@ -28,15 +28,15 @@ impl<'a> Findings<'a> {
         }
     }
 
-    /// How many there are of each kind, and those that were kept, by kind.
+    /// Returns the count for each kind, and the kept anomalies sorted by kind.
     pub fn into_parts(mut self) -> ([u64; Kind::ALL.len()], Vec<Anomaly>) {
-        // Stable: those of one kind stay in the order in which they were found.
+        // The stable sort keeps the order of discovery within a kind.
         self.anomalies.sort_by_key(|anomaly| anomaly.kind);
         (self.counts, self.anomalies)
     }
 }
 
-/// A transaction as reports name it.
+/// Identifies a transaction for a report.
 pub fn member(history: &History, number: u32) -> Member {
     let tx = history.transaction(number);
     Member { row: number + 1, tx: tx.pointer, label: tx.label.as_deref().map(str::to_owned) }

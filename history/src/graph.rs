@@ -1,25 +1,25 @@
-//! Who depends on whom, and the knots in that.
+//! The dependency graph of a history, and its strongly connected components.
 //!
-//! An edge says that one transaction comes before another in every order that explains the history: it wrote the version
-//! that the other overwrote, or read; or it read the version that the other overwrote.
+//! An edge from A to B means that A precedes B in every serial order that explains the history: B overwrote or read A's
+//! version, or A read a version that B overwrote.
 
 use std::ops::Range;
 
 use crate::history::History;
 use crate::versions::{Source, Versions};
 
-/// Why one transaction comes before another.
+/// The kind of an edge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Cause {
-    /// The other overwrote its version (ww).
+    /// The target overwrote the source's version.
     Overwritten,
-    /// The other read its version (wr).
+    /// The target read the source's version.
     Read,
-    /// It read the version that the other overwrote, so it missed the other (rw).
+    /// Anti-dependency: the source read a version that the target overwrote.
     Missed,
 }
 
-/// An edge, without its origin.
+/// An edge, without its source.
 #[derive(Clone, Copy, Debug)]
 pub struct Edge {
     pub to: u32,
@@ -27,30 +27,30 @@ pub struct Edge {
     pub cause: Cause,
 }
 
-/// All edges, by origin.
+/// All edges, grouped by source.
 pub struct Graph {
     starts: Vec<usize>,
     edges: Vec<Edge>,
 }
 
-/// A transaction and how it was reached: what a step may do depends on the step before. See [`Rule`].
+/// A search state: a transaction and, in the lowest bit, whether an anti-dependency led to it. See [`Rule`].
 pub type Node = u32;
 
-/// Which walks are looked at. A knot is a set of transactions that reach each other by them.
+/// The paths that a search may follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Rule {
-    /// Every step.
+    /// All edges.
     All,
-    /// Overwrites alone.
+    /// Write-write edges only.
     Overwrites,
-    /// Overwrites and reads.
+    /// Write-write and write-read edges.
     Flow,
-    /// Every step, but no two in a row that missed: such cycles snapshot isolation rules out.
+    /// All edges, but no two anti-dependencies in a row. Snapshot isolation rules out such cycles.
     NoTwoMissed,
 }
 
 impl Rule {
-    /// The node that a step leads to, if the rule allows it.
+    /// The node that `edge` leads to, if the rule allows following it.
     pub fn step(self, from: Node, edge: &Edge) -> Option<Node> {
         let has_missed = from % 2 == 1;
         let misses = edge.cause == Cause::Missed;
@@ -75,7 +75,7 @@ pub fn transaction(node: Node) -> u32 {
 }
 
 impl Graph {
-    /// The graph of all transactions that count.
+    /// Builds the graph of all transactions that count as committed.
     pub fn new(history: &History, versions: &Versions) -> Graph {
         let mut starts = vec![0; history.len() + 1];
         each_edge(history, versions, |from, _| starts[from as usize + 1] += 1);
@@ -101,10 +101,10 @@ impl Graph {
         self.starts[tx as usize]..self.starts[tx as usize + 1]
     }
 
-    /// The knots of more than one node among those transactions that `groups` gives one number: no walk leaves a group,
-    /// and 0 is no group. Each knot lists its nodes.
+    /// The strongly connected components with more than one node. `groups` assigns each transaction a group that paths
+    /// may not leave; group 0 excludes the transaction.
     ///
-    /// Tarjan's algorithm, with a stack of its own instead of recursion; linear.
+    /// Tarjan's algorithm with an explicit stack, in linear time.
     pub fn knots(&self, rule: Rule, groups: &[u32]) -> Vec<Vec<Node>> {
         let mut search = Search {
             graph: self,
@@ -145,7 +145,7 @@ fn each_edge(history: &History, versions: &Versions, mut add: impl FnMut(u32, Ed
             let after = match *source {
                 Source::Own | Source::Unwritten => continue,
                 Source::Writer(writer) => {
-                    // A writer that did not commit is an anomaly of its own.
+                    // `reads` reports a writer that did not commit.
                     let Some(position) = versions.position(key, writer) else { continue };
                     add(writer, Edge { to: reader, key, cause: Cause::Read });
                     position + 1
@@ -167,12 +167,12 @@ struct Search<'a> {
     graph: &'a Graph,
     rule: Rule,
     groups: &'a [u32],
-    /// In which order nodes were found, from 1; 0 if not yet.
+    /// Discovery index of each node, from 1; 0 if unvisited.
     found: Vec<u32>,
-    /// The earliest open node that is reached from here; 0 once the node's knot is complete.
+    /// Low-link of each node; 0 once its component is complete.
     lowest: Vec<u32>,
     count: u32,
-    /// Nodes whose knot is not complete.
+    /// Nodes whose component is not complete.
     open: Vec<Node>,
     knots: Vec<Vec<Node>>,
 }
@@ -215,10 +215,10 @@ impl Search<'_> {
         }
     }
 
-    /// The knot of which `first` was found first is complete.
+    /// Completes the component whose root is `first`.
     fn close(&mut self, first: Node) {
         let start =
-            self.open.iter().rposition(|node| *node == first).expect("a node is open until its knot is complete");
+            self.open.iter().rposition(|node| *node == first).expect("a node is open until its component is complete");
         for node in &self.open[start..] {
             self.lowest[*node as usize] = 0;
         }

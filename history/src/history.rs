@@ -1,7 +1,7 @@
-//! A whole history in memory: rows with their keys turned into numbers.
+//! The in-memory form of a history, with interned keys.
 //!
-//! Rows of text are large and are looked through many times; here a transaction is a fixed-size record, a read is 24 bytes
-//! and a written key 12, and each key's text is kept once.
+//! The checks make many passes, so rows are stored compactly: a transaction is a fixed-size record, a read takes 24
+//! bytes, a written key 12, and the text of each key is stored once.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -10,10 +10,10 @@ use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::row::{Interval, Isolation, Outcome, Row, SnapshotPoint};
 
-/// Most transactions of a history, distinct keys, reads, and written keys, of each.
+/// Limit for each of these in one history: transactions, distinct keys, reads and written keys.
 pub const COUNT_MAX: usize = 1 << 31;
 
-/// Transactions to be judged together. It only grows.
+/// An append-only set of transactions that are checked together.
 #[derive(Debug, Default)]
 pub struct History {
     transactions: Vec<Transaction>,
@@ -25,39 +25,39 @@ pub struct History {
     by_pointer: FxHashMap<u64, u32>,
 }
 
-/// A row that contradicts itself.
+/// The reason why a row was rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum RowError {
-    /// Versions are named by their writer's pointer.
-    #[error("it writes, and has no write pointer")]
+    /// A writer needs a write pointer, which identifies its versions.
+    #[error("the transaction writes but has no write pointer (`tx`)")]
     WriterWithoutPointer,
-    /// Only commits have a place in their order.
-    #[error("it has commit number {csn}, and its outcome is not committed")]
+    /// Only a committed transaction has a commit number.
+    #[error("the transaction has commit number {csn}, but its outcome is not `committed`")]
     NumberWithoutCommit {
         /// The number.
         csn: u64,
     },
-    /// An answer came before its question.
-    #[error("its {what} was sent at {sent} ns and answered before, at {answered} ns")]
+    /// A reply is timed before its request.
+    #[error("the reply to `{what}` at {answered} ns precedes the request at {sent} ns")]
     Backwards {
         /// `begin` or `end`.
         what: &'static str,
-        /// When it was sent.
+        /// Time of the request, in ns.
         sent: u64,
-        /// When it was answered.
+        /// Time of the reply, in ns.
         answered: u64,
     },
-    /// Writes of a key are counted from 1, and only versions that somebody wrote are counted.
-    #[error("its read of {key:?} has seq {seq}, without a writer or below 1")]
+    /// A read's `seq` must be at least 1 and requires a `writer`.
+    #[error("the read of {key:?} has seq {seq}: `seq` must be at least 1 and requires a `writer`")]
     BadSequence {
         /// The key.
         key: String,
         /// The number given.
         seq: u32,
     },
-    /// Only what is written is overwritten.
-    #[error("it overwrites {key:?}, and does not write it")]
+    /// A key in `overwrites` is neither written nor deleted by the row.
+    #[error("key {key:?} is in `overwrites` but not in `writes` or `deletes`")]
     OverwriteWithoutWrite {
         /// The key.
         key: String,
@@ -65,7 +65,7 @@ pub enum RowError {
     /// See [`COUNT_MAX`].
     #[error("the history has more than {COUNT_MAX} {what}")]
     Full {
-        /// Of what there are too many.
+        /// The kind of item that exceeds the limit.
         what: &'static str,
     },
 }
@@ -90,30 +90,30 @@ pub(crate) struct Transaction {
 pub(crate) struct Access {
     pub writer: Option<u64>,
     pub key: u32,
-    /// 0 for the writer's last.
+    /// Which of the writer's writes to the key was read, from 1; 0 means the last.
     pub seq: u32,
 }
 
-/// What a store told of the version that was there before a write.
+/// The version that a write replaced, as reported by the store.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Replaced {
     pub by: u32,
     pub key: u32,
-    /// Whose it was.
+    /// Write pointer of the replaced version.
     pub pointer: u64,
 }
 
-/// A key that a transaction wrote, once for each.
+/// All writes of one transaction to one key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Write {
     pub key: u32,
-    /// How many versions it wrote, a deletion counted as one.
+    /// Number of versions written, including a deletion.
     pub versions: u32,
     pub deleted: bool,
 }
 
 impl History {
-    /// A history of nothing.
+    /// Creates an empty history.
     pub fn new() -> History {
         History::default()
     }
@@ -128,10 +128,10 @@ impl History {
         self.transactions.is_empty()
     }
 
-    /// Adds a transaction. Rows of one session come in the order in which they ran; else the order does not matter.
+    /// Adds a transaction. Rows of one session must be added in execution order; otherwise the order does not matter.
     ///
     /// # Errors
-    /// If the row contradicts itself, or there are too many; the row is not taken then.
+    /// If the row contradicts itself or exceeds [`COUNT_MAX`]. The history is then unchanged.
     pub fn push(&mut self, row: Row) -> Result<(), RowError> {
         self.check(&row)?;
         let number = self.transactions.len() as u32;
@@ -152,7 +152,7 @@ impl History {
             self.overwrites.push(Replaced { by: number, key, pointer: overwrite.writer });
         }
         if let Some(pointer) = row.tx {
-            // The first one keeps the pointer; that there is a second is found by the numbers.
+            // The first row keeps the pointer. `snapshots` reports duplicates.
             self.by_pointer.entry(pointer).or_insert(number);
         }
         self.transactions.push(Transaction {
@@ -212,7 +212,7 @@ impl History {
         }
     }
 
-    /// Makes one write of each key out of those from `first` on.
+    /// Merges the writes from index `first` on into one entry for each key.
     fn gather_writes(&mut self, first: usize) {
         self.writes[first..].sort_by_key(|write| write.key);
         let mut end = first;
@@ -240,7 +240,7 @@ impl History {
         number
     }
 
-    /// The transactions with their numbers, in the order in which they came.
+    /// The transactions with their numbers, in insertion order.
     pub(crate) fn transactions(&self) -> impl Iterator<Item = (u32, &Transaction)> {
         (0..).zip(&self.transactions)
     }
@@ -249,7 +249,7 @@ impl History {
         &self.transactions[number as usize]
     }
 
-    /// Whose write pointer this is.
+    /// The transaction that has this write pointer.
     pub(crate) fn with_pointer(&self, pointer: u64) -> Option<u32> {
         self.by_pointer.get(&pointer).copied()
     }
@@ -258,7 +258,7 @@ impl History {
         &self.reads
     }
 
-    /// Where in [`History::reads`] those of a transaction stand.
+    /// The range of a transaction's reads in [`History::reads`].
     pub(crate) fn read_range(&self, number: u32) -> Range<usize> {
         let reads = &self.transaction(number).reads;
         reads.start as usize..reads.end as usize
@@ -272,7 +272,7 @@ impl History {
         &self.writes
     }
 
-    /// What a transaction wrote, by key.
+    /// A transaction's writes, sorted by key.
     pub(crate) fn writes_of(&self, number: u32) -> &[Write] {
         let writes = &self.transaction(number).writes;
         &self.writes[writes.start as usize..writes.end as usize]
@@ -320,7 +320,7 @@ mod tests {
     }
 
     #[test]
-    fn a_row_that_contradicts_itself_is_not_taken() {
+    fn inconsistent_row_is_rejected() {
         let wrong: [(Row, RowError); 6] = [
             (Row { tx: None, ..row() }, RowError::WriterWithoutPointer),
             (Row { outcome: Outcome::Unknown, ..row() }, RowError::NumberWithoutCommit { csn: 1 }),

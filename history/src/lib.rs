@@ -1,14 +1,14 @@
-//! Judges histories of transactions: are they what snapshot isolation, or serializability, allows?
+//! Checks transaction histories for violations of snapshot isolation or serializability.
 //!
-//! A history has a row for every transaction: what it read, from whom, what it wrote, how it ended, and, where the store
-//! tells, its snapshot, its commit number and when all this was. `FORMAT.md` gives the rows as lines of JSON.
+//! A history has one row for each transaction: the versions it read, the keys it wrote, its outcome and, if the store
+//! reports them, its snapshot, commit number and times. `FORMAT.md` specifies the JSON lines format.
 //!
 //! ```text
 //!  lines ──▶ Row ──▶ History ──▶ versions of each key, in their order
-//!                                  ├──▶ reads       was it ever written, and committed
-//!                                  ├──▶ snapshots   is it what the snapshot holds; first committer wins
-//!                                  ├──▶ real_time   does what was answered come before what was asked later
-//!                                  └──▶ cycles      of who overwrote, read and missed whom
+//!                                  ├──▶ reads       each version read was written and committed
+//!                                  ├──▶ snapshots   each read matches its snapshot; first committer wins
+//!                                  ├──▶ real_time   numbers agree with the order of replies and requests
+//!                                  └──▶ cycles      the dependency graph has no forbidden cycle
 //!                                            └──▶ Report
 //! ```
 //!
@@ -17,9 +17,9 @@
 //!
 //! // Both read the version of 1, and both overwrite it.
 //! let lines = r#"
-//!     {"tx":1,"writes":["purse"],"outcome":"committed"}
-//!     {"tx":2,"reads":[{"key":"purse","writer":1}],"writes":["purse"],"outcome":"committed"}
-//!     {"tx":3,"reads":[{"key":"purse","writer":1}],"writes":["purse"],"outcome":"committed"}
+//!     {"tx":1,"writes":["balance"],"outcome":"committed"}
+//!     {"tx":2,"reads":[{"key":"balance","writer":1}],"writes":["balance"],"outcome":"committed"}
+//!     {"tx":3,"reads":[{"key":"balance","writer":1}],"writes":["balance"],"outcome":"committed"}
 //! "#;
 //! let report = History::read(lines.as_bytes(), |_| ())?.judge(10);
 //! assert_eq!(report.counts[&Kind::LostUpdate], 1);
@@ -28,16 +28,16 @@
 //!
 //! # Trade-offs
 //!
-//! * The whole history is held in memory; see [`History`].
-//! * Versions are named by their writers, never by their values, so whoever records a history must know who wrote what
-//!   it read: stores that keep versions do.
-//! * Of cycles a bounded number is searched for in each knot. A history without an anomaly is told from one with some
-//!   exactly; how many there are of the kinds that are cycles is a lower bound.
+//! - The whole history is held in memory; see [`History`].
+//! - Versions are identified by writer, not by value, so the recorder must know the writer of each version it reads.
+//!   Multi-version stores provide that.
+//! - The search for cycles is bounded in each strongly connected component. Whether a history has any anomaly is
+//!   decided exactly, but counts of cycles are lower bounds.
 //!
-//! # Not goals
+//! # Limitations
 //!
-//! Predicates: what a scan did not return is not looked at (phantoms). LONG transactions take no part in conflict
-//! detection, so a history that holds any is found wrong.
+//! Predicate reads (phantoms) are not checked. LONG transactions are exempt from conflict detection, so a history that
+//! contains them is reported as anomalous.
 #![forbid(unsafe_code)]
 
 mod anomaly;

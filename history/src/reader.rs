@@ -12,7 +12,7 @@ use crate::row::Row;
 /// Longest line: 64 MiB.
 pub const LINE_BYTES_MAX: u64 = 64 << 20;
 
-/// A history that cannot be read. Lines are counted from 1.
+/// An error in reading a history. Lines are counted from 1.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ReadError {
@@ -21,7 +21,7 @@ pub enum ReadError {
     Io {
         /// The line that was to be read.
         line: u64,
-        /// What the operating system says.
+        /// The I/O error.
         source: io::Error,
     },
     /// A line is over [`LINE_BYTES_MAX`].
@@ -31,31 +31,31 @@ pub enum ReadError {
         line: u64,
     },
     /// A line is not a row in JSON.
-    #[error("line {line} is no row of a history")]
+    #[error("line {line} is not a valid history row")]
     Malformed {
         /// The line.
         line: u64,
-        /// What is wrong with it, and where in the line.
+        /// The parse error, with its position in the line.
         source: serde_json::Error,
     },
     /// A row contradicts itself.
-    #[error("line {line} is refused")]
+    #[error("cannot add line {line} to the history")]
     Refused {
         /// The line.
         line: u64,
-        /// Why.
+        /// The contradiction.
         source: RowError,
     },
 }
 
 impl History {
-    /// Reads rows to the end of `input`; blank lines are passed over. `progress` is called after each row with the number
+    /// Reads rows to the end of `input`; blank lines are skipped. `progress` is called after each row with the number
     /// of rows so far. The input is UTF-8 or UTF-16; any line may start with a byte-order mark.
     ///
-    /// Beside the history itself, memory holds one line and one row at a time.
+    /// Apart from the history itself, only one line and one row are in memory at a time.
     ///
     /// # Errors
-    /// At the first line that is no row, with its number.
+    /// Fails at the first invalid line and reports its number.
     pub fn read(input: impl BufRead, mut progress: impl FnMut(u64)) -> Result<History, ReadError> {
         let mut input = utf8_reader(input).map_err(|source| ReadError::Io { line: 1, source })?;
         let mut history = History::new();
@@ -104,7 +104,7 @@ mod tests {
     }
 
     #[test]
-    fn blank_lines_and_a_missing_last_line_end_are_taken() {
+    fn blank_lines_and_missing_final_newline_are_accepted() {
         let history = read("\n{\"outcome\":\"aborted\"}\n  \r\n{\"tx\":1,\"outcome\":\"unknown\"}").unwrap();
         assert_eq!(history.len(), 2);
         assert!(read("").unwrap().is_empty());
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn a_line_without_end_is_not_read_for_ever() {
+    fn endless_line_fails_at_the_length_limit() {
         let endless = io::BufReader::new(io::repeat(b' '));
         assert!(matches!(History::read(endless, |_| ()), Err(ReadError::LineTooLong { line: 1 })));
     }

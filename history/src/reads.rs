@@ -1,5 +1,5 @@
-//! What is wrong with a read whatever the order of versions: nobody wrote it, its writer gave up, overwrote it, or had
-//! not yet asked to commit.
+//! Read anomalies that do not depend on the version order: the version was never written, or its writer aborted,
+//! overwrote it, or had not yet requested its commit.
 
 use crate::anomaly::Kind;
 use crate::findings::{Findings, member};
@@ -7,7 +7,7 @@ use crate::history::{Access, History};
 use crate::row::Outcome;
 use crate::versions::{Source, Versions};
 
-/// Judges every read by itself, of transactions that committed and of those that did not.
+/// Checks each read in isolation, whatever the reader's outcome.
 pub fn judge(history: &History, versions: &Versions, findings: &mut Findings<'_>) {
     for (reader, _) in history.transactions() {
         let range = history.read_range(reader);
@@ -60,7 +60,7 @@ fn from_writer(history: &History, reader: u32, read: &Access, writer: u32, findi
         && answered < asked
     {
         findings.add(Kind::DirtyRead, &[writer, reader], &[read.key], || {
-            say(format!("which asked to commit {} ns after the reader had ended", asked - answered))
+            say(format!("which requested its commit {} ns after the reader had ended", asked - answered))
         });
     }
 }

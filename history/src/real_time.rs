@@ -1,7 +1,7 @@
-//! Real time: what was answered before something was asked for comes before it, whoever asked.
+//! Real-time order: an operation that completed before another started must be ordered before it, across all sessions.
 //!
-//! Each law is one question: of all values that were settled before a moment, is one greater than the value of that
-//! moment? Both sides are sorted by time, and the greatest value so far is carried along.
+//! Each invariant has the same form: no value returned before a request may exceed the value that the request got.
+//! Replies and requests are sorted by time and merged, with a running maximum.
 
 use rustc_hash::FxHashMap;
 
@@ -9,14 +9,14 @@ use crate::anomaly::Kind;
 use crate::findings::{Findings, member};
 use crate::history::{History, Transaction};
 
-/// A value of a transaction, and when it was settled or asked for.
+/// A value of a transaction, with the time of its reply or request.
 struct Moment {
     time: u64,
     value: u64,
     tx: u32,
 }
 
-/// Judges every row that says when it was, and the order within sessions for those that do not.
+/// Checks real-time order for rows with times, and session order for the others.
 pub fn judge(history: &History, findings: &mut Findings<'_>) {
     type Value = fn(&Transaction) -> Option<u64>;
     let begin_sent: Value = |tx| tx.begin.map(|begin| begin.sent);
@@ -41,7 +41,7 @@ pub fn judge(history: &History, findings: &mut Findings<'_>) {
             findings.add(kind, &[earlier.tx, later.tx], &[], || sentence(history, kind, earlier, later));
         });
     }
-    // A snapshot is a moment among commit numbers: it comes after those it holds.
+    // The same check with commit numbers as the time axis: a snapshot comes after the commits it contains.
     let past = moments(csn, end_sent);
     let mut now = moments(snapshot, begin_answered);
     now.iter_mut().for_each(|moment| moment.time = moment.time.saturating_add(1));
@@ -49,8 +49,8 @@ pub fn judge(history: &History, findings: &mut Findings<'_>) {
         findings.add(Kind::EarlySnapshot, &[earlier.tx, later.tx], &[], || {
             let (commit, reader) = (member(history, earlier.tx), member(history, later.tx));
             format!(
-                "the snapshot of {reader} holds the commit {} of {commit}, which was asked for {} ns after the snapshot \
-                 had been answered",
+                "the snapshot of {reader} contains commit {} of {commit}, which was requested {} ns after the snapshot \
+                 was returned",
                 earlier.time,
                 earlier.value - later.value
             )
@@ -59,7 +59,7 @@ pub fn judge(history: &History, findings: &mut Findings<'_>) {
     sessions(history, findings);
 }
 
-/// Calls `found` for each of `now` whose value is below the greatest of those of `past` that are earlier.
+/// Calls `found` for each entry of `now` whose value is below the maximum of the earlier entries of `past`.
 fn overtaken(mut past: Vec<Moment>, mut now: Vec<Moment>, mut found: impl FnMut(&Moment, &Moment)) {
     past.sort_unstable_by_key(|moment| moment.time);
     now.sort_unstable_by_key(|moment| moment.time);
@@ -82,26 +82,28 @@ fn sentence(history: &History, kind: Kind, earlier: &Moment, later: &Moment) -> 
     let (before, after, ns) = (earlier.value, later.value, later.time - earlier.time);
     match kind {
         Kind::StaleSnapshot => format!(
-            "{one} was acknowledged as commit {before}, {ns} ns before {other} asked to begin and got snapshot {after}"
+            "{one} was acknowledged as commit {before}, {ns} ns before {other} sent its begin and got snapshot {after}"
         ),
         Kind::SnapshotBack => {
-            format!("{one} got snapshot {before}, {ns} ns before {other} asked to begin and got snapshot {after}")
+            format!("{one} got snapshot {before}, {ns} ns before {other} sent its begin and got snapshot {after}")
         }
         Kind::PointerBack => {
-            format!("{one} got write pointer {before}, {ns} ns before {other} asked to begin and got {after}")
+            format!("{one} got write pointer {before}, {ns} ns before {other} sent its begin and got {after}")
         }
-        _ => format!("{one} was acknowledged as commit {before}, {ns} ns before {other} asked and became {after}"),
+        _ => {
+            format!("{one} was acknowledged as commit {before}, {ns} ns before {other} sent its commit and got {after}")
+        }
     }
 }
 
-/// The last of a session so far.
+/// A session's highest snapshot and commit number so far, each with its transaction.
 #[derive(Default)]
 struct Last {
     snapshot: Option<(u64, u32)>,
     csn: Option<(u64, u32)>,
 }
 
-/// Rows of a session that say when they began are judged by that.
+/// Checks session order. Rows with a `begin` time are covered by the real-time checks instead.
 fn sessions(history: &History, findings: &mut Findings<'_>) {
     let mut sessions: FxHashMap<u64, Last> = FxHashMap::default();
     for (number, tx) in history.transactions() {

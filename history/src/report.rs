@@ -1,4 +1,4 @@
-//! The judgement on a history, for people and for programs.
+//! Runs all checks on a history and reports the result, as text or JSON.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -12,18 +12,18 @@ use crate::row::Outcome;
 use crate::versions::Versions;
 use crate::{cycles, reads, real_time, snapshots};
 
-/// What was found. Field names are for programs and stay.
+/// The result of a check. The field names are stable JSON keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Report {
     /// True if there is any anomaly.
     pub failed: bool,
-    /// Rows.
+    /// Number of rows.
     pub transactions: u64,
-    /// Of these committed.
+    /// Committed transactions.
     pub committed: u64,
-    /// Of these without a known outcome.
+    /// Transactions with an unknown outcome.
     pub unknown: u64,
-    /// Of the unknown ones, those that somebody read from: they must have committed.
+    /// Transactions with an unknown outcome whose writes were read, so that they must have committed.
     pub unknown_read: u64,
     /// Reads, in transactions of every outcome.
     pub reads: u64,
@@ -31,19 +31,20 @@ pub struct Report {
     pub writes: u64,
     /// Distinct keys.
     pub keys: u64,
-    /// What gave versions their order.
+    /// The source of the version order.
     pub order: Order,
-    /// Transactions that read from a numbered snapshot: only these are held against what their snapshot holds.
+    /// Transactions whose snapshot has a commit number. Only their reads are compared with the snapshot's contents.
     pub on_snapshots: u64,
-    /// Groups of transactions that no serial order explains and snapshot isolation allows. No anomaly.
+    /// Groups of transactions that are not serializable but are allowed under snapshot isolation. These are not
+    /// anomalies.
     pub write_skews_allowed: u64,
-    /// Number of anomalies of each kind, without those that there are none of. Of cycles it is a lower bound.
+    /// Number of anomalies of each kind that occurs. Counts of cycles are lower bounds.
     pub counts: BTreeMap<Kind, u64>,
-    /// The first of each kind.
+    /// The first anomalies of each kind.
     pub anomalies: Vec<Anomaly>,
 }
 
-/// What gives the versions of a key their order.
+/// The source of the order of a key's versions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Order {
@@ -54,7 +55,7 @@ pub enum Order {
 }
 
 impl History {
-    /// Judges the history. Up to `kept_max` anomalies of each kind are kept with their evidence; all are counted.
+    /// Checks the history. Up to `kept_max` anomalies of each kind are kept with their evidence; all are counted.
     pub fn judge(&self, kept_max: u64) -> Report {
         let versions = Versions::new(self);
         let mut findings = Findings::new(self, kept_max);

@@ -1,4 +1,4 @@
-//! A row of a history: one transaction as whoever ran it saw it. `FORMAT.md` gives every field.
+//! A row of a history: one transaction as its client observed it. `FORMAT.md` specifies every field.
 
 use serde::{Deserialize, Deserializer, Serialize};
 
@@ -6,59 +6,59 @@ use crate::number::{self, Number};
 
 /// One transaction, as one line of JSON.
 ///
-/// What a row leaves out is not asked about: a store without commit numbers is judged by its reads and writes alone.
+/// Checks that need an omitted field are skipped: without commit numbers, only reads and writes are checked.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Row {
-    /// Write pointer: the transaction's id, and the version of everything it wrote. Only a transaction that wrote
-    /// nothing may be without.
+    /// Write pointer: the transaction's ID and the version of all its writes. Required if the transaction wrote
+    /// anything.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "number::optional")]
     pub tx: Option<u64>,
-    /// Who ran it. The rows of one session stand in the order in which they ran, one after the other.
+    /// The client session. Its transactions run sequentially, and their rows appear in that order.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "number::optional")]
     pub session: Option<u64>,
-    /// A name for people.
+    /// A name to show in reports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub label: Option<String>,
-    /// What the transaction was promised. Default: snapshot.
+    /// The isolation level. Default: snapshot.
     #[serde(default, skip_serializing_if = "Isolation::is_default")]
     pub isolation: Isolation,
-    /// When its begin was sent and answered.
+    /// Times of the begin request and its reply.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub begin: Option<Interval>,
-    /// What it read from.
+    /// The snapshot that the transaction read from.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub snapshot: Option<SnapshotPoint>,
-    /// What it read. Default: nothing.
+    /// The reads. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub reads: Vec<Read>,
-    /// The keys it wrote, in order; a key written twice stands here twice. Default: none.
+    /// The keys written, in order; a key written twice appears twice. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub writes: Vec<String>,
-    /// The keys it deleted, after whatever it wrote to them. Default: none.
+    /// The keys deleted. A deletion follows the transaction's writes to that key. Default: none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub deletes: Vec<String>,
-    /// Whose versions its own ones replaced, where the store tells. Default: not known.
+    /// The versions that the writes replaced, if the store reports them. Default: not known.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub overwrites: Vec<Overwrite>,
-    /// How it ended, as far as was heard.
+    /// The outcome, as far as the client knows.
     pub outcome: Outcome,
     /// Commit number; only where the outcome is `committed`.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "number::optional")]
     pub csn: Option<u64>,
-    /// When its end was asked for and answered.
+    /// Times of the commit or abort request and its reply.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub end: Option<Interval>,
 }
 
-/// What a transaction was promised.
+/// The isolation level of a transaction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Isolation {
     /// One snapshot, no lost updates; write skew is allowed.
     #[default]
     Snapshot,
-    /// As if one after the other, among those that all ask for it.
+    /// Equivalent to a serial order of the serializable transactions.
     Serializable,
 }
 
@@ -68,31 +68,31 @@ impl Isolation {
     }
 }
 
-/// How a transaction ended. A row always says so; the default is for rows that are being written.
+/// The outcome of a transaction. Required in JSON; the default is for rows under construction.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Outcome {
-    /// It was said to have committed.
+    /// The commit was acknowledged.
     Committed,
-    /// It was given up.
+    /// The transaction was rolled back.
     Aborted,
     /// It ended without a clean rollback.
     Invalid,
     /// Its commit was refused.
     Refused,
-    /// Nobody heard: it counts as committed if somebody read from it, and else as if it had never been.
+    /// In doubt. The transaction counts as committed if another one read its writes; otherwise its writes are ignored.
     #[default]
     Unknown,
 }
 
-/// From the moment a request was sent to that of its answer, `[sent, answered]`, in ns of one clock that all rows share;
-/// `null` for an answer that never came.
+/// The times of a request and its reply, in ns of a clock that all rows share. In JSON `[sent, answered]`, with `null`
+/// if no reply arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(into = "(u64, Option<u64>)")]
 pub struct Interval {
-    /// Not before this.
+    /// Time at which the request was sent.
     pub sent: u64,
-    /// Not after this, if an answer came.
+    /// Time at which the reply arrived, if it did.
     pub answered: Option<u64>,
 }
 
@@ -122,7 +122,7 @@ pub struct SnapshotPoint {
     /// No version above this may be read.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "number::optional")]
     pub read_pointer: Option<u64>,
-    /// It holds exactly the commits up to this number.
+    /// The snapshot contains exactly the commits up to this number.
     #[serde(default, skip_serializing_if = "Option::is_none", deserialize_with = "number::optional")]
     pub csn: Option<u64>,
 }
@@ -136,7 +136,7 @@ pub struct Read {
     /// Write pointer of the version that was returned; `null` or missing if nothing was.
     #[serde(default, deserialize_with = "number::optional")]
     pub writer: Option<u64>,
-    /// Which of the writer's writes of this key was returned, from 1; missing stands for its last.
+    /// Which of the writer's writes to this key was returned, from 1. Default: the last.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub seq: Option<u32>,
 }
@@ -147,7 +147,7 @@ pub struct Read {
 pub struct Overwrite {
     /// The key, which the row must have written.
     pub key: String,
-    /// Write pointer of the version that was there.
+    /// Write pointer of the replaced version.
     #[serde(deserialize_with = "number::required")]
     pub writer: u64,
 }

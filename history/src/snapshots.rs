@@ -1,12 +1,12 @@
-//! Snapshot isolation by commit numbers: every read returned what its snapshot holds, the first committer won, and the
-//! numbers of a transaction agree with each other. Linear but for a binary search per read.
+//! Checks snapshot isolation by commit numbers: every read matches its snapshot, the first committer wins, and each
+//! transaction's numbers are consistent. Linear time, apart from a binary search for each read.
 
 use crate::anomaly::Kind;
 use crate::findings::{Findings, member};
 use crate::history::{Access, History, Transaction};
 use crate::versions::{Known, Source, Versions};
 
-/// Judges what is numbered.
+/// Runs the checks for which the rows have the necessary numbers.
 pub fn judge(history: &History, versions: &Versions, findings: &mut Findings<'_>) {
     for (number, tx) in history.transactions() {
         own_numbers(history, number, tx, findings);
@@ -52,7 +52,7 @@ fn unique(history: &History, kind: Kind, value: impl Fn(&Transaction) -> Option<
     }
 }
 
-/// One read, and what its snapshot holds.
+/// One read, to be compared with its snapshot.
 struct Reading<'a> {
     history: &'a History,
     versions: &'a Versions,
@@ -67,7 +67,7 @@ impl Reading<'_> {
             Source::Own | Source::Unwritten => return,
             Source::Nothing => None,
             Source::Writer(writer) => {
-                // A writer that did not commit is an anomaly of its own.
+                // `reads` reports a writer that did not commit.
                 let Some(position) = self.versions.position(self.read.key, writer) else { return };
                 let theirs = self.history.transaction(writer);
                 if let (Some(bound), Some(pointer)) = (snapshot.read_pointer, theirs.pointer)
@@ -77,8 +77,8 @@ impl Reading<'_> {
                     findings.add(Kind::DirtyRead, &[writer, self.reader], &[self.read.key], say);
                     return;
                 }
-                // A version of a writer that was not told its number stands where it was read first; but it cannot have
-                // been committed by then if its writer began on that snapshot or a later one.
+                // A writer without a commit number is ordered at the first snapshot that saw it. But it cannot be in a
+                // snapshot if it began on that snapshot or a later one.
                 if let (Some(csn), Some(begun), None) = (snapshot.csn, theirs.snapshot.csn, theirs.csn)
                     && begun >= csn
                 {
@@ -96,7 +96,7 @@ impl Reading<'_> {
         }
     }
 
-    /// Holds the version at `returned` among those of the key against what a snapshot of this number holds.
+    /// Checks that the key's version at index `returned` is the newest in snapshot `csn`.
     fn against_snapshot(&self, csn: u64, returned: Option<usize>, findings: &mut Findings<'_>) {
         let key = self.read.key;
         let of_key = self.versions.of(key);
@@ -111,7 +111,7 @@ impl Reading<'_> {
             return;
         }
         let after = returned.map_or(0, |position| position + 1);
-        // What is only guessed to be in the snapshot need not have been seen.
+        // The reader may miss a version whose commit point is only guessed.
         let is_sure = |tx: &&u32| self.versions.place(**tx).is_some_and(|place| place.known != Known::Guessed);
         let Some(missed) = of_key[after..held].iter().rfind(is_sure).copied() else { return };
         if returned.is_none() && self.versions.may_be_deleted(self.history, key, missed, csn) {
@@ -142,7 +142,7 @@ impl Reading<'_> {
     }
 }
 
-/// Holds each version of a key against the one before. If each began after the one before had committed, so did all.
+/// Compares consecutive versions of a key. If each writer began after the previous one committed, no two overlap.
 fn neighbours(history: &History, versions: &Versions, key: u32, findings: &mut Findings<'_>) {
     for pair in versions.of(key).windows(2) {
         let [first, second] = [pair[0], pair[1]];

@@ -1,13 +1,12 @@
-//! The versions of every key in their order, and which of them each read returned.
+//! The version order of every key, and the version that each read returned.
 //!
-//! A transaction *counts* if its writes are versions that others may see: it committed, or nobody heard how it ended and
-//! somebody read from it. Where commits have numbers, versions stand in the order of these, else in that of their write
-//! pointers.
+//! A transaction *counts* as committed if it committed, or if its outcome is unknown and another transaction read its
+//! writes. Versions are ordered by commit number if the history has any, otherwise by write pointer.
 //!
-//! A counted transaction without a number has one all the same that nobody told. It is at most the commit number of each
-//! snapshot through which it was read, or from which the next writer of one of its keys overwrote it, and is taken to be
-//! the smallest of these: whoever read through a later snapshot must have seen it, wherever it really was, and of earlier
-//! snapshots nothing is claimed.
+//! A transaction may count without a recorded commit number. That number is at most the number of any snapshot in which
+//! its writes were read, or from which the next writer of one of its keys began. The smallest of these bounds is used:
+//! later snapshots must contain the transaction wherever it really committed, and nothing is claimed about earlier
+//! ones.
 
 use std::ops::Range;
 
@@ -16,7 +15,7 @@ use rustc_hash::FxHashMap;
 use crate::history::{History, Transaction};
 use crate::row::Outcome;
 
-/// What a read returned.
+/// The origin of the version that a read returned.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Source {
     /// No version.
@@ -25,42 +24,41 @@ pub enum Source {
     Own,
     /// A version of this transaction.
     Writer(u32),
-    /// A version that no row has.
+    /// A version that no row wrote.
     Unwritten,
 }
 
-/// Where the versions of a transaction stand among commit numbers.
+/// The position of a transaction in the commit order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Place {
-    /// Snapshots from this commit number on hold them.
+    /// Snapshots from this commit number on contain the transaction.
     pub from: u64,
-    /// How that is known.
     pub known: Known,
 }
 
-/// How a [`Place`] is known, in the order in which versions of the same number stand.
+/// The evidence for a [`Place`]. The variant order breaks ties between equal commit numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Known {
-    /// It was in a snapshot of that number: somebody read it there, or overwrote it from there.
+    /// A transaction with a snapshot of that number read or overwrote the version.
     Seen,
-    /// It is the transaction's commit number.
+    /// The row gives the commit number.
     Told,
-    /// Not at all: it stands behind what has a smaller write pointer. Snapshots from there on may lack it.
+    /// None: the transaction is ordered after all smaller write pointers. Later snapshots may lack it.
     Guessed,
 }
 
-/// See the head of this file.
+/// The version order of a history.
 pub struct Versions {
     sources: Vec<Source>,
     counted: Vec<bool>,
     /// By transaction; empty if neither commits nor snapshots have numbers.
     places: Vec<Option<Place>>,
-    /// The place of each writer in the order of versions, by transaction.
+    /// Rank in the version order, by transaction.
     ranks: Vec<u32>,
-    /// Where each key's writers begin in `writers`; one more than there are keys.
+    /// Start of each key's writers in `writers`, followed by the end of the last.
     starts: Vec<usize>,
     writers: Vec<u32>,
-    /// Who deleted a key, and nobody told when or whether: reads of nothing do not name it.
+    /// By key, the transactions without a commit number that may have deleted it. An empty read does not identify them.
     doubts: FxHashMap<u32, Vec<u32>>,
 }
 
@@ -82,7 +80,7 @@ impl Versions {
         if is_numbered {
             order.sort_by_key(|tx| places[*tx as usize]);
         }
-        // Whoever wrote nothing that counts has a place behind all.
+        // Transactions without committed writes rank last.
         let mut ranks = vec![u32::MAX; history.len()];
         (0..).zip(&order).for_each(|(rank, tx)| ranks[*tx as usize] = rank);
         let (starts, writers) = by_key(history, &order);
@@ -90,39 +88,39 @@ impl Versions {
         Versions { sources, counted, places, ranks, starts, writers, doubts }
     }
 
-    /// True if versions stand in the order of commit numbers.
+    /// True if versions are ordered by commit number.
     pub fn is_numbered(&self) -> bool {
         !self.places.is_empty()
     }
 
-    /// What a transaction's reads returned, in the order of [`History::reads`].
+    /// The origins of a range of [`History::reads`].
     pub fn sources(&self, reads: Range<usize>) -> &[Source] {
         &self.sources[reads]
     }
 
-    /// True if others may see what the transaction wrote.
+    /// True if the transaction counts as committed.
     pub fn counts(&self, tx: u32) -> bool {
         self.counted[tx as usize]
     }
 
-    /// Where the versions of a transaction stand, if they count and there are numbers.
+    /// A transaction's commit point, if its writes count and the history has commit numbers.
     pub fn place(&self, tx: u32) -> Option<Place> {
         *self.places.get(tx as usize)?
     }
 
-    /// The writers of a key that count, in the order of their versions.
+    /// The committed writers of a key, in version order.
     pub fn of(&self, key: u32) -> &[u32] {
         &self.writers[self.starts[key as usize]..self.starts[key as usize + 1]]
     }
 
-    /// Where a writer that counts stands in [`Versions::of`] a key.
+    /// The index of a committed writer in [`Versions::of`].
     pub fn position(&self, key: u32, writer: u32) -> Option<usize> {
         let rank = self.ranks[writer as usize];
         self.of(key).binary_search_by_key(&rank, |tx| self.ranks[*tx as usize]).ok()
     }
 
-    /// How many versions of a key lie before a read that returned nothing. Of several states without a value, the snapshot
-    /// says which one it was; `None` if that cannot be told.
+    /// The number of versions that precede a read that returned nothing. If the key was absent more than once, the
+    /// snapshot decides. `None` if that is ambiguous.
     pub fn before_nothing(&self, history: &History, key: u32, snapshot: Option<u64>) -> Option<usize> {
         if self.doubts.contains_key(&key) {
             return None;
@@ -137,8 +135,8 @@ impl Versions {
         }
     }
 
-    /// True if a read through a snapshot may have returned nothing though `newest` is the newest version that is known to
-    /// be in it: that version is a deletion, or one of which nobody told came after it.
+    /// True if a read may return nothing although `newest` is the newest version known to be in its snapshot: `newest`
+    /// is a deletion, or a deletion without a commit number may have followed it.
     pub fn may_be_deleted(&self, history: &History, key: u32, newest: u32, csn: u64) -> bool {
         let after = |tx: u32| history.transaction(tx).pointer > history.transaction(newest).pointer;
         let in_time = |tx: u32| history.transaction(tx).snapshot.csn.is_none_or(|begun| begun < csn);
@@ -146,7 +144,7 @@ impl Versions {
         deletes(history, newest, key) || doubts.iter().any(|tx| after(*tx) && in_time(*tx))
     }
 
-    /// How many versions of a key stand at or below a commit number. There must be numbers.
+    /// The number of versions of a key at or below `csn`. Requires a history with commit numbers.
     pub fn up_to(&self, key: u32, csn: u64) -> usize {
         self.of(key).partition_point(|tx| self.place(*tx).is_some_and(|place| place.from <= csn))
     }
@@ -190,7 +188,7 @@ fn source(history: &History, pointer: u64, key: u32, seq: u32) -> Source {
     }
 }
 
-/// The places of `writers`, which come in the order of their pointers.
+/// The commit points of `writers`, which must be sorted by write pointer.
 fn places(history: &History, sources: &[Source], writers: &[u32]) -> Vec<Option<Place>> {
     let told = |csn| Place { from: csn, known: Known::Told };
     let mut places: Vec<Option<Place>> = history.transactions().map(|(_, tx)| tx.csn.map(told)).collect();
@@ -201,7 +199,7 @@ fn places(history: &History, sources: &[Source], writers: &[u32]) -> Vec<Option<
             see(&mut places[writer as usize], csn);
         }
     }
-    // Who overwrites began after the one before had committed; where neither did, that is an anomaly of its own.
+    // A key's next writer began after the previous one committed. `snapshots` reports writers that overlap.
     if writers.iter().any(|tx| history.transaction(*tx).csn.is_none()) {
         let (starts, list) = by_key(history, writers);
         for of_key in starts.windows(2).map(|key| &list[key[0]..key[1]]) {
@@ -221,7 +219,7 @@ fn places(history: &History, sources: &[Source], writers: &[u32]) -> Vec<Option<
     places
 }
 
-/// Notes that a snapshot of this number holds what stands at `place`.
+/// Records that snapshot `csn` contains the transaction, which may lower an inferred commit point.
 fn see(place: &mut Option<Place>, csn: u64) {
     let seen = Place { from: csn, known: Known::Seen };
     if place.is_none_or(|place| place.known == Known::Seen && seen < place) {
@@ -229,7 +227,7 @@ fn see(place: &mut Option<Place>, csn: u64) {
     }
 }
 
-/// The writers of each key, in the order of `writers`, and where each key's begin.
+/// Groups `writers` by key, keeping their order. Returns each key's start index and the grouped list.
 fn by_key(history: &History, writers: &[u32]) -> (Vec<usize>, Vec<u32>) {
     let mut starts = vec![0; history.keys() + 1];
     let writes = || writers.iter().flat_map(|tx| history.writes_of(*tx).iter().map(|write| (*tx, write.key as usize)));
@@ -238,7 +236,7 @@ fn by_key(history: &History, writers: &[u32]) -> (Vec<usize>, Vec<u32>) {
         starts[key] += starts[key - 1];
     }
     let mut next = starts.clone();
-    let mut list = vec![0; *starts.last().expect("there is one more than keys")];
+    let mut list = vec![0; *starts.last().expect("`starts` is never empty")];
     for (tx, key) in writes() {
         list[next[key]] = tx;
         next[key] += 1;

@@ -1,4 +1,4 @@
-//! One small history for each anomaly, and beside it the nearest one without.
+//! A minimal history for each anomaly, paired with the closest valid history.
 
 use seriatim_history::{History, Kind, Report};
 
@@ -6,7 +6,7 @@ fn judge(lines: &str) -> Report {
     History::read(lines.as_bytes(), |_| ()).unwrap_or_else(|error| panic!("{error:?}")).judge(10)
 }
 
-/// The history has anomalies of these kinds and no others.
+/// Asserts that the history has exactly these kinds of anomalies.
 #[track_caller]
 fn assert_found(lines: &str, kinds: &[Kind]) -> Report {
     let report = judge(lines);
@@ -23,7 +23,7 @@ fn assert_clean(lines: &str) -> Report {
     assert_found(lines, &[])
 }
 
-/// A report's only anomaly names these transactions and keys.
+/// Asserts that the first anomaly names these transactions and keys.
 #[track_caller]
 fn assert_names(report: &Report, transactions: &[u64], keys: &[&str]) {
     let anomaly = report.anomalies.first().expect("there is one");
@@ -61,7 +61,7 @@ fn lost_update() {
 }
 
 #[test]
-fn an_update_of_nothing_is_lost_as_well() {
+fn lost_update_of_an_absent_key() {
     assert_found(
         r#"{"tx":2,"reads":[{"key":"k","writer":null}],"writes":["k"],"outcome":"committed"}
            {"tx":3,"reads":[{"key":"k","writer":null}],"writes":["k"],"outcome":"committed"}"#,
@@ -71,7 +71,7 @@ fn an_update_of_nothing_is_lost_as_well() {
 
 #[test]
 fn first_committer_wins() {
-    // Nobody read anything: only the numbers tell that they overlapped.
+    // There are no reads: only the numbers show the overlap.
     let report = assert_found(
         r#"{"tx":2,"snapshot":{"csn":0},"writes":["k"],"outcome":"committed","csn":1}
            {"tx":3,"snapshot":{"csn":0},"writes":["k"],"outcome":"committed","csn":2}"#,
@@ -112,7 +112,7 @@ fn write_skew_is_an_anomaly_if_all_are_serializable() {
 }
 
 #[test]
-fn a_ring_of_three_is_write_skew_too() {
+fn write_skew_among_three_transactions() {
     let ring = |isolation: &str| {
         let lines = [("a", "b"), ("b", "c"), ("c", "a")].iter().enumerate().map(|(number, (reads, writes))| {
             format!(
@@ -198,7 +198,7 @@ fn a_version_above_the_read_pointer_is_dirty() {
 }
 
 #[test]
-fn a_version_read_before_its_commit_was_asked_for_is_dirty() {
+fn read_before_the_commit_request_is_dirty() {
     let read = |answered| {
         format!(
             r#"{{"tx":1,"writes":["k"],"outcome":"committed","end":[100,120]}}
@@ -252,7 +252,7 @@ fn circular_flow() {
 
 #[test]
 fn write_cycle() {
-    // Two that write both keys, and a store that tells what was there.
+    // Both transactions write both keys, and the store reports the replaced versions.
     let told = |a, b| {
         format!(
             r#"{{"tx":1,"writes":["a","b"]{a},"outcome":"committed"}}
@@ -286,7 +286,7 @@ fn own_writes_are_read_back() {
 }
 
 #[test]
-fn nothing_is_read_after_a_deletion() {
+fn empty_read_is_valid_only_while_the_key_is_absent() {
     let read = |csn, writer| {
         format!(
             r#"{{"tx":1,"writes":["k"],"outcome":"committed","csn":1}}
@@ -321,7 +321,7 @@ fn numbers_are_unique_and_above_those_of_the_snapshot() {
 }
 
 #[test]
-fn versions_come_in_the_order_of_commits() {
+fn pointer_order_must_match_commit_order() {
     let second = |tx| {
         format!(
             r#"{{"tx":5,"writes":["k"],"outcome":"committed","csn":1}}
@@ -333,7 +333,7 @@ fn versions_come_in_the_order_of_commits() {
 }
 
 #[test]
-fn a_begin_sees_what_was_acknowledged_before() {
+fn snapshot_must_match_commit_and_begin_times() {
     let begin = |sent, csn| {
         format!(
             r#"{{"tx":1,"writes":["k"],"outcome":"committed","csn":1,"end":[100,200]}}
@@ -344,13 +344,13 @@ fn a_begin_sees_what_was_acknowledged_before() {
     assert_found(&begin(201, 0), &[Kind::StaleSnapshot]);
     assert_clean(&begin(200, 0));
     assert_clean(&begin(201, 1));
-    // Asked for at 100, it can be in a snapshot that was answered at 100 but not in one answered before.
+    // A commit requested at 100 can be in a snapshot returned at 100, but not in an earlier one.
     assert_clean(&begin(90, 1));
     assert_found(&begin(89, 1), &[Kind::EarlySnapshot]);
 }
 
 #[test]
-fn time_does_not_run_backwards() {
+fn numbers_must_follow_real_time_order() {
     let two = |first: &str, second: &str| {
         format!("{{\"tx\":1,{first},\"outcome\":\"committed\"}}\n{{\"tx\":2,{second},\"outcome\":\"committed\"}}")
     };
@@ -364,7 +364,7 @@ fn time_does_not_run_backwards() {
 }
 
 #[test]
-fn a_session_sees_what_it_did() {
+fn session_must_see_its_own_commits() {
     let later = |session, csn| {
         format!(
             r#"{{"tx":1,"session":1,"snapshot":{{"csn":3}},"writes":["k"],"outcome":"committed","csn":5}}
@@ -378,7 +378,7 @@ fn a_session_sees_what_it_did() {
 }
 
 #[test]
-fn an_unknown_outcome_that_was_read_is_seen_by_later_snapshots() {
+fn in_doubt_commit_stays_visible_once_read() {
     let reads = |later| {
         format!(
             r#"{{"tx":1,"writes":["k"],"outcome":"committed","csn":1}}
@@ -389,7 +389,7 @@ fn an_unknown_outcome_that_was_read_is_seen_by_later_snapshots() {
     };
     assert_clean(&reads(2));
     assert_eq!(judge(&reads(3)).counts[&Kind::StaleRead], 1);
-    // Nobody read it: nothing says that it committed.
+    // Without a read of its write, there is no evidence that the transaction committed.
     let never = reads(9).replace("\"writer\":2", "\"writer\":1");
     assert_eq!(assert_clean(&never).unknown_read, 0);
 }
@@ -402,12 +402,12 @@ fn examples_are_bounded_and_counts_are_not() {
 }
 
 #[test]
-fn the_example_of_the_format_is_read_and_clean() {
+fn format_example_is_complete_and_has_no_anomaly() {
     let page = include_str!("../FORMAT.md");
     let example = page.split("```json\n").nth(1).and_then(|rest| rest.split("```").next()).expect("there is one");
     let report = assert_clean(example);
     assert_eq!((report.transactions, report.committed, report.unknown), (4, 3, 1));
-    // Every field stands in the example, or else it would not prove much.
+    // The example must use every field.
     for field in [
         "tx",
         "session",

@@ -1,4 +1,4 @@
-//! Histories of a small store, by seed: good ones stay clean, and each way to make one wrong is found.
+//! Randomly generated histories: valid ones pass, and every mutation is detected.
 
 mod common;
 
@@ -11,7 +11,7 @@ fn judge(rows: &[Row]) -> Report {
     history.judge(3)
 }
 
-/// Without numbers and times, as a store that does not tell them.
+/// Strips snapshots, commit numbers and times, as for a store that does not report them.
 fn bare(rows: &[Row]) -> Vec<Row> {
     let bare = |row: &Row| Row { begin: None, end: None, csn: None, snapshot: None, ..row.clone() };
     rows.iter().map(bare).collect()
@@ -31,7 +31,7 @@ fn assert_clean(rows: &[Row], seed: u64) -> Report {
 }
 
 #[test]
-fn good_histories_are_clean() {
+fn valid_histories_pass() {
     let mut skews = 0;
     for seed in seeds(1000) {
         let isolation = if seed % 2 == 0 { Isolation::Snapshot } else { Isolation::Serializable };
@@ -47,7 +47,7 @@ fn good_histories_are_clean() {
 }
 
 #[test]
-fn lost_answers_are_no_anomalies() {
+fn lost_replies_cause_no_anomalies() {
     let mut read = 0;
     for seed in seeds(1000) {
         let isolation = if seed % 2 == 0 { Isolation::Snapshot } else { Isolation::Serializable };
@@ -57,14 +57,14 @@ fn lost_answers_are_no_anomalies() {
     assert!(read > 1000, "unknown outcomes are read, and only {read} were");
 }
 
-/// Makes a history wrong, if it holds what that takes.
+/// Makes a history invalid. `None` if the mutation does not apply to it.
 type Mutation = fn(&mut [Row], &mut fastrand::Rng) -> Option<()>;
 
 fn pick<T: Copy>(random: &mut fastrand::Rng, items: &[T]) -> Option<T> {
     (!items.is_empty()).then(|| items[random.usize(0..items.len())])
 }
 
-/// Rows that somebody else read from, and a key that was read.
+/// All reads of another transaction's write, as indices of reader, read and writer.
 fn read_from(rows: &[Row]) -> Vec<(usize, usize, usize)> {
     let writer_of = |pointer| rows.iter().position(|row| row.tx == Some(pointer));
     let reads = rows.iter().enumerate().flat_map(|(reader, row)| (0..row.reads.len()).map(move |read| (reader, read)));
@@ -142,7 +142,7 @@ fn swap_pointers(rows: &mut [Row], random: &mut fastrand::Rng) -> Option<()> {
 }
 
 #[test]
-fn what_is_made_wrong_is_found() {
+fn every_mutation_is_detected() {
     let mutations: [(&str, Mutation); 8] = [
         ("swap a read", swap_a_read),
         ("forget a read", forget_a_read),
@@ -167,7 +167,7 @@ fn what_is_made_wrong_is_found() {
 }
 
 #[test]
-fn a_store_that_loses_updates_is_found_with_numbers_and_without() {
+fn lost_updates_are_found_with_and_without_commit_numbers() {
     let mut wrong = 0;
     for seed in seeds(500) {
         let Ran { rows, wrongly_committed } =
@@ -176,7 +176,7 @@ fn a_store_that_loses_updates_is_found_with_numbers_and_without() {
         let of = |report: &Report, kind| report.counts.get(&kind).copied().unwrap_or(0) > 0;
         assert_eq!(of(&told, Kind::BothCommitted), wrongly_committed > 0, "seed {seed}: {told}");
         assert_eq!(of(&told, Kind::LostUpdate), wrongly_committed > 0, "seed {seed}: {told}");
-        // Whoever overwrote later may have the smaller pointer, but reads tell all the same.
+        // The later writer may have the smaller pointer, but the reads still reveal the anomaly.
         assert_eq!(bare.failed, wrongly_committed > 0, "seed {seed}: {bare}");
         wrong += usize::from(wrongly_committed > 0);
     }
@@ -184,7 +184,7 @@ fn a_store_that_loses_updates_is_found_with_numbers_and_without() {
 }
 
 #[test]
-fn a_store_that_only_claims_to_be_serializable_is_found() {
+fn false_claim_of_serializability_is_detected() {
     let (mut skews, mut found) = (0, 0);
     for seed in seeds(500) {
         let rows = run(Options { transactions: 20, ..FEW }, seed).rows;

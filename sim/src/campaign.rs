@@ -1,4 +1,4 @@
-//! Many seeds, over some threads: the first failure by number ends it, whichever thread meets it.
+//! Runs a range of seeds on several threads and reports the smallest seed that fails.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -10,40 +10,40 @@ use crate::probes::Probes;
 use crate::verdict::Violation;
 use crate::world::{Outcome, RunOptions, run};
 
-/// A run over many seeds takes minutes: it says how far it is after so many of them.
+/// Number of runs between progress messages.
 const TELL_EVERY: u64 = 1_000;
 
-/// What to run.
+/// A range of seeds and how to run them.
 #[derive(Clone, Copy, Debug)]
 pub struct Campaign {
     /// The first seed.
     pub first_seed: u64,
-    /// How many.
+    /// Number of seeds.
     pub seeds: u64,
-    /// Runs at once. Each is on one thread.
+    /// Number of concurrent runs. Each run uses one thread.
     pub threads: usize,
-    /// Run each seed twice, and compare.
+    /// Run each seed twice to check determinism.
     pub twice: bool,
     /// Begin no further seed after this time.
     pub until: Option<Instant>,
-    /// What each run is like.
+    /// Options for each run.
     pub run: RunOptions,
 }
 
-/// What came of it.
+/// Totals over the runs of a campaign.
 #[derive(Clone, Default)]
 pub struct Tally {
-    /// Runs.
+    /// Completed runs.
     pub runs: u64,
-    /// Things that happened, in all of them.
+    /// Simulated events.
     pub events: u64,
     /// Commits.
     pub commits: u64,
-    /// Runs of servers.
+    /// Server starts.
     pub starts: u64,
     /// Virtual time, in ms.
     pub virtual_ms: u64,
-    /// Rare states.
+    /// Counts of the rare states reached.
     pub probes: Probes,
     /// The failure with the smallest seed.
     pub failure: Option<Outcome>,
@@ -61,7 +61,7 @@ impl Tally {
 }
 
 impl Campaign {
-    /// Runs the seeds; no further ones once one has failed.
+    /// Runs the seeds. No higher seed starts after one has failed.
     pub fn run(&self) -> Tally {
         let next = AtomicU64::new(self.first_seed);
         let end = AtomicU64::new(self.first_seed.saturating_add(self.seeds));
@@ -76,7 +76,7 @@ impl Campaign {
 
     fn take_seeds(&self, next: &AtomicU64, end: &AtomicU64, tally: &Mutex<Tally>) {
         loop {
-            // Relaxed: a seed too many changes nothing.
+            // Relaxed: running one seed too many is harmless.
             let seed = next.fetch_add(1, Ordering::Relaxed);
             let is_late = self.until.is_some_and(|until| Instant::now() >= until);
             if is_late || seed >= end.load(Ordering::Relaxed) {
@@ -106,8 +106,8 @@ impl Campaign {
         if self.twice && outcome.violation.is_none() {
             let again = run(seed, &self.run);
             if again.hash != outcome.hash {
-                let text = format!("hash {:016x}, and then {:016x}", outcome.hash, again.hash);
-                outcome.violation = Some(Violation { law: "one seed is one run", text });
+                let text = format!("the first run has hash {:016x}, the second {:016x}", outcome.hash, again.hash);
+                outcome.violation = Some(Violation { law: "runs are deterministic", text });
             }
         }
         outcome

@@ -1,4 +1,4 @@
-//! What is checked as it happens: answers, snapshots and reads, against the naive sequencer.
+//! The online checker: compares replies, snapshots and reads with the reference model as they occur.
 
 mod maintenance;
 
@@ -18,17 +18,17 @@ use crate::store::{BULK, Key, LATE, Version, first_value};
 use crate::verdict::{Judged, broken, hold};
 use crate::world::World;
 
-/// One snapshot of so many is held against every transaction there ever was.
+/// One snapshot in this many is checked against all transactions, not only the recent ones.
 const FULL_CHECK_ONE_IN: u32 = 16;
 
-/// After so long without trouble everything that was decided is durable.
+/// Time without faults after which every decision is durable.
 const CALM_US: u64 = 500_000;
 
 impl World {
-    /// A group is durable.
+    /// Checks a group that has become durable.
     pub fn judge_landed(&mut self, landed: Landed) -> Judged {
         let Some(group) = WrittenGroup::read(&landed.bytes) else {
-            return broken(invariants::DURABLE, "a write that is no group");
+            return broken(invariants::DURABLE, "a log write is not a valid group");
         };
         let first = group.first_lsn;
         let is_first_block = landed.bytes.starts_with(b"SERIASEG");
@@ -47,7 +47,7 @@ impl World {
 
     fn take_group(&mut self, landed: Landed) -> Judged {
         let Some(group) = WrittenGroup::read(&landed.bytes) else {
-            return broken(invariants::DURABLE, "a write that is no group");
+            return broken(invariants::DURABLE, "a log write is not a valid group");
         };
         self.probes.hit_if(group.records == 0, Probe::ClosingGroup);
         let bound = self.knobs.options.log.group_bytes_max;
@@ -78,26 +78,26 @@ impl World {
         seen.orphans.iter().try_for_each(|tx| self.judge_orphan(*tx))
     }
 
-    /// A transaction ended because its client was lost. Then its session has had no connection for a while.
+    /// A transaction may end for a disconnect only if its session really has been without a connection.
     fn judge_orphan(&self, tx: WritePointer) -> Judged {
         let Some(known) = self.reference.transactions.get(&tx).filter(|known| known.session != 0) else {
             return Ok(());
         };
         let Some(client) = self.clients.iter().find(|client| client.session() == known.session) else { return Ok(()) };
         let Some(wire) = client.connection().and_then(|connection| self.wires.get(&connection)) else { return Ok(()) };
-        // While the disk or the server is in trouble what is decided becomes durable late.
+        // Disk and server faults can delay a decision's log write until the client is back.
         let before_us = self.now().saturating_sub(CALM_US);
         let is_there = !wire.is_cut() && wire.heard_us.is_some_and(|heard_us| heard_us < before_us);
         hold(!is_there || self.trouble_to_us >= before_us, invariants::ROLLED_BACK, || {
-            format!("{tx} ended for the loss of its client, which has been there since {:?}", wire.heard_us)
+            format!("{tx} was ended for a disconnect, but its client has been connected since {:?}", wire.heard_us)
         })
     }
 
-    /// A write was under way, or failed: only the next run's log will tell what is there.
+    /// Records an interrupted or failed write. The log of the next server run shows whether it survived.
     pub fn doubt_landed(&mut self, unsure: Option<Landed>) -> Judged {
         let Some(unsure) = unsure else { return Ok(()) };
         let Some(group) = WrittenGroup::read(&unsure.bytes) else {
-            return broken(invariants::DURABLE, "a write that is no group");
+            return broken(invariants::DURABLE, "a log write is not a valid group");
         };
         if let Some(before) = self.unsure.take()
             && group.first_lsn != self.reference.next_lsn()
@@ -109,7 +109,7 @@ impl World {
         Ok(())
     }
 
-    /// An answer, whoever still waits for it.
+    /// Checks a reply, even if no worker waits for it any more.
     pub fn judge(&mut self, call: Call, heard: &Heard, facts: &Facts, step: u64) -> Judged {
         match (call, heard) {
             (Call::Begin(count), Heard::Begun(Ok((first, snapshot)))) => {
@@ -141,7 +141,7 @@ impl World {
             (Call::Checkpoint(tx, _), Heard::Checkpoint(Err(error))) => self.judge_refusal(tx, error, facts),
             (Call::Settle(tx), Heard::Status(status)) => {
                 let is_doubt = matches!(status, Status::Open | Status::Deciding);
-                hold(!is_doubt, invariants::OUTCOME, || format!("the doubt about {tx} was settled as {status:?}"))?;
+                hold(!is_doubt, invariants::OUTCOME, || format!("in-doubt commit {tx} was settled as {status:?}"))?;
                 let was_deciding = matches!(status, Status::Committed(_)) && !facts.has_ended;
                 self.probes.hit_if(was_deciding, Probe::SettledDeciding);
                 self.judge_status(tx, *status, facts)
@@ -154,7 +154,7 @@ impl World {
         }
     }
 
-    /// A fence passed: what was open when it was asked for has ended, durably.
+    /// A fence may pass only after all transactions that were open at its request have ended durably.
     fn judge_fence(&mut self, step: u64, fenced: Fenced) -> Judged {
         let open = self.fences.remove(&step).unwrap_or_default();
         let Fenced::Passed = fenced else {
@@ -166,25 +166,25 @@ impl World {
         hold(left.is_none(), invariants::FENCE, || format!("a fence passed while {left:?} was open"))
     }
 
-    /// The server's counters are of what is durable, and of this run.
+    /// The server's counters and boot token must reflect durable state.
     fn judge_state(&self, state: &State, facts: &Facts) -> Judged {
         let (csn, lsn) = (self.reference.csn(), self.reference.next_lsn());
         hold((facts.told_csn..=csn).contains(&state.csn.0) && state.durable_lsn < lsn, invariants::DURABLE, || {
             let (told, theirs) = (facts.told_csn, state.durable_lsn);
-            format!("the server counts {} commits of {told} to {csn}, {theirs} records of {lsn}", state.csn)
+            format!("the server reports commit {} (expected {told} to {csn}) and LSN {theirs} (next: {lsn})", state.csn)
         })?;
         self.judge_visible(state.visibility_bound)?;
         hold(self.reference.boots.contains(&state.boot), invariants::DURABLE, || {
-            "a run that is not durable answers".to_owned()
+            "the server replied before its start record was durable".to_owned()
         })
     }
 
-    /// A list says of each what the log says.
+    /// Each listed transaction must match the log.
     fn judge_list(&self, kind: ListKind, entries: &[TransactionInfo]) -> Judged {
         for entry in entries {
             let Some(known) = self.reference.transactions.get(&entry.tx) else { continue };
             let fits = match (kind, known.standing) {
-                // The list may be younger than what is durable, or older than what has reached us since.
+                // The list may be newer than the durable state, or may have become stale in transit.
                 (ListKind::Open, Standing::Handed | Standing::Invalid(InvalidCause::Unaccounted)) => {
                     known.snapshot == entry.snapshot.0
                 }
@@ -196,12 +196,12 @@ impl World {
                     matches!(standing, Standing::Invalid(_) | Standing::Aborted | Standing::Truncated)
                 }
             };
-            hold(fits, invariants::TABLE, || format!("{entry:?} is listed, and what is durable says {known:?}"))?;
+            hold(fits, invariants::TABLE, || format!("{entry:?} is listed, but the log says {known:?}"))?;
         }
         Ok(())
     }
 
-    /// A check said that a commit would be refused.
+    /// Checks a `can_commit` reply that predicts a refusal.
     fn judge_advice(&mut self, tx: WritePointer, error: &CommitError, facts: &Facts) -> Judged {
         match error {
             CommitError::Conflict { change_id, csn, winner, label, .. } => {
@@ -212,19 +212,19 @@ impl World {
         }
     }
 
-    /// A further pointer was given: it is durable, and above all that its transaction may read.
+    /// A checkpoint's pointer must be durable and above every version that its transaction may read.
     fn judge_checkpoint(&mut self, tx: WritePointer, pointer: WritePointer) -> Judged {
         let known = self.reference.transactions.get(&tx);
         let is_durable = known.is_some_and(|known| known.checkpoints.contains(&pointer));
-        hold(is_durable, invariants::DURABLE, || format!("{tx} was given {pointer}, which is not durable"))?;
+        hold(is_durable, invariants::DURABLE, || format!("{tx} got checkpoint {pointer}, which is not durable"))?;
         hold(pointer > tx, invariants::ABOVE, || format!("{tx} was given {pointer}"))?;
         self.told_pointer = self.told_pointer.max(pointer.0);
-        // To ask again gives the same one again.
+        // A repeated request returns the same pointer, so a duplicate is no violation.
         self.given.insert(pointer.0);
         Ok(())
     }
 
-    /// A transaction began.
+    /// Checks the reply to a begin.
     fn judge_begun(&mut self, tx: WritePointer, snapshot: &Arc<Snapshot>, facts: &Facts) -> Judged {
         hold(tx > snapshot.read_pointer, invariants::ABOVE, || {
             format!("{tx} was begun on a snapshot with read pointer {}", snapshot.read_pointer)
@@ -240,30 +240,30 @@ impl World {
         self.reference.handed(tx, snapshot.csn.0, facts.session, facts.label)
     }
 
-    /// Somebody was given pointers.
+    /// Issued pointers must be unique, increasing and not behind the clock.
     pub fn judge_pointer(&mut self, first: WritePointer, count: u64, facts: &Facts) -> Judged {
         hold(first.0 > facts.told_pointer, invariants::POINTERS, || {
-            format!("{first} was given to somebody who asked when {} was known", facts.told_pointer)
+            format!("{first} was issued for a request sent after {} had been issued", facts.told_pointer)
         })?;
         hold(first.ms_since_epoch() >= facts.wall_ms || self.clock.has_stepped(), invariants::POINTERS, || {
-            format!("{first} is older than the clock, which said {} ms when it was asked for", facts.wall_ms)
+            format!("{first} is behind the clock, which read {} ms at the request", facts.wall_ms)
         })?;
         for pointer in first.0..first.0 + count {
-            hold(self.given.insert(pointer), invariants::POINTERS, || format!("{pointer} was given twice"))?;
+            hold(self.given.insert(pointer), invariants::POINTERS, || format!("{pointer} was issued twice"))?;
         }
         self.told_pointer = self.told_pointer.max(first.0 + count - 1);
         Ok(())
     }
 
-    /// A snapshot came. It holds exactly the commits up to its number, all of them durable, and all that its reader had
-    /// heard of when it asked.
+    /// A snapshot must contain exactly the commits up to its number. They must all be durable and include every commit
+    /// acknowledged before the request.
     pub fn judge_snapshot(&mut self, snapshot: &Snapshot, facts: &Facts) -> Judged {
         let csn = snapshot.csn.0;
         hold(csn <= self.reference.csn(), invariants::DURABLE, || {
-            format!("a snapshot shows commit {csn}, and {} are durable", self.reference.csn())
+            format!("a snapshot contains commit {csn}, but only {} are durable", self.reference.csn())
         })?;
         hold(csn >= facts.told_csn, invariants::ACKNOWLEDGED, || {
-            format!("a snapshot shows {csn} commits, and {} were acknowledged before it was asked for", facts.told_csn)
+            format!("a snapshot contains {csn} commits, but {} were acknowledged before the request", facts.told_csn)
         })?;
         if self.once_in(FULL_CHECK_ONE_IN) {
             for tx in self.reference.transactions.keys() {
@@ -274,7 +274,7 @@ impl World {
                 self.judge_visibility(*tx, snapshot)?;
             }
         }
-        // Who asks from here on may not see less.
+        // Later snapshots must contain at least these commits.
         self.told_csn = self.told_csn.max(csn);
         Ok(())
     }
@@ -284,7 +284,7 @@ impl World {
         let should = match known.standing {
             Standing::Committed(csn) => csn <= snapshot.csn.0,
             Standing::Handed | Standing::Open | Standing::Refused | Standing::Recorded | Standing::Invalid(_) => false,
-            // It was rolled back, before the snapshot or after.
+            // Its writes are gone, so visibility does not matter.
             Standing::Aborted | Standing::Truncated => return Ok(()),
         };
         for pointer in known.checkpoints.iter().chain([&tx]) {
@@ -296,17 +296,17 @@ impl World {
         Ok(())
     }
 
-    /// A commit was acknowledged.
+    /// An acknowledged commit must be durable.
     pub fn judge_committed(&mut self, tx: WritePointer, csn: u64) -> Judged {
         let standing = self.reference.standing(tx);
         hold(standing == Some(Standing::Committed(csn)), invariants::DURABLE, || {
-            format!("{tx} was acknowledged as commit {csn}, and what is durable says {standing:?}")
+            format!("{tx} was acknowledged as commit {csn}, but the log says {standing:?}")
         })?;
         self.told_csn = self.told_csn.max(csn);
         Ok(())
     }
 
-    /// A commit was refused.
+    /// A refusal must be justified and durable.
     pub fn judge_refusal(&mut self, tx: WritePointer, error: &CommitError, facts: &Facts) -> Judged {
         let standing = self.reference.standing(tx);
         match error {
@@ -327,9 +327,7 @@ impl World {
                     standing,
                     Some(Standing::Invalid(InvalidCause::Expired) | Standing::Aborted | Standing::Truncated)
                 );
-                hold(is_invalid, invariants::DURABLE, || {
-                    format!("{tx} was told that it expired, and it is {standing:?}")
-                })
+                hold(is_invalid, invariants::DURABLE, || format!("{tx} was reported as expired, but is {standing:?}"))
             }
             CommitError::NotInProgress { ended, .. } => self.judge_status(tx, *ended, facts),
             CommitError::Held { change_id, batch, .. } => {
@@ -349,7 +347,8 @@ impl World {
         }
     }
 
-    /// The winner of a conflict is durable, wrote what it says, and came after the loser began.
+    /// The winner of a conflict must be durable, have written the reported change ID, and have committed after the
+    /// loser began.
     fn judge_winner(
         &mut self,
         tx: WritePointer,
@@ -364,16 +363,16 @@ impl World {
         else {
             return broken(
                 invariants::DURABLE,
-                format!("{tx} lost to commit {csn}, and {} are durable", self.reference.csn()),
+                format!("{tx} lost to commit {csn}, but only {} are durable", self.reference.csn()),
             );
         };
         hold(winner.is_none_or(|winner| winner == committed), invariants::FIRST, || {
-            format!("{tx} lost to commit {csn} of {committed}, and was told {winner:?}")
+            format!("{tx} lost to commit {csn} of {committed}, but the reply names {winner:?}")
         })?;
         let known = &self.reference.transactions[&committed];
         self.probes.hit_if(label.is_some(), Probe::LabelNamed);
         hold(label.is_none() || label == known.label || known.session == 0, invariants::FIRST, || {
-            format!("{tx} lost to {committed}, labelled {:?}, and was told {label:?}", known.label)
+            format!("{tx} lost to {committed}, labelled {:?}, but the reply names {label:?}", known.label)
         })?;
         let wrote = known.submitted.as_ref().is_some_and(|submitted| {
             submitted.changes.writes.iter().chain(&submitted.changes.marks).any(|written| written.0 == id)
@@ -391,18 +390,16 @@ impl World {
             Standing::Refused | Standing::Aborted | Standing::Invalid(_) | Standing::Truncated => true,
             Standing::Handed | Standing::Open | Standing::Recorded | Standing::Committed(_) => false,
         });
-        hold(is_refused, invariants::DURABLE, || {
-            format!("{tx} was told of a refusal, and what is durable says {standing:?}")
-        })
+        hold(is_refused, invariants::DURABLE, || format!("{tx} was reported as refused, but the log says {standing:?}"))
     }
 
-    /// Somebody was told where a transaction stands.
+    /// A reported status must agree with the log.
     pub fn judge_status(&mut self, tx: WritePointer, status: Status, facts: &Facts) -> Judged {
         let Some(known) = self.reference.transactions.get(&tx) else {
             // Whether a reset has dropped it is not known before the reset is durable.
             let may_be_dropped = status == Status::Deciding && self.reference.upkeep.was_reset_asked();
             return hold(status == Status::Forgotten || may_be_dropped, invariants::OUTCOME, || {
-                format!("{tx} never was, and is {status:?}")
+                format!("{tx} never began, but was reported as {status:?}")
             });
         };
         let standing = known.standing;
@@ -411,7 +408,7 @@ impl World {
             Status::Committed(csn) => standing == Standing::Committed(csn.0),
             // It may have ended since.
             Status::Refused => standing == Standing::Refused || (standing.has_ended() && !is_committed),
-            // Its client rolled it back, and meanwhile every store had cleaned it: either is true.
+            // Its client rolled it back, and meanwhile every store cleaned it: both statuses are correct.
             Status::Aborted if known.wishes.abort && standing == Standing::Truncated => true,
             Status::Aborted => standing == Standing::Aborted,
             Status::Invalid(cause) => match standing {
@@ -430,7 +427,7 @@ impl World {
                     since >= self.knobs.options.outcomes_max as u64
                 }
                 Standing::Truncated => true,
-                // Its begin was lost in a crash and the crash is not recovered from, or it is not durable.
+                // Its begin is not durable yet, or was lost in a crash whose recovery is still to come.
                 Standing::Handed => true,
                 Standing::Open | Standing::Refused | Standing::Recorded | Standing::Invalid(_) => false,
             },
@@ -438,39 +435,35 @@ impl World {
         if let Status::Committed(csn) = status {
             self.told_csn = self.told_csn.max(csn.0);
         }
-        hold(fits, invariants::OUTCOME, || {
-            format!("{tx} is said to be {status:?}, and what is durable says {standing:?}")
-        })
+        hold(fits, invariants::OUTCOME, || format!("{tx} was reported as {status:?}, but the log says {standing:?}"))
     }
 
-    /// Somebody was told that its call ended a transaction, or that it did not.
+    /// An acknowledged invalidation must be durable.
     pub fn judge_ended(&self, tx: WritePointer, ended: bool) -> Judged {
         let standing = self.reference.standing(tx);
         let fits = !ended || matches!(standing, Some(Standing::Invalid(_) | Standing::Aborted | Standing::Truncated));
-        hold(fits, invariants::DURABLE, || {
-            format!("{tx} was told to be invalid, and what is durable says {standing:?}")
-        })
+        hold(fits, invariants::DURABLE, || format!("{tx} was reported as invalid, but the log says {standing:?}"))
     }
 
-    /// A read through a snapshot: the newest committed value that it shows, and nothing else.
+    /// A read must return the newest committed value in its snapshot.
     pub fn judge_read(&self, key: Key, snapshot: &Snapshot, found: Option<Version>) -> Judged {
         let csn = snapshot.csn.0;
         if LATE.contains(&key) {
-            // Its writer may be late, or dead; what is there has to be committed.
+            // A deferred writer may be late or dead, so only require that the version is committed.
             let Some(found) = found else { return Ok(()) };
             let is_committed = self.reference.history[key].iter().any(|w| w.csn <= csn && w.version == found);
             return hold(is_committed, invariants::READ, || {
-                format!("key {key} at {csn} reads {found:?}, which nobody committed")
+                format!("key {key} at {csn} reads {found:?}, which is not committed")
             });
         }
         let expected = self.reference.expected(key, csn, BULK.contains(&key));
         hold(found == expected, invariants::READ, || {
             let wrote = found.and_then(|found| self.reference.standing(found.pointer));
-            format!("key {key} at commit {csn} reads {found:?} ({wrote:?}) in place of {expected:?}")
+            format!("key {key} at commit {csn} reads {found:?} ({wrote:?}) instead of {expected:?}")
         })
     }
 
-    /// Bounds were published: nobody reads below them, in a transaction or through a snapshot alone.
+    /// The visibility bound must not pass any reader, with or without a transaction.
     pub fn judge_bound(&self, bounds: &Bounds) -> Judged {
         self.judge_visible(bounds.visible)
     }
@@ -478,7 +471,7 @@ impl World {
     fn judge_visible(&self, bound: WritePointer) -> Judged {
         for (tx, snapshot, reads_to_us) in self.clients.iter().flat_map(|client| client.readers()) {
             let may_be_gone = match tx {
-                // Who is recorded reads no more.
+                // A transaction reads nothing after its batch is recorded.
                 Some(tx) => self
                     .reference
                     .standing(tx)
@@ -486,10 +479,10 @@ impl World {
                 None => self.now() >= reads_to_us,
             };
             hold(may_be_gone || bound <= snapshot.settled(), invariants::BOUND, || {
-                format!("bound {bound} passed {tx:?}, for whom {} is settled", snapshot.settled())
+                format!("bound {bound} passed {tx:?}, whose snapshot is settled up to {}", snapshot.settled())
             })?;
         }
-        // What hides a batch has to stay where somebody may still write it once more.
+        // Versions that supersede a batch must remain while an applier may write the batch again.
         let mut appliers = self.clients.iter().flat_map(|client| client.appliers());
         let late = appliers.find(|(tx, until_us)| *tx <= bound && self.now() < *until_us);
         hold(late.is_none(), invariants::BOUND, || {
@@ -497,7 +490,7 @@ impl World {
         })
     }
 
-    /// Not everybody finished in time.
+    /// Reports a liveness violation with the unfinished work.
     pub fn judge_unfinished(&self) -> Judged {
         let busy: Vec<String> = self.clients.iter().flat_map(|client| client.busy()).collect();
         let open: Vec<WritePointer> = self.open_ones().take(5).collect();
@@ -507,19 +500,19 @@ impl World {
         )
     }
 
-    /// What has not ended, as far as is durable.
+    /// Transactions that are open or refused according to the log.
     pub fn open_ones(&self) -> impl Iterator<Item = WritePointer> + '_ {
         let is_open = |standing| matches!(standing, Standing::Open | Standing::Refused);
         self.reference.transactions.iter().filter(move |(_, known)| is_open(known.standing)).map(|(tx, _)| *tx)
     }
 
-    /// What is recorded and not applied, as far as is durable.
+    /// Atomic batches that are not fully applied according to the log.
     pub fn recorded_ones(&self) -> impl Iterator<Item = WritePointer> + '_ {
         let is_recorded = |standing| matches!(standing, Standing::Recorded);
         self.reference.transactions.iter().filter(move |(_, known)| is_recorded(known.standing)).map(|(tx, _)| *tx)
     }
 
-    /// Everything has ended: the newest snapshot shows all of it, and nothing else.
+    /// Checks all keys in the newest snapshot, after all work has ended.
     pub fn judge_final(&mut self, snapshot: &Snapshot) -> Judged {
         let mut sum = 0;
         for key in 0..crate::store::KEYS {
@@ -530,11 +523,14 @@ impl World {
             }
         }
         let deposits = crate::store::DEPOSIT * crate::store::ACCOUNTS.len() as i64;
-        hold(sum == deposits, invariants::READ, || format!("the accounts sum up to {sum} in place of {deposits}"))?;
-        // What a dead client had sent may be open for a while.
+        hold(sum == deposits, invariants::READ, || format!("the accounts sum up to {sum} instead of {deposits}"))?;
+        // A begin from a dead client may leave a transaction open for a while.
         let in_progress = snapshot.in_progress.len();
         hold(in_progress == 0 || self.reference.unended().next().is_some(), invariants::SNAPSHOT, || {
-            format!("everything has ended, and {in_progress} pointers are in progress: {:?}", snapshot.in_progress)
+            format!(
+                "all transactions have ended, but {in_progress} pointers are in progress: {:?}",
+                snapshot.in_progress
+            )
         })
     }
 }

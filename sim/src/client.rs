@@ -1,7 +1,7 @@
-//! A client: one session, a connection that it makes again when it is lost, and workers that share it.
+//! Simulated clients of a standalone server.
 //!
-//! It does what the product's client does with what a lost connection leaves open: what may be asked twice is asked
-//! again, a commit is repeated and believed by its second answer, and a doubt that remains is settled.
+//! They handle a lost connection as the real client does: they reconnect, resend idempotent requests, repeat a commit
+//! and accept the second reply, and settle a commit that remains in doubt.
 
 use std::sync::Arc;
 
@@ -23,14 +23,14 @@ use crate::verdict::{Judged, broken};
 use crate::worker::Worker;
 use crate::world::World;
 
-/// See the head of this file.
+/// A session, its connection and the workers that share it.
 pub(crate) struct Client {
     session: u64,
     link: Option<Link>,
     attempt: u64,
-    /// Connections in a row that came to nothing.
+    /// Consecutive failed connection attempts.
     failures: u32,
-    /// What the last connection's newest snapshot was.
+    /// The newest snapshot from the previous connection.
     kept: Option<Arc<Snapshot>>,
     left_us: u64,
     pub workers: Vec<Worker>,
@@ -40,12 +40,12 @@ struct Link {
     connection: u64,
     session: Session,
     waiting: FxHashMap<u64, Vec<Waiting>>,
-    /// Which store the server has, once it has said hello.
+    /// The server's sequencer ID, known after its hello.
     store: SequencerId,
     will_flush: bool,
 }
 
-/// Whose answer is in a reply, and where.
+/// A call that awaits its result, with its index in the reply.
 struct Waiting {
     index: u32,
     worker: usize,
@@ -54,10 +54,10 @@ struct Waiting {
     facts: Facts,
 }
 
-/// What a worker asks of the server.
+/// A request from a worker.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Call {
-    /// So many with neighbouring pointers; the worker takes the first and forgets about the others.
+    /// Begins this many transactions with consecutive pointers. The worker uses the first and abandons the rest.
     Begin(u32),
     Snapshot,
     Stamps(u64),
@@ -66,7 +66,7 @@ pub(crate) enum Call {
     List(ListKind),
     Check(WritePointer),
     Checkpoint(WritePointer, u32),
-    /// The flag: by the digest of the set that was checked.
+    /// If the flag is set, sends only the digest of the change set checked before.
     Commit(WritePointer, bool),
     Abort(WritePointer),
     Invalidate(WritePointer),
@@ -75,40 +75,40 @@ pub(crate) enum Call {
     Truncate(WritePointer),
     TruncateBefore(WritePointer),
     Store(StoreRequest<'static>),
-    /// With its writes.
+    /// Commits as an atomic batch.
     Record(WritePointer),
-    /// The oldest batch that nobody has.
+    /// Leases the oldest batch that has no applier.
     Lease,
-    /// These parts of a batch are written.
+    /// Reports these parts of a batch as applied.
     Applied(WritePointer, u64),
-    /// A batch that waits, for whatever reason, is taken up again.
+    /// Makes a waiting batch available again.
     Retry(WritePointer),
     Image,
     Reset,
 }
 
-/// Entries of a list that are asked for.
+/// Maximum number of entries requested in a list.
 pub(crate) const LISTED_MAX: u32 = 100;
 
-/// What was so when a call was made.
+/// The state at the time of a call, against which its reply is checked.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Facts {
-    /// The greatest commit that anybody had been told of.
+    /// The highest commit number that any client had received.
     pub told_csn: u64,
-    /// The greatest pointer that anybody had.
+    /// The highest pointer that any client had received.
     pub told_pointer: u64,
-    /// The transaction that it is about had ended, durably.
+    /// The call's transaction had ended durably.
     pub has_ended: bool,
-    /// What the wall clock said, if it has never stepped.
+    /// The wall clock, or 0 if it has stepped.
     pub wall_ms: u64,
-    /// Who asked, and the label of what it began.
+    /// The caller's session.
     pub session: u64,
     pub label: Option<&'static str>,
     /// How many stores had been removed.
     pub stores_removed: u64,
 }
 
-/// An answer.
+/// The result of a call.
 #[derive(Clone, Debug)]
 pub(crate) enum Heard {
     Begun(Result<(WritePointer, Arc<Snapshot>), BeginError>),
@@ -125,12 +125,12 @@ pub(crate) enum Heard {
     Store(StoreReply),
     Recorded(Result<(), CommitError>),
     Leased(Vec<BatchInfo>),
-    /// An image, or its first page, and how many bytes it has.
+    /// An image or its first page, and the total size in bytes.
     Image(Vec<u8>, u64),
     Fenced(Fenced),
     State(Box<State>),
     Listed(Vec<TransactionInfo>),
-    /// The request was not done.
+    /// The server rejected the request.
     Error(ErrorCode, u64),
 }
 
@@ -143,29 +143,29 @@ impl Client {
         self.link.as_ref().map(|link| link.connection)
     }
 
-    /// Who reads: in which transaction if in any, through which snapshot, and up to when if in none.
+    /// Active readers: the transaction if any, the snapshot, and the expiry of a snapshot without a transaction.
     pub fn readers(&self) -> impl Iterator<Item = (Option<WritePointer>, &Arc<Snapshot>, u64)> {
         self.workers.iter().filter_map(Worker::reader)
     }
 
-    /// Batches that somebody may still write, and up to when.
+    /// Batches that a worker may still write, each with the end of its lease.
     pub fn appliers(&self) -> impl Iterator<Item = (WritePointer, u64)> {
         self.workers.iter().filter_map(Worker::applier)
     }
 
-    /// Transactions that may still write, and up to when.
+    /// Transactions that may still write, each with its deadline.
     pub fn writers(&self) -> impl Iterator<Item = (WritePointer, u64)> {
         self.workers.iter().filter_map(Worker::writer)
     }
 
-    /// What its workers are busy with, for a report.
+    /// Descriptions of the busy workers, for a report.
     pub fn busy(&self) -> impl Iterator<Item = String> + '_ {
         self.workers.iter().filter(|worker| !worker.is_idle()).map(Worker::describe)
     }
 }
 
 impl World {
-    /// A client comes, or takes the place of one that has died.
+    /// Adds a client, or replaces a dead one.
     pub fn add_client(&mut self, place: usize) {
         let workers = (0..self.knobs.workers).map(|_| Worker::default()).collect();
         let session = self.rng.u64(1..1 << 62);
@@ -246,7 +246,7 @@ impl World {
         Ok(())
     }
 
-    /// A worker makes a call; it leaves when there is a connection.
+    /// Starts a worker's call, which is sent as soon as there is a connection.
     pub fn ask(&mut self, client: usize, worker: usize, call: Call) {
         let now_us = self.now();
         self.clients[client].workers[worker].asks(call, now_us);
@@ -336,7 +336,7 @@ impl World {
         }
     }
 
-    /// Bytes came.
+    /// Processes bytes from the server.
     pub fn hear(&mut self, client: usize, bytes: &[u8]) -> Judged {
         if let Some(link) = self.clients[client].link.as_mut() {
             link.session.receive(bytes);
@@ -363,7 +363,10 @@ impl World {
             let heard = unpack(&answer, &asked);
             drop(answer);
             if heard.len() != asked.len() {
-                return broken(invariants::PROTOCOL, format!("{} answers to {} questions", heard.len(), asked.len()));
+                return broken(
+                    invariants::PROTOCOL,
+                    format!("a reply has {} results for {} calls", heard.len(), asked.len()),
+                );
             }
             for (Waiting { worker, step, call, facts, .. }, heard) in asked.into_iter().zip(heard) {
                 self.judge(call, &heard, &facts, step)?;
@@ -384,7 +387,7 @@ impl World {
         Ok(())
     }
 
-    /// The connection is lost; what was sent may have been done.
+    /// Drops the connection. The server may have executed the requests already sent.
     fn lose(&mut self, client: usize) {
         let now = self.now();
         let me = &mut self.clients[client];
@@ -394,7 +397,7 @@ impl World {
         me.workers.iter_mut().for_each(Worker::lose);
     }
 
-    /// A client is gone for good. Its connection may stand for a while.
+    /// Replaces a client that dies. The server may not notice the disconnect for a while.
     pub fn die(&mut self, client: usize) {
         self.note("client died", &[("client", client as u64)]);
         if let Some(connection) = self.clients[client].connection() {
@@ -405,7 +408,7 @@ impl World {
 }
 
 impl Call {
-    /// The transaction that it is about.
+    /// The transaction that the call refers to.
     pub fn tx(self) -> Option<WritePointer> {
         match self {
             Call::Begin(_)
@@ -434,7 +437,7 @@ impl Call {
     }
 }
 
-/// One answer for each that asked, in the order of their places.
+/// Splits a reply into one result for each call, in index order.
 fn unpack(answer: &Answer<'_>, asked: &[Waiting]) -> Vec<Heard> {
     let places = asked.iter().map(|waiting| waiting.index);
     let pointer = |first: WritePointer, index: u32| WritePointer(first.0 + u64::from(index));

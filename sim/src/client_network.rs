@@ -1,25 +1,25 @@
-//! The network between clients and server: pieces that take their time, and connections that break anywhere.
+//! The network between clients and a standalone server: it delays and splits data, and breaks connections at any byte.
 //!
-//! Within one direction of one connection bytes keep their order; between connections they do not, so what an old
-//! connection still carries may arrive after what the new one brought.
+//! Bytes stay in order within one direction of one connection, but not across connections: data on an old connection
+//! may arrive after data on its replacement.
 
 use crate::probes::Probe;
 use crate::queue::Event;
 use crate::verdict::Judged;
 use crate::world::World;
 
-/// One connection, as the network knows it.
+/// The network's state of one connection.
 pub(crate) struct Wire {
     pub client: usize,
-    /// When the last piece so far arrives, in each direction.
+    /// Arrival time of the latest data, in each direction.
     to_server_us: u64,
     to_client_us: u64,
-    /// Bytes that still get through; the connection is broken then.
+    /// Bytes that are still delivered on a broken connection, in each direction.
     left_to_server: usize,
     left_to_client: usize,
     /// The client reads nothing before this time.
     pub reads_from_us: u64,
-    /// When the client first heard something.
+    /// Time at which the client first received data.
     pub heard_us: Option<u64>,
     is_cut: bool,
 }
@@ -50,7 +50,7 @@ impl World {
         if self.rng.u8(..) < self.knobs.net_slow { delay * 100 } else { delay }
     }
 
-    /// Cuts bytes into pieces as the network would.
+    /// Sometimes splits the bytes in two.
     fn pieces(&mut self, bytes: Vec<u8>) -> Vec<Vec<u8>> {
         if bytes.len() < 2 || !self.once_in(6) {
             return vec![bytes];
@@ -60,7 +60,6 @@ impl World {
         vec![front, back]
     }
 
-    /// A client has written.
     pub fn send_to_server(&mut self, connection: u64, bytes: Vec<u8>) {
         self.trace.mix_bytes(&bytes);
         for piece in self.pieces(bytes) {
@@ -71,7 +70,6 @@ impl World {
         }
     }
 
-    /// The server has written.
     pub fn send_to_client(&mut self, connection: u64, bytes: Vec<u8>) {
         self.trace.mix_bytes(&bytes);
         for piece in self.pieces(bytes) {
@@ -82,7 +80,7 @@ impl World {
         }
     }
 
-    /// The client's side learns that it is over, after all that is under way to it.
+    /// Schedules the close at the client, after all data in flight to it.
     pub fn show_end_to_client(&mut self, connection: u64, delay_us: u64) {
         let at = self.now() + delay_us;
         let Some(wire) = self.wires.get_mut(&connection) else { return };
@@ -90,7 +88,7 @@ impl World {
         self.queue.push(at, Event::ClientSeesEnd { connection });
     }
 
-    /// The server's side learns that it is over, after all that is under way to it.
+    /// Schedules the close at the server, after all data in flight to it.
     pub fn show_end_to_server(&mut self, connection: u64, delay_us: u64) {
         let at = self.now() + delay_us;
         let Some(wire) = self.wires.get_mut(&connection) else { return };
@@ -98,7 +96,7 @@ impl World {
         self.queue.push(at, Event::ServerSeesEnd { connection });
     }
 
-    /// A connection breaks. Each side learns it in its own time, and bytes under way get through or not.
+    /// Breaks a connection. Each side notices after its own delay, and bytes in flight may be lost.
     pub fn cut(&mut self, connection: u64) {
         let reach = |rng: &mut fastrand::Rng| match rng.u8(..3) {
             0 => usize::MAX,
@@ -111,7 +109,7 @@ impl World {
         (wire.left_to_server, wire.left_to_client) = (to_server, to_client);
         let client = wire.client as u64;
         self.note("cut", &[("connection", connection), ("client", client)]);
-        // The server may learn it long after the client has come back.
+        // The server may notice long after the client has reconnected.
         let late_us = if self.once_in(4) { self.knobs.limits.grace_ms * 1_500 } else { 2_000 };
         let (server_us, client_us) = (self.rng.u64(..=late_us), self.rng.u64(..=2_000));
         self.show_end_to_server(connection, server_us);

@@ -1,4 +1,4 @@
-//! Virtual time: it passes when the queue says so, and the wall clock steps when chance says so.
+//! Virtual time. The event queue advances it, and faults step the wall clock.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -6,16 +6,16 @@ use std::time::Duration;
 
 use seriatim_net::Clock;
 
-/// What the wall clock says when a run begins.
+/// The wall clock at virtual time 0.
 const EPOCH_MS: i64 = 1_800_000_000_000;
 
-/// A clock that clones share.
+/// A virtual clock, shared by its clones.
 #[derive(Clone)]
 pub(crate) struct SimClock(Arc<Hands>);
 
 struct Hands {
     now_us: AtomicU64,
-    /// By how much the wall clock has stepped.
+    /// Sum of all wall clock steps.
     stepped_ms: AtomicI64,
 }
 
@@ -30,17 +30,17 @@ impl SimClock {
         self.0.now_us.load(Ordering::Relaxed)
     }
 
-    /// Time passes up to here; it never goes back.
+    /// Advances the time to `at_us`, unless it is already later.
     pub fn pass_to(&self, at_us: u64) {
         self.0.now_us.fetch_max(at_us, Ordering::Relaxed);
     }
 
-    /// The wall clock alone steps.
+    /// Steps the wall clock without affecting the monotonic clock.
     pub fn step_wall_ms(&self, ms: i64) {
         self.0.stepped_ms.fetch_add(ms, Ordering::Relaxed);
     }
 
-    /// Whether it has stepped away from where time alone would have brought it.
+    /// True if steps have left the wall clock with an offset.
     pub fn has_stepped(&self) -> bool {
         self.stepped_ms() != 0
     }

@@ -1,21 +1,23 @@
-//! A whole cluster on one thread, by seed: members, each with its disk and its clock, clients, and all that is between them.
+//! Deterministic simulation of a cluster on one thread: members with their own disks and clocks, clients and networks.
 //!
 //! ```text
-//!             ┌── post ──▶ place (the pipeline, disk, clock) ──┬──▶ ledger
-//!   queue ────┤              ▲            │                    │
-//!             │              └─── wires ──┴──▶ clients ────────┘
-//!             └── mishaps, operator
+//!             ┌── peer network ──▶ node (pipeline, disk, clock) ──┬──▶ checker
+//!   queue ────┤                      ▲                    │       │
+//!             │                      └── client network ──┴──▶ clients
+//!             └── faults, operator
 //! ```
-//! Each member is the pipeline that ships. Messages between members are lost, doubled, late and out of order (`peer_network.rs`);
-//! processes stand still between any two looks at their clocks, which run wrong (`clock.rs`); what else may fail is in
-//! `faults.rs`. An operator takes members in and out and hands the lead over, by the real protocol (`operator.rs`).
 //!
-//! **The judge** is the ledger. It looks at every member after each of its turns: all have to agree on one log, and to have
-//! made one state of it. It holds every answer against that log: what was acknowledged is in it, and in every snapshot that
-//! was asked for later, whichever member gives it.
+//! Each member runs the production pipeline. Messages between members are lost, duplicated, delayed and reordered
+//! (`peer_network.rs`). Clocks drift, and a process may pause between any two clock reads (`clock.rs`). The other
+//! faults are in `faults.rs`. An operator adds and removes members and transfers leadership through the real protocol
+//! (`operator.rs`).
 //!
-//! At first anything may fail. Then the faults are over, and everybody has to finish within a bound of virtual time.
-//! Every run founds, grows and shrinks its cluster (`lifecycle.rs`) and ends with a disk that hangs or is slow (`stalls.rs`).
+//! **The checker** (`checker.rs`) inspects each member after each of its turns: all must apply the same log and reach
+//! the same state. It also compares every reply with that log: an acknowledged commit must be in the log and in every
+//! snapshot requested later, from any member.
+//!
+//! A run first injects faults. Then the faults stop, and all clients must finish within a limit of virtual time. Every
+//! run bootstraps, grows and shrinks its cluster (`lifecycle.rs`) and ends with a hung or slow disk (`stalls.rs`).
 
 mod client_network;
 mod clients;
@@ -47,16 +49,16 @@ use ledger::Ledger;
 use lifecycle::{Lifecycle, REDUNDANT};
 use node::Node;
 
-/// Virtual time for everybody to finish once the faults are over: elections, states that are sent again, deadlines.
+/// Virtual time allowed to finish after the faults stop. It covers elections, repeated state transfers and deadlines.
 const LIVENESS_US: u64 = 90_000_000;
 
-/// Something that happens at its time. Places, connections and clients are named by number.
+/// A scheduled event. Nodes, connections and clients are identified by number.
 enum Event {
-    /// A member has a turn, if this is still its life and its next turn.
+    /// A member runs a turn, unless it has restarted or the turn was rescheduled.
     Turn { place: usize, life: u64 },
     /// A member is started, if it is down.
     Start { place: usize },
-    /// The machine of a member stops, if this is still its life.
+    /// A member's machine crashes, unless the member has restarted.
     Crash { place: usize, life: u64 },
     /// A message of one member reaches another.
     Message { place: usize, to: u64, from: u64, bytes: Vec<u8> },
@@ -70,17 +72,17 @@ enum Event {
     ClientSeesEnd { connection: u64 },
     /// A client connects, if it has no connection and this is its newest attempt.
     Connect { client: usize, attempt: u64 },
-    /// A client goes on, if it still waits for this.
+    /// A client resumes, if it is still at this step.
     Wake { client: usize, step: u64 },
-    /// A call has taken too long, if its client still waits for it.
+    /// A call times out, if its client still waits for it.
     TimeOut { client: usize, step: u64 },
-    /// Something goes wrong somewhere.
+    /// A random fault is injected.
     Mishap,
-    /// Those who were parted hear each other again, unless they were parted anew.
+    /// A network partition heals, unless a newer one has replaced it.
     Mend { parting: u64 },
 }
 
-/// See the head of this file.
+/// The state of one cluster run.
 struct Cluster {
     knobs: Knobs,
     rng: fastrand::Rng,
@@ -100,13 +102,13 @@ struct Cluster {
     has_load: bool,
     /// The time of the last change of leader, or the end of the last fault if that is later.
     disturbed_to_us: u64,
-    /// A member that is well may be on its way out.
+    /// The removal of a healthy member may be in progress.
     is_removing: bool,
     starts: u64,
     steps: u64,
-    /// When somebody was last seen to lead.
+    /// The last time at which a leader was observed.
     led_us: u64,
-    /// The members as the greatest entry has them that anybody has applied.
+    /// The highest log index that any member has applied, and the membership at that index.
     members: (u64, Members),
 }
 
@@ -164,12 +166,12 @@ impl Cluster {
         self.clock.now_us()
     }
 
-    /// In so many µs, from the first to the second.
+    /// A random time between `from` and `to` µs from now.
     fn within(&mut self, (from, to): (u64, u64)) -> u64 {
         self.now() + self.rng.u64(from..=to.max(from))
     }
 
-    /// True once in so many times.
+    /// True with probability `1 / times`.
     fn once_in(&mut self, times: u32) -> bool {
         self.rng.u32(..times) == 0
     }
@@ -197,7 +199,7 @@ impl Cluster {
         self.judge_end()
     }
 
-    /// Runs until the condition holds. The invariant `law` is violated if that takes longer than `within_us`.
+    /// Runs until the condition holds. Taking longer than `within_us` violates `law`.
     fn run_until(
         &mut self,
         law: &'static str,
@@ -220,7 +222,7 @@ impl Cluster {
 
     fn step(&mut self) -> Judged {
         let Some((at, event)) = self.queue.pop() else {
-            return broken(invariants::LIVE, "nothing is going to happen any more");
+            return broken(invariants::LIVE, "the event queue is empty");
         };
         self.clock.pass_to(at);
         self.steps += 1;
@@ -251,7 +253,8 @@ impl Cluster {
         }
     }
 
-    /// True when every client has committed once more, and all members are there and have the same.
+    /// True when every client has committed once more, the membership is final, and all members have applied the same
+    /// entries.
     fn is_finished(&self) -> bool {
         if !self.steps.is_multiple_of(16) || !self.clients.iter().all(Client::has_finished) {
             return false;
@@ -262,7 +265,7 @@ impl Cluster {
             && self.member_places().all(|place| place.seen == self.places[leader].seen)
     }
 
-    /// The places whose servers belong to the cluster. The others wait to be added.
+    /// The nodes that are members of the cluster. The others wait to be added.
     fn member_places(&self) -> impl Iterator<Item = &Node> {
         self.places.iter().filter(|place| self.members.1.get(place.id).is_some())
     }
@@ -274,7 +277,7 @@ impl Cluster {
         format!("members: {}; clients that have not finished: {}", members.join(", "), clients.join(", "))
     }
 
-    /// Every member knows what became of every commit that was acknowledged.
+    /// Every member must know the outcome of every acknowledged commit.
     fn judge_end(&mut self) -> Judged {
         for place in self.member_places() {
             let Some((_, published, _)) = place.inspect() else { continue };

@@ -1,11 +1,11 @@
-//! A disk in virtual time: writes take time, stall, tear and fail; room runs out; a crash keeps what was synced.
+//! A simulated disk. Writes take virtual time, stall, tear and fail; disk space runs out; synced data survives a crash.
 //!
-//! Files hold what a process reads, which after a failed sync is more than the medium has: see [`cache`]. Some disks copy on
-//! write, so that overwriting needs space too.
+//! `files` holds the bytes that a process reads. After a failed sync they differ from the medium: see [`cache`]. Some
+//! disks are copy-on-write, so overwriting needs space too.
 //!
-//! A write under way is beside them until its time has come, and a crash lets any
-//! subset of its sectors through; a killed process's write is done all the same, at its time or when somebody syncs the file. Background jobs are whole or not at all, in their order, but for one: a recycled
-//! segment is zeroed at its front before it gets its new name.
+//! A write in flight reaches its file when it completes; a crash persists any subset of its sectors. The write of a
+//! killed process still completes, at its scheduled time or when the file is synced. Background jobs run in order and
+//! are atomic, with one exception: the start of a recycled segment is zeroed before the rename.
 
 mod cache;
 mod storage;
@@ -21,27 +21,27 @@ pub(crate) use storage::SimStorage;
 use crate::clock::SimClock;
 use crate::injected_bugs::{PlantName, is_planted};
 
-/// What is written whole or not at all.
+/// The unit of atomic writes.
 const SECTOR_BYTES: usize = 512;
 
-/// How the disk behaves; the world changes it as it goes.
+/// Latencies and faults of a disk. The simulation changes them during a run.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Manners {
-    /// A write takes from the first to the second, in µs.
+    /// Range of the duration of a write, in µs.
     pub write_us: (u64, u64),
-    /// A background job likewise.
+    /// Range of the duration of a background job, in µs.
     pub job_us: (u64, u64),
-    /// No write that begins before this time ends before it.
+    /// New writes do not complete before this time.
     pub stalled_to_us: u64,
     /// The next write fails.
     pub fails_next: bool,
-    /// Bytes of all files.
+    /// Limit for the total size of all files.
     pub capacity_bytes: u64,
-    /// Every run draws the same boot token: a planted bug.
+    /// Injected bug: every server run draws the same boot token.
     pub same_boot: bool,
 }
 
-/// The disk of a machine; what is left of it after a crash is where the next process begins.
+/// A machine's disk, which outlives its server processes.
 pub(crate) struct Disk {
     clock: SimClock,
     rng: fastrand::Rng,
@@ -51,23 +51,23 @@ pub(crate) struct Disk {
     writing: Option<Writing>,
     jobs: VecDeque<(u64, Job)>,
     finished: VecDeque<Finished>,
-    /// Writes that reached the medium and that nobody has looked at yet, in order.
+    /// Completed writes that the checker has not taken yet, in order.
     landed: Vec<Landed>,
-    /// The last write, if nobody was told that it is there: it may be, in part or whole.
+    /// The last write, if it was not acknowledged. Any part of it may be on the medium.
     unsure: Option<Landed>,
-    /// A write of a process that was killed, and when the system will have done it: nobody waits for it any more.
+    /// The pending write of a killed process, with its completion time.
     orphan: Option<(u64, Landed)>,
-    /// A write failed and its process was told.
+    /// A write error was returned to the process.
     pub has_failed: bool,
-    /// Numbers drawn by the process that has it: the first is its boot token.
+    /// Count of random numbers that the current process has drawn. The first is its boot token.
     drawn: u64,
     pub refused_for_room: u64,
     pub recycled: u64,
-    /// What the medium holds where it differs from the page cache.
+    /// The contents of the medium where they differ from the page cache.
     stale: Vec<Landed>,
     /// Overwriting needs free space.
     copies_on_write: bool,
-    /// What is left of the process's reserve, once it has released it.
+    /// The remainder of the process's space reserve, once released.
     released_bytes: Option<usize>,
     /// The last write, if it found no space and is not being tried again.
     refused: Option<SegmentWrite>,
@@ -90,7 +90,7 @@ struct Writing {
     /// It fails for lack of space.
     lacks_space: bool,
     is_retry: bool,
-    /// The time has come.
+    /// The write has completed or failed.
     is_done: bool,
 }
 
@@ -101,7 +101,7 @@ impl Writing {
     }
 }
 
-/// A write as it is, or was to be, on the medium.
+/// The location and contents of a write.
 #[derive(Clone, Debug)]
 pub(crate) struct Landed {
     pub segment: u64,
@@ -109,16 +109,16 @@ pub(crate) struct Landed {
     pub bytes: Vec<u8>,
 }
 
-/// What a crash did to the write under way.
+/// The effect of a crash on the write in flight.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Torn {
-    /// None was under way.
+    /// No write was in flight.
     Idle,
-    /// Nothing of it is there.
+    /// The write was lost.
     Nothing,
-    /// Some of it is.
+    /// Some sectors were persisted.
     Part,
-    /// All of it is, though nobody was told.
+    /// The write was persisted but not acknowledged.
     Whole,
 }
 
@@ -153,12 +153,12 @@ impl Disk {
         self.files.values().map(|file| file.len() as u64).sum()
     }
 
-    /// A write is under way.
+    /// True if a write is in flight.
     pub fn is_writing(&self) -> bool {
         self.writing.as_ref().is_some_and(|writing| !writing.is_done)
     }
 
-    /// A write is over and its process does not know.
+    /// True if a write has completed and the process has not collected the result.
     pub fn is_written(&self) -> bool {
         self.writing.as_ref().is_some_and(|writing| writing.is_done)
     }
@@ -186,14 +186,14 @@ impl Disk {
         true
     }
 
-    /// When the next thing happens here, if anything is under way.
+    /// Completion time of the next write or job, if any.
     pub fn next_us(&self) -> Option<u64> {
         let write = self.writing.as_ref().filter(|writing| !writing.is_done).map(|writing| writing.done_us);
         let job = self.jobs.front().map(|(done_us, _)| *done_us);
         write.into_iter().chain(job).min()
     }
 
-    /// Lets happen what is due.
+    /// Completes the writes and jobs that are due.
     pub fn pass(&mut self) {
         let now = self.clock.now_us();
         if self.orphan.as_ref().is_some_and(|(done_us, _)| *done_us <= now) {
@@ -217,7 +217,7 @@ impl Disk {
             }
         }
         while self.jobs.front().is_some_and(|(done_us, _)| *done_us <= now) {
-            let (_, job) = self.jobs.pop_front().expect("the front was just looked at");
+            let (_, job) = self.jobs.pop_front().expect("the queue is not empty");
             let finished = self.perform(job);
             self.finished.extend(finished);
         }
@@ -228,14 +228,14 @@ impl Disk {
         std::mem::take(&mut self.landed)
     }
 
-    /// The process is gone, and what failed works again. The last write, if nobody was told that it is there.
+    /// Clears the failure after the process has exited. Returns the last write if it is in doubt.
     pub fn forget_failure(&mut self) -> Option<Landed> {
         self.has_failed = false;
         self.manners.fails_next = false;
         self.unsure.take()
     }
 
-    /// The process is killed and the machine goes on: the write under way will be done, whoever has the disk by then.
+    /// Simulates a killed process. Returns true if a write is in flight; it will complete even after a restart.
     pub fn kill(&mut self) -> bool {
         self.pass();
         self.land_orphan(None);
@@ -247,7 +247,7 @@ impl Disk {
         self.orphan.is_some()
     }
 
-    /// The late write of a killed process is done, if it is to this segment or none is named.
+    /// Completes a killed process's write, if it targets `segment` or `segment` is `None`.
     fn land_orphan(&mut self, segment: Option<u64>) {
         let is_meant = |(_, orphan): &mut (u64, Landed)| segment.is_none_or(|segment| segment == orphan.segment);
         let Some((done_us, Landed { segment, offset, bytes })) = self.orphan.take_if(is_meant) else { return };
@@ -258,7 +258,7 @@ impl Disk {
         }
     }
 
-    /// Jobs are done up to some place.
+    /// Completes a random prefix of the pending jobs and drops the rest.
     fn drop_jobs(&mut self) {
         let done = self.rng.usize(..=self.jobs.len());
         for (_, job) in std::mem::take(&mut self.jobs).into_iter().take(done) {
@@ -268,10 +268,10 @@ impl Disk {
         self.has_failed = false;
     }
 
-    /// The machine stops. The write under way is there in any of its parts; jobs are done up to some place.
+    /// Simulates a power loss: any part of the write in flight and a prefix of the pending jobs survive.
     pub fn crash(&mut self) -> Torn {
         self.pass();
-        // Of a killed process's write the first sectors are there, or all.
+        // A prefix of a killed process's write survives.
         if let Some((_, orphan)) = &mut self.orphan {
             let sectors = orphan.bytes.len() / SECTOR_BYTES;
             orphan.bytes.truncate(self.rng.usize(..=sectors) * SECTOR_BYTES);
@@ -304,7 +304,7 @@ impl Disk {
         torn
     }
 
-    /// Some sectors of the write under way reach the medium: a front part, or any.
+    /// Persists a prefix or a random subset of the sectors of the write in flight.
     fn land_part(&mut self) {
         let mut dice = self.rng.fork();
         if dice.bool() {
@@ -317,7 +317,7 @@ impl Disk {
         }
     }
 
-    /// The sectors of the write under way that `keep` keeps reach the medium.
+    /// Persists those sectors of the write in flight for which `keep` returns true.
     fn land(&mut self, keep: &mut dyn FnMut() -> bool) {
         let Some(Writing { write, .. }) = &self.writing else { return };
         let bytes = &write.buffer[write.range.clone()];
@@ -338,7 +338,7 @@ impl Disk {
         true
     }
 
-    /// Whether what landed is still there, untouched.
+    /// True if the written bytes are still on the disk, unchanged.
     pub fn holds(&self, landed: &Landed) -> bool {
         let file = self.files.get(&FileName::Segment(landed.segment));
         let place = file.and_then(|file| file.get(landed.offset as usize..)?.get(..landed.bytes.len()));
@@ -417,7 +417,7 @@ impl Disk {
     }
 }
 
-/// The disk. Nobody else ever holds it: there is one thread.
+/// Locks the disk. There is one thread, so this never blocks.
 pub(crate) fn lock(disk: &Mutex<Disk>) -> MutexGuard<'_, Disk> {
     disk.lock().unwrap_or_else(PoisonError::into_inner)
 }

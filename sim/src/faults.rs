@@ -1,4 +1,4 @@
-//! What goes wrong, and when it is over.
+//! Fault injection for a standalone server.
 
 use seriatim_core::WRITES_WITHOUT_DEADLINE_MS;
 use seriatim_wal::FileName;
@@ -14,20 +14,20 @@ use crate::queue::Event;
 use crate::verdict::Judged;
 use crate::world::{Phase, World};
 
-/// What somebody who speaks nonsense may ask for without ending what others do, or beginning what nobody ends.
+/// Operations for garbage requests: they neither end other clients' transactions nor begin transactions that stay open.
 const NOISY_OPS: [Op; 7] = [Op::Commit, Op::Status, Op::Settle, Op::Snapshot, Op::Timestamps, Op::List, Op::Ping];
 
-/// A bit that flipped.
+/// A flipped bit on the disk.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Damage {
     pub file: FileName,
     pub offset: u64,
     pub bit: u8,
-    /// There is another image than the one that it is in, if it is in one.
+    /// False if the bit is in the only usable image.
     pub leaves_image: bool,
 }
 
-/// The longest night.
+/// Maximum duration of a suspension.
 const NIGHT_MS_MAX: u64 = 30 * 3_600_000;
 
 /// A day, in ms.
@@ -50,7 +50,7 @@ impl World {
             self.probes.hit_if(self.server.is_some(), Probe::DiskFullPassed);
         }
         let mishap = pick(&mut self.rng, &self.knobs.mishaps);
-        self.note("mishap", &[("kind", mishap as u64)]);
+        self.note("fault", &[("kind", mishap as u64)]);
         match mishap {
             Mishap::Cut => {
                 let client = self.rng.usize(..self.clients.len());
@@ -66,7 +66,7 @@ impl World {
             Mishap::Kill => self.kill()?,
             Mishap::Stop => self.stop()?,
             Mishap::Stall => {
-                // Half a window, or several.
+                // Less than one pointer window, or several.
                 let stall_us = if self.once_in(4) { 5_000_000 } else { 300_000 };
                 let to_us = now + self.rng.u64(1_000..stall_us);
                 lock(&self.disk).manners.stalled_to_us = to_us;
@@ -105,7 +105,7 @@ impl World {
         Ok(())
     }
 
-    /// Everything stands still, and all clocks go on. What was on its way to the store is there long before morning.
+    /// Suspends all processes while the clocks advance. Store writes in flight complete first.
     fn pass_night(&mut self) -> Judged {
         while let Some((write, _)) = self.under_way.first_key_value() {
             self.land(*write)?;
@@ -113,7 +113,7 @@ impl World {
         self.clock.pass_to(self.now() + self.rng.u64(WRITES_WITHOUT_DEADLINE_MS..NIGHT_MS_MAX) * 1_000);
         self.trouble_to_us = self.trouble_to_us.max(self.now());
         self.probes.hit(Probe::Night);
-        self.note("night", &[]);
+        self.note("suspended", &[]);
         Ok(())
     }
 
@@ -129,7 +129,7 @@ impl World {
         self.stepped_us = self.now();
     }
 
-    /// The server crashes, and a bit flips in something that was durable and has a successor.
+    /// Crashes the server and flips a bit in a durable group other than the last.
     fn damage(&mut self) -> Judged {
         self.crash()?;
         if self.damaged.is_some() {
@@ -137,7 +137,7 @@ impl World {
         }
         let count = self.landed.len();
         let victim = self.rng.usize(..count.max(1));
-        // The last one has no successor to prove that it was whole.
+        // Damage to the last group is indistinguishable from a torn write.
         let Some(landed) = self.landed.get(victim).filter(|_| victim + 1 < count) else { return Ok(()) };
         let mut disk = lock(&self.disk);
         let Some(group) = WrittenGroup::read(&landed.bytes).filter(|_| disk.holds(landed)) else { return Ok(()) };
@@ -152,11 +152,11 @@ impl World {
         Ok(())
     }
 
-    /// The server crashes, and a bit flips in the newest image.
+    /// Crashes the server and flips a bit in the newest image.
     fn damage_image(&mut self) -> Judged {
         self.crash()?;
         let mut disk = lock(&self.disk);
-        // Of one that is to be kept, an older one may be left over; the log before the newest is gone all the same.
+        // With `images_kept` at 1 an older image may still exist, but the log that follows it is gone.
         let leaves_image = disk.images().count() > 1 && self.knobs.options.log.images_kept > 1;
         let Some((file, length)) = disk.images().next_back().filter(|_| self.damaged.is_none()) else { return Ok(()) };
         let (offset, bit) = (self.rng.u64(..length as u64), self.rng.u8(..8));
@@ -168,7 +168,7 @@ impl World {
         Ok(())
     }
 
-    /// Somebody connects who speaks nonsense, or nearly.
+    /// Opens a connection that sends garbage, sometimes after an almost valid request.
     fn noise(&mut self) {
         let mut bytes = Vec::new();
         if self.rng.bool() {
@@ -178,7 +178,7 @@ impl World {
             request::with_body(&mut bytes, op, 2, &body);
             if self.once_in(3) {
                 let place = self.rng.usize(..bytes.len());
-                // A bit of another op might ask for something that only operators may.
+                // Changing the opcode could produce an admin operation.
                 if bytes[place] != op as u8 {
                     bytes[place] ^= 1 << self.rng.u8(..3);
                 }
@@ -201,7 +201,7 @@ impl World {
         self.wake_server(self.knobs.turn_us);
     }
 
-    /// Who spoke nonsense goes away.
+    /// Closes the connections that sent garbage.
     pub fn silence(&mut self) {
         let Some(server) = self.server.as_mut() else { return };
         for connection in self.noisy.drain(..) {
@@ -210,14 +210,14 @@ impl World {
         self.wake_server(self.knobs.turn_us);
     }
 
-    /// Somebody brings back what was there.
+    /// Restores the flipped bit.
     pub fn repair(&mut self) {
         if let Some(Damage { file, offset, bit, .. }) = self.damaged.take() {
             lock(&self.disk).flip(file, offset, bit);
         }
     }
 
-    /// True when everybody has finished, and what is left has been looked at.
+    /// True after the final check. Once all workers are idle, starts applying leftover batches and then that check.
     pub fn is_finished(&mut self) -> Result<bool, crate::verdict::Violation> {
         if self.is_done || !self.steps.is_multiple_of(32) {
             return Ok(self.is_done);

@@ -1,16 +1,16 @@
-//! A storm of broken frames: good ones of every kind, with bits that flipped, cut, spliced, repeated, or with a header that
-//! lies, thrown at the whole pipeline over many connections.
+//! Fuzzes the whole pipeline over many connections. Valid frames of every kind get flipped bits or a wrong header, or
+//! are truncated, spliced or repeated.
 //!
 //! ```text
-//!  samples ──▶ broken ──▶ 16 throwers ──┐
-//!                                       ├──▶ network ──▶ the pipeline ──▶ every answer is a frame of the protocol
-//!  begin, commit, begin, commit … ──────┘                             └──▶ and of these each commits
+//!  samples ──▶ mutate ──▶ 16 fuzzers ───┐
+//!                                       ├──▶ network ──▶ the pipeline ──▶ every reply is a valid frame
+//!  begin, commit, begin, commit … ──────┘                             └──▶ the bystanders' transactions commit
 //! ```
 //!
-//! Throwers name pointers that were really handed out, so that what they send goes as far as it can. In every second run
-//! they are clients with a token, and cannot touch what is not theirs: then everything has to go right for those beside
-//! them. In the others everybody is an operator, and any transaction may be ended by anybody: those beside have to be told
-//! so. In the end the server stops, and the next one has to find its log in order.
+//! Fuzzers use pointers that were really issued, so that their requests reach deep into the server. With even seeds
+//! they have the client role and cannot touch other sessions' transactions, so the well-behaved bystanders must be
+//! unaffected. With odd seeds there is no authentication: a fuzzer may end any transaction, and bystanders must get a
+//! proper error. Finally the server shuts down, and a new one must recover its log.
 
 use std::sync::{Arc, Mutex};
 
@@ -30,26 +30,26 @@ use crate::trace::Trace;
 use crate::verdict::{Judged, broken, catch, hold};
 use crate::world::{Outcome, RunOptions};
 
-/// Connections that throw, and those beside them.
+/// Numbers of fuzzing and of well-behaved connections.
 const THROWERS: usize = 16;
 const BYSTANDERS: usize = 4;
-/// Frames that a thrower sends in a turn, at most; past this much that was not read it waits.
+/// Maximum frames from one fuzzer in a turn. It waits while more than `UNREAD_MAX` bytes are unread.
 const THROWN_AT_ONCE: usize = 8;
 const UNREAD_MAX: usize = 64 << 10;
-/// What is thrown less often: a second hello is sent away, and of walks over everything each turn makes one.
+/// Operations sent less often: a second hello closes the connection, and the server runs only one full scan in a turn.
 const RARE: [Op; 4] = [Op::Hello, Op::List, Op::Image, Op::TruncateBefore];
-/// Turns with the same good frames. Then they name what was handed out since.
+/// Turns after which the sample frames are regenerated with recent pointers.
 const SAMPLES_FOR_TURNS: u64 = 64;
-/// Turns within which a bystander is answered: bytes arrive in pieces, and its commit waits for a write.
+/// Turns within which a bystander must get its reply: bytes arrive in pieces, and a commit waits for a log write.
 const ANSWERED_WITHIN: u64 = 100;
-/// Bytes of a body, so that a header that lies about its length does not swallow everything that follows.
+/// Maximum body size, so that a wrong length in a header does not swallow all later frames.
 const BODY_MAX: u32 = 64 << 10;
-/// Any bytes will do.
+/// An arbitrary authentication token. Changing its length changes the run of each seed.
 const TOKEN: &str = "thrower";
 
 type Harness = Pipeline<SimNetwork, SimClock, MemoryStorage, NoBugs>;
 
-/// Runs one seed, until so many broken frames were answered as the options have events.
+/// Runs one seed until the fuzzers have received `options.events` replies.
 pub(crate) fn run(seed: u64, options: &RunOptions) -> Outcome {
     let mut storm = None;
     let judged = catch(|| {
@@ -71,33 +71,33 @@ pub(crate) fn run(seed: u64, options: &RunOptions) -> Outcome {
     }
 }
 
-/// See the head of this file.
+/// The state of one fuzzing run.
 struct Storm {
     random: fastrand::Rng,
     clock: SimClock,
     disk: MemoryStorage,
     harness: Harness,
-    /// Nobody can end what is not theirs.
+    /// Tokens are required, so clients can end only their own transactions.
     is_guarded: bool,
     throwers: Vec<Thrower>,
     bystanders: Vec<Bystander>,
     last_connection: u64,
     samples: Vec<Vec<u8>>,
-    /// The newest pointer that a thrower was given.
+    /// The newest pointer issued to a fuzzer.
     newest: WritePointer,
     turns: u64,
     answered: u64,
     trace: Trace,
 }
 
-/// Who throws. It comes back as often as it is sent away.
+/// A client that sends mutated frames and reconnects whenever it is disconnected.
 struct Thrower {
     session: u64,
     connection: Option<u64>,
     input: FrameBuffer,
 }
 
-/// Who runs transactions beside that.
+/// A well-behaved client that runs transactions meanwhile.
 struct Bystander {
     connection: u64,
     input: FrameBuffer,
@@ -107,16 +107,16 @@ struct Bystander {
     commits: u64,
 }
 
-/// What a bystander waits for.
+/// A bystander's pending request.
 #[derive(Clone, Copy, Debug)]
 struct Asked {
-    /// `None`: it begins.
+    /// The transaction being committed; `None` for a begin.
     commits: Option<WritePointer>,
     since: u64,
 }
 
 fn start(clock: &SimClock, random: &mut fastrand::Rng, disk: MemoryStorage) -> Result<Harness, StartError> {
-    // The network asks a disk of the simulation whether it has failed. This one is never written to.
+    // `SimNetwork` needs a simulated disk to check for write failures. This one is never written.
     let manners = Manners {
         write_us: (0, 0),
         job_us: (0, 0),
@@ -192,7 +192,7 @@ impl Storm {
         self.harness.network().deliver(connection, &bytes);
     }
 
-    /// Throws until so many frames were answered.
+    /// Fuzzes until `frames` replies have arrived.
     fn rage(&mut self, frames: u64) -> Judged {
         while self.answered < frames {
             if self.turns.is_multiple_of(SAMPLES_FOR_TURNS) {
@@ -205,7 +205,7 @@ impl Storm {
         Ok(())
     }
 
-    /// Nobody throws any more, and the bystanders finish. What was written is in order.
+    /// Stops the fuzzers, lets the bystanders finish, and checks that a restart recovers their commits.
     fn calm_down(&mut self) -> Judged {
         let idle = self.bystanders.iter().filter(|one| one.commits == 0).count();
         let has_lasted = self.is_guarded && self.turns > 10 * ANSWERED_WITHIN;
@@ -219,14 +219,16 @@ impl Storm {
             self.turn()?;
         }
         self.harness.network().waits = true;
-        self.harness.stop().or_else(|failure| broken(invariants::DURABLE, format!("a stop failed: {failure}")))?;
+        self.harness.stop().or_else(|failure| broken(invariants::DURABLE, format!("shutdown failed: {failure}")))?;
         let (disk, csn) = (self.disk.fork(), self.bystanders.iter().map(|one| one.last_csn).max());
         match start(&self.clock, &mut self.random, disk) {
             Ok(mut next) => {
                 let found = next.visibility_bound().1.csn;
-                hold(Some(found) >= csn, invariants::DURABLE, || format!("{csn:?} was told, and {found} is there"))
+                hold(Some(found) >= csn, invariants::DURABLE, || {
+                    format!("{csn:?} was acknowledged, but recovery ends at {found}")
+                })
             }
-            Err(error) => broken(invariants::DURABLE, format!("a start was refused: {error}")),
+            Err(error) => broken(invariants::DURABLE, format!("the server failed to start: {error}")),
         }
     }
 
@@ -265,7 +267,7 @@ impl Storm {
                 ("bytes", frame.len() as u64),
                 ("times", times as u64),
             ];
-            self.trace.note(self.clock.now_us(), "thrown", &facts);
+            self.trace.note(self.clock.now_us(), "fuzzed", &facts);
         }
         self.harness.network().deliver(connection, &bytes);
         if self.random.u8(..64) == 0 {
@@ -274,14 +276,14 @@ impl Storm {
         }
     }
 
-    /// Breaks a frame. Mostly its header still tells its length, so that the body is looked at.
+    /// Mutates a frame. The length in the header usually stays correct, so that the server decodes the body.
     fn broken(&mut self, good: &[u8]) -> Vec<u8> {
         let random = &mut self.random;
         let mut frame = good.to_vec();
         let place = random.usize(HEADER_BYTES..=frame.len());
         let end = random.usize(place..=frame.len()).min(place + 16);
         match random.u8(..16) {
-            // Most of a body are numbers that may be anything, so this gets far.
+            // A body is mostly unconstrained numbers, so it usually still decodes.
             0..=7 if place < frame.len() => {
                 for _ in 0..random.u8(1..4) {
                     let place = random.usize(HEADER_BYTES..frame.len());
@@ -289,7 +291,7 @@ impl Storm {
                 }
             }
             8 => frame.truncate(place),
-            9 => frame[place..end].fill(random.choice([0, 0x7f, 0x80, 0xff]).expect("there are some")),
+            9 => frame[place..end].fill(random.choice([0, 0x7f, 0x80, 0xff]).expect("the array is not empty")),
             10 => frame.extend_from_within(place..end),
             11 => drop(frame.drain(place..end)),
             12 => {
@@ -312,20 +314,18 @@ impl Storm {
 
     fn turn(&mut self) -> Judged {
         self.turns += 1;
-        // Now and then long enough for housekeeping and for deadlines.
+        // Sometimes long enough to trigger maintenance and deadlines.
         let passed_us = if self.random.u8(..) == 0 { 100_000 } else { self.random.u64(20..400) };
         self.clock.pass_to(self.clock.now_us() + passed_us);
         (0..BYSTANDERS).try_for_each(|bystander| self.ask(bystander))?;
         self.harness
             .turn()
-            .or_else(|failure| broken(invariants::DURABLE, format!("the server ended by itself: {failure}")))?;
+            .or_else(|failure| broken(invariants::DURABLE, format!("the server exited unexpectedly: {failure}")))?;
         for Sent { connection, bytes, is_closed } in self.harness.network().take_sent() {
             self.trace.mix_bytes(&bytes);
             self.harness.network().make_room(connection, bytes.len());
             if let Some(bystander) = self.bystanders.iter().position(|one| one.connection == connection) {
-                hold(!is_closed, invariants::PROTOCOL, || {
-                    format!("connection {connection} was closed, which broke nothing")
-                })?;
+                hold(!is_closed, invariants::PROTOCOL, || format!("well-behaved connection {connection} was closed"))?;
                 self.bystanders[bystander].input.extend(&bytes);
                 self.hear(bystander)?;
             } else if let Some(thrower) = self.throwers.iter().position(|one| one.connection == Some(connection)) {
@@ -339,31 +339,31 @@ impl Storm {
         Ok(())
     }
 
-    /// Whatever was thrown, what comes back is of the protocol.
+    /// Counts a fuzzer's replies, which must all be well formed.
     fn count_answers(&mut self, thrower: usize) -> Judged {
         let input = &mut self.throwers[thrower].input;
         loop {
             let frame = match input.next_frame() {
                 Ok(Some(frame)) => frame,
                 Ok(None) => return Ok(()),
-                Err(error) => return broken(invariants::PROTOCOL, format!("an answer is no frame: {error}")),
+                Err(error) => return broken(invariants::PROTOCOL, format!("a reply is not a valid frame: {error}")),
             };
             self.answered += 1;
             match Reply::decode(&frame) {
                 Ok(Reply::Begin(Ok((block, _)))) => self.newest = self.newest.max(block.first),
                 Ok(_) => {}
-                Err(error) => return broken(invariants::PROTOCOL, format!("{frame:?} is no answer: {error}")),
+                Err(error) => return broken(invariants::PROTOCOL, format!("{frame:?} is not a valid reply: {error}")),
             }
         }
     }
 
-    /// A bystander goes on with its next transaction, unless it waits.
+    /// Begins a bystander's next transaction, unless a request is pending.
     fn ask(&mut self, bystander: usize) -> Judged {
         let Bystander { connection, asked, .. } = self.bystanders[bystander];
         if let Some(asked) = asked {
             let waited = self.turns - asked.since;
             return hold(waited < ANSWERED_WITHIN, invariants::LIVE, || {
-                format!("{asked:?} has no answer after {waited} turns")
+                format!("{asked:?} has no reply after {waited} turns")
             });
         }
         let begin = BeginRequest { options: BeginOptions::default(), count: 1, base: None, label: None };
@@ -398,13 +398,13 @@ impl Storm {
                         (*last_csn, *commits) = (csn, *commits + 1);
                     }
                     Err(CommitError::Overloaded(_)) => *asked = None,
-                    // Whoever may do anything may have ended it, or taken checkpoints of it.
+                    // A fuzzer with admin rights may have ended the transaction or added checkpoints to it.
                     Err(_) if !is_guarded => *asked = None,
-                    Err(error) => return broken(invariants::OUTCOME, format!("a commit beside the storm: {error}")),
+                    Err(error) => return broken(invariants::OUTCOME, format!("a bystander's commit failed: {error}")),
                 },
                 Reply::Begin(Err(BeginError::Overloaded(_))) => *asked = None,
                 Reply::Error(error) if error.code == ErrorCode::Overloaded => *asked = None,
-                other => return broken(invariants::PROTOCOL, format!("{other:?} to {asked:?}")),
+                other => return broken(invariants::PROTOCOL, format!("unexpected reply to {asked:?}: {other:?}")),
             }
         }
         if let Some(tx) = begun {

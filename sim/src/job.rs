@@ -1,4 +1,4 @@
-//! What a worker sets out to do: which keys, which kind of transaction, and how it is to end.
+//! Randomly generated work: the keys, the kind of transaction or admin operation, and its intended outcome.
 
 use std::sync::Arc;
 
@@ -12,86 +12,85 @@ use crate::reference::{Reference, Write};
 use crate::store::{ACCOUNTS, BATCHED, BULK, COUNTERS, KEYS, Key, LATE, PAIRS, REGISTERS, SKEWS, SPARE, STORES};
 use crate::store::{change_id, range_id};
 
-/// Ids of a change set that names very much.
+/// Number of extra change IDs in a wide change set.
 const WIDE_IDS: u64 = 450;
 
-/// See the head of this file.
+/// One unit of work and its progress.
 #[derive(Clone)]
 pub(crate) struct Job {
     pub kind: JobKind,
     pub options: BeginOptions,
     pub is_serializable: bool,
     pub in_two_steps: bool,
-    /// Its writes are recorded with its commit.
+    /// Commit as an atomic batch.
     pub is_recorded: bool,
-    /// What is recorded and in its hands.
+    /// The batch that the worker is applying.
     pub applies: Option<Applies>,
-    /// It names one checkpoint too many at first, which has to be noticed.
+    /// The first commit request claims one checkpoint too many, which the server must detect.
     pub miscounts: bool,
-    /// Its change set names very much.
+    /// Pad the change set with `WIDE_IDS` change IDs.
     is_wide: bool,
-    /// If it is serializable and about registers, it reads all of them as one range.
+    /// A serializable register job reads all registers as one range.
     reads_range: bool,
     pub ending: Ending,
     pub wanted_checkpoints: u32,
-    /// Looked at or settled, for those who look.
+    /// The transaction to query, and whether to settle it.
     looks_at: Option<(WritePointer, bool)>,
     stamps: u64,
-    /// Transactions that begin at once.
+    /// Number of transactions to begin in one request.
     begins: u32,
     fence_ms: u64,
     inspects: Inspection,
-    /// It says who it is in this transaction.
     pub label: Option<&'static str>,
-    /// The keys that it cleans, the store that it speaks for if any, and what it does for the one that holds nothing.
+    /// The keys to clean, the store to acknowledge for, and the action on the empty store.
     pub cleans: std::ops::Range<Key>,
     pub speaks_for: Option<&'static str>,
     spare: Spare,
-    /// How far it cleans.
+    /// The clean bound.
     pub clean: WritePointer,
     pub stage: Stage,
     pub tx: Option<WritePointer>,
-    /// Its checkpoints.
+    /// The pointers of the transaction's checkpoints.
     pub further: Vec<WritePointer>,
     pub snapshot: Option<Arc<Snapshot>>,
-    /// A snapshot without a transaction is good up to this time.
+    /// Expiry of a snapshot without a transaction.
     pub reads_to_us: u64,
-    /// After this time it writes nothing any more: the server may take what it began for ended.
+    /// Deadline for writes. After it, the server may consider the transaction ended.
     pub writes_to_us: u64,
-    /// What is recorded of a reader without a transaction.
+    /// The history row of a reader without a transaction.
     pub told: Told,
     pub reads: Vec<Key>,
     pub values: Vec<i64>,
     pub writes: Vec<(Key, i64)>,
     pub written: Vec<Write>,
     pub changes: ChangeSet,
-    /// A commit left and its answer was lost.
+    /// A commit was sent and its reply was lost.
     pub doubt: bool,
-    /// Everything else is over, and this looks at what is left.
+    /// This job is the final read, after all other work.
     pub is_final: bool,
 }
 
-/// Writes that are recorded, for whoever applies them.
+/// The writes of an atomic batch, as held by an applier.
 #[derive(Clone, Debug)]
 pub(crate) struct Applies {
     pub tx: WritePointer,
     pub writes: Vec<Write>,
     pub parts: u64,
-    /// After this time it writes nothing of them any more.
+    /// End of the lease. The applier writes nothing after it.
     pub until_us: u64,
 }
 
-/// How a transaction is to end.
+/// The intended end of a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Ending {
     Commit,
     Abort,
     Invalidate,
-    /// Not at all: its worker forgets about it.
+    /// The worker leaves the transaction open.
     Vanish,
 }
 
-/// What an operator looks at.
+/// The subject of an operator's query.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Inspection {
     Counters,
@@ -99,7 +98,7 @@ enum Inspection {
     Invalid,
 }
 
-/// What an operator does with the store that holds nothing.
+/// An operator's action on the empty store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Spare {
     Register,
@@ -107,18 +106,18 @@ enum Spare {
     Remove,
 }
 
-/// Where a worker goes on when it wakes.
+/// The step at which a worker resumes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Stage {
-    /// Reads the key at this place, or is through with reading.
+    /// Read the key at this index, or finish reading.
     Read(usize),
-    /// Writes the key at this place, or is through with writing.
+    /// Write the key at this index, or finish writing.
     Write(usize),
-    /// Cleans the store from this key on, or is through with cleaning.
+    /// Clean the store from this key on, or finish cleaning.
     Clean(Key),
-    /// Writes what was recorded.
+    /// Apply an atomic batch.
     Apply,
-    /// Makes a call once more.
+    /// Retry a call.
     Again(Call),
 }
 
@@ -155,7 +154,7 @@ impl Job {
             }
             JobKind::Stamps => job.stamps = rng.u64(1..20),
             JobKind::Look => {
-                // To settle what another client runs is allowed, and ends it.
+                // Settling another client's transaction is allowed, and ends it.
                 job.looks_at = Some((some_transaction(rng, reference), rng.u8(..5) == 0));
             }
         }
@@ -183,12 +182,12 @@ impl Job {
         job
     }
 
-    /// Looks at all that is left.
+    /// The job that checks the final state.
     pub fn last_look() -> Job {
         Job { reads: ACCOUNTS.collect(), is_final: true, ..Job::new(JobKind::Read) }
     }
 
-    /// Applies what is left.
+    /// The job that applies leftover batches.
     pub fn last_batches() -> Job {
         Job::new(JobKind::Apply)
     }
@@ -233,7 +232,7 @@ impl Job {
         }
     }
 
-    /// It cleans stores, and runs no transaction.
+    /// True if the job maintains stores and runs no transaction.
     pub fn is_upkeep(&self) -> bool {
         matches!(self.kind, JobKind::Clean | JobKind::Forget | JobKind::Spare)
     }
@@ -262,7 +261,7 @@ impl Job {
         }
     }
 
-    /// What it writes, now that it has read.
+    /// Chooses the writes from the values read.
     pub fn plan_writes(&mut self, rng: &mut fastrand::Rng) {
         let values = &self.values;
         self.writes = match self.kind {
@@ -293,7 +292,7 @@ impl Job {
         };
     }
 
-    /// What it asks to commit.
+    /// Builds the change set for the commit.
     pub fn gather_changes(&mut self) {
         if self.options.kind == Kind::Long {
             return;
@@ -308,20 +307,20 @@ impl Job {
                 self.changes.reads.push(range_id());
             }
         } else if self.is_wide {
-            // Ids that nobody else has, to fill groups, segments and buckets.
+            // Unique change IDs, to fill groups, segments and buckets.
             let first = self.tx.map_or(0, |tx| tx.0 << 9);
             self.changes.marks.extend((0..WIDE_IDS).map(|place| ChangeId::of(&(first + place).to_le_bytes())));
         }
     }
 }
 
-/// One of the pairs among these keys.
+/// A random pair among these keys.
 fn some_pair(rng: &mut fastrand::Rng, keys: std::ops::Range<Key>) -> Vec<Key> {
     let first = keys.start + 2 * rng.usize(..keys.len() / 2);
     vec![first, first + 1]
 }
 
-/// One of the last, or one of them all, or one that never was.
+/// A random transaction: recent, of any age, or nonexistent.
 fn some_transaction(rng: &mut fastrand::Rng, reference: &Reference) -> WritePointer {
     let (recent, all) = (&reference.recent, &reference.transactions);
     if rng.bool() {
@@ -332,7 +331,7 @@ fn some_transaction(rng: &mut fastrand::Rng, reference: &Reference) -> WritePoin
     all.range(from..).next().map_or(from, |(tx, _)| *tx)
 }
 
-/// One to three keys, each once, with values of no meaning.
+/// One to three distinct keys with random values.
 fn some_of(rng: &mut fastrand::Rng, keys: std::ops::Range<Key>) -> Vec<(Key, i64)> {
     let first = rng.usize(keys.clone());
     let count = rng.usize(1..=3.min(keys.len()));

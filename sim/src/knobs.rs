@@ -1,11 +1,11 @@
-//! What a run is like: every seed draws its own limits, delays, faults and workload.
+//! Parameters of a standalone run: every seed draws its own limits, delays, faults and workload.
 
 use seriatim_core::Limits;
 use seriatim_net::{Options, ServerLimits};
 
 use crate::disk::Manners;
 
-/// See the head of this file. Times are in µs unless the name says otherwise.
+/// The parameters of one run. Times are in µs unless the name says otherwise; pairs are inclusive ranges.
 #[derive(Clone, Debug)]
 pub(crate) struct Knobs {
     pub options: Options,
@@ -13,48 +13,48 @@ pub(crate) struct Knobs {
     pub manners: Manners,
     pub clients: usize,
     pub workers: usize,
-    /// Between the arrival of something and the turn that sees it.
+    /// Delay between an arrival and the turn that handles it.
     pub turn_us: (u64, u64),
     pub net_us: (u64, u64),
-    /// Of 256: how often a piece takes a hundred times as long.
+    /// Probability, out of 256, that a packet takes a hundred times as long.
     pub net_slow: u8,
-    /// Bytes under way to a client before the server has to wait.
+    /// Maximum bytes in flight to a client; the server's writes then block.
     pub window_bytes: usize,
-    /// Between two steps of a worker.
+    /// Delay between two steps of a worker.
     pub think_us: (u64, u64),
-    /// Between two mishaps.
+    /// Delay between two faults.
     pub mishap_us: (u64, u64),
-    /// How often each comes, against the others.
+    /// Relative weights of the faults and of the jobs.
     pub mishaps: Vec<(Mishap, u32)>,
     pub jobs: Vec<(JobKind, u32)>,
-    /// One change set of so many names very much.
+    /// One change set in this many is padded with extra change IDs.
     pub wide_one_in: u8,
-    /// Deadlines that SHORT transactions ask for, in ms.
+    /// Timeouts that transactions request, in ms.
     pub timeout_ms: (u64, u64),
-    /// After this time a caller gives a call up.
+    /// Timeout of a call.
     pub call_us: u64,
     /// How long a server is down after a crash.
     pub down_us: (u64, u64),
-    /// Of 256: how often a write is on its way to the store for long.
+    /// Probability, out of 256, that a write to the store is delayed.
     pub late_writes: u8,
-    /// Between two collections of garbage.
+    /// Delay between two garbage collections.
     pub collect_us: (u64, u64),
 }
 
-/// What may go wrong.
+/// A kind of fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Mishap {
-    /// A connection breaks, anywhere in its bytes.
+    /// A connection breaks at an arbitrary byte.
     Cut,
-    /// A client is gone for good, and a new one takes its place.
+    /// A client dies and a new one replaces it.
     Die,
-    /// The machine of the server stops.
+    /// The server's machine crashes.
     Crash,
-    /// The process of the server is killed, and its machine goes on.
+    /// The server's process is killed; its machine keeps running.
     Kill,
-    /// The server is stopped as it should be.
+    /// The server shuts down gracefully.
     Stop,
-    /// The disk takes its time.
+    /// The disk delays its writes.
     Stall,
     /// The next write fails.
     Fail,
@@ -62,21 +62,21 @@ pub(crate) enum Mishap {
     Fill,
     /// The wall clock steps.
     StepClock,
-    /// Somebody asks for an image.
+    /// The server saves an image.
     Image,
-    /// A bit flips in what was durable, while the server is down.
+    /// A bit of durable data flips while the server is down.
     Damage,
-    /// The server gets no processor for a while.
+    /// The server's process pauses.
     Freeze,
-    /// Nobody asks for anything for a while.
+    /// Clients start no work for a while.
     Quiet,
-    /// Somebody connects and speaks nonsense.
+    /// A connection sends garbage.
     Noise,
-    /// More than a day passes for all clocks, and nobody does anything meanwhile.
+    /// All processes are suspended for more than a day while the clocks advance.
     Night,
 }
 
-/// What a worker may do next.
+/// A kind of job.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum JobKind {
     /// Moves money.
@@ -85,7 +85,7 @@ pub(crate) enum JobKind {
     Count,
     /// Writes some registers.
     Register,
-    /// Decrements one of a pair, if the other allows it.
+    /// Zeroes one key of a pair if both are positive, in a serializable transaction.
     Pair,
     /// Writes after it has committed.
     Late,
@@ -95,32 +95,32 @@ pub(crate) enum JobKind {
     Read,
     /// Takes timestamps.
     Stamps,
-    /// Looks where some transaction stands, or ends the doubt about one.
+    /// Queries or settles a random transaction.
     Look,
-    /// Waits until everything that is open has ended.
+    /// Waits until all open transactions have ended.
     Fence,
-    /// Looks at the server's counters, or lists what is open or invalid.
+    /// Reads the server's counters, or lists open or invalid transactions.
     Inspect,
-    /// Decrements one of a pair, if the other allows it, and does not have checked what it read.
+    /// Like `Pair`, but under snapshot isolation, which allows write skew.
     Skew,
-    /// Writes a pair, and mostly has that recorded with its commit.
+    /// Writes a pair, usually as an atomic batch.
     Batch,
-    /// Applies what others have recorded.
+    /// Applies a batch of another worker.
     Apply,
-    /// Cleans one of the stores and says so.
+    /// Cleans one store and acknowledges the clean bound.
     Clean,
-    /// Cleans both stores and has everything invalid forgotten that they held.
+    /// Cleans both stores and truncates their invalid transactions.
     Forget,
-    /// Registers a store that holds nothing, acknowledges for it, or removes it.
+    /// Registers the empty store, acknowledges for it, or removes it.
     Spare,
-    /// Takes an image.
+    /// Downloads an image.
     Dump,
-    /// Drops everything that is open or invalid: the store is emptied of it, and everybody starts anew.
+    /// Drops all open and invalid transactions. Their versions are removed, and all workers start over.
     Reset,
 }
 
 impl JobKind {
-    /// What a transaction for it may be labelled with.
+    /// The label for transactions of this kind.
     pub fn label(self) -> &'static str {
         match self {
             JobKind::Transfer => "transfer",
@@ -131,7 +131,7 @@ impl JobKind {
             JobKind::Late => "late",
             JobKind::Bulk => "bulk",
             JobKind::Batch => "batch",
-            _ => "upkeep",
+            _ => "maintenance",
         }
     }
 }
@@ -201,7 +201,7 @@ impl Knobs {
     }
 }
 
-/// Gives each a weight: often none, so that runs differ in kind and not in degree alone.
+/// Randomizes the weights. Many become zero, so that runs differ in which things happen and not only how often.
 pub(crate) fn weigh<T, const N: usize>(rng: &mut fastrand::Rng, usual: [(T, u32); N]) -> Vec<(T, u32)> {
     let mut weight = |usual: u32| match rng.u8(..4) {
         0 => 0,

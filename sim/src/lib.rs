@@ -1,36 +1,37 @@
-//! Simulates: the whole house on one thread, by seed.
+//! Deterministic simulation of Seriatim with fault injection.
 //!
-//! One server, the pipeline that ships, is driven turn by turn over a disk, a network and clocks that exist in memory
-//! and fail as chance has it. Clients, each a session of the client that ships, run transactions over stores of versions
-//! by the rules of the product, and keep the stores clean. Everything random comes from the seed, so a seed is a run, and
-//! a failure is replayed by its number.
+//! The production pipeline runs turn by turn on one thread, on a simulated disk, network and clock that fail at random.
+//! Clients use the production session code to run transactions on multi-version stores and to clean those stores. All
+//! randomness derives from the seed, so the seed alone reproduces a failure.
 //!
 //! ```text
 //!   queue ──▶ world ──▶ server (the pipeline) ──▶ disk ──▶ log_reader ──▶ reference ─┐
 //!     ▲         │            ▲       │                                               ▼
-//!     └─────────┴── network ─┘       └── network ──▶ clients ──▶ store ───────────▶ judge
-//!                                                       └──────▶ recorder ──▶ room `history`
+//!     └─────────┴── network ─┘       └── network ──▶ clients ──▶ store ───────────▶ checker
+//!                                                       └──────▶ recorder ──▶ `seriatim-history`
 //! ```
 //!
-//! **A run** draws its own limits, delays, faults and workload (`knobs.rs`). At first anything may fail: connections break
-//! anywhere in their bytes, the disk stalls, tears, fills up, fails and is damaged, machines stop, processes are killed,
-//! clocks step, clients die, a night passes (`faults.rs`). Then the faults are over, everybody has to finish within a
-//! bound of virtual time, and what is left is compared with what was committed.
+//! **A run** draws its own limits, delays, faults and workload (`knobs.rs`). Its safety phase injects faults
+//! (`faults.rs`): connections break at any byte; the disk stalls, tears writes, fills up, fails and is corrupted;
+//! machines crash; processes are killed or suspended for a day; clocks step; clients die. In the liveness phase the
+//! faults stop, all clients must finish within a limit of virtual time, and the final state is compared with the
+//! commits.
 //!
-//! **Judges** there are three. The reference is a naive sequencer of sorted maps: it reads each write as it reaches
-//! the medium, by the format's description, and refuses what may not follow. The judge holds every answer, snapshot,
-//! read and bound against it, at the moment it arrives. At the end the recorder has the room `history` judge what the
-//! clients saw, which knows nothing of the log. `reply_monitor.rs` reads along on every connection, so that no begin waits.
+//! **There are three checkers.** The reference model (`reference.rs`) is a simple sequencer built on sorted maps. It
+//! decodes each log write independently as it becomes durable and rejects illegal events. The online checker
+//! (`checker.rs`) compares every reply, snapshot, read and bound with that model. At the end, `recorder.rs` passes the
+//! clients' observations to `seriatim-history`, which does not see the log. In addition, `reply_monitor.rs` verifies on
+//! every connection that begins do not wait for the disk.
 //!
-//! **To believe it**: [`PLANTS`] are bugs that it must find, and [`Probe`]s are rare states that a long run must meet;
-//! with either missing the binary fails. The hash of a run's trace shows that a seed is one run.
+//! **The simulation tests itself.** It must find each bug in [`PLANTS`], and a long campaign must reach the rare state
+//! of each [`Probe`]; otherwise the binary fails. A hash of the trace verifies determinism.
 //!
-//! **Broken frames** are a kind of run of their own, over the same network and with the same judge's words (`frame_fuzz.rs`).
+//! **Frame fuzzing** is a separate kind of run that uses the same network and invariants (`frame_fuzz.rs`).
 //!
-//! **A cluster** is a run of its own kind as well, with members, faults and a ledger of its own (`cluster.rs`).
+//! **Clusters** have their own kind of run, with their own faults and checker (`cluster.rs`).
 //!
-//! A further fault goes to `faults.rs`, a further kind of work to `job.rs` and `worker.rs`, a further law to `invariants.rs`
-//! and the judge, each with its knob, its probe, and a planted bug that only it finds.
+//! Add a fault to `faults.rs`, a workload to `job.rs` and `worker.rs`, and an invariant to `invariants.rs` and the
+//! checker. Give each a knob, a probe, and an injected bug that only it exposes.
 //!
 //! # Example
 //!

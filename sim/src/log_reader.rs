@@ -1,36 +1,35 @@
-//! Reads what was written to a segment, by the format's description and none of the log's own code: a second opinion on
-//! what is durable.
+//! An independent decoder of log writes. It follows `wal/FORMAT.md` and shares no code with the log.
 
 use seriatim_core::event::{Event, IdBytes, PointerContext};
 
-/// Where groups start in a segment, and what they are padded to.
+/// Alignment of groups in a segment.
 const BLOCK_BYTES: usize = 4096;
 const HEADER_BYTES: usize = 152;
 
 /// A group as it was written.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct WrittenGroup<'a> {
-    /// The first record; of an empty group the one that comes next.
+    /// LSN of the first record; in an empty group, of the next record.
     pub first_lsn: u64,
     /// Commit number of the first commit, or of the next one.
     pub first_csn: u64,
-    /// Commits up to and with it.
+    /// Number of commits up to and including this group.
     pub commits: u64,
     /// Wall clock.
     pub commit_time_ms: u64,
-    /// Its segment's first block calls it a copy of the last group of an earlier run.
+    /// The segment header marks the group as a copy of an earlier run's last group.
     pub is_copy: bool,
     /// Sequencer time.
     pub sequencer_ms: u64,
     /// Number of records.
     pub records: u32,
-    /// Where its header starts in the write.
+    /// Offset of the group header in the write.
     pub header_at: usize,
     payload: &'a [u8],
 }
 
 impl<'a> WrittenGroup<'a> {
-    /// The group of a write, which may bring its segment's first block along.
+    /// Decodes the group in a write, which may start with a segment header.
     pub fn read(bytes: &'a [u8]) -> Option<WrittenGroup<'a>> {
         let header_at = if bytes.starts_with(b"SERIASEG") { BLOCK_BYTES } else { 0 };
         let is_copy = header_at > 0 && bytes.get(10)? & 2 != 0;
@@ -62,12 +61,12 @@ impl<'a> WrittenGroup<'a> {
         numbers(self) == numbers(other) && self.payload == other.payload
     }
 
-    /// Where its records end in the write.
+    /// Offset of the end of the records in the write.
     pub fn end(&self) -> usize {
         self.header_at + HEADER_BYTES + self.payload.len()
     }
 
-    /// Its events, in order; `None` at the first record that is none.
+    /// The events, in order. An invalid record yields `None` and ends the iteration.
     pub fn events(&self) -> impl Iterator<Item = Option<Event<IdBytes<'a>>>> {
         let mut rest = self.payload;
         let mut context = PointerContext::default();
@@ -85,7 +84,7 @@ impl<'a> WrittenGroup<'a> {
     }
 }
 
-/// A length of seven bits a byte, and so many bytes.
+/// Splits off a payload that is prefixed with its length as a varint.
 fn take_payload(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut length = 0usize;
     for (place, byte) in bytes.iter().enumerate().take(5) {

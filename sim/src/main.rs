@@ -1,7 +1,8 @@
-//! Runs seeds, reports what broke and how to see it again.
+//! Runs seeds, and reports each violation with the command that reproduces it.
 //!
-//! Exit codes: 0 all is well (with a plant: it was caught), 1 a law was broken (with a plant: it was not caught), 2 wrong
-//! usage, 3 a long run never met one of the rare states.
+//! Exit codes: 0 success (with an injected bug: it was caught); 1 an invariant was violated (with an injected bug: it
+//! was not caught), or the output could not be written; 2 usage error; 3 a long campaign never reached one of the rare
+//! states.
 #![forbid(unsafe_code)]
 
 use std::process::ExitCode;
@@ -11,47 +12,47 @@ use clap::Parser;
 use clap::builder::PossibleValuesParser;
 use seriatim_sim::{CLUSTER_PLANTS, Campaign, Outcome, PLANTS, PlantName, RunOptions, Tally, plants_of_cluster};
 
-/// Broken frames of one run: each begins with an empty server.
+/// Fuzzed frames in one run. Each run starts with an empty server.
 const FRAMES_OF_A_RUN: u64 = 100_000;
-/// From so many seeds on every rare state has to be met.
+/// A campaign of at least this many seeds must reach every rare state.
 const SEEDS_FOR_ALL_PROBES: u64 = 1_000;
 
-/// The whole house on one thread, by seed: server, disk, network, clocks and clients, and everything that may fail.
+/// Deterministic simulation of server, disk, network, clocks and clients, with fault injection.
 #[derive(Parser)]
 #[command(name = "seriatim-sim", version, max_term_width = 100)]
 struct Arguments {
-    /// How many seeds to run
+    /// Number of seeds to run
     #[arg(long, default_value_t = 1_000, value_name = "N")]
     seeds: u64,
     /// The first seed
     #[arg(long, default_value_t = 1, value_name = "SEED")]
     first_seed: u64,
-    /// Things that happen in each run while anything may fail; more follow until everybody has finished
+    /// Number of events with fault injection in each run; the run then continues until all clients finish
     #[arg(long, default_value_t = RunOptions::default().events, value_name = "N")]
     events: u64,
-    /// Throw broken frames at the server instead, until so many were answered, in runs of 100 000
+    /// Fuzz the server with malformed frames instead, until it has sent N replies, in runs of 100 000
     #[arg(long, value_name = "N", conflicts_with_all = ["seeds", "events", "plant"])]
     frames: Option<u64>,
-    /// Run a cluster of so many members in place of a single server. Each run starts with one member, grows to at least
-    /// three and shrinks
+    /// Simulate a cluster of N members instead of a standalone server. Each run starts with one member, grows to at
+    /// least three and shrinks
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=7), conflicts_with = "frames")]
     nodes: Option<u8>,
-    /// Runs at once [default: one for each processor]
+    /// Number of concurrent runs [default: one for each processor]
     #[arg(long, value_name = "N")]
     threads: Option<usize>,
-    /// Run each seed twice, and compare
+    /// Run each seed twice to check determinism
     #[arg(long)]
     twice: bool,
-    /// Plant a bug, or all one after the other, and stop when it is caught
+    /// Inject a bug, or each in turn with `all`, and stop when it is caught
     #[arg(long, value_name = "NAME", value_parser = plant_names())]
     plant: Option<String>,
-    /// Begin no further seed after this many seconds
+    /// Start no new seed after this many seconds
     #[arg(long, value_name = "SECONDS")]
     secs: Option<u64>,
-    /// Print everything that happens, on one thread
+    /// Print every event; uses one thread
     #[arg(long)]
     trace: bool,
-    /// Leave out the table of rare states
+    /// Omit the table of rare states
     #[arg(long)]
     quiet: bool,
 }
@@ -60,7 +61,7 @@ fn plant_names() -> PossibleValuesParser {
     PossibleValuesParser::new(PLANTS.iter().chain(CLUSTER_PLANTS).map(|(name, _, _)| *name).chain(["all"]))
 }
 
-/// Prints what the servers log between the lines of the trace.
+/// Prints server log messages between the lines of the trace.
 struct Logged;
 
 impl log::Log for Logged {
@@ -78,7 +79,7 @@ impl log::Log for Logged {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if arguments.trace {
-        log::set_logger(&Logged).expect("nobody has set one before");
+        log::set_logger(&Logged).expect("no other logger is installed");
         log::set_max_level(log::LevelFilter::Info);
     }
     // A panic is reported with its seed.
@@ -129,7 +130,7 @@ fn run_honest(arguments: &Arguments) -> ExitCode {
     }
     let Tally { runs, events, commits, starts, virtual_ms, .. } = tally;
     println!(
-        "{runs} seeds, {events} events, {commits} commits, {starts} starts of a server, {:.1} h of virtual time, in \
+        "{runs} seeds, {events} events, {commits} commits, {starts} server starts, {:.1} h of virtual time, in \
          {seconds:.1} s: {:.0} events/s",
         virtual_ms as f64 / 3_600_000.0,
         events as f64 / seconds
@@ -140,10 +141,10 @@ fn run_honest(arguments: &Arguments) -> ExitCode {
     }
     let missed = tally.probes.missed();
     if runs >= SEEDS_FOR_ALL_PROBES && !missed.is_empty() {
-        println!("never met: {}", missed.join("; "));
+        println!("rare states not reached: {}", missed.join("; "));
         return ExitCode::from(3);
     }
-    println!("every law held{}", if arguments.twice { ", and each seed was one run" } else { "" });
+    println!("all invariants held{}", if arguments.twice { ", and all runs were deterministic" } else { "" });
     ExitCode::SUCCESS
 }
 
@@ -152,18 +153,18 @@ fn run_storm(arguments: &Arguments) -> ExitCode {
     let Tally { runs, events, commits, failure, .. } = campaign(arguments, None).run();
     let seconds = started.elapsed().as_secs_f64();
     println!(
-        "{runs} seeds, {events} broken frames answered, {commits} commits beside them, in {seconds:.1} s: {:.0} frames/s",
+        "{runs} seeds, {events} fuzzed frames answered, {commits} concurrent commits, in {seconds:.1} s: {:.0} frames/s",
         events as f64 / seconds
     );
     if let Some(failure) = &failure {
         report(failure, arguments, None);
         return ExitCode::from(1);
     }
-    println!("every law held{}", if arguments.twice { ", and each seed was one run" } else { "" });
+    println!("all invariants held{}", if arguments.twice { ", and all runs were deterministic" } else { "" });
     ExitCode::SUCCESS
 }
 
-/// True if it was caught.
+/// Runs seeds with an injected bug. Returns true if the bug was caught.
 fn run_planted(arguments: &Arguments, name: &str, plant: PlantName, what: &str) -> bool {
     let tally = campaign(arguments, Some(plant)).run();
     let Some(Outcome { seed, violation: Some(violation), .. }) = &tally.failure else {
@@ -171,15 +172,15 @@ fn run_planted(arguments: &Arguments, name: &str, plant: PlantName, what: &str) 
         return false;
     };
     let seeds = seed - arguments.first_seed + 1;
-    println!("{name:<22} caught by seed {seed}, the {seeds}. ({what})\n{:>22} {violation}", "");
+    println!("{name:<22} caught by seed {seed} in run {seeds} ({what})\n{:>22} {violation}", "");
     true
 }
 
 fn report(failure: &Outcome, arguments: &Arguments, plant: Option<&str>) {
     let Some(violation) = &failure.violation else { return };
-    println!("\nseed {}: the last that happened:", failure.seed);
+    println!("\nseed {}: last events:", failure.seed);
     failure.last_lines.iter().for_each(|line| println!("{line}"));
-    println!("\nseed {} broke a law. {violation}", failure.seed);
+    println!("\nseed {} violated an invariant: {violation}", failure.seed);
     let twice = if arguments.twice { " --twice" } else { "" };
     let plant = plant.map(|name| format!(" --plant {name}")).unwrap_or_default();
     let what = match arguments.frames {
@@ -187,5 +188,5 @@ fn report(failure: &Outcome, arguments: &Arguments, plant: Option<&str>) {
         None => format!("--seeds 1 --events {}", arguments.events),
     };
     let nodes = arguments.nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
-    println!("to see it again: seriatim-sim --first-seed {} {what}{nodes}{twice}{plant} --trace", failure.seed);
+    println!("to reproduce: seriatim-sim --first-seed {} {what}{nodes}{twice}{plant} --trace", failure.seed);
 }

@@ -1,4 +1,4 @@
-//! The server's end of the network: buffers that the world fills and empties.
+//! The server's side of the simulated network: socket buffers that the simulation fills and drains.
 
 use std::collections::VecDeque;
 use std::io;
@@ -13,51 +13,49 @@ use crate::clock::SimClock;
 use crate::disk::{Disk, lock};
 use crate::reply_monitor::{Overheard, Owed, SeenOnWire};
 
-/// See the head of this file.
+/// The [`Network`] of one server process.
 pub(crate) struct SimNetwork {
     clock: SimClock,
     rng: fastrand::Rng,
     ends: FxHashMap<ConnectionId, End>,
     events: Vec<NetworkEvent>,
-    /// Ends that have something for the world, in order.
+    /// Connections that were written to or closed, in order.
     written: Vec<ConnectionId>,
-    /// How long the last poll was willing to wait.
+    /// The timeout of the last poll.
     pub patience: Duration,
-    /// Polls wait in earnest: the pipeline stops and nobody else makes time pass.
+    /// Polls advance the clock. Set during shutdown, when the event queue does not run.
     pub waits: bool,
     disk: Arc<Mutex<Disk>>,
-    /// Something was written after the process had been told of a failed write.
+    /// The process sent data after it had received a write error.
     pub spoke_after_failure: bool,
     turn: u64,
-    /// What went over the wire since the world last looked.
+    /// Probe counts since the simulation last took them.
     pub seen: SeenOnWire,
-    /// What arrives at a time that the process has not lived to see yet, in order.
+    /// Arrivals at times that the process has not reached yet, in order.
     later: VecDeque<(u64, u64, Arrival)>,
 }
 
-/// What a client's side does to a connection.
+/// A client's action on a connection.
 pub(crate) enum Arrival {
-    /// It connects.
     Opened,
-    /// It has sent this.
     Bytes(Vec<u8>),
-    /// It has ended its side, or the connection broke.
+    /// The client closed its side, or the connection broke.
     End,
 }
 
-/// One connection as the server's side of the system keeps it.
+/// The server's socket for one connection.
 struct End {
     inbox: Vec<u8>,
     has_ended: bool,
     outbox: Vec<u8>,
-    /// Bytes that the way to the client still takes.
+    /// Free space in the send buffer, in bytes.
     room: usize,
     was_full: bool,
     is_closed: bool,
     overheard: Overheard,
 }
 
-/// What the server has done to a connection since the world last looked.
+/// The server's output on a connection since the simulation last took it.
 pub(crate) struct Sent {
     pub connection: u64,
     pub bytes: Vec<u8>,
@@ -82,7 +80,7 @@ impl SimNetwork {
         }
     }
 
-    /// Something arrives at this time. The process sees it when its own clock has come so far.
+    /// Queues an arrival, which the process sees when its own clock reaches `at_us`.
     pub fn arrive(&mut self, at_us: u64, connection: u64, arrival: Arrival) {
         self.later.push_back((at_us, connection, arrival));
         self.let_in();
@@ -103,7 +101,7 @@ impl SimNetwork {
         }
     }
 
-    /// A client has connected.
+    /// Accepts a connection with a send buffer of `room` bytes.
     pub fn open(&mut self, connection: u64, room: usize) {
         let id = ConnectionId(connection);
         let end = End {
@@ -119,7 +117,7 @@ impl SimNetwork {
         self.events.push(NetworkEvent::Opened(id));
     }
 
-    /// Bytes have arrived. False if nobody is there to read them.
+    /// Delivers bytes to the server. Returns false if the connection is closed.
     pub fn deliver(&mut self, connection: u64, bytes: &[u8]) -> bool {
         let id = ConnectionId(connection);
         match self.ends.get_mut(&id) {
@@ -137,7 +135,7 @@ impl SimNetwork {
         self.ends.get(&ConnectionId(connection)).map_or(0, |end| end.inbox.len())
     }
 
-    /// The client has ended its side, or the connection broke.
+    /// Signals that the client has closed its side or the connection has broken.
     pub fn end(&mut self, connection: u64) -> bool {
         let id = ConnectionId(connection);
         let Some(end) = self.ends.get_mut(&id).filter(|end| !end.has_ended) else { return false };
@@ -146,7 +144,7 @@ impl SimNetwork {
         true
     }
 
-    /// The client has read that many bytes.
+    /// Frees send buffer space after the client has read `bytes`. Returns true if the server was blocked.
     pub fn make_room(&mut self, connection: u64, bytes: usize) -> bool {
         let id = ConnectionId(connection);
         let Some(end) = self.ends.get_mut(&id).filter(|end| !end.is_closed) else { return false };
@@ -158,7 +156,7 @@ impl SimNetwork {
         was_full
     }
 
-    /// What was written and closed since the last call, in order.
+    /// Takes the writes and closes since the last call, in order.
     pub fn take_sent(&mut self) -> Vec<Sent> {
         let mut sent = Vec::new();
         for id in std::mem::take(&mut self.written) {
@@ -173,12 +171,12 @@ impl SimNetwork {
         sent
     }
 
-    /// True if there is something that the next turn could do.
+    /// True if there is input for the next turn.
     pub fn has_news(&self) -> bool {
         !self.events.is_empty() || !self.later.is_empty()
     }
 
-    /// A turn is over: a question that should have been answered by now, and its connection.
+    /// Counts a finished turn. Returns a request whose reply is overdue, with its connection.
     pub fn overdue(&mut self) -> Option<(u64, Owed)> {
         self.turn += 1;
         // The order does not matter: any of them ends the run.

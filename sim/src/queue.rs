@@ -1,16 +1,16 @@
-//! What is going to happen, in the order of its time.
+//! The event queue, and the events of a standalone run.
 
 use std::cmp::Ordering;
 use std::collections::BinaryHeap;
 
-/// Something that happens at its time. Connections, clients and workers are named by number.
+/// A scheduled event. Connections, clients and workers are identified by number.
 #[derive(Debug)]
 pub(crate) enum Event {
-    /// The server has a turn, if this is still its life and its next turn.
+    /// The server runs a turn, unless it has restarted or the turn was rescheduled.
     Turn { life: u64 },
     /// The server is started, if it is down.
     Start,
-    /// A write or a background job of the disk may be over.
+    /// A disk write or background job may have completed.
     Disk { life: u64 },
     /// Bytes reach the server.
     ToServer { connection: u64, bytes: Vec<u8> },
@@ -22,21 +22,21 @@ pub(crate) enum Event {
     ClientSeesEnd { connection: u64 },
     /// A client connects, if it has no connection and this is its newest attempt.
     Connect { client: usize, attempt: u64 },
-    /// A client sends what it has gathered.
+    /// A client sends its buffered requests.
     Flush { client: usize },
-    /// A worker goes on, if it still waits for this.
+    /// A worker resumes, if it is still at this step.
     Wake { client: usize, worker: usize, step: u64 },
-    /// A worker's call has taken too long, if it still waits for this.
+    /// A worker's call times out, if the worker is still at this step.
     TimeOut { client: usize, worker: usize, step: u64 },
-    /// A write that was under way reaches the store.
+    /// A delayed write reaches the store.
     Land { write: u64 },
-    /// Something goes wrong somewhere.
+    /// A random fault is injected.
     Mishap,
     /// The store collects garbage.
     Collect,
 }
 
-/// See the head of this file.
+/// Events ordered by virtual time.
 pub(crate) struct Queue<E = Event> {
     heap: BinaryHeap<Entry<E>>,
     pushed: u64,
@@ -44,7 +44,7 @@ pub(crate) struct Queue<E = Event> {
 
 struct Entry<E> {
     at_us: u64,
-    /// Of two at the same time the one that was pushed first comes first.
+    /// Insertion order, which breaks ties.
     place: u64,
     event: E,
 }
@@ -67,7 +67,7 @@ impl<E> Queue<E> {
 }
 
 impl<E> Ord for Entry<E> {
-    /// The earliest is the greatest, as the heap wants it.
+    /// Reversed, because `BinaryHeap` pops the greatest entry.
     fn cmp(&self, other: &Entry<E>) -> Ordering {
         (other.at_us, other.place).cmp(&(self.at_us, self.place))
     }

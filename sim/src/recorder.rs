@@ -1,8 +1,8 @@
-//! The history of a run as its clients saw it, for a second judge: one that knows nothing of the log, and asks whether
-//! reads, writes and answers together are what snapshot isolation, or serializability, allows.
+//! Records the history that clients observe, and checks it against snapshot isolation or serializability with
+//! `seriatim-history`, independently of the log.
 //!
-//! Transactions that nobody checks for conflicts are left out, and so are those that write after their commit: a reader
-//! may well miss what is not written yet. Nobody else touches their keys.
+//! LONG transactions are omitted because they skip conflict detection, and transactions that write after their commit
+//! because readers may miss those writes. No other transaction uses their keys.
 
 use std::collections::BTreeMap;
 
@@ -15,17 +15,17 @@ use crate::reference::Reference;
 use crate::store::Key;
 use crate::verdict::{Judged, broken};
 
-/// See the head of this file. Times are in µs.
+/// The observations of all clients. Times are in µs.
 #[derive(Default)]
 pub(crate) struct Recorder {
     told: BTreeMap<WritePointer, Told>,
-    /// Who read without a transaction.
+    /// Readers without a transaction.
     readers: Vec<Told>,
-    /// Whose a further pointer is.
+    /// The transaction of each checkpoint pointer.
     owners: FxHashMap<WritePointer, WritePointer>,
 }
 
-/// What a client knows of a transaction of its own.
+/// A client's observations of one of its transactions.
 #[derive(Clone, Default)]
 pub(crate) struct Told {
     pub is_serializable: bool,
@@ -33,16 +33,15 @@ pub(crate) struct Told {
     pub snapshot: (WritePointer, u64),
     /// Keys, and the pointers of the versions that were read.
     pub reads: Vec<(Key, Option<WritePointer>)>,
-    /// When it first asked to commit.
+    /// Time of the first commit request.
     pub asked_us: Option<u64>,
     pub answered_us: Option<u64>,
-    /// How it ended, if it was told.
+    /// The outcome, if the client has received it.
     pub outcome: Outcome,
     pub csn: Option<u64>,
 }
 
 impl Told {
-    /// Somebody reads from here on.
     pub fn new(snapshot: &Snapshot, is_serializable: bool, begin_us: (u64, u64)) -> Told {
         Told { snapshot: (snapshot.read_pointer, snapshot.csn.0), is_serializable, begin_us, ..Told::default() }
     }
@@ -70,12 +69,10 @@ impl Told {
 }
 
 impl Recorder {
-    /// A transaction began.
     pub fn begun(&mut self, tx: WritePointer, told: Told) {
         self.told.insert(tx, told);
     }
 
-    /// It has a further pointer.
     pub fn checkpoint(&mut self, tx: WritePointer, pointer: WritePointer) {
         self.owners.insert(pointer, tx);
     }
@@ -86,14 +83,14 @@ impl Recorder {
         }
     }
 
-    /// It asks to commit, perhaps not for the first time.
+    /// Records a commit request. Retries keep the time of the first.
     pub fn asked(&mut self, tx: WritePointer, at_us: u64) {
         if let Some(told) = self.told.get_mut(&tx) {
             told.asked_us.get_or_insert(at_us);
         }
     }
 
-    /// Its client heard how it ended: with this commit number, or without.
+    /// Records the outcome: committed as `csn`, or aborted if `None`.
     pub fn ended(&mut self, tx: WritePointer, csn: Option<u64>, at_us: u64) {
         if let Some(told) = self.told.get_mut(&tx) {
             told.answered_us.get_or_insert(at_us);
@@ -102,13 +99,13 @@ impl Recorder {
         }
     }
 
-    /// Somebody has read through a snapshot alone.
+    /// Records a reader without a transaction.
     pub fn reader(&mut self, told: Told) {
         self.readers.push(Told { outcome: Outcome::Committed, ..told });
     }
 
-    /// The judgement, and how many skews there were that are allowed. What was written stands in the reference, who has
-    /// it from the clients.
+    /// Checks the history and returns the number of allowed write skews. The writes are taken from the reference model,
+    /// which has them from the clients.
     pub fn judge(&self, reference: &Reference) -> Result<u64, crate::verdict::Violation> {
         let mut history = History::new();
         let transactions = self.told.iter().map(|(tx, told)| {
@@ -150,7 +147,7 @@ mod tests {
             }
             recorder.asked(tx, at_us + 2);
             recorder.ended(tx, Some(csn), at_us + 3);
-            reference.handed(tx, seen, 1, None).expect("a pointer that nobody has");
+            reference.handed(tx, seen, 1, None).expect("the pointer is unused");
             let writes = vec![Write { key: 3, version: Version { pointer: tx, value: 1 } }];
             let submitted = Submitted { changes: ChangeSet::default(), writes, told_csn: 0 };
             reference.known_mut(tx).expect("it was handed out").submitted = Some(submitted);

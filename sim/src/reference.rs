@@ -1,7 +1,7 @@
-//! The naive sequencer: what is durable, by plain and obviously right code.
+//! The reference model: a deliberately simple sequencer that tracks the durable state.
 //!
-//! It is fed every group at the moment it reaches the medium, in the order of the log, and judges each event as it comes.
-//! What the server answers and what its snapshots show is held against it.
+//! It receives each group as it becomes durable, in log order, and validates each event. The checker compares the
+//! server's replies and snapshots with it.
 
 mod stores;
 
@@ -18,19 +18,19 @@ use crate::log_reader::WrittenGroup;
 use crate::store::{KEYS, Key, Version};
 use crate::verdict::{Judged, broken, hold};
 
-/// How a transaction stands in what is durable.
+/// The durable state of a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Standing {
-    /// A client was given its pointer, and no durable event names it.
+    /// A client has received the pointer, but no durable event mentions it.
     Handed,
     Open,
     Refused,
-    /// With its writes, which are not all applied.
+    /// An atomic batch that is not fully applied.
     Recorded,
     Committed(u64),
     Aborted,
     Invalid(InvalidCause),
-    /// It was invalid, and its client had it forgotten, or every store had cleaned it.
+    /// Formerly invalid: truncated by its client, or pruned after every store had cleaned it.
     Truncated,
 }
 
@@ -40,14 +40,14 @@ impl Standing {
     }
 }
 
-/// What the clients asked for a transaction; nothing else may happen to it but expiry and the loss of its client.
+/// The operations that clients have requested on a transaction. Only expiry and disconnects may affect it unrequested.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Wishes {
     pub abort: bool,
     pub invalidate: bool,
     pub settle: bool,
     pub truncate: bool,
-    /// Parts of it that somebody said to be applied.
+    /// Bit mask of the batch parts reported as applied.
     pub applied: u64,
 }
 
@@ -58,16 +58,16 @@ pub(crate) struct Write {
     pub version: Version,
 }
 
-/// What a client asked to commit.
+/// The contents of a commit request.
 #[derive(Clone, Debug)]
 pub(crate) struct Submitted {
     pub changes: ChangeSet,
     pub writes: Vec<Write>,
-    /// The greatest commit that anybody had been told of when it was asked for.
+    /// The highest commit number that any client had received before the request.
     pub told_csn: u64,
 }
 
-/// All that is known of a transaction.
+/// The model's record of a transaction.
 #[derive(Clone, Debug)]
 pub(crate) struct Known {
     pub standing: Standing,
@@ -77,24 +77,24 @@ pub(crate) struct Known {
     pub deadline: SequencerTime,
     /// Commit number of its snapshot.
     pub snapshot: u64,
-    /// If it was recorded, the commits before that.
+    /// For an atomic batch, the last commit number when it was recorded.
     recorded_after: Option<u64>,
-    /// Further pointers, durable ones.
+    /// Pointers of its durable checkpoints.
     pub checkpoints: Vec<WritePointer>,
     pub wishes: Wishes,
     pub submitted: Option<Submitted>,
-    /// The session that it was begun in, if its client was told.
+    /// Its session, or 0 until the client receives the begin reply.
     pub session: u64,
-    /// Its label, if its client was told.
+    /// Its label, once the client has received the begin reply.
     pub label: Option<&'static str>,
-    /// Runs when it began.
+    /// Number of server starts before it began.
     pub boots: usize,
-    /// How many had ended durably when it did.
+    /// The value of [`Reference::outcomes`] when it ended.
     pub ended_place: u64,
 }
 
 impl Known {
-    /// It was recorded, whatever became of it since.
+    /// True if the transaction was ever recorded as an atomic batch.
     pub fn was_recorded(&self) -> bool {
         self.recorded_after.is_some()
     }
@@ -126,29 +126,29 @@ pub(crate) struct Committed {
     pub version: Version,
 }
 
-/// See the head of this file.
+/// The state that follows from the durable log.
 pub(crate) struct Reference {
     pub transactions: BTreeMap<WritePointer, Known>,
-    /// Those that have not ended, and those that ended last, in the order of their begins: whom snapshots may get wrong.
+    /// Unfinished and recently ended transactions, in begin order. A wrong snapshot most likely concerns these.
     pub recent: Vec<WritePointer>,
     /// By commit number, from 1.
     pub commits: Vec<WritePointer>,
-    /// Of each key, in the order of commits.
+    /// The committed writes of each key, in commit order.
     pub history: Vec<Vec<Committed>>,
     last_writer: FxHashMap<ChangeId, u64>,
-    /// Outcomes that the server had to keep: commits and aborts.
+    /// Number of outcomes that the server had to store: commits and aborts.
     pub outcomes: u64,
     next_lsn: u64,
     greatest_named: u64,
-    /// The first pointer of this run.
+    /// The first pointer of the current server run.
     run_first: u64,
     pub sequencer_ms: u64,
-    /// Runs of the server.
+    /// The boot token of each server run.
     pub boots: Vec<u64>,
     pub upkeep: Upkeep,
 }
 
-/// What came of a group.
+/// The effects of one group, for probes and further checks.
 #[derive(Clone, Default, Debug)]
 pub(crate) struct Seen {
     pub commits: u64,
@@ -167,9 +167,9 @@ pub(crate) struct Seen {
     pub forgotten_unaccounted: u64,
     pub stores_removed: u64,
     pub is_reset: bool,
-    /// All pointers of what nobody excludes any more from here on.
+    /// Pointers that snapshots no longer exclude.
     pub forgotten: Vec<WritePointer>,
-    /// Whose client was taken for lost.
+    /// Transactions ended because of a disconnect.
     pub orphans: Vec<WritePointer>,
 }
 
@@ -196,7 +196,7 @@ impl Reference {
         self.commits.len() as u64
     }
 
-    /// The record that comes next.
+    /// The LSN of the next record.
     pub fn next_lsn(&self) -> u64 {
         self.next_lsn
     }
@@ -205,7 +205,7 @@ impl Reference {
         self.transactions.get(&tx).map(|known| known.standing)
     }
 
-    /// What has not ended, as far as is durable: open, refused, or in the hands of a client.
+    /// Transactions that have not ended durably, including those whose begin is not logged.
     pub fn unended(&self) -> impl Iterator<Item = WritePointer> + '_ {
         self.transactions.iter().filter(|(_, known)| !known.standing.has_ended()).map(|(tx, _)| *tx)
     }
@@ -214,20 +214,20 @@ impl Reference {
         self.transactions.get_mut(&tx)
     }
 
-    /// A client was given this pointer, on a snapshot up to this commit.
+    /// Records that a client has received this pointer, with a snapshot up to commit `snapshot`.
     pub fn handed(&mut self, tx: WritePointer, snapshot: u64, session: u64, label: Option<&'static str>) -> Judged {
         if let Some(known) = self.transactions.get_mut(&tx) {
             (known.session, known.label) = (session, label);
             return hold(known.snapshot == snapshot, invariants::TABLE, || {
-                format!("{tx} was begun on snapshot {snapshot}, and the log says {}", known.snapshot)
+                format!("{tx} was begun on snapshot {snapshot}, but the log says {}", known.snapshot)
             });
         }
-        // The answer may come after the run that gave it: then that run's successor has counted it among the lost.
+        // The reply may arrive after a restart, which has marked the pointer as unaccounted.
         let is_lost = tx.0 < self.run_first;
         let known = Known { session, label, ..Known::new(Standing::Handed, snapshot, self.boots.len()) };
         let known = match is_lost {
             false => known,
-            // And that may have been forgotten.
+            // The unaccounted range may already be pruned.
             true if tx.0 < self.upkeep.forgotten_below => Known { standing: Standing::Truncated, ..known },
             true => Known { standing: Standing::Invalid(InvalidCause::Unaccounted), kind: Kind::Long, ..known },
         };
@@ -240,7 +240,7 @@ impl Reference {
         self.recent.push(tx);
     }
 
-    /// What a key holds for a reader of the first `csn` commits.
+    /// The version of a key that a snapshot up to commit `csn` must return.
     pub fn expected(&self, key: Key, csn: u64, by_pointer: bool) -> Option<Version> {
         let written = &self.history[key];
         let seen = &written[..written.partition_point(|write| write.csn <= csn)];
@@ -248,11 +248,15 @@ impl Reference {
         last.map(|write| write.version)
     }
 
-    /// Takes in a group that is durable.
+    /// Validates and applies a durable group.
     pub fn group(&mut self, group: &WrittenGroup<'_>) -> Result<Seen, crate::verdict::Violation> {
         let mut seen = Seen::default();
         hold(group.first_lsn == self.next_lsn, invariants::DURABLE, || {
-            format!("the log goes on with record {}, and {} were durable", group.first_lsn, self.next_lsn - 1)
+            format!(
+                "the log continues with record {}, but the last durable record is {}",
+                group.first_lsn,
+                self.next_lsn - 1
+            )
         })?;
         hold(group.first_csn == self.csn() + 1, invariants::DURABLE, || {
             format!("a group starts with commit {}, after {}", group.first_csn, self.csn())
@@ -261,14 +265,14 @@ impl Reference {
         for event in group.events() {
             records += 1;
             let Some(event) = event else {
-                broken(invariants::DURABLE, format!("record {} is no event", self.next_lsn + records - 1))?;
-                unreachable!("a broken law is returned");
+                broken(invariants::DURABLE, format!("record {} is not a valid event", self.next_lsn + records - 1))?;
+                unreachable!("`violation` returns an error");
             };
             self.event(&event, group.sequencer_ms, &mut seen)?;
         }
         self.next_lsn += records;
         hold(records == u64::from(group.records), invariants::DURABLE, || {
-            format!("{records} records in place of {}", group.records)
+            format!("{records} records instead of {}", group.records)
         })?;
         hold(group.commits == self.csn(), invariants::DURABLE, || {
             format!("a group ends with commit {}, not {}", self.csn(), group.commits)
@@ -281,7 +285,7 @@ impl Reference {
         Ok(seen)
     }
 
-    /// Keeps the list of whom snapshots may get wrong short.
+    /// Trims `recent`.
     fn forget_old(&mut self) {
         const KEPT: u64 = 24;
         let (transactions, ended) = (&self.transactions, self.outcomes);
@@ -339,7 +343,7 @@ impl Reference {
                 let was_said = known
                     .is_some_and(|known| known.standing == Standing::Recorded && parts & !known.wishes.applied == 0);
                 hold(was_said, invariants::TABLE, || {
-                    format!("parts {parts:#b} of {tx} are applied, and nobody said so")
+                    format!("parts {parts:#b} of {tx} are applied without an applier's report")
                 })
             }
             Event::BatchAside { .. } => Ok(()),
@@ -347,10 +351,10 @@ impl Reference {
         }
     }
 
-    /// Pointers are named for the first time. They may come out of order by a little, and never twice.
+    /// Records the first appearance of pointers in the log. They must be above all earlier ones.
     fn name(&mut self, first: WritePointer, count: u64) -> Judged {
         hold(first.0 > self.greatest_named, invariants::POINTERS, || {
-            format!("{first} is named after {}", self.greatest_named)
+            format!("{first} is logged after {}", self.greatest_named)
         })?;
         self.greatest_named = first.0 + count - 1;
         Ok(())
@@ -360,7 +364,7 @@ impl Reference {
         self.name(begin.first, u64::from(begin.count))?;
         let snapshot = begin.snapshot.0;
         hold(snapshot <= self.csn(), invariants::DURABLE, || {
-            format!("{} began on commit {snapshot}, and {} are durable", begin.first, self.csn())
+            format!("{} began on commit {snapshot}, but only {} are durable", begin.first, self.csn())
         })?;
         for tx in (begin.first.0..begin.first.0 + u64::from(begin.count)).map(WritePointer) {
             if let Some(known) = self.transactions.get(&tx) {
@@ -369,13 +373,13 @@ impl Reference {
                     format!("{tx} begins a second time, after {:?}", known.standing)
                 })?;
                 hold(known.snapshot == snapshot, invariants::TABLE, || {
-                    format!("{tx} was answered with snapshot {}, and the log says {snapshot}", known.snapshot)
+                    format!("{tx} was answered with snapshot {}, but the log says {snapshot}", known.snapshot)
                 })?;
             } else {
                 self.insert(tx, Known::new(Standing::Open, snapshot, self.boots.len()));
             }
             let is_dropped = tx < self.upkeep.floor;
-            let known = self.transactions.get_mut(&tx).expect("it was just put there");
+            let known = self.transactions.get_mut(&tx).expect("the transaction was just inserted");
             known.standing = if is_dropped { Standing::Truncated } else { Standing::Open };
             (known.kind, known.deadline) = (begin.kind, begin.deadline);
             (known.deferred, known.detached) = (begin.deferred, begin.detached);
@@ -383,12 +387,12 @@ impl Reference {
         Ok(())
     }
 
-    /// An open transaction, or a refused one if that is all right for what happens to it.
+    /// Returns the transaction, or a violation if it is not open. `what` describes the event.
     fn open(&mut self, tx: WritePointer, what: &str) -> Result<&mut Known, crate::verdict::Violation> {
         let standing = self.standing(tx);
         let Some(known) = self.transactions.get_mut(&tx).filter(|known| known.standing == Standing::Open) else {
-            broken(invariants::OUTCOME, format!("{tx} is {what}, and it was {standing:?}"))?;
-            unreachable!("a broken law is returned");
+            broken(invariants::OUTCOME, format!("{tx} is {what} from state {standing:?}"))?;
+            unreachable!("`violation` returns an error");
         };
         Ok(known)
     }
@@ -404,7 +408,8 @@ impl Reference {
         }
     }
 
-    /// It will commit, and until then nobody writes what it writes, or has read if it is serializable.
+    /// Records an atomic batch. It will commit, and until then no other transaction may write its write set or, if it
+    /// is serializable, its read set.
     fn record(&mut self, tx: WritePointer, version: WritePointer, changes: &ChangeSet) -> Judged {
         let csn = self.csn();
         let known = self.open(tx, "recorded")?;
@@ -412,12 +417,13 @@ impl Reference {
         let (snapshot, submitted) = (known.snapshot, known.submitted.clone());
         let is_asked = version == tx && submitted.is_some_and(|submitted| submitted.changes == *changes);
         hold(is_asked, invariants::OUTCOME, || {
-            format!("{tx} is recorded under {version}, with other changes than it asked for")
+            format!("{tx} is recorded under {version}, with other changes than requested")
         })?;
         self.judge_first(tx, changes, snapshot)
     }
 
-    /// Nobody has committed since what this one writes or has read.
+    /// First committer wins: no commit after `since` may have written a change ID that this transaction writes or
+    /// reads.
     fn judge_first(&self, tx: WritePointer, changes: &ChangeSet, since: u64) -> Judged {
         let ChangeSet { writes, reads, .. } = changes;
         for (id, what) in writes.iter().map(|id| (id, "wrote")).chain(reads.iter().map(|id| (id, "read"))) {
@@ -437,7 +443,7 @@ impl Reference {
         let known = match self.transactions.get(&tx).filter(|known| known.standing == Standing::Recorded) {
             Some(known) => {
                 hold(known.wishes.applied & 0b11 == 0b11, invariants::OUTCOME, || {
-                    format!("{tx} committed, and only parts {:#b} are applied", known.wishes.applied)
+                    format!("{tx} committed, but only parts {:#b} are applied", known.wishes.applied)
                 })?;
                 known
             }
@@ -446,15 +452,15 @@ impl Reference {
         let since = known.recorded_after.unwrap_or(known.snapshot);
         let checkpoints = known.checkpoints.clone();
         let Some(submitted) = known.submitted.clone() else {
-            return broken(invariants::OUTCOME, format!("{tx} committed, and nobody asked for it"));
+            return broken(invariants::OUTCOME, format!("{tx} committed without a request"));
         };
         hold(csn > submitted.told_csn, invariants::FIRST, || {
-            format!("{tx} committed as {csn}, and was asked for when {} was known", submitted.told_csn)
+            format!("{tx} committed as {csn}, but commit {} was acknowledged before its request", submitted.told_csn)
         })?;
         let ChangeSet { writes, marks, .. } = &submitted.changes;
         let asked: Vec<ChangeId> = writes.iter().chain(marks).copied().collect();
         hold(stored.iter().eq(asked.iter().copied()), invariants::OUTCOME, || {
-            format!("{tx} committed {:?}, and asked for {asked:?}", stored.iter().collect::<Vec<_>>())
+            format!("{tx} committed {:?}, but requested {asked:?}", stored.iter().collect::<Vec<_>>())
         })?;
         self.judge_first(tx, &submitted.changes, since)?;
         for write in &submitted.writes {
@@ -474,7 +480,7 @@ impl Reference {
 
     fn abort(&mut self, tx: WritePointer, seen: &mut Seen) -> Judged {
         let Some(known) = self.transactions.get(&tx) else {
-            return broken(invariants::OUTCOME, format!("{tx} is aborted, and never began"));
+            return broken(invariants::OUTCOME, format!("{tx} is aborted, but never began"));
         };
         let may = match known.standing {
             Standing::Open | Standing::Refused => known.kind == Kind::Short,
@@ -482,13 +488,13 @@ impl Reference {
                 seen.rolled_back_invalid += 1;
                 known.kind == Kind::Short
             }
-            // Two asked at once: the second one's word changes nothing.
+            // Two requests raced; the second has no effect.
             Standing::Aborted | Standing::Committed(_) | Standing::Truncated => return Ok(()),
             Standing::Handed | Standing::Recorded => false,
         };
-        hold(may, invariants::OUTCOME, || format!("{tx} is aborted, and it was {:?}", known.standing))?;
+        hold(may, invariants::OUTCOME, || format!("{tx} is aborted from state {:?}", known.standing))?;
         hold(known.wishes.abort || known.deferred, invariants::ROLLED_BACK, || {
-            format!("{tx} counts as rolled back, and its client never said so")
+            format!("{tx} counts as rolled back without an abort from its client")
         })?;
         if !known.wishes.abort {
             seen.disconnected_aborted += 1;
@@ -500,21 +506,21 @@ impl Reference {
 
     fn invalidate(&mut self, tx: WritePointer, cause: InvalidCause, group_ms: u64, seen: &mut Seen) -> Judged {
         let Some(known) = self.transactions.get(&tx) else {
-            return broken(invariants::OUTCOME, format!("{tx} becomes invalid, and never began"));
+            return broken(invariants::OUTCOME, format!("{tx} becomes invalid, but never began"));
         };
         hold(matches!(known.standing, Standing::Open | Standing::Refused), invariants::OUTCOME, || {
-            format!("{tx} becomes invalid, and it was {:?}", known.standing)
+            format!("{tx} becomes invalid from state {:?}", known.standing)
         })?;
         let (may, why) = match cause {
-            InvalidCause::Asked => (known.wishes.invalidate, "nobody asked"),
-            InvalidCause::Settled => (known.wishes.settle, "nobody had a doubt"),
+            InvalidCause::Asked => (known.wishes.invalidate, "no invalidate was requested"),
+            InvalidCause::Settled => (known.wishes.settle, "no settle was requested"),
             InvalidCause::LongAborted => {
-                (known.wishes.abort && known.kind == Kind::Long, "nobody aborted it, or it is SHORT")
+                (known.wishes.abort && known.kind == Kind::Long, "no abort was requested, or it is SHORT")
             }
             InvalidCause::Expired => {
                 seen.expired += 1;
                 seen.survivors_expired += u64::from(known.boots != self.boots.len());
-                (known.deadline.0 <= group_ms, "its time is not over")
+                (known.deadline.0 <= group_ms, "its deadline has not passed")
             }
             InvalidCause::Disconnected => {
                 seen.disconnected_invalid += 1;
@@ -532,8 +538,8 @@ impl Reference {
 
     fn truncate(&mut self, tx: WritePointer, seen: &mut Seen) -> Judged {
         let Some(known) = self.transactions.get(&tx) else { return Ok(()) };
-        hold(known.wishes.truncate, invariants::ROLLED_BACK, || format!("{tx} is forgotten, and nobody asked"))?;
-        // What is unaccounted is of many clients, and one of them has no word for the others.
+        hold(known.wishes.truncate, invariants::ROLLED_BACK, || format!("{tx} was truncated without a request"))?;
+        // An unaccounted range covers many clients, so one client cannot truncate it.
         if matches!(known.standing, Standing::Invalid(cause) if cause != InvalidCause::Unaccounted) {
             seen.forgotten.extend(known.checkpoints.iter().chain([&tx]));
             self.end(tx, Standing::Truncated);
@@ -542,18 +548,20 @@ impl Reference {
     }
 
     fn start(&mut self, boot: u64, first: WritePointer, time: SequencerTime, seen: &mut Seen) -> Judged {
-        hold(!self.boots.contains(&boot), invariants::POINTERS, || format!("two runs are named {boot:#x}"))?;
+        hold(!self.boots.contains(&boot), invariants::POINTERS, || {
+            format!("two server runs have boot token {boot:#x}")
+        })?;
         self.boots.push(boot);
         self.run_first = first.0;
         hold(first.0 > self.greatest_named, invariants::POINTERS, || {
-            format!("a run starts at {first}, and {} was handed out", self.greatest_named)
+            format!("a server run starts at {first}, but {} was handed out", self.greatest_named)
         })?;
         let earliest = time.plus_ms(SURVIVOR_TIMEOUT_MS_MIN);
         for (tx, known) in &mut self.transactions {
             match known.standing {
                 Standing::Handed => {
                     hold(*tx < first, invariants::POINTERS, || {
-                        format!("a run starts at {first}, and a client has {tx}")
+                        format!("a server run starts at {first}, but a client has {tx}")
                     })?;
                     seen.unaccounted += 1;
                     known.standing = Standing::Invalid(InvalidCause::Unaccounted);

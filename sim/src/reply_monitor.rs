@@ -1,49 +1,49 @@
-//! What is heard on one connection by somebody who reads along: questions, their answers, and rare things about both.
+//! Decodes the traffic of one connection to match replies with requests and to count rare states.
 //!
-//! It watches a law: a begin, and any other question, that was read in a turn is answered in that turn, whatever the disk
-//! does.
+//! It checks that a begin, like any other query, is answered in the turn that reads it, whatever the disk does.
 
 use seriatim_core::event::take_varint;
 use seriatim_wire::{BODY_BYTES_MAX, FrameBuffer, Op, Reply, Request, SnapshotBytes};
 
-/// Turns after which an answer that waits for nothing is overdue, unless it stands behind a walk.
+/// Turns after which an immediate reply is overdue, unless its request is queued behind a scan.
 const OVERDUE_TURNS: u64 = 2;
 
-/// Questions that wait for nothing.
+/// Operations that never wait for the disk.
 const AT_ONCE: [Op; 5] = [Op::Begin, Op::Snapshot, Op::Timestamps, Op::Status, Op::State];
-/// Walks over everything that is open or invalid: each turn makes one, and what was sent behind it waits with it.
+/// Operations that scan all open or invalid transactions. Each turn runs one scan; later requests on its connection
+/// wait.
 const WALKS: [Op; 3] = [Op::List, Op::Image, Op::TruncateBefore];
 
-/// See the head of this file.
+/// The monitor of one connection.
 pub(crate) struct Overheard {
     asked: FrameBuffer,
     answered: FrameBuffer,
-    /// Bytes that were offered, read along, and not taken.
+    /// Bytes that were already decoded here but that the socket did not accept.
     ahead: usize,
-    /// Questions without an answer, in their order.
+    /// Unanswered requests, in order.
     owed: Vec<Owed>,
 }
 
-/// A question that waits for nothing.
+/// An unanswered query or scan.
 #[derive(Clone, Copy)]
 pub(crate) struct Owed {
     pub id: u64,
     pub op: u8,
     /// The turn it was read in.
     since: u64,
-    /// It named a snapshot that its reader has.
+    /// The request names a base snapshot.
     has_base: bool,
-    /// If it is a walk: turns that it may wait for the walks of others.
+    /// For a scan: the number of turns that it may wait for other scans.
     walks: u64,
 }
 
-/// Rare things that only the bytes show.
+/// Counts of rare states that only the traffic shows.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct SeenOnWire {
-    /// Snapshots that came whole though their readers had named a base.
+    /// Full snapshots sent although the client had named a base.
     pub whole_with_base: u64,
     pub differences: u64,
-    /// Differences with a digest.
+    /// Deltas with a digest.
     pub digests: u64,
     /// Reads that ended within a frame.
     pub partial_reads: u64,
@@ -59,12 +59,12 @@ impl Overheard {
         }
     }
 
-    /// Walks that wait.
+    /// Number of pending scans.
     pub fn walks(&self) -> u64 {
         self.owed.iter().filter(|owed| owed.is_walk()).count() as u64
     }
 
-    /// The server has read these bytes, in this turn. `walks` wait on all connections, of which there are so many.
+    /// Records bytes that the server read in `turn`. `walks` is the number of pending scans on all `connections`.
     pub fn ask(&mut self, bytes: &[u8], turn: u64, walks: u64, connections: u64, seen: &mut SeenOnWire) {
         self.asked.extend(bytes);
         let mut mine = self.walks();
@@ -80,7 +80,7 @@ impl Overheard {
             let mut owed = Owed { id: frame.id, op: frame.op, since: turn, has_base, walks: 0 };
             if owed.is_walk() {
                 mine += 1;
-                // Those that are there, and of each other connection one for every one of ours.
+                // The scans already pending, and one from each other connection for each scan of this connection.
                 owed.walks = walks + mine * connections;
             }
             self.owed.push(owed);
@@ -88,7 +88,7 @@ impl Overheard {
         seen.partial_reads += u64::from(!self.asked.is_empty());
     }
 
-    /// The server offers these bytes, of which the first so many are taken; it will offer the others again.
+    /// Records a write of which the socket accepted `taken` bytes. The server will write the rest again.
     pub fn answer(&mut self, offered: &[u8], taken: usize, seen: &mut SeenOnWire) {
         self.answered.extend(&offered[self.ahead..]);
         self.ahead = offered.len() - taken;
@@ -101,12 +101,12 @@ impl Overheard {
         }
     }
 
-    /// A question that should have been answered by this turn. A walk waits for the walks of others and no longer, and
-    /// what stands behind it waits with it.
+    /// A request that should have been answered by `turn`. A scan may wait only for other scans; requests behind it are
+    /// exempt.
     pub fn overdue(&self, turn: u64) -> Option<Owed> {
         let judged = match self.owed.iter().position(Owed::is_walk) {
             None => self.owed.len(),
-            // Its answer waits for the disk, and nobody sees from outside when it was walked for.
+            // This reply waits for the disk, so the traffic does not show when the scan ran.
             Some(place) if self.owed[place].op == Op::TruncateBefore as u8 => place,
             Some(place) => place + 1,
         };
@@ -131,8 +131,8 @@ impl SeenOnWire {
     }
 }
 
-/// A difference: one byte that says so, its number, the distance from its base, and then flags, of which the first says
-/// that a digest comes at the end.
+/// A delta starts with a tag byte, its number, the distance from its base, and flags. The first flag announces a
+/// digest.
 fn has_digest(bytes: &[u8]) -> bool {
     let mut rest = &bytes[1..];
     let skipped = take_varint(&mut rest).and_then(|_| take_varint(&mut rest));

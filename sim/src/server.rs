@@ -1,4 +1,4 @@
-//! The server's lives: how it starts, has its turns, stops, fails and crashes.
+//! The life cycle of the standalone server: start, turns, shutdown and crashes.
 
 use std::sync::Arc;
 
@@ -18,19 +18,19 @@ use crate::reply_monitor::Owed;
 use crate::verdict::{Judged, broken, hold};
 use crate::world::{Phase, World};
 
-/// A run of the server.
+/// A running server process.
 pub(crate) struct Server {
     pub pipeline: Pipeline<SimNetwork, SimClock, SimStorage, Planted>,
-    /// When its next turn is; later ones that are in the queue do not count.
+    /// Time of the next turn. Other turns in the queue are stale.
     next_turn_us: u64,
-    /// What of the disk is in the queue.
+    /// Time of the disk event in the queue.
     disk_us: u64,
-    /// It gets no processor before this time.
+    /// The process is paused until this time.
     frozen_to_us: u64,
 }
 
 impl Server {
-    /// It gets no processor before this time.
+    /// Pauses the process until `at_us`.
     pub fn freeze_to(&mut self, at_us: u64) {
         self.frozen_to_us = at_us;
         // The turn that is in the queue would come too early.
@@ -99,7 +99,7 @@ impl World {
                 self.knobs.options.accept_clock = true;
             }
             StartError::FirstGroup { .. } => {
-                self.note("no room to start", &[]);
+                self.note("no disk space to start", &[]);
                 self.probes.hit(Probe::FirstGroupRefused);
             }
             StartError::Open(OpenError::Io { source, .. }) if is_full(source.kind()) => {
@@ -112,7 +112,7 @@ impl World {
             StartError::Log(_) => self.note("failed at its first group", &[]),
             error => {
                 let cause = std::error::Error::source(error).map(|source| format!(": {source}")).unwrap_or_default();
-                return broken(invariants::DURABLE, format!("a start was refused: {error}{cause}"));
+                return broken(invariants::DURABLE, format!("the server failed to start: {error}{cause}"));
             }
         }
         let at = self.within(self.knobs.down_us);
@@ -125,11 +125,11 @@ impl World {
         let one_in = if lock(&self.disk).has_failed { 3 } else { 12 };
         let unsure = lock(&self.disk).forget_failure();
         lock(&self.disk).manners.fails_next = self.phase == Phase::Safety && self.once_in(one_in);
-        // A copy adds nothing to the doubt about its original.
+        // A copy is not a second in-doubt write: only its original matters.
         self.doubt_landed(unsure.filter(|write| !WrittenGroup::read(&write.bytes).is_some_and(|group| group.is_copy)))
     }
 
-    /// The server has a turn within this time, from now.
+    /// Schedules a turn between `from` and `to` µs from now.
     pub fn wake_server(&mut self, (from, to): (u64, u64)) {
         let at = self.now() + self.rng.u64(from..=to.max(from));
         let life = self.life;
@@ -141,7 +141,7 @@ impl World {
         }
     }
 
-    /// Puts what the disk has under way into the queue.
+    /// Schedules an event for the disk's next completion.
     pub fn watch_disk(&mut self) {
         let next = lock(&self.disk).next_us().unwrap_or(u64::MAX);
         let life = self.life;
@@ -170,16 +170,16 @@ impl World {
         let has_failed = lock(&self.disk).has_failed;
         self.probes.hit_if(was_written && is_writing, Probe::GroupOverlapped);
         if let Err(failure) = result {
-            hold(has_failed, invariants::DURABLE, || format!("the server ended by itself: {failure}"))?;
+            hold(has_failed, invariants::DURABLE, || format!("the server exited unexpectedly: {failure}"))?;
             hold(!lock(&self.disk).gave_up_for_space(), invariants::LIVE, || {
                 "a full disk ended the server".to_owned()
             })?;
-            hold(!spoke, invariants::FAILED, || "replies left after a failed write".to_owned())?;
+            hold(!spoke, invariants::FAILED, || "replies were sent after a failed write".to_owned())?;
             self.note("server failed", &[("life", self.life)]);
             self.probes.hit(Probe::WriteFailed);
             return self.server_gone();
         }
-        hold(!has_failed, invariants::FAILED, || "the server goes on after a failed write".to_owned())?;
+        hold(!has_failed, invariants::FAILED, || "the server keeps running after a failed write".to_owned())?;
         if let Some((connection, Owed { id, op, .. })) = overdue {
             return broken(
                 invariants::BEGIN,
@@ -212,26 +212,26 @@ impl World {
         }
     }
 
-    /// It is stopped as it should be.
+    /// Shuts the server down gracefully.
     pub fn stop(&mut self) -> Judged {
         let Some(server) = self.server.as_mut() else { return Ok(()) };
         server.pipeline.network().waits = true;
         let result = server.pipeline.stop();
         let sent = server.pipeline.network().take_sent();
         let spoke = server.pipeline.network().spoke_after_failure;
-        // Whatever became durable on the way is seen only now, after the last replies were waited for.
+        // The checker sees the groups written during shutdown only now, after the wait for the last replies.
         self.trouble_to_us = self.trouble_to_us.max(self.now());
         self.take_landed()?;
         self.note("stopped", &[("life", self.life)]);
         if let Err(failure) = result {
-            hold(lock(&self.disk).has_failed, invariants::DURABLE, || format!("a stop failed: {failure}"))?;
-            hold(!spoke, invariants::FAILED, || "replies left after a failed write".to_owned())?;
+            hold(lock(&self.disk).has_failed, invariants::DURABLE, || format!("shutdown failed: {failure}"))?;
+            hold(!spoke, invariants::FAILED, || "replies were sent after a failed write".to_owned())?;
         }
         self.take_sent(sent);
         self.server_gone()
     }
 
-    /// The machine stops: what was not synced is there or not.
+    /// Crashes the machine. Unsynced writes may be lost.
     pub fn crash(&mut self) -> Judged {
         if self.server.is_none() {
             return Ok(());
@@ -242,7 +242,7 @@ impl World {
         self.server_gone()
     }
 
-    /// Its process is killed, and the machine goes on.
+    /// Kills the process; the machine keeps running.
     pub fn kill(&mut self) -> Judged {
         if self.server.is_none() {
             return Ok(());
@@ -253,7 +253,7 @@ impl World {
         self.server_gone()
     }
 
-    /// The process is no more.
+    /// Cleans up after the process has exited, and schedules a restart.
     fn server_gone(&mut self) -> Judged {
         self.server = None;
         self.take_landed()?;
@@ -270,14 +270,14 @@ impl World {
         Ok(())
     }
 
-    /// How far the store may collect garbage, and a snapshot that tells what counts.
+    /// The bounds for garbage collection, if the server is running.
     pub fn bounds(&mut self) -> Option<Bounds> {
         let (visible, snapshot) = self.server.as_mut()?.pipeline.visibility_bound();
         Some(Bounds { visible, snapshot })
     }
 }
 
-/// What every reader there is has settled, and a snapshot that tells what of it counts.
+/// The visibility bound, and a snapshot that shows which versions below it are committed.
 pub(crate) struct Bounds {
     pub visible: WritePointer,
     pub snapshot: Arc<Snapshot>,

@@ -1,8 +1,8 @@
-//! The store that the transactions are about: versions of a few keys, in memory, never lost.
+//! The clients' store: a few multi-version keys in memory. It never loses data.
 //!
-//! It knows nothing of transactions. Clients write versions under their pointers, read the newest that their snapshot
-//! shows them, and take versions away again when they roll back; its garbage collector goes by the published bound and
-//! nothing else.
+//! The store has no transactions of its own. Clients write versions under their pointers, read the newest version
+//! visible in their snapshot, and remove their versions on rollback. Garbage collection relies only on the published
+//! visibility bound.
 
 use std::ops::Range;
 
@@ -11,37 +11,37 @@ use seriatim_core::{ChangeId, Snapshot, WritePointer};
 /// A key, by its number.
 pub(crate) type Key = usize;
 
-/// Money is moved between these; its sum stays.
+/// Bank accounts, whose sum is constant.
 pub(crate) const ACCOUNTS: Range<Key> = 0..8;
-/// Read, incremented, written.
+/// Counters for read-modify-write.
 pub(crate) const COUNTERS: Range<Key> = 8..12;
-/// Written with whatever comes, together and alone.
+/// Registers that get random values, singly or several at once.
 pub(crate) const REGISTERS: Range<Key> = 12..20;
-/// Pairs of which one at least stays above zero; only serializable transactions write them.
+/// Pairs in which at least one key stays positive. Only serializable transactions write them.
 pub(crate) const PAIRS: Range<Key> = 20..24;
 /// Written only after the commit is known.
 pub(crate) const LATE: Range<Key> = 24..28;
-/// Written by LONG transactions, which nobody checks for conflicts.
+/// Written by LONG transactions, which skip conflict detection.
 pub(crate) const BULK: Range<Key> = 28..32;
-/// Pairs as above, written by transactions that are not serializable: both of a pair may come to be zero.
+/// Like `PAIRS`, but written under snapshot isolation, so both keys may become zero.
 pub(crate) const SKEWS: Range<Key> = 32..36;
-/// Pairs that are written together, mostly by transactions that are recorded with their writes.
+/// Pairs that are written together, mostly by atomic batches.
 pub(crate) const BATCHED: Range<Key> = 36..40;
-/// All of them.
+/// Total number of keys.
 pub(crate) const KEYS: usize = 40;
 
-/// The parts of a batch: what it writes to even keys, and to odd ones.
+/// The parts of a batch: writes to even keys and writes to odd keys.
 pub(crate) const PARTS: [&str; 2] = ["even", "odd"];
 
-/// The keys are in two stores, which register by these names and clean each for itself.
+/// Names and key ranges of the two registered stores, which are cleaned independently.
 pub(crate) const STORES: [(&str, Range<Key>); 2] = [("left", 0..18), ("right", 18..KEYS)];
-/// A store that holds nothing, comes and goes, and counts all the same.
+/// An empty store that is registered and removed at random. Pruning waits for it like for any other.
 pub(crate) const SPARE: &str = "spare";
 
-/// What every account starts with.
+/// The initial balance of each account.
 pub(crate) const DEPOSIT: i64 = 100;
 
-/// What a key holds before anybody wrote it.
+/// The initial value of a key.
 pub(crate) fn first_value(key: Key) -> i64 {
     match key {
         _ if ACCOUNTS.contains(&key) => DEPOSIT,
@@ -50,12 +50,11 @@ pub(crate) fn first_value(key: Key) -> i64 {
     }
 }
 
-/// The change id of a key.
 pub(crate) fn change_id(key: Key) -> ChangeId {
     ChangeId::of(&[b'k', key as u8])
 }
 
-/// The change id of all registers together: writers mark it, and who reads the registers as a range names it.
+/// The change ID for the range of all registers. Writers mark it, and range readers add it to their reads.
 pub(crate) fn range_id() -> ChangeId {
     ChangeId::of(b"registers")
 }
@@ -67,11 +66,11 @@ pub(crate) struct Version {
     pub value: i64,
 }
 
-/// See the head of this file.
+/// All versions of all keys.
 pub(crate) struct Store {
-    /// Of each key, in the order of their pointers.
+    /// By key, sorted by pointer.
     versions: Vec<Vec<Version>>,
-    /// Versions that the collector took.
+    /// Number of versions removed by garbage collection.
     pub collected: u64,
 }
 
@@ -80,7 +79,7 @@ impl Store {
         Store { versions: vec![Vec::new(); KEYS], collected: 0 }
     }
 
-    /// The newest version that the snapshot shows.
+    /// The newest version visible in the snapshot.
     pub fn read(&self, key: Key, snapshot: &Snapshot) -> Option<Version> {
         self.versions[key].iter().rev().find(|version| snapshot.is_visible(version.pointer)).copied()
     }
@@ -93,7 +92,7 @@ impl Store {
         }
     }
 
-    /// A rollback takes its version away.
+    /// Removes a version on rollback.
     pub fn remove(&mut self, key: Key, pointer: WritePointer) {
         self.versions[key].retain(|version| version.pointer != pointer);
     }
@@ -103,14 +102,14 @@ impl Store {
         self.versions.iter().flatten()
     }
 
-    /// Takes these versions away, of whatever keys.
+    /// Removes the versions with these pointers from all keys.
     pub fn remove_all(&mut self, pointers: &[WritePointer]) {
         for versions in &mut self.versions {
             versions.retain(|version| !pointers.contains(&version.pointer));
         }
     }
 
-    /// Takes the versions of a key away that are at or below the bound and that the snapshot holds invalid; how many.
+    /// Removes a key's invalid versions at or below `bound`. Returns their number.
     pub fn clean(&mut self, key: Key, bound: WritePointer, snapshot: &Snapshot) -> u64 {
         let versions = &mut self.versions[key];
         let before = versions.len();
@@ -118,8 +117,8 @@ impl Store {
         (before - versions.len()) as u64
     }
 
-    /// Takes what no reader can need: of the versions up to the bound, whose fate is known to the snapshot, all but the
-    /// newest that counts. Readers at or above the bound read that one or a newer one.
+    /// Removes all but the newest of each key's committed versions up to `bound`. Readers at or above the bound read
+    /// that version or a newer one.
     pub fn collect(&mut self, bound: WritePointer, snapshot: &Snapshot) {
         for versions in &mut self.versions {
             let newest = versions.iter().rev().find(|v| v.pointer <= bound && snapshot.is_visible(v.pointer));

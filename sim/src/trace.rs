@@ -1,4 +1,4 @@
-//! What happened: a hash over all of it, and the last of it in words.
+//! The event trace of a run.
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -8,14 +8,14 @@ use xxhash_rust::xxh3::xxh3_64;
 /// Lines kept for the report of a violation.
 const KEPT: usize = 60;
 
-/// See the head of this file.
+/// A hash of all events, and the latest events for the failure report.
 pub(crate) struct Trace {
     hash: u64,
     print: bool,
     last: VecDeque<Line>,
 }
 
-/// One thing that happened.
+/// One event.
 #[derive(Clone, Copy)]
 struct Line {
     at_us: u64,
@@ -28,7 +28,7 @@ impl Trace {
         Trace { hash: 0, print, last: VecDeque::with_capacity(KEPT) }
     }
 
-    /// Notes that something happened, with up to four facts.
+    /// Records an event with up to four named values.
     pub fn note(&mut self, at_us: u64, what: &'static str, facts: &[(&'static str, u64)]) {
         self.mix(at_us);
         self.mix(xxh3_64(what.as_bytes()));
@@ -46,7 +46,7 @@ impl Trace {
         self.last.push_back(line);
     }
 
-    /// Takes bytes into the hash.
+    /// Adds bytes to the hash.
     pub fn mix_bytes(&mut self, bytes: &[u8]) {
         self.mix(xxh3_64(bytes));
     }

@@ -1,4 +1,4 @@
-//! What a run came to: a law that was broken, or none.
+//! Invariant violations, and helpers that report them.
 
 use std::any::Any;
 use std::fmt;
@@ -6,12 +6,12 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 
 use crate::invariants;
 
-/// A law was broken.
+/// A violated invariant.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Violation {
-    /// Which law, in a few words.
+    /// The invariant, in a few words.
     pub law: &'static str,
-    /// How, with the numbers.
+    /// The details of the violation.
     pub text: String,
 }
 
@@ -21,25 +21,25 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Whether all is well.
+/// The result of a check.
 pub(crate) type Judged = Result<(), Violation>;
 
-/// A broken law, to be returned.
+/// Returns a violation of `law`.
 pub(crate) fn broken(law: &'static str, text: impl Into<String>) -> Judged {
     Err(Violation { law, text: text.into() })
 }
 
-/// The law holds, or it is broken with these words.
+/// Returns a violation of `law` unless the condition holds.
 pub(crate) fn hold(holds: bool, law: &'static str, text: impl FnOnce() -> String) -> Judged {
     if holds { Ok(()) } else { broken(law, text()) }
 }
 
-/// A panic is a violation like any other: the product's assertions are laws too.
+/// Converts a panic into a violation: assertions in production code are invariants too.
 pub(crate) fn catch(judge: impl FnOnce() -> Judged) -> Judged {
     catch_unwind(AssertUnwindSafe(judge)).unwrap_or_else(|panic| broken(invariants::PANIC, said(panic.as_ref())))
 }
 
 fn said(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
-    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("without a word").to_owned()
+    text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no panic message").to_owned()
 }

@@ -1,7 +1,7 @@
-//! A worker of a client: one transaction after the other, step by step, by the rules of the product.
+//! Workers run jobs step by step, following the rules for Seriatim clients.
 //!
-//! Reads come before writes, writes stand in the store before the commit is asked for (but for deferred ones, whose
-//! come after), and they are rolled back only when it is known for good that the commit did not happen.
+//! A worker reads, writes to the store, and then requests the commit; deferred transactions write after the commit. It
+//! rolls writes back only when the transaction is certain not to commit.
 
 mod answers;
 mod batches;
@@ -22,17 +22,17 @@ use crate::store::{ACCOUNTS, DEPOSIT, Version, first_value};
 use crate::verdict::{Judged, hold};
 use crate::world::{Phase, World};
 
-/// See the head of this file.
+/// A logical thread of a client, which runs one job at a time.
 #[derive(Default)]
 pub(crate) struct Worker {
-    /// What it waits for, so that what it no longer waits for passes it by.
+    /// ID of the current step. Events and replies for earlier steps are ignored.
     step: u64,
     pub job: Option<Job>,
     call: Option<Call>,
     asked_us: u64,
-    /// The call has left, over the connection that there is now.
+    /// The call was sent on the current connection.
     is_sent: bool,
-    /// It lost a conflict and tries the same keys again, on a snapshot that has to hold this commit.
+    /// Commit number of the winner of the last conflict, which the next snapshot must contain.
     pub saw_winner: u64,
 }
 
@@ -55,7 +55,7 @@ impl Worker {
         self.is_sent = true;
     }
 
-    /// The connection is lost: a commit that has left is in doubt.
+    /// Handles a lost connection: a commit that was sent is now in doubt.
     pub fn lose(&mut self) {
         let was_sent = std::mem::take(&mut self.is_sent);
         if let (Some(Call::Commit(..) | Call::Record(_)), Some(job), true) = (self.call, self.job.as_mut(), was_sent) {
@@ -76,30 +76,30 @@ impl Worker {
     }
 
     pub fn changes(&self) -> &ChangeSet {
-        &self.job.as_ref().expect("who commits has a job").changes
+        &self.job.as_ref().expect("a committing worker has a job").changes
     }
 
     pub fn submission(&self, is_checked: bool) -> Submission<'_> {
-        let job = self.job.as_ref().expect("who commits has a job");
+        let job = self.job.as_ref().expect("a committing worker has a job");
         let changes = if is_checked { Changes::Checked(job.changes.digest()) } else { Changes::Given(&job.changes) };
         Submission { changes, checkpoints: job.further.len() as u32 + u32::from(job.miscounts) }
     }
 
-    /// Its snapshot, while it reads, with its transaction if there is one.
+    /// The worker's transaction if any, its snapshot, and the expiry of a snapshot without a transaction.
     pub fn reader(&self) -> Option<(Option<WritePointer>, &Arc<Snapshot>, u64)> {
         let job = self.job.as_ref()?;
         Some((job.tx, job.snapshot.as_ref()?, job.reads_to_us))
     }
 
-    /// Its transaction, while it may still write.
+    /// The transaction and its write deadline, while the worker may still write.
     pub fn writer(&self) -> Option<(WritePointer, u64)> {
-        // Who asks for its end is through with writing.
+        // A worker writes nothing after requesting the end of its transaction.
         let job = self.job.as_ref().filter(|_| matches!(self.call, None | Some(Call::Checkpoint(..))))?;
         let job = Some(job).filter(|job| matches!(job.stage, Stage::Read(_) | Stage::Write(_)))?;
         Some((job.tx?, job.writes_to_us))
     }
 
-    /// The batch that it may still write, and up to when.
+    /// The batch that the worker may still write, and the end of its lease.
     pub fn applier(&self) -> Option<(WritePointer, u64)> {
         let applies = self.job.as_ref()?.applies.as_ref()?;
         Some((applies.tx, applies.until_us))
@@ -117,10 +117,10 @@ impl World {
     }
 
     fn job(&mut self, client: usize, worker: usize) -> &mut Job {
-        self.worker(client, worker).job.as_mut().expect("whoever goes on has a job")
+        self.worker(client, worker).job.as_mut().expect("an active worker has a job")
     }
 
-    /// What it waited for has come, or does not count any more.
+    /// Starts a new step, which cancels the pending call and wake-up.
     fn next_step(&mut self, client: usize, worker: usize) -> u64 {
         self.last_step += 1;
         let step = self.last_step;
@@ -130,7 +130,7 @@ impl World {
         step
     }
 
-    /// It goes on after a while.
+    /// Resumes the worker at `stage` after a random delay.
     fn go_on(&mut self, client: usize, worker: usize, stage: Stage, time_us: (u64, u64)) {
         let step = self.next_step(client, worker);
         self.job(client, worker).stage = stage;
@@ -138,7 +138,7 @@ impl World {
         self.queue.push(at, Event::Wake { client, worker, step });
     }
 
-    /// It has nothing to do for a while.
+    /// Ends the job and, in the safety phase, schedules the next one.
     pub fn rest(&mut self, client: usize, worker: usize) {
         let step = self.next_step(client, worker);
         self.worker(client, worker).job = None;
@@ -148,7 +148,7 @@ impl World {
         }
     }
 
-    /// What a reset has dropped is nowhere any more: whoever ran anything has been stopped, and the store is emptied of it.
+    /// Follows a reset: stops all workers and removes the versions of the dropped transactions.
     pub fn start_anew(&mut self, dropped: &[WritePointer]) {
         self.note("reset", &[("dropped", dropped.len() as u64)]);
         self.probes.hit(Probe::Reset);
@@ -163,7 +163,7 @@ impl World {
         }
     }
 
-    /// Everybody else is through, and one does this.
+    /// Runs a final job on the first worker, after all workers have finished.
     pub fn last_call(&mut self, job: Job, call: Call) {
         self.clients[0].workers[0].job = Some(job);
         self.call_now(0, 0, call);
@@ -229,10 +229,11 @@ impl World {
     }
 
     fn read(&mut self, client: usize, worker: usize, place: usize) -> Judged {
-        let job = self.clients[client].workers[worker].job.as_ref().expect("whoever reads has a job");
+        let job = self.clients[client].workers[worker].job.as_ref().expect("a reader has a job");
         let (key, tx) = (job.reads[place], job.tx);
-        let snapshot = job.snapshot.clone().expect("whoever reads has a snapshot");
-        // Who has ended is told so when it asks for something; until then it may meet versions that are gone.
+        let snapshot = job.snapshot.clone().expect("a reader has a snapshot");
+        // A client learns that its transaction has ended only at its next request. Until then it may miss collected
+        // versions.
         let is_held = match tx {
             Some(tx) => {
                 matches!(self.reference.standing(tx), Some(Standing::Handed | Standing::Open | Standing::Refused))
@@ -257,7 +258,7 @@ impl World {
         Ok(())
     }
 
-    /// All accounts were read, through one snapshot.
+    /// Checks the sum after all accounts were read in one snapshot.
     fn finish_reading(&mut self, client: usize, worker: usize) -> Judged {
         let job = self.job(client, worker);
         let sum: i64 = job.values.iter().sum();
@@ -269,8 +270,8 @@ impl World {
         let told = std::mem::take(&mut self.job(client, worker).told);
         self.recorder.reader(told);
         if is_final {
-            let snapshot = self.job(client, worker).snapshot.clone().expect("whoever reads has a snapshot");
-            // What a dead client had sent may have arrived, and committed, meanwhile: then one looks again.
+            let snapshot = self.job(client, worker).snapshot.clone().expect("a reader has a snapshot");
+            // A dead client's commit may have arrived meanwhile. The final read is then repeated.
             if snapshot.csn.0 == self.reference.csn() {
                 self.judge_final(&snapshot)?;
                 self.is_done = true;
@@ -288,13 +289,15 @@ impl World {
         let (values, tx) = (job.values.clone(), job.tx);
         let is_open = tx.and_then(|tx| self.reference.standing(tx)) == Some(Standing::Open);
         self.probes.hit_if(is_skew && is_open && values == [0, 0], Probe::WriteSkew);
-        hold(!is_pair || !is_open || values != [0, 0], invariants::FIRST, || "both of a pair are used up".to_owned())
+        hold(!is_pair || !is_open || values != [0, 0], invariants::FIRST, || {
+            "write skew zeroed both keys of a serializable pair".to_owned()
+        })
     }
 
     fn write(&mut self, client: usize, worker: usize, place: usize) -> Judged {
         let (think_us, now) = (self.knobs.think_us, self.now());
         let job = self.job(client, worker);
-        let tx = job.tx.expect("whoever writes has a transaction");
+        let tx = job.tx.expect("a writer has a transaction");
         if place > 0 && job.wanted_checkpoints > job.further.len() as u32 {
             let call = Call::Checkpoint(tx, job.further.len() as u32 + 1);
             self.call_now(client, worker, call);
@@ -327,7 +330,7 @@ impl World {
 
     fn end_job(&mut self, client: usize, worker: usize) -> Judged {
         let job = self.job(client, worker);
-        let tx = job.tx.expect("whoever ends has a transaction");
+        let tx = job.tx.expect("a finishing job has a transaction");
         match job.ending {
             Ending::Commit => {
                 job.gather_changes();
@@ -351,7 +354,7 @@ impl World {
         Ok(())
     }
 
-    /// Takes its writes away again, and says so.
+    /// Removes the transaction's writes and sends the abort.
     fn roll_back(&mut self, client: usize, worker: usize, tx: WritePointer) {
         self.recorder.ended(tx, None, self.clock.now_us());
         for Write { key, version } in std::mem::take(&mut self.job(client, worker).written) {

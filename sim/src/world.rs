@@ -1,4 +1,4 @@
-//! The whole house on one thread: a server, its disk, its clients, the network between them, and time.
+//! The main loop of a standalone run: one server with its disk, clients, network and clock.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
@@ -24,18 +24,18 @@ use crate::store::Store;
 use crate::trace::Trace;
 use crate::verdict::{Judged, Violation, catch, hold};
 
-/// What a run is asked for.
+/// Options for one run.
 #[derive(Clone, Copy, Debug)]
 pub struct RunOptions {
-    /// Events of the first phase, in which anything may fail.
+    /// Number of events in the safety phase, in which faults are injected.
     pub events: u64,
     /// Print every event.
     pub trace: bool,
-    /// A bug to plant.
+    /// The bug to inject.
     pub plant: Option<PlantName>,
-    /// Throw broken frames at the server, until so many were answered as there are events, and nothing else.
+    /// Fuzz the server with malformed frames instead, until it has sent `events` replies.
     pub storm: bool,
-    /// Members of a cluster, and 0 for a single server.
+    /// Number of cluster members, or 0 for a standalone server.
     pub nodes: usize,
 }
 
@@ -45,39 +45,39 @@ impl Default for RunOptions {
     }
 }
 
-/// What came of a run.
+/// The result of one run.
 #[derive(Clone)]
 pub struct Outcome {
     /// The seed.
     pub seed: u64,
-    /// Equal for equal runs.
+    /// Hash of the trace, equal for equal runs of the same build.
     pub hash: u64,
-    /// Things that happened.
+    /// Simulated events.
     pub events: u64,
     /// Commits.
     pub commits: u64,
-    /// Runs of the server.
+    /// Server starts.
     pub starts: u64,
     /// Virtual time, in ms.
     pub virtual_ms: u64,
-    /// Rare states.
+    /// Counts of the rare states reached.
     pub probes: Probes,
-    /// The law that was broken.
+    /// The violated invariant, if any.
     pub violation: Option<Violation>,
-    /// What happened last.
+    /// The end of the trace, if the run failed.
     pub last_lines: Vec<String>,
 }
 
-/// What part of a run it is.
+/// The phase of a run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Phase {
-    /// Anything may fail.
+    /// Faults are injected.
     Safety,
-    /// Nothing fails any more, and everybody has to finish.
+    /// The faults have stopped, and all clients must finish.
     Liveness,
 }
 
-/// See the head of this file.
+/// The state of one standalone run.
 pub(crate) struct World {
     pub knobs: Knobs,
     pub rng: fastrand::Rng,
@@ -85,52 +85,52 @@ pub(crate) struct World {
     pub queue: Queue,
     pub disk: Arc<Mutex<Disk>>,
     pub server: Option<Server>,
-    /// Counts runs of the server.
+    /// Number of server starts.
     pub life: u64,
     pub wires: FxHashMap<u64, Wire>,
     pub last_wire: u64,
     pub last_step: u64,
-    /// What was left at the end was looked at.
+    /// The final state has been checked.
     pub is_done: bool,
     pub clients: Vec<Client>,
     pub store: Store,
     pub reference: Reference,
     pub recorder: Recorder,
-    /// A write whose fate only the next run's log will tell.
+    /// A write that may or may not have survived. The log of the next server run decides.
     pub unsure: Option<Landed>,
     pub was_unsure: bool,
-    /// Every pointer that anybody was given.
+    /// Every pointer that a client has received.
     pub given: FxHashSet<u64>,
-    /// Groups that became durable in this use of the disk, for damage to choose from.
+    /// The durable groups, among which corruption picks its target.
     pub landed: Vec<Landed>,
-    /// What is damaged now.
+    /// The current corruption on the disk.
     pub damaged: Option<Damage>,
-    /// Writes that have left their client and have not reached the store, by number.
+    /// Writes in flight from clients to the store, by number.
     pub under_way: BTreeMap<u64, (WritePointer, Write)>,
     pub last_write: u64,
-    /// What was open when a worker asked for a fence, by the step it waits for.
+    /// The transactions that were open at each fence request, by worker step.
     pub fences: FxHashMap<u64, Vec<WritePointer>>,
-    /// The greatest commit that anybody was told of, and the greatest pointer that anybody has.
+    /// The highest commit number and the highest pointer that any client has received.
     pub told_csn: u64,
     pub told_pointer: u64,
     pub probes: Probes,
     pub trace: Trace,
     pub phase: Phase,
-    /// Connections of those who speak nonsense and stay.
+    /// Open connections that have sent garbage.
     pub noisy: Vec<u64>,
-    /// Until then nobody begins anything.
+    /// Workers start no job until this time.
     pub quiet_to_us: u64,
-    /// When the disk or the server was last in trouble, or will be.
+    /// End of the latest disk or server fault, possibly in the future.
     pub trouble_to_us: u64,
-    /// When the server started or its clock stepped: its window has to follow.
+    /// Time of the last server start or clock step, after which the pointer window must catch up.
     pub stepped_us: u64,
-    /// Until then the disk is full.
+    /// The disk is full until this time.
     pub full_to_us: u64,
     pub events: u64,
     pub steps: u64,
 }
 
-/// Virtual time for everybody to finish once the faults are over: the longest deadline and then some.
+/// Virtual time allowed to finish after the faults stop: the longest deadline plus a margin.
 const LIVENESS_US: u64 = 120_000_000;
 
 /// Runs one seed.
@@ -208,12 +208,12 @@ impl World {
         self.clock.now_us()
     }
 
-    /// In so many µs, from the first to the second.
+    /// A random time between `from` and `to` µs from now.
     pub fn within(&mut self, (from, to): (u64, u64)) -> u64 {
         self.now() + self.rng.u64(from..=to.max(from))
     }
 
-    /// True once in so many times.
+    /// True with probability `1 / times`.
     pub fn once_in(&mut self, times: u32) -> bool {
         self.rng.u32(..times) == 0
     }
@@ -249,11 +249,11 @@ impl World {
 
     fn step(&mut self) -> Judged {
         let Some((at, event)) = self.queue.pop() else {
-            return crate::verdict::broken(invariants::LIVE, "nothing is going to happen any more");
+            return crate::verdict::broken(invariants::LIVE, "the event queue is empty");
         };
         self.clock.pass_to(at);
         self.steps += 1;
-        // Turns count if there is something to do in them.
+        // `turn` counts only the turns that have work.
         self.events += u64::from(!matches!(event, Event::Turn { .. }));
         self.take_landed()?;
         match event {
@@ -282,7 +282,7 @@ impl World {
         }
     }
 
-    /// Shows the reference what has become durable.
+    /// Passes newly durable groups to the reference model.
     pub fn take_landed(&mut self) -> Judged {
         let landed = lock(&self.disk).take_landed();
         for landed in landed {
@@ -290,14 +290,14 @@ impl World {
             let last = self.landed.last().and_then(|last| WrittenGroup::read(&last.bytes));
             if let Some((group, last)) = group.zip(last) {
                 let (time, before) = (group.commit_time_ms, last.commit_time_ms);
-                hold(time >= before, invariants::TIMES, || format!("a group of {time} follows one of {before}"))?;
+                hold(time >= before, invariants::TIMES, || format!("commit time {time} follows {before}"))?;
             }
             if group.is_some_and(|group| group.is_copy) { self.judge_copy(landed)? } else { self.judge_landed(landed)? }
         }
         Ok(())
     }
 
-    /// A start has written its last group again: that has to be the write in doubt, or else the last durable group.
+    /// The group that recovery writes again must be the in-doubt write or the last durable group.
     fn judge_copy(&mut self, copy: Landed) -> Judged {
         let is_original = |other: Landed| {
             let groups = WrittenGroup::read(&copy.bytes).zip(WrittenGroup::read(&other.bytes));
@@ -311,14 +311,14 @@ impl World {
         }
         self.probes.hit_if(was_unsure, Probe::TornTailCut);
         hold(self.landed.pop().is_some_and(is_original), invariants::DURABLE, || {
-            "a start goes on from another group than the last durable one".to_owned()
+            "recovery did not resume from the last durable group".to_owned()
         })?;
         self.note("copied", &[("segment", copy.segment)]);
         self.landed.push(copy);
         Ok(())
     }
 
-    /// The faults are over.
+    /// Ends all faults and starts the liveness phase.
     fn heal(&mut self) {
         self.note("healed", &[]);
         self.phase = Phase::Liveness;
@@ -340,14 +340,14 @@ impl World {
         }
     }
 
-    /// A write leaves its client, and reaches the store in its time.
+    /// Schedules a delayed write to the store.
     pub fn send_write(&mut self, tx: WritePointer, write: Write, at_us: u64) {
         self.last_write += 1;
         self.under_way.insert(self.last_write, (tx, write));
         self.queue.push(at_us, Event::Land { write: self.last_write });
     }
 
-    /// A write reaches the store.
+    /// Completes a delayed write to the store.
     pub fn land(&mut self, write: u64) -> Judged {
         let Some((tx, Write { key, version })) = self.under_way.remove(&write) else { return Ok(()) };
         self.note("late write", &[("tx", tx.0), ("key", key as u64)]);
@@ -356,7 +356,7 @@ impl World {
         Ok(())
     }
 
-    /// The store takes away what no reader needs, by the published bound.
+    /// Collects garbage in the store, up to the visibility bound.
     fn collect(&mut self) -> Judged {
         let at = self.within(self.knobs.collect_us);
         self.queue.push(at, Event::Collect);

@@ -1,4 +1,4 @@
-//! A short size of what the binary runs at length, of clusters.
+//! Short campaigns on clusters. The binary runs the long ones.
 
 mod well;
 
@@ -11,12 +11,12 @@ fn campaign(first_seed: u64, seeds: u64, nodes: usize) -> Campaign {
 }
 
 #[test]
-fn three_members_keep_every_law() {
+fn three_members_keep_every_invariant() {
     assert_all_is_well(&campaign(1, 8, 3));
 }
 
 #[test]
-fn so_do_five() {
+fn five_members_keep_every_invariant() {
     assert_all_is_well(&campaign(1, 2, 5));
 }
 
@@ -42,14 +42,14 @@ fn injected_founder_and_disk_stall_bugs_are_found() {
 }
 
 #[test]
-fn a_seed_is_one_run() {
+fn same_seed_gives_the_same_run() {
     assert_all_is_well(&Campaign { twice: true, ..campaign(1_000, 1, 3) });
 }
 
-/// What came of these once: a member that went on asking somebody who was gone, one that took over a state too early, and
-/// one that took its disk for full for ever after it stepped down.
+/// These seeds found a member that kept contacting a departed peer, a member that installed a state too early, and a
+/// member that considered its disk full forever after stepping down.
 #[test]
-fn seeds_that_found_something_find_it_no_more() {
+fn regression_seeds_pass() {
     for (seed, nodes) in [(5056, 3), (328, 5), (373, 3)] {
         let run = RunOptions { nodes, ..RunOptions::default() };
         assert_all_is_well(&Campaign { run, ..campaign(seed, 1, nodes) });
@@ -57,7 +57,7 @@ fn seeds_that_found_something_find_it_no_more() {
 }
 
 #[test]
-fn bugs_that_are_seldom_hidden_are_caught() {
+fn easily_triggered_injected_bugs_are_caught() {
     for plant in [PlantName::StateNotSaved, PlantName::FollowerAnswers, PlantName::AckBeforeSync] {
         let Campaign { run, .. } = campaign(1, 100, 3);
         let tally = Campaign { run: RunOptions { plant: Some(plant), ..run }, ..campaign(1, 100, 3) }.run();

@@ -1,11 +1,11 @@
-//! A short size of what the binary runs at length.
+//! Short campaigns on a standalone server, and the command line. The binary runs the long campaigns.
 
 mod well;
 
 use seriatim_sim::{Campaign, PLANTS, RunOptions};
 use well::assert_all_is_well;
 
-/// Seeds until a planted bug has to be caught, in this short size.
+/// Number of seeds within which an injected bug must be caught.
 const SEEDS_FOR_A_PLANT: u64 = 3_000;
 
 fn campaign(first_seed: u64, seeds: u64) -> Campaign {
@@ -13,22 +13,22 @@ fn campaign(first_seed: u64, seeds: u64) -> Campaign {
 }
 
 #[test]
-fn every_law_holds() {
+fn every_invariant_holds() {
     assert_all_is_well(&campaign(1, 200));
 }
 
 #[test]
-fn a_seed_is_one_run() {
+fn same_seed_gives_the_same_run() {
     assert_all_is_well(&Campaign { twice: true, ..campaign(1_000, 3) });
 }
 
 #[test]
-fn a_long_run_keeps_the_laws_too() {
+fn long_runs_keep_every_invariant() {
     assert_all_is_well(&Campaign { run: RunOptions { events: 20_000, ..RunOptions::default() }, ..campaign(2_000, 4) });
 }
 
 #[test]
-fn broken_frames_harm_nobody() {
+fn fuzzed_frames_do_not_affect_other_clients() {
     assert_all_is_well(&Campaign {
         run: RunOptions { events: 5_000, storm: true, ..RunOptions::default() },
         ..campaign(1, 6)
@@ -36,7 +36,7 @@ fn broken_frames_harm_nobody() {
 }
 
 #[test]
-fn every_planted_bug_is_caught() {
+fn every_injected_bug_is_caught() {
     let missed: Vec<&str> = PLANTS
         .iter()
         .filter(|(_, plant, _)| {

@@ -1,8 +1,8 @@
-//! A store in a few lines: one thing happens at a time, snapshots are numbers, and every answer is written down.
+//! A minimal sequential multi-version store that generates histories.
 
 use seriatim_history::{Interval, Isolation, Outcome, Read, Row, SnapshotPoint};
 
-/// What runs.
+/// Workload parameters.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// Transactions to be run.
@@ -11,17 +11,17 @@ pub struct Options {
     pub keys: usize,
     /// Sessions, each with one transaction at a time.
     pub sessions: usize,
-    /// What each transaction asks for.
+    /// Isolation level of all transactions.
     pub isolation: Isolation,
-    /// False plants a bug: whoever commits later wins as well.
+    /// False injects a bug: conflicting transactions commit too.
     pub checks_conflicts: bool,
-    /// Answers to a commit that get lost, in percent.
+    /// Percentage of commit replies that are lost.
     pub lost_answers: u32,
-    /// True if nothing is written that was not read before.
+    /// True if every key is read before it is written.
     pub reads_first: bool,
 }
 
-/// A few of everything.
+/// A small workload.
 pub const FEW: Options = Options {
     transactions: 60,
     keys: 6,
@@ -32,7 +32,7 @@ pub const FEW: Options = Options {
     reads_first: false,
 };
 
-/// What ran, and how many commits first-committer-wins would have refused.
+/// The generated rows, and the number of commits that violate first-committer-wins.
 pub struct Ran {
     pub rows: Vec<Row>,
     pub wrongly_committed: usize,
@@ -55,7 +55,7 @@ struct Harness {
     wrongly_committed: usize,
 }
 
-/// Runs transactions. One seed has one history.
+/// Generates a history, determined by the seed.
 pub fn run(options: Options, seed: u64) -> Ran {
     let mut harness = Harness {
         options,
@@ -84,7 +84,7 @@ pub fn run(options: Options, seed: u64) -> Ran {
 }
 
 impl Harness {
-    /// A request and its answer.
+    /// The times of the next request and its reply.
     fn interval(&mut self) -> Interval {
         self.clock += 2;
         Interval { sent: self.clock - 1, answered: Some(self.clock) }

@@ -1,4 +1,4 @@
-//! What is checked of upkeep: bounds, what stores clean, what is forgotten, images.
+//! Checks of maintenance operations: clean bounds, pruning of invalid transactions, resets and images.
 
 use seriatim_core::{Status, WritePointer};
 use seriatim_net::SavedState;
@@ -12,7 +12,7 @@ use crate::verdict::{Judged, broken, hold};
 use crate::world::World;
 
 impl World {
-    /// A version reaches the store.
+    /// An uncommitted write that reaches the store must be above the clean bound and must not be pruned.
     pub fn judge_write(&mut self, tx: WritePointer, pointer: WritePointer) -> Judged {
         let standing = self.reference.standing(tx);
         if matches!(standing, Some(Standing::Committed(_))) {
@@ -21,18 +21,20 @@ impl World {
         self.probes.hit_if(matches!(standing, Some(Standing::Invalid(_))), Probe::WroteAfterDeadline);
         let clean = self.reference.upkeep.clean_given;
         hold(pointer > clean, invariants::CLEAN, || {
-            format!("{tx} writes under {pointer}, and stores may clean up to {clean}")
+            format!("{tx} writes version {pointer}, but the clean bound is {clean}")
         })?;
-        hold(standing != Some(Standing::Truncated), invariants::FORGOTTEN, || format!("{tx} writes, and is forgotten"))
+        hold(standing != Some(Standing::Truncated), invariants::FORGOTTEN, || {
+            format!("{tx} writes after it was pruned")
+        })
     }
 
-    /// These pointers are excluded by nobody from here on.
+    /// Snapshots no longer exclude these pointers, so no store may have versions with them.
     pub(super) fn judge_forgotten(&self, forgotten: &[WritePointer]) -> Judged {
         if forgotten.is_empty() {
             return Ok(());
         }
         let left = self.store.versions().find(|version| forgotten.contains(&version.pointer));
-        hold(left.is_none(), invariants::FORGOTTEN, || format!("{left:?} is forgotten, and stands in a store"))
+        hold(left.is_none(), invariants::FORGOTTEN, || format!("{left:?} was pruned but is still in a store"))
     }
 
     pub(super) fn judge_store(&mut self, said: &StoreReply, facts: &Facts) -> Judged {
@@ -43,46 +45,43 @@ impl World {
         }
     }
 
-    /// Everybody up to a clean bound has ended, and nobody there writes any more.
+    /// Every transaction up to a clean bound must have ended and must be unable to write.
     fn judge_clean_bound(&mut self, CleanBound { clean, visible }: CleanBound) -> Judged {
         self.note("clean bound", &[("clean", clean.0), ("visible", visible.0)]);
         let given = &mut self.reference.upkeep.clean_given;
         *given = clean.max(*given);
         let open = self.reference.unended().next().filter(|tx| *tx <= clean);
-        hold(open.is_none(), invariants::CLEAN, || {
-            format!("stores may clean up to {clean}, and {open:?} has not ended")
-        })?;
+        hold(open.is_none(), invariants::CLEAN, || format!("the clean bound is {clean}, but {open:?} has not ended"))?;
         let may_write = |tx| matches!(self.reference.standing(tx), Some(Standing::Invalid(_) | Standing::Truncated));
         let mut late = self.under_way.values().map(|(tx, write)| (*tx, write.version.pointer));
         let late = late.find(|(tx, pointer)| *pointer <= clean && may_write(*tx));
         hold(late.is_none(), invariants::CLEAN, || {
-            format!("stores may clean up to {clean}, and {late:?} is on its way")
+            format!("the clean bound is {clean}, but write {late:?} is in flight")
         })?;
         let mut writers = self.clients.iter().flat_map(|client| client.writers());
         let writer = writers.find(|(tx, until_us)| *tx <= clean && self.now() < *until_us && may_write(*tx));
-        hold(writer.is_none(), invariants::CLEAN, || {
-            format!("stores may clean up to {clean}, and {writer:?} may write")
-        })?;
+        hold(writer.is_none(), invariants::CLEAN, || format!("the clean bound is {clean}, but {writer:?} may write"))?;
         self.judge_visible(visible)
     }
 
-    /// A report names the registered stores, and no bound that is not durable.
+    /// A pruning report may contain only durable bounds.
     fn judge_report(&mut self, report: &PruneReport, facts: &Facts) -> Judged {
         self.judge_clean_bound(report.bounds)?;
         let upkeep = &self.reference.upkeep;
         for (name, store) in &report.stores {
-            // One that was removed on the report's way is not there, or was registered again and starts from 0.
+            // A store that was removed while the report was in transit is missing, or has registered again and starts
+            // from 0.
             let known =
                 upkeep.stores().iter().find(|(known, _)| known == name && facts.stores_removed == upkeep.removed);
             let bound = known.map_or(upkeep.clean_given, |(_, bound)| *bound);
             hold(store.bound <= bound, invariants::DURABLE, || {
-                format!("{name} is said to have cleaned up to {}, and what is durable says {known:?}", store.bound)
+                format!("{name} is reported as clean up to {}, but the log says {known:?}", store.bound)
             })?;
         }
         Ok(())
     }
 
-    /// Nobody is open below a clean bound, so nothing keeps what is below from being forgotten.
+    /// No transaction is open below a clean bound, so truncating below it must succeed.
     pub(super) fn judge_truncated_before(&self, bound: WritePointer, truncated: Truncated) -> Judged {
         match truncated {
             Truncated::Done(_) => Ok(()),
@@ -92,27 +91,27 @@ impl World {
         }
     }
 
-    /// A reset is durable.
+    /// An acknowledged reset must be durable.
     pub(super) fn judge_reset(&self, floor: WritePointer) -> Judged {
         let durable = self.reference.upkeep.floor;
         hold(floor <= durable, invariants::DURABLE, || {
-            format!("a reset below {floor} is said to be, and {durable} is durable")
+            format!("a reset below {floor} was acknowledged, but the durable floor is {durable}")
         })
     }
 
-    /// An image holds what is durable, and nothing else.
+    /// An image must contain only durable state.
     pub(super) fn judge_image(&mut self, bytes: &[u8], total: u64, facts: &Facts) -> Judged {
         if bytes.len() as u64 != total {
-            return broken(invariants::PROTOCOL, format!("{} bytes of an image of {total} came", bytes.len()));
+            return broken(invariants::PROTOCOL, format!("received {} of an image's {total} bytes", bytes.len()));
         }
         let SavedState { lsn, published, .. } = match SavedState::read(bytes) {
             Ok(saved) => saved,
-            Err(error) => return broken(invariants::PROTOCOL, format!("an image does not read: {error}")),
+            Err(error) => return broken(invariants::PROTOCOL, format!("cannot decode an image: {error}")),
         };
         self.probes.hit(Probe::ImageTaken);
         let (csn, last) = (published.csn().0, self.reference.csn());
         hold((facts.told_csn..=last).contains(&csn) && lsn < self.reference.next_lsn(), invariants::DURABLE, || {
-            format!("an image holds {csn} commits of {} to {last}, up to record {lsn}", facts.told_csn)
+            format!("an image up to record {lsn} has {csn} commits, expected {} to {last}", facts.told_csn)
         })?;
         for (tx, known) in &self.reference.transactions {
             let status = published.status(*tx);

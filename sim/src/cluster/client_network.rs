@@ -8,17 +8,17 @@ use crate::verdict::Judged;
 pub(super) struct Wire {
     pub client: usize,
     pub place: usize,
-    /// The run of the server that it reaches.
+    /// The incarnation of the server that accepted the connection.
     life: u64,
-    /// When the last bytes so far arrive, in each direction.
+    /// Arrival time of the latest data, in each direction.
     to_server_us: u64,
     to_client_us: u64,
-    /// Nothing gets through any more.
+    /// All further data is dropped.
     is_dead: bool,
 }
 
 impl Cluster {
-    /// A client connects. `None` if nobody answers there.
+    /// Connects a client to a node. `None` if the node is down or unreachable.
     pub fn open_wire(&mut self, client: usize, place: usize) -> Option<u64> {
         if self.paths.is_hidden(client, place) {
             return None;
@@ -35,7 +35,6 @@ impl Cluster {
         Some(self.last_wire)
     }
 
-    /// A client has written.
     pub fn send_to_server(&mut self, connection: u64, bytes: Vec<u8>) {
         self.trace.mix_bytes(&bytes);
         let at = self.now() + self.delay();
@@ -44,7 +43,7 @@ impl Cluster {
         self.queue.push(wire.to_server_us, Event::ToServer { connection, bytes });
     }
 
-    /// A member has written.
+    /// Schedules the delivery of bytes that a member sent at `left_us`.
     pub fn send_to_client(&mut self, connection: u64, bytes: Vec<u8>, left_us: u64) {
         self.trace.mix_bytes(&bytes);
         let at = left_us + self.delay();
@@ -53,14 +52,14 @@ impl Cluster {
         self.queue.push(wire.to_client_us, Event::ToClient { connection, bytes });
     }
 
-    /// A client learns that its connection is over, after all that is under way to it.
+    /// Schedules the close at the client, after all data in flight to it.
     pub fn show_end_to_client(&mut self, connection: u64, left_us: u64) {
         let at = left_us + self.delay();
         let Some(wire) = self.wires.get_mut(&connection) else { return };
         self.queue.push(at.max(wire.to_client_us + 1), Event::ClientSeesEnd { connection });
     }
 
-    /// A client has closed its connection, which a member learns in its time.
+    /// Closes the client's side. The member notices after a delay.
     pub fn close_wire(&mut self, connection: u64) {
         let late_us = if self.once_in(4) { 1_000_000 } else { 2_000 };
         let at = self.now() + self.rng.u64(..late_us);
@@ -68,7 +67,7 @@ impl Cluster {
         self.queue.push(at.max(wire.to_server_us + 1), Event::ServerSeesEnd { connection });
     }
 
-    /// A server is gone. Some clients are told so, and others hear nothing any more.
+    /// Drops the connections of a server that has exited. Some clients see a close, the others only silence.
     pub fn lose_connections(&mut self, place: usize) {
         let life = self.places[place].life;
         let is_there = |(_, wire): &(&u64, &Wire)| (wire.place, wire.life) == (place, life);
@@ -81,7 +80,7 @@ impl Cluster {
         }
     }
 
-    /// Nothing gets through any more between a client and a member. The client notices, and the member does not.
+    /// Breaks the connection between a client and a member. Only the client notices.
     pub fn cut_from(&mut self, client: usize, place: usize) {
         let Some(connection) = self.clients[client].connection() else { return };
         let Some(wire) = self.wires.get_mut(&connection).filter(|wire| wire.place == place) else { return };

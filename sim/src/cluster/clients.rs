@@ -1,7 +1,7 @@
-//! Clients: each has a session, follows the leader, and does one thing at a time.
+//! Simulated clients of a cluster.
 //!
-//! What a lost connection leaves open is asked again, wherever somebody leads by then; of a commit the second answer counts, or
-//! the doubt is settled.
+//! After losing a connection, a client resends its request to the current leader. It either repeats an in-doubt commit
+//! and accepts the second reply, or settles it.
 
 use std::sync::Arc;
 
@@ -19,25 +19,25 @@ use crate::probes::Probe;
 use crate::verdict::{Judged, broken};
 use crate::world::Phase;
 
-/// See the head of this file.
+/// A session that follows the leader and makes one call at a time.
 pub(super) struct Client {
     name: usize,
     session: u64,
     link: Option<Link>,
-    /// The member that it tries next.
+    /// The node to try next.
     target: usize,
     attempt: u64,
-    /// Connections in a row that came to nothing.
+    /// Consecutive failed connection attempts.
     failures: u32,
-    /// What the last connection's newest snapshot was.
+    /// The newest snapshot from the previous connection.
     kept: Option<Arc<Snapshot>>,
-    /// Counts what it does.
+    /// Step counter, to recognize stale wake-ups and timeouts.
     step: u64,
     asked: Option<Asked>,
     tx: Option<Mine>,
-    /// It changes the members and begins nothing.
+    /// The client changes the membership and runs no transactions.
     pub is_operator: bool,
-    /// It has committed since the faults were over.
+    /// The client has committed since the faults stopped.
     pub has_finished: bool,
 }
 
@@ -47,15 +47,15 @@ struct Link {
     session: Session,
 }
 
-/// What it waits for.
+/// A call that awaits its reply.
 struct Asked {
     call: Call,
-    /// The request that it was sent with, if it was.
+    /// The request ID, once the call is sent.
     request: Option<u64>,
     facts: Facts,
 }
 
-/// What anybody knew when a call was sent.
+/// The results that any client had received when a call was sent.
 #[derive(Clone, Copy, Default)]
 struct Facts {
     csn: u64,
@@ -63,15 +63,15 @@ struct Facts {
     told: Told,
 }
 
-/// Its transaction.
+/// A client's current transaction.
 struct Mine {
     tx: WritePointer,
     changes: ChangeSet,
-    /// Where its commit was asked for.
+    /// The node and connection to which the commit was last sent.
     asked_at: Option<(usize, u64)>,
 }
 
-/// What a client asks for.
+/// A request from a client.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub(super) enum Call {
     Begin,
@@ -85,7 +85,7 @@ pub(super) enum Call {
     Change(Order),
 }
 
-/// An answer.
+/// The result of a call.
 #[derive(Debug)]
 enum Heard {
     Begun(Result<(WritePointer, Arc<Snapshot>), BeginError>),
@@ -95,7 +95,7 @@ enum Heard {
     Snapshot(Arc<Snapshot>),
     Stamps(Result<WritePointer, BeginError>),
     Changed(Result<(), MembersRefusal>),
-    /// The request was not done. The text is the server's.
+    /// The server rejected the request with this code and message.
     Error(ErrorCode, String),
 }
 
@@ -108,12 +108,13 @@ impl Client {
         self.is_operator || (self.has_finished && self.asked.is_none() && self.tx.is_none())
     }
 
-    /// It mostly commits. The others mostly read, so that they do not wait for a leader that has lost the others.
+    /// True if the client mostly commits. The others mostly read, so they do not block on a leader that has lost its
+    /// quorum.
     pub fn is_writer(&self) -> bool {
         self.name % 2 == 1
     }
 
-    /// It waits for nothing but time.
+    /// True if no call is pending.
     pub fn is_resting(&self) -> bool {
         self.asked.is_none()
     }
@@ -121,7 +122,7 @@ impl Client {
     pub fn describe(&self) -> String {
         let call = self.asked.as_ref().map(|asked| &asked.call);
         let place = self.link.as_ref().map(|link| link.place);
-        format!("{} waits for {call:?} of {place:?}", self.name)
+        format!("{} waits for {call:?} from node {place:?}", self.name)
     }
 }
 
@@ -137,7 +138,7 @@ impl Call {
 }
 
 impl Cluster {
-    /// The first that comes is the operator.
+    /// Adds a client. The first one is the operator.
     pub fn add_client(&mut self) {
         let name = self.clients.len();
         self.clients.push(Client {
@@ -165,7 +166,7 @@ impl Cluster {
         self.queue.push(at, Event::Connect { client, attempt });
     }
 
-    /// It tries the next member, after a pause that grows.
+    /// Tries the next node, with exponential backoff.
     fn try_next(&mut self, client: usize) {
         let places = self.places.len();
         let me = &mut self.clients[client];
@@ -201,11 +202,11 @@ impl Cluster {
         Ok(())
     }
 
-    /// A client does nothing for a while.
+    /// Schedules a client's next step after its think time.
     pub fn rest(&mut self, client: usize) {
         let is_operator = self.clients[client].is_operator;
         let pause = match is_operator {
-            // A resize takes many orders, and is to happen while the faults last.
+            // A resize takes many changes, and should happen while faults are still injected.
             true if !self.is_complete() && !self.once_in(8) => (1_000, 200_000),
             true => self.knobs.manage_us,
             false => self.knobs.think_us,
@@ -217,19 +218,19 @@ impl Cluster {
         if self.once_in(4)
             && let Some(link) = &mut self.clients[client].link
         {
-            // Something that is not waited for, so that what comes next may be read in the same turn.
+            // A ping that is not awaited, so that the server may read the next request in the same turn.
             link.session.ping(b"");
             self.flush(client);
         }
         if !self.clients[client].is_operator && self.once_in(self.knobs.wanders_in) {
-            // It asks somebody else next, and so some learn early who leads by now.
+            // Switching nodes lets some clients discover a new leader early.
             let other = self.rng.usize(..self.places.len());
             self.hang_up(client, Some(other));
         }
     }
 
-    /// Who reads from this member and rests says something at this very moment, so that the next turn reads from it, and goes on
-    /// before that turn is over.
+    /// Makes the member's idle readers send a ping now, so that its next turn reads their connections. They send their
+    /// next request before that turn ends at `over_us`.
     pub fn poke(&mut self, place: usize, over_us: u64) {
         let now_us = self.now();
         for client in self.clients.iter_mut().filter(|client| !client.is_writer() && client.asked.is_none()) {
@@ -267,7 +268,7 @@ impl Cluster {
             Some(tx) if dice < 94 => Call::Invalidate(tx),
             Some(tx) if dice < 97 => Call::Settle(tx),
             Some(_) => {
-                // It forgets about it.
+                // The client abandons the transaction.
                 self.clients[client].tx = None;
                 Call::Snapshot
             }
@@ -298,7 +299,7 @@ impl Cluster {
         self.flush(client);
     }
 
-    /// Puts what it waits for into the session, if there is one.
+    /// Puts the pending call into the session, if the client is connected.
     fn put(&mut self, client: usize) {
         let timeout_ms = self.rng.u64(self.knobs.timeout_ms.0..=self.knobs.timeout_ms.1);
         let is_deferred = self.rng.bool();
@@ -317,7 +318,7 @@ impl Cluster {
                 session.begin(BeginOptions { timeout_ms, deferred: is_deferred, ..BeginOptions::default() }, 1)
             }
             Call::Commit(tx) => {
-                let mine = me.tx.as_mut().expect("it commits its own");
+                let mine = me.tx.as_mut().expect("a committing client has a transaction");
                 let before = mine.asked_at.replace((*place, *connection));
                 self.probes.hit_if(before.is_some_and(|(before, _)| before != *place), Probe::CommitRepeatedElsewhere);
                 session.commit(*tx, &mine.changes).expect("change sets are small")
@@ -342,7 +343,7 @@ impl Cluster {
         }
     }
 
-    /// Bytes came.
+    /// Processes bytes from a member.
     pub fn hear(&mut self, client: usize, connection: u64, bytes: &[u8]) -> Judged {
         match &mut self.clients[client].link {
             Some(link) if link.connection == connection => link.session.receive(bytes),
@@ -373,7 +374,7 @@ impl Cluster {
         }
     }
 
-    /// The server has not done what it was asked for, or wants nothing more to do with this client.
+    /// Handles the rejection of a request or of the whole connection.
     fn refused(&mut self, client: usize, request: u64, code: ErrorCode, text: &str) {
         self.note("refused", &[("client", client as u64), ("request", request), ("code", u64::from(code.to_u16()))]);
         match code {
@@ -384,13 +385,13 @@ impl Cluster {
             }
             _ => {
                 self.probes.hit_if(code == ErrorCode::DiskFull, Probe::DiskFullSaid);
-                // A full disk or the like: it asks again later, maybe elsewhere.
+                // A full disk or similar: retry later, perhaps on another node.
                 self.hang_up(client, None);
             }
         }
     }
 
-    /// It ends its connection, and goes to where the leader is said to be.
+    /// Closes the connection and reconnects, to `leader` if known.
     fn hang_up(&mut self, client: usize, leader: Option<usize>) {
         let Some(connection) = self.clients[client].connection() else { return };
         self.close_wire(connection);
@@ -402,12 +403,12 @@ impl Cluster {
         }
     }
 
-    /// The connection is lost; what was sent may have been done.
+    /// Drops the connection. The member may have executed the requests already sent.
     pub fn lose(&mut self, client: usize) {
         let me = &mut self.clients[client];
         let Some(link) = me.link.take() else { return };
         me.kept = link.session.current_snapshot().cloned();
-        // The operator looks at the members again before it asks for more.
+        // The operator reads the membership again instead of retrying.
         let is_given_up = me.is_operator && me.asked.take().is_some();
         if let Some(asked) = &mut me.asked {
             asked.request = None;
@@ -466,7 +467,7 @@ impl Cluster {
                     Err(error) => self.judge_refusal(*tx, error, facts)?,
                 };
                 if matches!(outcome, Err(CommitError::Conflict { .. } | CommitError::TooOld { .. })) {
-                    // It rolls back, and says so; or it does not believe it.
+                    // The client aborts, or repeats the refused commit.
                     let call = if self.once_in(3) { Call::Commit(*tx) } else { Call::Abort(*tx) };
                     self.ask(client, call);
                     return Ok(());
@@ -503,13 +504,13 @@ impl Cluster {
             }
             (Call::Stamps(_), Heard::Stamps(Err(_))) => {}
             (Call::Change(order), Heard::Changed(changed)) => self.carried_out(*order, changed),
-            (call, heard) => return broken(invariants::PROTOCOL, format!("{call:?} was answered {heard:?}")),
+            (call, heard) => return broken(invariants::PROTOCOL, format!("unexpected reply to {call:?}: {heard:?}")),
         }
         self.rest(client);
         Ok(())
     }
 
-    /// Whether the transaction is still open after this answer to its commit.
+    /// Checks a failed commit. Returns whether the transaction is still open.
     fn judge_refusal(
         &mut self,
         tx: WritePointer,
@@ -525,7 +526,7 @@ impl Cluster {
                 self.ledger.judge_status(tx.0, *ended, facts.told)?;
                 return Ok(false);
             }
-            // Nothing was done.
+            // The request had no effect.
             _ => return Ok(true),
         }
         self.ledger.judge_ended(tx.0, error)?;
@@ -533,7 +534,7 @@ impl Cluster {
     }
 }
 
-/// `None` for what nobody waits for.
+/// The result in a reply; `None` for replies that are not awaited.
 fn unpack(answer: Answer<'_>) -> Option<Heard> {
     Some(match answer {
         Answer::Begun(begun) => Heard::Begun(begun.map(|begun| (begun.block.first, begun.snapshot))),

@@ -1,4 +1,4 @@
-//! The clocks of a member: they run wrong, and its process may stand still between any two looks at them.
+//! A member's clocks. They drift, and the process may pause between any two reads.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -8,19 +8,19 @@ use seriatim_net::Clock;
 
 use crate::clock::SimClock;
 
-/// Clones are the same clock.
+/// A member's clock, shared by its clones.
 #[derive(Clone)]
 pub(super) struct MemberClock(Arc<Hands>);
 
 struct Hands {
-    /// Real time, as far as the process has lived it. Ahead of everybody's while it waits for its disk, and behind while it stands
-    /// still.
+    /// The true time that the process has reached. It is ahead of the simulation while the process blocks on its disk,
+    /// and behind while the process is paused.
     lived: SimClock,
-    /// Thousandths of a real second that pass here in one.
+    /// Milliseconds that the monotonic clock advances in one true second.
     rate: u64,
-    /// What it showed when the world began.
+    /// The monotonic clock at virtual time 0.
     first_us: u64,
-    /// Looks that are left until it has slept, and when it wakes. Relaxed, here and below: there is one thread.
+    /// Clock reads left until the time jumps to `wakes_us`. Relaxed, here and below: there is one thread.
     looks: AtomicU64,
     wakes_us: AtomicU64,
 }
@@ -33,18 +33,18 @@ impl MemberClock {
         MemberClock(Arc::new(Hands { lived, rate, first_us, looks, wakes_us }))
     }
 
-    /// Real time, as far as the process has lived it.
+    /// The true time that the process has reached.
     pub fn lived(&self) -> &SimClock {
         &self.0.lived
     }
 
-    /// After so many looks it will be this time.
+    /// Simulates a pause: the time jumps to `wakes_us` at read number `looks` from now. 0 cancels the pause.
     pub fn sleep_after(&self, looks: u64, wakes_us: u64) {
         self.0.looks.store(looks, Ordering::Relaxed);
         self.0.wakes_us.store(wakes_us, Ordering::Relaxed);
     }
 
-    /// How long something takes in real time that takes so long here.
+    /// Converts a duration on this clock to true µs.
     pub fn to_real(&self, here: Duration) -> u64 {
         u64::try_from(here.as_micros()).unwrap_or(50_000).saturating_mul(1_000) / self.0.rate
     }

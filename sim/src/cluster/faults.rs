@@ -1,4 +1,4 @@
-//! What goes wrong between and in the members, and when it is over.
+//! Fault injection for a cluster: crashes, pauses, partitions, disk and clock faults.
 
 use seriatim_wal::Stall;
 
@@ -13,18 +13,18 @@ use crate::probes::Probe;
 use crate::verdict::Judged;
 use crate::world::Phase;
 
-/// Of a member, in each turn: two when it begins, and one when it has heard the others. Then it reads what clients have sent.
+/// Clock reads in a turn before the member reads client requests: two at the start, one after receiving peer messages.
 const LOOKS_BEFORE_READING: u64 = 3;
 
-/// Who does not hear whom.
+/// The current network partition.
 #[derive(Default)]
 pub(super) struct Paths {
-    /// From the first to the second.
+    /// Blocked directions, as (sender, receiver).
     cut: Vec<(usize, usize)>,
-    /// Clients that do not reach a member.
+    /// Pairs of a client and a node that it cannot reach.
     hidden: Vec<(usize, usize)>,
     parting: u64,
-    /// Somebody who hears nobody will stand for election as soon as others hear it.
+    /// A follower that receives nothing, and so will run for election as soon as the partition heals.
     ripe: Option<usize>,
 }
 
@@ -47,13 +47,13 @@ impl Cluster {
         self.queue.push(at, Event::Mishap);
         self.empty_disks(now);
         let mishap = pick(&mut self.rng, &self.knobs.mishaps);
-        // Whoever leads is the one to hit, mostly.
+        // Most faults hit the leader.
         let place = match self.leader() {
             Some(leader) if !self.once_in(3) => leader,
             _ => self.rng.usize(..self.places.len()),
         };
         let leads = self.places[place].leads.is_some();
-        self.note("mishap", &[("kind", mishap as u64), ("place", place as u64)]);
+        self.note("fault", &[("kind", mishap as u64), ("place", place as u64)]);
         match mishap {
             Mishap::Crash => self.crash(place),
             Mishap::CrashMany => {
@@ -68,7 +68,7 @@ impl Cluster {
                 let to_us = self.within(self.knobs.still_us);
                 let looks_max = if self.once_in(3) { 16 } else { 4 };
                 let looks = if mishap == Mishap::Sleep { Some(self.rng.u64(1..looks_max)) } else { None };
-                // One place in a turn shows this bug, and without it a run falls asleep there one time in four.
+                // Only one point in a turn exposes this bug, and a random pause would hit it one time in four.
                 let looks =
                     looks.map(|looks| if is_planted(PlantName::OldLook) { LOOKS_BEFORE_READING } else { looks });
                 if leads && looks.is_some() {
@@ -118,8 +118,8 @@ impl Cluster {
                 }
             }
             Mishap::Lose => {
-                // One at a time: with two directories what a majority had may be gone. With fewer than three voters one
-                // directory is already part of every majority, and only `cluster recover` or a backup helps.
+                // One at a time: losing two directories may lose committed entries. With fewer than three voters each
+                // directory is part of every majority, and only `cluster recover` or a backup helps.
                 if self.lifecycle.size >= REDUNDANT && self.is_complete() && !self.is_removing {
                     self.wipe(place);
                     self.probes.hit(Probe::DirectoryLost);
@@ -138,7 +138,7 @@ impl Cluster {
         }
     }
 
-    /// Some do not hear others.
+    /// Partitions the network in a random shape.
     fn part(&mut self, place: usize) {
         let count = self.places.len();
         let all = || (0..count).flat_map(|from| (0..count).map(move |to| (from, to)));
@@ -185,10 +185,10 @@ impl Cluster {
         self.queue.push(at, Event::Mend { parting: self.paths.parting });
     }
 
-    /// A leader is cut off from the other members, and from clients that write. Those that read still ask it, while the others find
-    /// the next one.
+    /// Cuts a leader off from the other members and from writers. Readers still reach it while the others find a new
+    /// leader.
     pub fn usurp(&mut self, leader: usize) {
-        self.note("usurped", &[("place", leader as u64)]);
+        self.note("leader isolated", &[("place", leader as u64)]);
         self.probes.hit(Probe::Usurped);
         let others = (0..self.places.len()).filter(|other| *other != leader);
         self.paths.cut = others.flat_map(|other| [(leader, other), (other, leader)]).collect();
@@ -197,7 +197,7 @@ impl Cluster {
         self.mend_at(at);
     }
 
-    /// Some clients do not reach a member any more.
+    /// Makes a node unreachable for the selected clients.
     fn hide(&mut self, place: usize, whom: impl Fn(&Client) -> bool) {
         let hidden: Vec<usize> = (0..self.clients.len()).filter(|client| whom(&self.clients[*client])).collect();
         self.paths.hidden = hidden.iter().map(|client| (*client, place)).collect();
@@ -222,7 +222,7 @@ impl Cluster {
         }
     }
 
-    /// The faults are over.
+    /// Ends all faults and starts the liveness phase.
     pub fn heal(&mut self) {
         self.note("healed", &[]);
         self.phase = Phase::Liveness;

@@ -1,4 +1,4 @@
-//! What the run of a cluster is like: every seed draws its own limits, delays, faults and workload.
+//! Parameters of a cluster run: every seed draws its own limits, delays, faults and workload.
 
 use seriatim_core::Limits;
 use seriatim_net::{ClusterOptions, ClusterStart, Options, ServerLimits};
@@ -9,65 +9,65 @@ use crate::injected_bugs::raft_plant;
 use crate::knobs::weigh;
 use crate::world::RunOptions;
 
-/// The store that all members serve.
+/// The sequencer ID of all members.
 pub(super) const STORE: SequencerId = SequencerId(7);
 
-/// See the head of this file. Times are in µs unless the name says otherwise.
+/// The parameters of one run. Times are in µs unless the name says otherwise; pairs are inclusive ranges.
 #[derive(Clone, Debug)]
 pub(super) struct Knobs {
     pub options: Options,
     pub limits: ServerLimits,
     pub manners: Manners,
-    /// Of 256: how often the writes of a turn complete within that turn.
+    /// Probability, out of 256, that the writes of a turn complete within that turn.
     pub instant_writes: u8,
-    /// Beside the operator.
+    /// Number of clients, not counting the operator.
     pub clients: usize,
     pub keys: u8,
-    /// Between the arrival of something and the turn that sees it.
+    /// Delay between an arrival and the turn that handles it.
     pub turn_us: (u64, u64),
     pub net_us: (u64, u64),
-    /// Of 256: how often a message takes a hundred times as long, is lost, or comes twice.
+    /// Probabilities, out of 256, that a message takes a hundred times as long, is lost, or is duplicated.
     pub slow: u8,
     pub lost: u8,
     pub doubled: u8,
     pub think_us: (u64, u64),
-    /// Once in so many times a client goes to another member before it goes on.
+    /// A client switches to a random node once in this many steps.
     pub wanders_in: u32,
-    /// Between two acts of the operator.
+    /// Delay between two actions of the operator.
     pub manage_us: (u64, u64),
     pub mishap_us: (u64, u64),
     pub mishaps: Vec<(Mishap, u32)>,
-    /// How long a parting lasts.
+    /// Duration of a partition.
     pub parted_us: (u64, u64),
-    /// How long a process stands still.
+    /// Duration of a process pause.
     pub still_us: (u64, u64),
     pub timeout_ms: (u64, u64),
-    /// After this time a caller gives a call up.
+    /// Timeout of a call.
     pub call_us: u64,
     pub down_us: (u64, u64),
-    /// When things may begin to go wrong, and when they stop.
+    /// Start and end of fault injection, from the start of the run.
     pub founded_us: u64,
     pub faults_us: u64,
 }
 
-/// What may go wrong.
+/// A kind of fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Mishap {
-    /// The machine of a member stops.
+    /// A member's machine crashes.
     Crash,
-    /// Several do, or all.
+    /// All machines crash, or all but one.
     CrashMany,
-    /// The process of a member is killed, and its machine goes on.
+    /// A member's process is killed; its machine keeps running.
     Kill,
-    /// A member is stopped as it should be.
+    /// A member shuts down gracefully.
     Stop,
-    /// Members do not hear each other.
+    /// The network is partitioned.
     Part,
-    /// A member gets no processor between two turns.
+    /// A member pauses between two turns.
     Freeze,
-    /// Or in the middle of one.
+    /// A member pauses in the middle of a turn.
     Sleep,
-    /// A disk takes its time.
+    /// A disk delays its writes.
     Stall,
     /// A disk is full for a while.
     Fill,
@@ -79,7 +79,7 @@ pub(super) enum Mishap {
     Image,
     /// The connection of a client breaks.
     Cut,
-    /// A directory is lost for good.
+    /// A data directory is lost permanently.
     Lose,
     /// The writes or the background jobs of a disk hang for seconds.
     Hang,
@@ -101,7 +101,7 @@ impl Knobs {
             block_max: 1 << 10,
             ..Limits::default()
         };
-        // More than a run has, so that nothing is forgotten.
+        // More outcomes than a run produces, so that none is forgotten.
         let mut options = Options { limits, outcomes_max: 1 << 14, ..Options::default() };
         options.log.segment_bytes = (64 << 10) << rng.u32(..3);
         options.log.group_bytes_max = 4096 << rng.u32(..3);

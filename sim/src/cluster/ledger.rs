@@ -1,4 +1,4 @@
-//! What was agreed, read from what the members apply, and what the clients were told, held against it.
+//! The cluster's checker: rebuilds the committed log from the entries that members apply, and compares replies with it.
 
 use std::collections::BTreeMap;
 
@@ -14,27 +14,27 @@ use crate::invariants;
 use crate::probes::{Probe, Probes};
 use crate::verdict::{Judged, broken, hold};
 
-/// Transactions that every snapshot is compared with.
+/// Number of recent transactions that every snapshot is checked against.
 const RECENT: usize = 60;
 
-/// See the head of this file.
+/// The committed log and the results that clients have received.
 #[derive(Default)]
 pub(super) struct Ledger {
-    /// Epoch and hash of every entry.
+    /// Term and hash of every entry, by index.
     entries: BTreeMap<u64, (u64, u64)>,
-    /// Hash of the state after an entry, and where it was seen.
+    /// By index, the hash of the state after that entry and the first node that had it.
     states: FxHashMap<u64, (u64, usize)>,
-    /// Who leads under each token.
+    /// The leader of each term.
     leaders: FxHashMap<u64, MemberId>,
-    /// The boot token in the mark of each term.
+    /// The boot token in each term's mark (the start record of its leader).
     marks: FxHashMap<u64, u64>,
-    /// Commits, and the time of the last group.
+    /// The last commit number.
     pub csn: u64,
     commit_time_ms: u64,
     pub txs: BTreeMap<u64, Known>,
-    /// The last commit that names a change id.
+    /// The last commit that wrote each change ID.
     writers: FxHashMap<u64, u64>,
-    /// The greatest commit that anybody was told of, and the greatest pointer that anybody has.
+    /// The highest commit number and the highest pointer that any client has received.
     pub told_csn: u64,
     pub told_pointer: u64,
     given: FxHashSet<u64>,
@@ -42,64 +42,64 @@ pub(super) struct Ledger {
     slices: SliceAssembler,
 }
 
-/// A transaction.
+/// The checker's record of a transaction.
 #[derive(Clone, Copy, Default, Debug)]
 pub(super) struct Known {
-    /// Commit number of its snapshot, and the epoch in which its begin was agreed on.
+    /// Commit number of its snapshot, and the term in which its begin was logged.
     snapshot: u64,
     began: u64,
     fate: Fate,
     pub told: Told,
-    /// Somebody has it, and may write.
+    /// A client has received its pointer and may write.
     pub is_given: bool,
 }
 
-/// Where it stands by the log.
+/// A transaction's state according to the log.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 enum Fate {
-    /// The log does not name it.
+    /// Not in the log.
     #[default]
     Unknown,
     Open,
-    /// With this number, in this epoch.
+    /// Commit number and term.
     Committed(u64, u64),
     Refused,
     Aborted,
     Invalid,
 }
 
-/// What somebody was told.
+/// The outcome that a client has received.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) enum Told {
     #[default]
     Nothing,
     Committed(u64),
-    /// It has ended, or will, otherwise.
+    /// The transaction did not commit and never will.
     Not,
 }
 
 impl Ledger {
-    /// A member serves under this token.
+    /// At most one member may serve in a term.
     pub fn judge_leader(&mut self, token: u64, member: MemberId) -> Judged {
         let leader = *self.leaders.entry(token).or_insert(member);
         hold(leader == member, invariants::ONE_LEADER, || {
-            format!("{leader:016x} and {member:016x} under token {token}")
+            format!("{leader:016x} and {member:016x} both lead in term {token}")
         })
     }
 
-    /// A member serves in this term, from a published state with this boot token.
+    /// A leader's published state must have the boot token of its term's mark.
     pub fn judge_mark(&self, term: u64, boot: u64) -> Judged {
         hold(self.marks.get(&term) == Some(&boot), invariants::MARKED, || {
-            format!("the leader of term {term} serves without it")
+            format!("the leader of term {term} serves before publishing its mark")
         })
     }
 
-    /// A member has applied this entry.
+    /// An applied entry must equal the entry that other members applied at this index.
     pub fn judge_entry(&mut self, place: usize, index: u64, term: u64, data: &[u8], probes: &mut Probes) -> Judged {
         let entry = (term, xxh3_64(data));
         if let Some(known) = self.entries.get(&index) {
             return hold(*known == entry, invariants::SAME_LOG, || {
-                format!("member {place} has entry {index} of epoch {term}, others have one of epoch {}", known.0)
+                format!("member {place} has entry {index} of term {term}, others have one of term {}", known.0)
             });
         }
         if let Some((last, _)) = self.entries.last_key_value() {
@@ -108,7 +108,7 @@ impl Ledger {
         self.entries.insert(index, entry);
         match Group::of_loose(data, STORE) {
             Ok(group) => self.judge_group(term, &group, probes),
-            // The core's own.
+            // An internal Raft entry.
             Err(_) => Ok(()),
         }
     }
@@ -116,7 +116,7 @@ impl Ledger {
     fn judge_group(&mut self, term: u64, group: &Group<'_>, probes: &mut Probes) -> Judged {
         let stamp = group.stamp();
         hold(stamp.commit_time_ms >= self.commit_time_ms, invariants::TIMES, || {
-            format!("a group of {} follows one of {}", stamp.commit_time_ms, self.commit_time_ms)
+            format!("a group with commit time {} follows one with {}", stamp.commit_time_ms, self.commit_time_ms)
         })?;
         self.commit_time_ms = stamp.commit_time_ms;
         let before = self.csn;
@@ -131,7 +131,7 @@ impl Ledger {
             }
             let event = Event::decode(record.kind, record.payload, &mut context);
             let Ok(event) = event else {
-                return broken(invariants::SAME_LOG, "a record that is no event was agreed on");
+                return broken(invariants::SAME_LOG, "a committed record is not a valid event");
             };
             self.judge_event(term, &event, probes)?;
         }
@@ -167,10 +167,10 @@ impl Ledger {
                 self.csn += 1;
                 let (csn, known) = (self.csn, self.txs.entry(tx.0).or_default());
                 hold(known.fate == Fate::Open, invariants::OUTCOME, || {
-                    format!("{tx} commits, and was {:?}", known.fate)
+                    format!("{tx} commits from state {:?}", known.fate)
                 })?;
                 hold(known.told != Told::Not, invariants::OUTCOME, || {
-                    format!("{tx} commits, and somebody was told that it does not")
+                    format!("{tx} commits after it was reported as failed")
                 })?;
                 for id in stored.iter() {
                     let last = self.writers.insert(id.0, csn).unwrap_or_default();
@@ -201,7 +201,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// A member's state after this entry.
+    /// All members must have the same state after the same entry.
     pub fn judge_state(&mut self, place: usize, index: u64, hash: u64) -> Judged {
         let (known, other) = *self.states.entry(index).or_insert((hash, place));
         hold(known == hash, invariants::SAME_STATE, || {
@@ -209,67 +209,73 @@ impl Ledger {
         })
     }
 
-    /// Somebody is told that a transaction has committed.
+    /// An acknowledged commit must be in the log and agree with earlier replies.
     pub fn judge_committed(&mut self, tx: u64, csn: u64) -> Judged {
         let known = self.txs.entry(tx).or_default();
         let is_so = matches!(known.fate, Fate::Committed(number, _) if number == csn);
-        hold(is_so, invariants::DURABLE, || format!("{tx} is said to be commit {csn}, and is {:?}", known.fate))?;
-        hold(known.told != Told::Not, invariants::OUTCOME, || format!("{tx} is said to be commit {csn}, and was not"))?;
+        hold(is_so, invariants::DURABLE, || {
+            format!("{tx} was reported as commit {csn}, but the log says {:?}", known.fate)
+        })?;
+        hold(known.told != Told::Not, invariants::OUTCOME, || {
+            format!("{tx} was reported as failed, then as commit {csn}")
+        })?;
         known.told = Told::Committed(csn);
         self.told_csn = self.told_csn.max(csn);
         Ok(())
     }
 
-    /// Somebody is told that a transaction has ended otherwise, or will.
+    /// A transaction reported as failed must not be committed.
     pub fn judge_ended(&mut self, tx: u64, how: &dyn std::fmt::Debug) -> Judged {
         let known = self.txs.entry(tx).or_default();
         hold(!matches!(known.fate, Fate::Committed(..)), invariants::OUTCOME, || {
-            format!("{tx} is said to be {how:?}, and is {:?}", known.fate)
+            format!("{tx} was reported as {how:?}, but the log says {:?}", known.fate)
         })?;
         known.told = Told::Not;
         Ok(())
     }
 
-    /// Somebody is told where a transaction stands. `was_told` is what anybody knew when it was asked.
+    /// Checks a reported status. `was_told` is the outcome that any client had received before the request.
     pub fn judge_status(&mut self, tx: u64, status: Status, was_told: Told) -> Judged {
         match (status, was_told) {
             (Status::Committed(csn), _) => self.judge_committed(tx, csn.0),
             (status, Told::Committed(csn)) => {
-                broken(invariants::LOST, format!("{tx} was said to be commit {csn}, and is said to be {status:?}"))
+                broken(invariants::LOST, format!("{tx} was reported as commit {csn}, then as {status:?}"))
             }
             (Status::Open, Told::Not) => {
-                broken(invariants::OUTCOME, format!("{tx} was said to have ended, and is said to be open"))
+                broken(invariants::OUTCOME, format!("{tx} was reported as ended, then as open"))
             }
             (Status::Refused | Status::Aborted | Status::Invalid(_), _) => self.judge_ended(tx, &status),
             _ => Ok(()),
         }
     }
 
-    /// Somebody was given these pointers, and had asked when `told` was the greatest that anybody had.
+    /// Pointers must be unique and above `told`, the highest that any client had received before the request.
     pub fn judge_pointers(&mut self, first: WritePointer, count: u64, told: u64) -> Judged {
-        hold(first.0 > told, invariants::POINTERS, || format!("{first} was given after {told}"))?;
+        hold(first.0 > told, invariants::POINTERS, || format!("{first} was issued after {told}"))?;
         for pointer in first.0..first.0 + count {
-            hold(self.given.insert(pointer), invariants::POINTERS, || format!("{pointer} was given twice"))?;
+            hold(self.given.insert(pointer), invariants::POINTERS, || format!("{pointer} was issued twice"))?;
         }
         self.told_pointer = self.told_pointer.max(first.0 + count - 1);
         Ok(())
     }
 
-    /// Somebody was given this snapshot, and had asked when `told` was the greatest commit that anybody knew of.
+    /// Checks a snapshot. `told` is the highest commit number that any client had received before the request.
     pub fn judge_snapshot(&mut self, snapshot: &Snapshot, told: u64) -> Judged {
         let csn = snapshot.csn.0;
         hold(csn >= told, invariants::ACKNOWLEDGED, || {
             format!("a snapshot ends with commit {csn}, after {told} was known")
         })?;
-        hold(csn <= self.csn, invariants::DURABLE, || format!("a snapshot ends with commit {csn} of {}", self.csn))?;
+        hold(csn <= self.csn, invariants::DURABLE, || {
+            format!("a snapshot ends with commit {csn}, the log with {}", self.csn)
+        })?;
         self.told_csn = self.told_csn.max(csn);
         self.snapshots += 1;
-        // The last ones, and now and then all.
+        // Usually only the recent transactions, sometimes all.
         let judged = if self.snapshots.is_multiple_of(32) { usize::MAX } else { RECENT };
         for (tx, known) in self.txs.iter().rev().take(judged) {
             let is_held = match known.fate {
                 Fate::Committed(number, _) => number <= csn,
-                // It has rolled back, and when does not matter.
+                // Its writes are rolled back, so visibility does not matter.
                 Fate::Aborted => continue,
                 _ if !known.is_given => continue,
                 _ => false,
@@ -282,23 +288,23 @@ impl Ledger {
         Ok(())
     }
 
-    /// Whether a transaction committed after another epoch had begun than this one.
+    /// True if the transaction committed in a later term than it began in.
     pub fn is_of_later_epoch(&self, tx: u64) -> bool {
         self.txs.get(&tx).is_some_and(|known| matches!(known.fate, Fate::Committed(_, term) if term > known.began))
     }
 
-    /// What is known of a transaction when somebody asks.
+    /// The outcome that any client has received so far.
     pub fn told(&self, tx: u64) -> Told {
         self.txs.get(&tx).map_or(Told::Nothing, |known| known.told)
     }
 
-    /// A member knows what became of every commit that was acknowledged.
+    /// The member must know the outcome of every acknowledged commit.
     pub fn judge_end(&self, place: usize, published: &Published) -> Judged {
         for (tx, known) in &self.txs {
             let Told::Committed(csn) = known.told else { continue };
             let status = published.status(WritePointer(*tx));
             hold(matches!(status, Status::Committed(number) if number.0 == csn), invariants::LOST, || {
-                format!("{tx} was said to be commit {csn}, and member {place} has it as {status:?}")
+                format!("{tx} was reported as commit {csn}, but member {place} has it as {status:?}")
             })?;
         }
         Ok(())

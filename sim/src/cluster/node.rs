@@ -1,4 +1,4 @@
-//! A machine with a member on it: how that starts, has its turns, fails and crashes.
+//! A simulated machine and the member on it: start, turns, shutdown and crashes.
 
 use std::sync::{Arc, Mutex};
 
@@ -21,51 +21,51 @@ use crate::network::{Sent, SimNetwork};
 use crate::probes::Probe;
 use crate::verdict::{Judged, broken, hold};
 
-/// States are compared at every so many entries, and less often when there are many.
+/// Entries between state comparisons, before and after index `LATER`.
 const STATE_EVERY: u64 = 3;
 const STATE_EVERY_LATER: u64 = 24;
 const LATER: u64 = 300;
 
-/// Turns in a row after which a member wants another one at once, though nothing happens.
+/// Number of consecutive idle turns without a wait that counts as a busy loop.
 const RESTLESS_MAX: u32 = 2_000;
 
-/// See the head of this file.
+/// A machine with its disk, its clock and, while it runs, its server.
 pub(super) struct Node {
-    /// Its number.
+    /// Index in the list of nodes.
     pub name: usize,
     pub disk: Arc<Mutex<Disk>>,
     pub stalls: Stalls,
     pub clock: MemberClock,
     pub server: Option<Server>,
-    /// Counts runs of the server.
+    /// Number of server starts.
     pub life: u64,
-    /// The member's name, 0 while it has none.
+    /// The member ID, or 0 while there is none.
     pub id: MemberId,
     birth: ClusterStart,
-    /// It was taken into the cluster, and cannot be again under this name.
+    /// The member has joined the cluster, and cannot join again with this ID.
     pub was_member: bool,
     pub was_sent_state: bool,
-    /// When its next turn is; later ones that are in the queue do not count.
+    /// Time of the next turn. Other turns in the queue are stale.
     next_turn_us: u64,
-    /// It has no turn before this time.
+    /// No turn runs before this time.
     pub busy_to_us: u64,
-    /// It stands still after so many looks at its clock.
+    /// The next turn pauses after this many clock reads.
     sleeps: Option<u64>,
-    /// It is being stopped.
+    /// A graceful shutdown is in progress.
     is_stopping: bool,
-    /// The last entry that the ledger has seen it apply.
+    /// Index of the last applied entry that the checker has seen.
     pub seen: u64,
-    /// Under which token it leads.
+    /// The term in which the member serves as leader.
     pub leads: Option<Term>,
-    /// When another member was last heard here.
+    /// Time of the last message from another member.
     pub heard_us: u64,
-    /// Until then its disk is full.
+    /// The disk is full until this time.
     pub full_to_us: u64,
-    /// Turns in a row after which it wanted another one at once.
+    /// Consecutive idle turns without a wait.
     restless: u32,
 }
 
-/// A run of the server.
+/// A running server process.
 pub(super) struct Server {
     pub pipeline: Pipeline<SimNetwork, MemberClock, MemberStorage, Planted>,
     pub post: PeerNetwork,
@@ -99,17 +99,17 @@ impl Node {
         }
     }
 
-    /// The member as the quorum knows it, its published state, and the token under which it serves.
+    /// The member's Raft state, its published state, and the term in which it serves.
     pub fn inspect(&self) -> Option<(&Raft<MemberStorage>, &Published, Option<Term>)> {
         self.server.as_ref()?.pipeline.inspect_member()
     }
 
-    /// Where clients reach it, and where other members do.
+    /// A node's client address and peer address.
     pub fn addresses(place: usize) -> (String, String) {
         (format!("n{place}:7600"), format!("n{place}:7602"))
     }
 
-    /// The place that an address of a member names.
+    /// The node that has this address.
     pub fn of_address(address: &str) -> Option<usize> {
         address.strip_prefix('n')?.split_once(':')?.0.parse().ok()
     }
@@ -119,7 +119,7 @@ impl Node {
         let (committed, applied) = member.positions();
         let matched: Vec<_> = member.statuses().iter().map(|status| (status.member.id, status.matched)).collect();
         format!(
-            "{} ({}) {:?} epoch {} serves {token:?} committed {committed} applied {applied}, knows {matched:?}",
+            "{} ({}) {:?} term {} serves {token:?} committed {committed} applied {applied}, matched {matched:?}",
             self.name,
             self.id,
             member.standing(),
@@ -150,7 +150,7 @@ impl Cluster {
             Err(error) => return self.not_started(place, &error),
         };
         let post = PeerNetwork::new(lived.clone());
-        pipeline.meet(Box::new(post.clone()), &options).expect("there is nothing to watch");
+        pipeline.meet(Box::new(post.clone()), &options).expect("the simulated network has no descriptor to register");
         let heard_ago_us = now - member.heard_us;
         member.id = pipeline.member_id().unwrap_or_default();
         member.life += 1;
@@ -185,7 +185,7 @@ impl Cluster {
         );
         if !is_disk || !may_fail {
             let cause = std::error::Error::source(error).map(|source| format!(": {source}")).unwrap_or_default();
-            return broken(invariants::GOES_ON, format!("a start at {place} was refused: {error}{cause}"));
+            return broken(invariants::GOES_ON, format!("member {place} failed to start: {error}{cause}"));
         }
         self.note("not started", &[("place", place as u64)]);
         self.probes.hit(Probe::NoRoomToStart);
@@ -198,7 +198,7 @@ impl Cluster {
         self.queue.push(at, Event::Start { place });
     }
 
-    /// A member has a turn within this time, from now.
+    /// Schedules a turn between `from` and `to` µs from now.
     pub fn wake_member(&mut self, place: usize, (from, to): (u64, u64)) {
         let at = self.now() + self.rng.u64(from..=to.max(from));
         self.turn_at(place, at);
@@ -213,7 +213,7 @@ impl Cluster {
         }
     }
 
-    /// The process gets no processor before this time: between two turns, or in the next one after so many looks at its clock.
+    /// Pauses the process until `to_us`: between two turns, or in the next turn after `looks` clock reads.
     pub fn hold_still(&mut self, place: usize, looks: Option<u64>, to_us: u64) {
         let now = self.now();
         let member = &mut self.places[place];
@@ -230,7 +230,7 @@ impl Cluster {
         }
         self.choose_write_time(place);
         self.connect_during_election(place)?;
-        // Who tries to reach a process that is gone is told so.
+        // Sending to a process that is down fails at once.
         let away = self.places.iter().filter(|other| other.server.is_none()).map(|other| other.id).collect();
         let member = &mut self.places[place];
         let Some(server) = member.server.as_mut() else { return Ok(()) };
@@ -243,7 +243,7 @@ impl Cluster {
         // Jobs end even while their results are held back; one that stayed due would cause a turn each µs.
         lock(&member.disk).pass();
         let is_over = if member.is_stopping { server.pipeline.leave() } else { server.pipeline.turn().map(|()| false) };
-        // What it sends leaves when it has come so far.
+        // Messages leave at the time that the process has reached.
         member.clock.sleep_after(0, 0);
         member.clock.lived().pass_to(at);
         let left_us = member.clock.lived().now_us();
@@ -256,20 +256,20 @@ impl Cluster {
         drop(disk);
         member.restless = if patience.is_zero() && !has_news { member.restless + 1 } else { 0 };
         hold(member.restless < RESTLESS_MAX, invariants::RESTS, || {
-            format!("member {place} had {RESTLESS_MAX} turns for nothing")
+            format!("member {place} ran {RESTLESS_MAX} idle turns without waiting")
         })?;
         let rest_us = if has_news { 1 } else { member.clock.to_real(patience).max(1) };
         let is_over = match is_over {
             Ok(is_over) => is_over,
             Err(failure) => {
-                hold(has_failed, invariants::GOES_ON, || format!("member {place} ended by itself: {failure}"))?;
+                hold(has_failed, invariants::GOES_ON, || format!("member {place} exited unexpectedly: {failure}"))?;
                 self.note("failed", &[("place", place as u64)]);
                 self.probes.hit(Probe::MemberFailed);
                 self.gone(place);
                 return Ok(());
             }
         };
-        hold(!has_failed, invariants::GOES_ON, || format!("member {place} goes on after a failed write"))?;
+        hold(!has_failed, invariants::GOES_ON, || format!("member {place} keeps running after a failed write"))?;
         self.look_at(place)?;
         self.take_sent(sent, left_us);
         self.post(place, said, left_us);
@@ -291,7 +291,7 @@ impl Cluster {
         }
     }
 
-    /// The ledger sees what the member has applied, and whether it leads.
+    /// Checks the member's leadership and its newly applied entries.
     fn look_at(&mut self, place: usize) -> Judged {
         let member = &self.places[place];
         let Some((raft, published, token)) = member.inspect() else { return Ok(()) };
@@ -300,7 +300,7 @@ impl Cluster {
         }
         let applied = raft.positions().1;
         for index in member.seen + 1..=applied {
-            // One that was sent a state has no entries before that.
+            // A member that received a state transfer lacks the earlier entries.
             if let Some((term, data)) = raft.entry(index) {
                 self.ledger.judge_entry(place, index, term, data, &mut self.probes)?;
             }
@@ -323,7 +323,7 @@ impl Cluster {
             self.disturbed_to_us = self.disturbed_to_us.max(self.now());
             self.note(
                 "leads",
-                &[("place", place as u64), ("token", token.map_or(0, |token| token.0)), ("epoch", epoch)],
+                &[("place", place as u64), ("serves", token.map_or(0, |token| token.0)), ("term", epoch)],
             );
             self.probes.hit_if(before.is_some(), Probe::Deposed);
             let leaders = self.places.iter().filter(|other| other.server.is_some() && other.leads.is_some()).count();
@@ -336,10 +336,10 @@ impl Cluster {
         Ok(())
     }
 
-    /// It is asked to stop.
+    /// Starts a graceful shutdown.
     pub fn stop_member(&mut self, place: usize) {
         if self.places[place].server.is_some() {
-            self.note("is asked to stop", &[("place", place as u64)]);
+            self.note("stopping", &[("place", place as u64)]);
             self.places[place].is_stopping = true;
             self.wake_member(place, (0, 10));
         }
@@ -353,7 +353,7 @@ impl Cluster {
         let sent = server.pipeline.network().take_sent();
         let has_failed = lock(&member.disk).has_failed;
         if let Err(failure) = result {
-            hold(has_failed, invariants::GOES_ON, || format!("a stop failed: {failure}"))?;
+            hold(has_failed, invariants::GOES_ON, || format!("shutdown failed: {failure}"))?;
         }
         let at_us = member.clock.lived().now_us();
         self.note("stopped", &[("place", place as u64)]);
@@ -364,7 +364,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// The machine stops: what was not synced is there or not.
+    /// Crashes the machine. Unsynced writes may be lost.
     pub fn crash(&mut self, place: usize) {
         let now = self.now();
         let member = &mut self.places[place];
@@ -381,7 +381,7 @@ impl Cluster {
         self.gone(place);
     }
 
-    /// The machine stops in a moment, after what it has just said, and is back in another.
+    /// Schedules a crash just after the member's latest messages, followed by a quick restart.
     pub fn crash_shortly(&mut self, place: usize) {
         let at = self.now() + self.rng.u64(1..2_000);
         self.queue.push(at, Event::Crash { place, life: self.places[place].life });
@@ -395,7 +395,7 @@ impl Cluster {
         }
     }
 
-    /// Its process is killed, and the machine goes on.
+    /// Kills the process; the machine keeps running.
     pub fn kill(&mut self, place: usize) {
         let now = self.now();
         let member = &mut self.places[place];
@@ -408,7 +408,7 @@ impl Cluster {
         self.gone(place);
     }
 
-    /// The process is no more.
+    /// Cleans up after the process has exited, and schedules a restart.
     fn gone(&mut self, place: usize) {
         self.places[place].server = None;
         let mut disk = lock(&self.places[place].disk);
@@ -422,7 +422,7 @@ impl Cluster {
         self.start_later(place);
     }
 
-    /// The directory is gone for good: whoever starts there is a new member.
+    /// Erases the data directory. The node restarts as a new member.
     pub fn wipe(&mut self, place: usize) {
         self.note("wiped", &[("place", place as u64)]);
         if self.places[place].server.is_some() {
@@ -435,7 +435,7 @@ impl Cluster {
         (member.id, member.was_member, member.was_sent_state, member.full_to_us) = (0, false, false, 0);
     }
 
-    /// Who leads, as far as the world can see: of several the newest.
+    /// The node that serves as leader; of several, the one with the highest term.
     pub fn leader(&self) -> Option<usize> {
         let leads = |place: &&Node| place.server.is_some() && place.leads.is_some();
         self.places.iter().filter(leads).max_by_key(|place| place.leads).map(|place| place.name)

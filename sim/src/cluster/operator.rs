@@ -1,6 +1,6 @@
-//! An operator who takes members in and out and hands the lead over, under load and whatever goes wrong.
+//! A simulated operator that adds and removes members and transfers leadership, under load and during faults.
 //!
-//! Of each directory that is lost, or of a member that was taken out, a new member comes, as the manual says.
+//! A member that was removed or has lost its directory is replaced by a new one, as the handbook prescribes.
 
 use seriatim_client::{AnswerPlace, Session};
 use seriatim_net::MemberId;
@@ -11,10 +11,10 @@ use super::node::Node;
 use crate::probes::Probe;
 use crate::world::Phase;
 
-/// One change.
+/// A membership change or leadership transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Order {
-    /// The member that runs at a place.
+    /// A member ID and its node.
     Add(MemberId, usize),
     Promote(MemberId),
     Remove(MemberId),
@@ -43,11 +43,11 @@ impl Cluster {
         members.iter().count() == self.lifecycle.size && self.places.iter().filter(votes).count() == self.lifecycle.size
     }
 
-    /// What is to be done next, if anything.
+    /// The operator's next request, if any.
     pub fn next_order(&mut self) -> Option<Order> {
         let leader = self.leader()?;
         let known = self.members.1.clone();
-        // What a member knows of that was taken out itself, others may not know yet.
+        // A member may know of its own removal before the others do, so ask the leader.
         let is_out = |id: MemberId| {
             self.places[leader]
                 .inspect()
@@ -59,7 +59,7 @@ impl Cluster {
             let is_member = known.get(id).is_some();
             self.places[place].was_member |= is_member;
             if was_member && !is_member && is_out {
-                // It was taken out, and may not know.
+                // The member was removed, and may not know it.
                 self.wipe(place);
             }
         }
@@ -70,7 +70,7 @@ impl Cluster {
         let present = self.member_places().count();
         let added = stranger.filter(|_| present < self.lifecycle.size).map(|place| Order::Add(place.id, place.name));
         let is_hasty = self.rng.u8(..6) == 0;
-        // Who is hasty takes in the new member before the old one of the same address is out.
+        // A hasty operator adds the new member before removing the old one at the same address.
         let needed = if is_hasty { added.or(lost).or(learner) } else { lost.or(learner).or(added) };
         let shrinks = present > self.lifecycle.size;
         if needed.is_some() || (self.phase == Phase::Liveness && !shrinks) {
@@ -89,9 +89,9 @@ impl Cluster {
         }
     }
 
-    /// The cluster has done it, or not.
+    /// Records the result of a request.
     pub fn carried_out(&mut self, order: Order, changed: Result<(), MembersRefusal>) {
-        // Whatever was asked for before has come to pass by now, or never will.
+        // After a successful membership change, every earlier one has taken effect or never will.
         self.is_removing &= changed.is_err() || matches!(order, Order::Transfer(_));
         self.probes.hit(match (order, changed) {
             (Order::Add(..), Ok(())) => Probe::Added,
@@ -103,6 +103,6 @@ impl Cluster {
             (_, Err(MembersRefusal::TimedOut)) => Probe::ChangeTimedOut,
             (_, Err(_)) => Probe::ChangeRefused,
         });
-        self.note("order", &[("ok", changed.is_ok().into())]);
+        self.note("admin operation", &[("ok", changed.is_ok().into())]);
     }
 }

@@ -1,4 +1,4 @@
-//! What carries the messages between members, and loses them, doubles them, and has them overtake each other.
+//! The network between members. It loses, duplicates and reorders messages.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
@@ -9,7 +9,7 @@ use crate::clock::SimClock;
 use crate::probes::Probe;
 use crate::world::Phase;
 
-/// Where the first byte is that tells what a message is, and that of the consensus core's kind. See `quorum/src/raft/message.rs`.
+/// Offsets of a message's tag and of its Raft message kind. See `quorum/src/raft/message.rs`.
 const SAID_AT: usize = 1;
 const KIND_AT: usize = 10;
 const ASKS_WHO_LEADS: u8 = 3;
@@ -17,20 +17,20 @@ const STATE: u8 = 5;
 const VOTE: u8 = 4;
 const STAND_NOW: u8 = 8;
 
-/// What lies between a member and the world.
+/// A member's incoming and outgoing messages.
 pub(super) struct Mail {
-    /// As far as the process has lived.
+    /// The time that the process has reached.
     lived: SimClock,
-    /// What has arrived, and when, in order.
+    /// Received messages with their arrival times, in order.
     inbox: Vec<(u64, MemberId, Vec<u8>)>,
     outbox: Vec<(MemberId, Vec<u8>)>,
-    /// Whom the member was told of. One that is new reaches everybody.
+    /// The configured peers. `None` for a new member, which can reach all.
     known: Option<Vec<MemberId>>,
-    /// Where nobody answers.
+    /// Peers that are down.
     away: Vec<MemberId>,
 }
 
-/// A member's way to the others.
+/// A member's endpoint on the peer network.
 #[derive(Clone)]
 pub(super) struct PeerNetwork(Arc<Mutex<Mail>>);
 
@@ -44,12 +44,12 @@ impl PeerNetwork {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What the member has sent since the last call.
+    /// Takes the messages sent since the last call.
     pub fn take_sent(&self) -> Vec<(MemberId, Vec<u8>)> {
         std::mem::take(&mut self.mail().outbox)
     }
 
-    /// Nobody answers there.
+    /// Sets the peers that are down.
     pub fn set_away(&self, away: Vec<MemberId>) {
         self.mail().away = away;
     }
@@ -88,14 +88,14 @@ impl Peers for PeerNetwork {
 }
 
 impl Cluster {
-    /// What a member has said goes its way.
+    /// Schedules the delivery of a member's messages.
     pub fn post(&mut self, from: usize, sent: Vec<(MemberId, Vec<u8>)>, at_us: u64) {
         let name = self.places[from].id;
         for (to, bytes) in sent {
             self.trace.mix_bytes(&bytes);
             let kind = bytes.get(KIND_AT).filter(|_| bytes.get(SAID_AT) == Some(&1)).copied();
             if kind == Some(VOTE) && self.phase == Phase::Safety && self.once_in(12) {
-                // Who has voted comes back at once, and must remember.
+                // A member must remember its vote across an immediate restart.
                 self.crash_shortly(from);
             }
             let is_state = kind == Some(STATE);
@@ -121,14 +121,14 @@ impl Cluster {
         }
     }
 
-    /// How long something is under way.
+    /// A random network delay, in µs.
     pub fn delay(&mut self) -> u64 {
         let (from, to) = self.knobs.net_us;
         let delay = self.rng.u64(from..=to);
         if self.rng.u8(..) < self.knobs.slow { delay * 100 } else { delay }
     }
 
-    /// A message arrives, if the member it is for is still there.
+    /// Delivers a message, if its recipient is running.
     pub fn deliver(&mut self, place: usize, to: MemberId, from: MemberId, bytes: Vec<u8>) {
         let now_us = self.now();
         let member = &mut self.places[place];
@@ -141,7 +141,7 @@ impl Cluster {
             && self.rng.bool()
             && let Some(leader) = self.places.iter().position(|place| place.id == from)
         {
-            // Nobody will tell the old leader that it has worked.
+            // The old leader must not learn that the transfer succeeded.
             self.usurp(leader);
         }
         self.wake_member(place, self.knobs.turn_us);

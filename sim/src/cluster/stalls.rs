@@ -1,4 +1,4 @@
-//! Disks that hang or are slow, and the liveness that the cluster owes meanwhile.
+//! Hung and slow disks, and the liveness checks that apply to them.
 //!
 //! Such disks are among the random faults, where only safety can be checked. In addition each run ends with one scenario
 //! in which nothing else fails and the disk does not recover until the cluster has reacted.
@@ -93,7 +93,7 @@ impl Cluster {
         self.set_load(true);
         let has_space = |cluster: &Cluster| !cluster.places.iter().any(|place| place.has_alarm(Alarm::DiskFull.into()));
         self.run_until(invariants::LIVE, "a member with free space reports a full disk", LIVENESS_US, has_space)?;
-        // Delayed messages and orders from the time of the faults may still change the leader.
+        // Delayed messages and admin operations from the time of the faults may still change the leader.
         self.run_until(invariants::LIVE, "no stable leader", LIVENESS_US, |cluster| {
             cluster.now() > cluster.disturbed_to_us + REACTION_US / 2
                 && cluster.is_complete()
@@ -134,7 +134,7 @@ impl Cluster {
         self.run_until(invariants::STALL_REPORTED, "the alarm outlasts the stall", LIVENESS_US, is_quiet)
     }
 
-    /// One member's disk has just stalled.
+    /// Checks the cluster's reaction after one member's disk has stalled.
     fn expect_reaction(&mut self, victim: usize) -> Judged {
         let has_spare = self.lifecycle.size >= REDUNDANT;
         if has_spare {

@@ -6,7 +6,7 @@ use seriatim_wal::FileName;
 use super::{Disk, Landed};
 
 impl Disk {
-    /// The write under way fails. A part of it reaches the medium; mostly all of it stays in the cache.
+    /// Fails the write in flight. Part of it reaches the medium; usually all of it stays in the cache.
     pub(super) fn fail_sync(&mut self, write: &Landed) {
         self.land_part();
         let is_known = self.stale.iter().any(|stale| (stale.segment, stale.offset) == (write.segment, write.offset));
@@ -20,7 +20,7 @@ impl Disk {
         self.seen.cached_only += 1;
     }
 
-    /// From now on reads return what the medium has.
+    /// Drops the cache, so that reads return the contents of the medium.
     pub(super) fn lose_cache(&mut self) {
         for medium in std::mem::take(&mut self.stale) {
             if let Some(place) = self.place_of(&medium) {

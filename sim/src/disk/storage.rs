@@ -1,4 +1,4 @@
-//! A process's way to the disk: the storage that its log is given.
+//! The log's [`Storage`] trait, implemented on the simulated disk.
 
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -14,7 +14,7 @@ use crate::injected_bugs::{PlantName, is_planted};
 /// Pause before a write or a job is tried again.
 const RETRY_US: u64 = 100_000;
 
-/// See the head of this file.
+/// One process's handle to the disk.
 pub(crate) struct SimStorage {
     disk: Arc<Mutex<Disk>>,
     holds_lock: bool,

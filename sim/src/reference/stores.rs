@@ -1,4 +1,4 @@
-//! The registered stores as the reference keeps them, and what is forgotten for what they have cleaned.
+//! The reference model of registered stores, pruning and resets.
 
 use seriatim_core::event::{Event, IdBytes};
 use seriatim_core::{InvalidCause, StoreName, WritePointer};
@@ -9,44 +9,43 @@ use crate::client::Call;
 use crate::invariants;
 use crate::verdict::{Judged, hold};
 
-/// What operators and stores have asked for, and what the stores have cleaned.
+/// Maintenance requests so far, and the progress of cleaning.
 #[derive(Default)]
 pub(crate) struct Upkeep {
     asked_before: Vec<WritePointer>,
     asked_of_stores: Vec<StoreRequest<'static>>,
-    /// By name.
+    /// The acknowledged clean bound of each registered store.
     cleaned: Vec<(StoreName, WritePointer)>,
-    /// The greatest bound that anybody was told to clean up to.
+    /// The highest clean bound that any client has received.
     pub clean_given: WritePointer,
-    /// The last reset dropped everything below that had not ended well.
+    /// The last reset dropped all open and invalid transactions below this pointer.
     pub floor: WritePointer,
     /// How often a store was removed.
     pub removed: u64,
     asked_to_reset: u64,
-    /// Everything invalid below was forgotten once.
+    /// The highest bound below which invalid transactions have been pruned.
     pub forgotten_below: u64,
 }
 
 impl Upkeep {
-    /// Somebody has asked for a reset.
     pub fn was_reset_asked(&self) -> bool {
         self.asked_to_reset > 0
     }
 
-    /// The stores with what they have cleaned.
+    /// The registered stores with their acknowledged clean bounds.
     pub fn stores(&self) -> &[(StoreName, WritePointer)] {
         &self.cleaned
     }
 
     fn was_asked(&self, request: StoreRequest<'_>) -> Judged {
         hold(self.asked_of_stores.contains(&request), invariants::TABLE, || {
-            format!("{request:?} is durable, and nobody asked")
+            format!("{request:?} is durable without a request")
         })
     }
 }
 
 impl Reference {
-    /// Somebody makes this call.
+    /// Records a call, so that its log event can be validated.
     pub fn asked(&mut self, call: Call) {
         match call {
             Call::Reset => self.upkeep.asked_to_reset += 1,
@@ -58,13 +57,13 @@ impl Reference {
         }
     }
 
-    /// An event of a store, or for what stores have cleaned.
+    /// Validates and applies a store event or a truncation.
     pub(super) fn upkeep_event(&mut self, event: &Event<IdBytes<'_>>, seen: &mut Seen) -> Judged {
         match event {
             Event::TruncateBefore { bound } => {
                 let was_asked = self.upkeep.asked_before.contains(bound);
                 hold(was_asked, invariants::ROLLED_BACK, || {
-                    format!("all below {bound} is forgotten, and nobody asked")
+                    format!("transactions below {bound} were truncated without a request")
                 })?;
                 let before = seen.forgotten.len();
                 self.forget(bound.0, |_| true, seen);
@@ -80,7 +79,7 @@ impl Reference {
                 self.upkeep.was_asked(StoreRequest::Cleaned { name: name.as_str(), bound: *bound })?;
                 let given = self.upkeep.clean_given;
                 hold(*bound <= given, invariants::TABLE, || {
-                    format!("{name} has cleaned up to {bound}, and {given} was given")
+                    format!("{name} has cleaned up to {bound}, but the highest bound issued is {given}")
                 })?;
                 if let Some((_, cleaned)) = self.upkeep.cleaned.iter_mut().find(|(known, _)| known == name) {
                     *cleaned = (*cleaned).max(*bound);
@@ -99,9 +98,9 @@ impl Reference {
         Ok(())
     }
 
-    /// Everything that is open or invalid is dropped, as if it had never been.
+    /// Drops all open and invalid transactions below `floor`.
     pub(super) fn reset(&mut self, floor: WritePointer, seen: &mut Seen) -> Judged {
-        hold(self.upkeep.was_reset_asked(), invariants::TABLE, || format!("a reset below {floor}, and nobody asked"))?;
+        hold(self.upkeep.was_reset_asked(), invariants::TABLE, || format!("a reset below {floor} without a request"))?;
         hold(floor >= self.upkeep.floor, invariants::POINTERS, || {
             format!("a reset below {floor} after {}", self.upkeep.floor)
         })?;
@@ -118,7 +117,7 @@ impl Reference {
         Ok(())
     }
 
-    /// What every store has cleaned is forgotten, with all of its pointers or not at all.
+    /// Prunes each invalid transaction whose pointers every store has cleaned, including all its checkpoints.
     fn prune(&mut self, seen: &mut Seen) {
         let Some(bound) = self.upkeep.cleaned.iter().map(|(_, bound)| *bound).min() else { return };
         let before = seen.forgotten.len();

@@ -1,4 +1,4 @@
-//! What a worker makes of its answers, by the rules of the product.
+//! A worker's handling of replies.
 
 use seriatim_core::{BeginError, CommitError, CommitNumber, Full, InvalidCause, Kind, Status, WritePointer};
 use seriatim_wire::ErrorCode;
@@ -14,14 +14,14 @@ use crate::store::range_id;
 use crate::verdict::{Judged, broken, hold};
 use crate::world::{Phase, World};
 
-/// What a careful client leaves of its time, for clocks that count in whole ms.
+/// Safety margin before a deadline, because clocks count whole milliseconds.
 const DEADLINE_MARGIN_MS: u64 = 2;
 
-/// After so long without trouble the window of pointers reaches ahead of the clock again.
+/// Time without faults after which the pointer window is ahead of the clock again.
 const WINDOW_RENEWED_US: u64 = 1_000_000;
 
 impl World {
-    /// An answer, which may be to a call that nobody waits for any more.
+    /// Handles a reply, unless the worker no longer waits for it.
     pub fn answered(&mut self, client: usize, worker: usize, step: u64, call: Call, heard: Heard) -> Judged {
         let state = self.worker(client, worker);
         if state.step != step || state.call != Some(call) {
@@ -70,7 +70,7 @@ impl World {
                 self.rest(client, worker);
             }
             (Call::Check(tx), Heard::Checked(Ok(()))) => self.call_now(client, worker, Call::Commit(tx, true)),
-            // Advice, which may be taken.
+            // The result of `can_commit` is only advisory.
             (Call::Check(tx), Heard::Checked(Err(error))) => match error {
                 CommitError::Conflict { .. } | CommitError::TooOld { .. } => self.roll_back(client, worker, tx),
                 CommitError::Overloaded(_) => self.pause(client, worker, call),
@@ -89,7 +89,7 @@ impl World {
             },
             (Call::Commit(tx, _), Heard::Committed(Ok(csn))) => {
                 hold(!self.job(client, worker).miscounts, invariants::TABLE, || {
-                    format!("{tx} committed, and its client did not know how many checkpoints it has")
+                    format!("{tx} committed with a wrong number of checkpoints")
                 })?;
                 self.committed(client, worker, tx, csn);
             }
@@ -106,19 +106,19 @@ impl World {
             (Call::Invalidate(_) | Call::Truncate(_) | Call::TruncateBefore(_) | Call::Image | Call::Reset, _) => {
                 self.rest(client, worker)
             }
-            (call, heard) => return broken(invariants::PROTOCOL, format!("{call:?} was answered {heard:?}")),
+            (call, heard) => return broken(invariants::PROTOCOL, format!("unexpected reply to {call:?}: {heard:?}")),
         }
         Ok(())
     }
 
-    /// The request was not done.
+    /// Handles a request that the server rejected.
     fn refused_by_server(&mut self, client: usize, worker: usize, call: Call, code: ErrorCode, asked: u64) {
         self.probes.hit_if(code == ErrorCode::DiskFull, Probe::DiskFull);
         let is_ring = code == ErrorCode::Overloaded && asked == Full::EventRing as u64;
         self.probes.hit_if(is_ring, Probe::RingFull);
         let in_doubt = self.worker(client, worker).job.as_ref().is_some_and(|job| job.doubt);
         match call {
-            // A reset that came in between is one too.
+            // No retry: a concurrent reset serves as well.
             Call::Reset => self.rest(client, worker),
             Call::Commit(tx, _) | Call::Record(tx) if in_doubt => self.pause(client, worker, Call::Settle(tx)),
             call => self.pause(client, worker, call),
@@ -133,13 +133,13 @@ impl World {
                     let asked_us = self.worker(client, worker).asked_us;
                     let excused_to_us = self.trouble_to_us.max(self.stepped_us) + WINDOW_RENEWED_US;
                     hold(asked_us < excused_to_us, invariants::BEGIN, || {
-                        format!("a begin asked at {asked_us} found the window used up, with nothing wrong since")
+                        format!("a begin sent at {asked_us} found the pointer window exhausted without a recent fault")
                     })?;
                 }
                 self.probes.hit_if(full == Full::OpenTransactions, Probe::TableFull);
                 self.probes.hit_if(full == Full::EventRing, Probe::RingFull);
                 self.probes.hit_if(full == Full::Invalid, Probe::LongRefused);
-                // What is invalid stays so, and only LONG begins are refused for it.
+                // Retrying is useless: invalid transactions stay invalid. Only LONG begins are refused for them.
                 if full == Full::Invalid || (self.phase == Phase::Safety && self.once_in(2)) {
                     self.rest(client, worker);
                 } else {
@@ -154,7 +154,7 @@ impl World {
     fn committed(&mut self, client: usize, worker: usize, tx: WritePointer, csn: CommitNumber) {
         self.recorder.ended(tx, Some(csn.0), self.clock.now_us());
         let job = self.job(client, worker);
-        // What was recorded others have written by now.
+        // Appliers have already written an atomic batch.
         let is_deferred = job.options.deferred && !job.is_recorded;
         let written = std::mem::take(&mut job.written);
         let facts = (job.options.kind, job.further.len());
@@ -212,12 +212,12 @@ impl World {
         Ok(())
     }
 
-    /// It had ended before this commit was looked at: by an earlier attempt, or otherwise.
+    /// Handles a commit whose transaction had already ended, through an earlier attempt or otherwise.
     fn commit_after_end(&mut self, client: usize, worker: usize, tx: WritePointer, ended: Status) -> Judged {
         let doubt = self.job(client, worker).doubt;
         match ended {
             Status::Committed(csn) => {
-                hold(doubt, invariants::OUTCOME, || format!("{tx} had committed before it was asked for"))?;
+                hold(doubt, invariants::OUTCOME, || format!("{tx} had committed before its commit request"))?;
                 self.probes.hit(Probe::RepeatedCommitted);
                 self.committed(client, worker, tx, csn);
             }
@@ -225,7 +225,7 @@ impl World {
                 self.probes.hit(if doubt { Probe::RepeatedRefused } else { Probe::LateCommitRefused });
                 self.roll_back(client, worker, tx);
             }
-            // Nobody knows: its writes stay as they are, visible or not.
+            // The outcome is unknown, so the writes must stay, visible or not.
             Status::Forgotten => self.rest(client, worker),
             Status::Recorded => self.recorded(client, worker, tx),
             Status::Open | Status::Deciding => self.call_now(client, worker, Call::Settle(tx)),
@@ -235,7 +235,7 @@ impl World {
 
     fn settled(&mut self, client: usize, worker: usize, tx: WritePointer, status: Status) {
         match status {
-            // Whose it is has not said that it is rolled back.
+            // Only the transaction's owner may roll it back.
             _ if self.job(client, worker).kind == JobKind::Look => self.rest(client, worker),
             Status::Committed(csn) => {
                 self.probes.hit(Probe::SettledCommitted);
@@ -253,13 +253,13 @@ impl World {
     fn aborted(&mut self, client: usize, worker: usize, tx: WritePointer, status: Status) -> Judged {
         match status {
             Status::Committed(csn) => {
-                return broken(invariants::OUTCOME, format!("{tx} was rolled back, and had committed as {csn}"));
+                return broken(invariants::OUTCOME, format!("{tx} was rolled back, but had committed as {csn}"));
             }
             Status::Invalid(cause) if self.once_in(2) => {
                 self.probes.hit_if(cause == InvalidCause::Unaccounted, Probe::UnaccountedNamed);
                 let is_long = self.job(client, worker).options.kind == Kind::Long;
                 self.probes.hit_if(is_long, Probe::LongAborted);
-                // Nothing of it stands any more, so it may be forgotten.
+                // None of its writes remain, so it may be truncated.
                 self.call_now(client, worker, Call::Truncate(tx));
             }
             Status::Open | Status::Deciding => self.pause(client, worker, Call::Abort(tx)),

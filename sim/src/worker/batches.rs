@@ -1,4 +1,4 @@
-//! Writes that are recorded with a commit, and those who apply them: whoever recorded them, or somebody else if he is gone or slow.
+//! Atomic batches. The committing worker applies its batch; another applier takes over if that worker is gone or slow.
 
 use seriatim_core::{BATCH_LEASE_MS_MAX, Status, WritePointer};
 use seriatim_wire::{BatchInfo, Writes, put_write};
@@ -14,13 +14,13 @@ use crate::store::{PARTS, Version};
 use crate::verdict::{Judged, hold};
 use crate::world::World;
 
-/// For so long somebody may write who has a batch, from before he asked for it.
+/// Time for which an applier may write, counted from before its request.
 const LEASE_US: u64 = BATCH_LEASE_MS_MAX * 1_000;
-/// How long one takes who stands still meanwhile.
+/// Delay of an applier that pauses.
 const STANDS_STILL_US: (u64, u64) = (1_000_000, 31_000_000);
 
 impl Worker {
-    /// What it writes, by parts.
+    /// The encoded writes of each part of the batch.
     pub fn parts(&self) -> Vec<(&'static str, Vec<u8>)> {
         let mut parts = PARTS.map(|part| (part, Vec::new())).to_vec();
         for Write { key, version } in self.job.iter().flat_map(|job| &job.written) {
@@ -31,7 +31,7 @@ impl Worker {
 }
 
 impl World {
-    /// It is recorded, so it will commit. This worker applies it, or a part of it, or goes away.
+    /// Handles a recorded commit, which is now certain. The worker applies the batch, applies one part, or abandons it.
     pub(super) fn recorded(&mut self, client: usize, worker: usize, tx: WritePointer) {
         let until_us = self.worker(client, worker).asked_us + LEASE_US;
         let mut writes = std::mem::take(&mut self.job(client, worker).written);
@@ -48,7 +48,7 @@ impl World {
         self.apply_soon(client, worker, Applies { tx, writes, parts, until_us });
     }
 
-    /// It was handed batches that others have left.
+    /// Handles the lease of a batch that another worker left unapplied.
     pub(super) fn leased(&mut self, client: usize, worker: usize, lines: &[BatchInfo]) -> Judged {
         let Some(line) = lines.first() else {
             self.rest(client, worker);
@@ -58,7 +58,7 @@ impl World {
         for (place, part) in line.parts.iter().enumerate() {
             let Some(bytes) = &part.writes else { continue };
             parts |= 1 << place;
-            for (key, value) in Writes::new(bytes).expect("clients here write what they can read") {
+            for (key, value) in Writes::new(bytes).expect("simulated clients encode valid writes") {
                 let value = value.and_then(|value| value.try_into().ok()).map_or(0, i64::from_le_bytes);
                 writes.push(Write { key: key[0].into(), version: Version { pointer: line.version, value } });
             }
@@ -66,7 +66,7 @@ impl World {
         let submitted = self.reference.transactions.get(&line.tx).and_then(|known| known.submitted.as_ref());
         let is_right = submitted.is_some_and(|submitted| writes.iter().all(|write| submitted.writes.contains(write)));
         hold(is_right, invariants::TABLE, || {
-            format!("{} is to write {writes:?}, and its client said {submitted:?}", line.tx)
+            format!("leased batch {} has writes {writes:?}, but its client submitted {submitted:?}", line.tx)
         })?;
         self.probes.hit(Probe::AppliedByOthers);
         let until_us = self.worker(client, worker).asked_us + LEASE_US;
@@ -81,7 +81,7 @@ impl World {
     }
 
     pub(super) fn apply(&mut self, client: usize, worker: usize) -> Judged {
-        let applies = self.job(client, worker).applies.take().expect("whoever applies has something to apply");
+        let applies = self.job(client, worker).applies.take().expect("an applier has a batch");
         let Applies { tx, writes, parts, until_us } = applies;
         if self.now() >= until_us {
             self.rest(client, worker);
@@ -97,7 +97,7 @@ impl World {
         Ok(())
     }
 
-    /// The server heard that parts are applied.
+    /// Handles the reply to a report of applied parts.
     pub(super) fn applied(&mut self, client: usize, worker: usize, tx: WritePointer, status: Status) {
         if let Status::Committed(csn) = status
             && self.job(client, worker).kind == JobKind::Batch

@@ -1,5 +1,5 @@
-//! How stores are kept small: a store asks how far it may clean, takes out what is invalid up to there, and says so; an
-//! operator does the same in all stores, and has forgotten what they held.
+//! Store maintenance. A store requests the clean bound, removes invalid versions up to it, and acknowledges. An
+//! operator cleans all stores in the same way and then truncates the invalid transactions.
 
 use std::sync::Arc;
 
@@ -15,11 +15,11 @@ use crate::store::{SPARE, STORES};
 use crate::verdict::{Judged, broken};
 use crate::world::World;
 
-/// Keys that are cleaned at once.
+/// Keys cleaned in one step.
 const KEYS_AT_ONCE: usize = 6;
 
 impl World {
-    /// A server answered a store. Every store that holds anything is registered before any of them acknowledges.
+    /// Handles the reply to a store request. All stores with data are registered before any of them acknowledges.
     pub(super) fn store_answered(
         &mut self,
         client: usize,
@@ -43,7 +43,7 @@ impl World {
                 job.clean = bounds.clean;
                 let call = match job.kind {
                     JobKind::Spare => Call::Store(StoreRequest::Cleaned { name: SPARE, bound: bounds.clean }),
-                    // What it goes by has to be younger than the bound.
+                    // The snapshot for cleaning must be newer than the bound.
                     _ => Call::Snapshot,
                 };
                 self.call_now(client, worker, call);
@@ -67,12 +67,12 @@ impl World {
             (StoreRequest::Remove { .. }, StoreReply::Removed(_)) | (StoreRequest::Pruning, StoreReply::Pruning(_)) => {
                 self.rest(client, worker);
             }
-            (asked, said) => return broken(invariants::TABLE, format!("{asked:?} was answered {said:?}")),
+            (asked, said) => return broken(invariants::TABLE, format!("unexpected reply to {asked:?}: {said:?}")),
         }
         Ok(())
     }
 
-    /// The snapshot by which it cleans has come.
+    /// Starts cleaning with this snapshot.
     pub(super) fn begin_cleaning(&mut self, client: usize, worker: usize, snapshot: Arc<Snapshot>) {
         let think_us = self.knobs.think_us;
         let job = self.job(client, worker);
@@ -84,8 +84,8 @@ impl World {
         }
     }
 
-    /// Below which pointer everything invalid can be forgotten: what has further pointers may have one above the bound,
-    /// where nobody has cleaned, and a list that was cut tells nothing of the rest.
+    /// Lowers the bound to where truncation is safe. A transaction with checkpoints may have an uncleaned pointer above
+    /// the bound, and an incomplete list says nothing about later transactions.
     pub(super) fn bound_forgetting(&mut self, client: usize, worker: usize, entries: &[TransactionInfo]) {
         let think_us = self.knobs.think_us;
         let job = self.job(client, worker);
@@ -99,12 +99,13 @@ impl World {
         self.go_on(client, worker, Stage::Clean(first), think_us);
     }
 
-    /// Takes out of some keys what is invalid. At the end it says so, or its client is gone by then.
+    /// Removes invalid versions from the next keys. After the last key it reports to the server, or simulates a client
+    /// that dies first.
     pub(super) fn clean(&mut self, client: usize, worker: usize, from: usize) {
         let think_us = self.knobs.think_us;
-        let job = self.clients[client].workers[worker].job.as_ref().expect("whoever cleans has a job");
+        let job = self.clients[client].workers[worker].job.as_ref().expect("a cleaning worker has a job");
         let (end, bound, speaks_for) = (job.cleans.end, job.clean, job.speaks_for);
-        let snapshot = job.snapshot.clone().expect("whoever cleans has a snapshot");
+        let snapshot = job.snapshot.clone().expect("a cleaning worker has a snapshot");
         let to = end.min(from + KEYS_AT_ONCE);
         let cleaned: u64 = (from..to).map(|key| self.store.clean(key, bound, &snapshot)).sum();
         self.probes.add(Probe::CleanedInvalid, cleaned);

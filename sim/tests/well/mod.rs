@@ -1,11 +1,11 @@
-//! What every campaign without a planted bug has to come to.
+//! The assertion for campaigns without an injected bug.
 
 use seriatim_sim::Campaign;
 
 pub fn assert_all_is_well(campaign: &Campaign) {
     let tally = campaign.run();
     if let Some(failure) = &tally.failure {
-        let violation = failure.violation.as_ref().expect("a failure broke something");
+        let violation = failure.violation.as_ref().expect("a failure has a violation");
         panic!("seed {}: {violation}\n{}", failure.seed, failure.last_lines.join("\n"));
     }
     assert!(tally.commits > tally.runs, "{} commits in {} runs prove nothing", tally.commits, tally.runs);
