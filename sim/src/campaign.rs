@@ -7,7 +7,7 @@ use std::time::Instant;
 use crate::cluster;
 use crate::frame_fuzz;
 use crate::probes::Probes;
-use crate::verdict::Violation;
+use crate::violation::Violation;
 use crate::world::{Outcome, RunOptions, run};
 
 /// Number of runs between progress messages.

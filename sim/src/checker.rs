@@ -15,7 +15,7 @@ use crate::probes::Probe;
 use crate::reference::Standing;
 use crate::server::Bounds;
 use crate::store::{BULK, Key, LATE, Version, first_value};
-use crate::verdict::{Judged, broken, hold};
+use crate::violation::{Judged, broken, hold};
 use crate::world::World;
 
 /// One snapshot in this many is checked against all transactions, not only the recent ones.

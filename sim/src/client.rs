@@ -19,7 +19,7 @@ use crate::invariants;
 use crate::probes::Probe;
 use crate::queue::Event;
 use crate::store::PARTS;
-use crate::verdict::{Judged, broken};
+use crate::violation::{Judged, broken};
 use crate::worker::Worker;
 use crate::world::World;
 

@@ -5,7 +5,7 @@
 
 use crate::probes::Probe;
 use crate::queue::Event;
-use crate::verdict::Judged;
+use crate::violation::Judged;
 use crate::world::World;
 
 /// The network's state of one connection.

@@ -19,12 +19,12 @@
 //! A run first injects faults. Then the faults stop, and all clients must finish within a limit of virtual time. Every
 //! run bootstraps, grows and shrinks its cluster (`lifecycle.rs`) and ends with a hung or slow disk (`stalls.rs`).
 
+mod checker;
 mod client_network;
 mod clients;
 mod clock;
 mod faults;
 mod knobs;
-mod ledger;
 mod lifecycle;
 mod node;
 mod operator;
@@ -39,13 +39,13 @@ use crate::invariants;
 use crate::probes::{Probe, Probes};
 use crate::queue::Queue;
 use crate::trace::Trace;
-use crate::verdict::{Judged, broken, catch};
+use crate::violation::{Judged, broken, catch};
 use crate::world::{Outcome, Phase, RunOptions};
+use checker::Ledger;
 use client_network::Wire;
 use clients::Client;
 use faults::Paths;
 use knobs::Knobs;
-use ledger::Ledger;
 use lifecycle::{Lifecycle, REDUNDANT};
 use node::Node;
 

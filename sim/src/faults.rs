@@ -11,7 +11,7 @@ use crate::knobs::{Mishap, pick};
 use crate::log_reader::WrittenGroup;
 use crate::probes::Probe;
 use crate::queue::Event;
-use crate::verdict::Judged;
+use crate::violation::Judged;
 use crate::world::{Phase, World};
 
 /// Operations for garbage requests: they neither end other clients' transactions nor begin transactions that stay open.
@@ -218,7 +218,7 @@ impl World {
     }
 
     /// True after the final check. Once all workers are idle, starts applying leftover batches and then that check.
-    pub fn is_finished(&mut self) -> Result<bool, crate::verdict::Violation> {
+    pub fn is_finished(&mut self) -> Result<bool, crate::violation::Violation> {
         if self.is_done || !self.steps.is_multiple_of(32) {
             return Ok(self.is_done);
         }

@@ -27,7 +27,7 @@ use crate::invariants;
 use crate::network::{Sent, SimNetwork};
 use crate::probes::Probes;
 use crate::trace::Trace;
-use crate::verdict::{Judged, broken, catch, hold};
+use crate::violation::{Judged, broken, catch, hold};
 use crate::world::{Outcome, RunOptions};
 
 /// Numbers of fuzzing and of well-behaved connections.
@@ -137,7 +137,7 @@ fn start(clock: &SimClock, random: &mut fastrand::Rng, disk: MemoryStorage) -> R
 }
 
 impl Storm {
-    fn start(seed: u64, prints: bool) -> Result<Storm, crate::verdict::Violation> {
+    fn start(seed: u64, prints: bool) -> Result<Storm, crate::violation::Violation> {
         let mut random = fastrand::Rng::with_seed(seed);
         let (clock, disk) = (SimClock::new(), MemoryStorage::with_seed(seed));
         let mut harness = start(&clock, &mut random, disk.clone()).expect("an empty directory");

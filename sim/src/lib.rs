@@ -64,12 +64,12 @@ mod reply_monitor;
 mod server;
 mod store;
 mod trace;
-mod verdict;
+mod violation;
 mod worker;
 mod world;
 
 pub use campaign::{Campaign, Tally};
 pub use injected_bugs::{CLUSTER_PLANTS, PLANTS, PlantName, plants_of_cluster};
 pub use probes::{Probe, Probes};
-pub use verdict::Violation;
+pub use violation::Violation;
 pub use world::{Outcome, RunOptions, run};

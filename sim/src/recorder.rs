@@ -13,7 +13,7 @@ use seriatim_history::{History, Interval, Isolation, Outcome, Read, Row, Snapsho
 use crate::invariants;
 use crate::reference::Reference;
 use crate::store::Key;
-use crate::verdict::{Judged, broken};
+use crate::violation::{Judged, broken};
 
 /// The observations of all clients. Times are in µs.
 #[derive(Default)]
@@ -106,7 +106,7 @@ impl Recorder {
 
     /// Checks the history and returns the number of allowed write skews. The writes are taken from the reference model,
     /// which has them from the clients.
-    pub fn judge(&self, reference: &Reference) -> Result<u64, crate::verdict::Violation> {
+    pub fn judge(&self, reference: &Reference) -> Result<u64, crate::violation::Violation> {
         let mut history = History::new();
         let transactions = self.told.iter().map(|(tx, told)| {
             let submitted = reference.transactions.get(tx).and_then(|known| known.submitted.as_ref());

@@ -16,7 +16,7 @@ pub(crate) use stores::Upkeep;
 use crate::invariants;
 use crate::log_reader::WrittenGroup;
 use crate::store::{KEYS, Key, Version};
-use crate::verdict::{Judged, broken, hold};
+use crate::violation::{Judged, broken, hold};
 
 /// The durable state of a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -249,7 +249,7 @@ impl Reference {
     }
 
     /// Validates and applies a durable group.
-    pub fn group(&mut self, group: &WrittenGroup<'_>) -> Result<Seen, crate::verdict::Violation> {
+    pub fn group(&mut self, group: &WrittenGroup<'_>) -> Result<Seen, crate::violation::Violation> {
         let mut seen = Seen::default();
         hold(group.first_lsn == self.next_lsn, invariants::DURABLE, || {
             format!(
@@ -388,7 +388,7 @@ impl Reference {
     }
 
     /// Returns the transaction, or a violation if it is not open. `what` describes the event.
-    fn open(&mut self, tx: WritePointer, what: &str) -> Result<&mut Known, crate::verdict::Violation> {
+    fn open(&mut self, tx: WritePointer, what: &str) -> Result<&mut Known, crate::violation::Violation> {
         let standing = self.standing(tx);
         let Some(known) = self.transactions.get_mut(&tx).filter(|known| known.standing == Standing::Open) else {
             broken(invariants::OUTCOME, format!("{tx} is {what} from state {standing:?}"))?;

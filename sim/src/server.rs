@@ -15,7 +15,7 @@ use crate::network::{Sent, SimNetwork};
 use crate::probes::Probe;
 use crate::queue::Event;
 use crate::reply_monitor::Owed;
-use crate::verdict::{Judged, broken, hold};
+use crate::violation::{Judged, broken, hold};
 use crate::world::{Phase, World};
 
 /// A running server process.

@@ -3,9 +3,9 @@
 //! A worker reads, writes to the store, and then requests the commit; deferred transactions write after the commit. It
 //! rolls writes back only when the transaction is certain not to commit.
 
-mod answers;
 mod batches;
 mod maintenance;
+mod replies;
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::probes::Probe;
 use crate::queue::Event;
 use crate::reference::{Standing, Submitted, Write};
 use crate::store::{ACCOUNTS, DEPOSIT, Version, first_value};
-use crate::verdict::{Judged, hold};
+use crate::violation::{Judged, hold};
 use crate::world::{Phase, World};
 
 /// A logical thread of a client, which runs one job at a time.

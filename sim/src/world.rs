@@ -22,7 +22,7 @@ use crate::reference::{Reference, Write};
 use crate::server::Server;
 use crate::store::Store;
 use crate::trace::Trace;
-use crate::verdict::{Judged, Violation, catch, hold};
+use crate::violation::{Judged, Violation, catch, hold};
 
 /// Options for one run.
 #[derive(Clone, Copy, Debug)]
@@ -249,7 +249,7 @@ impl World {
 
     fn step(&mut self) -> Judged {
         let Some((at, event)) = self.queue.pop() else {
-            return crate::verdict::broken(invariants::LIVE, "the event queue is empty");
+            return crate::violation::broken(invariants::LIVE, "the event queue is empty");
         };
         self.clock.pass_to(at);
         self.steps += 1;

@@ -1,9 +1,9 @@
 //! Short campaigns on clusters. The binary runs the long ones.
 
-mod well;
+mod common;
 
+use common::assert_all_is_well;
 use seriatim_sim::{Campaign, PlantName, RunOptions};
-use well::assert_all_is_well;
 
 fn campaign(first_seed: u64, seeds: u64, nodes: usize) -> Campaign {
     let run = RunOptions { nodes, events: 500, ..RunOptions::default() };

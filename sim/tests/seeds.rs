@@ -1,9 +1,9 @@
 //! Short campaigns on a standalone server, and the command line. The binary runs the long campaigns.
 
-mod well;
+mod common;
 
+use common::assert_all_is_well;
 use seriatim_sim::{Campaign, PLANTS, RunOptions};
-use well::assert_all_is_well;
 
 /// Number of seeds within which an injected bug must be caught.
 const SEEDS_FOR_A_PLANT: u64 = 3_000;

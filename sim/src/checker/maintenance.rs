@@ -8,7 +8,7 @@ use crate::client::Facts;
 use crate::invariants;
 use crate::probes::Probe;
 use crate::reference::Standing;
-use crate::verdict::{Judged, broken, hold};
+use crate::violation::{Judged, broken, hold};
 use crate::world::World;
 
 impl World {

@@ -2,7 +2,7 @@
 
 use super::{Cluster, Event};
 use crate::network::Arrival;
-use crate::verdict::Judged;
+use crate::violation::Judged;
 
 /// One connection.
 pub(super) struct Wire {

@@ -9,14 +9,14 @@ use seriatim_client::{Answer, ProtocolError, Session};
 use seriatim_core::{BeginError, BeginOptions, ChangeSet, CommitError, CommitNumber, Snapshot, Status, WritePointer};
 use seriatim_wire::{ErrorCode, Hello, MembersRefusal};
 
-use super::ledger::Told;
+use super::checker::Told;
 use super::node::Node;
 use super::operator::Order;
 use super::{Cluster, Event};
 use crate::invariants;
 use crate::network::Arrival;
 use crate::probes::Probe;
-use crate::verdict::{Judged, broken};
+use crate::violation::{Judged, broken};
 use crate::world::Phase;
 
 /// A session that follows the leader and makes one call at a time.
@@ -485,7 +485,7 @@ impl Cluster {
                     self.probes.hit_if(is_elsewhere && is_committed, Probe::SettledElsewhere);
                     self.probes.hit_if(is_elsewhere && !is_committed, Probe::SettledLost);
                     let is_doubt = matches!(status, Status::Open | Status::Deciding);
-                    crate::verdict::hold(!is_doubt, invariants::OUTCOME, || {
+                    crate::violation::hold(!is_doubt, invariants::OUTCOME, || {
                         format!("{tx} was settled and is {status:?}")
                     })?;
                 }

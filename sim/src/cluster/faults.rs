@@ -10,7 +10,7 @@ use crate::disk::lock;
 use crate::injected_bugs::{PlantName, is_planted};
 use crate::knobs::pick;
 use crate::probes::Probe;
-use crate::verdict::Judged;
+use crate::violation::Judged;
 use crate::world::Phase;
 
 /// Clock reads in a turn before the member reads client requests: two at the start, one after receiving peer messages.

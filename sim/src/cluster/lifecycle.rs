@@ -10,7 +10,7 @@ use seriatim_quorum::raft::Standing;
 use super::Cluster;
 use super::knobs::Knobs;
 use crate::network::Arrival;
-use crate::verdict::Judged;
+use crate::violation::Judged;
 use crate::world::Phase;
 
 /// The smallest number of voters that tolerates the loss of one.

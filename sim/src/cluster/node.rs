@@ -19,7 +19,7 @@ use crate::injected_bugs::Planted;
 use crate::invariants;
 use crate::network::{Sent, SimNetwork};
 use crate::probes::Probe;
-use crate::verdict::{Judged, broken, hold};
+use crate::violation::{Judged, broken, hold};
 
 /// Entries between state comparisons, before and after index `LATER`.
 const STATE_EVERY: u64 = 3;

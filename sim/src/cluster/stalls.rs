@@ -9,13 +9,13 @@ use seriatim_quorum::raft::Standing;
 use seriatim_wal::{Stall, Stallable, Wait};
 use seriatim_wire::{Alarm, AlarmInfo, Alarms};
 
-use super::ledger::Told;
+use super::checker::Told;
 use super::lifecycle::REDUNDANT;
 use super::node::Node;
 use super::{Cluster, LIVENESS_US};
 use crate::disk::{SimStorage, lock};
 use crate::invariants;
-use crate::verdict::{Judged, hold};
+use crate::violation::{Judged, hold};
 
 /// Duration of a write to a slow disk.
 const SLOW_US: (u64, u64) = (1_800_000, 2_400_000);

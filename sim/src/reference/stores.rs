@@ -7,7 +7,7 @@ use seriatim_wire::StoreRequest;
 use super::{Known, Reference, Seen, Standing};
 use crate::client::Call;
 use crate::invariants;
-use crate::verdict::{Judged, hold};
+use crate::violation::{Judged, hold};
 
 /// Maintenance requests so far, and the progress of cleaning.
 #[derive(Default)]

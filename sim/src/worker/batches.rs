@@ -11,7 +11,7 @@ use crate::knobs::JobKind;
 use crate::probes::Probe;
 use crate::reference::{Standing, Write};
 use crate::store::{PARTS, Version};
-use crate::verdict::{Judged, hold};
+use crate::violation::{Judged, hold};
 use crate::world::World;
 
 /// Time for which an applier may write, counted from before its request.

@@ -12,7 +12,7 @@ use crate::job::Stage;
 use crate::knobs::JobKind;
 use crate::probes::Probe;
 use crate::store::{SPARE, STORES};
-use crate::verdict::{Judged, broken};
+use crate::violation::{Judged, broken};
 use crate::world::World;
 
 /// Keys cleaned in one step.

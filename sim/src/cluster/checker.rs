@@ -12,7 +12,7 @@ use xxhash_rust::xxh3::xxh3_64;
 use super::knobs::STORE;
 use crate::invariants;
 use crate::probes::{Probe, Probes};
-use crate::verdict::{Judged, broken, hold};
+use crate::violation::{Judged, broken, hold};
 
 /// Number of recent transactions that every snapshot is checked against.
 const RECENT: usize = 60;

@@ -11,7 +11,7 @@ use crate::probes::Probe;
 use crate::recorder::Told;
 use crate::reference::Write;
 use crate::store::range_id;
-use crate::verdict::{Judged, broken, hold};
+use crate::violation::{Judged, broken, hold};
 use crate::world::{Phase, World};
 
 /// Safety margin before a deadline, because clocks count whole milliseconds.
