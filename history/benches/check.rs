@@ -9,16 +9,16 @@ use std::hint::black_box;
 use std::io::{self, BufReader, BufWriter, Write};
 use std::time::Instant;
 
-use common::{FEW, Options, run};
+use common::{Options, SMALL, run};
 use seriatim_history::{History, Row};
 
 fn main() -> io::Result<()> {
     let number = std::env::args().filter_map(|argument| argument.parse().ok()).next_back();
     let transactions: usize = number.unwrap_or(1_000_000);
     let mut file = BufWriter::new(tempfile::tempfile()?);
-    let ran = run(Options { transactions, keys: 100_000, sessions: 64, lost_answers: 1, ..FEW }, 1);
-    assert_eq!(ran.wrongly_committed, 0);
-    for row in ran.rows {
+    let generated = run(Options { transactions, keys: 100_000, sessions: 64, lost_replies: 1, ..SMALL }, 1);
+    assert_eq!(generated.wrongly_committed, 0);
+    for row in generated.rows {
         serde_json::to_writer(&mut file, &row)?;
         file.write_all(b"\n")?;
     }
@@ -40,11 +40,11 @@ fn main() -> io::Result<()> {
         let history = History::read(input()?, |_| ()).map_err(io::Error::other)?;
         let read = started.elapsed();
         let started = Instant::now();
-        let report = history.judge(5);
-        let judged = started.elapsed();
+        let report = history.check(5);
+        let checked = started.elapsed();
         assert!(!report.failed, "{report}");
-        let ratio = (read + judged).as_secs_f64() / parsed.as_secs_f64();
-        println!("parse {parsed:.2?}, read {read:.2?}, check {judged:.2?}; (read + check) / parse {ratio:.2}");
+        let ratio = (read + checked).as_secs_f64() / parsed.as_secs_f64();
+        println!("parse {parsed:.2?}, read {read:.2?}, check {checked:.2?}; (read + check) / parse {ratio:.2}");
     }
     Ok(())
 }

@@ -20,7 +20,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 
 use crate::anomaly::Kind;
 use crate::findings::{Findings, member};
-use crate::graph::{Cause, Edge, Graph, Node, Rule, transaction};
+use crate::graph::{Dependency, Edge, Graph, Node, Rule, transaction};
 use crate::history::History;
 use crate::row::Isolation;
 use crate::versions::{Source, Versions};
@@ -32,35 +32,36 @@ const SEARCHES_MAX: usize = 64;
 type Cycle = Vec<(u32, Edge)>;
 
 /// Reports forbidden cycles. Returns the number of components that contain only allowed write skew.
-pub fn judge(history: &History, versions: &Versions, findings: &mut Findings<'_>) -> u64 {
+pub fn check(history: &History, versions: &Versions, findings: &mut Findings<'_>) -> u64 {
     lost_updates(history, versions, findings);
     let graph = Graph::new(history, versions);
-    let everyone: Vec<u32> = history.transactions().map(|(number, _)| u32::from(versions.counts(number))).collect();
-    let all = graph.knots(Rule::All, &everyone);
+    let committed: Vec<u32> =
+        history.transactions().map(|(number, _)| u32::from(versions.is_committed(number))).collect();
+    let all = graph.components(Rule::All, &committed);
     if all.is_empty() {
         return 0;
     }
     // Every cycle is within one of these components.
     let mut groups = vec![0; history.len()];
-    for (group, knot) in (1..).zip(&all) {
-        knot.iter().for_each(|node| groups[transaction(*node) as usize] = group);
+    for (group, component) in (1..).zip(&all) {
+        component.iter().for_each(|node| groups[transaction(*node) as usize] = group);
     }
-    let mut tied = FxHashSet::default();
-    let mut cycles = Cycles { history, graph: &graph, groups: &groups, findings, tied: &mut tied };
-    cycles.one_per_knot(Kind::WriteCycle, Rule::Overwrites, Cause::Overwritten);
-    cycles.one_per_knot(Kind::CircularFlow, Rule::Flow, Cause::Read);
+    let mut anomalous = FxHashSet::default();
+    let mut cycles = Cycles { history, graph: &graph, groups: &groups, findings, anomalous: &mut anomalous };
+    cycles.one_per_component(Kind::WriteCycle, Rule::Overwrites, Dependency::WriteWrite);
+    cycles.one_per_component(Kind::CircularFlow, Rule::Flow, Dependency::WriteRead);
     cycles.skews();
     let serializable: Vec<u32> = (0..)
         .zip(&groups)
         .map(|(tx, group)| if history.transaction(tx).isolation == Isolation::Serializable { *group } else { 0 })
         .collect();
     Cycles { groups: &serializable, ..cycles }.write_skews();
-    (all.len() - tied.len()) as u64
+    (all.len() - anomalous.len()) as u64
 }
 
 /// Reports every read-modify-write that did not overwrite the version it read.
 fn lost_updates(history: &History, versions: &Versions, findings: &mut Findings<'_>) {
-    for (number, tx) in history.transactions().filter(|(number, _)| versions.counts(*number)) {
+    for (number, tx) in history.transactions().filter(|(number, _)| versions.is_committed(*number)) {
         let range = history.read_range(number);
         for (read, source) in history.reads()[range.clone()].iter().zip(versions.sources(range)) {
             let Some(ours) =
@@ -71,7 +72,7 @@ fn lost_updates(history: &History, versions: &Versions, findings: &mut Findings<
             let of_key = versions.of(read.key);
             let after = match *source {
                 Source::Writer(writer) => versions.position(read.key, writer).map(|position| position + 1),
-                Source::Nothing => versions.before_nothing(history, read.key, tx.snapshot.csn),
+                Source::Nothing => versions.before_empty_read(history, read.key, tx.snapshot.csn),
                 _ => None,
             };
             let Some(lost) = after.filter(|after| *after < ours).map(|after| of_key[after]) else { continue };
@@ -89,14 +90,14 @@ struct Cycles<'a, 'f> {
     groups: &'a [u32],
     findings: &'a mut Findings<'f>,
     /// Groups in which an anomaly was found.
-    tied: &'a mut FxHashSet<u32>,
+    anomalous: &'a mut FxHashSet<u32>,
 }
 
 impl Cycles<'_, '_> {
-    /// Reports, for each component, the shortest cycle found that has an edge of kind `cause`.
-    fn one_per_knot(&mut self, kind: Kind, rule: Rule, cause: Cause) {
-        for knot in self.graph.knots(rule, self.groups) {
-            if let Some(cycle) = self.cycles_in(&knot, rule, cause).into_iter().min_by_key(Vec::len) {
+    /// Reports, for each component, the shortest cycle found that has an edge of kind `dependency`.
+    fn one_per_component(&mut self, kind: Kind, rule: Rule, dependency: Dependency) {
+        for component in self.graph.components(rule, self.groups) {
+            if let Some(cycle) = self.cycles_in(&component, rule, dependency).into_iter().min_by_key(Vec::len) {
                 self.report(kind, &cycle);
             }
         }
@@ -104,13 +105,15 @@ impl Cycles<'_, '_> {
 
     /// Reports cycles whose anti-dependencies are not adjacent.
     fn skews(&mut self) {
-        for knot in self.graph.knots(Rule::NoTwoMissed, self.groups) {
-            for cycle in self.cycles_in(&knot, Rule::NoTwoMissed, Cause::Missed) {
-                let missed = cycle.iter().filter(|(_, edge)| edge.cause == Cause::Missed).count();
+        for component in self.graph.components(Rule::NoAdjacentReadWrite, self.groups) {
+            for cycle in self.cycles_in(&component, Rule::NoAdjacentReadWrite, Dependency::ReadWrite) {
+                let missed = cycle.iter().filter(|(_, edge)| edge.dependency == Dependency::ReadWrite).count();
                 let key = cycle[0].1.key;
-                if cycle.iter().all(|(_, edge)| edge.key == key && edge.cause != Cause::Read) && missed == 1 {
+                if cycle.iter().all(|(_, edge)| edge.key == key && edge.dependency != Dependency::WriteRead)
+                    && missed == 1
+                {
                     // `lost_updates` has already reported this cycle.
-                    self.tied.insert(self.groups[cycle[0].0 as usize]);
+                    self.anomalous.insert(self.groups[cycle[0].0 as usize]);
                 } else {
                     self.report(if missed == 1 { Kind::ReadSkew } else { Kind::LongFork }, &cycle);
                 }
@@ -120,22 +123,22 @@ impl Cycles<'_, '_> {
 
     /// Reports cycles with adjacent anti-dependencies, among the transactions in `self.groups`.
     fn write_skews(&mut self) {
-        for knot in self.graph.knots(Rule::All, self.groups) {
-            let misses = |(_, edge): &(u32, Edge)| edge.cause == Cause::Missed;
+        for component in self.graph.components(Rule::All, self.groups) {
+            let misses = |(_, edge): &(u32, Edge)| edge.dependency == Dependency::ReadWrite;
             let in_a_row =
                 |cycle: &Cycle| (0..cycle.len()).any(|at| misses(&cycle[at]) && misses(&cycle[(at + 1) % cycle.len()]));
-            let cycles = self.cycles_in(&knot, Rule::All, Cause::Missed);
+            let cycles = self.cycles_in(&component, Rule::All, Dependency::ReadWrite);
             for cycle in cycles.into_iter().filter(in_a_row) {
                 self.report(Kind::WriteSkew, &cycle);
             }
         }
     }
 
-    /// The shortest cycles through a component's edges of kind `cause`, one for each set of transactions.
-    fn cycles_in(&self, knot: &[Node], rule: Rule, cause: Cause) -> Vec<Cycle> {
-        let within: FxHashSet<Node> = knot.iter().copied().collect();
-        let steps = knot.iter().flat_map(|from| {
-            let edges = self.graph.edges(transaction(*from)).iter().filter(move |edge| edge.cause == cause);
+    /// The shortest cycles through a component's edges of kind `dependency`, one for each set of transactions.
+    fn cycles_in(&self, component: &[Node], rule: Rule, dependency: Dependency) -> Vec<Cycle> {
+        let within: FxHashSet<Node> = component.iter().copied().collect();
+        let steps = component.iter().flat_map(|from| {
+            let edges = self.graph.edges(transaction(*from)).iter().filter(move |edge| edge.dependency == dependency);
             edges.filter_map(|edge| Some((*from, *edge, rule.step(*from, edge)?)))
         });
         let steps = steps.filter(|(_, _, to)| within.contains(to)).take(SEARCHES_MAX);
@@ -155,14 +158,14 @@ impl Cycles<'_, '_> {
 
     /// The shortest path between two nodes of a component.
     fn path(&self, from: Node, to: Node, rule: Rule, within: &FxHashSet<Node>) -> Option<Cycle> {
-        let mut came: FxHashMap<Node, (Node, Edge)> = FxHashMap::default();
+        let mut predecessors: FxHashMap<Node, (Node, Edge)> = FxHashMap::default();
         let mut queue = VecDeque::from([from]);
         while let Some(at) = queue.pop_front() {
             if at == to {
                 let mut path = Vec::new();
                 let mut at = at;
                 while at != from {
-                    let (before, edge) = came[&at];
+                    let (before, edge) = predecessors[&at];
                     path.push((transaction(before), edge));
                     at = before;
                 }
@@ -173,7 +176,7 @@ impl Cycles<'_, '_> {
                 let Some(next) = rule.step(at, edge).filter(|next| *next != from && within.contains(next)) else {
                     continue;
                 };
-                came.entry(next).or_insert_with(|| {
+                predecessors.entry(next).or_insert_with(|| {
                     queue.push_back(next);
                     (at, *edge)
                 });
@@ -183,7 +186,7 @@ impl Cycles<'_, '_> {
     }
 
     fn report(&mut self, kind: Kind, cycle: &Cycle) {
-        self.tied.insert(self.groups[cycle[0].0 as usize]);
+        self.anomalous.insert(self.groups[cycle[0].0 as usize]);
         let members: Vec<u32> = cycle.iter().map(|(tx, _)| *tx).collect();
         let keys: Vec<u32> = cycle.iter().map(|(_, edge)| edge.key).collect();
         let history = self.history;
@@ -191,10 +194,10 @@ impl Cycles<'_, '_> {
             let steps = cycle.iter().map(|(from, edge)| {
                 let (from, to) = (member(history, *from), member(history, edge.to));
                 let key = history.key(edge.key);
-                match edge.cause {
-                    Cause::Overwritten => format!("{to} overwrote {key:?} of {from}"),
-                    Cause::Read => format!("{to} read {key:?} of {from}"),
-                    Cause::Missed => format!("{from} read {key:?} and missed that {to} overwrote it"),
+                match edge.dependency {
+                    Dependency::WriteWrite => format!("{to} overwrote {key:?} of {from}"),
+                    Dependency::WriteRead => format!("{to} read {key:?} of {from}"),
+                    Dependency::ReadWrite => format!("{from} read {key:?} and missed that {to} overwrote it"),
                 }
             });
             steps.collect::<Vec<_>>().join("; ")

@@ -10,13 +10,13 @@ use crate::versions::{Source, Versions};
 
 /// The kind of an edge.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Cause {
+pub enum Dependency {
     /// The target overwrote the source's version.
-    Overwritten,
+    WriteWrite,
     /// The target read the source's version.
-    Read,
+    WriteRead,
     /// Anti-dependency: the source read a version that the target overwrote.
-    Missed,
+    ReadWrite,
 }
 
 /// An edge, without its source.
@@ -24,7 +24,7 @@ pub enum Cause {
 pub struct Edge {
     pub to: u32,
     pub key: u32,
-    pub cause: Cause,
+    pub dependency: Dependency,
 }
 
 /// All edges, grouped by source.
@@ -46,21 +46,21 @@ pub enum Rule {
     /// Write-write and write-read edges.
     Flow,
     /// All edges, but no two anti-dependencies in a row. Snapshot isolation rules out such cycles.
-    NoTwoMissed,
+    NoAdjacentReadWrite,
 }
 
 impl Rule {
     /// The node that `edge` leads to, if the rule allows following it.
     pub fn step(self, from: Node, edge: &Edge) -> Option<Node> {
         let has_missed = from % 2 == 1;
-        let misses = edge.cause == Cause::Missed;
+        let misses = edge.dependency == Dependency::ReadWrite;
         let allowed = match self {
             Rule::All => true,
-            Rule::Overwrites => edge.cause == Cause::Overwritten,
+            Rule::Overwrites => edge.dependency == Dependency::WriteWrite,
             Rule::Flow => !misses,
-            Rule::NoTwoMissed => !(has_missed && misses),
+            Rule::NoAdjacentReadWrite => !(has_missed && misses),
         };
-        allowed.then_some(edge.to * 2 + u32::from(misses && self == Rule::NoTwoMissed))
+        allowed.then_some(edge.to * 2 + u32::from(misses && self == Rule::NoAdjacentReadWrite))
     }
 }
 
@@ -83,7 +83,7 @@ impl Graph {
             starts[tx] += starts[tx - 1];
         }
         let mut next = starts.clone();
-        let nothing = Edge { to: 0, key: 0, cause: Cause::Read };
+        let nothing = Edge { to: 0, key: 0, dependency: Dependency::WriteRead };
         let mut edges = vec![nothing; starts[history.len()]];
         each_edge(history, versions, |from, edge| {
             edges[next[from as usize]] = edge;
@@ -105,7 +105,7 @@ impl Graph {
     /// may not leave; group 0 excludes the transaction.
     ///
     /// Tarjan's algorithm with an explicit stack, in linear time.
-    pub fn knots(&self, rule: Rule, groups: &[u32]) -> Vec<Vec<Node>> {
+    pub fn components(&self, rule: Rule, groups: &[u32]) -> Vec<Vec<Node>> {
         let mut search = Search {
             graph: self,
             rule,
@@ -114,30 +114,31 @@ impl Graph {
             lowest: vec![0; groups.len() * 2],
             count: 0,
             open: Vec::new(),
-            knots: Vec::new(),
+            components: Vec::new(),
         };
         for (tx, group) in (0..).zip(groups) {
             if *group != 0 && search.found[node(tx) as usize] == 0 {
                 search.from(node(tx));
             }
         }
-        search.knots
+        search.components
     }
 }
 
 fn each_edge(history: &History, versions: &Versions, mut add: impl FnMut(u32, Edge)) {
     for key in 0..history.keys() as u32 {
         for pair in versions.of(key).windows(2) {
-            add(pair[0], Edge { to: pair[1], key, cause: Cause::Overwritten });
+            add(pair[0], Edge { to: pair[1], key, dependency: Dependency::WriteWrite });
         }
     }
-    for told in history.overwrites().iter().filter(|told| versions.counts(told.by)) {
-        let before = history.with_pointer(told.pointer).filter(|before| versions.position(told.key, *before).is_some());
-        if let Some(before) = before.filter(|before| *before != told.by) {
-            add(before, Edge { to: told.by, key: told.key, cause: Cause::Overwritten });
+    for reported in history.overwrites().iter().filter(|reported| versions.is_committed(reported.by)) {
+        let before =
+            history.with_pointer(reported.pointer).filter(|before| versions.position(reported.key, *before).is_some());
+        if let Some(before) = before.filter(|before| *before != reported.by) {
+            add(before, Edge { to: reported.by, key: reported.key, dependency: Dependency::WriteWrite });
         }
     }
-    for (reader, tx) in history.transactions().filter(|(number, _)| versions.counts(*number)) {
+    for (reader, tx) in history.transactions().filter(|(number, _)| versions.is_committed(*number)) {
         let range = history.read_range(reader);
         for (read, source) in history.reads()[range.clone()].iter().zip(versions.sources(range)) {
             let key = read.key;
@@ -147,16 +148,16 @@ fn each_edge(history: &History, versions: &Versions, mut add: impl FnMut(u32, Ed
                 Source::Writer(writer) => {
                     // `reads` reports a writer that did not commit.
                     let Some(position) = versions.position(key, writer) else { continue };
-                    add(writer, Edge { to: reader, key, cause: Cause::Read });
+                    add(writer, Edge { to: reader, key, dependency: Dependency::WriteRead });
                     position + 1
                 }
-                Source::Nothing => match versions.before_nothing(history, key, tx.snapshot.csn) {
+                Source::Nothing => match versions.before_empty_read(history, key, tx.snapshot.csn) {
                     Some(after) => after,
                     None => continue,
                 },
             };
             if let Some(next) = of_key.get(after).filter(|next| **next != reader) {
-                add(reader, Edge { to: *next, key, cause: Cause::Missed });
+                add(reader, Edge { to: *next, key, dependency: Dependency::ReadWrite });
             }
         }
     }
@@ -174,7 +175,7 @@ struct Search<'a> {
     count: u32,
     /// Nodes whose component is not complete.
     open: Vec<Node>,
-    knots: Vec<Vec<Node>>,
+    components: Vec<Vec<Node>>,
 }
 
 impl Search<'_> {
@@ -223,7 +224,7 @@ impl Search<'_> {
             self.lowest[*node as usize] = 0;
         }
         if self.open.len() - start > 1 {
-            self.knots.push(self.open.split_off(start));
+            self.components.push(self.open.split_off(start));
         } else {
             self.open.truncate(start);
         }

@@ -133,7 +133,7 @@ impl History {
     /// # Errors
     /// If the row contradicts itself or exceeds [`COUNT_MAX`]. The history is then unchanged.
     pub fn push(&mut self, row: Row) -> Result<(), RowError> {
-        self.check(&row)?;
+        self.validate(&row)?;
         let number = self.transactions.len() as u32;
         let reads = self.reads.len() as u32;
         for read in row.reads {
@@ -171,7 +171,7 @@ impl History {
         Ok(())
     }
 
-    fn check(&self, row: &Row) -> Result<(), RowError> {
+    fn validate(&self, row: &Row) -> Result<(), RowError> {
         if row.tx.is_none() && !(row.writes.is_empty() && row.deletes.is_empty()) {
             return Err(RowError::WriterWithoutPointer);
         }

@@ -21,7 +21,7 @@
 //!     {"tx":2,"reads":[{"key":"balance","writer":1}],"writes":["balance"],"outcome":"committed"}
 //!     {"tx":3,"reads":[{"key":"balance","writer":1}],"writes":["balance"],"outcome":"committed"}
 //! "#;
-//! let report = History::read(lines.as_bytes(), |_| ())?.judge(10);
+//! let report = History::read(lines.as_bytes(), |_| ())?.check(10);
 //! assert_eq!(report.counts[&Kind::LostUpdate], 1);
 //! # Ok::<(), seriatim_history::ReadError>(())
 //! ```

@@ -84,12 +84,12 @@ fn parse(line: &[u8]) -> Result<Option<Row>, serde_json::Error> {
     match line.trim_ascii_start().bytes().next() {
         None => Ok(None),
         Some(first @ (b'{' | b'[')) => serde_json::from_str(line).map(Some).map_err(|error| {
-            let cause = match first {
+            let dependency = match first {
                 b'[' => Some("expected one JSON object on each line, not an array".to_owned()),
                 _ if line.contains("}\r{") => Some("lines end in CR alone: save the file with LF or CRLF".to_owned()),
                 _ => redact_serde(&error.to_string()),
             };
-            cause.map_or(error, serde_json::Error::custom)
+            dependency.map_or(error, serde_json::Error::custom)
         }),
         Some(_) => Err(serde_json::Error::custom("expected a JSON object")),
     }

@@ -8,7 +8,7 @@ use crate::row::Outcome;
 use crate::versions::{Source, Versions};
 
 /// Checks each read in isolation, whatever the reader's outcome.
-pub fn judge(history: &History, versions: &Versions, findings: &mut Findings<'_>) {
+pub fn check(history: &History, versions: &Versions, findings: &mut Findings<'_>) {
     for (reader, _) in history.transactions() {
         let range = history.read_range(reader);
         for (read, source) in history.reads()[range.clone()].iter().zip(versions.sources(range)) {
@@ -34,7 +34,7 @@ fn unwritten(history: &History, reader: u32, read: &Access, findings: &mut Findi
 }
 
 fn from_writer(history: &History, reader: u32, read: &Access, writer: u32, findings: &mut Findings<'_>) {
-    let say = |what: String| {
+    let describe = |what: String| {
         let (reader, writer) = (member(history, reader), member(history, writer));
         format!("{reader} read {:?} and got the version of {writer}, {what}", history.key(read.key))
     };
@@ -46,13 +46,13 @@ fn from_writer(history: &History, reader: u32, read: &Access, writer: u32, findi
         Outcome::Committed | Outcome::Unknown => None,
     };
     if let Some(how) = how {
-        findings.add(Kind::AbortedRead, &[writer, reader], &[read.key], || say(format!("which {how}")));
+        findings.add(Kind::AbortedRead, &[writer, reader], &[read.key], || describe(format!("which {how}")));
         return;
     }
     let last = history.write_of(writer, read.key).map_or(0, |write| write.versions);
     if read.seq != 0 && read.seq < last {
         findings.add(Kind::IntermediateRead, &[writer, reader], &[read.key], || {
-            say(format!("its write {} of {last} of that key", read.seq))
+            describe(format!("its write {} of {last} of that key", read.seq))
         });
     }
     let answered = ours.end.and_then(|end| end.answered);
@@ -60,7 +60,7 @@ fn from_writer(history: &History, reader: u32, read: &Access, writer: u32, findi
         && answered < asked
     {
         findings.add(Kind::DirtyRead, &[writer, reader], &[read.key], || {
-            say(format!("which requested its commit {} ns after the reader had ended", asked - answered))
+            describe(format!("which requested its commit {} ns after the reader had ended", asked - answered))
         });
     }
 }

@@ -10,14 +10,14 @@ use crate::findings::{Findings, member};
 use crate::history::{History, Transaction};
 
 /// A value of a transaction, with the time of its reply or request.
-struct Moment {
+struct TimedValue {
     time: u64,
     value: u64,
     tx: u32,
 }
 
 /// Checks real-time order for rows with times, and session order for the others.
-pub fn judge(history: &History, findings: &mut Findings<'_>) {
+pub fn check(history: &History, findings: &mut Findings<'_>) {
     type Value = fn(&Transaction) -> Option<u64>;
     let begin_sent: Value = |tx| tx.begin.map(|begin| begin.sent);
     let begin_answered: Value = |tx| tx.begin?.answered;
@@ -25,27 +25,27 @@ pub fn judge(history: &History, findings: &mut Findings<'_>) {
     let end_answered: Value = |tx| tx.end?.answered;
     let snapshot: Value = |tx| tx.snapshot.csn;
     let (csn, pointer): (Value, Value) = (|tx| tx.csn, |tx| tx.pointer);
-    let moments = |time: Value, value: Value| -> Vec<Moment> {
-        let moment = |(number, tx)| Some(Moment { time: time(tx)?, value: value(tx)?, tx: number });
+    let moments = |time: Value, value: Value| -> Vec<TimedValue> {
+        let moment = |(number, tx)| Some(TimedValue { time: time(tx)?, value: value(tx)?, tx: number });
         history.transactions().filter_map(moment).collect()
     };
-    let laws: [(Kind, [Value; 2], [Value; 2]); 4] = [
+    let invariants: [(Kind, [Value; 2], [Value; 2]); 4] = [
         (Kind::StaleSnapshot, [end_answered, csn], [begin_sent, snapshot]),
         (Kind::SnapshotBack, [begin_answered, snapshot], [begin_sent, snapshot]),
         (Kind::PointerBack, [begin_answered, pointer], [begin_sent, pointer]),
         (Kind::CommitBack, [end_answered, csn], [end_sent, csn]),
     ];
-    for (kind, before, after) in laws {
+    for (kind, before, after) in invariants {
         let [past, now] = [before, after].map(|[time, value]| moments(time, value));
-        overtaken(past, now, |earlier, later| {
-            findings.add(kind, &[earlier.tx, later.tx], &[], || sentence(history, kind, earlier, later));
+        find_inversions(past, now, |earlier, later| {
+            findings.add(kind, &[earlier.tx, later.tx], &[], || describe(history, kind, earlier, later));
         });
     }
     // The same check with commit numbers as the time axis: a snapshot comes after the commits it contains.
     let past = moments(csn, end_sent);
     let mut now = moments(snapshot, begin_answered);
     now.iter_mut().for_each(|moment| moment.time = moment.time.saturating_add(1));
-    overtaken(past, now, |earlier, later| {
+    find_inversions(past, now, |earlier, later| {
         findings.add(Kind::EarlySnapshot, &[earlier.tx, later.tx], &[], || {
             let (commit, reader) = (member(history, earlier.tx), member(history, later.tx));
             format!(
@@ -60,11 +60,15 @@ pub fn judge(history: &History, findings: &mut Findings<'_>) {
 }
 
 /// Calls `found` for each entry of `now` whose value is below the maximum of the earlier entries of `past`.
-fn overtaken(mut past: Vec<Moment>, mut now: Vec<Moment>, mut found: impl FnMut(&Moment, &Moment)) {
+fn find_inversions(
+    mut past: Vec<TimedValue>,
+    mut now: Vec<TimedValue>,
+    mut found: impl FnMut(&TimedValue, &TimedValue),
+) {
     past.sort_unstable_by_key(|moment| moment.time);
     now.sort_unstable_by_key(|moment| moment.time);
     let mut past = past.into_iter().peekable();
-    let mut greatest: Option<Moment> = None;
+    let mut greatest: Option<TimedValue> = None;
     for later in now {
         while let Some(earlier) = past.next_if(|earlier| earlier.time < later.time) {
             if greatest.as_ref().is_none_or(|greatest| greatest.value < earlier.value) {
@@ -77,7 +81,7 @@ fn overtaken(mut past: Vec<Moment>, mut now: Vec<Moment>, mut found: impl FnMut(
     }
 }
 
-fn sentence(history: &History, kind: Kind, earlier: &Moment, later: &Moment) -> String {
+fn describe(history: &History, kind: Kind, earlier: &TimedValue, later: &TimedValue) -> String {
     let (one, other) = (member(history, earlier.tx), member(history, later.tx));
     let (before, after, ns) = (earlier.value, later.value, later.time - earlier.time);
     match kind {
@@ -110,8 +114,9 @@ fn sessions(history: &History, findings: &mut Findings<'_>) {
         let Some(session) = tx.session else { continue };
         let last = sessions.entry(session).or_default();
         if let (Some(snapshot), None) = (tx.snapshot.csn, tx.begin) {
-            let laws = [(Kind::StaleSnapshot, last.csn, "commit"), (Kind::SnapshotBack, last.snapshot, "snapshot")];
-            for (kind, before, what) in laws {
+            let invariants =
+                [(Kind::StaleSnapshot, last.csn, "commit"), (Kind::SnapshotBack, last.snapshot, "snapshot")];
+            for (kind, before, what) in invariants {
                 let Some((value, earlier)) = before.filter(|(value, _)| *value > snapshot) else { continue };
                 findings.add(kind, &[earlier, number], &[], || {
                     let (one, other) = (member(history, earlier), member(history, number));

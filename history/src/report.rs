@@ -55,20 +55,25 @@ pub enum Order {
 }
 
 impl History {
-    /// Checks the history. Up to `kept_max` anomalies of each kind are kept with their evidence; all are counted.
+    /// Former name of [`History::check`].
     pub fn judge(&self, kept_max: u64) -> Report {
+        self.check(kept_max)
+    }
+
+    /// Checks the history. Up to `kept_max` anomalies of each kind are kept with their evidence; all are counted.
+    pub fn check(&self, kept_max: u64) -> Report {
         let versions = Versions::new(self);
         let mut findings = Findings::new(self, kept_max);
-        reads::judge(self, &versions, &mut findings);
-        snapshots::judge(self, &versions, &mut findings);
-        real_time::judge(self, &mut findings);
-        let write_skews_allowed = cycles::judge(self, &versions, &mut findings);
+        reads::check(self, &versions, &mut findings);
+        snapshots::check(self, &versions, &mut findings);
+        real_time::check(self, &mut findings);
+        let write_skews_allowed = cycles::check(self, &versions, &mut findings);
         let (counts, anomalies) = findings.into_parts();
         let counts: BTreeMap<Kind, u64> = Kind::ALL.into_iter().zip(counts).filter(|(_, count)| *count > 0).collect();
 
         let number_of = |outcome| self.transactions().filter(|(_, tx)| tx.outcome == outcome).count() as u64;
         let unknown_read =
-            self.transactions().filter(|(number, tx)| tx.outcome == Outcome::Unknown && versions.counts(*number));
+            self.transactions().filter(|(number, tx)| tx.outcome == Outcome::Unknown && versions.is_committed(*number));
         Report {
             failed: !counts.is_empty(),
             transactions: self.len() as u64,

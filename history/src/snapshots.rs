@@ -4,21 +4,21 @@
 use crate::anomaly::Kind;
 use crate::findings::{Findings, member};
 use crate::history::{Access, History, Transaction};
-use crate::versions::{Known, Source, Versions};
+use crate::versions::{Evidence, Source, Versions};
 
 /// Runs the checks for which the rows have the necessary numbers.
-pub fn judge(history: &History, versions: &Versions, findings: &mut Findings<'_>) {
+pub fn check(history: &History, versions: &Versions, findings: &mut Findings<'_>) {
     for (number, tx) in history.transactions() {
         own_numbers(history, number, tx, findings);
         let range = history.read_range(number);
         for (read, source) in history.reads()[range.clone()].iter().zip(versions.sources(range)) {
-            Reading { history, versions, reader: number, read }.judge(*source, findings);
+            Reading { history, versions, reader: number, read }.check(*source, findings);
         }
     }
     unique(history, Kind::DuplicatePointer, |tx| tx.pointer, findings);
     unique(history, Kind::DuplicateCsn, |tx| tx.csn, findings);
     if versions.is_numbered() {
-        (0..history.keys() as u32).for_each(|key| neighbours(history, versions, key, findings));
+        (0..history.keys() as u32).for_each(|key| consecutive_versions(history, versions, key, findings));
     }
 }
 
@@ -61,7 +61,7 @@ struct Reading<'a> {
 }
 
 impl Reading<'_> {
-    fn judge(&self, source: Source, findings: &mut Findings<'_>) {
+    fn check(&self, source: Source, findings: &mut Findings<'_>) {
         let snapshot = self.history.transaction(self.reader).snapshot;
         let returned = match source {
             Source::Own | Source::Unwritten => return,
@@ -73,8 +73,8 @@ impl Reading<'_> {
                 if let (Some(bound), Some(pointer)) = (snapshot.read_pointer, theirs.pointer)
                     && pointer > bound
                 {
-                    let say = || format!("{}, above its read pointer {bound}", self.got(Some(writer)));
-                    findings.add(Kind::DirtyRead, &[writer, self.reader], &[self.read.key], say);
+                    let describe = || format!("{}, above its read pointer {bound}", self.got(Some(writer)));
+                    findings.add(Kind::DirtyRead, &[writer, self.reader], &[self.read.key], describe);
                     return;
                 }
                 // A writer without a commit number is ordered at the first snapshot that saw it. But it cannot be in a
@@ -82,8 +82,9 @@ impl Reading<'_> {
                 if let (Some(csn), Some(begun), None) = (snapshot.csn, theirs.snapshot.csn, theirs.csn)
                     && begun >= csn
                 {
-                    let say = || format!("{}, which began on snapshot {begun}", self.got_through(csn, Some(writer)));
-                    findings.add(Kind::DirtyRead, &[writer, self.reader], &[self.read.key], say);
+                    let describe =
+                        || format!("{}, which began on snapshot {begun}", self.got_through(csn, Some(writer)));
+                    findings.add(Kind::DirtyRead, &[writer, self.reader], &[self.read.key], describe);
                     return;
                 }
                 Some(position)
@@ -105,24 +106,26 @@ impl Reading<'_> {
         if let (Some(position), Some(writer)) = (returned, writer)
             && position >= held
         {
-            let say =
+            let describe =
                 || format!("{}, which committed later{}", self.got_through(csn, Some(writer)), self.csn_of(writer));
-            findings.add(Kind::DirtyRead, &[writer, self.reader], &[key], say);
+            findings.add(Kind::DirtyRead, &[writer, self.reader], &[key], describe);
             return;
         }
         let after = returned.map_or(0, |position| position + 1);
         // The reader may miss a version whose commit point is only guessed.
-        let is_sure = |tx: &&u32| self.versions.place(**tx).is_some_and(|place| place.known != Known::Guessed);
+        let is_sure = |tx: &&u32| {
+            self.versions.commit_point(**tx).is_some_and(|commit_point| commit_point.evidence != Evidence::Guessed)
+        };
         let Some(missed) = of_key[after..held].iter().rfind(is_sure).copied() else { return };
         if returned.is_none() && self.versions.may_be_deleted(self.history, key, missed, csn) {
             return;
         }
-        let say = || {
+        let describe = || {
             let newer = member(self.history, missed);
             format!("{}, and missed the newer one of {newer}{}", self.got_through(csn, writer), self.csn_of(missed))
         };
         let members: Vec<u32> = writer.into_iter().chain([missed, self.reader]).collect();
-        findings.add(Kind::StaleRead, &members, &[key], say);
+        findings.add(Kind::StaleRead, &members, &[key], describe);
     }
 
     fn got(&self, writer: Option<u32>) -> String {
@@ -143,7 +146,7 @@ impl Reading<'_> {
 }
 
 /// Compares consecutive versions of a key. If each writer began after the previous one committed, no two overlap.
-fn neighbours(history: &History, versions: &Versions, key: u32, findings: &mut Findings<'_>) {
+fn consecutive_versions(history: &History, versions: &Versions, key: u32, findings: &mut Findings<'_>) {
     for pair in versions.of(key).windows(2) {
         let [first, second] = [pair[0], pair[1]];
         let (one, other) = (history.transaction(first), history.transaction(second));

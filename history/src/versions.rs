@@ -30,19 +30,19 @@ pub enum Source {
 
 /// The position of a transaction in the commit order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct CommitPoint {
     /// Snapshots from this commit number on contain the transaction.
     pub from: u64,
-    pub known: Known,
+    pub evidence: Evidence,
 }
 
-/// The evidence for a [`Place`]. The variant order breaks ties between equal commit numbers.
+/// The evidence for a [`CommitPoint`]. The variant order breaks ties between equal commit numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Known {
+pub enum Evidence {
     /// A transaction with a snapshot of that number read or overwrote the version.
     Seen,
     /// The row gives the commit number.
-    Told,
+    Reported,
     /// None: the transaction is ordered after all smaller write pointers. Later snapshots may lack it.
     Guessed,
 }
@@ -52,14 +52,14 @@ pub struct Versions {
     sources: Vec<Source>,
     counted: Vec<bool>,
     /// By transaction; empty if neither commits nor snapshots have numbers.
-    places: Vec<Option<Place>>,
+    commit_points: Vec<Option<CommitPoint>>,
     /// Rank in the version order, by transaction.
     ranks: Vec<u32>,
     /// Start of each key's writers in `writers`, followed by the end of the last.
     starts: Vec<usize>,
     writers: Vec<u32>,
     /// By key, the transactions without a commit number that may have deleted it. An empty read does not identify them.
-    doubts: FxHashMap<u32, Vec<u32>>,
+    uncertain_deletes: FxHashMap<u32, Vec<u32>>,
 }
 
 impl Versions {
@@ -76,21 +76,21 @@ impl Versions {
         let pointer = |tx: &u32| history.transaction(*tx).pointer;
         order.sort_by_key(pointer);
         let is_numbered = history.transactions().any(|(_, tx)| tx.csn.is_some() || tx.snapshot.csn.is_some());
-        let places = if is_numbered { places(history, &sources, &order) } else { Vec::new() };
+        let commit_points = if is_numbered { commit_points(history, &sources, &order) } else { Vec::new() };
         if is_numbered {
-            order.sort_by_key(|tx| places[*tx as usize]);
+            order.sort_by_key(|tx| commit_points[*tx as usize]);
         }
         // Transactions without committed writes rank last.
         let mut ranks = vec![u32::MAX; history.len()];
         (0..).zip(&order).for_each(|(rank, tx)| ranks[*tx as usize] = rank);
         let (starts, writers) = by_key(history, &order);
-        let doubts = doubts(history);
-        Versions { sources, counted, places, ranks, starts, writers, doubts }
+        let uncertain_deletes = uncertain_deletes(history);
+        Versions { sources, counted, commit_points, ranks, starts, writers, uncertain_deletes }
     }
 
     /// True if versions are ordered by commit number.
     pub fn is_numbered(&self) -> bool {
-        !self.places.is_empty()
+        !self.commit_points.is_empty()
     }
 
     /// The origins of a range of [`History::reads`].
@@ -99,13 +99,13 @@ impl Versions {
     }
 
     /// True if the transaction counts as committed.
-    pub fn counts(&self, tx: u32) -> bool {
+    pub fn is_committed(&self, tx: u32) -> bool {
         self.counted[tx as usize]
     }
 
     /// A transaction's commit point, if its writes count and the history has commit numbers.
-    pub fn place(&self, tx: u32) -> Option<Place> {
-        *self.places.get(tx as usize)?
+    pub fn commit_point(&self, tx: u32) -> Option<CommitPoint> {
+        *self.commit_points.get(tx as usize)?
     }
 
     /// The committed writers of a key, in version order.
@@ -121,8 +121,8 @@ impl Versions {
 
     /// The number of versions that precede a read that returned nothing. If the key was absent more than once, the
     /// snapshot decides. `None` if that is ambiguous.
-    pub fn before_nothing(&self, history: &History, key: u32, snapshot: Option<u64>) -> Option<usize> {
-        if self.doubts.contains_key(&key) {
+    pub fn before_empty_read(&self, history: &History, key: u32, snapshot: Option<u64>) -> Option<usize> {
+        if self.uncertain_deletes.contains_key(&key) {
             return None;
         }
         let deleted = |tx: &u32| deletes(history, *tx, key);
@@ -140,13 +140,13 @@ impl Versions {
     pub fn may_be_deleted(&self, history: &History, key: u32, newest: u32, csn: u64) -> bool {
         let after = |tx: u32| history.transaction(tx).pointer > history.transaction(newest).pointer;
         let in_time = |tx: u32| history.transaction(tx).snapshot.csn.is_none_or(|begun| begun < csn);
-        let doubts = self.doubts.get(&key).map_or(&[][..], Vec::as_slice);
-        deletes(history, newest, key) || doubts.iter().any(|tx| after(*tx) && in_time(*tx))
+        let uncertain_deletes = self.uncertain_deletes.get(&key).map_or(&[][..], Vec::as_slice);
+        deletes(history, newest, key) || uncertain_deletes.iter().any(|tx| after(*tx) && in_time(*tx))
     }
 
     /// The number of versions of a key at or below `csn`. Requires a history with commit numbers.
     pub fn up_to(&self, key: u32, csn: u64) -> usize {
-        self.of(key).partition_point(|tx| self.place(*tx).is_some_and(|place| place.from <= csn))
+        self.of(key).partition_point(|tx| self.commit_point(*tx).is_some_and(|commit_point| commit_point.from <= csn))
     }
 }
 
@@ -154,16 +154,16 @@ fn deletes(history: &History, tx: u32, key: u32) -> bool {
     history.write_of(tx, key).is_some_and(|write| write.deleted)
 }
 
-fn doubts(history: &History) -> FxHashMap<u32, Vec<u32>> {
-    let mut doubts: FxHashMap<u32, Vec<u32>> = FxHashMap::default();
+fn uncertain_deletes(history: &History) -> FxHashMap<u32, Vec<u32>> {
+    let mut uncertain_deletes: FxHashMap<u32, Vec<u32>> = FxHashMap::default();
     for (number, tx) in history.transactions() {
         if tx.csn.is_none() && matches!(tx.outcome, Outcome::Unknown | Outcome::Committed) {
             for write in history.writes_of(number).iter().filter(|write| write.deleted) {
-                doubts.entry(write.key).or_default().push(number);
+                uncertain_deletes.entry(write.key).or_default().push(number);
             }
         }
     }
-    doubts
+    uncertain_deletes
 }
 
 fn sources(history: &History) -> Vec<Source> {
@@ -189,14 +189,15 @@ fn source(history: &History, pointer: u64, key: u32, seq: u32) -> Source {
 }
 
 /// The commit points of `writers`, which must be sorted by write pointer.
-fn places(history: &History, sources: &[Source], writers: &[u32]) -> Vec<Option<Place>> {
-    let told = |csn| Place { from: csn, known: Known::Told };
-    let mut places: Vec<Option<Place>> = history.transactions().map(|(_, tx)| tx.csn.map(told)).collect();
+fn commit_points(history: &History, sources: &[Source], writers: &[u32]) -> Vec<Option<CommitPoint>> {
+    let reported = |csn| CommitPoint { from: csn, evidence: Evidence::Reported };
+    let mut commit_points: Vec<Option<CommitPoint>> =
+        history.transactions().map(|(_, tx)| tx.csn.map(reported)).collect();
     for (reader, Transaction { snapshot, .. }) in history.transactions() {
         let Some(csn) = snapshot.csn else { continue };
         for source in &sources[history.read_range(reader)] {
             let Source::Writer(writer) = *source else { continue };
-            see(&mut places[writer as usize], csn);
+            observe(&mut commit_points[writer as usize], csn);
         }
     }
     // A key's next writer began after the previous one committed. `snapshots` reports writers that overlap.
@@ -206,24 +207,25 @@ fn places(history: &History, sources: &[Source], writers: &[u32]) -> Vec<Option<
             for pair in of_key.windows(2) {
                 let [begun, next] = [pair[0], pair[1]].map(|tx| history.transaction(tx).snapshot.csn);
                 if let Some(next) = next.filter(|next| begun.is_none_or(|begun| begun < *next)) {
-                    see(&mut places[pair[0] as usize], next);
+                    observe(&mut commit_points[pair[0] as usize], next);
                 }
             }
         }
     }
     let mut highest = 0;
     for writer in writers {
-        let place = places[*writer as usize].get_or_insert(Place { from: highest, known: Known::Guessed });
-        highest = highest.max(place.from);
+        let commit_point =
+            commit_points[*writer as usize].get_or_insert(CommitPoint { from: highest, evidence: Evidence::Guessed });
+        highest = highest.max(commit_point.from);
     }
-    places
+    commit_points
 }
 
 /// Records that snapshot `csn` contains the transaction, which may lower an inferred commit point.
-fn see(place: &mut Option<Place>, csn: u64) {
-    let seen = Place { from: csn, known: Known::Seen };
-    if place.is_none_or(|place| place.known == Known::Seen && seen < place) {
-        *place = Some(seen);
+fn observe(commit_point: &mut Option<CommitPoint>, csn: u64) {
+    let seen = CommitPoint { from: csn, evidence: Evidence::Seen };
+    if commit_point.is_none_or(|commit_point| commit_point.evidence == Evidence::Seen && seen < commit_point) {
+        *commit_point = Some(seen);
     }
 }
 

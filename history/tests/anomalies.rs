@@ -2,19 +2,19 @@
 
 use seriatim_history::{History, Kind, Report};
 
-fn judge(lines: &str) -> Report {
-    History::read(lines.as_bytes(), |_| ()).unwrap_or_else(|error| panic!("{error:?}")).judge(10)
+fn check(lines: &str) -> Report {
+    History::read(lines.as_bytes(), |_| ()).unwrap_or_else(|error| panic!("{error:?}")).check(10)
 }
 
 /// Asserts that the history has exactly these kinds of anomalies.
 #[track_caller]
 fn assert_found(lines: &str, kinds: &[Kind]) -> Report {
-    let report = judge(lines);
+    let report = check(lines);
     let found: Vec<Kind> = report.counts.keys().copied().collect();
     assert_eq!(found, kinds, "{report}");
     assert_eq!(report.failed, !kinds.is_empty());
-    let told: std::collections::BTreeSet<Kind> = report.anomalies.iter().map(|anomaly| anomaly.kind).collect();
-    assert!(told.iter().eq(kinds), "an anomaly of each kind is kept: {report}");
+    let reported: std::collections::BTreeSet<Kind> = report.anomalies.iter().map(|anomaly| anomaly.kind).collect();
+    assert!(reported.iter().eq(kinds), "an anomaly of each kind is kept: {report}");
     report
 }
 
@@ -253,15 +253,15 @@ fn circular_flow() {
 #[test]
 fn write_cycle() {
     // Both transactions write both keys, and the store reports the replaced versions.
-    let told = |a, b| {
+    let reported = |a, b| {
         format!(
             r#"{{"tx":1,"writes":["a","b"]{a},"outcome":"committed"}}
                {{"tx":2,"writes":["a","b"],"overwrites":[{{"key":"{b}","writer":1}}],"outcome":"committed"}}"#
         )
     };
-    let report = assert_found(&told(r#","overwrites":[{"key":"a","writer":2}]"#, "b"), &[Kind::WriteCycle]);
+    let report = assert_found(&reported(r#","overwrites":[{"key":"a","writer":2}]"#, "b"), &[Kind::WriteCycle]);
     assert_eq!(report.anomalies[0].members.len(), 2);
-    assert_clean(&told("", "a"));
+    assert_clean(&reported("", "a"));
 }
 
 #[test]
@@ -299,7 +299,7 @@ fn empty_read_is_valid_only_while_the_key_is_absent() {
     assert_clean(&read(2, "null"));
     assert_clean(&read(2, "2"));
     for csn in [1, 3] {
-        assert_eq!(judge(&read(csn, "null")).counts[&Kind::StaleRead], 1);
+        assert_eq!(check(&read(csn, "null")).counts[&Kind::StaleRead], 1);
     }
 }
 
@@ -388,7 +388,7 @@ fn in_doubt_commit_stays_visible_once_read() {
         )
     };
     assert_clean(&reads(2));
-    assert_eq!(judge(&reads(3)).counts[&Kind::StaleRead], 1);
+    assert_eq!(check(&reads(3)).counts[&Kind::StaleRead], 1);
     // Without a read of its write, there is no evidence that the transaction committed.
     let never = reads(9).replace("\"writer\":2", "\"writer\":1");
     assert_eq!(assert_clean(&never).unknown_read, 0);
@@ -397,7 +397,7 @@ fn in_doubt_commit_stays_visible_once_read() {
 #[test]
 fn examples_are_bounded_and_counts_are_not() {
     let read = "{\"reads\":[{\"key\":\"k\",\"writer\":9}],\"outcome\":\"committed\"}\n";
-    let report = History::read(read.repeat(50).as_bytes(), |_| ()).unwrap().judge(3);
+    let report = History::read(read.repeat(50).as_bytes(), |_| ()).unwrap().check(3);
     assert_eq!((report.counts[&Kind::UnwrittenRead], report.anomalies.len()), (50, 3));
 }
 

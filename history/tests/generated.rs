@@ -2,13 +2,13 @@
 
 mod common;
 
-use common::{FEW, Options, Ran, run};
+use common::{Generated, Options, SMALL, run};
 use seriatim_history::{History, Isolation, Kind, Outcome, Report, Row};
 
-fn judge(rows: &[Row]) -> Report {
+fn check(rows: &[Row]) -> Report {
     let mut history = History::new();
     rows.iter().cloned().for_each(|row| history.push(row).expect("the row makes sense"));
-    history.judge(3)
+    history.check(3)
 }
 
 /// Strips snapshots, commit numbers and times, as for a store that does not report them.
@@ -25,7 +25,7 @@ fn seeds(count: u64) -> std::ops::Range<u64> {
 
 #[track_caller]
 fn assert_clean(rows: &[Row], seed: u64) -> Report {
-    let report = judge(rows);
+    let report = check(rows);
     assert!(!report.failed, "seed {seed}: {report}");
     report
 }
@@ -35,7 +35,7 @@ fn valid_histories_pass() {
     let mut skews = 0;
     for seed in seeds(1000) {
         let isolation = if seed % 2 == 0 { Isolation::Snapshot } else { Isolation::Serializable };
-        let Ran { rows, wrongly_committed } = run(Options { isolation, ..FEW }, seed);
+        let Generated { rows, wrongly_committed } = run(Options { isolation, ..SMALL }, seed);
         assert_eq!(wrongly_committed, 0);
         let reports = [assert_clean(&rows, seed), assert_clean(&bare(&rows), seed)];
         for report in reports {
@@ -51,7 +51,7 @@ fn lost_replies_cause_no_anomalies() {
     let mut read = 0;
     for seed in seeds(1000) {
         let isolation = if seed % 2 == 0 { Isolation::Snapshot } else { Isolation::Serializable };
-        let rows = run(Options { lost_answers: 30, isolation, ..FEW }, seed).rows;
+        let rows = run(Options { lost_replies: 30, isolation, ..SMALL }, seed).rows;
         read += assert_clean(&rows, seed).unknown_read;
     }
     assert!(read > 1000, "unknown outcomes are read, and only {read} were");
@@ -156,10 +156,10 @@ fn every_mutation_is_detected() {
     for (name, mutation) in mutations {
         let mut mutated = 0;
         for seed in seeds(300) {
-            let mut rows = run(FEW, seed).rows;
+            let mut rows = run(SMALL, seed).rows;
             if mutation(&mut rows, &mut fastrand::Rng::with_seed(seed)).is_some() {
                 mutated += 1;
-                assert!(judge(&rows).failed, "{name}, seed {seed}: not found\n{rows:#?}");
+                assert!(check(&rows).failed, "{name}, seed {seed}: not found\n{rows:#?}");
             }
         }
         assert!(mutated > 200, "{name}: only {mutated} histories");
@@ -170,12 +170,12 @@ fn every_mutation_is_detected() {
 fn lost_updates_are_found_with_and_without_commit_numbers() {
     let mut wrong = 0;
     for seed in seeds(500) {
-        let Ran { rows, wrongly_committed } =
-            run(Options { checks_conflicts: false, transactions: 20, reads_first: true, ..FEW }, seed);
-        let (told, bare) = (judge(&rows), judge(&bare(&rows)));
+        let Generated { rows, wrongly_committed } =
+            run(Options { checks_conflicts: false, transactions: 20, reads_first: true, ..SMALL }, seed);
+        let (reported, bare) = (check(&rows), check(&bare(&rows)));
         let of = |report: &Report, kind| report.counts.get(&kind).copied().unwrap_or(0) > 0;
-        assert_eq!(of(&told, Kind::BothCommitted), wrongly_committed > 0, "seed {seed}: {told}");
-        assert_eq!(of(&told, Kind::LostUpdate), wrongly_committed > 0, "seed {seed}: {told}");
+        assert_eq!(of(&reported, Kind::BothCommitted), wrongly_committed > 0, "seed {seed}: {reported}");
+        assert_eq!(of(&reported, Kind::LostUpdate), wrongly_committed > 0, "seed {seed}: {reported}");
         // The later writer may have the smaller pointer, but the reads still reveal the anomaly.
         assert_eq!(bare.failed, wrongly_committed > 0, "seed {seed}: {bare}");
         wrong += usize::from(wrongly_committed > 0);
@@ -187,11 +187,11 @@ fn lost_updates_are_found_with_and_without_commit_numbers() {
 fn false_claim_of_serializability_is_detected() {
     let (mut skews, mut found) = (0, 0);
     for seed in seeds(500) {
-        let rows = run(Options { transactions: 20, ..FEW }, seed).rows;
+        let rows = run(Options { transactions: 20, ..SMALL }, seed).rows;
         let claimed: Vec<Row> =
             rows.iter().map(|row| Row { isolation: Isolation::Serializable, ..row.clone() }).collect();
         for (rows, claimed) in [(bare(&rows), bare(&claimed)), (rows, claimed)] {
-            let (allowed, report) = (assert_clean(&rows, seed).write_skews_allowed, judge(&claimed));
+            let (allowed, report) = (assert_clean(&rows, seed).write_skews_allowed, check(&claimed));
             assert_eq!(report.failed, allowed > 0, "seed {seed}: {report}");
             assert!(report.counts.keys().all(|kind| *kind == Kind::WriteSkew), "seed {seed}: {report}");
             (skews, found) = (skews + allowed, found + u64::from(report.failed));

@@ -11,7 +11,7 @@ use crate::violation::Violation;
 use crate::world::{Outcome, RunOptions, run};
 
 /// Number of runs between progress messages.
-const TELL_EVERY: u64 = 1_000;
+const PROGRESS_EVERY: u64 = 1_000;
 
 /// A range of seeds and how to run them.
 #[derive(Clone, Copy, Debug)]
@@ -85,7 +85,7 @@ impl Campaign {
             let outcome = self.run_seed(seed);
             let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
             tally.add(&outcome);
-            if tally.runs.is_multiple_of(TELL_EVERY) {
+            if tally.runs.is_multiple_of(PROGRESS_EVERY) {
                 eprintln!("{} of {} seeds", tally.runs, self.seeds);
             }
             let is_first = tally.failure.as_ref().is_none_or(|failure| failure.seed > seed);

@@ -14,12 +14,12 @@ use seriatim_wire::{
     RecordRequest, SequencerId, State, StoreReply, StoreRequest, TransactionInfo, Truncated,
 };
 
-use crate::client_network::Wire;
+use crate::client_network::Connection;
 use crate::invariants;
 use crate::probes::Probe;
 use crate::queue::Event;
 use crate::store::PARTS;
-use crate::violation::{Judged, broken};
+use crate::violation::{CheckResult, violation};
 use crate::worker::Worker;
 use crate::world::World;
 
@@ -51,7 +51,7 @@ struct Waiting {
     worker: usize,
     step: u64,
     call: Call,
-    facts: Facts,
+    context: CallContext,
 }
 
 /// A request from a worker.
@@ -60,7 +60,7 @@ pub(crate) enum Call {
     /// Begins this many transactions with consecutive pointers. The worker uses the first and abandons the rest.
     Begin(u32),
     Snapshot,
-    Stamps(u64),
+    Timestamps(u64),
     Fence(u64),
     State,
     List(ListKind),
@@ -92,11 +92,11 @@ pub(crate) const LISTED_MAX: u32 = 100;
 
 /// The state at the time of a call, against which its reply is checked.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Facts {
+pub(crate) struct CallContext {
     /// The highest commit number that any client had received.
-    pub told_csn: u64,
+    pub acked_csn: u64,
     /// The highest pointer that any client had received.
-    pub told_pointer: u64,
+    pub issued_pointer: u64,
     /// The call's transaction had ended durably.
     pub has_ended: bool,
     /// The wall clock, or 0 if it has stepped.
@@ -110,10 +110,10 @@ pub(crate) struct Facts {
 
 /// The result of a call.
 #[derive(Clone, Debug)]
-pub(crate) enum Heard {
+pub(crate) enum CallResult {
     Begun(Result<(WritePointer, Arc<Snapshot>), BeginError>),
     Snapshot(Arc<Snapshot>),
-    Stamps(Result<WritePointer, BeginError>),
+    Timestamps(Result<WritePointer, BeginError>),
     Checked(Result<(), CommitError>),
     Checkpoint(Result<WritePointer, CommitError>),
     Committed(Result<CommitNumber, CommitError>),
@@ -166,20 +166,20 @@ impl Client {
 
 impl World {
     /// Adds a client, or replaces a dead one.
-    pub fn add_client(&mut self, place: usize) {
+    pub fn add_client(&mut self, slot: usize) {
         let workers = (0..self.knobs.workers).map(|_| Worker::default()).collect();
         let session = self.rng.u64(1..1 << 62);
         let client = Client { session, link: None, attempt: 0, failures: 0, kept: None, left_us: 0, workers };
-        match self.clients.get_mut(place) {
+        match self.clients.get_mut(slot) {
             Some(old) => {
                 let attempt = old.attempt;
                 *old = Client { attempt, ..client };
             }
             None => self.clients.push(client),
         }
-        self.connect_later(place, 0);
+        self.connect_later(slot, 0);
         for worker in 0..self.knobs.workers {
-            self.rest(place, worker);
+            self.idle(slot, worker);
         }
     }
 
@@ -190,7 +190,7 @@ impl World {
         self.queue.push(at, Event::Connect { client, attempt });
     }
 
-    pub fn connect(&mut self, client: usize, attempt: u64) -> Judged {
+    pub fn connect(&mut self, client: usize, attempt: u64) -> CheckResult {
         if self.clients[client].attempt != attempt || self.clients[client].link.is_some() {
             return Ok(());
         }
@@ -201,12 +201,12 @@ impl World {
             self.connect_later(client, delay_us);
             return Ok(());
         }
-        self.last_wire += 1;
-        let connection = self.last_wire;
-        self.wires.insert(connection, Wire::new(client));
-        let room = self.knobs.window_bytes;
+        self.last_connection += 1;
+        let connection = self.last_connection;
+        self.connections.insert(connection, Connection::new(client));
+        let send_capacity = self.knobs.window_bytes;
         if let Some(server) = self.server.as_mut() {
-            server.pipeline.network().open(connection, room);
+            server.pipeline.network().open(connection, send_capacity);
         }
         self.wake_server(self.knobs.turn_us);
         let me = &mut self.clients[client];
@@ -234,7 +234,7 @@ impl World {
         }
     }
 
-    pub fn flush(&mut self, client: usize) -> Judged {
+    pub fn flush(&mut self, client: usize) -> CheckResult {
         let Some(link) = self.clients[client].link.as_mut() else { return Ok(()) };
         link.will_flush = false;
         let mut bytes = Vec::new();
@@ -247,19 +247,19 @@ impl World {
     }
 
     /// Starts a worker's call, which is sent as soon as there is a connection.
-    pub fn ask(&mut self, client: usize, worker: usize, call: Call) {
+    pub fn start_call(&mut self, client: usize, worker: usize, call: Call) {
         let now_us = self.now();
-        self.clients[client].workers[worker].asks(call, now_us);
+        self.clients[client].workers[worker].set_call(call, now_us);
         let step = self.clients[client].workers[worker].step();
         if let Some(tx) = call.tx()
-            && let Some(known) = self.reference.known_mut(tx)
+            && let Some(known) = self.reference.transaction_mut(tx)
         {
-            let wishes = &mut known.wishes;
-            wishes.abort |= matches!(call, Call::Abort(_));
-            wishes.invalidate |= matches!(call, Call::Invalidate(_));
-            wishes.settle |= matches!(call, Call::Settle(_));
-            wishes.truncate |= matches!(call, Call::Truncate(_));
-            wishes.applied |= if let Call::Applied(_, parts) = call { parts } else { 0 };
+            let requested = &mut known.requested;
+            requested.abort |= matches!(call, Call::Abort(_));
+            requested.invalidate |= matches!(call, Call::Invalidate(_));
+            requested.settle |= matches!(call, Call::Settle(_));
+            requested.truncate |= matches!(call, Call::Truncate(_));
+            requested.applied |= if let Call::Applied(_, parts) = call { parts } else { 0 };
         }
         self.reference.asked(call);
         if matches!(call, Call::Fence(_)) {
@@ -273,17 +273,17 @@ impl World {
 
     /// Puts a worker's call into the session.
     fn put(&mut self, client: usize, worker: usize) {
-        let facts = self.facts(client, worker);
+        let context = self.context(client, worker);
         let me = &mut self.clients[client];
         let Some(link) = me.link.as_mut() else { return };
         let (session, worker_state) = (&mut link.session, &mut me.workers[worker]);
         let Some(call) = worker_state.call() else { return };
-        let place = match call {
+        let slot = match call {
             Call::Begin(count) => {
                 Ok(session.begin_as(worker_state.options(), worker_state.label().map(Arc::from).as_ref(), count))
             }
             Call::Snapshot => Ok(session.snapshot()),
-            Call::Stamps(count) => Ok(session.timestamps(count)),
+            Call::Timestamps(count) => Ok(session.timestamps(count)),
             Call::Fence(timeout_ms) => Ok(session.fence(timeout_ms)),
             Call::State => Ok(session.state()),
             Call::List(kind) => Ok(session.list(&ListRequest { kind, after: WritePointer(0), max: LISTED_MAX })),
@@ -313,31 +313,31 @@ impl World {
             Call::Reset => Ok(session.reset(link.store)),
             Call::Image => Ok(session.image(ImageRequest { number: 0, offset: 0 })),
         };
-        let place = place.expect("change sets are small");
+        let slot = slot.expect("change sets are small");
         worker_state.set_sent();
-        let waiting = Waiting { index: place.index, worker, step: worker_state.step(), call, facts };
-        link.waiting.entry(place.request).or_default().push(waiting);
+        let waiting = Waiting { index: slot.index, worker, step: worker_state.step(), call, context };
+        link.waiting.entry(slot.request).or_default().push(waiting);
         self.flush_soon(client);
     }
 
-    fn facts(&self, client: usize, worker: usize) -> Facts {
+    fn context(&self, client: usize, worker: usize) -> CallContext {
         let me = &self.clients[client];
         let tx = me.workers[worker].call().and_then(Call::tx);
-        let has_ended = tx.and_then(|tx| self.reference.standing(tx)).is_some_and(|standing| standing.has_ended());
+        let has_ended = tx.and_then(|tx| self.reference.tx_state(tx)).is_some_and(|tx_state| tx_state.has_ended());
         let wall_ms = if self.clock.has_stepped() { 0 } else { self.clock.wall_ms() };
-        Facts {
-            told_csn: self.told_csn,
-            told_pointer: self.told_pointer,
+        CallContext {
+            acked_csn: self.acked_csn,
+            issued_pointer: self.issued_pointer,
             has_ended,
             wall_ms,
             session: me.session,
             label: me.workers[worker].label(),
-            stores_removed: self.reference.upkeep.removed,
+            stores_removed: self.reference.maintenance.removed,
         }
     }
 
     /// Processes bytes from the server.
-    pub fn hear(&mut self, client: usize, bytes: &[u8]) -> Judged {
+    pub fn receive(&mut self, client: usize, bytes: &[u8]) -> CheckResult {
         if let Some(link) = self.clients[client].link.as_mut() {
             link.session.receive(bytes);
         }
@@ -347,7 +347,7 @@ impl World {
             let (request, answer) = match session.next_answer() {
                 Ok(Some(answer)) => answer,
                 Ok(None) => return Ok(()),
-                Err(error) => return broken(invariants::PROTOCOL, error.to_string()),
+                Err(error) => return violation(invariants::PROTOCOL, error.to_string()),
             };
             if let Answer::Error(error) = &answer {
                 self.probes.hit_if(error.code == ErrorCode::TooManyConnections, Probe::TooManyConnections);
@@ -360,27 +360,27 @@ impl World {
             }
             let mut asked = waiting.remove(&request).unwrap_or_default();
             asked.sort_by_key(|waiting| waiting.index);
-            let heard = unpack(&answer, &asked);
+            let result = unpack(&answer, &asked);
             drop(answer);
-            if heard.len() != asked.len() {
-                return broken(
+            if result.len() != asked.len() {
+                return violation(
                     invariants::PROTOCOL,
-                    format!("a reply has {} results for {} calls", heard.len(), asked.len()),
+                    format!("a reply has {} results for {} calls", result.len(), asked.len()),
                 );
             }
-            for (Waiting { worker, step, call, facts, .. }, heard) in asked.into_iter().zip(heard) {
-                self.judge(call, &heard, &facts, step)?;
-                self.answered(client, worker, step, call, heard)?;
+            for (Waiting { worker, step, call, context, .. }, result) in asked.into_iter().zip(result) {
+                self.check_reply(call, &result, &context, step)?;
+                self.answered(client, worker, step, call, result)?;
             }
         }
     }
 
-    pub fn client_sees_end(&mut self, connection: u64) -> Judged {
-        let Some(wire) = self.wires.remove(&connection) else { return Ok(()) };
-        let client = wire.client;
+    pub fn client_sees_end(&mut self, connection: u64) -> CheckResult {
+        let Some(channel) = self.connections.remove(&connection) else { return Ok(()) };
+        let client = channel.client;
         if self.clients[client].connection() == Some(connection) {
             self.note("client sees end", &[("connection", connection), ("client", client as u64)]);
-            self.lose(client);
+            self.connection_lost(client);
             let delay_us = self.rng.u64(..3_000);
             self.connect_later(client, delay_us);
         }
@@ -388,17 +388,17 @@ impl World {
     }
 
     /// Drops the connection. The server may have executed the requests already sent.
-    fn lose(&mut self, client: usize) {
+    fn connection_lost(&mut self, client: usize) {
         let now = self.now();
         let me = &mut self.clients[client];
         let Some(link) = me.link.take() else { return };
         me.kept = link.session.current_snapshot().cloned();
         me.left_us = now;
-        me.workers.iter_mut().for_each(Worker::lose);
+        me.workers.iter_mut().for_each(Worker::connection_lost);
     }
 
     /// Replaces a client that dies. The server may not notice the disconnect for a while.
-    pub fn die(&mut self, client: usize) {
+    pub fn replace_client(&mut self, client: usize) {
         self.note("client died", &[("client", client as u64)]);
         if let Some(connection) = self.clients[client].connection() {
             self.cut(connection);
@@ -413,7 +413,7 @@ impl Call {
         match self {
             Call::Begin(_)
             | Call::Snapshot
-            | Call::Stamps(_)
+            | Call::Timestamps(_)
             | Call::Fence(_)
             | Call::State
             | Call::List(_)
@@ -438,44 +438,46 @@ impl Call {
 }
 
 /// Splits a reply into one result for each call, in index order.
-fn unpack(answer: &Answer<'_>, asked: &[Waiting]) -> Vec<Heard> {
-    let places = asked.iter().map(|waiting| waiting.index);
+fn unpack(answer: &Answer<'_>, asked: &[Waiting]) -> Vec<CallResult> {
+    let indices = asked.iter().map(|waiting| waiting.index);
     let pointer = |first: WritePointer, index: u32| WritePointer(first.0 + u64::from(index));
     match answer {
-        Answer::Begun(Ok(begun)) => {
-            places.map(|index| Heard::Begun(Ok((pointer(begun.block.first, index), begun.snapshot.clone())))).collect()
-        }
-        Answer::Begun(Err(error)) => places.map(|_| Heard::Begun(Err(*error))).collect(),
-        Answer::Committed(outcomes) => outcomes.clone().map(Heard::Committed).collect(),
+        Answer::Begun(Ok(begun)) => indices
+            .map(|index| CallResult::Begun(Ok((pointer(begun.block.first, index), begun.snapshot.clone()))))
+            .collect(),
+        Answer::Begun(Err(error)) => indices.map(|_| CallResult::Begun(Err(*error))).collect(),
+        Answer::Committed(outcomes) => outcomes.clone().map(CallResult::Committed).collect(),
         Answer::Aborted(statuses) | Answer::Status(statuses) | Answer::Settled(statuses) => {
-            statuses.clone().map(Heard::Status).collect()
+            statuses.clone().map(CallResult::Status).collect()
         }
-        Answer::Invalidated(ended) => ended.iter().map(Heard::Ended).collect(),
-        Answer::Truncated(forgotten) => forgotten.iter().map(|_| Heard::Truncated).collect(),
-        Answer::TruncatedBefore(truncated) => places.map(|_| Heard::TruncatedBefore(*truncated)).collect(),
-        Answer::Reset(floor) => places.map(|_| Heard::Reset(*floor)).collect(),
-        Answer::Batch(reply) => places.map(|_| heard_of_batch(reply)).collect(),
-        Answer::Store(said) => places.map(|_| Heard::Store(said.clone())).collect(),
-        Answer::Image(page) => places.map(|_| Heard::Image(page.bytes.to_vec(), page.total)).collect(),
-        Answer::Snapshot(snapshot) => places.map(|_| Heard::Snapshot(snapshot.clone())).collect(),
-        Answer::Timestamps(Ok(block)) => places.map(|index| Heard::Stamps(Ok(pointer(block.first, index)))).collect(),
-        Answer::Timestamps(Err(error)) => places.map(|_| Heard::Stamps(Err(*error))).collect(),
-        Answer::Checked(checks) => checks.clone().map(Heard::Checked).collect(),
-        Answer::Checkpoints(pointers) => pointers.clone().map(Heard::Checkpoint).collect(),
-        Answer::Fenced(fenced) => places.map(|_| Heard::Fenced(*fenced)).collect(),
-        Answer::State(state) => places.map(|_| Heard::State(Box::new(state.clone()))).collect(),
-        Answer::List(listing) => places.map(|_| Heard::Listed(listing.clone().collect())).collect(),
-        Answer::Error(error) => places.map(|_| Heard::Error(error.code, error.asked)).collect(),
+        Answer::Invalidated(ended) => ended.iter().map(CallResult::Ended).collect(),
+        Answer::Truncated(forgotten) => forgotten.iter().map(|_| CallResult::Truncated).collect(),
+        Answer::TruncatedBefore(truncated) => indices.map(|_| CallResult::TruncatedBefore(*truncated)).collect(),
+        Answer::Reset(floor) => indices.map(|_| CallResult::Reset(*floor)).collect(),
+        Answer::Batch(reply) => indices.map(|_| batch_result(reply)).collect(),
+        Answer::Store(reply) => indices.map(|_| CallResult::Store(reply.clone())).collect(),
+        Answer::Image(page) => indices.map(|_| CallResult::Image(page.bytes.to_vec(), page.total)).collect(),
+        Answer::Snapshot(snapshot) => indices.map(|_| CallResult::Snapshot(snapshot.clone())).collect(),
+        Answer::Timestamps(Ok(block)) => {
+            indices.map(|index| CallResult::Timestamps(Ok(pointer(block.first, index)))).collect()
+        }
+        Answer::Timestamps(Err(error)) => indices.map(|_| CallResult::Timestamps(Err(*error))).collect(),
+        Answer::Checked(checks) => checks.clone().map(CallResult::Checked).collect(),
+        Answer::Checkpoints(pointers) => pointers.clone().map(CallResult::Checkpoint).collect(),
+        Answer::Fenced(fenced) => indices.map(|_| CallResult::Fenced(*fenced)).collect(),
+        Answer::State(state) => indices.map(|_| CallResult::State(Box::new(state.clone()))).collect(),
+        Answer::List(listing) => indices.map(|_| CallResult::Listed(listing.clone().collect())).collect(),
+        Answer::Error(error) => indices.map(|_| CallResult::Error(error.code, error.asked)).collect(),
         _ => Vec::new(),
     }
 }
 
-fn heard_of_batch(reply: &BatchReply) -> Heard {
+fn batch_result(reply: &BatchReply) -> CallResult {
     match reply {
-        BatchReply::Recorded(recorded) => Heard::Recorded(recorded.clone().map(|_| ())),
-        BatchReply::Leased(lines) | BatchReply::Listed(lines) => Heard::Leased(lines.clone()),
+        BatchReply::Recorded(recorded) => CallResult::Recorded(recorded.clone().map(|_| ())),
+        BatchReply::Leased(lines) | BatchReply::Listed(lines) => CallResult::Leased(lines.clone()),
         BatchReply::Applied(status) | BatchReply::Failed(status) | BatchReply::Managed(status) => {
-            Heard::Status(*status)
+            CallResult::Status(*status)
         }
     }
 }

@@ -5,11 +5,11 @@
 
 use crate::probes::Probe;
 use crate::queue::Event;
-use crate::violation::Judged;
+use crate::violation::CheckResult;
 use crate::world::World;
 
 /// The network's state of one connection.
-pub(crate) struct Wire {
+pub(crate) struct Connection {
     pub client: usize,
     /// Arrival time of the latest data, in each direction.
     to_server_us: u64,
@@ -20,24 +20,24 @@ pub(crate) struct Wire {
     /// The client reads nothing before this time.
     pub reads_from_us: u64,
     /// Time at which the client first received data.
-    pub heard_us: Option<u64>,
+    pub received_us: Option<u64>,
     is_cut: bool,
 }
 
-impl Wire {
+impl Connection {
     pub fn is_cut(&self) -> bool {
         self.is_cut
     }
 
-    pub fn new(client: usize) -> Wire {
-        Wire {
+    pub fn new(client: usize) -> Connection {
+        Connection {
             client,
             to_server_us: 0,
             to_client_us: 0,
             left_to_server: usize::MAX,
             left_to_client: usize::MAX,
             reads_from_us: 0,
-            heard_us: None,
+            received_us: None,
             is_cut: false,
         }
     }
@@ -64,9 +64,9 @@ impl World {
         self.trace.mix_bytes(&bytes);
         for piece in self.pieces(bytes) {
             let at = self.now() + self.net_delay();
-            let Some(wire) = self.wires.get_mut(&connection) else { return };
-            wire.to_server_us = at.max(wire.to_server_us + 1);
-            self.queue.push(wire.to_server_us, Event::ToServer { connection, bytes: piece });
+            let Some(channel) = self.connections.get_mut(&connection) else { return };
+            channel.to_server_us = at.max(channel.to_server_us + 1);
+            self.queue.push(channel.to_server_us, Event::ToServer { connection, bytes: piece });
         }
     }
 
@@ -74,25 +74,25 @@ impl World {
         self.trace.mix_bytes(&bytes);
         for piece in self.pieces(bytes) {
             let at = self.now() + self.net_delay();
-            let Some(wire) = self.wires.get_mut(&connection) else { return };
-            wire.to_client_us = at.max(wire.to_client_us + 1).max(wire.reads_from_us);
-            self.queue.push(wire.to_client_us, Event::ToClient { connection, bytes: piece });
+            let Some(channel) = self.connections.get_mut(&connection) else { return };
+            channel.to_client_us = at.max(channel.to_client_us + 1).max(channel.reads_from_us);
+            self.queue.push(channel.to_client_us, Event::ToClient { connection, bytes: piece });
         }
     }
 
     /// Schedules the close at the client, after all data in flight to it.
-    pub fn show_end_to_client(&mut self, connection: u64, delay_us: u64) {
+    pub fn close_at_client(&mut self, connection: u64, delay_us: u64) {
         let at = self.now() + delay_us;
-        let Some(wire) = self.wires.get_mut(&connection) else { return };
-        let at = at.max(wire.to_client_us + 1);
+        let Some(channel) = self.connections.get_mut(&connection) else { return };
+        let at = at.max(channel.to_client_us + 1);
         self.queue.push(at, Event::ClientSeesEnd { connection });
     }
 
     /// Schedules the close at the server, after all data in flight to it.
-    pub fn show_end_to_server(&mut self, connection: u64, delay_us: u64) {
+    pub fn close_at_server(&mut self, connection: u64, delay_us: u64) {
         let at = self.now() + delay_us;
-        let Some(wire) = self.wires.get_mut(&connection) else { return };
-        let at = at.max(wire.to_server_us + 1);
+        let Some(channel) = self.connections.get_mut(&connection) else { return };
+        let at = at.max(channel.to_server_us + 1);
         self.queue.push(at, Event::ServerSeesEnd { connection });
     }
 
@@ -104,25 +104,25 @@ impl World {
             _ => rng.usize(..200),
         };
         let (to_server, to_client) = (reach(&mut self.rng), reach(&mut self.rng));
-        let Some(wire) = self.wires.get_mut(&connection).filter(|wire| !wire.is_cut) else { return };
-        wire.is_cut = true;
-        (wire.left_to_server, wire.left_to_client) = (to_server, to_client);
-        let client = wire.client as u64;
+        let Some(channel) = self.connections.get_mut(&connection).filter(|channel| !channel.is_cut) else { return };
+        channel.is_cut = true;
+        (channel.left_to_server, channel.left_to_client) = (to_server, to_client);
+        let client = channel.client as u64;
         self.note("cut", &[("connection", connection), ("client", client)]);
         // The server may notice long after the client has reconnected.
         let late_us = if self.once_in(4) { self.knobs.limits.grace_ms * 1_500 } else { 2_000 };
         let (server_us, client_us) = (self.rng.u64(..=late_us), self.rng.u64(..=2_000));
-        self.show_end_to_server(connection, server_us);
-        self.show_end_to_client(connection, client_us);
+        self.close_at_server(connection, server_us);
+        self.close_at_client(connection, client_us);
     }
 
-    pub fn arrive_at_server(&mut self, connection: u64, bytes: &[u8]) -> Judged {
-        let Some(wire) = self.wires.get_mut(&connection) else { return Ok(()) };
-        let count = bytes.len().min(wire.left_to_server);
-        if wire.left_to_server != usize::MAX {
-            wire.left_to_server -= count;
+    pub fn arrive_at_server(&mut self, connection: u64, bytes: &[u8]) -> CheckResult {
+        let Some(channel) = self.connections.get_mut(&connection) else { return Ok(()) };
+        let count = bytes.len().min(channel.left_to_server);
+        if channel.left_to_server != usize::MAX {
+            channel.left_to_server -= count;
         }
-        let client = wire.client;
+        let client = channel.client;
         let is_old = self.clients[client].connection().is_some_and(|newest| newest > connection);
         let Some(server) = self.server.as_mut() else { return Ok(()) };
         if count > 0 && server.pipeline.network().deliver(connection, &bytes[..count]) {
@@ -133,7 +133,7 @@ impl World {
         Ok(())
     }
 
-    pub fn server_sees_end(&mut self, connection: u64) -> Judged {
+    pub fn server_sees_end(&mut self, connection: u64) -> CheckResult {
         let Some(server) = self.server.as_mut() else { return Ok(()) };
         if server.pipeline.network().end(connection) {
             self.note("server sees end", &[("connection", connection)]);
@@ -142,16 +142,16 @@ impl World {
         Ok(())
     }
 
-    pub fn arrive_at_client(&mut self, connection: u64, bytes: Vec<u8>) -> Judged {
-        let Some(wire) = self.wires.get_mut(&connection) else { return Ok(()) };
-        let count = bytes.len().min(wire.left_to_client);
-        if wire.left_to_client != usize::MAX {
-            wire.left_to_client -= count;
+    pub fn arrive_at_client(&mut self, connection: u64, bytes: Vec<u8>) -> CheckResult {
+        let Some(channel) = self.connections.get_mut(&connection) else { return Ok(()) };
+        let count = bytes.len().min(channel.left_to_client);
+        if channel.left_to_client != usize::MAX {
+            channel.left_to_client -= count;
         }
-        wire.heard_us.get_or_insert(self.clock.now_us());
-        let client = wire.client;
+        channel.received_us.get_or_insert(self.clock.now_us());
+        let client = channel.client;
         if let Some(server) = self.server.as_mut()
-            && server.pipeline.network().make_room(connection, bytes.len())
+            && server.pipeline.network().free_capacity(connection, bytes.len())
         {
             self.probes.hit(Probe::SlowReader);
             self.wake_server(self.knobs.turn_us);
@@ -160,6 +160,6 @@ impl World {
             return Ok(());
         }
         self.note("to client", &[("connection", connection), ("client", client as u64), ("bytes", count as u64)]);
-        self.hear(client, &bytes[..count])
+        self.receive(client, &bytes[..count])
     }
 }

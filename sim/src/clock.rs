@@ -11,9 +11,9 @@ const EPOCH_MS: i64 = 1_800_000_000_000;
 
 /// A virtual clock, shared by its clones.
 #[derive(Clone)]
-pub(crate) struct SimClock(Arc<Hands>);
+pub(crate) struct SimClock(Arc<ClockState>);
 
-struct Hands {
+struct ClockState {
     now_us: AtomicU64,
     /// Sum of all wall clock steps.
     stepped_ms: AtomicI64,
@@ -22,7 +22,7 @@ struct Hands {
 impl SimClock {
     pub fn new() -> SimClock {
         // The monotonic clock of a machine does not start with the process.
-        SimClock(Arc::new(Hands { now_us: AtomicU64::new(1_000_000), stepped_ms: AtomicI64::new(0) }))
+        SimClock(Arc::new(ClockState { now_us: AtomicU64::new(1_000_000), stepped_ms: AtomicI64::new(0) }))
     }
 
     /// Virtual microseconds. Relaxed, here and below: there is one thread.
@@ -31,7 +31,7 @@ impl SimClock {
     }
 
     /// Advances the time to `at_us`, unless it is already later.
-    pub fn pass_to(&self, at_us: u64) {
+    pub fn advance_to(&self, at_us: u64) {
         self.0.now_us.fetch_max(at_us, Ordering::Relaxed);
     }
 

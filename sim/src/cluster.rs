@@ -39,12 +39,12 @@ use crate::invariants;
 use crate::probes::{Probe, Probes};
 use crate::queue::Queue;
 use crate::trace::Trace;
-use crate::violation::{Judged, broken, catch};
+use crate::violation::{CheckResult, catch, violation};
 use crate::world::{Outcome, Phase, RunOptions};
-use checker::Ledger;
-use client_network::Wire;
+use checker::Checker;
+use client_network::Connection;
 use clients::Client;
-use faults::Paths;
+use faults::Partition;
 use knobs::Knobs;
 use lifecycle::{Lifecycle, REDUNDANT};
 use node::Node;
@@ -55,13 +55,13 @@ const LIVENESS_US: u64 = 90_000_000;
 /// A scheduled event. Nodes, connections and clients are identified by number.
 enum Event {
     /// A member runs a turn, unless it has restarted or the turn was rescheduled.
-    Turn { place: usize, life: u64 },
+    Turn { node: usize, incarnation: u64 },
     /// A member is started, if it is down.
-    Start { place: usize },
+    Start { node: usize },
     /// A member's machine crashes, unless the member has restarted.
-    Crash { place: usize, life: u64 },
+    Crash { node: usize, incarnation: u64 },
     /// A message of one member reaches another.
-    Message { place: usize, to: u64, from: u64, bytes: Vec<u8> },
+    Message { node: usize, to: u64, from: u64, bytes: Vec<u8> },
     /// Bytes reach a member.
     ToServer { connection: u64, bytes: Vec<u8> },
     /// A member sees the end of a connection.
@@ -77,9 +77,9 @@ enum Event {
     /// A call times out, if its client still waits for it.
     TimeOut { client: usize, step: u64 },
     /// A random fault is injected.
-    Mishap,
+    Fault,
     /// A network partition heals, unless a newer one has replaced it.
-    Mend { parting: u64 },
+    HealPartition { generation: u64 },
 }
 
 /// The state of one cluster run.
@@ -88,12 +88,12 @@ struct Cluster {
     rng: fastrand::Rng,
     clock: SimClock,
     queue: Queue<Event>,
-    places: Vec<Node>,
+    nodes: Vec<Node>,
     clients: Vec<Client>,
-    wires: FxHashMap<u64, Wire>,
-    last_wire: u64,
-    paths: Paths,
-    ledger: Ledger,
+    connections: FxHashMap<u64, Connection>,
+    last_connection: u64,
+    partition: Partition,
+    checker: Checker,
     probes: Probes,
     trace: Trace,
     phase: Phase,
@@ -114,19 +114,19 @@ struct Cluster {
 
 /// Runs one seed.
 pub(crate) fn run(seed: u64, options: &RunOptions) -> Outcome {
-    crate::injected_bugs::plant(options.plant);
+    crate::injected_bugs::inject(options.plant);
     crate::injected_bugs::slice_small_commits(options.plant.is_none() && seed.is_multiple_of(3));
     let mut cluster = Cluster::new(seed, options);
-    let judged = catch(|| cluster.go());
+    let checked = catch(|| cluster.simulate());
     Outcome {
         seed,
         hash: cluster.trace.hash(),
         events: cluster.steps,
-        commits: cluster.ledger.csn,
+        commits: cluster.checker.csn,
         starts: cluster.starts,
         virtual_ms: cluster.clock.now_us() / 1_000,
-        last_lines: if judged.is_err() { cluster.trace.last_lines() } else { Vec::new() },
-        violation: judged.err(),
+        last_lines: if checked.is_err() { cluster.trace.last_lines() } else { Vec::new() },
+        violation: checked.err(),
         probes: cluster.probes,
     }
 }
@@ -136,7 +136,7 @@ impl Cluster {
         let mut rng = fastrand::Rng::with_seed(seed);
         let knobs = Knobs::draw(&mut rng, options);
         let clock = SimClock::new();
-        let places = (0..options.nodes.max(REDUNDANT)).map(|place| Node::new(place, &mut rng, &knobs)).collect();
+        let nodes = (0..options.nodes.max(REDUNDANT)).map(|node| Node::new(node, &mut rng, &knobs)).collect();
         Cluster {
             lifecycle: Lifecycle::draw(&mut rng, &knobs, options.nodes, clock.now_us()),
             has_load: false,
@@ -144,11 +144,11 @@ impl Cluster {
             clients: Vec::new(),
             rng,
             queue: Queue::default(),
-            places,
-            wires: FxHashMap::default(),
-            last_wire: 0,
-            paths: Paths::default(),
-            ledger: Ledger::default(),
+            nodes,
+            connections: FxHashMap::default(),
+            last_connection: 0,
+            partition: Partition::default(),
+            checker: Checker::default(),
             probes: Probes::of_cluster(),
             trace: Trace::new(options.trace),
             phase: Phase::Safety,
@@ -176,19 +176,19 @@ impl Cluster {
         self.rng.u32(..times) == 0
     }
 
-    fn note(&mut self, what: &'static str, facts: &[(&'static str, u64)]) {
-        self.trace.note(self.clock.now_us(), what, facts);
+    fn note(&mut self, what: &'static str, values: &[(&'static str, u64)]) {
+        self.trace.note(self.clock.now_us(), what, values);
     }
 
-    fn go(&mut self) -> Judged {
-        for place in 0..self.places.len() {
-            self.queue.push(self.now(), Event::Start { place });
+    fn simulate(&mut self) -> CheckResult {
+        for node in 0..self.nodes.len() {
+            self.queue.push(self.now(), Event::Start { node });
         }
         for _ in 0..=self.knobs.clients {
             self.add_client();
         }
-        let (at, until) = (self.now() + self.knobs.founded_us, self.now() + self.knobs.faults_us);
-        self.queue.push(at, Event::Mishap);
+        let (at, until) = (self.now() + self.knobs.faults_from_us, self.now() + self.knobs.faults_to_us);
+        self.queue.push(at, Event::Fault);
         while self.now() < until {
             self.step()?;
         }
@@ -196,23 +196,23 @@ impl Cluster {
         self.run_until(invariants::LIVE, "unfinished", LIVENESS_US, Cluster::is_finished)?;
         self.check_stalls()?;
         self.run_until(invariants::LIVE, "unfinished", LIVENESS_US, Cluster::is_finished)?;
-        self.judge_end()
+        self.check_end()
     }
 
-    /// Runs until the condition holds. Taking longer than `within_us` violates `law`.
+    /// Runs until the condition holds. Taking longer than `within_us` violates `invariant`.
     fn run_until(
         &mut self,
-        law: &'static str,
+        invariant: &'static str,
         failure: &str,
         within_us: u64,
         is_done: impl Fn(&Cluster) -> bool,
-    ) -> Judged {
+    ) -> CheckResult {
         let until = self.now() + within_us;
         while !is_done(self) {
             self.step()?;
             if self.now() > until {
-                return broken(
-                    law,
+                return violation(
+                    invariant,
                     format!("{failure} after {} ms; {}", within_us / 1_000, self.describe_unfinished()),
                 );
             }
@@ -220,22 +220,22 @@ impl Cluster {
         Ok(())
     }
 
-    fn step(&mut self) -> Judged {
+    fn step(&mut self) -> CheckResult {
         let Some((at, event)) = self.queue.pop() else {
-            return broken(invariants::LIVE, "the event queue is empty");
+            return violation(invariants::LIVE, "the event queue is empty");
         };
-        self.clock.pass_to(at);
+        self.clock.advance_to(at);
         self.steps += 1;
         self.advance_lifecycle();
         match event {
-            Event::Turn { place, life } => self.turn(place, life, at),
-            Event::Start { place } => self.start(place),
-            Event::Crash { place, life } => {
-                self.crash_now(place, life);
+            Event::Turn { node, incarnation } => self.turn(node, incarnation, at),
+            Event::Start { node } => self.start(node),
+            Event::Crash { node, incarnation } => {
+                self.crash_now(node, incarnation);
                 Ok(())
             }
-            Event::Message { place, to, from, bytes } => {
-                self.deliver(place, to, from, bytes);
+            Event::Message { node, to, from, bytes } => {
+                self.deliver(node, to, from, bytes);
                 Ok(())
             }
             Event::ToServer { connection, bytes } => self.arrive_at_server(connection, bytes),
@@ -245,9 +245,9 @@ impl Cluster {
             Event::Connect { client, attempt } => self.connect(client, attempt),
             Event::Wake { client, step } => self.wake_client(client, step),
             Event::TimeOut { client, step } => self.time_out(client, step),
-            Event::Mishap => self.mishap(),
-            Event::Mend { parting } => {
-                self.mend(parting);
+            Event::Fault => self.inject_fault(),
+            Event::HealPartition { generation } => {
+                self.heal_partition(generation);
                 Ok(())
             }
         }
@@ -262,28 +262,28 @@ impl Cluster {
         let Some(leader) = self.leader() else { return false };
         self.lifecycle.is_over()
             && self.is_complete()
-            && self.member_places().all(|place| place.seen == self.places[leader].seen)
+            && self.member_nodes().all(|node| node.seen == self.nodes[leader].seen)
     }
 
     /// The nodes that are members of the cluster. The others wait to be added.
-    fn member_places(&self) -> impl Iterator<Item = &Node> {
-        self.places.iter().filter(|place| self.members.1.get(place.id).is_some())
+    fn member_nodes(&self) -> impl Iterator<Item = &Node> {
+        self.nodes.iter().filter(|node| self.members.1.get(node.id).is_some())
     }
 
     fn describe_unfinished(&self) -> String {
-        let members: Vec<String> = self.places.iter().map(Node::describe).collect();
+        let members: Vec<String> = self.nodes.iter().map(Node::describe).collect();
         let clients: Vec<String> =
             self.clients.iter().filter(|client| !client.has_finished()).map(Client::describe).collect();
         format!("members: {}; clients that have not finished: {}", members.join(", "), clients.join(", "))
     }
 
     /// Every member must know the outcome of every acknowledged commit.
-    fn judge_end(&mut self) -> Judged {
-        for place in self.member_places() {
-            let Some((_, published, _)) = place.inspect() else { continue };
-            self.ledger.judge_end(place.name, published)?;
+    fn check_end(&mut self) -> CheckResult {
+        for node in self.member_nodes() {
+            let Some((_, published, _)) = node.inspect() else { continue };
+            self.checker.check_end(node.index, published)?;
         }
-        self.probes.hit_if(self.ledger.csn > 200, Probe::ManyCommits);
+        self.probes.hit_if(self.checker.csn > 200, Probe::ManyCommits);
         Ok(())
     }
 }

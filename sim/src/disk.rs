@@ -19,14 +19,14 @@ use seriatim_wal::{BLOCK_BYTES, FileName, Finished, Job, SegmentWrite, Source};
 pub(crate) use storage::SimStorage;
 
 use crate::clock::SimClock;
-use crate::injected_bugs::{PlantName, is_planted};
+use crate::injected_bugs::{Bug, is_injected};
 
 /// The unit of atomic writes.
 const SECTOR_BYTES: usize = 512;
 
 /// Latencies and faults of a disk. The simulation changes them during a run.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Manners {
+pub(crate) struct DiskBehavior {
     /// Range of the duration of a write, in µs.
     pub write_us: (u64, u64),
     /// Range of the duration of a background job, in µs.
@@ -45,45 +45,45 @@ pub(crate) struct Manners {
 pub(crate) struct Disk {
     clock: SimClock,
     rng: fastrand::Rng,
-    pub manners: Manners,
+    pub behavior: DiskBehavior,
     files: BTreeMap<FileName, Vec<u8>>,
     is_locked: bool,
-    writing: Option<Writing>,
+    writing: Option<PendingWrite>,
     jobs: VecDeque<(u64, Job)>,
     finished: VecDeque<Finished>,
     /// Completed writes that the checker has not taken yet, in order.
-    landed: Vec<Landed>,
+    persisted: Vec<DiskWrite>,
     /// The last write, if it was not acknowledged. Any part of it may be on the medium.
-    unsure: Option<Landed>,
+    in_doubt: Option<DiskWrite>,
     /// The pending write of a killed process, with its completion time.
-    orphan: Option<(u64, Landed)>,
+    orphan: Option<(u64, DiskWrite)>,
     /// A write error was returned to the process.
     pub has_failed: bool,
     /// Count of random numbers that the current process has drawn. The first is its boot token.
     drawn: u64,
-    pub refused_for_room: u64,
+    pub refused_for_space: u64,
     pub recycled: u64,
     /// The contents of the medium where they differ from the page cache.
-    stale: Vec<Landed>,
+    stale: Vec<DiskWrite>,
     /// Overwriting needs free space.
     copies_on_write: bool,
     /// The remainder of the process's space reserve, once released.
     released_bytes: Option<usize>,
     /// The last write, if it found no space and is not being tried again.
     refused: Option<SegmentWrite>,
-    pub seen: Seen,
+    pub seen: DiskCounts,
 }
 
 /// Counts of the disk's rare states, for probes.
 #[derive(Clone, Copy, Default, Debug)]
-pub(crate) struct Seen {
+pub(crate) struct DiskCounts {
     pub cached_only: u64,
     pub cache_lost: u64,
     pub writes_refused: u64,
     pub reserve_used: u64,
 }
 
-struct Writing {
+struct PendingWrite {
     write: SegmentWrite,
     done_us: u64,
     fails: bool,
@@ -94,16 +94,16 @@ struct Writing {
     is_done: bool,
 }
 
-impl Writing {
-    fn landed(&self) -> Landed {
+impl PendingWrite {
+    fn persisted(&self) -> DiskWrite {
         let SegmentWrite { segment, offset, buffer, range } = &self.write;
-        Landed { segment: *segment, offset: *offset, bytes: buffer[range.clone()].to_vec() }
+        DiskWrite { segment: *segment, offset: *offset, bytes: buffer[range.clone()].to_vec() }
     }
 }
 
 /// The location and contents of a write.
 #[derive(Clone, Debug)]
-pub(crate) struct Landed {
+pub(crate) struct DiskWrite {
     pub segment: u64,
     pub offset: u64,
     pub bytes: Vec<u8>,
@@ -123,28 +123,28 @@ pub(crate) enum Torn {
 }
 
 impl Disk {
-    pub fn new(clock: SimClock, mut rng: fastrand::Rng, manners: Manners) -> Disk {
+    pub fn new(clock: SimClock, mut rng: fastrand::Rng, behavior: DiskBehavior) -> Disk {
         Disk {
             copies_on_write: rng.u8(..3) == 0,
             clock,
             rng,
-            manners,
+            behavior,
             files: BTreeMap::new(),
             is_locked: false,
             writing: None,
             jobs: VecDeque::new(),
             finished: VecDeque::new(),
-            landed: Vec::new(),
-            unsure: None,
+            persisted: Vec::new(),
+            in_doubt: None,
             orphan: None,
             has_failed: false,
             drawn: 0,
-            refused_for_room: 0,
+            refused_for_space: 0,
             recycled: 0,
             stale: Vec::new(),
             released_bytes: None,
             refused: None,
-            seen: Seen::default(),
+            seen: DiskCounts::default(),
         }
     }
 
@@ -169,7 +169,7 @@ impl Disk {
     }
 
     fn is_full_for(&self, bytes: usize) -> bool {
-        self.copies_on_write && self.used_bytes() + bytes as u64 > self.manners.capacity_bytes
+        self.copies_on_write && self.used_bytes() + bytes as u64 > self.behavior.capacity_bytes
     }
 
     /// Whether there is space to overwrite `bytes`, if need be from a released reserve.
@@ -194,26 +194,26 @@ impl Disk {
     }
 
     /// Completes the writes and jobs that are due.
-    pub fn pass(&mut self) {
+    pub fn complete_due(&mut self) {
         let now = self.clock.now_us();
         if self.orphan.as_ref().is_some_and(|(done_us, _)| *done_us <= now) {
-            self.land_orphan(None);
+            self.complete_orphan(None);
         }
         if let Some(writing) = self.writing.as_mut().filter(|writing| !writing.is_done && writing.done_us <= now) {
             writing.is_done = true;
-            let landed = writing.landed();
+            let persisted = writing.persisted();
             if writing.fails {
-                self.fail_sync(&landed);
-                self.unsure = Some(landed);
+                self.fail_sync(&persisted);
+                self.in_doubt = Some(persisted);
             } else {
                 if writing.is_retry {
-                    self.unsure = None;
+                    self.in_doubt = None;
                 }
-                if !is_planted(PlantName::RetrySyncsOnly) {
-                    self.forget_stale(landed.segment, landed.offset);
+                if !is_injected(Bug::RetrySyncsOnly) {
+                    self.forget_stale(persisted.segment, persisted.offset);
                 }
-                self.land(&mut || true);
-                self.landed.push(landed);
+                self.complete_write(&mut || true);
+                self.persisted.push(persisted);
             }
         }
         while self.jobs.front().is_some_and(|(done_us, _)| *done_us <= now) {
@@ -224,37 +224,37 @@ impl Disk {
     }
 
     /// Writes that reached the medium since the last call.
-    pub fn take_landed(&mut self) -> Vec<Landed> {
-        std::mem::take(&mut self.landed)
+    pub fn take_persisted(&mut self) -> Vec<DiskWrite> {
+        std::mem::take(&mut self.persisted)
     }
 
     /// Clears the failure after the process has exited. Returns the last write if it is in doubt.
-    pub fn forget_failure(&mut self) -> Option<Landed> {
+    pub fn forget_failure(&mut self) -> Option<DiskWrite> {
         self.has_failed = false;
-        self.manners.fails_next = false;
-        self.unsure.take()
+        self.behavior.fails_next = false;
+        self.in_doubt.take()
     }
 
     /// Simulates a killed process. Returns true if a write is in flight; it will complete even after a restart.
     pub fn kill(&mut self) -> bool {
-        self.pass();
-        self.land_orphan(None);
+        self.complete_due();
+        self.complete_orphan(None);
         if let Some(writing) = self.writing.take_if(|writing| !writing.is_done) {
-            self.orphan = Some((writing.done_us, writing.landed()));
-            self.unsure = Some(writing.landed());
+            self.orphan = Some((writing.done_us, writing.persisted()));
+            self.in_doubt = Some(writing.persisted());
         }
         self.drop_jobs();
         self.orphan.is_some()
     }
 
     /// Completes a killed process's write, if it targets `segment` or `segment` is `None`.
-    fn land_orphan(&mut self, segment: Option<u64>) {
-        let is_meant = |(_, orphan): &mut (u64, Landed)| segment.is_none_or(|segment| segment == orphan.segment);
-        let Some((done_us, Landed { segment, offset, bytes })) = self.orphan.take_if(is_meant) else { return };
-        self.clock.pass_to(done_us);
+    fn complete_orphan(&mut self, segment: Option<u64>) {
+        let is_meant = |(_, orphan): &mut (u64, DiskWrite)| segment.is_none_or(|segment| segment == orphan.segment);
+        let Some((done_us, DiskWrite { segment, offset, bytes })) = self.orphan.take_if(is_meant) else { return };
+        self.clock.advance_to(done_us);
         let file = self.files.get_mut(&FileName::Segment(segment));
-        if let Some(place) = file.and_then(|file| file.get_mut(offset as usize..)?.get_mut(..bytes.len())) {
-            place.copy_from_slice(&bytes);
+        if let Some(region) = file.and_then(|file| file.get_mut(offset as usize..)?.get_mut(..bytes.len())) {
+            region.copy_from_slice(&bytes);
         }
     }
 
@@ -270,12 +270,12 @@ impl Disk {
 
     /// Simulates a power loss: any part of the write in flight and a prefix of the pending jobs survive.
     pub fn crash(&mut self) -> Torn {
-        self.pass();
+        self.complete_due();
         // A prefix of a killed process's write survives.
         if let Some((_, orphan)) = &mut self.orphan {
             let sectors = orphan.bytes.len() / SECTOR_BYTES;
             orphan.bytes.truncate(self.rng.usize(..=sectors) * SECTOR_BYTES);
-            self.land_orphan(None);
+            self.complete_orphan(None);
         }
         self.lose_cache();
         let torn = self.tear();
@@ -288,15 +288,15 @@ impl Disk {
             self.writing = None;
             return Torn::Idle;
         }
-        self.unsure = self.writing.as_ref().map(Writing::landed);
+        self.in_doubt = self.writing.as_ref().map(PendingWrite::persisted);
         let torn = match self.rng.u8(..4) {
             0 => Torn::Nothing,
             1 => {
-                self.land(&mut || true);
+                self.complete_write(&mut || true);
                 Torn::Whole
             }
             _ => {
-                self.land_part();
+                self.persist_part();
                 Torn::Part
             }
         };
@@ -305,25 +305,25 @@ impl Disk {
     }
 
     /// Persists a prefix or a random subset of the sectors of the write in flight.
-    fn land_part(&mut self) {
-        let mut dice = self.rng.fork();
-        if dice.bool() {
+    fn persist_part(&mut self) {
+        let mut rng = self.rng.fork();
+        if rng.bool() {
             let sectors = self.writing.as_ref().map_or(1, |writing| writing.write.range.len() / SECTOR_BYTES);
-            let mut front = 0..dice.usize(..=sectors);
-            self.land(&mut || front.next().is_some());
+            let mut front = 0..rng.usize(..=sectors);
+            self.complete_write(&mut || front.next().is_some());
         } else {
-            let share = dice.u8(..);
-            self.land(&mut || dice.u8(..) <= share);
+            let share = rng.u8(..);
+            self.complete_write(&mut || rng.u8(..) <= share);
         }
     }
 
     /// Persists those sectors of the write in flight for which `keep` returns true.
-    fn land(&mut self, keep: &mut dyn FnMut() -> bool) {
-        let Some(Writing { write, .. }) = &self.writing else { return };
+    fn complete_write(&mut self, keep: &mut dyn FnMut() -> bool) {
+        let Some(PendingWrite { write, .. }) = &self.writing else { return };
         let bytes = &write.buffer[write.range.clone()];
         let Some(file) = self.files.get_mut(&FileName::Segment(write.segment)) else { return };
-        let place = &mut file[write.offset as usize..][..bytes.len()];
-        for (target, sector) in place.chunks_mut(SECTOR_BYTES).zip(bytes.chunks(SECTOR_BYTES)) {
+        let region = &mut file[write.offset as usize..][..bytes.len()];
+        for (target, sector) in region.chunks_mut(SECTOR_BYTES).zip(bytes.chunks(SECTOR_BYTES)) {
             if keep() {
                 target.copy_from_slice(sector);
             }
@@ -339,10 +339,10 @@ impl Disk {
     }
 
     /// True if the written bytes are still on the disk, unchanged.
-    pub fn holds(&self, landed: &Landed) -> bool {
-        let file = self.files.get(&FileName::Segment(landed.segment));
-        let place = file.and_then(|file| file.get(landed.offset as usize..)?.get(..landed.bytes.len()));
-        place.is_some_and(|place| place == landed.bytes)
+    pub fn holds(&self, persisted: &DiskWrite) -> bool {
+        let file = self.files.get(&FileName::Segment(persisted.segment));
+        let region = file.and_then(|file| file.get(persisted.offset as usize..)?.get(..persisted.bytes.len()));
+        region.is_some_and(|region| region == persisted.bytes)
     }
 
     /// The images, oldest first, with their lengths.
@@ -353,8 +353,8 @@ impl Disk {
 
     fn put(&mut self, file: FileName, content: Vec<u8>) -> io::Result<()> {
         let before = self.files.get(&file).map_or(0, |file| file.len() as u64);
-        if self.used_bytes() - before + content.len() as u64 > self.manners.capacity_bytes {
-            self.refused_for_room += 1;
+        if self.used_bytes() - before + content.len() as u64 > self.behavior.capacity_bytes {
+            self.refused_for_space += 1;
             return Err(io::ErrorKind::StorageFull.into());
         }
         self.files.insert(file, content);
@@ -369,7 +369,7 @@ impl Disk {
             }
             Job::Seal { segment, bytes } => {
                 // A file system waits for direct writes before it shortens a file.
-                self.land_orphan(Some(segment));
+                self.complete_orphan(Some(segment));
                 if let (Some(bytes), Some(file)) = (bytes, self.files.get_mut(&FileName::Segment(segment))) {
                     file.truncate(bytes as usize);
                     self.forget_stale(segment, bytes);
@@ -399,7 +399,7 @@ impl Disk {
                 self.put(target, vec![0; bytes])
             }
             Source::Recycle(old) => {
-                self.land_orphan(Some(old));
+                self.complete_orphan(Some(old));
                 self.forget_stale(segment, 0);
                 self.recycled += 1;
                 let mut content = self.files.remove(&FileName::Segment(old)).ok_or(io::ErrorKind::NotFound)?;
@@ -408,7 +408,7 @@ impl Disk {
                 self.put(target, content)
             }
             Source::Existing => {
-                self.land_orphan(Some(segment));
+                self.complete_orphan(Some(segment));
                 let found = self.files.get(&target).ok_or(io::ErrorKind::NotFound)?;
                 let is_unused = found.len() == bytes && found[..BLOCK_BYTES].iter().all(|byte| *byte == 0);
                 if is_unused { Ok(()) } else { Err(io::ErrorKind::InvalidData.into()) }

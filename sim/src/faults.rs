@@ -7,11 +7,11 @@ use seriatim_wire::{Hello, Op, request};
 use crate::client::Call;
 use crate::disk::lock;
 use crate::job::Job;
-use crate::knobs::{Mishap, pick};
+use crate::knobs::{Fault, pick};
 use crate::log_reader::WrittenGroup;
 use crate::probes::Probe;
 use crate::queue::Event;
-use crate::violation::Judged;
+use crate::violation::CheckResult;
 use crate::world::{Phase, World};
 
 /// Operations for garbage requests: they neither end other clients' transactions nor begin transactions that stay open.
@@ -28,90 +28,90 @@ pub(crate) struct Damage {
 }
 
 /// Maximum duration of a suspension.
-const NIGHT_MS_MAX: u64 = 30 * 3_600_000;
+const SUSPEND_MS_MAX: u64 = 30 * 3_600_000;
 
 /// A day, in ms.
 const DAY_MS: i64 = 24 * 3_600_000;
 
 impl World {
-    pub fn mishap(&mut self) -> Judged {
+    pub fn inject_fault(&mut self) -> CheckResult {
         if self.phase == Phase::Liveness {
             return Ok(());
         }
-        let at = self.within(self.knobs.mishap_us);
-        self.queue.push(at, Event::Mishap);
+        let at = self.within(self.knobs.fault_us);
+        self.queue.push(at, Event::Fault);
         let now = self.now();
         if self.full_to_us > 0 {
-            self.trouble_to_us = self.trouble_to_us.max(now);
+            self.disturbed_to_us = self.disturbed_to_us.max(now);
         }
         if now >= self.full_to_us && self.full_to_us > 0 {
             self.full_to_us = 0;
-            lock(&self.disk).manners.capacity_bytes = u64::MAX;
+            lock(&self.disk).behavior.capacity_bytes = u64::MAX;
             self.probes.hit_if(self.server.is_some(), Probe::DiskFullPassed);
         }
-        let mishap = pick(&mut self.rng, &self.knobs.mishaps);
-        self.note("fault", &[("kind", mishap as u64)]);
-        match mishap {
-            Mishap::Cut => {
+        let fault = pick(&mut self.rng, &self.knobs.faults);
+        self.note("fault", &[("kind", fault as u64)]);
+        match fault {
+            Fault::Cut => {
                 let client = self.rng.usize(..self.clients.len());
                 if let Some(connection) = self.clients[client].connection() {
                     self.cut(connection);
                 }
             }
-            Mishap::Die => {
+            Fault::Die => {
                 let client = self.rng.usize(..self.clients.len());
-                self.die(client);
+                self.replace_client(client);
             }
-            Mishap::Crash => self.crash()?,
-            Mishap::Kill => self.kill()?,
-            Mishap::Stop => self.stop()?,
-            Mishap::Stall => {
+            Fault::Crash => self.crash()?,
+            Fault::Kill => self.kill()?,
+            Fault::Stop => self.stop()?,
+            Fault::Stall => {
                 // Less than one pointer window, or several.
                 let stall_us = if self.once_in(4) { 5_000_000 } else { 300_000 };
                 let to_us = now + self.rng.u64(1_000..stall_us);
-                lock(&self.disk).manners.stalled_to_us = to_us;
-                self.trouble_to_us = self.trouble_to_us.max(to_us);
+                lock(&self.disk).behavior.stalled_to_us = to_us;
+                self.disturbed_to_us = self.disturbed_to_us.max(to_us);
             }
-            Mishap::Fail => lock(&self.disk).manners.fails_next = true,
-            Mishap::Fill => {
+            Fault::Fail => lock(&self.disk).behavior.fails_next = true,
+            Fault::Fill => {
                 let mut disk = lock(&self.disk);
-                disk.manners.capacity_bytes = disk.used_bytes();
+                disk.behavior.capacity_bytes = disk.used_bytes();
                 self.full_to_us = now + self.rng.u64(5_000..300_000);
-                self.trouble_to_us = self.trouble_to_us.max(self.full_to_us);
+                self.disturbed_to_us = self.disturbed_to_us.max(self.full_to_us);
             }
-            Mishap::StepClock => self.step_clock(),
-            Mishap::Image => {
+            Fault::StepClock => self.step_clock(),
+            Fault::Image => {
                 if let Some(server) = self.server.as_mut() {
                     server.pipeline.save_image_now();
                     self.probes.hit_if(lock(&self.disk).images().next().is_some(), Probe::ImageSaved);
                     self.wake_server((0, 100));
                 }
             }
-            Mishap::Damage if self.once_in(3) => self.damage_image()?,
-            Mishap::Damage => self.damage()?,
-            Mishap::Noise => self.noise(),
-            Mishap::Freeze => {
+            Fault::Damage if self.once_in(3) => self.damage_image()?,
+            Fault::Damage => self.damage()?,
+            Fault::Noise => self.noise(),
+            Fault::Freeze => {
                 let to_us = now + self.rng.u64(1_000..2_000_000);
-                self.trouble_to_us = self.trouble_to_us.max(to_us);
+                self.disturbed_to_us = self.disturbed_to_us.max(to_us);
                 if let Some(server) = self.server.as_mut() {
                     server.freeze_to(to_us);
                     self.probes.hit(Probe::ServerFrozen);
                     self.wake_server((0, 1));
                 }
             }
-            Mishap::Night => self.pass_night()?,
-            Mishap::Quiet => self.quiet_to_us = now + self.rng.u64(100_000..8_000_000),
+            Fault::Suspend => self.suspend()?,
+            Fault::Quiet => self.quiet_to_us = now + self.rng.u64(100_000..8_000_000),
         }
         Ok(())
     }
 
     /// Suspends all processes while the clocks advance. Store writes in flight complete first.
-    fn pass_night(&mut self) -> Judged {
-        while let Some((write, _)) = self.under_way.first_key_value() {
-            self.land(*write)?;
+    fn suspend(&mut self) -> CheckResult {
+        while let Some((write, _)) = self.writes_in_flight.first_key_value() {
+            self.complete_write(*write)?;
         }
-        self.clock.pass_to(self.now() + self.rng.u64(WRITES_WITHOUT_DEADLINE_MS..NIGHT_MS_MAX) * 1_000);
-        self.trouble_to_us = self.trouble_to_us.max(self.now());
+        self.clock.advance_to(self.now() + self.rng.u64(WRITES_WITHOUT_DEADLINE_MS..SUSPEND_MS_MAX) * 1_000);
+        self.disturbed_to_us = self.disturbed_to_us.max(self.now());
         self.probes.hit(Probe::Night);
         self.note("suspended", &[]);
         Ok(())
@@ -130,19 +130,19 @@ impl World {
     }
 
     /// Crashes the server and flips a bit in a durable group other than the last.
-    fn damage(&mut self) -> Judged {
+    fn damage(&mut self) -> CheckResult {
         self.crash()?;
         if self.damaged.is_some() {
             return Ok(());
         }
-        let count = self.landed.len();
+        let count = self.persisted.len();
         let victim = self.rng.usize(..count.max(1));
         // Damage to the last group is indistinguishable from a torn write.
-        let Some(landed) = self.landed.get(victim).filter(|_| victim + 1 < count) else { return Ok(()) };
+        let Some(persisted) = self.persisted.get(victim).filter(|_| victim + 1 < count) else { return Ok(()) };
         let mut disk = lock(&self.disk);
-        let Some(group) = WrittenGroup::read(&landed.bytes).filter(|_| disk.holds(landed)) else { return Ok(()) };
+        let Some(group) = WrittenGroup::read(&persisted.bytes).filter(|_| disk.holds(persisted)) else { return Ok(()) };
         let at = self.rng.usize(group.header_at..group.end());
-        let (segment, offset, bit) = (landed.segment, landed.offset + at as u64, self.rng.u8(..8));
+        let (segment, offset, bit) = (persisted.segment, persisted.offset + at as u64, self.rng.u8(..8));
         let file = FileName::Segment(segment);
         if disk.flip(file, offset, bit) {
             self.damaged = Some(Damage { file, offset, bit, leaves_image: true });
@@ -153,7 +153,7 @@ impl World {
     }
 
     /// Crashes the server and flips a bit in the newest image.
-    fn damage_image(&mut self) -> Judged {
+    fn damage_image(&mut self) -> CheckResult {
         self.crash()?;
         let mut disk = lock(&self.disk);
         // With `images_kept` at 1 an older image may still exist, but the log that follows it is gone.
@@ -177,16 +177,16 @@ impl World {
             let body: Vec<u8> = (0..self.rng.usize(..40)).map(|_| self.rng.u8(..)).collect();
             request::with_body(&mut bytes, op, 2, &body);
             if self.once_in(3) {
-                let place = self.rng.usize(..bytes.len());
+                let index = self.rng.usize(..bytes.len());
                 // Changing the opcode could produce an admin operation.
-                if bytes[place] != op as u8 {
-                    bytes[place] ^= 1 << self.rng.u8(..3);
+                if bytes[index] != op as u8 {
+                    bytes[index] ^= 1 << self.rng.u8(..3);
                 }
             }
         }
         bytes.extend((0..self.rng.usize(..200)).map(|_| self.rng.u8(128..)));
-        self.last_wire += 1;
-        let (connection, ends) = (self.last_wire, self.rng.bool());
+        self.last_connection += 1;
+        let (connection, ends) = (self.last_connection, self.rng.bool());
         self.note("noise", &[("connection", connection), ("bytes", bytes.len() as u64)]);
         let Some(server) = self.server.as_mut() else { return };
         let network = server.pipeline.network();
@@ -202,7 +202,7 @@ impl World {
     }
 
     /// Closes the connections that sent garbage.
-    pub fn silence(&mut self) {
+    pub fn close_noisy(&mut self) {
         let Some(server) = self.server.as_mut() else { return };
         for connection in self.noisy.drain(..) {
             server.pipeline.network().end(connection);
@@ -223,11 +223,11 @@ impl World {
             return Ok(self.is_done);
         }
         let all_idle = self.clients.iter().all(|client| client.workers.iter().all(|worker| worker.is_idle()));
-        if all_idle && self.server.is_some() && self.open_ones().next().is_none() {
-            let left = self.recorded_ones().next();
+        if all_idle && self.server.is_some() && self.open_transactions().next().is_none() {
+            let left = self.unapplied_batches().next();
             match left {
                 Some(tx) => self.last_call(Job::last_batches(), Call::Retry(tx)),
-                None => self.last_call(Job::last_look(), Call::Snapshot),
+                None => self.last_call(Job::final_read(), Call::Snapshot),
             }
         }
         Ok(false)

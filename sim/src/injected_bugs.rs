@@ -1,6 +1,6 @@
 //! The planted bugs, by name. The simulation has to find each of them.
 //!
-//! One pipeline is compiled for [`Planted`], which answers by the name that its thread has been told. Hooks of the pipeline
+//! One pipeline is compiled for [`SimHooks`], which answers by the name that its thread has been told. Hooks of the pipeline
 //! are in its [`BugHooks`]; some bugs are of the disk, the log or the store and are asked about where they live.
 
 use std::cell::{Cell, RefCell};
@@ -11,21 +11,21 @@ use seriatim_core::{Begun, Snapshot, WritePointer};
 use seriatim_net::{BatchBug, BugHooks, Slicing};
 use seriatim_quorum::raft::RaftBug;
 
-macro_rules! plants {
+macro_rules! bugs {
     ($($(#[$about:meta])* $table:ident { $($name:ident, $text:literal: $doc:literal,)* })*) => {
         /// A planted bug.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-        pub enum PlantName {
+        pub enum Bug {
             $($(#[doc = $doc] $name,)*)*
         }
 
-        $($(#[$about])* pub const $table: &[(&str, PlantName, &str)] = &[$(($text, PlantName::$name, $doc),)*];)*
+        $($(#[$about])* pub const $table: &[(&str, Bug, &str)] = &[$(($text, Bug::$name, $doc),)*];)*
     };
 }
 
-plants! {
+bugs! {
 /// Those of a single server: what one says on the command line, and what it is.
-PLANTS {
+BUGS {
     LostUpdate, "lost-update": "commits are not checked for conflicts",
     ReadsUnchecked, "reads-unchecked": "what serializable transactions read is not checked",
     EarlyVisible, "early-visible": "commits become visible before they are durable",
@@ -66,7 +66,7 @@ PLANTS {
 }
 /// Those of a cluster's members alone. A run has to be very lucky to find some others, of votes and leases; `quorum/tests/cluster.rs`
 /// stages what they need.
-CLUSTER_PLANTS {
+CLUSTER_BUGS {
     AnswerBeforeSync, "answer-before-sync": "a member says that it has a group, or has voted, before that is on its disk",
     ServeWhenChosen, "serve-when-chosen": "a leader serves before it has published what was agreed before",
     LeaseTooLong, "lease-too-long": "a leader relies on promises for longer than they hold",
@@ -86,47 +86,47 @@ CLUSTER_PLANTS {
 }
 
 /// Those of a single server that break a cluster as well.
-const SHARED: [PlantName; 14] = [
-    PlantName::WindowReused,
-    PlantName::UnaccountedVisible,
-    PlantName::HistoryForgotten,
-    PlantName::LostUpdate,
-    PlantName::EarlyVisible,
-    PlantName::LateVisible,
-    PlantName::AckBeforeSync,
-    PlantName::UnloggedRefusal,
-    PlantName::KeptBlock,
-    PlantName::StaleSnapshot,
-    PlantName::ClockTimestamps,
-    PlantName::RepeatDenied,
-    PlantName::SettleLooks,
-    PlantName::WrongBase,
+const SHARED: [Bug; 14] = [
+    Bug::WindowReused,
+    Bug::UnaccountedVisible,
+    Bug::HistoryForgotten,
+    Bug::LostUpdate,
+    Bug::EarlyVisible,
+    Bug::LateVisible,
+    Bug::AckBeforeSync,
+    Bug::UnloggedRefusal,
+    Bug::KeptBlock,
+    Bug::StaleSnapshot,
+    Bug::ClockTimestamps,
+    Bug::RepeatDenied,
+    Bug::SettleLooks,
+    Bug::WrongBase,
 ];
 
 /// All that a cluster can have.
-pub fn plants_of_cluster() -> impl Iterator<Item = &'static (&'static str, PlantName, &'static str)> {
-    CLUSTER_PLANTS.iter().chain(PLANTS.iter().filter(|(_, name, _)| SHARED.contains(name)))
+pub fn bugs_of_cluster() -> impl Iterator<Item = &'static (&'static str, Bug, &'static str)> {
+    CLUSTER_BUGS.iter().chain(BUGS.iter().filter(|(_, name, _)| SHARED.contains(name)))
 }
 
 /// What of a planted bug is in the quorum.
-pub(crate) fn raft_plant(name: PlantName) -> Option<RaftBug> {
+pub(crate) fn raft_bug(name: Bug) -> Option<RaftBug> {
     Some(match name {
-        PlantName::AnswerBeforeSync => RaftBug::AnswerBeforeSync,
-        PlantName::ServeWhenChosen => RaftBug::ServeWhenChosen,
-        PlantName::LeaseTooLong => RaftBug::LeaseTooLong,
-        PlantName::LeaseKeptOnTransfer => RaftBug::LeaseKeptOnTransfer,
-        PlantName::StateNotSaved => RaftBug::StateNotSaved,
-        PlantName::LastEntryForgotten => RaftBug::LastEntryForgotten,
+        Bug::AnswerBeforeSync => RaftBug::AnswerBeforeSync,
+        Bug::ServeWhenChosen => RaftBug::ServeWhenChosen,
+        Bug::LeaseTooLong => RaftBug::LeaseTooLong,
+        Bug::LeaseKeptOnTransfer => RaftBug::LeaseKeptOnTransfer,
+        Bug::StateNotSaved => RaftBug::StateNotSaved,
+        Bug::LastEntryForgotten => RaftBug::LastEntryForgotten,
         _ => return None,
     })
 }
 
 /// What of a planted bug is in what is done with batches.
-pub(crate) fn batch_plant() -> Option<BatchBug> {
-    Some(match PLANTED.get()? {
-        PlantName::HalfBatch => BatchBug::HalfBatch,
-        PlantName::ReplayOlder => BatchBug::ReplayOlder,
-        PlantName::LateApplier => BatchBug::LateApplier,
+pub(crate) fn batch_bug() -> Option<BatchBug> {
+    Some(match INJECTED.get()? {
+        Bug::HalfBatch => BatchBug::HalfBatch,
+        Bug::ReplayOlder => BatchBug::ReplayOlder,
+        Bug::LateApplier => BatchBug::LateApplier,
         _ => return None,
     })
 }
@@ -135,7 +135,7 @@ pub(crate) fn batch_plant() -> Option<BatchBug> {
 const STALE_BEGINS: u32 = 5;
 
 #[derive(Default)]
-struct Memory {
+struct HookState {
     slices_small_commits: bool,
     begins: u32,
     /// The run, and a pointer of it.
@@ -144,92 +144,92 @@ struct Memory {
 }
 
 thread_local! {
-    static PLANTED: Cell<Option<PlantName>> = const { Cell::new(None) };
-    static MEMORY: RefCell<Memory> = RefCell::default();
+    static INJECTED: Cell<Option<Bug>> = const { Cell::new(None) };
+    static HOOK_STATE: RefCell<HookState> = RefCell::default();
 }
 
 /// From now on the pipelines of this thread have this bug, or none.
-pub(crate) fn plant(name: Option<PlantName>) {
-    PLANTED.set(name);
-    MEMORY.with_borrow_mut(|memory| *memory = Memory::default());
+pub(crate) fn inject(name: Option<Bug>) {
+    INJECTED.set(name);
+    HOOK_STATE.with_borrow_mut(|state| *state = HookState::default());
 }
 
-/// Until the next [`plant`], ordinary commits are decided and logged like large ones, one id at a time.
+/// Until the next [`inject`], ordinary commits are decided and logged like large ones, one id at a time.
 pub(crate) fn slice_small_commits(slices: bool) {
-    MEMORY.with_borrow_mut(|memory| memory.slices_small_commits = slices);
+    HOOK_STATE.with_borrow_mut(|state| state.slices_small_commits = slices);
 }
 
-pub(crate) fn is_planted(name: PlantName) -> bool {
-    PLANTED.get() == Some(name)
+pub(crate) fn is_injected(name: Bug) -> bool {
+    INJECTED.get() == Some(name)
 }
 
 /// The pipeline's plant.
-pub(crate) enum Planted {}
+pub(crate) enum SimHooks {}
 
-impl BugHooks for Planted {
+impl BugHooks for SimHooks {
     fn lost_update() -> bool {
-        is_planted(PlantName::LostUpdate)
+        is_injected(Bug::LostUpdate)
     }
 
     fn early_visible() -> bool {
-        is_planted(PlantName::EarlyVisible)
+        is_injected(Bug::EarlyVisible)
     }
 
     fn abort_on_disconnect() -> bool {
-        is_planted(PlantName::AbortOnDisconnect)
+        is_injected(Bug::AbortOnDisconnect)
     }
 
     fn reads_unchecked() -> bool {
-        is_planted(PlantName::ReadsUnchecked)
+        is_injected(Bug::ReadsUnchecked)
     }
 
     fn return_ignored() -> bool {
-        is_planted(PlantName::ReturnIgnored)
+        is_injected(Bug::ReturnIgnored)
     }
 
     fn refusal_seen_early() -> bool {
-        is_planted(PlantName::RefusalSeenEarly)
+        is_injected(Bug::RefusalSeenEarly)
     }
 
     fn reset_seen_early() -> bool {
-        is_planted(PlantName::ResetSeenEarly)
+        is_injected(Bug::ResetSeenEarly)
     }
 
     fn bound_by_pointers() -> bool {
-        is_planted(PlantName::GarbageByPointer)
+        is_injected(Bug::GarbageByPointer)
     }
 
     fn clean_early() -> bool {
-        is_planted(PlantName::CleanEarly)
+        is_injected(Bug::CleanEarly)
     }
 
     fn cleaned_beyond() -> bool {
-        is_planted(PlantName::CleanedBeyond)
+        is_injected(Bug::CleanedBeyond)
     }
 
     fn extra_pointers() -> u32 {
-        u32::from(is_planted(PlantName::KeptBlock))
+        u32::from(is_injected(Bug::KeptBlock))
     }
 
     fn begun(mut begun: Begun) -> Begun {
-        if is_planted(PlantName::KeptBlock) {
+        if is_injected(Bug::KeptBlock) {
             // Of the two that each begin takes one is kept, and the next begin is given it.
             begun.count -= 1;
             let (now, spare) = (begun.snapshot.id.boot, WritePointer(begun.first.0 + u64::from(begun.count)));
-            let kept = MEMORY.with_borrow_mut(|memory| memory.kept.replace((now, spare)));
+            let kept = HOOK_STATE.with_borrow_mut(|state| state.kept.replace((now, spare)));
             if let Some((boot, kept)) = kept
                 && (boot, begun.count) == (now, 1)
             {
                 begun.first = kept;
             }
         }
-        if is_planted(PlantName::StaleSnapshot) {
-            MEMORY.with_borrow_mut(|memory| {
-                memory.begins += 1;
-                let is_kept = !memory.begins.is_multiple_of(STALE_BEGINS);
-                match &memory.snapshot {
+        if is_injected(Bug::StaleSnapshot) {
+            HOOK_STATE.with_borrow_mut(|state| {
+                state.begins += 1;
+                let is_kept = !state.begins.is_multiple_of(STALE_BEGINS);
+                match &state.snapshot {
                     Some(old) if is_kept && old.id.boot == begun.snapshot.id.boot => begun.snapshot = old.clone(),
-                    _ => memory.snapshot = Some(begun.snapshot.clone()),
+                    _ => state.snapshot = Some(begun.snapshot.clone()),
                 }
             });
         }
@@ -237,86 +237,86 @@ impl BugHooks for Planted {
     }
 
     fn begin_waits() -> bool {
-        is_planted(PlantName::BeginWaits)
+        is_injected(Bug::BeginWaits)
     }
 
     fn wrong_base() -> bool {
-        is_planted(PlantName::WrongBase)
+        is_injected(Bug::WrongBase)
     }
 
     fn unlogged_refusal() -> bool {
-        is_planted(PlantName::UnloggedRefusal)
+        is_injected(Bug::UnloggedRefusal)
     }
 
     fn unlogged_checkpoint() -> bool {
-        is_planted(PlantName::UnloggedCheckpoint)
+        is_injected(Bug::UnloggedCheckpoint)
     }
 
     fn ack_before_sync() -> bool {
-        is_planted(PlantName::AckBeforeSync)
+        is_injected(Bug::AckBeforeSync)
     }
 
     fn late_visible() -> bool {
-        is_planted(PlantName::LateVisible)
+        is_injected(Bug::LateVisible)
     }
 
     fn settle_looks() -> bool {
-        is_planted(PlantName::SettleLooks)
+        is_injected(Bug::SettleLooks)
     }
 
     fn clock_timestamps() -> bool {
-        is_planted(PlantName::ClockTimestamps)
+        is_injected(Bug::ClockTimestamps)
     }
 
     fn repeat_denied() -> bool {
-        is_planted(PlantName::RepeatDenied)
+        is_injected(Bug::RepeatDenied)
     }
 
     fn forgotten_outcome() -> bool {
-        is_planted(PlantName::ForgottenOutcome)
+        is_injected(Bug::ForgottenOutcome)
     }
 
     fn window_left_over() -> bool {
-        is_planted(PlantName::WindowLeftOver)
+        is_injected(Bug::WindowLeftOver)
     }
     fn expiry_early() -> bool {
-        is_planted(PlantName::ExpiryEarly)
+        is_injected(Bug::ExpiryEarly)
     }
 
     fn expiry_during_commit() -> bool {
-        is_planted(PlantName::ExpiryDuringCommit)
+        is_injected(Bug::ExpiryDuringCommit)
     }
 
     fn window_reused() -> bool {
-        is_planted(PlantName::WindowReused)
+        is_injected(Bug::WindowReused)
     }
 
     fn unaccounted_visible() -> bool {
-        is_planted(PlantName::UnaccountedVisible)
+        is_injected(Bug::UnaccountedVisible)
     }
 
     fn history_forgotten() -> bool {
-        is_planted(PlantName::HistoryForgotten)
+        is_injected(Bug::HistoryForgotten)
     }
 
     fn image_without_floor() -> bool {
-        is_planted(PlantName::ImageWithoutFloor)
+        is_injected(Bug::ImageWithoutFloor)
     }
 
     fn mark_not_awaited() -> bool {
-        is_planted(PlantName::MarkNotAwaited)
+        is_injected(Bug::MarkNotAwaited)
     }
 
     fn answers_kept() -> bool {
-        is_planted(PlantName::AnswersKept)
+        is_injected(Bug::AnswersKept)
     }
 
     fn old_look() -> bool {
-        is_planted(PlantName::OldLook)
+        is_injected(Bug::OldLook)
     }
 
     fn lease_ignored() -> bool {
-        is_planted(PlantName::LeaseIgnored)
+        is_injected(Bug::LeaseIgnored)
     }
 
     fn shadow_replay() -> bool {
@@ -324,27 +324,27 @@ impl BugHooks for Planted {
     }
 
     fn slicing() -> Slicing {
-        match MEMORY.with_borrow(|memory| memory.slices_small_commits) {
+        match HOOK_STATE.with_borrow(|state| state.slices_small_commits) {
             true => Slicing { large_ids: 1, step_ids: 1, group_ids: 1 },
             false => Slicing::DEFAULT,
         }
     }
 
     fn follower_publishes() -> bool {
-        is_planted(PlantName::FollowerPublishes)
+        is_injected(Bug::FollowerPublishes)
     }
 
     fn stall_ignored(waited: Duration) -> bool {
         // Longer than any write of a slow disk, even by a fast clock.
         let hangs = waited > Duration::from_millis(2_700);
-        is_planted(PlantName::HungLeaderStays) || (is_planted(PlantName::SlowLeaderStays) && !hangs)
+        is_injected(Bug::HungLeaderStays) || (is_injected(Bug::SlowLeaderStays) && !hangs)
     }
 
     fn window_fixed() -> bool {
-        is_planted(PlantName::WindowFixed)
+        is_injected(Bug::WindowFixed)
     }
 
     fn follower_answers() -> bool {
-        is_planted(PlantName::FollowerAnswers)
+        is_injected(Bug::FollowerAnswers)
     }
 }

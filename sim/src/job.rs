@@ -7,7 +7,7 @@ use seriatim_wire::{ListKind, StoreRequest};
 
 use crate::client::Call;
 use crate::knobs::{JobKind, Knobs, pick};
-use crate::recorder::Told;
+use crate::recorder::Observed;
 use crate::reference::{Reference, Write};
 use crate::store::{ACCOUNTS, BATCHED, BULK, COUNTERS, KEYS, Key, LATE, PAIRS, REGISTERS, SKEWS, SPARE, STORES};
 use crate::store::{change_id, range_id};
@@ -23,9 +23,9 @@ pub(crate) struct Job {
     pub is_serializable: bool,
     pub in_two_steps: bool,
     /// Commit as an atomic batch.
-    pub is_recorded: bool,
+    pub is_batch: bool,
     /// The batch that the worker is applying.
-    pub applies: Option<Applies>,
+    pub batch: Option<LeasedBatch>,
     /// The first commit request claims one checkpoint too many, which the server must detect.
     pub miscounts: bool,
     /// Pad the change set with `WIDE_IDS` change IDs.
@@ -35,8 +35,8 @@ pub(crate) struct Job {
     pub ending: Ending,
     pub wanted_checkpoints: u32,
     /// The transaction to query, and whether to settle it.
-    looks_at: Option<(WritePointer, bool)>,
-    stamps: u64,
+    queries: Option<(WritePointer, bool)>,
+    timestamps: u64,
     /// Number of transactions to begin in one request.
     begins: u32,
     fence_ms: u64,
@@ -44,35 +44,35 @@ pub(crate) struct Job {
     pub label: Option<&'static str>,
     /// The keys to clean, the store to acknowledge for, and the action on the empty store.
     pub cleans: std::ops::Range<Key>,
-    pub speaks_for: Option<&'static str>,
+    pub store_name: Option<&'static str>,
     spare: Spare,
     /// The clean bound.
     pub clean: WritePointer,
     pub stage: Stage,
     pub tx: Option<WritePointer>,
     /// The pointers of the transaction's checkpoints.
-    pub further: Vec<WritePointer>,
+    pub checkpoints: Vec<WritePointer>,
     pub snapshot: Option<Arc<Snapshot>>,
     /// Expiry of a snapshot without a transaction.
     pub reads_to_us: u64,
     /// Deadline for writes. After it, the server may consider the transaction ended.
     pub writes_to_us: u64,
     /// The history row of a reader without a transaction.
-    pub told: Told,
+    pub observed: Observed,
     pub reads: Vec<Key>,
     pub values: Vec<i64>,
     pub writes: Vec<(Key, i64)>,
     pub written: Vec<Write>,
     pub changes: ChangeSet,
     /// A commit was sent and its reply was lost.
-    pub doubt: bool,
+    pub in_doubt: bool,
     /// This job is the final read, after all other work.
     pub is_final: bool,
 }
 
 /// The writes of an atomic batch, as held by an applier.
 #[derive(Clone, Debug)]
-pub(crate) struct Applies {
+pub(crate) struct LeasedBatch {
     pub tx: WritePointer,
     pub writes: Vec<Write>,
     pub parts: u64,
@@ -87,7 +87,7 @@ pub(crate) enum Ending {
     Abort,
     Invalidate,
     /// The worker leaves the transaction open.
-    Vanish,
+    Abandon,
 }
 
 /// The subject of an operator's query.
@@ -140,11 +140,11 @@ impl Job {
             JobKind::Bulk | JobKind::Dump | JobKind::Reset | JobKind::Apply => {}
             JobKind::Clean => {
                 let (name, keys) = STORES[rng.usize(..STORES.len())].clone();
-                (job.speaks_for, job.cleans) = (Some(name), keys);
+                (job.store_name, job.cleans) = (Some(name), keys);
             }
-            JobKind::Forget => job.cleans = 0..KEYS,
+            JobKind::Truncate => job.cleans = 0..KEYS,
             JobKind::Spare => {
-                job.speaks_for = Some(SPARE);
+                job.store_name = Some(SPARE);
                 job.spare = [Spare::Register, Spare::Acknowledge, Spare::Acknowledge, Spare::Remove][rng.usize(..4)];
             }
             JobKind::Read => job.reads = ACCOUNTS.collect(),
@@ -152,17 +152,17 @@ impl Job {
             JobKind::Inspect => {
                 job.inspects = [Inspection::Counters, Inspection::Open, Inspection::Invalid][rng.usize(..3)];
             }
-            JobKind::Stamps => job.stamps = rng.u64(1..20),
-            JobKind::Look => {
+            JobKind::Timestamps => job.timestamps = rng.u64(1..20),
+            JobKind::Query => {
                 // Settling another client's transaction is allowed, and ends it.
-                job.looks_at = Some((some_transaction(rng, reference), rng.u8(..5) == 0));
+                job.queries = Some((some_transaction(rng, reference), rng.u8(..5) == 0));
             }
         }
-        job.is_recorded = kind == JobKind::Batch && rng.u8(..4) > 0;
+        job.is_batch = kind == JobKind::Batch && rng.u8(..4) > 0;
         job.options = BeginOptions {
             kind: if kind == JobKind::Bulk { Kind::Long } else { Kind::Short },
             timeout_ms: (rng.u8(..3) > 0).then(|| rng.u64(knobs.timeout_ms.0..=knobs.timeout_ms.1)),
-            deferred: kind == JobKind::Late || job.is_recorded,
+            deferred: kind == JobKind::Late || job.is_batch,
             detached: rng.u8(..8) == 0,
         };
         job.is_serializable = kind == JobKind::Pair || (kind != JobKind::Skew && rng.u8(..4) == 0);
@@ -170,20 +170,20 @@ impl Job {
         job.miscounts = rng.u8(..32) == 0;
         job.reads_range = rng.u8(..3) == 0;
         job.is_wide = rng.u8(..knobs.wide_one_in) == 0;
-        job.in_two_steps = kind != JobKind::Bulk && !job.is_recorded && rng.u8(..6) == 0;
-        job.wanted_checkpoints = if !job.is_recorded && rng.u8(..6) == 0 { rng.u32(1..3) } else { 0 };
+        job.in_two_steps = kind != JobKind::Bulk && !job.is_batch && rng.u8(..6) == 0;
+        job.wanted_checkpoints = if !job.is_batch && rng.u8(..6) == 0 { rng.u32(1..3) } else { 0 };
         job.begins = if rng.u8(..12) == 0 { rng.u32(2..4) } else { 1 };
         job.ending = match rng.u8(..32) {
             0..2 => Ending::Abort,
             2 => Ending::Invalidate,
-            3 => Ending::Vanish,
+            3 => Ending::Abandon,
             _ => Ending::Commit,
         };
         job
     }
 
     /// The job that checks the final state.
-    pub fn last_look() -> Job {
+    pub fn final_read() -> Job {
         Job { reads: ACCOUNTS.collect(), is_final: true, ..Job::new(JobKind::Read) }
     }
 
@@ -198,49 +198,49 @@ impl Job {
             options: BeginOptions::default(),
             is_serializable: false,
             in_two_steps: false,
-            is_recorded: false,
-            applies: None,
+            is_batch: false,
+            batch: None,
             miscounts: false,
             is_wide: false,
             reads_range: false,
             ending: Ending::Commit,
             wanted_checkpoints: 0,
-            looks_at: None,
-            stamps: 1,
+            queries: None,
+            timestamps: 1,
             begins: 1,
             fence_ms: 0,
             inspects: Inspection::Counters,
             label: None,
             cleans: 0..0,
-            speaks_for: None,
+            store_name: None,
             spare: Spare::Register,
             clean: WritePointer(0),
             stage: Stage::Read(0),
             tx: None,
-            further: Vec::new(),
+            checkpoints: Vec::new(),
             snapshot: None,
             reads_to_us: 0,
             writes_to_us: 0,
-            told: Told::default(),
+            observed: Observed::default(),
             reads: Vec::new(),
             values: Vec::new(),
             writes: Vec::new(),
             written: Vec::new(),
             changes: ChangeSet::default(),
-            doubt: false,
+            in_doubt: false,
             is_final: false,
         }
     }
 
     /// True if the job maintains stores and runs no transaction.
-    pub fn is_upkeep(&self) -> bool {
-        matches!(self.kind, JobKind::Clean | JobKind::Forget | JobKind::Spare)
+    pub fn is_maintenance(&self) -> bool {
+        matches!(self.kind, JobKind::Clean | JobKind::Truncate | JobKind::Spare)
     }
 
     pub fn first_call(&self) -> Call {
-        match (self.kind, self.looks_at) {
+        match (self.kind, self.queries) {
             (JobKind::Read, _) => Call::Snapshot,
-            (JobKind::Stamps, _) => Call::Stamps(self.stamps),
+            (JobKind::Timestamps, _) => Call::Timestamps(self.timestamps),
             (_, Some((tx, true))) => Call::Settle(tx),
             (_, Some((tx, false))) => Call::Status(tx),
             (JobKind::Fence, _) => Call::Fence(self.fence_ms),
@@ -251,7 +251,7 @@ impl Job {
             },
             (JobKind::Spare, _) if self.spare == Spare::Register => Call::Store(StoreRequest::Register { name: SPARE }),
             (JobKind::Spare, _) if self.spare == Spare::Remove => Call::Store(StoreRequest::Remove { name: SPARE }),
-            (JobKind::Clean | JobKind::Forget | JobKind::Spare, _) => {
+            (JobKind::Clean | JobKind::Truncate | JobKind::Spare, _) => {
                 Call::Store(StoreRequest::Register { name: STORES[0].0 })
             }
             (JobKind::Dump, _) => Call::Image,
@@ -279,12 +279,12 @@ impl Job {
                 vec![(self.reads[mine], value)]
             }
             JobKind::Read
-            | JobKind::Stamps
-            | JobKind::Look
+            | JobKind::Timestamps
+            | JobKind::Query
             | JobKind::Fence
             | JobKind::Inspect
             | JobKind::Clean
-            | JobKind::Forget
+            | JobKind::Truncate
             | JobKind::Spare
             | JobKind::Apply
             | JobKind::Dump
@@ -309,7 +309,7 @@ impl Job {
         } else if self.is_wide {
             // Unique change IDs, to fill groups, segments and buckets.
             let first = self.tx.map_or(0, |tx| tx.0 << 9);
-            self.changes.marks.extend((0..WIDE_IDS).map(|place| ChangeId::of(&(first + place).to_le_bytes())));
+            self.changes.marks.extend((0..WIDE_IDS).map(|index| ChangeId::of(&(first + index).to_le_bytes())));
         }
     }
 }
@@ -335,5 +335,5 @@ fn some_transaction(rng: &mut fastrand::Rng, reference: &Reference) -> WritePoin
 fn some_of(rng: &mut fastrand::Rng, keys: std::ops::Range<Key>) -> Vec<(Key, i64)> {
     let first = rng.usize(keys.clone());
     let count = rng.usize(1..=3.min(keys.len()));
-    (0..count).map(|place| (keys.start + (first - keys.start + place) % keys.len(), rng.i64(1..1 << 40))).collect()
+    (0..count).map(|index| (keys.start + (first - keys.start + index) % keys.len(), rng.i64(1..1 << 40))).collect()
 }

@@ -3,14 +3,14 @@
 use seriatim_core::Limits;
 use seriatim_net::{Options, ServerLimits};
 
-use crate::disk::Manners;
+use crate::disk::DiskBehavior;
 
 /// The parameters of one run. Times are in µs unless the name says otherwise; pairs are inclusive ranges.
 #[derive(Clone, Debug)]
 pub(crate) struct Knobs {
     pub options: Options,
     pub limits: ServerLimits,
-    pub manners: Manners,
+    pub behavior: DiskBehavior,
     pub clients: usize,
     pub workers: usize,
     /// Delay between an arrival and the turn that handles it.
@@ -23,9 +23,9 @@ pub(crate) struct Knobs {
     /// Delay between two steps of a worker.
     pub think_us: (u64, u64),
     /// Delay between two faults.
-    pub mishap_us: (u64, u64),
+    pub fault_us: (u64, u64),
     /// Relative weights of the faults and of the jobs.
-    pub mishaps: Vec<(Mishap, u32)>,
+    pub faults: Vec<(Fault, u32)>,
     pub jobs: Vec<(JobKind, u32)>,
     /// One change set in this many is padded with extra change IDs.
     pub wide_one_in: u8,
@@ -43,7 +43,7 @@ pub(crate) struct Knobs {
 
 /// A kind of fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Mishap {
+pub(crate) enum Fault {
     /// A connection breaks at an arbitrary byte.
     Cut,
     /// A client dies and a new one replaces it.
@@ -73,7 +73,7 @@ pub(crate) enum Mishap {
     /// A connection sends garbage.
     Noise,
     /// All processes are suspended for more than a day while the clocks advance.
-    Night,
+    Suspend,
 }
 
 /// A kind of job.
@@ -94,9 +94,9 @@ pub(crate) enum JobKind {
     /// Reads all accounts through a snapshot, without a transaction.
     Read,
     /// Takes timestamps.
-    Stamps,
+    Timestamps,
     /// Queries or settles a random transaction.
-    Look,
+    Query,
     /// Waits until all open transactions have ended.
     Fence,
     /// Reads the server's counters, or lists open or invalid transactions.
@@ -110,7 +110,7 @@ pub(crate) enum JobKind {
     /// Cleans one store and acknowledges the clean bound.
     Clean,
     /// Cleans both stores and truncates their invalid transactions.
-    Forget,
+    Truncate,
     /// Registers the empty store, acknowledges for it, or removes it.
     Spare,
     /// Downloads an image.
@@ -173,7 +173,7 @@ impl Knobs {
                 connections_max: if rng.u8(..8) == 0 { clients + rng.usize(..3) } else { 1_000 },
                 ..ServerLimits::default()
             },
-            manners: Manners {
+            behavior: DiskBehavior {
                 write_us,
                 job_us: (100, 5_000),
                 stalled_to_us: 0,
@@ -188,8 +188,8 @@ impl Knobs {
             net_slow: [0, 2, 10][rng.usize(..3)],
             window_bytes: if rng.u8(..5) == 0 { rng.usize(16..400) } else { 1 << 20 },
             think_us: (10, 20 << rng.u32(..9)),
-            mishap_us: (1_000, 16_000 << rng.u32(..6)),
-            mishaps: draw_mishaps(rng),
+            fault_us: (1_000, 16_000 << rng.u32(..6)),
+            faults: draw_faults(rng),
             jobs: draw_jobs(rng),
             wide_one_in: [3, 24, 200][rng.usize(..3)],
             timeout_ms: (20, 100 << rng.u32(..6)),
@@ -211,23 +211,23 @@ pub(crate) fn weigh<T, const N: usize>(rng: &mut fastrand::Rng, usual: [(T, u32)
     usual.into_iter().map(|(item, usual)| (item, weight(usual))).collect()
 }
 
-fn draw_mishaps(rng: &mut fastrand::Rng) -> Vec<(Mishap, u32)> {
+fn draw_faults(rng: &mut fastrand::Rng) -> Vec<(Fault, u32)> {
     let usual = [
-        (Mishap::Cut, 20),
-        (Mishap::Die, 5),
-        (Mishap::Crash, 6),
-        (Mishap::Kill, 4),
-        (Mishap::Stop, 2),
-        (Mishap::Stall, 4),
-        (Mishap::Fail, 2),
-        (Mishap::Fill, 3),
-        (Mishap::StepClock, 3),
-        (Mishap::Image, 5),
-        (Mishap::Damage, 2),
-        (Mishap::Freeze, 2),
-        (Mishap::Quiet, 1),
-        (Mishap::Noise, 3),
-        (Mishap::Night, 1),
+        (Fault::Cut, 20),
+        (Fault::Die, 5),
+        (Fault::Crash, 6),
+        (Fault::Kill, 4),
+        (Fault::Stop, 2),
+        (Fault::Stall, 4),
+        (Fault::Fail, 2),
+        (Fault::Fill, 3),
+        (Fault::StepClock, 3),
+        (Fault::Image, 5),
+        (Fault::Damage, 2),
+        (Fault::Freeze, 2),
+        (Fault::Quiet, 1),
+        (Fault::Noise, 3),
+        (Fault::Suspend, 1),
     ];
     weigh(rng, usual)
 }
@@ -241,15 +241,15 @@ fn draw_jobs(rng: &mut fastrand::Rng) -> Vec<(JobKind, u32)> {
         (JobKind::Late, 6),
         (JobKind::Bulk, 2),
         (JobKind::Read, 6),
-        (JobKind::Stamps, 3),
-        (JobKind::Look, 4),
+        (JobKind::Timestamps, 3),
+        (JobKind::Query, 4),
         (JobKind::Fence, 1),
         (JobKind::Inspect, 2),
         (JobKind::Skew, 4),
         (JobKind::Batch, 6),
         (JobKind::Apply, 3),
         (JobKind::Clean, 4),
-        (JobKind::Forget, 1),
+        (JobKind::Truncate, 1),
         (JobKind::Spare, 1),
         (JobKind::Dump, 1),
     ];

@@ -23,7 +23,7 @@
 //! clients' observations to `seriatim-history`, which does not see the log. In addition, `reply_monitor.rs` verifies on
 //! every connection that begins do not wait for the disk.
 //!
-//! **The simulation tests itself.** It must find each bug in [`PLANTS`], and a long campaign must reach the rare state
+//! **The simulation tests itself.** It must find each bug in [`BUGS`], and a long campaign must reach the rare state
 //! of each [`Probe`]; otherwise the binary fails. A hash of the trace verifies determinism.
 //!
 //! **Frame fuzzing** is a separate kind of run that uses the same network and invariants (`frame_fuzz.rs`).
@@ -47,6 +47,7 @@ mod client;
 mod client_network;
 mod clock;
 mod cluster;
+mod deprecated;
 mod disk;
 mod faults;
 mod frame_fuzz;
@@ -69,7 +70,9 @@ mod worker;
 mod world;
 
 pub use campaign::{Campaign, Tally};
-pub use injected_bugs::{CLUSTER_PLANTS, PLANTS, PlantName, plants_of_cluster};
+#[doc(hidden)]
+pub use deprecated::*;
+pub use injected_bugs::{BUGS, Bug, CLUSTER_BUGS, bugs_of_cluster};
 pub use probes::{Probe, Probes};
 pub use violation::Violation;
 pub use world::{Outcome, RunOptions, run};

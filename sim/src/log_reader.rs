@@ -87,10 +87,10 @@ impl<'a> WrittenGroup<'a> {
 /// Splits off a payload that is prefixed with its length as a varint.
 fn take_payload(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let mut length = 0usize;
-    for (place, byte) in bytes.iter().enumerate().take(5) {
-        length |= usize::from(byte & 0x7f) << (7 * place);
+    for (index, byte) in bytes.iter().enumerate().take(5) {
+        length |= usize::from(byte & 0x7f) << (7 * index);
         if byte & 0x80 == 0 {
-            return bytes[place + 1..].split_at_checked(length);
+            return bytes[index + 1..].split_at_checked(length);
         }
     }
     None

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use clap::builder::PossibleValuesParser;
-use seriatim_sim::{CLUSTER_PLANTS, Campaign, Outcome, PLANTS, PlantName, RunOptions, Tally, plants_of_cluster};
+use seriatim_sim::{BUGS, Bug, CLUSTER_BUGS, Campaign, Outcome, RunOptions, Tally, bugs_of_cluster};
 
 /// Fuzzed frames in one run. Each run starts with an empty server.
 const FRAMES_OF_A_RUN: u64 = 100_000;
@@ -31,7 +31,7 @@ struct Arguments {
     #[arg(long, default_value_t = RunOptions::default().events, value_name = "N")]
     events: u64,
     /// Fuzz the server with malformed frames instead, until it has sent N replies, in runs of 100 000
-    #[arg(long, value_name = "N", conflicts_with_all = ["seeds", "events", "plant"])]
+    #[arg(long, value_name = "N", conflicts_with_all = ["seeds", "events", "inject_bug"])]
     frames: Option<u64>,
     /// Simulate a cluster of N members instead of a standalone server. Each run starts with one member, grows to at
     /// least three and shrinks
@@ -44,8 +44,8 @@ struct Arguments {
     #[arg(long)]
     twice: bool,
     /// Inject a bug, or each in turn with `all`, and stop when it is caught
-    #[arg(long, value_name = "NAME", value_parser = plant_names())]
-    plant: Option<String>,
+    #[arg(long, alias = "plant", value_name = "NAME", value_parser = bug_names())]
+    inject_bug: Option<String>,
     /// Start no new seed after this many seconds
     #[arg(long, value_name = "SECONDS")]
     secs: Option<u64>,
@@ -57,14 +57,14 @@ struct Arguments {
     quiet: bool,
 }
 
-fn plant_names() -> PossibleValuesParser {
-    PossibleValuesParser::new(PLANTS.iter().chain(CLUSTER_PLANTS).map(|(name, _, _)| *name).chain(["all"]))
+fn bug_names() -> PossibleValuesParser {
+    PossibleValuesParser::new(BUGS.iter().chain(CLUSTER_BUGS).map(|(name, _, _)| *name).chain(["all"]))
 }
 
 /// Prints server log messages between the lines of the trace.
-struct Logged;
+struct TraceLogger;
 
-impl log::Log for Logged {
+impl log::Log for TraceLogger {
     fn enabled(&self, _: &log::Metadata<'_>) -> bool {
         true
     }
@@ -79,27 +79,27 @@ impl log::Log for Logged {
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
     if arguments.trace {
-        log::set_logger(&Logged).expect("no other logger is installed");
+        log::set_logger(&TraceLogger).expect("no other logger is installed");
         log::set_max_level(log::LevelFilter::Info);
     }
     // A panic is reported with its seed.
     std::panic::set_hook(Box::new(|_| ()));
-    match arguments.plant.as_deref() {
-        None if arguments.frames.is_some() => run_storm(&arguments),
-        None => run_honest(&arguments),
+    match arguments.inject_bug.as_deref() {
+        None if arguments.frames.is_some() => run_fuzzer(&arguments),
+        None => run_seeds(&arguments),
         Some(asked) => {
-            let plants: Vec<_> = match arguments.nodes {
-                Some(_) => plants_of_cluster().collect(),
-                None => PLANTS.iter().collect(),
+            let bugs: Vec<_> = match arguments.nodes {
+                Some(_) => bugs_of_cluster().collect(),
+                None => BUGS.iter().collect(),
             };
-            let wanted = plants.into_iter().filter(|(name, _, _)| asked == "all" || asked == *name);
-            let missed = wanted.filter(|(name, plant, what)| !run_planted(&arguments, name, *plant, what)).count();
+            let wanted = bugs.into_iter().filter(|(name, _, _)| asked == "all" || asked == *name);
+            let missed = wanted.filter(|(name, bug, what)| !run_with_bug(&arguments, name, *bug, what)).count();
             if missed == 0 { ExitCode::SUCCESS } else { ExitCode::from(1) }
         }
     }
 }
 
-fn campaign(arguments: &Arguments, plant: Option<PlantName>) -> Campaign {
+fn campaign(arguments: &Arguments, bug: Option<Bug>) -> Campaign {
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let (seeds, events) = match arguments.frames {
         Some(frames) => (frames.div_ceil(FRAMES_OF_A_RUN), frames.min(FRAMES_OF_A_RUN)),
@@ -114,14 +114,14 @@ fn campaign(arguments: &Arguments, plant: Option<PlantName>) -> Campaign {
         run: RunOptions {
             events,
             trace: arguments.trace,
-            plant,
+            plant: bug,
             storm: arguments.frames.is_some(),
             nodes: arguments.nodes.map_or(0, usize::from),
         },
     }
 }
 
-fn run_honest(arguments: &Arguments) -> ExitCode {
+fn run_seeds(arguments: &Arguments) -> ExitCode {
     let started = Instant::now();
     let tally = campaign(arguments, None).run();
     let seconds = started.elapsed().as_secs_f64();
@@ -136,7 +136,7 @@ fn run_honest(arguments: &Arguments) -> ExitCode {
         events as f64 / seconds
     );
     if let Some(failure) = &tally.failure {
-        report(failure, arguments, None);
+        report(failure, arguments);
         return ExitCode::from(1);
     }
     let missed = tally.probes.missed();
@@ -148,7 +148,7 @@ fn run_honest(arguments: &Arguments) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-fn run_storm(arguments: &Arguments) -> ExitCode {
+fn run_fuzzer(arguments: &Arguments) -> ExitCode {
     let started = Instant::now();
     let Tally { runs, events, commits, failure, .. } = campaign(arguments, None).run();
     let seconds = started.elapsed().as_secs_f64();
@@ -157,7 +157,7 @@ fn run_storm(arguments: &Arguments) -> ExitCode {
         events as f64 / seconds
     );
     if let Some(failure) = &failure {
-        report(failure, arguments, None);
+        report(failure, arguments);
         return ExitCode::from(1);
     }
     println!("all invariants held{}", if arguments.twice { ", and all runs were deterministic" } else { "" });
@@ -165,8 +165,8 @@ fn run_storm(arguments: &Arguments) -> ExitCode {
 }
 
 /// Runs seeds with an injected bug. Returns true if the bug was caught.
-fn run_planted(arguments: &Arguments, name: &str, plant: PlantName, what: &str) -> bool {
-    let tally = campaign(arguments, Some(plant)).run();
+fn run_with_bug(arguments: &Arguments, name: &str, bug: Bug, what: &str) -> bool {
+    let tally = campaign(arguments, Some(bug)).run();
     let Some(Outcome { seed, violation: Some(violation), .. }) = &tally.failure else {
         println!("{name:<22} NOT CAUGHT within {} seeds ({what})", tally.runs);
         return false;
@@ -176,17 +176,16 @@ fn run_planted(arguments: &Arguments, name: &str, plant: PlantName, what: &str) 
     true
 }
 
-fn report(failure: &Outcome, arguments: &Arguments, plant: Option<&str>) {
+fn report(failure: &Outcome, arguments: &Arguments) {
     let Some(violation) = &failure.violation else { return };
     println!("\nseed {}: last events:", failure.seed);
     failure.last_lines.iter().for_each(|line| println!("{line}"));
     println!("\nseed {} violated an invariant: {violation}", failure.seed);
     let twice = if arguments.twice { " --twice" } else { "" };
-    let plant = plant.map(|name| format!(" --plant {name}")).unwrap_or_default();
     let what = match arguments.frames {
         Some(frames) => format!("--frames {}", frames.min(FRAMES_OF_A_RUN)),
         None => format!("--seeds 1 --events {}", arguments.events),
     };
     let nodes = arguments.nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
-    println!("to reproduce: seriatim-sim --first-seed {} {what}{nodes}{twice}{plant} --trace", failure.seed);
+    println!("to reproduce: seriatim-sim --first-seed {} {what}{nodes}{twice} --trace", failure.seed);
 }

@@ -11,26 +11,26 @@ use seriatim_wire::FrameBuffer;
 
 use crate::clock::SimClock;
 use crate::disk::{Disk, lock};
-use crate::reply_monitor::{Overheard, Owed, SeenOnWire};
+use crate::reply_monitor::{PendingRequest, ReplyMonitor, TrafficCounts};
 
 /// The [`Network`] of one server process.
 pub(crate) struct SimNetwork {
     clock: SimClock,
     rng: fastrand::Rng,
-    ends: FxHashMap<ConnectionId, End>,
+    sockets: FxHashMap<ConnectionId, Socket>,
     events: Vec<NetworkEvent>,
     /// Connections that were written to or closed, in order.
     written: Vec<ConnectionId>,
     /// The timeout of the last poll.
-    pub patience: Duration,
+    pub poll_timeout: Duration,
     /// Polls advance the clock. Set during shutdown, when the event queue does not run.
     pub waits: bool,
     disk: Arc<Mutex<Disk>>,
     /// The process sent data after it had received a write error.
-    pub spoke_after_failure: bool,
+    pub sent_after_failure: bool,
     turn: u64,
     /// Probe counts since the simulation last took them.
-    pub seen: SeenOnWire,
+    pub seen: TrafficCounts,
     /// Arrivals at times that the process has not reached yet, in order.
     later: VecDeque<(u64, u64, Arrival)>,
 }
@@ -44,15 +44,15 @@ pub(crate) enum Arrival {
 }
 
 /// The server's socket for one connection.
-struct End {
+struct Socket {
     inbox: Vec<u8>,
     has_ended: bool,
     outbox: Vec<u8>,
     /// Free space in the send buffer, in bytes.
-    room: usize,
+    send_capacity: usize,
     was_full: bool,
     is_closed: bool,
-    overheard: Overheard,
+    monitor: ReplyMonitor,
 }
 
 /// The server's output on a connection since the simulation last took it.
@@ -66,16 +66,16 @@ impl SimNetwork {
     pub fn new(clock: SimClock, rng: fastrand::Rng, disk: Arc<Mutex<Disk>>) -> SimNetwork {
         SimNetwork {
             disk,
-            spoke_after_failure: false,
+            sent_after_failure: false,
             clock,
             rng,
-            ends: FxHashMap::default(),
+            sockets: FxHashMap::default(),
             events: Vec::new(),
             written: Vec::new(),
-            patience: Duration::ZERO,
+            poll_timeout: Duration::ZERO,
             waits: false,
             turn: 0,
-            seen: SeenOnWire::default(),
+            seen: TrafficCounts::default(),
             later: VecDeque::new(),
         }
     }
@@ -83,10 +83,10 @@ impl SimNetwork {
     /// Queues an arrival, which the process sees when its own clock reaches `at_us`.
     pub fn arrive(&mut self, at_us: u64, connection: u64, arrival: Arrival) {
         self.later.push_back((at_us, connection, arrival));
-        self.let_in();
+        self.deliver_due();
     }
 
-    fn let_in(&mut self) {
+    fn deliver_due(&mut self) {
         let now_us = self.clock.now_us();
         while let Some((_, connection, arrival)) = self.later.pop_front_if(|(at_us, _, _)| *at_us <= now_us) {
             match arrival {
@@ -101,28 +101,28 @@ impl SimNetwork {
         }
     }
 
-    /// Accepts a connection with a send buffer of `room` bytes.
-    pub fn open(&mut self, connection: u64, room: usize) {
+    /// Accepts a connection with a send buffer of `send_capacity` bytes.
+    pub fn open(&mut self, connection: u64, send_capacity: usize) {
         let id = ConnectionId(connection);
-        let end = End {
+        let socket = Socket {
             inbox: Vec::new(),
             has_ended: false,
             outbox: Vec::new(),
-            room,
+            send_capacity,
             was_full: false,
             is_closed: false,
-            overheard: Overheard::new(),
+            monitor: ReplyMonitor::new(),
         };
-        self.ends.insert(id, end);
+        self.sockets.insert(id, socket);
         self.events.push(NetworkEvent::Opened(id));
     }
 
     /// Delivers bytes to the server. Returns false if the connection is closed.
     pub fn deliver(&mut self, connection: u64, bytes: &[u8]) -> bool {
         let id = ConnectionId(connection);
-        match self.ends.get_mut(&id) {
-            Some(end) if !end.is_closed && !end.has_ended => {
-                end.inbox.extend_from_slice(bytes);
+        match self.sockets.get_mut(&id) {
+            Some(socket) if !socket.is_closed && !socket.has_ended => {
+                socket.inbox.extend_from_slice(bytes);
                 self.events.push(NetworkEvent::Readable(id));
                 true
             }
@@ -132,24 +132,24 @@ impl SimNetwork {
 
     /// Bytes that have arrived and that the server has not read.
     pub fn unread(&self, connection: u64) -> usize {
-        self.ends.get(&ConnectionId(connection)).map_or(0, |end| end.inbox.len())
+        self.sockets.get(&ConnectionId(connection)).map_or(0, |socket| socket.inbox.len())
     }
 
     /// Signals that the client has closed its side or the connection has broken.
     pub fn end(&mut self, connection: u64) -> bool {
         let id = ConnectionId(connection);
-        let Some(end) = self.ends.get_mut(&id).filter(|end| !end.has_ended) else { return false };
-        end.has_ended = true;
+        let Some(socket) = self.sockets.get_mut(&id).filter(|socket| !socket.has_ended) else { return false };
+        socket.has_ended = true;
         self.events.push(NetworkEvent::Readable(id));
         true
     }
 
     /// Frees send buffer space after the client has read `bytes`. Returns true if the server was blocked.
-    pub fn make_room(&mut self, connection: u64, bytes: usize) -> bool {
+    pub fn free_capacity(&mut self, connection: u64, bytes: usize) -> bool {
         let id = ConnectionId(connection);
-        let Some(end) = self.ends.get_mut(&id).filter(|end| !end.is_closed) else { return false };
-        end.room += bytes;
-        let was_full = std::mem::take(&mut end.was_full);
+        let Some(socket) = self.sockets.get_mut(&id).filter(|socket| !socket.is_closed) else { return false };
+        socket.send_capacity += bytes;
+        let was_full = std::mem::take(&mut socket.was_full);
         if was_full {
             self.events.push(NetworkEvent::Writable(id));
         }
@@ -160,11 +160,11 @@ impl SimNetwork {
     pub fn take_sent(&mut self) -> Vec<Sent> {
         let mut sent = Vec::new();
         for id in std::mem::take(&mut self.written) {
-            let Some(end) = self.ends.get_mut(&id) else { continue };
-            let bytes = std::mem::take(&mut end.outbox);
-            let is_closed = end.is_closed;
+            let Some(socket) = self.sockets.get_mut(&id) else { continue };
+            let bytes = std::mem::take(&mut socket.outbox);
+            let is_closed = socket.is_closed;
             if is_closed {
-                self.ends.remove(&id);
+                self.sockets.remove(&id);
             }
             sent.push(Sent { connection: id.0, bytes, is_closed });
         }
@@ -172,44 +172,44 @@ impl SimNetwork {
     }
 
     /// True if there is input for the next turn.
-    pub fn has_news(&self) -> bool {
+    pub fn has_input(&self) -> bool {
         !self.events.is_empty() || !self.later.is_empty()
     }
 
     /// Counts a finished turn. Returns a request whose reply is overdue, with its connection.
-    pub fn overdue(&mut self) -> Option<(u64, Owed)> {
+    pub fn overdue(&mut self) -> Option<(u64, PendingRequest)> {
         self.turn += 1;
         // The order does not matter: any of them ends the run.
-        let mut alive = self.ends.iter().filter(|(_, end)| !end.is_closed && !end.has_ended);
-        alive.find_map(|(id, end)| end.overheard.overdue(self.turn).map(|owed| (id.0, owed)))
+        let mut alive = self.sockets.iter().filter(|(_, socket)| !socket.is_closed && !socket.has_ended);
+        alive.find_map(|(id, socket)| socket.monitor.overdue(self.turn).map(|pending| (id.0, pending)))
     }
 }
 
 impl Network for SimNetwork {
     fn poll(&mut self, timeout: Option<Duration>, events: &mut Vec<NetworkEvent>) -> io::Result<()> {
-        self.patience = timeout.unwrap_or(Duration::MAX);
+        self.poll_timeout = timeout.unwrap_or(Duration::MAX);
         if self.waits && self.events.is_empty() {
-            let patience = self.patience.min(Duration::from_secs(1));
-            self.clock.pass_to(self.clock.now_us() + patience.as_micros() as u64);
+            let poll_timeout = self.poll_timeout.min(Duration::from_secs(1));
+            self.clock.advance_to(self.clock.now_us() + poll_timeout.as_micros() as u64);
         }
-        self.let_in();
+        self.deliver_due();
         events.append(&mut self.events);
         Ok(())
     }
 
     fn read(&mut self, id: ConnectionId, into: &mut FrameBuffer, max: usize) -> ReadOutcome {
-        self.let_in();
-        let walks = self.ends.values().map(|end| end.overheard.walks()).sum();
-        let connections = self.ends.len() as u64;
-        let Some(end) = self.ends.get_mut(&id) else { return ReadOutcome::Closed };
-        let mut count = end.inbox.len().min(max);
+        self.deliver_due();
+        let scans = self.sockets.values().map(|socket| socket.monitor.scans()).sum();
+        let connections = self.sockets.len() as u64;
+        let Some(socket) = self.sockets.get_mut(&id) else { return ReadOutcome::Closed };
+        let mut count = socket.inbox.len().min(max);
         if count > 1 && self.rng.u8(..8) == 0 {
             count = self.rng.usize(1..count);
         }
-        into.extend(&end.inbox[..count]);
-        end.overheard.ask(&end.inbox[..count], self.turn, walks, connections, &mut self.seen);
-        end.inbox.drain(..count);
-        match (end.inbox.is_empty(), end.has_ended) {
+        into.extend(&socket.inbox[..count]);
+        socket.monitor.on_read(&socket.inbox[..count], self.turn, scans, connections, &mut self.seen);
+        socket.inbox.drain(..count);
+        match (socket.inbox.is_empty(), socket.has_ended) {
             (false, _) => ReadOutcome::More,
             (true, true) => ReadOutcome::Closed,
             (true, false) => ReadOutcome::Drained,
@@ -217,24 +217,24 @@ impl Network for SimNetwork {
     }
 
     fn write(&mut self, id: ConnectionId, bytes: &[u8]) -> io::Result<usize> {
-        let Some(end) = self.ends.get_mut(&id).filter(|end| !end.is_closed && !end.has_ended) else {
+        let Some(socket) = self.sockets.get_mut(&id).filter(|socket| !socket.is_closed && !socket.has_ended) else {
             return Err(io::ErrorKind::BrokenPipe.into());
         };
-        self.spoke_after_failure |= lock(&self.disk).has_failed;
-        let count = bytes.len().min(end.room);
-        end.overheard.answer(bytes, count, &mut self.seen);
-        end.room -= count;
-        end.was_full |= count < bytes.len();
+        self.sent_after_failure |= lock(&self.disk).has_failed;
+        let count = bytes.len().min(socket.send_capacity);
+        socket.monitor.on_write(bytes, count, &mut self.seen);
+        socket.send_capacity -= count;
+        socket.was_full |= count < bytes.len();
         if count > 0 {
-            end.outbox.extend_from_slice(&bytes[..count]);
+            socket.outbox.extend_from_slice(&bytes[..count]);
             self.written.push(id);
         }
         Ok(count)
     }
 
     fn close(&mut self, id: ConnectionId) {
-        if let Some(end) = self.ends.get_mut(&id) {
-            end.is_closed = true;
+        if let Some(socket) = self.sockets.get_mut(&id) {
+            socket.is_closed = true;
             self.written.push(id);
         }
     }

@@ -198,8 +198,8 @@ impl Probes {
         self.counts[probe as usize] += 1;
     }
 
-    pub(crate) fn hit_if(&mut self, is_so: bool, probe: Probe) {
-        self.counts[probe as usize] += u64::from(is_so);
+    pub(crate) fn hit_if(&mut self, condition: bool, probe: Probe) {
+        self.counts[probe as usize] += u64::from(condition);
     }
 
     /// Counts several occurrences.

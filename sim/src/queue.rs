@@ -7,11 +7,11 @@ use std::collections::BinaryHeap;
 #[derive(Debug)]
 pub(crate) enum Event {
     /// The server runs a turn, unless it has restarted or the turn was rescheduled.
-    Turn { life: u64 },
+    Turn { incarnation: u64 },
     /// The server is started, if it is down.
     Start,
     /// A disk write or background job may have completed.
-    Disk { life: u64 },
+    Disk { incarnation: u64 },
     /// Bytes reach the server.
     ToServer { connection: u64, bytes: Vec<u8> },
     /// The server sees the end of a connection.
@@ -29,9 +29,9 @@ pub(crate) enum Event {
     /// A worker's call times out, if the worker is still at this step.
     TimeOut { client: usize, worker: usize, step: u64 },
     /// A delayed write reaches the store.
-    Land { write: u64 },
+    StoreWrite { write: u64 },
     /// A random fault is injected.
-    Mishap,
+    Fault,
     /// The store collects garbage.
     Collect,
 }
@@ -45,7 +45,7 @@ pub(crate) struct Queue<E = Event> {
 struct Entry<E> {
     at_us: u64,
     /// Insertion order, which breaks ties.
-    place: u64,
+    sequence: u64,
     event: E,
 }
 
@@ -58,7 +58,7 @@ impl<E> Default for Queue<E> {
 impl<E> Queue<E> {
     pub fn push(&mut self, at_us: u64, event: E) {
         self.pushed += 1;
-        self.heap.push(Entry { at_us, place: self.pushed, event });
+        self.heap.push(Entry { at_us, sequence: self.pushed, event });
     }
 
     pub fn pop(&mut self) -> Option<(u64, E)> {
@@ -69,7 +69,7 @@ impl<E> Queue<E> {
 impl<E> Ord for Entry<E> {
     /// Reversed, because `BinaryHeap` pops the greatest entry.
     fn cmp(&self, other: &Entry<E>) -> Ordering {
-        (other.at_us, other.place).cmp(&(self.at_us, self.place))
+        (other.at_us, other.sequence).cmp(&(self.at_us, self.sequence))
     }
 }
 

@@ -13,37 +13,37 @@ use seriatim_history::{History, Interval, Isolation, Outcome, Read, Row, Snapsho
 use crate::invariants;
 use crate::reference::Reference;
 use crate::store::Key;
-use crate::violation::{Judged, broken};
+use crate::violation::{CheckResult, violation};
 
 /// The observations of all clients. Times are in µs.
 #[derive(Default)]
 pub(crate) struct Recorder {
-    told: BTreeMap<WritePointer, Told>,
+    observed: BTreeMap<WritePointer, Observed>,
     /// Readers without a transaction.
-    readers: Vec<Told>,
+    readers: Vec<Observed>,
     /// The transaction of each checkpoint pointer.
     owners: FxHashMap<WritePointer, WritePointer>,
 }
 
 /// A client's observations of one of its transactions.
 #[derive(Clone, Default)]
-pub(crate) struct Told {
+pub(crate) struct Observed {
     pub is_serializable: bool,
     pub begin_us: (u64, u64),
     pub snapshot: (WritePointer, u64),
     /// Keys, and the pointers of the versions that were read.
     pub reads: Vec<(Key, Option<WritePointer>)>,
     /// Time of the first commit request.
-    pub asked_us: Option<u64>,
+    pub requested_us: Option<u64>,
     pub answered_us: Option<u64>,
     /// The outcome, if the client has received it.
     pub outcome: Outcome,
     pub csn: Option<u64>,
 }
 
-impl Told {
-    pub fn new(snapshot: &Snapshot, is_serializable: bool, begin_us: (u64, u64)) -> Told {
-        Told { snapshot: (snapshot.read_pointer, snapshot.csn.0), is_serializable, begin_us, ..Told::default() }
+impl Observed {
+    pub fn new(snapshot: &Snapshot, is_serializable: bool, begin_us: (u64, u64)) -> Observed {
+        Observed { snapshot: (snapshot.read_pointer, snapshot.csn.0), is_serializable, begin_us, ..Observed::default() }
     }
 
     fn row(&self, owners: &FxHashMap<WritePointer, WritePointer>) -> Row {
@@ -53,8 +53,9 @@ impl Told {
             writer: version.map(owner),
             seq: None,
         });
-        let end =
-            self.asked_us.map(|sent| Interval { sent: sent * 1_000, answered: self.answered_us.map(|us| us * 1_000) });
+        let end = self
+            .requested_us
+            .map(|sent| Interval { sent: sent * 1_000, answered: self.answered_us.map(|us| us * 1_000) });
         Row {
             isolation: if self.is_serializable { Isolation::Serializable } else { Isolation::Snapshot },
             begin: Some(Interval { sent: self.begin_us.0 * 1_000, answered: Some(self.begin_us.1 * 1_000) }),
@@ -69,8 +70,8 @@ impl Told {
 }
 
 impl Recorder {
-    pub fn begun(&mut self, tx: WritePointer, told: Told) {
-        self.told.insert(tx, told);
+    pub fn begun(&mut self, tx: WritePointer, observed: Observed) {
+        self.observed.insert(tx, observed);
     }
 
     pub fn checkpoint(&mut self, tx: WritePointer, pointer: WritePointer) {
@@ -78,49 +79,50 @@ impl Recorder {
     }
 
     pub fn read(&mut self, tx: WritePointer, key: Key, version: Option<WritePointer>) {
-        if let Some(told) = self.told.get_mut(&tx) {
-            told.reads.push((key, version));
+        if let Some(observed) = self.observed.get_mut(&tx) {
+            observed.reads.push((key, version));
         }
     }
 
     /// Records a commit request. Retries keep the time of the first.
-    pub fn asked(&mut self, tx: WritePointer, at_us: u64) {
-        if let Some(told) = self.told.get_mut(&tx) {
-            told.asked_us.get_or_insert(at_us);
+    pub fn commit_requested(&mut self, tx: WritePointer, at_us: u64) {
+        if let Some(observed) = self.observed.get_mut(&tx) {
+            observed.requested_us.get_or_insert(at_us);
         }
     }
 
     /// Records the outcome: committed as `csn`, or aborted if `None`.
     pub fn ended(&mut self, tx: WritePointer, csn: Option<u64>, at_us: u64) {
-        if let Some(told) = self.told.get_mut(&tx) {
-            told.answered_us.get_or_insert(at_us);
-            told.csn = csn;
-            told.outcome = if csn.is_some() { Outcome::Committed } else { Outcome::Aborted };
+        if let Some(observed) = self.observed.get_mut(&tx) {
+            observed.answered_us.get_or_insert(at_us);
+            observed.csn = csn;
+            observed.outcome = if csn.is_some() { Outcome::Committed } else { Outcome::Aborted };
         }
     }
 
     /// Records a reader without a transaction.
-    pub fn reader(&mut self, told: Told) {
-        self.readers.push(Told { outcome: Outcome::Committed, ..told });
+    pub fn reader(&mut self, observed: Observed) {
+        self.readers.push(Observed { outcome: Outcome::Committed, ..observed });
     }
 
     /// Checks the history and returns the number of allowed write skews. The writes are taken from the reference model,
     /// which has them from the clients.
-    pub fn judge(&self, reference: &Reference) -> Result<u64, crate::violation::Violation> {
+    pub fn check(&self, reference: &Reference) -> Result<u64, crate::violation::Violation> {
         let mut history = History::new();
-        let transactions = self.told.iter().map(|(tx, told)| {
+        let transactions = self.observed.iter().map(|(tx, observed)| {
             let submitted = reference.transactions.get(tx).and_then(|known| known.submitted.as_ref());
             let writes = submitted.iter().flat_map(|submitted| &submitted.writes).map(|write| write.key.to_string());
-            Row { tx: Some(tx.0), writes: writes.collect(), ..told.row(&self.owners) }
+            Row { tx: Some(tx.0), writes: writes.collect(), ..observed.row(&self.owners) }
         });
-        let readers = self.readers.iter().map(|told| told.row(&self.owners));
+        let readers = self.readers.iter().map(|observed| observed.row(&self.owners));
         for row in transactions.chain(readers) {
-            history.push(row).map_or_else(|error| broken(invariants::HISTORY, error.to_string()), Ok)?;
+            history.push(row).map_or_else(|error| violation(invariants::HISTORY, error.to_string()), Ok)?;
         }
-        let report = history.judge(1);
+        let report = history.check(1);
         let found: Vec<String> = report.anomalies.iter().map(ToString::to_string).collect();
-        let judged: Judged = if report.failed { broken(invariants::HISTORY, found.join("; ")) } else { Ok(()) };
-        judged.map(|()| report.write_skews_allowed)
+        let checked: CheckResult =
+            if report.failed { violation(invariants::HISTORY, found.join("; ")) } else { Ok(()) };
+        checked.map(|()| report.write_skews_allowed)
     }
 }
 
@@ -139,22 +141,25 @@ mod tests {
         for (csn, pointer) in [(1, 10), (2, 20), (3, 30)] {
             let tx = WritePointer(pointer);
             let (at_us, read_pointer, seen) = if csn == 1 { (0, 0, 0) } else { (10, 10, 1) };
-            let told =
-                Told { snapshot: (WritePointer(read_pointer), seen), begin_us: (at_us, at_us + 1), ..Told::default() };
-            recorder.begun(tx, told);
+            let observed = Observed {
+                snapshot: (WritePointer(read_pointer), seen),
+                begin_us: (at_us, at_us + 1),
+                ..Observed::default()
+            };
+            recorder.begun(tx, observed);
             if csn > 1 {
                 recorder.read(tx, 3, Some(WritePointer(10)));
             }
-            recorder.asked(tx, at_us + 2);
+            recorder.commit_requested(tx, at_us + 2);
             recorder.ended(tx, Some(csn), at_us + 3);
-            reference.handed(tx, seen, 1, None).expect("the pointer is unused");
+            reference.record_issued(tx, seen, 1, None).expect("the pointer is unused");
             let writes = vec![Write { key: 3, version: Version { pointer: tx, value: 1 } }];
-            let submitted = Submitted { changes: ChangeSet::default(), writes, told_csn: 0 };
-            reference.known_mut(tx).expect("it was handed out").submitted = Some(submitted);
-            let judged = recorder.judge(&reference);
-            assert_eq!(judged.is_err(), csn == 3, "{judged:?}");
+            let submitted = Submitted { changes: ChangeSet::default(), writes, acked_csn: 0 };
+            reference.transaction_mut(tx).expect("it was handed out").submitted = Some(submitted);
+            let checked = recorder.check(&reference);
+            assert_eq!(checked.is_err(), csn == 3, "{checked:?}");
         }
-        let violation = recorder.judge(&reference).expect_err("an update is lost");
+        let violation = recorder.check(&reference).expect_err("an update is lost");
         assert!(violation.text.contains("lost-update"), "{violation}");
     }
 }

@@ -11,18 +11,18 @@ use rustc_hash::FxHashMap;
 use seriatim_core::event::{Begin, Event, IdBytes};
 use seriatim_core::{ChangeId, ChangeSet, InvalidCause, Kind, SURVIVOR_TIMEOUT_MS_MIN, SequencerTime, WritePointer};
 
-pub(crate) use stores::Upkeep;
+pub(crate) use stores::Maintenance;
 
 use crate::invariants;
 use crate::log_reader::WrittenGroup;
 use crate::store::{KEYS, Key, Version};
-use crate::violation::{Judged, broken, hold};
+use crate::violation::{CheckResult, ensure, violation};
 
 /// The durable state of a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Standing {
+pub(crate) enum TxState {
     /// A client has received the pointer, but no durable event mentions it.
-    Handed,
+    Issued,
     Open,
     Refused,
     /// An atomic batch that is not fully applied.
@@ -34,15 +34,15 @@ pub(crate) enum Standing {
     Truncated,
 }
 
-impl Standing {
+impl TxState {
     pub fn has_ended(self) -> bool {
-        matches!(self, Standing::Committed(_) | Standing::Aborted | Standing::Invalid(_) | Standing::Truncated)
+        matches!(self, TxState::Committed(_) | TxState::Aborted | TxState::Invalid(_) | TxState::Truncated)
     }
 }
 
 /// The operations that clients have requested on a transaction. Only expiry and disconnects may affect it unrequested.
 #[derive(Clone, Copy, Default, Debug)]
-pub(crate) struct Wishes {
+pub(crate) struct Requested {
     pub abort: bool,
     pub invalidate: bool,
     pub settle: bool,
@@ -64,13 +64,13 @@ pub(crate) struct Submitted {
     pub changes: ChangeSet,
     pub writes: Vec<Write>,
     /// The highest commit number that any client had received before the request.
-    pub told_csn: u64,
+    pub acked_csn: u64,
 }
 
 /// The model's record of a transaction.
 #[derive(Clone, Debug)]
-pub(crate) struct Known {
-    pub standing: Standing,
+pub(crate) struct TxRecord {
+    pub tx_state: TxState,
     pub kind: Kind,
     pub deferred: bool,
     pub detached: bool,
@@ -81,7 +81,7 @@ pub(crate) struct Known {
     recorded_after: Option<u64>,
     /// Pointers of its durable checkpoints.
     pub checkpoints: Vec<WritePointer>,
-    pub wishes: Wishes,
+    pub requested: Requested,
     pub submitted: Option<Submitted>,
     /// Its session, or 0 until the client receives the begin reply.
     pub session: u64,
@@ -90,18 +90,18 @@ pub(crate) struct Known {
     /// Number of server starts before it began.
     pub boots: usize,
     /// The value of [`Reference::outcomes`] when it ended.
-    pub ended_place: u64,
+    pub outcomes_at_end: u64,
 }
 
-impl Known {
+impl TxRecord {
     /// True if the transaction was ever recorded as an atomic batch.
     pub fn was_recorded(&self) -> bool {
         self.recorded_after.is_some()
     }
 
-    fn new(standing: Standing, snapshot: u64, boots: usize) -> Known {
-        Known {
-            standing,
+    fn new(tx_state: TxState, snapshot: u64, boots: usize) -> TxRecord {
+        TxRecord {
+            tx_state,
             kind: Kind::Short,
             deferred: false,
             detached: false,
@@ -109,12 +109,12 @@ impl Known {
             snapshot,
             recorded_after: None,
             checkpoints: Vec::new(),
-            wishes: Wishes::default(),
+            requested: Requested::default(),
             submitted: None,
             session: 0,
             label: None,
             boots,
-            ended_place: 0,
+            outcomes_at_end: 0,
         }
     }
 }
@@ -128,7 +128,7 @@ pub(crate) struct Committed {
 
 /// The state that follows from the durable log.
 pub(crate) struct Reference {
-    pub transactions: BTreeMap<WritePointer, Known>,
+    pub transactions: BTreeMap<WritePointer, TxRecord>,
     /// Unfinished and recently ended transactions, in begin order. A wrong snapshot most likely concerns these.
     pub recent: Vec<WritePointer>,
     /// By commit number, from 1.
@@ -145,12 +145,12 @@ pub(crate) struct Reference {
     pub sequencer_ms: u64,
     /// The boot token of each server run.
     pub boots: Vec<u64>,
-    pub upkeep: Upkeep,
+    pub maintenance: Maintenance,
 }
 
 /// The effects of one group, for probes and further checks.
 #[derive(Clone, Default, Debug)]
-pub(crate) struct Seen {
+pub(crate) struct GroupEffects {
     pub commits: u64,
     pub refusals: u64,
     pub expired: u64,
@@ -187,7 +187,7 @@ impl Reference {
             run_first: 0,
             sequencer_ms: 0,
             boots: Vec::new(),
-            upkeep: Upkeep::default(),
+            maintenance: Maintenance::default(),
         }
     }
 
@@ -201,41 +201,47 @@ impl Reference {
         self.next_lsn
     }
 
-    pub fn standing(&self, tx: WritePointer) -> Option<Standing> {
-        self.transactions.get(&tx).map(|known| known.standing)
+    pub fn tx_state(&self, tx: WritePointer) -> Option<TxState> {
+        self.transactions.get(&tx).map(|known| known.tx_state)
     }
 
     /// Transactions that have not ended durably, including those whose begin is not logged.
     pub fn unended(&self) -> impl Iterator<Item = WritePointer> + '_ {
-        self.transactions.iter().filter(|(_, known)| !known.standing.has_ended()).map(|(tx, _)| *tx)
+        self.transactions.iter().filter(|(_, known)| !known.tx_state.has_ended()).map(|(tx, _)| *tx)
     }
 
-    pub fn known_mut(&mut self, tx: WritePointer) -> Option<&mut Known> {
+    pub fn transaction_mut(&mut self, tx: WritePointer) -> Option<&mut TxRecord> {
         self.transactions.get_mut(&tx)
     }
 
     /// Records that a client has received this pointer, with a snapshot up to commit `snapshot`.
-    pub fn handed(&mut self, tx: WritePointer, snapshot: u64, session: u64, label: Option<&'static str>) -> Judged {
+    pub fn record_issued(
+        &mut self,
+        tx: WritePointer,
+        snapshot: u64,
+        session: u64,
+        label: Option<&'static str>,
+    ) -> CheckResult {
         if let Some(known) = self.transactions.get_mut(&tx) {
             (known.session, known.label) = (session, label);
-            return hold(known.snapshot == snapshot, invariants::TABLE, || {
+            return ensure(known.snapshot == snapshot, invariants::TABLE, || {
                 format!("{tx} was begun on snapshot {snapshot}, but the log says {}", known.snapshot)
             });
         }
         // The reply may arrive after a restart, which has marked the pointer as unaccounted.
         let is_lost = tx.0 < self.run_first;
-        let known = Known { session, label, ..Known::new(Standing::Handed, snapshot, self.boots.len()) };
+        let known = TxRecord { session, label, ..TxRecord::new(TxState::Issued, snapshot, self.boots.len()) };
         let known = match is_lost {
             false => known,
             // The unaccounted range may already be pruned.
-            true if tx.0 < self.upkeep.forgotten_below => Known { standing: Standing::Truncated, ..known },
-            true => Known { standing: Standing::Invalid(InvalidCause::Unaccounted), kind: Kind::Long, ..known },
+            true if tx.0 < self.maintenance.forgotten_below => TxRecord { tx_state: TxState::Truncated, ..known },
+            true => TxRecord { tx_state: TxState::Invalid(InvalidCause::Unaccounted), kind: Kind::Long, ..known },
         };
         self.insert(tx, known);
         Ok(())
     }
 
-    fn insert(&mut self, tx: WritePointer, known: Known) {
+    fn insert(&mut self, tx: WritePointer, known: TxRecord) {
         self.transactions.insert(tx, known);
         self.recent.push(tx);
     }
@@ -243,46 +249,46 @@ impl Reference {
     /// The version of a key that a snapshot up to commit `csn` must return.
     pub fn expected(&self, key: Key, csn: u64, by_pointer: bool) -> Option<Version> {
         let written = &self.history[key];
-        let seen = &written[..written.partition_point(|write| write.csn <= csn)];
-        let last = if by_pointer { seen.iter().max_by_key(|w| w.version.pointer) } else { seen.last() };
+        let visible = &written[..written.partition_point(|write| write.csn <= csn)];
+        let last = if by_pointer { visible.iter().max_by_key(|w| w.version.pointer) } else { visible.last() };
         last.map(|write| write.version)
     }
 
     /// Validates and applies a durable group.
-    pub fn group(&mut self, group: &WrittenGroup<'_>) -> Result<Seen, crate::violation::Violation> {
-        let mut seen = Seen::default();
-        hold(group.first_lsn == self.next_lsn, invariants::DURABLE, || {
+    pub fn group(&mut self, group: &WrittenGroup<'_>) -> Result<GroupEffects, crate::violation::Violation> {
+        let mut effects = GroupEffects::default();
+        ensure(group.first_lsn == self.next_lsn, invariants::DURABLE, || {
             format!(
                 "the log continues with record {}, but the last durable record is {}",
                 group.first_lsn,
                 self.next_lsn - 1
             )
         })?;
-        hold(group.first_csn == self.csn() + 1, invariants::DURABLE, || {
+        ensure(group.first_csn == self.csn() + 1, invariants::DURABLE, || {
             format!("a group starts with commit {}, after {}", group.first_csn, self.csn())
         })?;
         let mut records = 0;
         for event in group.events() {
             records += 1;
             let Some(event) = event else {
-                broken(invariants::DURABLE, format!("record {} is not a valid event", self.next_lsn + records - 1))?;
+                violation(invariants::DURABLE, format!("record {} is not a valid event", self.next_lsn + records - 1))?;
                 unreachable!("`violation` returns an error");
             };
-            self.event(&event, group.sequencer_ms, &mut seen)?;
+            self.event(&event, group.sequencer_ms, &mut effects)?;
         }
         self.next_lsn += records;
-        hold(records == u64::from(group.records), invariants::DURABLE, || {
+        ensure(records == u64::from(group.records), invariants::DURABLE, || {
             format!("{records} records instead of {}", group.records)
         })?;
-        hold(group.commits == self.csn(), invariants::DURABLE, || {
+        ensure(group.commits == self.csn(), invariants::DURABLE, || {
             format!("a group ends with commit {}, not {}", self.csn(), group.commits)
         })?;
-        hold(group.sequencer_ms >= self.sequencer_ms, invariants::POINTERS, || {
+        ensure(group.sequencer_ms >= self.sequencer_ms, invariants::POINTERS, || {
             format!("sequencer time goes back from {} to {}", self.sequencer_ms, group.sequencer_ms)
         })?;
         self.sequencer_ms = group.sequencer_ms;
         self.forget_old();
-        Ok(seen)
+        Ok(effects)
     }
 
     /// Trims `recent`.
@@ -290,97 +296,95 @@ impl Reference {
         const KEPT: u64 = 24;
         let (transactions, ended) = (&self.transactions, self.outcomes);
         if self.recent.len() > 4 * KEPT as usize {
-            self.recent.retain(|tx| match transactions[tx].standing {
-                Standing::Committed(_) | Standing::Aborted | Standing::Truncated => {
-                    transactions[tx].ended_place + KEPT > ended
+            self.recent.retain(|tx| match transactions[tx].tx_state {
+                TxState::Committed(_) | TxState::Aborted | TxState::Truncated => {
+                    transactions[tx].outcomes_at_end + KEPT > ended
                 }
-                Standing::Handed | Standing::Open | Standing::Refused | Standing::Recorded | Standing::Invalid(_) => {
-                    true
-                }
+                TxState::Issued | TxState::Open | TxState::Refused | TxState::Recorded | TxState::Invalid(_) => true,
             });
         }
     }
 
-    fn event(&mut self, event: &Event<IdBytes<'_>>, group_ms: u64, seen: &mut Seen) -> Judged {
+    fn event(&mut self, event: &Event<IdBytes<'_>>, group_ms: u64, effects: &mut GroupEffects) -> CheckResult {
         match event {
             Event::Begin(begin) => self.begin(begin),
             Event::Commit { tx, stored } => {
-                seen.commits += 1;
+                effects.commits += 1;
                 let begun = self.transactions.get(tx).map_or(0, |known| known.boots);
-                seen.committed_after_restart += u64::from(begun != self.boots.len());
+                effects.committed_after_restart += u64::from(begun != self.boots.len());
                 self.commit(*tx, stored)
             }
             Event::Refused { tx } => {
-                seen.refusals += 1;
+                effects.refusals += 1;
                 let known = self.open(*tx, "refused")?;
-                known.standing = Standing::Refused;
+                known.tx_state = TxState::Refused;
                 Ok(())
             }
-            Event::Aborted { tx } => self.abort(*tx, seen),
-            Event::Invalidated { tx, cause } => self.invalidate(*tx, *cause, group_ms, seen),
+            Event::Aborted { tx } => self.abort(*tx, effects),
+            Event::Invalidated { tx, cause } => self.invalidate(*tx, *cause, group_ms, effects),
             Event::Finished { first, count } => self.name(*first, *count),
-            Event::Start { boot, first, time } => self.start(*boot, *first, *time, seen),
+            Event::Start { boot, first, time } => self.start(*boot, *first, *time, effects),
             Event::Checkpoint { tx, pointer } => {
                 self.name(*pointer, 1)?;
-                if *pointer < self.upkeep.floor {
+                if *pointer < self.maintenance.floor {
                     return Ok(());
                 }
                 self.open(*tx, "given a checkpoint")?.checkpoints.push(*pointer);
                 Ok(())
             }
             Event::Truncate { tx } => {
-                seen.truncated += 1;
-                self.truncate(*tx, seen)
+                effects.truncated += 1;
+                self.truncate(*tx, effects)
             }
             Event::Window { .. } | Event::Tick { .. } | Event::Stop { .. } => Ok(()),
             Event::TruncateBefore { .. }
             | Event::StoreRegistered { .. }
             | Event::StoreCleaned { .. }
-            | Event::StoreRemoved { .. } => self.upkeep_event(event, seen),
+            | Event::StoreRemoved { .. } => self.maintenance_event(event, effects),
             Event::BatchRecorded { tx, version, batch } => self.record(*tx, *version, &batch.changes),
             Event::BatchApplied { tx, parts } => {
                 let known = self.transactions.get(tx);
-                let was_said = known
-                    .is_some_and(|known| known.standing == Standing::Recorded && parts & !known.wishes.applied == 0);
-                hold(was_said, invariants::TABLE, || {
+                let was_reported = known
+                    .is_some_and(|known| known.tx_state == TxState::Recorded && parts & !known.requested.applied == 0);
+                ensure(was_reported, invariants::TABLE, || {
                     format!("parts {parts:#b} of {tx} are applied without an applier's report")
                 })
             }
             Event::BatchAside { .. } => Ok(()),
-            Event::Reset { floor } => self.reset(*floor, seen),
+            Event::Reset { floor } => self.reset(*floor, effects),
         }
     }
 
     /// Records the first appearance of pointers in the log. They must be above all earlier ones.
-    fn name(&mut self, first: WritePointer, count: u64) -> Judged {
-        hold(first.0 > self.greatest_named, invariants::POINTERS, || {
+    fn name(&mut self, first: WritePointer, count: u64) -> CheckResult {
+        ensure(first.0 > self.greatest_named, invariants::POINTERS, || {
             format!("{first} is logged after {}", self.greatest_named)
         })?;
         self.greatest_named = first.0 + count - 1;
         Ok(())
     }
 
-    fn begin(&mut self, begin: &Begin) -> Judged {
+    fn begin(&mut self, begin: &Begin) -> CheckResult {
         self.name(begin.first, u64::from(begin.count))?;
         let snapshot = begin.snapshot.0;
-        hold(snapshot <= self.csn(), invariants::DURABLE, || {
+        ensure(snapshot <= self.csn(), invariants::DURABLE, || {
             format!("{} began on commit {snapshot}, but only {} are durable", begin.first, self.csn())
         })?;
         for tx in (begin.first.0..begin.first.0 + u64::from(begin.count)).map(WritePointer) {
             if let Some(known) = self.transactions.get(&tx) {
-                let is_dropped = known.standing == Standing::Truncated && tx < self.upkeep.floor;
-                hold(known.standing == Standing::Handed || is_dropped, invariants::POINTERS, || {
-                    format!("{tx} begins a second time, after {:?}", known.standing)
+                let is_dropped = known.tx_state == TxState::Truncated && tx < self.maintenance.floor;
+                ensure(known.tx_state == TxState::Issued || is_dropped, invariants::POINTERS, || {
+                    format!("{tx} begins a second time, after {:?}", known.tx_state)
                 })?;
-                hold(known.snapshot == snapshot, invariants::TABLE, || {
+                ensure(known.snapshot == snapshot, invariants::TABLE, || {
                     format!("{tx} was answered with snapshot {}, but the log says {snapshot}", known.snapshot)
                 })?;
             } else {
-                self.insert(tx, Known::new(Standing::Open, snapshot, self.boots.len()));
+                self.insert(tx, TxRecord::new(TxState::Open, snapshot, self.boots.len()));
             }
-            let is_dropped = tx < self.upkeep.floor;
+            let is_dropped = tx < self.maintenance.floor;
             let known = self.transactions.get_mut(&tx).expect("the transaction was just inserted");
-            known.standing = if is_dropped { Standing::Truncated } else { Standing::Open };
+            known.tx_state = if is_dropped { TxState::Truncated } else { TxState::Open };
             (known.kind, known.deadline) = (begin.kind, begin.deadline);
             (known.deferred, known.detached) = (begin.deferred, begin.detached);
         }
@@ -388,47 +392,47 @@ impl Reference {
     }
 
     /// Returns the transaction, or a violation if it is not open. `what` describes the event.
-    fn open(&mut self, tx: WritePointer, what: &str) -> Result<&mut Known, crate::violation::Violation> {
-        let standing = self.standing(tx);
-        let Some(known) = self.transactions.get_mut(&tx).filter(|known| known.standing == Standing::Open) else {
-            broken(invariants::OUTCOME, format!("{tx} is {what} from state {standing:?}"))?;
+    fn open(&mut self, tx: WritePointer, what: &str) -> Result<&mut TxRecord, crate::violation::Violation> {
+        let tx_state = self.tx_state(tx);
+        let Some(known) = self.transactions.get_mut(&tx).filter(|known| known.tx_state == TxState::Open) else {
+            violation(invariants::OUTCOME, format!("{tx} is {what} from state {tx_state:?}"))?;
             unreachable!("`violation` returns an error");
         };
         Ok(known)
     }
 
-    fn end(&mut self, tx: WritePointer, standing: Standing) {
-        if matches!(standing, Standing::Committed(_) | Standing::Aborted) {
+    fn end(&mut self, tx: WritePointer, tx_state: TxState) {
+        if matches!(tx_state, TxState::Committed(_) | TxState::Aborted) {
             self.outcomes += 1;
         }
-        let place = self.outcomes;
+        let outcomes = self.outcomes;
         if let Some(known) = self.transactions.get_mut(&tx) {
-            known.standing = standing;
-            known.ended_place = place;
+            known.tx_state = tx_state;
+            known.outcomes_at_end = outcomes;
         }
     }
 
     /// Records an atomic batch. It will commit, and until then no other transaction may write its write set or, if it
     /// is serializable, its read set.
-    fn record(&mut self, tx: WritePointer, version: WritePointer, changes: &ChangeSet) -> Judged {
+    fn record(&mut self, tx: WritePointer, version: WritePointer, changes: &ChangeSet) -> CheckResult {
         let csn = self.csn();
         let known = self.open(tx, "recorded")?;
-        (known.standing, known.recorded_after) = (Standing::Recorded, Some(csn));
+        (known.tx_state, known.recorded_after) = (TxState::Recorded, Some(csn));
         let (snapshot, submitted) = (known.snapshot, known.submitted.clone());
         let is_asked = version == tx && submitted.is_some_and(|submitted| submitted.changes == *changes);
-        hold(is_asked, invariants::OUTCOME, || {
+        ensure(is_asked, invariants::OUTCOME, || {
             format!("{tx} is recorded under {version}, with other changes than requested")
         })?;
-        self.judge_first(tx, changes, snapshot)
+        self.check_first_committer(tx, changes, snapshot)
     }
 
     /// First committer wins: no commit after `since` may have written a change ID that this transaction writes or
     /// reads.
-    fn judge_first(&self, tx: WritePointer, changes: &ChangeSet, since: u64) -> Judged {
+    fn check_first_committer(&self, tx: WritePointer, changes: &ChangeSet, since: u64) -> CheckResult {
         let ChangeSet { writes, reads, .. } = changes;
         for (id, what) in writes.iter().map(|id| (id, "wrote")).chain(reads.iter().map(|id| (id, "read"))) {
             let last = self.last_writer.get(id).copied().unwrap_or(0);
-            hold(last <= since, invariants::FIRST, || {
+            ensure(last <= since, invariants::FIRST_COMMITTER, || {
                 let winner = self.commits[last as usize - 1];
                 format!(
                     "{tx}, checked up to commit {since}, committed; it {what} {id:?}, as {winner} did, commit {last}"
@@ -438,12 +442,12 @@ impl Reference {
         Ok(())
     }
 
-    fn commit(&mut self, tx: WritePointer, stored: &IdBytes<'_>) -> Judged {
+    fn commit(&mut self, tx: WritePointer, stored: &IdBytes<'_>) -> CheckResult {
         let csn = self.csn() + 1;
-        let known = match self.transactions.get(&tx).filter(|known| known.standing == Standing::Recorded) {
+        let known = match self.transactions.get(&tx).filter(|known| known.tx_state == TxState::Recorded) {
             Some(known) => {
-                hold(known.wishes.applied & 0b11 == 0b11, invariants::OUTCOME, || {
-                    format!("{tx} committed, but only parts {:#b} are applied", known.wishes.applied)
+                ensure(known.requested.applied & 0b11 == 0b11, invariants::OUTCOME, || {
+                    format!("{tx} committed, but only parts {:#b} are applied", known.requested.applied)
                 })?;
                 known
             }
@@ -452,20 +456,20 @@ impl Reference {
         let since = known.recorded_after.unwrap_or(known.snapshot);
         let checkpoints = known.checkpoints.clone();
         let Some(submitted) = known.submitted.clone() else {
-            return broken(invariants::OUTCOME, format!("{tx} committed without a request"));
+            return violation(invariants::OUTCOME, format!("{tx} committed without a request"));
         };
-        hold(csn > submitted.told_csn, invariants::FIRST, || {
-            format!("{tx} committed as {csn}, but commit {} was acknowledged before its request", submitted.told_csn)
+        ensure(csn > submitted.acked_csn, invariants::FIRST_COMMITTER, || {
+            format!("{tx} committed as {csn}, but commit {} was acknowledged before its request", submitted.acked_csn)
         })?;
         let ChangeSet { writes, marks, .. } = &submitted.changes;
         let asked: Vec<ChangeId> = writes.iter().chain(marks).copied().collect();
-        hold(stored.iter().eq(asked.iter().copied()), invariants::OUTCOME, || {
+        ensure(stored.iter().eq(asked.iter().copied()), invariants::OUTCOME, || {
             format!("{tx} committed {:?}, but requested {asked:?}", stored.iter().collect::<Vec<_>>())
         })?;
-        self.judge_first(tx, &submitted.changes, since)?;
+        self.check_first_committer(tx, &submitted.changes, since)?;
         for write in &submitted.writes {
             let pointer = write.version.pointer;
-            hold(pointer == tx || checkpoints.contains(&pointer), invariants::TABLE, || {
+            ensure(pointer == tx || checkpoints.contains(&pointer), invariants::TABLE, || {
                 format!("{tx} committed without its pointer {pointer}: a part of it would never be seen")
             })?;
             self.history[write.key].push(Committed { csn, version: write.version });
@@ -474,101 +478,113 @@ impl Reference {
             self.last_writer.insert(id, csn);
         }
         self.commits.push(tx);
-        self.end(tx, Standing::Committed(csn));
+        self.end(tx, TxState::Committed(csn));
         Ok(())
     }
 
-    fn abort(&mut self, tx: WritePointer, seen: &mut Seen) -> Judged {
+    fn abort(&mut self, tx: WritePointer, effects: &mut GroupEffects) -> CheckResult {
         let Some(known) = self.transactions.get(&tx) else {
-            return broken(invariants::OUTCOME, format!("{tx} is aborted, but never began"));
+            return violation(invariants::OUTCOME, format!("{tx} is aborted, but never began"));
         };
-        let may = match known.standing {
-            Standing::Open | Standing::Refused => known.kind == Kind::Short,
-            Standing::Invalid(_) => {
-                seen.rolled_back_invalid += 1;
+        let may = match known.tx_state {
+            TxState::Open | TxState::Refused => known.kind == Kind::Short,
+            TxState::Invalid(_) => {
+                effects.rolled_back_invalid += 1;
                 known.kind == Kind::Short
             }
             // Two requests raced; the second has no effect.
-            Standing::Aborted | Standing::Committed(_) | Standing::Truncated => return Ok(()),
-            Standing::Handed | Standing::Recorded => false,
+            TxState::Aborted | TxState::Committed(_) | TxState::Truncated => return Ok(()),
+            TxState::Issued | TxState::Recorded => false,
         };
-        hold(may, invariants::OUTCOME, || format!("{tx} is aborted from state {:?}", known.standing))?;
-        hold(known.wishes.abort || known.deferred, invariants::ROLLED_BACK, || {
+        ensure(may, invariants::OUTCOME, || format!("{tx} is aborted from state {:?}", known.tx_state))?;
+        ensure(known.requested.abort || known.deferred, invariants::ROLLED_BACK, || {
             format!("{tx} counts as rolled back without an abort from its client")
         })?;
-        if !known.wishes.abort {
-            seen.disconnected_aborted += 1;
-            seen.orphans.push(tx);
+        if !known.requested.abort {
+            effects.disconnected_aborted += 1;
+            effects.orphans.push(tx);
         }
-        self.end(tx, Standing::Aborted);
+        self.end(tx, TxState::Aborted);
         Ok(())
     }
 
-    fn invalidate(&mut self, tx: WritePointer, cause: InvalidCause, group_ms: u64, seen: &mut Seen) -> Judged {
+    fn invalidate(
+        &mut self,
+        tx: WritePointer,
+        cause: InvalidCause,
+        group_ms: u64,
+        effects: &mut GroupEffects,
+    ) -> CheckResult {
         let Some(known) = self.transactions.get(&tx) else {
-            return broken(invariants::OUTCOME, format!("{tx} becomes invalid, but never began"));
+            return violation(invariants::OUTCOME, format!("{tx} becomes invalid, but never began"));
         };
-        hold(matches!(known.standing, Standing::Open | Standing::Refused), invariants::OUTCOME, || {
-            format!("{tx} becomes invalid from state {:?}", known.standing)
+        ensure(matches!(known.tx_state, TxState::Open | TxState::Refused), invariants::OUTCOME, || {
+            format!("{tx} becomes invalid from state {:?}", known.tx_state)
         })?;
         let (may, why) = match cause {
-            InvalidCause::Asked => (known.wishes.invalidate, "no invalidate was requested"),
-            InvalidCause::Settled => (known.wishes.settle, "no settle was requested"),
+            InvalidCause::Asked => (known.requested.invalidate, "no invalidate was requested"),
+            InvalidCause::Settled => (known.requested.settle, "no settle was requested"),
             InvalidCause::LongAborted => {
-                (known.wishes.abort && known.kind == Kind::Long, "no abort was requested, or it is SHORT")
+                (known.requested.abort && known.kind == Kind::Long, "no abort was requested, or it is SHORT")
             }
             InvalidCause::Expired => {
-                seen.expired += 1;
-                seen.survivors_expired += u64::from(known.boots != self.boots.len());
+                effects.expired += 1;
+                effects.survivors_expired += u64::from(known.boots != self.boots.len());
                 (known.deadline.0 <= group_ms, "its deadline has not passed")
             }
             InvalidCause::Disconnected => {
-                seen.disconnected_invalid += 1;
-                seen.orphans.push(tx);
+                effects.disconnected_invalid += 1;
+                effects.orphans.push(tx);
                 (known.kind == Kind::Short && !known.detached && !known.deferred, "it may outlive its client")
             }
             InvalidCause::Unaccounted => (false, "it is accounted for"),
         };
-        hold(may, invariants::OUTCOME, || {
+        ensure(may, invariants::OUTCOME, || {
             format!("{tx} becomes invalid, {cause:?}: {why}; deadline {:?}, time {group_ms}", known.deadline)
         })?;
-        self.end(tx, Standing::Invalid(cause));
+        self.end(tx, TxState::Invalid(cause));
         Ok(())
     }
 
-    fn truncate(&mut self, tx: WritePointer, seen: &mut Seen) -> Judged {
+    fn truncate(&mut self, tx: WritePointer, effects: &mut GroupEffects) -> CheckResult {
         let Some(known) = self.transactions.get(&tx) else { return Ok(()) };
-        hold(known.wishes.truncate, invariants::ROLLED_BACK, || format!("{tx} was truncated without a request"))?;
+        ensure(known.requested.truncate, invariants::ROLLED_BACK, || format!("{tx} was truncated without a request"))?;
         // An unaccounted range covers many clients, so one client cannot truncate it.
-        if matches!(known.standing, Standing::Invalid(cause) if cause != InvalidCause::Unaccounted) {
-            seen.forgotten.extend(known.checkpoints.iter().chain([&tx]));
-            self.end(tx, Standing::Truncated);
+        if matches!(known.tx_state, TxState::Invalid(cause) if cause != InvalidCause::Unaccounted) {
+            effects.forgotten.extend(known.checkpoints.iter().chain([&tx]));
+            self.end(tx, TxState::Truncated);
         }
         Ok(())
     }
 
-    fn start(&mut self, boot: u64, first: WritePointer, time: SequencerTime, seen: &mut Seen) -> Judged {
-        hold(!self.boots.contains(&boot), invariants::POINTERS, || {
+    fn start(
+        &mut self,
+        boot: u64,
+        first: WritePointer,
+        time: SequencerTime,
+        effects: &mut GroupEffects,
+    ) -> CheckResult {
+        ensure(!self.boots.contains(&boot), invariants::POINTERS, || {
             format!("two server runs have boot token {boot:#x}")
         })?;
         self.boots.push(boot);
         self.run_first = first.0;
-        hold(first.0 > self.greatest_named, invariants::POINTERS, || {
+        ensure(first.0 > self.greatest_named, invariants::POINTERS, || {
             format!("a server run starts at {first}, but {} was handed out", self.greatest_named)
         })?;
         let earliest = time.plus_ms(SURVIVOR_TIMEOUT_MS_MIN);
         for (tx, known) in &mut self.transactions {
-            match known.standing {
-                Standing::Handed => {
-                    hold(*tx < first, invariants::POINTERS, || {
+            match known.tx_state {
+                TxState::Issued => {
+                    ensure(*tx < first, invariants::POINTERS, || {
                         format!("a server run starts at {first}, but a client has {tx}")
                     })?;
-                    seen.unaccounted += 1;
-                    known.standing = Standing::Invalid(InvalidCause::Unaccounted);
+                    effects.unaccounted += 1;
+                    known.tx_state = TxState::Invalid(InvalidCause::Unaccounted);
                     known.kind = Kind::Long;
                 }
-                Standing::Open | Standing::Refused => {
-                    seen.survivors += 1;
+                TxState::Open | TxState::Refused => {
+                    effects.survivors += 1;
                     known.deadline = known.deadline.max(earliest);
                 }
                 _ => {}

@@ -87,8 +87,8 @@ impl Store {
     pub fn write(&mut self, key: Key, version: Version) {
         let versions = &mut self.versions[key];
         match versions.binary_search_by_key(&version.pointer, |version| version.pointer) {
-            Ok(place) => versions[place] = version,
-            Err(place) => versions.insert(place, version),
+            Ok(index) => versions[index] = version,
+            Err(index) => versions.insert(index, version),
         }
     }
 

@@ -20,7 +20,7 @@ pub(crate) struct Trace {
 struct Line {
     at_us: u64,
     what: &'static str,
-    facts: [(&'static str, u64); 4],
+    values: [(&'static str, u64); 4],
 }
 
 impl Trace {
@@ -29,11 +29,11 @@ impl Trace {
     }
 
     /// Records an event with up to four named values.
-    pub fn note(&mut self, at_us: u64, what: &'static str, facts: &[(&'static str, u64)]) {
+    pub fn note(&mut self, at_us: u64, what: &'static str, values: &[(&'static str, u64)]) {
         self.mix(at_us);
         self.mix(xxh3_64(what.as_bytes()));
-        let mut line = Line { at_us, what, facts: [("", 0); 4] };
-        for (kept, fact) in line.facts.iter_mut().zip(facts) {
+        let mut line = Line { at_us, what, values: [("", 0); 4] };
+        for (kept, fact) in line.values.iter_mut().zip(values) {
             *kept = *fact;
             self.mix(fact.1);
         }
@@ -68,8 +68,8 @@ impl Trace {
 
 impl fmt::Display for Line {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Line { at_us, what, facts } = self;
+        let Line { at_us, what, values } = self;
         write!(f, "{:>7}.{:06} {what}", at_us / 1_000_000, at_us % 1_000_000)?;
-        facts.iter().filter(|(name, _)| !name.is_empty()).try_for_each(|(name, value)| write!(f, " {name}={value}"))
+        values.iter().filter(|(name, _)| !name.is_empty()).try_for_each(|(name, value)| write!(f, " {name}={value}"))
     }
 }

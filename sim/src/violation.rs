@@ -22,24 +22,25 @@ impl fmt::Display for Violation {
 }
 
 /// The result of a check.
-pub(crate) type Judged = Result<(), Violation>;
+pub(crate) type CheckResult = Result<(), Violation>;
 
-/// Returns a violation of `law`.
-pub(crate) fn broken(law: &'static str, text: impl Into<String>) -> Judged {
-    Err(Violation { law, text: text.into() })
+/// Returns a violation of `invariant`.
+pub(crate) fn violation(invariant: &'static str, text: impl Into<String>) -> CheckResult {
+    Err(Violation { law: invariant, text: text.into() })
 }
 
-/// Returns a violation of `law` unless the condition holds.
-pub(crate) fn hold(holds: bool, law: &'static str, text: impl FnOnce() -> String) -> Judged {
-    if holds { Ok(()) } else { broken(law, text()) }
+/// Returns a violation of `invariant` unless the condition holds.
+pub(crate) fn ensure(holds: bool, invariant: &'static str, text: impl FnOnce() -> String) -> CheckResult {
+    if holds { Ok(()) } else { violation(invariant, text()) }
 }
 
 /// Converts a panic into a violation: assertions in production code are invariants too.
-pub(crate) fn catch(judge: impl FnOnce() -> Judged) -> Judged {
-    catch_unwind(AssertUnwindSafe(judge)).unwrap_or_else(|panic| broken(invariants::PANIC, said(panic.as_ref())))
+pub(crate) fn catch(check: impl FnOnce() -> CheckResult) -> CheckResult {
+    catch_unwind(AssertUnwindSafe(check))
+        .unwrap_or_else(|panic| violation(invariants::PANIC, panic_message(panic.as_ref())))
 }
 
-fn said(panic: &(dyn Any + Send)) -> String {
+fn panic_message(panic: &(dyn Any + Send)) -> String {
     let text = panic.downcast_ref::<String>().map(String::as_str);
     text.or_else(|| panic.downcast_ref::<&str>().copied()).unwrap_or("no panic message").to_owned()
 }

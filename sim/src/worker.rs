@@ -17,9 +17,9 @@ use crate::job::{Ending, Job, Stage};
 use crate::knobs::JobKind;
 use crate::probes::Probe;
 use crate::queue::Event;
-use crate::reference::{Standing, Submitted, Write};
+use crate::reference::{Submitted, TxState, Write};
 use crate::store::{ACCOUNTS, DEPOSIT, Version, first_value};
-use crate::violation::{Judged, hold};
+use crate::violation::{CheckResult, ensure};
 use crate::world::{Phase, World};
 
 /// A logical thread of a client, which runs one job at a time.
@@ -29,7 +29,7 @@ pub(crate) struct Worker {
     step: u64,
     pub job: Option<Job>,
     call: Option<Call>,
-    asked_us: u64,
+    requested_us: u64,
     /// The call was sent on the current connection.
     is_sent: bool,
     /// Commit number of the winner of the last conflict, which the next snapshot must contain.
@@ -37,9 +37,9 @@ pub(crate) struct Worker {
 }
 
 impl Worker {
-    pub fn asks(&mut self, call: Call, now_us: u64) {
+    pub fn set_call(&mut self, call: Call, now_us: u64) {
         self.call = Some(call);
-        self.asked_us = now_us;
+        self.requested_us = now_us;
         self.is_sent = false;
     }
 
@@ -56,10 +56,10 @@ impl Worker {
     }
 
     /// Handles a lost connection: a commit that was sent is now in doubt.
-    pub fn lose(&mut self) {
+    pub fn connection_lost(&mut self) {
         let was_sent = std::mem::take(&mut self.is_sent);
         if let (Some(Call::Commit(..) | Call::Record(_)), Some(job), true) = (self.call, self.job.as_mut(), was_sent) {
-            job.doubt = true;
+            job.in_doubt = true;
         }
     }
 
@@ -82,7 +82,7 @@ impl Worker {
     pub fn submission(&self, is_checked: bool) -> Submission<'_> {
         let job = self.job.as_ref().expect("a committing worker has a job");
         let changes = if is_checked { Changes::Checked(job.changes.digest()) } else { Changes::Given(&job.changes) };
-        Submission { changes, checkpoints: job.further.len() as u32 + u32::from(job.miscounts) }
+        Submission { changes, checkpoints: job.checkpoints.len() as u32 + u32::from(job.miscounts) }
     }
 
     /// The worker's transaction if any, its snapshot, and the expiry of a snapshot without a transaction.
@@ -101,12 +101,12 @@ impl Worker {
 
     /// The batch that the worker may still write, and the end of its lease.
     pub fn applier(&self) -> Option<(WritePointer, u64)> {
-        let applies = self.job.as_ref()?.applies.as_ref()?;
-        Some((applies.tx, applies.until_us))
+        let batch = self.job.as_ref()?.batch.as_ref()?;
+        Some((batch.tx, batch.until_us))
     }
 
     pub fn describe(&self) -> String {
-        let job = self.job.as_ref().map(|job| (job.kind, job.stage, job.tx, job.doubt));
+        let job = self.job.as_ref().map(|job| (job.kind, job.stage, job.tx, job.in_doubt));
         format!("{job:?} {:?}, sent: {}", self.call, self.is_sent)
     }
 }
@@ -131,7 +131,7 @@ impl World {
     }
 
     /// Resumes the worker at `stage` after a random delay.
-    fn go_on(&mut self, client: usize, worker: usize, stage: Stage, time_us: (u64, u64)) {
+    fn resume_later(&mut self, client: usize, worker: usize, stage: Stage, time_us: (u64, u64)) {
         let step = self.next_step(client, worker);
         self.job(client, worker).stage = stage;
         let at = self.within(time_us);
@@ -139,7 +139,7 @@ impl World {
     }
 
     /// Ends the job and, in the safety phase, schedules the next one.
-    pub fn rest(&mut self, client: usize, worker: usize) {
+    pub fn idle(&mut self, client: usize, worker: usize) {
         let step = self.next_step(client, worker);
         self.worker(client, worker).job = None;
         if self.phase == Phase::Safety {
@@ -149,15 +149,15 @@ impl World {
     }
 
     /// Follows a reset: stops all workers and removes the versions of the dropped transactions.
-    pub fn start_anew(&mut self, dropped: &[WritePointer]) {
+    pub fn follow_reset(&mut self, dropped: &[WritePointer]) {
         self.note("reset", &[("dropped", dropped.len() as u64)]);
         self.probes.hit(Probe::Reset);
         self.store.remove_all(dropped);
-        self.under_way.retain(|_, (tx, _)| !dropped.contains(tx));
+        self.writes_in_flight.retain(|_, (tx, _)| !dropped.contains(tx));
         for client in 0..self.clients.len() {
             for worker in 0..self.knobs.workers {
                 if self.worker(client, worker).call != Some(Call::Reset) {
-                    self.rest(client, worker);
+                    self.idle(client, worker);
                 }
             }
         }
@@ -171,34 +171,34 @@ impl World {
 
     fn call_now(&mut self, client: usize, worker: usize, call: Call) {
         self.next_step(client, worker);
-        self.ask(client, worker, call);
+        self.start_call(client, worker, call);
     }
 
     fn pause(&mut self, client: usize, worker: usize, call: Call) {
-        self.go_on(client, worker, Stage::Again(call), (1_000, 20_000));
+        self.resume_later(client, worker, Stage::Again(call), (1_000, 20_000));
     }
 
-    pub fn wake(&mut self, client: usize, worker: usize, step: u64) -> Judged {
+    pub fn wake(&mut self, client: usize, worker: usize, step: u64) -> CheckResult {
         if self.worker(client, worker).step != step {
             return Ok(());
         }
         let think_us = self.knobs.think_us;
         let Some(job) = self.worker(client, worker).job.as_ref() else { return self.begin_job(client, worker) };
         match job.stage {
-            Stage::Read(place) if place < job.reads.len() => {
-                self.read(client, worker, place)?;
+            Stage::Read(index) if index < job.reads.len() => {
+                self.read(client, worker, index)?;
                 if self.worker(client, worker).job.is_some() {
-                    self.go_on(client, worker, Stage::Read(place + 1), think_us);
+                    self.resume_later(client, worker, Stage::Read(index + 1), think_us);
                 }
                 Ok(())
             }
             Stage::Read(_) if job.tx.is_none() => self.finish_reading(client, worker),
             Stage::Read(_) => {
                 self.plan_writes(client, worker)?;
-                self.go_on(client, worker, Stage::Write(0), think_us);
+                self.resume_later(client, worker, Stage::Write(0), think_us);
                 Ok(())
             }
-            Stage::Write(place) if place < job.writes.len() => self.write(client, worker, place),
+            Stage::Write(index) if index < job.writes.len() => self.write(client, worker, index),
             Stage::Write(_) => self.end_job(client, worker),
             Stage::Apply => self.apply(client, worker),
             Stage::Clean(key) => {
@@ -212,13 +212,13 @@ impl World {
         }
     }
 
-    fn begin_job(&mut self, client: usize, worker: usize) -> Judged {
+    fn begin_job(&mut self, client: usize, worker: usize) -> CheckResult {
         if self.phase == Phase::Liveness {
             self.next_step(client, worker);
             return Ok(());
         }
         if self.now() < self.quiet_to_us {
-            self.rest(client, worker);
+            self.idle(client, worker);
             return Ok(());
         }
         let job = Job::draw(&mut self.rng, &self.knobs, &self.reference);
@@ -228,30 +228,30 @@ impl World {
         Ok(())
     }
 
-    fn read(&mut self, client: usize, worker: usize, place: usize) -> Judged {
+    fn read(&mut self, client: usize, worker: usize, index: usize) -> CheckResult {
         let job = self.clients[client].workers[worker].job.as_ref().expect("a reader has a job");
-        let (key, tx) = (job.reads[place], job.tx);
+        let (key, tx) = (job.reads[index], job.tx);
         let snapshot = job.snapshot.clone().expect("a reader has a snapshot");
         // A client learns that its transaction has ended only at its next request. Until then it may miss collected
         // versions.
         let is_held = match tx {
             Some(tx) => {
-                matches!(self.reference.standing(tx), Some(Standing::Handed | Standing::Open | Standing::Refused))
+                matches!(self.reference.tx_state(tx), Some(TxState::Issued | TxState::Open | TxState::Refused))
             }
             None => self.now() < job.reads_to_us,
         };
         let found = self.store.read(key, &snapshot);
         if !is_held {
             if tx.is_none() {
-                self.rest(client, worker);
+                self.idle(client, worker);
                 return Ok(());
             }
         } else {
-            self.judge_read(key, &snapshot, found)?;
+            self.check_read(key, &snapshot, found)?;
             let version = found.map(|version| version.pointer);
             match tx {
                 Some(tx) => self.recorder.read(tx, key, version),
-                None => self.job(client, worker).told.reads.push((key, version)),
+                None => self.job(client, worker).observed.reads.push((key, version)),
             }
         }
         self.job(client, worker).values.push(found.map_or(first_value(key), |version| version.value));
@@ -259,47 +259,47 @@ impl World {
     }
 
     /// Checks the sum after all accounts were read in one snapshot.
-    fn finish_reading(&mut self, client: usize, worker: usize) -> Judged {
+    fn finish_reading(&mut self, client: usize, worker: usize) -> CheckResult {
         let job = self.job(client, worker);
         let sum: i64 = job.values.iter().sum();
         let (count, is_final) = (job.values.len(), job.is_final);
         let expected = DEPOSIT * count as i64;
-        hold(sum == expected && count == ACCOUNTS.len(), invariants::READ, || {
+        ensure(sum == expected && count == ACCOUNTS.len(), invariants::READ, || {
             format!("{count} accounts sum up to {sum}")
         })?;
-        let told = std::mem::take(&mut self.job(client, worker).told);
-        self.recorder.reader(told);
+        let observed = std::mem::take(&mut self.job(client, worker).observed);
+        self.recorder.reader(observed);
         if is_final {
             let snapshot = self.job(client, worker).snapshot.clone().expect("a reader has a snapshot");
             // A dead client's commit may have arrived meanwhile. The final read is then repeated.
             if snapshot.csn.0 == self.reference.csn() {
-                self.judge_final(&snapshot)?;
+                self.check_final(&snapshot)?;
                 self.is_done = true;
             }
         }
-        self.rest(client, worker);
+        self.idle(client, worker);
         Ok(())
     }
 
-    fn plan_writes(&mut self, client: usize, worker: usize) -> Judged {
+    fn plan_writes(&mut self, client: usize, worker: usize) -> CheckResult {
         let mut rng = self.rng.fork();
         let job = self.job(client, worker);
         let (is_pair, is_skew) = (job.kind == JobKind::Pair, job.kind == JobKind::Skew);
         job.plan_writes(&mut rng);
         let (values, tx) = (job.values.clone(), job.tx);
-        let is_open = tx.and_then(|tx| self.reference.standing(tx)) == Some(Standing::Open);
+        let is_open = tx.and_then(|tx| self.reference.tx_state(tx)) == Some(TxState::Open);
         self.probes.hit_if(is_skew && is_open && values == [0, 0], Probe::WriteSkew);
-        hold(!is_pair || !is_open || values != [0, 0], invariants::FIRST, || {
+        ensure(!is_pair || !is_open || values != [0, 0], invariants::FIRST_COMMITTER, || {
             "write skew zeroed both keys of a serializable pair".to_owned()
         })
     }
 
-    fn write(&mut self, client: usize, worker: usize, place: usize) -> Judged {
+    fn write(&mut self, client: usize, worker: usize, index: usize) -> CheckResult {
         let (think_us, now) = (self.knobs.think_us, self.now());
         let job = self.job(client, worker);
         let tx = job.tx.expect("a writer has a transaction");
-        if place > 0 && job.wanted_checkpoints > job.further.len() as u32 {
-            let call = Call::Checkpoint(tx, job.further.len() as u32 + 1);
+        if index > 0 && job.wanted_checkpoints > job.checkpoints.len() as u32 {
+            let call = Call::Checkpoint(tx, job.checkpoints.len() as u32 + 1);
             self.call_now(client, worker, call);
             return Ok(());
         }
@@ -310,46 +310,46 @@ impl World {
             return Ok(());
         }
         let job = self.job(client, worker);
-        let (key, value) = job.writes[place];
-        let pointer = job.further.last().copied().unwrap_or(tx);
+        let (key, value) = job.writes[index];
+        let pointer = job.checkpoints.last().copied().unwrap_or(tx);
         let version = Version { pointer, value };
         let write = Write { key, version };
         job.written.push(write);
-        let mut on_its_way_us = 0;
+        let mut delay_us = 0;
         if !is_deferred && self.rng.u8(..) < self.knobs.late_writes {
-            on_its_way_us = self.rng.u64(1_000..=self.knobs.options.write_delay_ms * 1_000);
-            self.send_write(tx, write, now + on_its_way_us);
+            delay_us = self.rng.u64(1_000..=self.knobs.options.write_delay_ms * 1_000);
+            self.send_write(tx, write, now + delay_us);
         } else if !is_deferred {
-            self.judge_write(tx, pointer)?;
+            self.check_write(tx, pointer)?;
             self.store.write(key, version);
         }
         let (from, to) = think_us;
-        self.go_on(client, worker, Stage::Write(place + 1), (on_its_way_us + from, on_its_way_us + to));
+        self.resume_later(client, worker, Stage::Write(index + 1), (delay_us + from, delay_us + to));
         Ok(())
     }
 
-    fn end_job(&mut self, client: usize, worker: usize) -> Judged {
+    fn end_job(&mut self, client: usize, worker: usize) -> CheckResult {
         let job = self.job(client, worker);
         let tx = job.tx.expect("a finishing job has a transaction");
         match job.ending {
             Ending::Commit => {
                 job.gather_changes();
                 let (changes, writes) = (job.changes.clone(), job.written.clone());
-                let call = match (job.is_recorded, job.in_two_steps) {
+                let call = match (job.is_batch, job.in_two_steps) {
                     (true, _) => Call::Record(tx),
                     (_, true) => Call::Check(tx),
                     _ => Call::Commit(tx, false),
                 };
-                let (told_csn, now) = (self.told_csn, self.now());
-                self.recorder.asked(tx, now);
-                if let Some(known) = self.reference.known_mut(tx) {
-                    known.submitted = Some(Submitted { changes, writes, told_csn });
+                let (acked_csn, now) = (self.acked_csn, self.now());
+                self.recorder.commit_requested(tx, now);
+                if let Some(known) = self.reference.transaction_mut(tx) {
+                    known.submitted = Some(Submitted { changes, writes, acked_csn });
                 }
                 self.call_now(client, worker, call);
             }
             Ending::Abort => self.roll_back(client, worker, tx),
             Ending::Invalidate => self.call_now(client, worker, Call::Invalidate(tx)),
-            Ending::Vanish => self.rest(client, worker),
+            Ending::Abandon => self.idle(client, worker),
         }
         Ok(())
     }
@@ -363,7 +363,7 @@ impl World {
         self.call_now(client, worker, Call::Abort(tx));
     }
 
-    pub fn time_out(&mut self, client: usize, worker: usize, step: u64) -> Judged {
+    pub fn time_out(&mut self, client: usize, worker: usize, step: u64) -> CheckResult {
         let state = self.worker(client, worker);
         let Some(call) = state.call.filter(|_| state.step == step) else { return Ok(()) };
         let was_sent = state.is_sent;
@@ -371,20 +371,20 @@ impl World {
         match call {
             Call::Commit(tx, _) | Call::Record(tx) => {
                 let job = self.job(client, worker);
-                job.doubt |= was_sent;
-                let call = if job.doubt { Call::Settle(tx) } else { call };
+                job.in_doubt |= was_sent;
+                let call = if job.in_doubt { Call::Settle(tx) } else { call };
                 self.call_now(client, worker, call);
             }
             Call::Begin(_)
             | Call::Snapshot
-            | Call::Stamps(_)
+            | Call::Timestamps(_)
             | Call::Status(_)
             | Call::Fence(_)
             | Call::State
             | Call::List(_)
             | Call::Lease
             | Call::Image
-            | Call::Reset => self.rest(client, worker),
+            | Call::Reset => self.idle(client, worker),
             call => self.call_now(client, worker, call),
         }
         Ok(())

@@ -7,11 +7,11 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use seriatim_core::WritePointer;
 
 use crate::client::Client;
-use crate::client_network::Wire;
+use crate::client_network::Connection;
 use crate::clock::SimClock;
-use crate::disk::{Disk, Landed, lock};
+use crate::disk::{Disk, DiskWrite, lock};
 use crate::faults::Damage;
-use crate::injected_bugs::{PlantName, is_planted};
+use crate::injected_bugs::{Bug, is_injected};
 use crate::invariants;
 use crate::knobs::Knobs;
 use crate::log_reader::WrittenGroup;
@@ -22,7 +22,7 @@ use crate::reference::{Reference, Write};
 use crate::server::Server;
 use crate::store::Store;
 use crate::trace::Trace;
-use crate::violation::{Judged, Violation, catch, hold};
+use crate::violation::{CheckResult, Violation, catch, ensure};
 
 /// Options for one run.
 #[derive(Clone, Copy, Debug)]
@@ -32,7 +32,7 @@ pub struct RunOptions {
     /// Print every event.
     pub trace: bool,
     /// The bug to inject.
-    pub plant: Option<PlantName>,
+    pub plant: Option<Bug>,
     /// Fuzz the server with malformed frames instead, until it has sent `events` replies.
     pub storm: bool,
     /// Number of cluster members, or 0 for a standalone server.
@@ -86,9 +86,9 @@ pub(crate) struct World {
     pub disk: Arc<Mutex<Disk>>,
     pub server: Option<Server>,
     /// Number of server starts.
-    pub life: u64,
-    pub wires: FxHashMap<u64, Wire>,
-    pub last_wire: u64,
+    pub incarnation: u64,
+    pub connections: FxHashMap<u64, Connection>,
+    pub last_connection: u64,
     pub last_step: u64,
     /// The final state has been checked.
     pub is_done: bool,
@@ -97,22 +97,22 @@ pub(crate) struct World {
     pub reference: Reference,
     pub recorder: Recorder,
     /// A write that may or may not have survived. The log of the next server run decides.
-    pub unsure: Option<Landed>,
-    pub was_unsure: bool,
+    pub in_doubt: Option<DiskWrite>,
+    pub was_in_doubt: bool,
     /// Every pointer that a client has received.
-    pub given: FxHashSet<u64>,
+    pub issued: FxHashSet<u64>,
     /// The durable groups, among which corruption picks its target.
-    pub landed: Vec<Landed>,
+    pub persisted: Vec<DiskWrite>,
     /// The current corruption on the disk.
     pub damaged: Option<Damage>,
     /// Writes in flight from clients to the store, by number.
-    pub under_way: BTreeMap<u64, (WritePointer, Write)>,
+    pub writes_in_flight: BTreeMap<u64, (WritePointer, Write)>,
     pub last_write: u64,
     /// The transactions that were open at each fence request, by worker step.
     pub fences: FxHashMap<u64, Vec<WritePointer>>,
     /// The highest commit number and the highest pointer that any client has received.
-    pub told_csn: u64,
-    pub told_pointer: u64,
+    pub acked_csn: u64,
+    pub issued_pointer: u64,
     pub probes: Probes,
     pub trace: Trace,
     pub phase: Phase,
@@ -121,7 +121,7 @@ pub(crate) struct World {
     /// Workers start no job until this time.
     pub quiet_to_us: u64,
     /// End of the latest disk or server fault, possibly in the future.
-    pub trouble_to_us: u64,
+    pub disturbed_to_us: u64,
     /// Time of the last server start or clock step, after which the pointer window must catch up.
     pub stepped_us: u64,
     /// The disk is full until this time.
@@ -135,9 +135,9 @@ const LIVENESS_US: u64 = 120_000_000;
 
 /// Runs one seed.
 pub fn run(seed: u64, options: &RunOptions) -> Outcome {
-    crate::injected_bugs::plant(options.plant);
+    crate::injected_bugs::inject(options.plant);
     let mut world = World::new(seed, options);
-    let judged = catch(|| world.go(options.events));
+    let checked = catch(|| world.simulate(options.events));
     let seen = lock(&world.disk).seen;
     world.probes.add(Probe::CachedOnly, seen.cached_only);
     world.probes.add(Probe::CacheLost, seen.cache_lost);
@@ -148,10 +148,10 @@ pub fn run(seed: u64, options: &RunOptions) -> Outcome {
         hash: world.trace.hash(),
         events: world.events,
         commits: world.reference.csn(),
-        starts: world.life,
+        starts: world.incarnation,
         virtual_ms: world.clock.now_us() / 1_000,
-        last_lines: if judged.is_err() { world.trace.last_lines() } else { Vec::new() },
-        violation: judged.err(),
+        last_lines: if checked.is_err() { world.trace.last_lines() } else { Vec::new() },
+        violation: checked.err(),
         probes: world.probes.clone(),
     }
 }
@@ -160,41 +160,41 @@ impl World {
     fn new(seed: u64, options: &RunOptions) -> World {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut knobs = Knobs::draw(&mut rng);
-        knobs.manners.same_boot = is_planted(PlantName::SameBoot);
-        knobs.options.batch_plant = crate::injected_bugs::batch_plant();
-        knobs.options.log.cuts_damage = is_planted(PlantName::CutMiddle);
+        knobs.behavior.same_boot = is_injected(Bug::SameBoot);
+        knobs.options.batch_plant = crate::injected_bugs::batch_bug();
+        knobs.options.log.cuts_damage = is_injected(Bug::CutMiddle);
         let clock = SimClock::new();
-        let disk = Disk::new(clock.clone(), rng.fork(), knobs.manners);
+        let disk = Disk::new(clock.clone(), rng.fork(), knobs.behavior);
         World {
             clients: Vec::new(),
             rng,
             queue: Queue::default(),
             disk: Arc::new(Mutex::new(disk)),
             server: None,
-            life: 0,
-            wires: FxHashMap::default(),
-            last_wire: 0,
+            incarnation: 0,
+            connections: FxHashMap::default(),
+            last_connection: 0,
             last_step: 0,
             is_done: false,
             store: Store::new(),
             reference: Reference::new(),
             recorder: Recorder::default(),
-            unsure: None,
-            was_unsure: false,
-            given: FxHashSet::default(),
-            landed: Vec::new(),
+            in_doubt: None,
+            was_in_doubt: false,
+            issued: FxHashSet::default(),
+            persisted: Vec::new(),
             damaged: None,
-            under_way: BTreeMap::new(),
+            writes_in_flight: BTreeMap::new(),
             last_write: 0,
             fences: FxHashMap::default(),
-            told_csn: 0,
-            told_pointer: 0,
+            acked_csn: 0,
+            issued_pointer: 0,
             probes: Probes::default(),
             trace: Trace::new(options.trace),
             phase: Phase::Safety,
             noisy: Vec::new(),
             quiet_to_us: 0,
-            trouble_to_us: 0,
+            disturbed_to_us: 0,
             stepped_us: 0,
             full_to_us: 0,
             events: 0,
@@ -218,17 +218,17 @@ impl World {
         self.rng.u32(..times) == 0
     }
 
-    pub fn note(&mut self, what: &'static str, facts: &[(&'static str, u64)]) {
-        self.trace.note(self.clock.now_us(), what, facts);
+    pub fn note(&mut self, what: &'static str, values: &[(&'static str, u64)]) {
+        self.trace.note(self.clock.now_us(), what, values);
     }
 
-    fn go(&mut self, events: u64) -> Judged {
+    fn simulate(&mut self, events: u64) -> CheckResult {
         self.queue.push(self.now(), Event::Start);
         for client in 0..self.knobs.clients {
             self.add_client(client);
         }
-        let at = self.within(self.knobs.mishap_us);
-        self.queue.push(at, Event::Mishap);
+        let at = self.within(self.knobs.fault_us);
+        self.queue.push(at, Event::Fault);
         let at = self.within(self.knobs.collect_us);
         self.queue.push(at, Event::Collect);
         while self.events < events {
@@ -239,30 +239,30 @@ impl World {
         while !self.is_finished()? {
             self.step()?;
             if self.now() > until {
-                return self.judge_unfinished();
+                return self.check_unfinished();
             }
         }
-        let skews = self.recorder.judge(&self.reference)?;
+        let skews = self.recorder.check(&self.reference)?;
         self.probes.add(Probe::SkewAllowed, skews);
         Ok(())
     }
 
-    fn step(&mut self) -> Judged {
+    fn step(&mut self) -> CheckResult {
         let Some((at, event)) = self.queue.pop() else {
-            return crate::violation::broken(invariants::LIVE, "the event queue is empty");
+            return crate::violation::violation(invariants::LIVE, "the event queue is empty");
         };
-        self.clock.pass_to(at);
+        self.clock.advance_to(at);
         self.steps += 1;
         // `turn` counts only the turns that have work.
         self.events += u64::from(!matches!(event, Event::Turn { .. }));
-        self.take_landed()?;
+        self.take_persisted()?;
         match event {
-            Event::Turn { life } => self.turn(life, at),
+            Event::Turn { incarnation } => self.turn(incarnation, at),
             Event::Start => self.start(),
-            Event::Disk { life } => {
-                if life == self.life {
-                    lock(&self.disk).pass();
-                    self.take_landed()?;
+            Event::Disk { incarnation } => {
+                if incarnation == self.incarnation {
+                    lock(&self.disk).complete_due();
+                    self.take_persisted()?;
                     self.watch_disk();
                     self.wake_server((0, 20));
                 }
@@ -276,45 +276,49 @@ impl World {
             Event::Flush { client } => self.flush(client),
             Event::Wake { client, worker, step } => self.wake(client, worker, step),
             Event::TimeOut { client, worker, step } => self.time_out(client, worker, step),
-            Event::Land { write } => self.land(write),
-            Event::Mishap => self.mishap(),
+            Event::StoreWrite { write } => self.complete_write(write),
+            Event::Fault => self.inject_fault(),
             Event::Collect => self.collect(),
         }
     }
 
     /// Passes newly durable groups to the reference model.
-    pub fn take_landed(&mut self) -> Judged {
-        let landed = lock(&self.disk).take_landed();
-        for landed in landed {
-            let group = WrittenGroup::read(&landed.bytes);
-            let last = self.landed.last().and_then(|last| WrittenGroup::read(&last.bytes));
+    pub fn take_persisted(&mut self) -> CheckResult {
+        let persisted = lock(&self.disk).take_persisted();
+        for persisted in persisted {
+            let group = WrittenGroup::read(&persisted.bytes);
+            let last = self.persisted.last().and_then(|last| WrittenGroup::read(&last.bytes));
             if let Some((group, last)) = group.zip(last) {
                 let (time, before) = (group.commit_time_ms, last.commit_time_ms);
-                hold(time >= before, invariants::TIMES, || format!("commit time {time} follows {before}"))?;
+                ensure(time >= before, invariants::TIMES, || format!("commit time {time} follows {before}"))?;
             }
-            if group.is_some_and(|group| group.is_copy) { self.judge_copy(landed)? } else { self.judge_landed(landed)? }
+            if group.is_some_and(|group| group.is_copy) {
+                self.check_copy(persisted)?
+            } else {
+                self.check_durable(persisted)?
+            }
         }
         Ok(())
     }
 
     /// The group that recovery writes again must be the in-doubt write or the last durable group.
-    fn judge_copy(&mut self, copy: Landed) -> Judged {
-        let is_original = |other: Landed| {
+    fn check_copy(&mut self, copy: DiskWrite) -> CheckResult {
+        let is_original = |other: DiskWrite| {
             let groups = WrittenGroup::read(&copy.bytes).zip(WrittenGroup::read(&other.bytes));
             groups.is_some_and(|(copy, other)| copy.is_same_as(&other))
         };
         self.probes.hit(Probe::LastGroupCopied);
-        let was_unsure = std::mem::take(&mut self.was_unsure);
-        if self.unsure.take().is_some_and(is_original) {
+        let was_in_doubt = std::mem::take(&mut self.was_in_doubt);
+        if self.in_doubt.take().is_some_and(is_original) {
             self.probes.hit(Probe::UntoldTailKept);
-            return self.judge_landed(copy);
+            return self.check_durable(copy);
         }
-        self.probes.hit_if(was_unsure, Probe::TornTailCut);
-        hold(self.landed.pop().is_some_and(is_original), invariants::DURABLE, || {
+        self.probes.hit_if(was_in_doubt, Probe::TornTailCut);
+        ensure(self.persisted.pop().is_some_and(is_original), invariants::DURABLE, || {
             "recovery did not resume from the last durable group".to_owned()
         })?;
         self.note("copied", &[("segment", copy.segment)]);
-        self.landed.push(copy);
+        self.persisted.push(copy);
         Ok(())
     }
 
@@ -328,13 +332,13 @@ impl World {
         self.knobs.net_us = (20, 500);
         self.knobs.call_us = 10_000_000;
         let mut disk = lock(&self.disk);
-        disk.manners.capacity_bytes = u64::MAX;
-        disk.manners.fails_next = false;
-        disk.manners.stalled_to_us = 0;
-        disk.manners.write_us = (50, 500);
+        disk.behavior.capacity_bytes = u64::MAX;
+        disk.behavior.fails_next = false;
+        disk.behavior.stalled_to_us = 0;
+        disk.behavior.write_us = (50, 500);
         drop(disk);
         self.repair();
-        self.silence();
+        self.close_noisy();
         if self.server.is_none() {
             self.queue.push(self.now(), Event::Start);
         }
@@ -343,25 +347,25 @@ impl World {
     /// Schedules a delayed write to the store.
     pub fn send_write(&mut self, tx: WritePointer, write: Write, at_us: u64) {
         self.last_write += 1;
-        self.under_way.insert(self.last_write, (tx, write));
-        self.queue.push(at_us, Event::Land { write: self.last_write });
+        self.writes_in_flight.insert(self.last_write, (tx, write));
+        self.queue.push(at_us, Event::StoreWrite { write: self.last_write });
     }
 
     /// Completes a delayed write to the store.
-    pub fn land(&mut self, write: u64) -> Judged {
-        let Some((tx, Write { key, version })) = self.under_way.remove(&write) else { return Ok(()) };
+    pub fn complete_write(&mut self, write: u64) -> CheckResult {
+        let Some((tx, Write { key, version })) = self.writes_in_flight.remove(&write) else { return Ok(()) };
         self.note("late write", &[("tx", tx.0), ("key", key as u64)]);
-        self.judge_write(tx, version.pointer)?;
+        self.check_write(tx, version.pointer)?;
         self.store.write(key, version);
         Ok(())
     }
 
     /// Collects garbage in the store, up to the visibility bound.
-    fn collect(&mut self) -> Judged {
+    fn collect(&mut self) -> CheckResult {
         let at = self.within(self.knobs.collect_us);
         self.queue.push(at, Event::Collect);
         let Some(bounds) = self.bounds() else { return Ok(()) };
-        self.judge_bound(&bounds)?;
+        self.check_bound(&bounds)?;
         let before = self.store.collected;
         self.store.collect(bounds.visible, &bounds.snapshot);
         self.probes.hit_if(self.store.collected > before, Probe::GarbageCollected);

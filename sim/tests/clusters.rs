@@ -2,8 +2,8 @@
 
 mod common;
 
-use common::assert_all_is_well;
-use seriatim_sim::{Campaign, PlantName, RunOptions};
+use common::assert_passes;
+use seriatim_sim::{Bug, Campaign, RunOptions};
 
 fn campaign(first_seed: u64, seeds: u64, nodes: usize) -> Campaign {
     let run = RunOptions { nodes, events: 500, ..RunOptions::default() };
@@ -12,38 +12,38 @@ fn campaign(first_seed: u64, seeds: u64, nodes: usize) -> Campaign {
 
 #[test]
 fn three_members_keep_every_invariant() {
-    assert_all_is_well(&campaign(1, 8, 3));
+    assert_passes(&campaign(1, 8, 3));
 }
 
 #[test]
 fn five_members_keep_every_invariant() {
-    assert_all_is_well(&campaign(1, 2, 5));
+    assert_passes(&campaign(1, 2, 5));
 }
 
 #[test]
 fn one_and_two_members_keep_every_invariant() {
-    assert_all_is_well(&campaign(1, 8, 1));
-    assert_all_is_well(&campaign(1, 8, 2));
+    assert_passes(&campaign(1, 8, 1));
+    assert_passes(&campaign(1, 8, 2));
 }
 
 #[test]
 fn injected_founder_and_disk_stall_bugs_are_found() {
-    for (plant, nodes, symptom) in [
-        (PlantName::FollowerPublishes, 1, "not the leader"),
-        (PlantName::HungLeaderStays, 3, "no other member serves"),
-        (PlantName::SlowLeaderStays, 3, "no other member serves"),
-        (PlantName::WindowFixed, 1, "no new transaction commits"),
+    for (bug, nodes, symptom) in [
+        (Bug::FollowerPublishes, 1, "not the leader"),
+        (Bug::HungLeaderStays, 3, "no other member serves"),
+        (Bug::SlowLeaderStays, 3, "no other member serves"),
+        (Bug::WindowFixed, 1, "no new transaction commits"),
     ] {
         let mut campaign = campaign(1, 200, nodes);
-        (campaign.run.plant, campaign.run.events) = (Some(plant), 100);
+        (campaign.run.plant, campaign.run.events) = (Some(bug), 100);
         let found = campaign.run().failure.and_then(|failure| failure.violation);
-        assert!(found.as_ref().is_some_and(|found| found.text.contains(symptom)), "{plant:?}: {found:?}");
+        assert!(found.as_ref().is_some_and(|found| found.text.contains(symptom)), "{bug:?}: {found:?}");
     }
 }
 
 #[test]
 fn same_seed_gives_the_same_run() {
-    assert_all_is_well(&Campaign { twice: true, ..campaign(1_000, 1, 3) });
+    assert_passes(&Campaign { twice: true, ..campaign(1_000, 1, 3) });
 }
 
 /// These seeds found a member that kept contacting a departed peer, a member that installed a state too early, and a
@@ -52,15 +52,15 @@ fn same_seed_gives_the_same_run() {
 fn regression_seeds_pass() {
     for (seed, nodes) in [(5056, 3), (328, 5), (373, 3)] {
         let run = RunOptions { nodes, ..RunOptions::default() };
-        assert_all_is_well(&Campaign { run, ..campaign(seed, 1, nodes) });
+        assert_passes(&Campaign { run, ..campaign(seed, 1, nodes) });
     }
 }
 
 #[test]
 fn easily_triggered_injected_bugs_are_caught() {
-    for plant in [PlantName::StateNotSaved, PlantName::FollowerAnswers, PlantName::AckBeforeSync] {
+    for bug in [Bug::StateNotSaved, Bug::FollowerAnswers, Bug::AckBeforeSync] {
         let Campaign { run, .. } = campaign(1, 100, 3);
-        let tally = Campaign { run: RunOptions { plant: Some(plant), ..run }, ..campaign(1, 100, 3) }.run();
-        assert!(tally.failure.is_some(), "{plant:?} is not caught within 100 seeds");
+        let tally = Campaign { run: RunOptions { plant: Some(bug), ..run }, ..campaign(1, 100, 3) }.run();
+        assert!(tally.failure.is_some(), "{bug:?} is not caught within 100 seeds");
     }
 }

@@ -2,11 +2,11 @@
 
 mod common;
 
-use common::assert_all_is_well;
-use seriatim_sim::{Campaign, PLANTS, RunOptions};
+use common::assert_passes;
+use seriatim_sim::{BUGS, Campaign, RunOptions};
 
 /// Number of seeds within which an injected bug must be caught.
-const SEEDS_FOR_A_PLANT: u64 = 3_000;
+const SEEDS_PER_BUG: u64 = 3_000;
 
 fn campaign(first_seed: u64, seeds: u64) -> Campaign {
     Campaign { first_seed, seeds, threads: 2, twice: false, until: None, run: RunOptions::default() }
@@ -14,22 +14,22 @@ fn campaign(first_seed: u64, seeds: u64) -> Campaign {
 
 #[test]
 fn every_invariant_holds() {
-    assert_all_is_well(&campaign(1, 200));
+    assert_passes(&campaign(1, 200));
 }
 
 #[test]
 fn same_seed_gives_the_same_run() {
-    assert_all_is_well(&Campaign { twice: true, ..campaign(1_000, 3) });
+    assert_passes(&Campaign { twice: true, ..campaign(1_000, 3) });
 }
 
 #[test]
 fn long_runs_keep_every_invariant() {
-    assert_all_is_well(&Campaign { run: RunOptions { events: 20_000, ..RunOptions::default() }, ..campaign(2_000, 4) });
+    assert_passes(&Campaign { run: RunOptions { events: 20_000, ..RunOptions::default() }, ..campaign(2_000, 4) });
 }
 
 #[test]
 fn fuzzed_frames_do_not_affect_other_clients() {
-    assert_all_is_well(&Campaign {
+    assert_passes(&Campaign {
         run: RunOptions { events: 5_000, storm: true, ..RunOptions::default() },
         ..campaign(1, 6)
     });
@@ -37,13 +37,13 @@ fn fuzzed_frames_do_not_affect_other_clients() {
 
 #[test]
 fn every_injected_bug_is_caught() {
-    let missed: Vec<&str> = PLANTS
+    let missed: Vec<&str> = BUGS
         .iter()
-        .filter(|(_, plant, _)| {
-            let run = RunOptions { plant: Some(*plant), ..RunOptions::default() };
-            Campaign { run, ..campaign(1, SEEDS_FOR_A_PLANT) }.run().failure.is_none()
+        .filter(|(_, bug, _)| {
+            let run = RunOptions { plant: Some(*bug), ..RunOptions::default() };
+            Campaign { run, ..campaign(1, SEEDS_PER_BUG) }.run().failure.is_none()
         })
         .map(|(name, _, _)| *name)
         .collect();
-    assert!(missed.is_empty(), "not caught within {SEEDS_FOR_A_PLANT} seeds: {missed:?}");
+    assert!(missed.is_empty(), "not caught within {SEEDS_PER_BUG} seeds: {missed:?}");
 }

@@ -16,24 +16,24 @@ pub struct Options {
     /// False injects a bug: conflicting transactions commit too.
     pub checks_conflicts: bool,
     /// Percentage of commit replies that are lost.
-    pub lost_answers: u32,
+    pub lost_replies: u32,
     /// True if every key is read before it is written.
     pub reads_first: bool,
 }
 
 /// A small workload.
-pub const FEW: Options = Options {
+pub const SMALL: Options = Options {
     transactions: 60,
     keys: 6,
     sessions: 4,
     isolation: Isolation::Snapshot,
     checks_conflicts: true,
-    lost_answers: 0,
+    lost_replies: 0,
     reads_first: false,
 };
 
 /// The generated rows, and the number of commits that violate first-committer-wins.
-pub struct Ran {
+pub struct Generated {
     pub rows: Vec<Row>,
     pub wrongly_committed: usize,
 }
@@ -56,7 +56,7 @@ struct Harness {
 }
 
 /// Generates a history, determined by the seed.
-pub fn run(options: Options, seed: u64) -> Ran {
+pub fn run(options: Options, seed: u64) -> Generated {
     let mut harness = Harness {
         options,
         random: fastrand::Rng::with_seed(seed),
@@ -80,7 +80,7 @@ pub fn run(options: Options, seed: u64) -> Ran {
             }
         }
     }
-    Ran { rows, wrongly_committed: harness.wrongly_committed }
+    Generated { rows, wrongly_committed: harness.wrongly_committed }
 }
 
 impl Harness {
@@ -152,7 +152,7 @@ impl Harness {
             }
             (row.outcome, row.csn) = (Outcome::Committed, Some(self.csn));
         }
-        if self.random.u32(0..100) < self.options.lost_answers {
+        if self.random.u32(0..100) < self.options.lost_replies {
             (row.outcome, row.csn) = (Outcome::Unknown, None);
             row.end = Some(Interval { answered: None, ..end });
         }

@@ -9,17 +9,17 @@ use seriatim_net::MemberId;
 use seriatim_wal::Group;
 use xxhash_rust::xxh3::xxh3_64;
 
-use super::knobs::STORE;
+use super::knobs::SEQUENCER_ID;
 use crate::invariants;
 use crate::probes::{Probe, Probes};
-use crate::violation::{Judged, broken, hold};
+use crate::violation::{CheckResult, ensure, violation};
 
 /// Number of recent transactions that every snapshot is checked against.
 const RECENT: usize = 60;
 
 /// The committed log and the results that clients have received.
 #[derive(Default)]
-pub(super) struct Ledger {
+pub(super) struct Checker {
     /// Term and hash of every entry, by index.
     entries: BTreeMap<u64, (u64, u64)>,
     /// By index, the hash of the state after that entry and the first node that had it.
@@ -31,32 +31,32 @@ pub(super) struct Ledger {
     /// The last commit number.
     pub csn: u64,
     commit_time_ms: u64,
-    pub txs: BTreeMap<u64, Known>,
+    pub txs: BTreeMap<u64, TxRecord>,
     /// The last commit that wrote each change ID.
     writers: FxHashMap<u64, u64>,
     /// The highest commit number and the highest pointer that any client has received.
-    pub told_csn: u64,
-    pub told_pointer: u64,
-    given: FxHashSet<u64>,
+    pub acked_csn: u64,
+    pub issued_pointer: u64,
+    issued: FxHashSet<u64>,
     snapshots: u64,
     slices: SliceAssembler,
 }
 
 /// The checker's record of a transaction.
 #[derive(Clone, Copy, Default, Debug)]
-pub(super) struct Known {
+pub(super) struct TxRecord {
     /// Commit number of its snapshot, and the term in which its begin was logged.
     snapshot: u64,
     began: u64,
-    fate: Fate,
-    pub told: Told,
+    state: LoggedState,
+    pub reported: Reported,
     /// A client has received its pointer and may write.
-    pub is_given: bool,
+    pub is_issued: bool,
 }
 
 /// A transaction's state according to the log.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-enum Fate {
+enum LoggedState {
     /// Not in the log.
     #[default]
     Unknown,
@@ -70,241 +70,243 @@ enum Fate {
 
 /// The outcome that a client has received.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
-pub(super) enum Told {
+pub(super) enum Reported {
     #[default]
     Nothing,
     Committed(u64),
     /// The transaction did not commit and never will.
-    Not,
+    Failed,
 }
 
-impl Ledger {
+impl Checker {
     /// At most one member may serve in a term.
-    pub fn judge_leader(&mut self, token: u64, member: MemberId) -> Judged {
-        let leader = *self.leaders.entry(token).or_insert(member);
-        hold(leader == member, invariants::ONE_LEADER, || {
-            format!("{leader:016x} and {member:016x} both lead in term {token}")
+    pub fn check_leader(&mut self, term: u64, member: MemberId) -> CheckResult {
+        let leader = *self.leaders.entry(term).or_insert(member);
+        ensure(leader == member, invariants::ONE_LEADER, || {
+            format!("{leader:016x} and {member:016x} both lead in term {term}")
         })
     }
 
     /// A leader's published state must have the boot token of its term's mark.
-    pub fn judge_mark(&self, term: u64, boot: u64) -> Judged {
-        hold(self.marks.get(&term) == Some(&boot), invariants::MARKED, || {
+    pub fn check_mark(&self, term: u64, boot: u64) -> CheckResult {
+        ensure(self.marks.get(&term) == Some(&boot), invariants::MARKED, || {
             format!("the leader of term {term} serves before publishing its mark")
         })
     }
 
     /// An applied entry must equal the entry that other members applied at this index.
-    pub fn judge_entry(&mut self, place: usize, index: u64, term: u64, data: &[u8], probes: &mut Probes) -> Judged {
+    pub fn check_entry(&mut self, node: usize, index: u64, term: u64, data: &[u8], probes: &mut Probes) -> CheckResult {
         let entry = (term, xxh3_64(data));
         if let Some(known) = self.entries.get(&index) {
-            return hold(*known == entry, invariants::SAME_LOG, || {
-                format!("member {place} has entry {index} of term {term}, others have one of term {}", known.0)
+            return ensure(*known == entry, invariants::SAME_LOG, || {
+                format!("member {node} has entry {index} of term {term}, others have one of term {}", known.0)
             });
         }
         if let Some((last, _)) = self.entries.last_key_value() {
-            hold(index == last + 1, invariants::SAME_LOG, || format!("entry {index} came after entry {last}"))?;
+            ensure(index == last + 1, invariants::SAME_LOG, || format!("entry {index} came after entry {last}"))?;
         }
         self.entries.insert(index, entry);
-        match Group::of_loose(data, STORE) {
-            Ok(group) => self.judge_group(term, &group, probes),
+        match Group::of_loose(data, SEQUENCER_ID) {
+            Ok(group) => self.check_group(term, &group, probes),
             // An internal Raft entry.
             Err(_) => Ok(()),
         }
     }
 
-    fn judge_group(&mut self, term: u64, group: &Group<'_>, probes: &mut Probes) -> Judged {
+    fn check_group(&mut self, term: u64, group: &Group<'_>, probes: &mut Probes) -> CheckResult {
         let stamp = group.stamp();
-        hold(stamp.commit_time_ms >= self.commit_time_ms, invariants::TIMES, || {
+        ensure(stamp.commit_time_ms >= self.commit_time_ms, invariants::TIMES, || {
             format!("a group with commit time {} follows one with {}", stamp.commit_time_ms, self.commit_time_ms)
         })?;
         self.commit_time_ms = stamp.commit_time_ms;
         let before = self.csn;
-        hold(stamp.first_csn == before + 1, invariants::NUMBERS, || {
+        ensure(stamp.first_csn == before + 1, invariants::NUMBERS, || {
             format!("a group begins with commit {}, after commit {before}", stamp.first_csn)
         })?;
         let mut context = PointerContext::default();
         for record in group.records() {
             if let Ok(record) = SliceRecord::decode(record.kind, record.payload) {
-                self.judge_sliced(term, record, probes)?;
+                self.check_sliced(term, record, probes)?;
                 continue;
             }
             let event = Event::decode(record.kind, record.payload, &mut context);
             let Ok(event) = event else {
-                return broken(invariants::SAME_LOG, "a committed record is not a valid event");
+                return violation(invariants::SAME_LOG, "a committed record is not a valid event");
             };
-            self.judge_event(term, &event, probes)?;
+            self.check_event(term, &event, probes)?;
         }
-        hold(stamp.commits == self.csn, invariants::NUMBERS, || {
+        ensure(stamp.commits == self.csn, invariants::NUMBERS, || {
             format!("a group ends with commit {}, and holds those from {before} to {}", stamp.commits, self.csn)
         })
     }
 
-    fn judge_sliced(&mut self, term: u64, record: SliceRecord<'_>, probes: &mut Probes) -> Judged {
+    fn check_sliced(&mut self, term: u64, record: SliceRecord<'_>, probes: &mut Probes) -> CheckResult {
         match (self.slices.take(record), record) {
             (_, SliceRecord::Slice { .. }) => Ok(()),
             (None, SliceRecord::Commit { tx, .. }) => {
-                broken(invariants::SAME_LOG, format!("{tx} commits without its slices"))
+                violation(invariants::SAME_LOG, format!("{tx} commits without its slices"))
             }
             (Some(ids), SliceRecord::Commit { tx, .. }) => {
                 probes.hit(Probe::SlicedCommit);
-                self.judge_event(term, &Event::Commit { tx, stored: IdBytes::new(&ids) }, probes)
+                self.check_event(term, &Event::Commit { tx, stored: IdBytes::new(&ids) }, probes)
             }
         }
     }
 
-    fn judge_event(&mut self, term: u64, event: &Event<IdBytes<'_>>, probes: &mut Probes) -> Judged {
-        let (tx, fate) = match event {
+    fn check_event(&mut self, term: u64, event: &Event<IdBytes<'_>>, probes: &mut Probes) -> CheckResult {
+        let (tx, state) = match event {
             Event::Begin(begin) => {
                 for tx in begin.first.0..begin.first.0 + u64::from(begin.count) {
                     let known = self.txs.entry(tx).or_default();
-                    hold(known.fate == Fate::Unknown, invariants::POINTERS, || format!("{tx} began twice"))?;
-                    *known = Known { snapshot: begin.snapshot.0, began: term, fate: Fate::Open, ..*known };
+                    ensure(known.state == LoggedState::Unknown, invariants::POINTERS, || format!("{tx} began twice"))?;
+                    *known = TxRecord { snapshot: begin.snapshot.0, began: term, state: LoggedState::Open, ..*known };
                 }
                 return Ok(());
             }
             Event::Commit { tx, stored } => {
                 self.csn += 1;
                 let (csn, known) = (self.csn, self.txs.entry(tx.0).or_default());
-                hold(known.fate == Fate::Open, invariants::OUTCOME, || {
-                    format!("{tx} commits from state {:?}", known.fate)
+                ensure(known.state == LoggedState::Open, invariants::OUTCOME, || {
+                    format!("{tx} commits from state {:?}", known.state)
                 })?;
-                hold(known.told != Told::Not, invariants::OUTCOME, || {
+                ensure(known.reported != Reported::Failed, invariants::OUTCOME, || {
                     format!("{tx} commits after it was reported as failed")
                 })?;
                 for id in stored.iter() {
                     let last = self.writers.insert(id.0, csn).unwrap_or_default();
                     let snapshot = known.snapshot;
-                    hold(last <= snapshot || last == csn, invariants::FIRST, || {
+                    ensure(last <= snapshot || last == csn, invariants::FIRST_COMMITTER, || {
                         format!("{tx} has a snapshot up to {snapshot} and commits over commit {last}")
                     })?;
                 }
                 probes.hit_if(known.began < term, Probe::CommittedUnderNext);
-                (tx, Fate::Committed(csn, term))
+                (tx, LoggedState::Committed(csn, term))
             }
-            Event::Refused { tx } => (tx, Fate::Refused),
-            Event::Aborted { tx } => (tx, Fate::Aborted),
-            Event::Invalidated { tx, .. } => (tx, Fate::Invalid),
+            Event::Refused { tx } => (tx, LoggedState::Refused),
+            Event::Aborted { tx } => (tx, LoggedState::Aborted),
+            Event::Invalidated { tx, .. } => (tx, LoggedState::Invalid),
             Event::Start { boot, .. } => {
                 self.marks.insert(term, *boot);
-                let survivors = self.txs.values().filter(|known| known.fate == Fate::Open).count();
+                let survivors = self.txs.values().filter(|known| known.state == LoggedState::Open).count();
                 probes.hit_if(survivors > 0, Probe::OpenAtTakeover);
                 return Ok(());
             }
             _ => return Ok(()),
         };
         let known = self.txs.entry(tx.0).or_default();
-        hold(!matches!(known.fate, Fate::Committed(..)), invariants::OUTCOME, || {
-            format!("{tx} committed and is {fate:?}")
+        ensure(!matches!(known.state, LoggedState::Committed(..)), invariants::OUTCOME, || {
+            format!("{tx} committed and is {state:?}")
         })?;
-        known.fate = fate;
+        known.state = state;
         Ok(())
     }
 
     /// All members must have the same state after the same entry.
-    pub fn judge_state(&mut self, place: usize, index: u64, hash: u64) -> Judged {
-        let (known, other) = *self.states.entry(index).or_insert((hash, place));
-        hold(known == hash, invariants::SAME_STATE, || {
-            format!("members {other} and {place} differ after entry {index}")
+    pub fn check_state(&mut self, node: usize, index: u64, hash: u64) -> CheckResult {
+        let (known, other) = *self.states.entry(index).or_insert((hash, node));
+        ensure(known == hash, invariants::SAME_STATE, || {
+            format!("members {other} and {node} differ after entry {index}")
         })
     }
 
     /// An acknowledged commit must be in the log and agree with earlier replies.
-    pub fn judge_committed(&mut self, tx: u64, csn: u64) -> Judged {
+    pub fn check_committed(&mut self, tx: u64, csn: u64) -> CheckResult {
         let known = self.txs.entry(tx).or_default();
-        let is_so = matches!(known.fate, Fate::Committed(number, _) if number == csn);
-        hold(is_so, invariants::DURABLE, || {
-            format!("{tx} was reported as commit {csn}, but the log says {:?}", known.fate)
+        let is_so = matches!(known.state, LoggedState::Committed(number, _) if number == csn);
+        ensure(is_so, invariants::DURABLE, || {
+            format!("{tx} was reported as commit {csn}, but the log says {:?}", known.state)
         })?;
-        hold(known.told != Told::Not, invariants::OUTCOME, || {
+        ensure(known.reported != Reported::Failed, invariants::OUTCOME, || {
             format!("{tx} was reported as failed, then as commit {csn}")
         })?;
-        known.told = Told::Committed(csn);
-        self.told_csn = self.told_csn.max(csn);
+        known.reported = Reported::Committed(csn);
+        self.acked_csn = self.acked_csn.max(csn);
         Ok(())
     }
 
     /// A transaction reported as failed must not be committed.
-    pub fn judge_ended(&mut self, tx: u64, how: &dyn std::fmt::Debug) -> Judged {
+    pub fn check_ended(&mut self, tx: u64, how: &dyn std::fmt::Debug) -> CheckResult {
         let known = self.txs.entry(tx).or_default();
-        hold(!matches!(known.fate, Fate::Committed(..)), invariants::OUTCOME, || {
-            format!("{tx} was reported as {how:?}, but the log says {:?}", known.fate)
+        ensure(!matches!(known.state, LoggedState::Committed(..)), invariants::OUTCOME, || {
+            format!("{tx} was reported as {how:?}, but the log says {:?}", known.state)
         })?;
-        known.told = Told::Not;
+        known.reported = Reported::Failed;
         Ok(())
     }
 
-    /// Checks a reported status. `was_told` is the outcome that any client had received before the request.
-    pub fn judge_status(&mut self, tx: u64, status: Status, was_told: Told) -> Judged {
-        match (status, was_told) {
-            (Status::Committed(csn), _) => self.judge_committed(tx, csn.0),
-            (status, Told::Committed(csn)) => {
-                broken(invariants::LOST, format!("{tx} was reported as commit {csn}, then as {status:?}"))
+    /// Checks a reported status. `reported_before` is the outcome that any client had received before the request.
+    pub fn check_status(&mut self, tx: u64, status: Status, reported_before: Reported) -> CheckResult {
+        match (status, reported_before) {
+            (Status::Committed(csn), _) => self.check_committed(tx, csn.0),
+            (status, Reported::Committed(csn)) => {
+                violation(invariants::LOST, format!("{tx} was reported as commit {csn}, then as {status:?}"))
             }
-            (Status::Open, Told::Not) => {
-                broken(invariants::OUTCOME, format!("{tx} was reported as ended, then as open"))
+            (Status::Open, Reported::Failed) => {
+                violation(invariants::OUTCOME, format!("{tx} was reported as ended, then as open"))
             }
-            (Status::Refused | Status::Aborted | Status::Invalid(_), _) => self.judge_ended(tx, &status),
+            (Status::Refused | Status::Aborted | Status::Invalid(_), _) => self.check_ended(tx, &status),
             _ => Ok(()),
         }
     }
 
-    /// Pointers must be unique and above `told`, the highest that any client had received before the request.
-    pub fn judge_pointers(&mut self, first: WritePointer, count: u64, told: u64) -> Judged {
-        hold(first.0 > told, invariants::POINTERS, || format!("{first} was issued after {told}"))?;
+    /// Pointers must be unique and above `reported`, the highest that any client had received before the request.
+    pub fn check_pointers(&mut self, first: WritePointer, count: u64, reported: u64) -> CheckResult {
+        ensure(first.0 > reported, invariants::POINTERS, || format!("{first} was issued after {reported}"))?;
         for pointer in first.0..first.0 + count {
-            hold(self.given.insert(pointer), invariants::POINTERS, || format!("{pointer} was issued twice"))?;
+            ensure(self.issued.insert(pointer), invariants::POINTERS, || format!("{pointer} was issued twice"))?;
         }
-        self.told_pointer = self.told_pointer.max(first.0 + count - 1);
+        self.issued_pointer = self.issued_pointer.max(first.0 + count - 1);
         Ok(())
     }
 
-    /// Checks a snapshot. `told` is the highest commit number that any client had received before the request.
-    pub fn judge_snapshot(&mut self, snapshot: &Snapshot, told: u64) -> Judged {
+    /// Checks a snapshot. `reported` is the highest commit number that any client had received before the request.
+    pub fn check_snapshot(&mut self, snapshot: &Snapshot, reported: u64) -> CheckResult {
         let csn = snapshot.csn.0;
-        hold(csn >= told, invariants::ACKNOWLEDGED, || {
-            format!("a snapshot ends with commit {csn}, after {told} was known")
+        ensure(csn >= reported, invariants::ACKNOWLEDGED, || {
+            format!("a snapshot ends with commit {csn}, after {reported} was known")
         })?;
-        hold(csn <= self.csn, invariants::DURABLE, || {
+        ensure(csn <= self.csn, invariants::DURABLE, || {
             format!("a snapshot ends with commit {csn}, the log with {}", self.csn)
         })?;
-        self.told_csn = self.told_csn.max(csn);
+        self.acked_csn = self.acked_csn.max(csn);
         self.snapshots += 1;
         // Usually only the recent transactions, sometimes all.
-        let judged = if self.snapshots.is_multiple_of(32) { usize::MAX } else { RECENT };
-        for (tx, known) in self.txs.iter().rev().take(judged) {
-            let is_held = match known.fate {
-                Fate::Committed(number, _) => number <= csn,
+        let checked = if self.snapshots.is_multiple_of(32) { usize::MAX } else { RECENT };
+        for (tx, known) in self.txs.iter().rev().take(checked) {
+            let is_held = match known.state {
+                LoggedState::Committed(number, _) => number <= csn,
                 // Its writes are rolled back, so visibility does not matter.
-                Fate::Aborted => continue,
-                _ if !known.is_given => continue,
+                LoggedState::Aborted => continue,
+                _ if !known.is_issued => continue,
                 _ => false,
             };
             let is_visible = snapshot.is_visible(WritePointer(*tx));
-            hold(is_visible == is_held, invariants::SNAPSHOT, || {
-                format!("{tx} is {:?}, and visible in a snapshot up to {csn}: {is_visible}", known.fate)
+            ensure(is_visible == is_held, invariants::SNAPSHOT, || {
+                format!("{tx} is {:?}, and visible in a snapshot up to {csn}: {is_visible}", known.state)
             })?;
         }
         Ok(())
     }
 
     /// True if the transaction committed in a later term than it began in.
-    pub fn is_of_later_epoch(&self, tx: u64) -> bool {
-        self.txs.get(&tx).is_some_and(|known| matches!(known.fate, Fate::Committed(_, term) if term > known.began))
+    pub fn committed_in_later_term(&self, tx: u64) -> bool {
+        self.txs
+            .get(&tx)
+            .is_some_and(|known| matches!(known.state, LoggedState::Committed(_, term) if term > known.began))
     }
 
     /// The outcome that any client has received so far.
-    pub fn told(&self, tx: u64) -> Told {
-        self.txs.get(&tx).map_or(Told::Nothing, |known| known.told)
+    pub fn reported(&self, tx: u64) -> Reported {
+        self.txs.get(&tx).map_or(Reported::Nothing, |known| known.reported)
     }
 
     /// The member must know the outcome of every acknowledged commit.
-    pub fn judge_end(&self, place: usize, published: &Published) -> Judged {
+    pub fn check_end(&self, node: usize, published: &Published) -> CheckResult {
         for (tx, known) in &self.txs {
-            let Told::Committed(csn) = known.told else { continue };
+            let Reported::Committed(csn) = known.reported else { continue };
             let status = published.status(WritePointer(*tx));
-            hold(matches!(status, Status::Committed(number) if number.0 == csn), invariants::LOST, || {
-                format!("{tx} was reported as commit {csn}, but member {place} has it as {status:?}")
+            ensure(matches!(status, Status::Committed(number) if number.0 == csn), invariants::LOST, || {
+                format!("{tx} was reported as commit {csn}, but member {node} has it as {status:?}")
             })?;
         }
         Ok(())

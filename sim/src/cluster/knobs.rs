@@ -4,20 +4,20 @@ use seriatim_core::Limits;
 use seriatim_net::{ClusterOptions, ClusterStart, Options, ServerLimits};
 use seriatim_wal::SequencerId;
 
-use crate::disk::Manners;
-use crate::injected_bugs::raft_plant;
+use crate::disk::DiskBehavior;
+use crate::injected_bugs::raft_bug;
 use crate::knobs::weigh;
 use crate::world::RunOptions;
 
 /// The sequencer ID of all members.
-pub(super) const STORE: SequencerId = SequencerId(7);
+pub(super) const SEQUENCER_ID: SequencerId = SequencerId(7);
 
 /// The parameters of one run. Times are in µs unless the name says otherwise; pairs are inclusive ranges.
 #[derive(Clone, Debug)]
 pub(super) struct Knobs {
     pub options: Options,
     pub limits: ServerLimits,
-    pub manners: Manners,
+    pub behavior: DiskBehavior,
     /// Probability, out of 256, that the writes of a turn complete within that turn.
     pub instant_writes: u8,
     /// Number of clients, not counting the operator.
@@ -29,30 +29,30 @@ pub(super) struct Knobs {
     /// Probabilities, out of 256, that a message takes a hundred times as long, is lost, or is duplicated.
     pub slow: u8,
     pub lost: u8,
-    pub doubled: u8,
+    pub duplicated: u8,
     pub think_us: (u64, u64),
     /// A client switches to a random node once in this many steps.
-    pub wanders_in: u32,
+    pub switch_one_in: u32,
     /// Delay between two actions of the operator.
     pub manage_us: (u64, u64),
-    pub mishap_us: (u64, u64),
-    pub mishaps: Vec<(Mishap, u32)>,
+    pub fault_us: (u64, u64),
+    pub faults: Vec<(Fault, u32)>,
     /// Duration of a partition.
-    pub parted_us: (u64, u64),
+    pub partition_us: (u64, u64),
     /// Duration of a process pause.
-    pub still_us: (u64, u64),
+    pub pause_us: (u64, u64),
     pub timeout_ms: (u64, u64),
     /// Timeout of a call.
     pub call_us: u64,
     pub down_us: (u64, u64),
     /// Start and end of fault injection, from the start of the run.
-    pub founded_us: u64,
-    pub faults_us: u64,
+    pub faults_from_us: u64,
+    pub faults_to_us: u64,
 }
 
 /// A kind of fault.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Mishap {
+pub(super) enum Fault {
     /// A member's machine crashes.
     Crash,
     /// All machines crash, or all but one.
@@ -62,11 +62,11 @@ pub(super) enum Mishap {
     /// A member shuts down gracefully.
     Stop,
     /// The network is partitioned.
-    Part,
+    Partition,
     /// A member pauses between two turns.
-    Freeze,
+    Pause,
     /// A member pauses in the middle of a turn.
-    Sleep,
+    PauseInTurn,
     /// A disk delays its writes.
     Stall,
     /// A disk is full for a while.
@@ -80,7 +80,7 @@ pub(super) enum Mishap {
     /// The connection of a client breaks.
     Cut,
     /// A data directory is lost permanently.
-    Lose,
+    LoseDirectory,
     /// The writes or the background jobs of a disk hang for seconds.
     Hang,
     /// Each write of a disk takes about 2 s, for a while.
@@ -107,22 +107,22 @@ impl Knobs {
         options.log.group_bytes_max = 4096 << rng.u32(..3);
         options.log.segments_ahead = rng.usize(1..=2);
         options.log.images_kept = rng.usize(1..=2);
-        options.log.store = Some(STORE);
+        options.log.store = Some(SEQUENCER_ID);
         options.cluster = Some(ClusterOptions {
             birth: ClusterStart::Joiner,
             peers: String::new(),
             clients: String::new(),
             rack: String::new(),
             two_racks: false,
-            plant: run.plant.and_then(raft_plant),
+            plant: run.plant.and_then(raft_bug),
             strict: rng.u8(..8) == 0,
         });
         let write_us = if rng.u8(..4) == 0 { (2_000, 60_000) } else { (50, 3_000) };
-        let founded_us = if rng.u8(..4) == 0 { rng.u64(..3_000_000) } else { 4_000_000 };
+        let faults_from_us = if rng.u8(..4) == 0 { rng.u64(..3_000_000) } else { 4_000_000 };
         Knobs {
             options,
             limits: ServerLimits { grace_ms: rng.u64(100..5_000), ..ServerLimits::default() },
-            manners: Manners {
+            behavior: DiskBehavior {
                 write_us,
                 job_us: (100, 20_000),
                 stalled_to_us: 0,
@@ -137,41 +137,41 @@ impl Knobs {
             net_us: (20, 100 << rng.u32(..8)),
             slow: [0, 2, 10][rng.usize(..3)],
             lost: [0, 3, 25][rng.usize(..3)],
-            doubled: [0, 10][rng.usize(..2)],
+            duplicated: [0, 10][rng.usize(..2)],
             think_us: (100, 2_000 << rng.u32(..6)),
-            wanders_in: [8, 30, 1_000][rng.usize(..3)],
+            switch_one_in: [8, 30, 1_000][rng.usize(..3)],
             manage_us: (50_000, 400_000 << rng.u32(..5)),
-            mishap_us: (50_000, 300_000 << rng.u32(..5)),
-            mishaps: draw_mishaps(rng),
-            parted_us: (100_000, 600_000 << rng.u32(..3)),
-            still_us: (50_000, 600_000 << rng.u32(..3)),
+            fault_us: (50_000, 300_000 << rng.u32(..5)),
+            faults: draw_faults(rng),
+            partition_us: (100_000, 600_000 << rng.u32(..3)),
+            pause_us: (50_000, 600_000 << rng.u32(..3)),
             timeout_ms: (100, 1_000 << rng.u32(..5)),
             call_us: rng.u64(200_000..4_000_000),
             down_us: (1_000, 100_000 << rng.u32(..6)),
-            founded_us,
-            faults_us: founded_us + run.events * rng.u64(2_000..10_000),
+            faults_from_us,
+            faults_to_us: faults_from_us + run.events * rng.u64(2_000..10_000),
         }
     }
 }
 
-fn draw_mishaps(rng: &mut fastrand::Rng) -> Vec<(Mishap, u32)> {
+fn draw_faults(rng: &mut fastrand::Rng) -> Vec<(Fault, u32)> {
     let usual = [
-        (Mishap::Crash, 8),
-        (Mishap::CrashMany, 3),
-        (Mishap::Kill, 4),
-        (Mishap::Stop, 3),
-        (Mishap::Part, 12),
-        (Mishap::Freeze, 5),
-        (Mishap::Sleep, 10),
-        (Mishap::Stall, 4),
-        (Mishap::Fill, 2),
-        (Mishap::Fail, 1),
-        (Mishap::StepClock, 2),
-        (Mishap::Image, 5),
-        (Mishap::Cut, 5),
-        (Mishap::Lose, 1),
-        (Mishap::Hang, 2),
-        (Mishap::Slow, 1),
+        (Fault::Crash, 8),
+        (Fault::CrashMany, 3),
+        (Fault::Kill, 4),
+        (Fault::Stop, 3),
+        (Fault::Partition, 12),
+        (Fault::Pause, 5),
+        (Fault::PauseInTurn, 10),
+        (Fault::Stall, 4),
+        (Fault::Fill, 2),
+        (Fault::Fail, 1),
+        (Fault::StepClock, 2),
+        (Fault::Image, 5),
+        (Fault::Cut, 5),
+        (Fault::LoseDirectory, 1),
+        (Fault::Hang, 2),
+        (Fault::Slow, 1),
     ];
     weigh(rng, usual)
 }

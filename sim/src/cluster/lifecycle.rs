@@ -10,7 +10,7 @@ use seriatim_quorum::raft::Standing;
 use super::Cluster;
 use super::knobs::Knobs;
 use crate::network::Arrival;
-use crate::violation::Judged;
+use crate::violation::CheckResult;
 use crate::world::Phase;
 
 /// The smallest number of voters that tolerates the loss of one.
@@ -28,7 +28,8 @@ pub(super) struct Lifecycle {
 
 impl Lifecycle {
     pub fn draw(rng: &mut fastrand::Rng, knobs: &Knobs, nodes: usize, now_us: u64) -> Lifecycle {
-        let at = |percent: u64| now_us + knobs.founded_us + (knobs.faults_us - knobs.founded_us) * percent / 100;
+        let at =
+            |percent: u64| now_us + knobs.faults_from_us + (knobs.faults_to_us - knobs.faults_from_us) * percent / 100;
         // Most of the faults hit the size that was asked for.
         let next = match nodes {
             REDUNDANT.. => vec![(0, nodes), (at(rng.u64(60..100)), rng.usize(1..REDUNDANT)), (0, nodes)],
@@ -50,13 +51,13 @@ impl Cluster {
     pub fn advance_lifecycle(&mut self) {
         let Some(&(at_us, size)) = self.lifecycle.next.front() else { return };
         let is_early = self.phase == Phase::Safety && self.now() < at_us;
-        if is_early || self.ledger.told_csn == 0 || !self.is_complete() {
+        if is_early || self.checker.acked_csn == 0 || !self.is_complete() {
             return;
         }
         let Some(leader) = self.leader() else { return };
         if self.lifecycle.restarts > 0 {
             self.lifecycle.restarts -= 1;
-            return self.crash_now(leader, self.places[leader].life);
+            return self.crash_now(leader, self.nodes[leader].incarnation);
         }
         self.note("resize", &[("voters", size as u64)]);
         self.lifecycle.size = size;
@@ -65,20 +66,20 @@ impl Cluster {
 
     /// Sometimes opens a connection to a member that is elected and does not serve yet, just before its turn. That state
     /// lasts a few turns, which clients that pause between their attempts hardly ever hit.
-    pub fn connect_during_election(&mut self, place: usize) -> Judged {
-        let Some((member, _, None)) = self.places[place].inspect() else { return Ok(()) };
+    pub fn connect_during_election(&mut self, node: usize) -> CheckResult {
+        let Some((member, _, None)) = self.nodes[node].inspect() else { return Ok(()) };
         if matches!(member.standing(), Standing::Follows(_)) || self.rng.bool() {
             return Ok(());
         }
         if let Some(client) = self.clients.iter().position(|client| client.connection().is_none()) {
-            return self.connect_to(client, place);
+            return self.connect_to(client, node);
         }
         // A load balancer's health check: it connects and closes.
         let now_us = self.now();
-        self.last_wire += 1;
-        if let Some(server) = &mut self.places[place].server {
-            server.pipeline.network().arrive(now_us, self.last_wire, Arrival::Opened);
-            server.pipeline.network().arrive(now_us, self.last_wire, Arrival::End);
+        self.last_connection += 1;
+        if let Some(server) = &mut self.nodes[node].server {
+            server.pipeline.network().arrive(now_us, self.last_connection, Arrival::Opened);
+            server.pipeline.network().arrive(now_us, self.last_connection, Arrival::End);
         }
         Ok(())
     }

@@ -15,11 +15,11 @@ use super::peer_network::PeerNetwork;
 use super::stalls::{MemberStorage, Stalls};
 use super::{Cluster, Event};
 use crate::disk::{Disk, Torn, lock};
-use crate::injected_bugs::Planted;
+use crate::injected_bugs::SimHooks;
 use crate::invariants;
 use crate::network::{Sent, SimNetwork};
 use crate::probes::Probe;
-use crate::violation::{Judged, broken, hold};
+use crate::violation::{CheckResult, ensure, violation};
 
 /// Entries between state comparisons, before and after index `LATER`.
 const STATE_EVERY: u64 = 3;
@@ -27,21 +27,21 @@ const STATE_EVERY_LATER: u64 = 24;
 const LATER: u64 = 300;
 
 /// Number of consecutive idle turns without a wait that counts as a busy loop.
-const RESTLESS_MAX: u32 = 2_000;
+const IDLE_TURNS_MAX: u32 = 2_000;
 
 /// A machine with its disk, its clock and, while it runs, its server.
 pub(super) struct Node {
     /// Index in the list of nodes.
-    pub name: usize,
+    pub index: usize,
     pub disk: Arc<Mutex<Disk>>,
     pub stalls: Stalls,
     pub clock: MemberClock,
     pub server: Option<Server>,
     /// Number of server starts.
-    pub life: u64,
+    pub incarnation: u64,
     /// The member ID, or 0 while there is none.
     pub id: MemberId,
-    birth: ClusterStart,
+    start_as: ClusterStart,
     /// The member has joined the cluster, and cannot join again with this ID.
     pub was_member: bool,
     pub was_sent_state: bool,
@@ -50,7 +50,7 @@ pub(super) struct Node {
     /// No turn runs before this time.
     pub busy_to_us: u64,
     /// The next turn pauses after this many clock reads.
-    sleeps: Option<u64>,
+    pauses_after: Option<u64>,
     /// A graceful shutdown is in progress.
     is_stopping: bool,
     /// Index of the last applied entry that the checker has seen.
@@ -58,44 +58,44 @@ pub(super) struct Node {
     /// The term in which the member serves as leader.
     pub leads: Option<Term>,
     /// Time of the last message from another member.
-    pub heard_us: u64,
+    pub received_us: u64,
     /// The disk is full until this time.
     pub full_to_us: u64,
     /// Consecutive idle turns without a wait.
-    restless: u32,
+    idle_turns: u32,
 }
 
 /// A running server process.
 pub(super) struct Server {
-    pub pipeline: Pipeline<SimNetwork, MemberClock, MemberStorage, Planted>,
-    pub post: PeerNetwork,
+    pub pipeline: Pipeline<SimNetwork, MemberClock, MemberStorage, SimHooks>,
+    pub peer_network: PeerNetwork,
 }
 
 impl Node {
-    pub fn new(name: usize, rng: &mut fastrand::Rng, knobs: &Knobs) -> Node {
+    pub fn new(index: usize, rng: &mut fastrand::Rng, knobs: &Knobs) -> Node {
         let wall_off_ms = if rng.u8(..4) == 0 { rng.i64(-3_600_000..3_600_000) } else { rng.i64(-200..200) };
         let clock = MemberClock::new(rng.u64(900..=1_100), rng.u64(..1 << 40), wall_off_ms);
-        let disk = Disk::new(clock.lived().clone(), rng.fork(), knobs.manners);
+        let disk = Disk::new(clock.process_time().clone(), rng.fork(), knobs.behavior);
         Node {
-            name,
+            index,
             disk: Arc::new(Mutex::new(disk)),
             clock,
             stalls: Stalls::default(),
             server: None,
-            life: 0,
+            incarnation: 0,
             id: 0,
-            birth: if name == 0 { ClusterStart::Founder } else { ClusterStart::Joiner },
-            was_member: name == 0,
+            start_as: if index == 0 { ClusterStart::Founder } else { ClusterStart::Joiner },
+            was_member: index == 0,
             was_sent_state: false,
             next_turn_us: u64::MAX,
             busy_to_us: 0,
-            sleeps: None,
+            pauses_after: None,
             is_stopping: false,
             seen: 0,
             leads: None,
-            heard_us: 0,
+            received_us: 0,
             full_to_us: 0,
-            restless: 0,
+            idle_turns: 0,
         }
     }
 
@@ -105,8 +105,8 @@ impl Node {
     }
 
     /// A node's client address and peer address.
-    pub fn addresses(place: usize) -> (String, String) {
-        (format!("n{place}:7600"), format!("n{place}:7602"))
+    pub fn addresses(node: usize) -> (String, String) {
+        (format!("n{node}:7600"), format!("n{node}:7602"))
     }
 
     /// The node that has this address.
@@ -115,12 +115,12 @@ impl Node {
     }
 
     pub fn describe(&self) -> String {
-        let Some((member, _, token)) = self.inspect() else { return format!("{} is down", self.name) };
+        let Some((member, _, serving_term)) = self.inspect() else { return format!("{} is down", self.index) };
         let (committed, applied) = member.positions();
         let matched: Vec<_> = member.statuses().iter().map(|status| (status.member.id, status.matched)).collect();
         format!(
-            "{} ({}) {:?} term {} serves {token:?} committed {committed} applied {applied}, matched {matched:?}",
-            self.name,
+            "{} ({}) {:?} term {} serves {serving_term:?} committed {committed} applied {applied}, matched {matched:?}",
+            self.index,
             self.id,
             member.standing(),
             member.epoch().0,
@@ -129,52 +129,57 @@ impl Node {
 }
 
 impl Cluster {
-    pub fn start(&mut self, place: usize) -> Judged {
+    pub fn start(&mut self, node: usize) -> CheckResult {
         let now = self.now();
-        let member = &mut self.places[place];
+        let member = &mut self.nodes[node];
         if member.server.is_some() {
             return Ok(());
         }
-        let lived = member.clock.lived().clone();
-        lived.pass_to(now);
-        let network = SimNetwork::new(lived.clone(), self.rng.fork(), member.disk.clone());
+        let process_time = member.clock.process_time().clone();
+        process_time.advance_to(now);
+        let network = SimNetwork::new(process_time.clone(), self.rng.fork(), member.disk.clone());
         let mut options = self.knobs.options.clone();
         if let Some(cluster) = &mut options.cluster {
-            cluster.birth = member.birth;
-            (cluster.clients, cluster.peers) = Node::addresses(place);
+            cluster.birth = member.start_as;
+            (cluster.clients, cluster.peers) = Node::addresses(node);
         }
         let storage = member.storage();
         let started = Pipeline::start(network, member.clock.clone(), storage, &options, self.knobs.limits.clone());
         let (mut pipeline, report) = match started {
             Ok(started) => started,
-            Err(error) => return self.not_started(place, &error),
+            Err(error) => return self.not_started(node, &error),
         };
-        let post = PeerNetwork::new(lived.clone());
-        pipeline.meet(Box::new(post.clone()), &options).expect("the simulated network has no descriptor to register");
-        let heard_ago_us = now - member.heard_us;
+        let peer_network = PeerNetwork::new(process_time.clone());
+        pipeline
+            .meet(Box::new(peer_network.clone()), &options)
+            .expect("the simulated network has no descriptor to register");
+        let received_ago_us = now - member.received_us;
         member.id = pipeline.member_id().unwrap_or_default();
-        member.life += 1;
-        member.server = Some(Server { pipeline, post });
-        (member.seen, member.leads, member.is_stopping, member.sleeps) = (0, None, false, None);
-        (member.next_turn_us, member.busy_to_us) = (u64::MAX, lived.now_us());
-        let life = member.life;
-        if let Some((member, ..)) = self.places[place].inspect() {
-            self.places[place].seen = member.positions().1;
+        member.incarnation += 1;
+        member.server = Some(Server { pipeline, peer_network });
+        (member.seen, member.leads, member.is_stopping, member.pauses_after) = (0, None, false, None);
+        (member.next_turn_us, member.busy_to_us) = (u64::MAX, process_time.now_us());
+        let incarnation = member.incarnation;
+        if let Some((member, ..)) = self.nodes[node].inspect() {
+            self.nodes[node].seen = member.positions().1;
         }
         self.starts += 1;
-        self.probes.hit_if(life > 1 && heard_ago_us < PROMISE.as_micros() as u64, Probe::RestartInPromise);
-        let id = self.places[place].id;
-        self.note("started", &[("place", place as u64), ("life", life), ("commits", report.commits), ("id", id)]);
-        self.wake_member(place, (0, 10));
+        self.probes.hit_if(incarnation > 1 && received_ago_us < PROMISE.as_micros() as u64, Probe::RestartInPromise);
+        let id = self.nodes[node].id;
+        self.note(
+            "started",
+            &[("node", node as u64), ("incarnation", incarnation), ("commits", report.commits), ("id", id)],
+        );
+        self.wake_member(node, (0, 10));
         Ok(())
     }
 
-    fn not_started(&mut self, place: usize, error: &StartError) -> Judged {
-        let mut disk = lock(&self.places[place].disk);
-        let is_full = disk.manners.capacity_bytes < u64::MAX;
+    fn not_started(&mut self, node: usize, error: &StartError) -> CheckResult {
+        let mut disk = lock(&self.nodes[node].disk);
+        let is_full = disk.behavior.capacity_bytes < u64::MAX;
         let may_fail = is_full || disk.has_failed;
         disk.forget_failure();
-        disk.take_landed();
+        disk.take_persisted();
         drop(disk);
         let is_disk = matches!(
             error,
@@ -185,98 +190,102 @@ impl Cluster {
         );
         if !is_disk || !may_fail {
             let cause = std::error::Error::source(error).map(|source| format!(": {source}")).unwrap_or_default();
-            return broken(invariants::GOES_ON, format!("member {place} failed to start: {error}{cause}"));
+            return violation(invariants::FAILS_WITH_DISK, format!("member {node} failed to start: {error}{cause}"));
         }
-        self.note("not started", &[("place", place as u64)]);
+        self.note("not started", &[("node", node as u64)]);
         self.probes.hit(Probe::NoRoomToStart);
-        self.start_later(place);
+        self.start_later(node);
         Ok(())
     }
 
-    fn start_later(&mut self, place: usize) {
-        let at = self.within(self.knobs.down_us).max(self.places[place].clock.lived().now_us());
-        self.queue.push(at, Event::Start { place });
+    fn start_later(&mut self, node: usize) {
+        let at = self.within(self.knobs.down_us).max(self.nodes[node].clock.process_time().now_us());
+        self.queue.push(at, Event::Start { node });
     }
 
     /// Schedules a turn between `from` and `to` µs from now.
-    pub fn wake_member(&mut self, place: usize, (from, to): (u64, u64)) {
+    pub fn wake_member(&mut self, node: usize, (from, to): (u64, u64)) {
         let at = self.now() + self.rng.u64(from..=to.max(from));
-        self.turn_at(place, at);
+        self.turn_at(node, at);
     }
 
-    fn turn_at(&mut self, place: usize, at: u64) {
-        let member = &mut self.places[place];
+    fn turn_at(&mut self, node: usize, at: u64) {
+        let member = &mut self.nodes[node];
         let at = at.max(member.busy_to_us);
         if member.server.is_some() && at < member.next_turn_us {
             member.next_turn_us = at;
-            self.queue.push(at, Event::Turn { place, life: member.life });
+            self.queue.push(at, Event::Turn { node, incarnation: member.incarnation });
         }
     }
 
-    /// Pauses the process until `to_us`: between two turns, or in the next turn after `looks` clock reads.
-    pub fn hold_still(&mut self, place: usize, looks: Option<u64>, to_us: u64) {
+    /// Pauses the process until `to_us`: between two turns, or in the next turn after `clock_reads` clock reads.
+    pub fn pause(&mut self, node: usize, clock_reads: Option<u64>, to_us: u64) {
         let now = self.now();
-        let member = &mut self.places[place];
-        member.clock.lived().pass_to(now);
+        let member = &mut self.nodes[node];
+        member.clock.process_time().advance_to(now);
         member.busy_to_us = member.busy_to_us.max(to_us);
-        member.sleeps = looks;
+        member.pauses_after = clock_reads;
         member.next_turn_us = u64::MAX;
-        self.turn_at(place, to_us);
+        self.turn_at(node, to_us);
     }
 
-    pub fn turn(&mut self, place: usize, life: u64, at: u64) -> Judged {
-        if (self.places[place].life, self.places[place].next_turn_us) != (life, at) {
+    pub fn turn(&mut self, node: usize, incarnation: u64, at: u64) -> CheckResult {
+        if (self.nodes[node].incarnation, self.nodes[node].next_turn_us) != (incarnation, at) {
             return Ok(());
         }
-        self.choose_write_time(place);
-        self.connect_during_election(place)?;
+        self.choose_write_time(node);
+        self.connect_during_election(node)?;
         // Sending to a process that is down fails at once.
-        let away = self.places.iter().filter(|other| other.server.is_none()).map(|other| other.id).collect();
-        let member = &mut self.places[place];
+        let down = self.nodes.iter().filter(|other| other.server.is_none()).map(|other| other.id).collect();
+        let member = &mut self.nodes[node];
         let Some(server) = member.server.as_mut() else { return Ok(()) };
         member.next_turn_us = u64::MAX;
-        server.post.set_away(away);
-        match member.sleeps.take() {
-            Some(looks) => member.clock.sleep_after(looks, at),
-            None => member.clock.lived().pass_to(at),
+        server.peer_network.set_down(down);
+        match member.pauses_after.take() {
+            Some(clock_reads) => member.clock.pause_after(clock_reads, at),
+            None => member.clock.process_time().advance_to(at),
         }
         // Jobs end even while their results are held back; one that stayed due would cause a turn each µs.
-        lock(&member.disk).pass();
+        lock(&member.disk).complete_due();
         let is_over = if member.is_stopping { server.pipeline.leave() } else { server.pipeline.turn().map(|()| false) };
         // Messages leave at the time that the process has reached.
-        member.clock.sleep_after(0, 0);
-        member.clock.lived().pass_to(at);
-        let left_us = member.clock.lived().now_us();
+        member.clock.pause_after(0, 0);
+        member.clock.process_time().advance_to(at);
+        let left_us = member.clock.process_time().now_us();
         member.busy_to_us = left_us;
-        let (sent, said) = (server.pipeline.network().take_sent(), server.post.take_sent());
-        let (patience, has_news) = (server.pipeline.network().patience, server.pipeline.network().has_news());
+        let (sent, messages) = (server.pipeline.network().take_sent(), server.peer_network.take_sent());
+        let (poll_timeout, has_input) = (server.pipeline.network().poll_timeout, server.pipeline.network().has_input());
         let mut disk = lock(&member.disk);
-        disk.take_landed();
+        disk.take_persisted();
         let (has_failed, disk_us) = (disk.has_failed, disk.next_us().unwrap_or(u64::MAX));
         drop(disk);
-        member.restless = if patience.is_zero() && !has_news { member.restless + 1 } else { 0 };
-        hold(member.restless < RESTLESS_MAX, invariants::RESTS, || {
-            format!("member {place} ran {RESTLESS_MAX} idle turns without waiting")
+        member.idle_turns = if poll_timeout.is_zero() && !has_input { member.idle_turns + 1 } else { 0 };
+        ensure(member.idle_turns < IDLE_TURNS_MAX, invariants::NO_BUSY_LOOP, || {
+            format!("member {node} ran {IDLE_TURNS_MAX} idle turns without waiting")
         })?;
-        let rest_us = if has_news { 1 } else { member.clock.to_real(patience).max(1) };
+        let rest_us = if has_input { 1 } else { member.clock.to_real(poll_timeout).max(1) };
         let is_over = match is_over {
             Ok(is_over) => is_over,
             Err(failure) => {
-                hold(has_failed, invariants::GOES_ON, || format!("member {place} exited unexpectedly: {failure}"))?;
-                self.note("failed", &[("place", place as u64)]);
+                ensure(has_failed, invariants::FAILS_WITH_DISK, || {
+                    format!("member {node} exited unexpectedly: {failure}")
+                })?;
+                self.note("failed", &[("node", node as u64)]);
                 self.probes.hit(Probe::MemberFailed);
-                self.gone(place);
+                self.process_exited(node);
                 return Ok(());
             }
         };
-        hold(!has_failed, invariants::GOES_ON, || format!("member {place} keeps running after a failed write"))?;
-        self.look_at(place)?;
+        ensure(!has_failed, invariants::FAILS_WITH_DISK, || {
+            format!("member {node} keeps running after a failed write")
+        })?;
+        self.check_node(node)?;
         self.take_sent(sent, left_us);
-        self.post(place, said, left_us);
+        self.send_to_peers(node, messages, left_us);
         if is_over {
-            return self.stopped(place);
+            return self.stopped(node);
         }
-        self.turn_at(place, (left_us + rest_us).min(disk_us.max(left_us + 1)));
+        self.turn_at(node, (left_us + rest_us).min(disk_us.max(left_us + 1)));
         Ok(())
     }
 
@@ -286,158 +295,163 @@ impl Cluster {
                 self.send_to_client(connection, bytes, at_us);
             }
             if is_closed {
-                self.show_end_to_client(connection, at_us);
+                self.close_at_client(connection, at_us);
             }
         }
     }
 
     /// Checks the member's leadership and its newly applied entries.
-    fn look_at(&mut self, place: usize) -> Judged {
-        let member = &self.places[place];
-        let Some((raft, published, token)) = member.inspect() else { return Ok(()) };
-        if let Some(token) = token {
-            self.ledger.judge_leader(token.0, member.id)?;
+    fn check_node(&mut self, node: usize) -> CheckResult {
+        let member = &self.nodes[node];
+        let Some((raft, published, serving_term)) = member.inspect() else { return Ok(()) };
+        if let Some(serving_term) = serving_term {
+            self.checker.check_leader(serving_term.0, member.id)?;
         }
         let applied = raft.positions().1;
         for index in member.seen + 1..=applied {
             // A member that received a state transfer lacks the earlier entries.
             if let Some((term, data)) = raft.entry(index) {
-                self.ledger.judge_entry(place, index, term, data, &mut self.probes)?;
+                self.checker.check_entry(node, index, term, data, &mut self.probes)?;
             }
         }
-        if let Some(token) = token {
-            self.ledger.judge_mark(token.0, published.boot())?;
+        if let Some(serving_term) = serving_term {
+            self.checker.check_mark(serving_term.0, published.boot())?;
         }
         let state_every = if applied < LATER { STATE_EVERY } else { STATE_EVERY_LATER };
         if applied > member.seen && applied.is_multiple_of(state_every) {
-            self.ledger.judge_state(place, applied, xxh3_64(&published.save_image()))?;
+            self.checker.check_state(node, applied, xxh3_64(&published.save_image()))?;
         }
         if applied > self.members.0 {
             self.members = (applied, raft.members().clone());
         }
-        let (before, is_new) = (member.leads, member.leads != token);
-        let epoch = raft.epoch().0;
-        let member = &mut self.places[place];
-        (member.seen, member.leads) = (applied.max(member.seen), token);
+        let (before, is_new) = (member.leads, member.leads != serving_term);
+        let term = raft.epoch().0;
+        let member = &mut self.nodes[node];
+        (member.seen, member.leads) = (applied.max(member.seen), serving_term);
         if is_new {
             self.disturbed_to_us = self.disturbed_to_us.max(self.now());
             self.note(
                 "leads",
-                &[("place", place as u64), ("serves", token.map_or(0, |token| token.0)), ("term", epoch)],
+                &[
+                    ("node", node as u64),
+                    ("serves", serving_term.map_or(0, |serving_term| serving_term.0)),
+                    ("term", term),
+                ],
             );
             self.probes.hit_if(before.is_some(), Probe::Deposed);
-            let leaders = self.places.iter().filter(|other| other.server.is_some() && other.leads.is_some()).count();
-            self.probes.hit_if(token.is_some() && leaders > 1, Probe::TwoLead);
-            self.probes.hit_if(token.is_some() && self.now() - self.led_us > 5_000_000, Probe::LongWithoutLeader);
+            let leaders = self.nodes.iter().filter(|other| other.server.is_some() && other.leads.is_some()).count();
+            self.probes.hit_if(serving_term.is_some() && leaders > 1, Probe::TwoLead);
+            self.probes
+                .hit_if(serving_term.is_some() && self.now() - self.led_us > 5_000_000, Probe::LongWithoutLeader);
         }
-        if token.is_some() {
+        if serving_term.is_some() {
             self.led_us = self.now();
         }
         Ok(())
     }
 
     /// Starts a graceful shutdown.
-    pub fn stop_member(&mut self, place: usize) {
-        if self.places[place].server.is_some() {
-            self.note("stopping", &[("place", place as u64)]);
-            self.places[place].is_stopping = true;
-            self.wake_member(place, (0, 10));
+    pub fn stop_member(&mut self, node: usize) {
+        if self.nodes[node].server.is_some() {
+            self.note("stopping", &[("node", node as u64)]);
+            self.nodes[node].is_stopping = true;
+            self.wake_member(node, (0, 10));
         }
     }
 
-    fn stopped(&mut self, place: usize) -> Judged {
-        let member = &mut self.places[place];
+    fn stopped(&mut self, node: usize) -> CheckResult {
+        let member = &mut self.nodes[node];
         let Some(server) = member.server.as_mut() else { return Ok(()) };
         server.pipeline.network().waits = true;
         let result = server.pipeline.stop();
         let sent = server.pipeline.network().take_sent();
         let has_failed = lock(&member.disk).has_failed;
         if let Err(failure) = result {
-            hold(has_failed, invariants::GOES_ON, || format!("shutdown failed: {failure}"))?;
+            ensure(has_failed, invariants::FAILS_WITH_DISK, || format!("shutdown failed: {failure}"))?;
         }
-        let at_us = member.clock.lived().now_us();
-        self.note("stopped", &[("place", place as u64)]);
-        self.look_at(place)?;
+        let at_us = member.clock.process_time().now_us();
+        self.note("stopped", &[("node", node as u64)]);
+        self.check_node(node)?;
         self.probes.hit(Probe::Stopped);
         self.take_sent(sent, at_us);
-        self.gone(place);
+        self.process_exited(node);
         Ok(())
     }
 
     /// Crashes the machine. Unsynced writes may be lost.
-    pub fn crash(&mut self, place: usize) {
+    pub fn crash(&mut self, node: usize) {
         let now = self.now();
-        let member = &mut self.places[place];
+        let member = &mut self.nodes[node];
         if member.server.is_none() {
             return;
         }
-        member.clock.lived().pass_to(now);
+        member.clock.process_time().advance_to(now);
         let torn = lock(&member.disk).crash();
         let led = member.leads.is_some();
-        self.note("crash", &[("place", place as u64), ("torn", torn as u64)]);
+        self.note("crash", &[("node", node as u64), ("torn", torn as u64)]);
         self.probes.hit_if(torn == Torn::Part, Probe::Torn);
         self.probes.hit_if(torn == Torn::Whole, Probe::WholeUntold);
         self.probes.hit_if(led, Probe::LeaderCrashed);
-        self.gone(place);
+        self.process_exited(node);
     }
 
     /// Schedules a crash just after the member's latest messages, followed by a quick restart.
-    pub fn crash_shortly(&mut self, place: usize) {
+    pub fn crash_shortly(&mut self, node: usize) {
         let at = self.now() + self.rng.u64(1..2_000);
-        self.queue.push(at, Event::Crash { place, life: self.places[place].life });
+        self.queue.push(at, Event::Crash { node, incarnation: self.nodes[node].incarnation });
     }
 
-    pub fn crash_now(&mut self, place: usize, life: u64) {
-        if self.places[place].life == life && self.places[place].server.is_some() {
-            self.crash(place);
-            let at = self.within((100, 20_000)).max(self.places[place].clock.lived().now_us());
-            self.queue.push(at, Event::Start { place });
+    pub fn crash_now(&mut self, node: usize, incarnation: u64) {
+        if self.nodes[node].incarnation == incarnation && self.nodes[node].server.is_some() {
+            self.crash(node);
+            let at = self.within((100, 20_000)).max(self.nodes[node].clock.process_time().now_us());
+            self.queue.push(at, Event::Start { node });
         }
     }
 
     /// Kills the process; the machine keeps running.
-    pub fn kill(&mut self, place: usize) {
+    pub fn kill(&mut self, node: usize) {
         let now = self.now();
-        let member = &mut self.places[place];
+        let member = &mut self.nodes[node];
         if member.server.is_none() {
             return;
         }
-        member.clock.lived().pass_to(now);
+        member.clock.process_time().advance_to(now);
         lock(&member.disk).kill();
-        self.note("killed", &[("place", place as u64)]);
-        self.gone(place);
+        self.note("killed", &[("node", node as u64)]);
+        self.process_exited(node);
     }
 
     /// Cleans up after the process has exited, and schedules a restart.
-    fn gone(&mut self, place: usize) {
-        self.places[place].server = None;
-        let mut disk = lock(&self.places[place].disk);
-        disk.take_landed();
+    fn process_exited(&mut self, node: usize) {
+        self.nodes[node].server = None;
+        let mut disk = lock(&self.nodes[node].disk);
+        disk.take_persisted();
         disk.forget_failure();
         drop(disk);
-        self.places[place].leads = None;
-        self.lose_connections(place);
-        let is_alone = self.places.iter().all(|place| place.server.is_none());
+        self.nodes[node].leads = None;
+        self.lose_connections(node);
+        let is_alone = self.nodes.iter().all(|node| node.server.is_none());
         self.probes.hit_if(is_alone, Probe::AllDown);
-        self.start_later(place);
+        self.start_later(node);
     }
 
     /// Erases the data directory. The node restarts as a new member.
-    pub fn wipe(&mut self, place: usize) {
-        self.note("wiped", &[("place", place as u64)]);
-        if self.places[place].server.is_some() {
-            self.gone(place);
+    pub fn wipe(&mut self, node: usize) {
+        self.note("wiped", &[("node", node as u64)]);
+        if self.nodes[node].server.is_some() {
+            self.process_exited(node);
         }
-        let disk = Disk::new(self.places[place].clock.lived().clone(), self.rng.fork(), self.knobs.manners);
-        let member = &mut self.places[place];
+        let disk = Disk::new(self.nodes[node].clock.process_time().clone(), self.rng.fork(), self.knobs.behavior);
+        let member = &mut self.nodes[node];
         member.disk = Arc::new(Mutex::new(disk));
-        member.birth = ClusterStart::Joiner;
+        member.start_as = ClusterStart::Joiner;
         (member.id, member.was_member, member.was_sent_state, member.full_to_us) = (0, false, false, 0);
     }
 
     /// The node that serves as leader; of several, the one with the highest term.
     pub fn leader(&self) -> Option<usize> {
-        let leads = |place: &&Node| place.server.is_some() && place.leads.is_some();
-        self.places.iter().filter(leads).max_by_key(|place| place.leads).map(|place| place.name)
+        let leads = |node: &&Node| node.server.is_some() && node.leads.is_some();
+        self.nodes.iter().filter(leads).max_by_key(|node| node.leads).map(|node| node.index)
     }
 }

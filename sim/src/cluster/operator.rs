@@ -13,7 +13,7 @@ use crate::world::Phase;
 
 /// A membership change or leadership transfer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) enum Order {
+pub(super) enum AdminOperation {
     /// A member ID and its node.
     Add(MemberId, usize),
     Promote(MemberId),
@@ -21,16 +21,16 @@ pub(super) enum Order {
     Transfer(MemberId),
 }
 
-impl Order {
+impl AdminOperation {
     pub fn put(self, session: &mut Session) -> AnswerPlace {
         match self {
-            Order::Add(id, place) => {
-                let (client, peer) = Node::addresses(place);
+            AdminOperation::Add(id, node) => {
+                let (client, peer) = Node::addresses(node);
                 session.change_members(&MembersChange::Add { id, peer: &peer, client: &client, rack: "" })
             }
-            Order::Promote(id) => session.change_members(&MembersChange::Promote { id }),
-            Order::Remove(id) => session.change_members(&MembersChange::Remove { id }),
-            Order::Transfer(id) => session.change_members(&MembersChange::Transfer { id }),
+            AdminOperation::Promote(id) => session.change_members(&MembersChange::Promote { id }),
+            AdminOperation::Remove(id) => session.change_members(&MembersChange::Remove { id }),
+            AdminOperation::Transfer(id) => session.change_members(&MembersChange::Transfer { id }),
         }
     }
 }
@@ -39,36 +39,37 @@ impl Cluster {
     /// Whether the cluster has the planned size, and all its members vote and have their directories.
     pub fn is_complete(&self) -> bool {
         let (_, members) = &self.members;
-        let votes = |place: &&Node| members.get(place.id).is_some_and(|member| member.votes);
-        members.iter().count() == self.lifecycle.size && self.places.iter().filter(votes).count() == self.lifecycle.size
+        let votes = |node: &&Node| members.get(node.id).is_some_and(|member| member.votes);
+        members.iter().count() == self.lifecycle.size && self.nodes.iter().filter(votes).count() == self.lifecycle.size
     }
 
     /// The operator's next request, if any.
-    pub fn next_order(&mut self) -> Option<Order> {
+    pub fn next_operation(&mut self) -> Option<AdminOperation> {
         let leader = self.leader()?;
         let known = self.members.1.clone();
         // A member may know of its own removal before the others do, so ask the leader.
         let is_out = |id: MemberId| {
-            self.places[leader]
+            self.nodes[leader]
                 .inspect()
                 .is_some_and(|(led, ..)| led.has_saved_members() && led.members().get(id).is_none())
         };
-        let out: Vec<bool> = self.places.iter().map(|place| place.name != leader && is_out(place.id)).collect();
-        for (place, is_out) in out.into_iter().enumerate() {
-            let Node { id, was_member, .. } = self.places[place];
+        let out: Vec<bool> = self.nodes.iter().map(|node| node.index != leader && is_out(node.id)).collect();
+        for (node, is_out) in out.into_iter().enumerate() {
+            let Node { id, was_member, .. } = self.nodes[node];
             let is_member = known.get(id).is_some();
-            self.places[place].was_member |= is_member;
+            self.nodes[node].was_member |= is_member;
             if was_member && !is_member && is_out {
                 // The member was removed, and may not know it.
-                self.wipe(place);
+                self.wipe(node);
             }
         }
-        let is_here = |id: MemberId| self.places.iter().any(|place| place.id == id);
-        let lost = known.iter().find(|member| !is_here(member.id)).map(|member| Order::Remove(member.id));
-        let learner = known.iter().find(|member| !member.votes).map(|member| Order::Promote(member.id));
-        let stranger = self.places.iter().find(|place| place.id != 0 && known.get(place.id).is_none());
-        let present = self.member_places().count();
-        let added = stranger.filter(|_| present < self.lifecycle.size).map(|place| Order::Add(place.id, place.name));
+        let is_here = |id: MemberId| self.nodes.iter().any(|node| node.id == id);
+        let lost = known.iter().find(|member| !is_here(member.id)).map(|member| AdminOperation::Remove(member.id));
+        let learner = known.iter().find(|member| !member.votes).map(|member| AdminOperation::Promote(member.id));
+        let non_member = self.nodes.iter().find(|node| node.id != 0 && known.get(node.id).is_none());
+        let present = self.member_nodes().count();
+        let added =
+            non_member.filter(|_| present < self.lifecycle.size).map(|node| AdminOperation::Add(node.id, node.index));
         let is_hasty = self.rng.u8(..6) == 0;
         // A hasty operator adds the new member before removing the old one at the same address.
         let needed = if is_hasty { added.or(lost).or(learner) } else { lost.or(learner).or(added) };
@@ -80,24 +81,24 @@ impl Cluster {
         let id = voters[self.rng.usize(..voters.len())];
         match if shrinks { 0 } else { self.rng.u8(..8) } {
             0..=1 => {
-                self.probes.hit_if(id == self.places[leader].id, Probe::LeaderRemoved);
+                self.probes.hit_if(id == self.nodes[leader].id, Probe::LeaderRemoved);
                 self.is_removing = true;
-                Some(Order::Remove(id))
+                Some(AdminOperation::Remove(id))
             }
-            2..=3 => Some(Order::Transfer(id)),
+            2..=3 => Some(AdminOperation::Transfer(id)),
             _ => None,
         }
     }
 
     /// Records the result of a request.
-    pub fn carried_out(&mut self, order: Order, changed: Result<(), MembersRefusal>) {
+    pub fn operation_finished(&mut self, operation: AdminOperation, changed: Result<(), MembersRefusal>) {
         // After a successful membership change, every earlier one has taken effect or never will.
-        self.is_removing &= changed.is_err() || matches!(order, Order::Transfer(_));
-        self.probes.hit(match (order, changed) {
-            (Order::Add(..), Ok(())) => Probe::Added,
-            (Order::Promote(_), Ok(())) => Probe::Promoted,
-            (Order::Remove(_), Ok(())) => Probe::Removed,
-            (Order::Transfer(_), Ok(())) => Probe::Transferred,
+        self.is_removing &= changed.is_err() || matches!(operation, AdminOperation::Transfer(_));
+        self.probes.hit(match (operation, changed) {
+            (AdminOperation::Add(..), Ok(())) => Probe::Added,
+            (AdminOperation::Promote(_), Ok(())) => Probe::Promoted,
+            (AdminOperation::Remove(_), Ok(())) => Probe::Removed,
+            (AdminOperation::Transfer(_), Ok(())) => Probe::Transferred,
             (_, Err(MembersRefusal::NotCaughtUp { .. })) => Probe::NotCaughtUp,
             (_, Err(MembersRefusal::NoMajority { .. })) => Probe::NoMajority,
             (_, Err(MembersRefusal::TimedOut)) => Probe::ChangeTimedOut,

@@ -3,19 +3,19 @@
 
 use seriatim_wal::FileName;
 
-use super::{Disk, Landed};
+use super::{Disk, DiskWrite};
 
 impl Disk {
     /// Fails the write in flight. Part of it reaches the medium; usually all of it stays in the cache.
-    pub(super) fn fail_sync(&mut self, write: &Landed) {
-        self.land_part();
+    pub(super) fn fail_sync(&mut self, write: &DiskWrite) {
+        self.persist_part();
         let is_known = self.stale.iter().any(|stale| (stale.segment, stale.offset) == (write.segment, write.offset));
         if is_known || self.rng.u8(..3) == 0 {
             return;
         }
-        let Some(place) = self.place_of(write).filter(|place| **place != *write.bytes) else { return };
-        let medium = Landed { bytes: place.to_vec(), ..*write };
-        place.copy_from_slice(&write.bytes);
+        let Some(region) = self.region_of(write).filter(|region| **region != *write.bytes) else { return };
+        let medium = DiskWrite { bytes: region.to_vec(), ..*write };
+        region.copy_from_slice(&write.bytes);
         self.stale.push(medium);
         self.seen.cached_only += 1;
     }
@@ -23,8 +23,8 @@ impl Disk {
     /// Drops the cache, so that reads return the contents of the medium.
     pub(super) fn lose_cache(&mut self) {
         for medium in std::mem::take(&mut self.stale) {
-            if let Some(place) = self.place_of(&medium) {
-                place.copy_from_slice(&medium.bytes);
+            if let Some(region) = self.region_of(&medium) {
+                region.copy_from_slice(&medium.bytes);
                 self.seen.cache_lost += 1;
             }
         }
@@ -35,7 +35,7 @@ impl Disk {
         self.stale.retain(|stale| stale.segment != segment || stale.offset < offset);
     }
 
-    fn place_of(&mut self, write: &Landed) -> Option<&mut [u8]> {
+    fn region_of(&mut self, write: &DiskWrite) -> Option<&mut [u8]> {
         let file = self.files.get_mut(&FileName::Segment(write.segment))?;
         file.get_mut(write.offset as usize..)?.get_mut(..write.bytes.len())
     }

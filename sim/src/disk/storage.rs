@@ -8,8 +8,8 @@ use seriatim_wal::{
     BLOCK_BYTES, Buffer, FileBytes, FileName, Files, Finished, Job, Listing, LockError, SegmentWrite, Storage, Wait,
 };
 
-use super::{Disk, Manners, Writing, lock};
-use crate::injected_bugs::{PlantName, is_planted};
+use super::{Disk, DiskBehavior, PendingWrite, lock};
+use crate::injected_bugs::{Bug, is_injected};
 
 /// Pause before a write or a job is tried again.
 const RETRY_US: u64 = 100_000;
@@ -58,7 +58,7 @@ impl Files for SimStorage {
 
     fn sync(&mut self, file: FileName) -> io::Result<()> {
         if let FileName::Segment(segment) = file {
-            self.disk().land_orphan(Some(segment));
+            self.disk().complete_orphan(Some(segment));
         }
         Ok(())
     }
@@ -86,7 +86,7 @@ impl Storage for SimStorage {
         let mut disk = self.disk();
         disk.drawn += 1;
         let drawn = disk.rng.u64(..);
-        if disk.drawn == 1 && disk.manners.same_boot { 1 } else { drawn }
+        if disk.drawn == 1 && disk.behavior.same_boot { 1 } else { drawn }
     }
 
     fn open_writer(&mut self, count: usize, bytes: usize) -> io::Result<Vec<Buffer>> {
@@ -98,7 +98,7 @@ impl Storage for SimStorage {
     }
 
     fn has_page_cache(&self) -> bool {
-        !is_planted(PlantName::CacheBelieved)
+        !is_injected(Bug::CacheBelieved)
     }
 
     fn write_path(&self) -> String {
@@ -108,17 +108,23 @@ impl Storage for SimStorage {
     fn write(&mut self, write: SegmentWrite) {
         let mut disk = self.disk();
         assert!(disk.writing.is_none(), "a second write to segment {} at {}", write.segment, write.offset);
-        let Manners { write_us, stalled_to_us, .. } = disk.manners;
+        let DiskBehavior { write_us, stalled_to_us, .. } = disk.behavior;
         let done_us = (disk.clock.now_us() + disk.rng.u64(write_us.0..=write_us.1)).max(stalled_to_us);
-        let fails = std::mem::take(&mut disk.manners.fails_next);
+        let fails = std::mem::take(&mut disk.behavior.fails_next);
         let lacks_space = !fails && !disk.take_space(write.range.len());
-        disk.writing =
-            Some(Writing { write, done_us, fails: fails || lacks_space, lacks_space, is_retry: false, is_done: false });
+        disk.writing = Some(PendingWrite {
+            write,
+            done_us,
+            fails: fails || lacks_space,
+            lacks_space,
+            is_retry: false,
+            is_done: false,
+        });
     }
 
     fn retry_write(&mut self) -> bool {
         let mut disk = self.disk();
-        let Some(write) = disk.refused.take_if(|_| !is_planted(PlantName::FullDiskPoisons)) else { return false };
+        let Some(write) = disk.refused.take_if(|_| !is_injected(Bug::FullDiskPoisons)) else { return false };
         disk.has_failed = false;
         // Other programs may be quicker to take the space.
         let reserve = [0, 2, 16][disk.rng.usize(..3)] * BLOCK_BYTES;
@@ -141,9 +147,9 @@ impl Storage for SimStorage {
         let mut disk = self.disk();
         let done_us = disk.writing.as_ref()?.done_us;
         if wait == Wait::Yes {
-            disk.clock.pass_to(done_us);
+            disk.clock.advance_to(done_us);
         }
-        disk.pass();
+        disk.complete_due();
         let writing = disk.writing.take_if(|writing| writing.is_done)?;
         if writing.fails {
             disk.has_failed = true;
@@ -158,7 +164,7 @@ impl Storage for SimStorage {
 
     fn start(&mut self, job: Job) {
         let mut disk = self.disk();
-        let (from, to) = disk.manners.job_us;
+        let (from, to) = disk.behavior.job_us;
         let pause = if matches!(job, Job::Prepare { again: true, .. }) { RETRY_US } else { 0 };
         let after = disk.jobs.back().map_or(disk.clock.now_us(), |(done_us, _)| *done_us);
         let done_us = after + pause + disk.rng.u64(from..=to);
@@ -167,11 +173,11 @@ impl Storage for SimStorage {
 
     fn finished(&mut self, wait: Wait) -> Option<Finished> {
         let mut disk = self.disk();
-        disk.pass();
+        disk.complete_due();
         while wait == Wait::Yes && disk.finished.is_empty() {
             let done_us = disk.jobs.front()?.0;
-            disk.clock.pass_to(done_us);
-            disk.pass();
+            disk.clock.advance_to(done_us);
+            disk.complete_due();
         }
         disk.finished.pop_front()
     }

@@ -12,7 +12,7 @@ use crate::job::Stage;
 use crate::knobs::JobKind;
 use crate::probes::Probe;
 use crate::store::{SPARE, STORES};
-use crate::violation::{Judged, broken};
+use crate::violation::{CheckResult, violation};
 use crate::world::World;
 
 /// Keys cleaned in one step.
@@ -25,17 +25,17 @@ impl World {
         client: usize,
         worker: usize,
         asked: &StoreRequest<'static>,
-        said: StoreReply,
-    ) -> Judged {
+        reply: StoreReply,
+    ) -> CheckResult {
         let [(left, _), (right, _)] = STORES;
-        match (*asked, said) {
+        match (*asked, reply) {
             (StoreRequest::Register { name }, StoreReply::Registered(Ok(_))) => {
                 if name == left {
                     self.call_now(client, worker, Call::Store(StoreRequest::Register { name: right }));
                 } else if name == right {
                     self.call_now(client, worker, Call::Store(StoreRequest::CleanBound));
                 } else {
-                    self.rest(client, worker);
+                    self.idle(client, worker);
                 }
             }
             (StoreRequest::CleanBound, StoreReply::CleanBound(bounds)) => {
@@ -53,7 +53,7 @@ impl World {
                 if self.once_in(4) {
                     self.call_now(client, worker, Call::Store(StoreRequest::Pruning));
                 } else {
-                    self.rest(client, worker);
+                    self.idle(client, worker);
                 }
             }
             (StoreRequest::Cleaned { .. }, StoreReply::Cleaned(Err(StoreRefusal::NotHandedOut { .. }))) => {
@@ -62,12 +62,12 @@ impl World {
             }
             (StoreRequest::Cleaned { name: SPARE, .. }, StoreReply::Cleaned(Err(StoreRefusal::Unknown))) => {
                 self.probes.hit(Probe::StoreUnknown);
-                self.rest(client, worker);
+                self.idle(client, worker);
             }
             (StoreRequest::Remove { .. }, StoreReply::Removed(_)) | (StoreRequest::Pruning, StoreReply::Pruning(_)) => {
-                self.rest(client, worker);
+                self.idle(client, worker);
             }
-            (asked, said) => return broken(invariants::TABLE, format!("unexpected reply to {asked:?}: {said:?}")),
+            (asked, reply) => return violation(invariants::TABLE, format!("unexpected reply to {asked:?}: {reply:?}")),
         }
         Ok(())
     }
@@ -79,14 +79,14 @@ impl World {
         job.snapshot = Some(snapshot);
         let first = job.cleans.start;
         match job.kind {
-            JobKind::Forget => self.call_now(client, worker, Call::List(ListKind::Invalid)),
-            _ => self.go_on(client, worker, Stage::Clean(first), think_us),
+            JobKind::Truncate => self.call_now(client, worker, Call::List(ListKind::Invalid)),
+            _ => self.resume_later(client, worker, Stage::Clean(first), think_us),
         }
     }
 
     /// Lowers the bound to where truncation is safe. A transaction with checkpoints may have an uncleaned pointer above
     /// the bound, and an incomplete list says nothing about later transactions.
-    pub(super) fn bound_forgetting(&mut self, client: usize, worker: usize, entries: &[TransactionInfo]) {
+    pub(super) fn limit_truncation(&mut self, client: usize, worker: usize, entries: &[TransactionInfo]) {
         let think_us = self.knobs.think_us;
         let job = self.job(client, worker);
         let cut = entries.last().filter(|_| entries.len() >= LISTED_MAX as usize);
@@ -96,7 +96,7 @@ impl World {
             job.clean.0 = job.clean.0.min(stays.0 - 1);
         }
         let first = job.cleans.start;
-        self.go_on(client, worker, Stage::Clean(first), think_us);
+        self.resume_later(client, worker, Stage::Clean(first), think_us);
     }
 
     /// Removes invalid versions from the next keys. After the last key it reports to the server, or simulates a client
@@ -104,20 +104,20 @@ impl World {
     pub(super) fn clean(&mut self, client: usize, worker: usize, from: usize) {
         let think_us = self.knobs.think_us;
         let job = self.clients[client].workers[worker].job.as_ref().expect("a cleaning worker has a job");
-        let (end, bound, speaks_for) = (job.cleans.end, job.clean, job.speaks_for);
+        let (end, bound, store_name) = (job.cleans.end, job.clean, job.store_name);
         let snapshot = job.snapshot.clone().expect("a cleaning worker has a snapshot");
         let to = end.min(from + KEYS_AT_ONCE);
         let cleaned: u64 = (from..to).map(|key| self.store.clean(key, bound, &snapshot)).sum();
         self.probes.add(Probe::CleanedInvalid, cleaned);
         self.note("cleaned", &[("from", from as u64), ("bound", bound.0), ("versions", cleaned)]);
         if to < end {
-            return self.go_on(client, worker, Stage::Clean(to), think_us);
+            return self.resume_later(client, worker, Stage::Clean(to), think_us);
         }
         if self.once_in(10) {
             self.probes.hit(Probe::LeftUncleaned);
-            return self.rest(client, worker);
+            return self.idle(client, worker);
         }
-        let call = match speaks_for {
+        let call = match store_name {
             Some(name) => Call::Store(StoreRequest::Cleaned { name, bound }),
             None => {
                 let mut below = bound;

@@ -3,15 +3,15 @@
 use seriatim_core::{BeginError, CommitError, CommitNumber, Full, InvalidCause, Kind, Status, WritePointer};
 use seriatim_wire::ErrorCode;
 
-use crate::client::{Call, Heard};
+use crate::client::{Call, CallResult};
 use crate::invariants;
 use crate::job::Stage;
 use crate::knobs::JobKind;
 use crate::probes::Probe;
-use crate::recorder::Told;
+use crate::recorder::Observed;
 use crate::reference::Write;
 use crate::store::range_id;
-use crate::violation::{Judged, broken, hold};
+use crate::violation::{CheckResult, ensure, violation};
 use crate::world::{Phase, World};
 
 /// Safety margin before a deadline, because clocks count whole milliseconds.
@@ -22,91 +22,96 @@ const WINDOW_RENEWED_US: u64 = 1_000_000;
 
 impl World {
     /// Handles a reply, unless the worker no longer waits for it.
-    pub fn answered(&mut self, client: usize, worker: usize, step: u64, call: Call, heard: Heard) -> Judged {
+    pub fn answered(&mut self, client: usize, worker: usize, step: u64, call: Call, result: CallResult) -> CheckResult {
         let state = self.worker(client, worker);
         if state.step != step || state.call != Some(call) {
             return Ok(());
         }
         let (think_us, now) = (self.knobs.think_us, self.now());
-        match (call, heard) {
-            (_, Heard::Error(code, asked)) => self.refused_by_server(client, worker, call, code, asked),
-            (Call::Begin(_), Heard::Begun(Ok((tx, snapshot)))) => {
+        match (call, result) {
+            (_, CallResult::Error(code, asked)) => self.refused_by_server(client, worker, call, code, asked),
+            (Call::Begin(_), CallResult::Begun(Ok((tx, snapshot)))) => {
                 let winner = std::mem::take(&mut self.worker(client, worker).saw_winner);
                 self.probes.hit_if(winner > 0 && snapshot.csn.0 >= winner, Probe::RetrySawWinner);
-                let asked_us = self.worker(client, worker).asked_us;
+                let requested_us = self.worker(client, worker).requested_us;
                 let limits = &self.knobs.options.limits;
                 let (short_ms, long_ms) = (limits.short_timeout_ms, limits.long_timeout_ms);
                 let job = self.job(client, worker);
                 let usual_ms = if job.options.kind == Kind::Long { long_ms } else { short_ms };
                 let timeout_ms = job.options.timeout_ms.unwrap_or(usual_ms);
-                job.writes_to_us = asked_us + timeout_ms.saturating_sub(DEADLINE_MARGIN_MS) * 1_000;
+                job.writes_to_us = requested_us + timeout_ms.saturating_sub(DEADLINE_MARGIN_MS) * 1_000;
                 if !matches!(job.kind, JobKind::Bulk | JobKind::Late) {
-                    let told = Told::new(&snapshot, job.is_serializable, (asked_us, now));
-                    self.recorder.begun(tx, told);
+                    let observed = Observed::new(&snapshot, job.is_serializable, (requested_us, now));
+                    self.recorder.begun(tx, observed);
                 }
                 let job = self.job(client, worker);
                 (job.tx, job.snapshot) = (Some(tx), Some(snapshot));
-                self.go_on(client, worker, Stage::Read(0), think_us);
+                self.resume_later(client, worker, Stage::Read(0), think_us);
             }
-            (Call::Begin(_), Heard::Begun(Err(error))) | (Call::Stamps(_), Heard::Stamps(Err(error))) => {
+            (Call::Begin(_), CallResult::Begun(Err(error)))
+            | (Call::Timestamps(_), CallResult::Timestamps(Err(error))) => {
                 self.begin_refused(client, worker, call, error)?;
             }
-            (Call::Store(asked), Heard::Store(said)) => self.store_answered(client, worker, &asked, said)?,
-            (Call::Snapshot, Heard::Snapshot(snapshot)) if self.job(client, worker).is_upkeep() => {
+            (Call::Store(asked), CallResult::Store(reply)) => self.store_answered(client, worker, &asked, reply)?,
+            (Call::Snapshot, CallResult::Snapshot(snapshot)) if self.job(client, worker).is_maintenance() => {
                 self.begin_cleaning(client, worker, snapshot);
             }
-            (Call::List(_), Heard::Listed(entries)) if self.job(client, worker).kind == JobKind::Forget => {
-                self.bound_forgetting(client, worker, &entries);
+            (Call::List(_), CallResult::Listed(entries)) if self.job(client, worker).kind == JobKind::Truncate => {
+                self.limit_truncation(client, worker, &entries);
             }
-            (Call::Snapshot, Heard::Snapshot(snapshot)) => {
-                let asked_us = self.worker(client, worker).asked_us;
-                let reads_to_us = asked_us + u64::from(self.knobs.options.snapshot_age_ms) * 1_000;
+            (Call::Snapshot, CallResult::Snapshot(snapshot)) => {
+                let requested_us = self.worker(client, worker).requested_us;
+                let reads_to_us = requested_us + u64::from(self.knobs.options.snapshot_age_ms) * 1_000;
                 let job = self.job(client, worker);
-                job.told = Told::new(&snapshot, false, (asked_us, now));
+                job.observed = Observed::new(&snapshot, false, (requested_us, now));
                 (job.snapshot, job.reads_to_us) = (Some(snapshot), reads_to_us);
-                self.go_on(client, worker, Stage::Read(0), think_us);
+                self.resume_later(client, worker, Stage::Read(0), think_us);
             }
-            (Call::Stamps(_) | Call::Status(_) | Call::Fence(_) | Call::State | Call::List(_), _) => {
-                self.rest(client, worker);
+            (Call::Timestamps(_) | Call::Status(_) | Call::Fence(_) | Call::State | Call::List(_), _) => {
+                self.idle(client, worker);
             }
-            (Call::Check(tx), Heard::Checked(Ok(()))) => self.call_now(client, worker, Call::Commit(tx, true)),
+            (Call::Check(tx), CallResult::Checked(Ok(()))) => self.call_now(client, worker, Call::Commit(tx, true)),
             // The result of `can_commit` is only advisory.
-            (Call::Check(tx), Heard::Checked(Err(error))) => match error {
+            (Call::Check(tx), CallResult::Checked(Err(error))) => match error {
                 CommitError::Conflict { .. } | CommitError::TooOld { .. } => self.roll_back(client, worker, tx),
                 CommitError::Overloaded(_) => self.pause(client, worker, call),
                 _ => self.call_now(client, worker, Call::Commit(tx, false)),
             },
-            (Call::Checkpoint(tx, _), Heard::Checkpoint(Ok(pointer))) => {
+            (Call::Checkpoint(tx, _), CallResult::Checkpoint(Ok(pointer))) => {
                 self.recorder.checkpoint(tx, pointer);
                 let job = self.job(client, worker);
-                job.further.push(pointer);
-                let place = job.written.len();
-                self.go_on(client, worker, Stage::Write(place), think_us);
+                job.checkpoints.push(pointer);
+                let index = job.written.len();
+                self.resume_later(client, worker, Stage::Write(index), think_us);
             }
-            (Call::Checkpoint(tx, _), Heard::Checkpoint(Err(error))) => match error {
+            (Call::Checkpoint(tx, _), CallResult::Checkpoint(Err(error))) => match error {
                 CommitError::Overloaded(_) => self.pause(client, worker, call),
                 _ => self.roll_back(client, worker, tx),
             },
-            (Call::Commit(tx, _), Heard::Committed(Ok(csn))) => {
-                hold(!self.job(client, worker).miscounts, invariants::TABLE, || {
+            (Call::Commit(tx, _), CallResult::Committed(Ok(csn))) => {
+                ensure(!self.job(client, worker).miscounts, invariants::TABLE, || {
                     format!("{tx} committed with a wrong number of checkpoints")
                 })?;
                 self.committed(client, worker, tx, csn);
             }
-            (Call::Commit(tx, _), Heard::Committed(Err(error))) => {
+            (Call::Commit(tx, _), CallResult::Committed(Err(error))) => {
                 self.commit_refused(client, worker, tx, call, error)?
             }
-            (Call::Record(tx), Heard::Recorded(Ok(()))) => self.recorded(client, worker, tx),
-            (Call::Record(tx), Heard::Recorded(Err(error))) => self.commit_refused(client, worker, tx, call, error)?,
-            (Call::Lease, Heard::Leased(lines)) => self.leased(client, worker, &lines)?,
-            (Call::Applied(tx, _), Heard::Status(status)) => self.applied(client, worker, tx, status),
-            (Call::Retry(_), Heard::Status(_)) => self.call_now(client, worker, Call::Lease),
-            (Call::Settle(tx), Heard::Status(status)) => self.settled(client, worker, tx, status),
-            (Call::Abort(tx), Heard::Status(status)) => self.aborted(client, worker, tx, status)?,
-            (Call::Invalidate(_) | Call::Truncate(_) | Call::TruncateBefore(_) | Call::Image | Call::Reset, _) => {
-                self.rest(client, worker)
+            (Call::Record(tx), CallResult::Recorded(Ok(()))) => self.recorded(client, worker, tx),
+            (Call::Record(tx), CallResult::Recorded(Err(error))) => {
+                self.commit_refused(client, worker, tx, call, error)?
             }
-            (call, heard) => return broken(invariants::PROTOCOL, format!("unexpected reply to {call:?}: {heard:?}")),
+            (Call::Lease, CallResult::Leased(lines)) => self.leased(client, worker, &lines)?,
+            (Call::Applied(tx, _), CallResult::Status(status)) => self.applied(client, worker, tx, status),
+            (Call::Retry(_), CallResult::Status(_)) => self.call_now(client, worker, Call::Lease),
+            (Call::Settle(tx), CallResult::Status(status)) => self.settled(client, worker, tx, status),
+            (Call::Abort(tx), CallResult::Status(status)) => self.aborted(client, worker, tx, status)?,
+            (Call::Invalidate(_) | Call::Truncate(_) | Call::TruncateBefore(_) | Call::Image | Call::Reset, _) => {
+                self.idle(client, worker)
+            }
+            (call, result) => {
+                return violation(invariants::PROTOCOL, format!("unexpected reply to {call:?}: {result:?}"));
+            }
         }
         Ok(())
     }
@@ -116,24 +121,26 @@ impl World {
         self.probes.hit_if(code == ErrorCode::DiskFull, Probe::DiskFull);
         let is_ring = code == ErrorCode::Overloaded && asked == Full::EventRing as u64;
         self.probes.hit_if(is_ring, Probe::RingFull);
-        let in_doubt = self.worker(client, worker).job.as_ref().is_some_and(|job| job.doubt);
+        let in_doubt = self.worker(client, worker).job.as_ref().is_some_and(|job| job.in_doubt);
         match call {
             // No retry: a concurrent reset serves as well.
-            Call::Reset => self.rest(client, worker),
+            Call::Reset => self.idle(client, worker),
             Call::Commit(tx, _) | Call::Record(tx) if in_doubt => self.pause(client, worker, Call::Settle(tx)),
             call => self.pause(client, worker, call),
         }
     }
 
-    fn begin_refused(&mut self, client: usize, worker: usize, call: Call, error: BeginError) -> Judged {
+    fn begin_refused(&mut self, client: usize, worker: usize, call: Call, error: BeginError) -> CheckResult {
         match error {
             BeginError::Overloaded(full) => {
                 if full == Full::Window {
                     self.probes.hit(Probe::WindowOverloaded);
-                    let asked_us = self.worker(client, worker).asked_us;
-                    let excused_to_us = self.trouble_to_us.max(self.stepped_us) + WINDOW_RENEWED_US;
-                    hold(asked_us < excused_to_us, invariants::BEGIN, || {
-                        format!("a begin sent at {asked_us} found the pointer window exhausted without a recent fault")
+                    let requested_us = self.worker(client, worker).requested_us;
+                    let excused_to_us = self.disturbed_to_us.max(self.stepped_us) + WINDOW_RENEWED_US;
+                    ensure(requested_us < excused_to_us, invariants::BEGIN, || {
+                        format!(
+                            "a begin sent at {requested_us} found the pointer window exhausted without a recent fault"
+                        )
                     })?;
                 }
                 self.probes.hit_if(full == Full::OpenTransactions, Probe::TableFull);
@@ -141,13 +148,13 @@ impl World {
                 self.probes.hit_if(full == Full::Invalid, Probe::LongRefused);
                 // Retrying is useless: invalid transactions stay invalid. Only LONG begins are refused for them.
                 if full == Full::Invalid || (self.phase == Phase::Safety && self.once_in(2)) {
-                    self.rest(client, worker);
+                    self.idle(client, worker);
                 } else {
                     self.pause(client, worker, call);
                 }
                 Ok(())
             }
-            error => broken(invariants::BOUNDS, format!("a begin within its limits was refused: {error}")),
+            error => violation(invariants::LIMITS, format!("a begin within its limits was refused: {error}")),
         }
     }
 
@@ -155,11 +162,11 @@ impl World {
         self.recorder.ended(tx, Some(csn.0), self.clock.now_us());
         let job = self.job(client, worker);
         // Appliers have already written an atomic batch.
-        let is_deferred = job.options.deferred && !job.is_recorded;
+        let is_deferred = job.options.deferred && !job.is_batch;
         let written = std::mem::take(&mut job.written);
-        let facts = (job.options.kind, job.further.len());
-        self.probes.hit_if(facts.0 == Kind::Long, Probe::LongCommitted);
-        self.probes.hit_if(facts.1 > 0, Probe::Checkpointed);
+        let values = (job.options.kind, job.checkpoints.len());
+        self.probes.hit_if(values.0 == Kind::Long, Probe::LongCommitted);
+        self.probes.hit_if(values.1 > 0, Probe::Checkpointed);
         if is_deferred {
             self.probes.hit(Probe::WroteLate);
             for Write { key, version } in written {
@@ -167,7 +174,7 @@ impl World {
             }
         }
         self.note("committed", &[("client", client as u64), ("tx", tx.0)]);
-        self.rest(client, worker);
+        self.idle(client, worker);
     }
 
     fn commit_refused(
@@ -177,9 +184,9 @@ impl World {
         tx: WritePointer,
         call: Call,
         error: CommitError,
-    ) -> Judged {
-        let (doubt, serializable) = (self.job(client, worker).doubt, self.job(client, worker).is_serializable);
-        self.note("refused", &[("client", client as u64), ("tx", tx.0), ("doubt", doubt.into())]);
+    ) -> CheckResult {
+        let (in_doubt, serializable) = (self.job(client, worker).in_doubt, self.job(client, worker).is_serializable);
+        self.note("refused", &[("client", client as u64), ("tx", tx.0), ("doubt", in_doubt.into())]);
         match error {
             CommitError::Conflict { csn, change_id, .. } => {
                 let job = self.job(client, worker);
@@ -204,29 +211,29 @@ impl World {
             }
             CommitError::Overloaded(full) => {
                 self.probes.hit_if(full == Full::EventRing, Probe::RingFull);
-                let call = if doubt { Call::Settle(tx) } else { call };
+                let call = if in_doubt { Call::Settle(tx) } else { call };
                 self.pause(client, worker, call);
             }
-            error => return broken(invariants::TABLE, format!("a commit within its limits was refused: {error}")),
+            error => return violation(invariants::TABLE, format!("a commit within its limits was refused: {error}")),
         }
         Ok(())
     }
 
     /// Handles a commit whose transaction had already ended, through an earlier attempt or otherwise.
-    fn commit_after_end(&mut self, client: usize, worker: usize, tx: WritePointer, ended: Status) -> Judged {
-        let doubt = self.job(client, worker).doubt;
+    fn commit_after_end(&mut self, client: usize, worker: usize, tx: WritePointer, ended: Status) -> CheckResult {
+        let in_doubt = self.job(client, worker).in_doubt;
         match ended {
             Status::Committed(csn) => {
-                hold(doubt, invariants::OUTCOME, || format!("{tx} had committed before its commit request"))?;
+                ensure(in_doubt, invariants::OUTCOME, || format!("{tx} had committed before its commit request"))?;
                 self.probes.hit(Probe::RepeatedCommitted);
                 self.committed(client, worker, tx, csn);
             }
             Status::Refused | Status::Aborted | Status::Invalid(_) => {
-                self.probes.hit(if doubt { Probe::RepeatedRefused } else { Probe::LateCommitRefused });
+                self.probes.hit(if in_doubt { Probe::RepeatedRefused } else { Probe::LateCommitRefused });
                 self.roll_back(client, worker, tx);
             }
             // The outcome is unknown, so the writes must stay, visible or not.
-            Status::Forgotten => self.rest(client, worker),
+            Status::Forgotten => self.idle(client, worker),
             Status::Recorded => self.recorded(client, worker, tx),
             Status::Open | Status::Deciding => self.call_now(client, worker, Call::Settle(tx)),
         }
@@ -236,7 +243,7 @@ impl World {
     fn settled(&mut self, client: usize, worker: usize, tx: WritePointer, status: Status) {
         match status {
             // Only the transaction's owner may roll it back.
-            _ if self.job(client, worker).kind == JobKind::Look => self.rest(client, worker),
+            _ if self.job(client, worker).kind == JobKind::Query => self.idle(client, worker),
             Status::Committed(csn) => {
                 self.probes.hit(Probe::SettledCommitted);
                 self.committed(client, worker, tx, csn);
@@ -246,14 +253,14 @@ impl World {
                 self.roll_back(client, worker, tx);
             }
             Status::Recorded => self.recorded(client, worker, tx),
-            _ => self.rest(client, worker),
+            _ => self.idle(client, worker),
         }
     }
 
-    fn aborted(&mut self, client: usize, worker: usize, tx: WritePointer, status: Status) -> Judged {
+    fn aborted(&mut self, client: usize, worker: usize, tx: WritePointer, status: Status) -> CheckResult {
         match status {
             Status::Committed(csn) => {
-                return broken(invariants::OUTCOME, format!("{tx} was rolled back, but had committed as {csn}"));
+                return violation(invariants::OUTCOME, format!("{tx} was rolled back, but had committed as {csn}"));
             }
             Status::Invalid(cause) if self.once_in(2) => {
                 self.probes.hit_if(cause == InvalidCause::Unaccounted, Probe::UnaccountedNamed);
@@ -263,7 +270,7 @@ impl World {
                 self.call_now(client, worker, Call::Truncate(tx));
             }
             Status::Open | Status::Deciding => self.pause(client, worker, Call::Abort(tx)),
-            _ => self.rest(client, worker),
+            _ => self.idle(client, worker),
         }
         Ok(())
     }

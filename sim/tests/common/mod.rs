@@ -2,7 +2,7 @@
 
 use seriatim_sim::Campaign;
 
-pub fn assert_all_is_well(campaign: &Campaign) {
+pub fn assert_passes(campaign: &Campaign) {
     let tally = campaign.run();
     if let Some(failure) = &tally.failure {
         let violation = failure.violation.as_ref().expect("a failure has a violation");
