@@ -1,7 +1,6 @@
-//! The planted bugs, by name. The simulation has to find each of them.
+//! The injected bugs, each of which the simulation must find.
 //!
-//! One pipeline is compiled for [`SimHooks`], which answers by the name that its thread has been told. Hooks of the pipeline
-//! are in its [`BugHooks`]; some bugs are of the disk, the log or the store and are asked about where they live.
+//! The pipeline is compiled once, with [`SimHooks`], and a thread-local variable selects the active bug.
 
 use std::cell::{Cell, RefCell};
 use std::sync::Arc;
@@ -11,134 +10,183 @@ use seriatim_core::{Begun, Snapshot, WritePointer};
 use seriatim_net::{BatchBug, BugHooks, Slicing};
 use seriatim_quorum::raft::RaftBug;
 
+/// Declares each bug as `Variant, "command-line-name", options: "description"`. The options, in this order:
+///
+/// - `hook`: the method of [`BugHooks`] that returns true while the bug is injected.
+/// - `raft`, `batch`: the variant of [`RaftBug`] or [`BatchBug`] to put into the server's options.
+/// - `also_cluster`: cluster runs must find this bug of a standalone server too.
+///
+/// A bug without `hook`, `raft` or `batch` is implemented in this crate, by code that calls [`is_injected`].
 macro_rules! bugs {
-    ($($(#[$about:meta])* $table:ident { $($name:ident, $text:literal: $doc:literal,)* })*) => {
-        /// A planted bug.
+    ($($(#[$about:meta])* $table:ident {$(
+        $bug:ident, $name:literal
+        $(, hook = $hook:ident)? $(, raft = $raft:ident)? $(, batch = $batch:ident)? $(, also_cluster = $also:literal)?
+        : $description:literal,
+    )*})*) => {
+        /// A bug that the simulation can inject.
         #[derive(Clone, Copy, PartialEq, Eq, Debug)]
         pub enum Bug {
-            $($(#[doc = $doc] $name,)*)*
+            $($(#[doc = $description] $bug,)*)*
         }
 
-        $($(#[$about])* pub const $table: &[(&str, Bug, &str)] = &[$(($text, Bug::$name, $doc),)*];)*
+        $($(#[$about])* pub const $table: &[(&str, Bug, &str)] = &[$(($name, Bug::$bug, $description),)*];)*
+
+        impl Bug {
+            pub(crate) fn in_raft(self) -> Option<RaftBug> {
+                match self {
+                    $($($(Bug::$bug => Some(RaftBug::$raft),)?)*)*
+                    _ => None,
+                }
+            }
+
+            pub(crate) fn in_batches(self) -> Option<BatchBug> {
+                match self {
+                    $($($(Bug::$bug => Some(BatchBug::$batch),)?)*)*
+                    _ => None,
+                }
+            }
+
+            fn also_breaks_cluster(self) -> bool {
+                [$($($((Bug::$bug, $also),)?)*)*].contains(&(self, true))
+            }
+        }
+
+        /// Expands to the methods of [`BugHooks`] that the `hook` options name.
+        macro_rules! declared_hooks {
+            () => {
+                $($($(fn $hook() -> bool { is_injected(Bug::$bug) })?)*)*
+            };
+        }
     };
 }
 
 bugs! {
-/// Those of a single server: what one says on the command line, and what it is.
-BUGS {
-    LostUpdate, "lost-update": "commits are not checked for conflicts",
-    ReadsUnchecked, "reads-unchecked": "what serializable transactions read is not checked",
-    EarlyVisible, "early-visible": "commits become visible before they are durable",
-    LateVisible, "late-visible": "replies leave before the snapshot that holds what they claim is the newest",
-    AckBeforeSync, "ack-before-sync": "ends are answered before they are durable",
-    UnloggedRefusal, "unlogged-refusal": "refusals are answered before they are durable",
-    UnloggedCheckpoint, "checkpoint-unlogged": "checkpoints are answered before they are durable",
-    AbortOnDisconnect, "abort-on-disconnect": "what a lost client had open is aborted, though it may have written",
-    ReturnIgnored, "return-ignored": "a session that comes back is taken for another one",
-    RefusalSeenEarly, "refusal-seen-early": "a look tells of refusals before they are durable",
-    ResetSeenEarly, "reset-seen-early": "what a reset drops is said to be forgotten before it is durable",
-    KeptBlock, "kept-block": "a pointer is kept for a later begin",
-    StaleSnapshot, "stale-snapshot": "a begin is answered with a snapshot from before its bytes were read",
-    BeginWaits, "begin-waits": "a begin waits for the disk",
-    WrongBase, "wrong-base": "a snapshot is a difference from another one than its reader has",
-    SameBoot, "same-boot": "two runs have the same boot token",
-    SettleLooks, "settle-looks": "a doubt is settled by a look",
-    ClockTimestamps, "clock-timestamps": "timestamps are read off the clock",
-    RepeatDenied, "repeat-denied": "a commit that comes again is told that its transaction was aborted",
-    ForgottenOutcome, "forgotten-outcome": "what is forgotten is guessed to have been aborted",
-    ExpiryEarly, "expiry-early": "transactions expire before their time",
-    ExpiryDuringCommit, "expiry-during-commit": "a deadline ends what is being committed",
-    WindowLeftOver, "window-left-over": "a run asks for no window until the one of its predecessor is used up",
-    WindowReused, "window-reused": "a run hands out pointers of its predecessor's window again",
-    UnaccountedVisible, "unaccounted-visible": "what a crash left unaccounted is not excluded",
-    HistoryForgotten, "history-forgotten": "commits before a restart are not checked against",
-    ImageWithoutFloor, "image-without-floor": "nobody is too old for what only an image remembers",
-    CutMiddle, "cut-middle": "recovery cuts at a damaged group though others follow it",
-    CacheBelieved, "cache-believed": "a start builds on a last group that only the page cache has",
-    FullDiskPoisons, "full-disk-poisons": "a write that finds a copy-on-write disk full ends the server",
-    RetrySyncsOnly, "retry-syncs-only": "a write that found the disk full is synced again but not written again",
-    CleanEarly, "clean-early": "stores may clean what has ended, though its client may still write",
-    CleanedBeyond, "cleaned-beyond": "a store is taken to have cleaned more than it says",
-    HalfBatch, "half-batch": "a recorded batch is seen before all of it is applied",
-    ReplayOlder, "replay-older": "batches that others apply are put above what was written since",
-    LateApplier, "late-applier": "what hides a batch is not kept for those who may still write it",
-    GarbageByPointer, "gc-by-pointer-order": "the visibility bound is the smallest open pointer",
-}
-/// Those of a cluster's members alone. A run has to be very lucky to find some others, of votes and leases; `quorum/tests/cluster.rs`
-/// stages what they need.
-CLUSTER_BUGS {
-    AnswerBeforeSync, "answer-before-sync": "a member says that it has a group, or has voted, before that is on its disk",
-    ServeWhenChosen, "serve-when-chosen": "a leader serves before it has published what was agreed before",
-    LeaseTooLong, "lease-too-long": "a leader relies on promises for longer than they hold",
-    LeaseKeptOnTransfer, "lease-kept-on-transfer": "a leader keeps its lease when it hands the lead over",
-    StateNotSaved, "state-not-saved": "a member does not wait until a state that it was sent is on disk",
-    LastEntryForgotten, "last-entry-forgotten": "a member that starts has forgotten its last entry",
-    MarkNotAwaited, "mark-not-awaited": "a leader serves before its mark is agreed on",
-    AnswersKept, "answers-kept": "what waited when a leader fell is answered by the tickets of its next run",
-    OldLook, "old-look": "a leader goes by the clock as it was when its turn began",
-    LeaseIgnored, "lease-ignored": "a leader answers whether it has a lease or not",
-    FollowerAnswers, "follower-answers": "a member answers for itself whoever leads",
-    FollowerPublishes, "follower-publishes": "a member that is taking over publishes its mark as if it served, and ticks",
-    HungLeaderStays, "hung-leader-stays": "a leader whose disk hangs never hands over",
-    SlowLeaderStays, "slow-leader-stays": "a leader hands over when its disk hangs, but not when each sync takes 2 s",
-    WindowFixed, "window-fixed": "the pointer window stays at 2 s however long a sync takes",
-}
+    /// The bugs of a standalone server, each with its command-line name and description.
+    BUGS {
+        LostUpdate, "lost-update", hook = lost_update, also_cluster = true:
+            "commits are not checked for conflicts",
+        ReadsUnchecked, "reads-unchecked", hook = reads_unchecked:
+            "the reads of serializable transactions are not checked",
+        EarlyVisible, "early-visible", hook = early_visible, also_cluster = true:
+            "commits become visible before they are durable",
+        LateVisible, "late-visible", hook = late_visible, also_cluster = true:
+            "a commit is acknowledged before new snapshots contain it",
+        AckBeforeSync, "ack-before-sync", hook = ack_before_sync, also_cluster = true:
+            "commits and aborts are acknowledged before they are durable",
+        UnloggedRefusal, "unlogged-refusal", hook = unlogged_refusal, also_cluster = true:
+            "refusals are answered before they are durable",
+        UnloggedCheckpoint, "checkpoint-unlogged", hook = unlogged_checkpoint:
+            "checkpoints are answered before they are durable",
+        AbortOnDisconnect, "abort-on-disconnect", hook = abort_on_disconnect:
+            "a disconnect aborts transactions that may have written",
+        ReturnIgnored, "return-ignored", hook = return_ignored:
+            "a session that reconnects is treated as a new one",
+        RefusalSeenEarly, "refusal-seen-early", hook = refusal_seen_early:
+            "a status query reports refusals before they are durable",
+        ResetSeenEarly, "reset-seen-early", hook = reset_seen_early:
+            "transactions are reported as forgotten before the reset that drops them is durable",
+        KeptBlock, "kept-block", also_cluster = true:
+            "a pointer is kept for a later begin",
+        StaleSnapshot, "stale-snapshot", also_cluster = true:
+            "a begin gets a snapshot from before its request was read",
+        BeginWaits, "begin-waits", hook = begin_waits:
+            "a begin waits for the disk",
+        WrongBase, "wrong-base", hook = wrong_base, also_cluster = true:
+            "a snapshot delta uses a different base than the client has",
+        SameBoot, "same-boot":
+            "two server runs have the same boot token",
+        SettleLooks, "settle-looks", hook = settle_looks, also_cluster = true:
+            "settling only reads the status and leaves the transaction open",
+        ClockTimestamps, "clock-timestamps", hook = clock_timestamps, also_cluster = true:
+            "timestamps come directly from the wall clock",
+        RepeatDenied, "repeat-denied", hook = repeat_denied, also_cluster = true:
+            "a repeated commit is reported as aborted",
+        ForgottenOutcome, "forgotten-outcome", hook = forgotten_outcome:
+            "a forgotten outcome is reported as aborted",
+        ExpiryEarly, "expiry-early", hook = expiry_early:
+            "transactions expire before their deadline",
+        ExpiryDuringCommit, "expiry-during-commit", hook = expiry_during_commit:
+            "a transaction expires while it is committing",
+        WindowLeftOver, "window-left-over", hook = window_left_over:
+            "a restarted server reserves no pointer window until the previous one is used up",
+        WindowReused, "window-reused", hook = window_reused, also_cluster = true:
+            "a restarted server reissues pointers of the previous window",
+        UnaccountedVisible, "unaccounted-visible", hook = unaccounted_visible, also_cluster = true:
+            "snapshots do not exclude pointers that a crash left unaccounted",
+        HistoryForgotten, "history-forgotten", hook = history_forgotten, also_cluster = true:
+            "conflicts with commits from before a restart are missed",
+        ImageWithoutFloor, "image-without-floor", hook = image_without_floor:
+            "conflicts with commits that only an image covers are missed",
+        CutMiddle, "cut-middle":
+            "recovery truncates the log at a damaged group although valid groups follow",
+        CacheBelieved, "cache-believed":
+            "recovery trusts a last group that is only in the page cache",
+        FullDiskPoisons, "full-disk-poisons":
+            "a write that finds a copy-on-write disk full ends the server",
+        RetrySyncsOnly, "retry-syncs-only":
+            "a write that found the disk full is synced again but not written again",
+        CleanEarly, "clean-early", hook = clean_early:
+            "the clean bound passes an ended transaction whose client may still write",
+        CleanedBeyond, "cleaned-beyond", hook = cleaned_beyond:
+            "the server records a higher clean bound than the store acknowledged",
+        HalfBatch, "half-batch", batch = HalfBatch:
+            "an atomic batch is visible before it is fully applied",
+        ReplayOlder, "replay-older", batch = ReplayOlder:
+            "a batch that another applier takes over supersedes newer writes",
+        LateApplier, "late-applier", batch = LateApplier:
+            "versions that supersede a batch are collected while an applier may still write it",
+        GarbageByPointer, "gc-by-pointer-order", hook = bound_by_pointers:
+            "the visibility bound is the smallest open pointer",
+    }
+    /// The bugs that only cluster members can have. Random runs rarely find some other vote and lease bugs, so
+    /// `quorum/tests/cluster.rs` has directed tests for those.
+    CLUSTER_BUGS {
+        AnswerBeforeSync, "answer-before-sync", raft = AnswerBeforeSync:
+            "a member acknowledges a group or grants a vote before syncing it",
+        ServeWhenChosen, "serve-when-chosen", raft = ServeWhenChosen:
+            "a new leader serves before it has published the entries of earlier terms",
+        LeaseTooLong, "lease-too-long", raft = LeaseTooLong:
+            "a leader's lease outlasts its followers' promises",
+        LeaseKeptOnTransfer, "lease-kept-on-transfer", raft = LeaseKeptOnTransfer:
+            "a leader keeps its lease during a leadership transfer",
+        StateNotSaved, "state-not-saved", raft = StateNotSaved:
+            "a member does not wait until a transferred state is on disk",
+        LastEntryForgotten, "last-entry-forgotten", raft = LastEntryForgotten:
+            "a member loses its last log entry on restart",
+        MarkNotAwaited, "mark-not-awaited", hook = mark_not_awaited:
+            "a leader serves before its mark is committed",
+        AnswersKept, "answers-kept", hook = answers_kept:
+            "a deposed leader keeps pending replies and releases them by the tickets of its next term",
+        OldLook, "old-look", hook = old_look:
+            "a leader checks its lease against the time at which its turn began",
+        LeaseIgnored, "lease-ignored", hook = lease_ignored:
+            "a leader replies without a lease",
+        FollowerAnswers, "follower-answers", hook = follower_answers:
+            "a follower serves requests instead of redirecting them",
+        FollowerPublishes, "follower-publishes", hook = follower_publishes:
+            "a member that is taking over publishes its mark as if it served, and ticks",
+        HungLeaderStays, "hung-leader-stays":
+            "a leader whose disk hangs never hands over",
+        SlowLeaderStays, "slow-leader-stays":
+            "a leader hands over when its disk hangs, but not when each sync takes 2 s",
+        WindowFixed, "window-fixed", hook = window_fixed:
+            "the pointer window stays at 2 s however long a sync takes",
+    }
 }
 
-/// Those of a single server that break a cluster as well.
-const SHARED: [Bug; 14] = [
-    Bug::WindowReused,
-    Bug::UnaccountedVisible,
-    Bug::HistoryForgotten,
-    Bug::LostUpdate,
-    Bug::EarlyVisible,
-    Bug::LateVisible,
-    Bug::AckBeforeSync,
-    Bug::UnloggedRefusal,
-    Bug::KeptBlock,
-    Bug::StaleSnapshot,
-    Bug::ClockTimestamps,
-    Bug::RepeatDenied,
-    Bug::SettleLooks,
-    Bug::WrongBase,
-];
-
-/// All that a cluster can have.
+/// All bugs that cluster runs must find.
 pub fn bugs_of_cluster() -> impl Iterator<Item = &'static (&'static str, Bug, &'static str)> {
-    CLUSTER_BUGS.iter().chain(BUGS.iter().filter(|(_, name, _)| SHARED.contains(name)))
+    CLUSTER_BUGS.iter().chain(BUGS.iter().filter(|(_, bug, _)| bug.also_breaks_cluster()))
 }
 
-/// What of a planted bug is in the quorum.
-pub(crate) fn raft_bug(name: Bug) -> Option<RaftBug> {
-    Some(match name {
-        Bug::AnswerBeforeSync => RaftBug::AnswerBeforeSync,
-        Bug::ServeWhenChosen => RaftBug::ServeWhenChosen,
-        Bug::LeaseTooLong => RaftBug::LeaseTooLong,
-        Bug::LeaseKeptOnTransfer => RaftBug::LeaseKeptOnTransfer,
-        Bug::StateNotSaved => RaftBug::StateNotSaved,
-        Bug::LastEntryForgotten => RaftBug::LastEntryForgotten,
-        _ => return None,
-    })
-}
-
-/// What of a planted bug is in what is done with batches.
-pub(crate) fn batch_bug() -> Option<BatchBug> {
-    Some(match INJECTED.get()? {
-        Bug::HalfBatch => BatchBug::HalfBatch,
-        Bug::ReplayOlder => BatchBug::ReplayOlder,
-        Bug::LateApplier => BatchBug::LateApplier,
-        _ => return None,
-    })
-}
-
-/// Begins that are answered with one old snapshot.
+/// Number of begins that share one snapshot under [`Bug::StaleSnapshot`].
 const STALE_BEGINS: u32 = 5;
 
 #[derive(Default)]
 struct HookState {
     slices_small_commits: bool,
     begins: u32,
-    /// The run, and a pointer of it.
+    /// The boot token and the spare pointer of [`Bug::KeptBlock`].
     kept: Option<(u64, WritePointer)>,
     snapshot: Option<Arc<Snapshot>>,
 }
@@ -148,9 +196,9 @@ thread_local! {
     static HOOK_STATE: RefCell<HookState> = RefCell::default();
 }
 
-/// From now on the pipelines of this thread have this bug, or none.
-pub(crate) fn inject(name: Option<Bug>) {
-    INJECTED.set(name);
+/// Selects the bug for all pipelines on this thread, and resets the state of the hooks.
+pub(crate) fn inject(bug: Option<Bug>) {
+    INJECTED.set(bug);
     HOOK_STATE.with_borrow_mut(|state| *state = HookState::default());
 }
 
@@ -159,53 +207,15 @@ pub(crate) fn slice_small_commits(slices: bool) {
     HOOK_STATE.with_borrow_mut(|state| state.slices_small_commits = slices);
 }
 
-pub(crate) fn is_injected(name: Bug) -> bool {
-    INJECTED.get() == Some(name)
+pub(crate) fn is_injected(bug: Bug) -> bool {
+    INJECTED.get() == Some(bug)
 }
 
-/// The pipeline's plant.
+/// The hooks that inject the selected bug into a pipeline.
 pub(crate) enum SimHooks {}
 
 impl BugHooks for SimHooks {
-    fn lost_update() -> bool {
-        is_injected(Bug::LostUpdate)
-    }
-
-    fn early_visible() -> bool {
-        is_injected(Bug::EarlyVisible)
-    }
-
-    fn abort_on_disconnect() -> bool {
-        is_injected(Bug::AbortOnDisconnect)
-    }
-
-    fn reads_unchecked() -> bool {
-        is_injected(Bug::ReadsUnchecked)
-    }
-
-    fn return_ignored() -> bool {
-        is_injected(Bug::ReturnIgnored)
-    }
-
-    fn refusal_seen_early() -> bool {
-        is_injected(Bug::RefusalSeenEarly)
-    }
-
-    fn reset_seen_early() -> bool {
-        is_injected(Bug::ResetSeenEarly)
-    }
-
-    fn bound_by_pointers() -> bool {
-        is_injected(Bug::GarbageByPointer)
-    }
-
-    fn clean_early() -> bool {
-        is_injected(Bug::CleanEarly)
-    }
-
-    fn cleaned_beyond() -> bool {
-        is_injected(Bug::CleanedBeyond)
-    }
+    declared_hooks!();
 
     fn extra_pointers() -> u32 {
         u32::from(is_injected(Bug::KeptBlock))
@@ -213,7 +223,7 @@ impl BugHooks for SimHooks {
 
     fn begun(mut begun: Begun) -> Begun {
         if is_injected(Bug::KeptBlock) {
-            // Of the two that each begin takes one is kept, and the next begin is given it.
+            // Each begin takes one extra pointer, which the next begin receives.
             begun.count -= 1;
             let (now, spare) = (begun.snapshot.id.boot, WritePointer(begun.first.0 + u64::from(begun.count)));
             let kept = HOOK_STATE.with_borrow_mut(|state| state.kept.replace((now, spare)));
@@ -236,89 +246,6 @@ impl BugHooks for SimHooks {
         begun
     }
 
-    fn begin_waits() -> bool {
-        is_injected(Bug::BeginWaits)
-    }
-
-    fn wrong_base() -> bool {
-        is_injected(Bug::WrongBase)
-    }
-
-    fn unlogged_refusal() -> bool {
-        is_injected(Bug::UnloggedRefusal)
-    }
-
-    fn unlogged_checkpoint() -> bool {
-        is_injected(Bug::UnloggedCheckpoint)
-    }
-
-    fn ack_before_sync() -> bool {
-        is_injected(Bug::AckBeforeSync)
-    }
-
-    fn late_visible() -> bool {
-        is_injected(Bug::LateVisible)
-    }
-
-    fn settle_looks() -> bool {
-        is_injected(Bug::SettleLooks)
-    }
-
-    fn clock_timestamps() -> bool {
-        is_injected(Bug::ClockTimestamps)
-    }
-
-    fn repeat_denied() -> bool {
-        is_injected(Bug::RepeatDenied)
-    }
-
-    fn forgotten_outcome() -> bool {
-        is_injected(Bug::ForgottenOutcome)
-    }
-
-    fn window_left_over() -> bool {
-        is_injected(Bug::WindowLeftOver)
-    }
-    fn expiry_early() -> bool {
-        is_injected(Bug::ExpiryEarly)
-    }
-
-    fn expiry_during_commit() -> bool {
-        is_injected(Bug::ExpiryDuringCommit)
-    }
-
-    fn window_reused() -> bool {
-        is_injected(Bug::WindowReused)
-    }
-
-    fn unaccounted_visible() -> bool {
-        is_injected(Bug::UnaccountedVisible)
-    }
-
-    fn history_forgotten() -> bool {
-        is_injected(Bug::HistoryForgotten)
-    }
-
-    fn image_without_floor() -> bool {
-        is_injected(Bug::ImageWithoutFloor)
-    }
-
-    fn mark_not_awaited() -> bool {
-        is_injected(Bug::MarkNotAwaited)
-    }
-
-    fn answers_kept() -> bool {
-        is_injected(Bug::AnswersKept)
-    }
-
-    fn old_look() -> bool {
-        is_injected(Bug::OldLook)
-    }
-
-    fn lease_ignored() -> bool {
-        is_injected(Bug::LeaseIgnored)
-    }
-
     fn shadow_replay() -> bool {
         true
     }
@@ -330,21 +257,9 @@ impl BugHooks for SimHooks {
         }
     }
 
-    fn follower_publishes() -> bool {
-        is_injected(Bug::FollowerPublishes)
-    }
-
     fn stall_ignored(waited: Duration) -> bool {
         // Longer than any write of a slow disk, even by a fast clock.
         let hangs = waited > Duration::from_millis(2_700);
         is_injected(Bug::HungLeaderStays) || (is_injected(Bug::SlowLeaderStays) && !hangs)
-    }
-
-    fn window_fixed() -> bool {
-        is_injected(Bug::WindowFixed)
-    }
-
-    fn follower_answers() -> bool {
-        is_injected(Bug::FollowerAnswers)
     }
 }

@@ -161,7 +161,7 @@ impl World {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut knobs = Knobs::draw(&mut rng);
         knobs.behavior.same_boot = is_injected(Bug::SameBoot);
-        knobs.options.batch_plant = crate::injected_bugs::batch_bug();
+        knobs.options.batch_plant = options.plant.and_then(Bug::in_batches);
         knobs.options.log.cuts_damage = is_injected(Bug::CutMiddle);
         let clock = SimClock::new();
         let disk = Disk::new(clock.clone(), rng.fork(), knobs.behavior);

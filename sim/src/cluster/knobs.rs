@@ -5,7 +5,7 @@ use seriatim_net::{ClusterOptions, ClusterStart, Options, ServerLimits};
 use seriatim_wal::SequencerId;
 
 use crate::disk::DiskBehavior;
-use crate::injected_bugs::raft_bug;
+use crate::injected_bugs::Bug;
 use crate::knobs::weigh;
 use crate::world::RunOptions;
 
@@ -114,7 +114,7 @@ impl Knobs {
             clients: String::new(),
             rack: String::new(),
             two_racks: false,
-            plant: run.plant.and_then(raft_bug),
+            plant: run.plant.and_then(Bug::in_raft),
             strict: rng.u8(..8) == 0,
         });
         let write_us = if rng.u8(..4) == 0 { (2_000, 60_000) } else { (50, 3_000) };
