@@ -1,5 +1,6 @@
 //! Runs a range of seeds on several threads and reports the smallest seed that fails.
 
+use std::io::{self, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
 use std::time::Instant;
@@ -86,7 +87,7 @@ impl Campaign {
             let mut tally = tally.lock().unwrap_or_else(PoisonError::into_inner);
             tally.add(&outcome);
             if tally.runs.is_multiple_of(PROGRESS_EVERY) {
-                eprintln!("{} of {} seeds", tally.runs, self.seeds);
+                let _ = writeln!(io::stderr(), "{} of {} seeds", tally.runs, self.seeds);
             }
             let is_first = tally.failure.as_ref().is_none_or(|failure| failure.seed > seed);
             if outcome.violation.is_some() && is_first {

@@ -5,7 +5,10 @@
 //! states.
 #![forbid(unsafe_code)]
 
+use std::fmt;
+use std::io::{self, Write};
 use std::process::ExitCode;
+use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use clap::Parser;
@@ -61,6 +64,23 @@ fn bug_names() -> PossibleValuesParser {
     PossibleValuesParser::new(BUGS.iter().chain(CLUSTER_BUGS).map(|(name, _, _)| *name).chain(["all"]))
 }
 
+/// The first error in writing to standard output, other than a closed pipe.
+static OUTPUT_ERROR: OnceLock<io::Error> = OnceLock::new();
+
+/// Writes to standard output. The seeds keep running after an error, so that the exit code still reports violations.
+fn write_output(text: fmt::Arguments<'_>) {
+    if let Err(error) = io::stdout().write_fmt(text)
+        && error.kind() != io::ErrorKind::BrokenPipe
+    {
+        OUTPUT_ERROR.get_or_init(|| error);
+    }
+}
+
+/// Like `println!`, but does not panic.
+macro_rules! outln {
+    ($($argument:tt)*) => { write_output(format_args!("{}\n", format_args!($($argument)*))) };
+}
+
 /// Prints server log messages between the lines of the trace.
 struct TraceLogger;
 
@@ -70,7 +90,7 @@ impl log::Log for TraceLogger {
     }
 
     fn log(&self, record: &log::Record<'_>) {
-        println!("{:>14} {}", record.level(), record.args());
+        outln!("{:>14} {}", record.level(), record.args());
     }
 
     fn flush(&self) {}
@@ -84,16 +104,27 @@ fn main() -> ExitCode {
     }
     // A panic is reported with its seed.
     std::panic::set_hook(Box::new(|_| ()));
+    let code = run(&arguments);
+    let Some(error) = OUTPUT_ERROR.get() else { return code };
+    let _ = writeln!(io::stderr(), "error: cannot write to standard output: {error}");
+    if code == ExitCode::SUCCESS { ExitCode::from(1) } else { code }
+}
+
+fn run(arguments: &Arguments) -> ExitCode {
     match arguments.inject_bug.as_deref() {
-        None if arguments.frames.is_some() => run_fuzzer(&arguments),
-        None => run_seeds(&arguments),
+        None if arguments.frames.is_some() => run_fuzzer(arguments),
+        None => run_seeds(arguments),
         Some(asked) => {
             let bugs: Vec<_> = match arguments.nodes {
                 Some(_) => bugs_of_cluster().collect(),
                 None => BUGS.iter().collect(),
             };
+            if asked != "all" && bugs.iter().all(|(name, _, _)| asked != *name) {
+                let advice = if arguments.nodes.is_some() { "remove" } else { "add" };
+                let _ = writeln!(io::stderr(), "warning: no seed was run: {advice} --nodes to inject {asked}");
+            }
             let wanted = bugs.into_iter().filter(|(name, _, _)| asked == "all" || asked == *name);
-            let missed = wanted.filter(|(name, bug, what)| !run_with_bug(&arguments, name, *bug, what)).count();
+            let missed = wanted.filter(|(name, bug, what)| !run_with_bug(arguments, name, *bug, what)).count();
             if missed == 0 { ExitCode::SUCCESS } else { ExitCode::from(1) }
         }
     }
@@ -126,10 +157,10 @@ fn run_seeds(arguments: &Arguments) -> ExitCode {
     let tally = campaign(arguments, None).run();
     let seconds = started.elapsed().as_secs_f64();
     if !arguments.quiet {
-        print!("{}", tally.probes);
+        write_output(format_args!("{}", tally.probes));
     }
     let Tally { runs, events, commits, starts, virtual_ms, .. } = tally;
-    println!(
+    outln!(
         "{runs} seeds, {events} events, {commits} commits, {starts} server starts, {:.1} h of virtual time, in \
          {seconds:.1} s: {:.0} events/s",
         virtual_ms as f64 / 3_600_000.0,
@@ -141,10 +172,10 @@ fn run_seeds(arguments: &Arguments) -> ExitCode {
     }
     let missed = tally.probes.missed();
     if runs >= SEEDS_FOR_ALL_PROBES && !missed.is_empty() {
-        println!("rare states not reached: {}", missed.join("; "));
+        outln!("rare states not reached: {}", missed.join("; "));
         return ExitCode::from(3);
     }
-    println!("all invariants held{}", if arguments.twice { ", and all runs were deterministic" } else { "" });
+    outln!("all invariants held{}", if arguments.twice { ", and all runs were deterministic" } else { "" });
     ExitCode::SUCCESS
 }
 
@@ -152,7 +183,7 @@ fn run_fuzzer(arguments: &Arguments) -> ExitCode {
     let started = Instant::now();
     let Tally { runs, events, commits, failure, .. } = campaign(arguments, None).run();
     let seconds = started.elapsed().as_secs_f64();
-    println!(
+    outln!(
         "{runs} seeds, {events} fuzzed frames answered, {commits} concurrent commits, in {seconds:.1} s: {:.0} frames/s",
         events as f64 / seconds
     );
@@ -160,7 +191,7 @@ fn run_fuzzer(arguments: &Arguments) -> ExitCode {
         report(failure, arguments);
         return ExitCode::from(1);
     }
-    println!("all invariants held{}", if arguments.twice { ", and all runs were deterministic" } else { "" });
+    outln!("all invariants held{}", if arguments.twice { ", and all runs were deterministic" } else { "" });
     ExitCode::SUCCESS
 }
 
@@ -168,24 +199,24 @@ fn run_fuzzer(arguments: &Arguments) -> ExitCode {
 fn run_with_bug(arguments: &Arguments, name: &str, bug: Bug, what: &str) -> bool {
     let tally = campaign(arguments, Some(bug)).run();
     let Some(Outcome { seed, violation: Some(violation), .. }) = &tally.failure else {
-        println!("{name:<22} NOT CAUGHT within {} seeds ({what})", tally.runs);
+        outln!("{name:<22} NOT CAUGHT within {} seeds ({what})", tally.runs);
         return false;
     };
     let seeds = seed - arguments.first_seed + 1;
-    println!("{name:<22} caught by seed {seed} in run {seeds} ({what})\n{:>22} {violation}", "");
+    outln!("{name:<22} caught by seed {seed} in run {seeds} ({what})\n{:>22} {violation}", "");
     true
 }
 
 fn report(failure: &Outcome, arguments: &Arguments) {
     let Some(violation) = &failure.violation else { return };
-    println!("\nseed {}: last events:", failure.seed);
-    failure.last_lines.iter().for_each(|line| println!("{line}"));
-    println!("\nseed {} violated an invariant: {violation}", failure.seed);
+    outln!("\nseed {}: last events:", failure.seed);
+    failure.last_lines.iter().for_each(|line| outln!("{line}"));
+    outln!("\nseed {} violated an invariant: {violation}", failure.seed);
     let twice = if arguments.twice { " --twice" } else { "" };
     let what = match arguments.frames {
         Some(frames) => format!("--frames {}", frames.min(FRAMES_OF_A_RUN)),
         None => format!("--seeds 1 --events {}", arguments.events),
     };
     let nodes = arguments.nodes.map(|nodes| format!(" --nodes {nodes}")).unwrap_or_default();
-    println!("to reproduce: seriatim-sim --first-seed {} {what}{nodes}{twice} --trace", failure.seed);
+    outln!("to reproduce: seriatim-sim --first-seed {} {what}{nodes}{twice} --trace", failure.seed);
 }

@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::fmt;
+use std::io::{self, Write};
 
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -38,7 +39,8 @@ impl Trace {
             self.mix(fact.1);
         }
         if self.print {
-            println!("{line}");
+            // A panic here would be reported as a violation. After an error the run continues without printing.
+            self.print = writeln!(io::stdout(), "{line}").is_ok();
         }
         if self.last.len() == KEPT {
             self.last.pop_front();
