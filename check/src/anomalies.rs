@@ -1,14 +1,14 @@
-//! `seriatim check anomalies`: transactions on few keys, while servers are killed and stopped, clients killed and connections
-//! cut. What each of them read, wrote and heard is judged by the room `history`.
+//! `seriatim check anomalies`: runs contended transactions while servers are killed and paused, clients killed and
+//! connections cut. The `history` crate checks the reads, writes and outcome of each transaction.
 //!
 //! ```text
 //!  clients (`work`) ─┬──────────────────────▶ server: SIGKILL, SIGSTOP (`nemesis`)
 //!       │ rows       └──▶ `cuttable` ────────▶
 //!       ▼
-//!  a history ──▶ seriatim-history: nobody saw or did what snapshot isolation, or serializability, rules out
+//!  a history ──▶ seriatim-history: checks snapshot isolation and serializability
 //! ```
 //!
-//! A check that cannot fail proves nothing: `--plant` starts servers with a known bug, and the judge must find what it does.
+//! To test the check itself, `--inject-bug` starts servers with a known bug, which the checker must find.
 
 mod cuttable;
 mod nemesis;
@@ -27,19 +27,19 @@ use super::server::{Planted, StorageKind};
 use super::{EXIT_USAGE, interruption, say_seed, tell};
 use seriatim_console::output::{Outcome, OutputArgs, note, parse_id};
 
-/// Bounds and choices of the check.
+/// Arguments of the check.
 #[derive(Clone, Debug, clap::Args)]
 pub struct AnomaliesArgs {
-    /// Rounds, each with an empty store and a history of its own
+    /// Number of rounds; each has an empty store and its own history
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     rounds: u32,
     /// Length of a round in seconds
     #[arg(long, value_name = "SECS", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     secs: u64,
-    /// Client processes that run at a time
+    /// Number of concurrent client processes
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=128))]
     clients: u32,
-    /// What the server keeps its log on
+    /// Storage for the server's log
     #[arg(long, value_enum, default_value_t = StorageKind::Disk)]
     storage: StorageKind,
     /// Start servers with this bug: the check must fail
@@ -48,18 +48,18 @@ pub struct AnomaliesArgs {
     /// Chooses transactions, victims and moments; random if not given
     #[arg(long, value_name = "N", value_parser = parse_id)]
     seed: Option<u64>,
-    /// An empty or new directory for everything, the histories among it; kept. By default a temporary one, kept only if
-    /// something went wrong and no bug was planted
+    /// Empty or new directory for the run's files, including histories; it is kept. Default: a temporary directory,
+    /// kept only after an unexpected failure
     #[arg(long)]
     dir: Option<PathBuf>,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// Carries the check out, and prints what it found.
+/// Runs the check and prints its report.
 pub fn run(args: &AnomaliesArgs) -> Outcome {
     if args.storage == StorageKind::Memory {
-        note!("seriatim: a server in memory forgets everything when it is killed: take --storage disk or lossy");
+        note!("seriatim: --storage memory loses all data when the server is killed; use --storage disk or lossy");
         return Ok(ExitCode::from(EXIT_USAGE));
     }
     tell(args.output, check(args), |report| report.failed)

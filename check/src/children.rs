@@ -1,8 +1,8 @@
 //! Child processes that do not outlive their parent, however it ends.
 //!
-//! A parent that returns or panics kills its children by dropping them. One that is killed itself cannot, so every child
-//! asks the kernel for a SIGKILL when its parent dies. It does so between fork and exec, in a step that is a program
-//! of its own: `seriatim check child` asks, and then becomes what it was told to be.
+//! A parent that returns or panics kills its children by dropping them. A killed parent cannot, so every child asks the
+//! kernel for SIGKILL on its parent's death. The wrapper command `seriatim check child` makes that request and then
+//! execs the real command.
 
 use std::fmt;
 use std::io;
@@ -16,19 +16,19 @@ use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, TargetArch};
 
 use super::network;
 
-/// How a kernel keeps io_uring from a process.
+/// Ways to deny io_uring to a process.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Denied {
-    /// A filter of system calls answers EPERM, as in many containers
+    /// A seccomp filter returns EPERM, as in many containers
     Eperm,
-    /// A filter answers ENOSYS, as a kernel that was built without it
+    /// A seccomp filter returns ENOSYS, like a kernel built without io_uring
     Enosys,
-    /// No memory may be locked
+    /// The limit for locked memory is 0
     Memlock,
 }
 
 impl Denied {
-    /// From here on this process and what it becomes have to do without.
+    /// Applies the restriction to this process; it persists across exec.
     fn impose(self) -> Result<(), Box<dyn std::error::Error + Send + Sync>> {
         let code = match self {
             Denied::Eperm => rustix::io::Errno::PERM,
@@ -52,20 +52,20 @@ impl fmt::Display for Denied {
     }
 }
 
-/// What a child has to do without.
+/// Restrictions and options for a child process.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct Confined {
-    /// How the kernel keeps io_uring from it, if it does.
+    /// How io_uring is denied, if at all.
     pub denied: Option<Denied>,
-    /// Files that it may have open, sockets included.
+    /// Limit for open files, including sockets.
     pub files: Option<u64>,
-    /// The process whose network it shares, in place of its parent's.
+    /// The process whose network namespace the child joins.
     pub network: Option<u32>,
-    /// What it becomes, in place of this program.
+    /// The program to run instead of this one.
     pub program: Option<&'static str>,
 }
 
-/// Becomes another subcommand that dies with its parent; for the checks' own use.
+/// Arguments of the internal wrapper command.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ChildArgs {
     /// Have the kernel deny io_uring to the command.
@@ -74,10 +74,10 @@ pub struct ChildArgs {
     /// Files that the command may have open.
     #[arg(long)]
     files: Option<u64>,
-    /// The process whose network the command shares.
+    /// The process whose network namespace the command joins.
     #[arg(long)]
     network: Option<u32>,
-    /// What to become, in place of this program.
+    /// The program to run instead of this one.
     #[arg(long)]
     program: Option<String>,
     /// Process id of the parent.
@@ -88,10 +88,9 @@ pub struct ChildArgs {
     command: Vec<String>,
 }
 
-/// Asks for the signal and becomes the command.
+/// Requests the parent-death signal, applies the restrictions and execs the command.
 ///
-/// # Errors
-/// If it cannot; it does not return otherwise.
+/// Returns only on failure.
 pub fn become_child(args: &ChildArgs) -> io::Error {
     if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
         return error.into();
@@ -111,7 +110,7 @@ pub fn become_child(args: &ChildArgs) -> io::Error {
     {
         return io::Error::other(error);
     }
-    // The parent may have died before the kernel knew that this is of interest.
+    // The parent may have died before the signal was requested.
     if getppid() != Pid::from_raw(args.parent) {
         return io::Error::other("the parent is gone");
     }
@@ -126,13 +125,13 @@ pub fn become_child(args: &ChildArgs) -> io::Error {
 pub struct Owned(Child);
 
 impl Owned {
-    /// Starts this program again, as the subcommand that `arguments` say.
+    /// Starts a subcommand of this program.
     ///
-    /// Must be called on a thread that lives as long as the children should: the kernel takes the death of the thread
-    /// that started a child for that of the parent.
+    /// The calling thread must live as long as the child: the kernel sends the parent-death signal when that thread
+    /// exits.
     ///
     /// # Errors
-    /// If no process can be made.
+    /// If the process cannot be spawned.
     pub fn start<A: AsRef<str>>(
         arguments: impl IntoIterator<Item = A>,
         set_up: impl FnOnce(&mut Command) -> &mut Command,
@@ -140,10 +139,10 @@ impl Owned {
         Owned::start_confined(Confined::default(), arguments, set_up)
     }
 
-    /// As [`Owned::start`], for a child that has to do without something.
+    /// As [`Owned::start`], with restrictions.
     ///
     /// # Errors
-    /// If no process can be made.
+    /// If the process cannot be spawned.
     pub fn start_confined<A: AsRef<str>>(
         confined: Confined,
         arguments: impl IntoIterator<Item = A>,
@@ -165,7 +164,7 @@ impl Owned {
         }
         command.arg("--");
         command.args(arguments.into_iter().map(|argument| argument.as_ref().to_string()));
-        // In a process group of its own, so that Ctrl-C at the terminal reaches the parent alone.
+        // A separate process group, so that Ctrl-C reaches only the parent.
         command.stdin(Stdio::null()).process_group(0);
         set_up(&mut command).spawn().map(Owned)
     }
@@ -175,10 +174,10 @@ impl Owned {
         &mut self.0
     }
 
-    /// How it ended, if it has.
+    /// The exit status, if the process has exited.
     ///
     /// # Errors
-    /// If the kernel does not say.
+    /// If `waitpid` fails.
     pub fn ended(&mut self) -> io::Result<Option<ExitStatus>> {
         self.0.try_wait()
     }
@@ -198,7 +197,7 @@ impl Owned {
         let _ = self.0.kill();
     }
 
-    /// Kills it and waits for its end.
+    /// Sends SIGKILL and waits for the exit.
     pub fn kill(&mut self) {
         self.strike();
         let _ = self.0.wait();

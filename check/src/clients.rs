@@ -1,11 +1,11 @@
-//! Client processes of a check: started, heard, killed and replaced.
+//! A pool of client processes for checks: starts them, reads their reports, and kills and replaces them.
 //!
 //! ```text
 //!  the run                                        a client process
-//!  Crew ── orders, on its standard input ──────▶ worker ── transactions ──▶ server, store's host
-//!    ▲                                              │ scribe
+//!  pool ── orders, on its standard input ──────▶ worker ── transactions ──▶ server, store host
+//!    ▲                                              │ history recorder
 //!    └── messages, on its standard output ──────────┘
-//!         └──▶ whoever takes notes, and the record: a history for `seriatim check history`
+//!         └──▶ the check's callback, and the history file for `seriatim check history`
 //! ```
 
 mod history_recorder;
@@ -22,46 +22,46 @@ use std::sync::mpsc::{self, Receiver, Sender};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
-pub use self::messages::{Message, NoMessage};
+pub use self::messages::Message;
 pub use self::worker::{ClientArgs, Worker};
 
-use self::messages::Order;
+use self::messages::{NoMessage, Order};
 use self::record::Record;
 use super::children::Owned;
 use super::error::{CheckError, doing};
 use super::server::open_log;
 
-/// One kill in so many strikes between the two writes of a transaction.
+/// One in this many kills happens between the two writes of a transaction.
 const HALF_WAY_ONE_IN: u64 = 4;
-/// How long a client may take to get there; then it is killed where it stands.
+/// Time for a client to reach that point; after it the client is killed anyway.
 const HALF_WAY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long clients may take to end their last transactions.
 const QUIT_TIMEOUT: Duration = Duration::from_secs(15);
-/// The run looks around at least this often.
+/// Longest interval between polls of the pool.
 pub const LOOK_EVERY: Duration = Duration::from_millis(10);
 
-/// What happened to a client, by its number.
+/// An event from the client with the given number.
 #[derive(Debug)]
 enum Event {
-    /// It stands between its two writes.
+    /// The client has halted between its two writes.
     Halted(u32),
-    /// It said why it cannot go on.
+    /// The client reported a fatal error.
     Failed(u32, String),
-    /// It said something else than it should.
+    /// The client wrote an invalid line.
     Talked(u32, NoMessage),
-    /// Its output has ended; everything it said before was noted.
+    /// The client's output is closed, and all its messages were processed.
     Ended(u32),
 }
 
-/// Is told whatever the client with this number says.
+/// Callback for every message, with the number of the client that sent it.
 pub type Note = Arc<dyn Fn(u32, &Message) + Send + Sync>;
 
-/// What all clients of a run are told at their start, and where their words go.
+/// Settings shared by all clients of a run.
 #[derive(Clone)]
 pub struct ClientSetup {
-    /// The subcommand that is a client, and what it takes beside [`ClientArgs`].
+    /// The client subcommand and its arguments other than [`ClientArgs`].
     pub command: Vec<String>,
-    /// Ways to the server. Clients take them in turn.
+    /// Server addresses, assigned to clients round-robin.
     pub servers: Vec<String>,
     pub store: PathBuf,
     pub log: PathBuf,
@@ -73,9 +73,9 @@ pub struct ClientSetup {
 
 /// A client process.
 struct Client {
-    /// Its number; every process has its own.
+    /// Unique within a run.
     number: u32,
-    /// Since when it has been ordered to halt.
+    /// When the client was ordered to halt.
     halting: Option<Instant>,
     /// False once its output has ended.
     talks: bool,
@@ -92,21 +92,21 @@ pub struct Crew {
     interrupted: Arc<AtomicBool>,
     clients: Vec<Client>,
     next_number: u32,
-    /// How many were killed.
+    /// Clients killed.
     pub kills: u64,
-    /// How many of these stood between their two writes.
+    /// Clients killed between their two writes.
     pub half_way_kills: u64,
 }
 
 impl Crew {
-    /// A crew of nobody, which gives up once the run is interrupted.
+    /// Creates an empty pool. Polling fails once `interrupted` is set.
     pub fn new(setup: ClientSetup, interrupted: Arc<AtomicBool>) -> Crew {
         let (events, heard) = mpsc::channel();
         let (clients, next_number) = (Vec::new(), 1);
         Crew { setup, events, heard, interrupted, clients, next_number, kills: 0, half_way_kills: 0 }
     }
 
-    /// Starts so many more.
+    /// Starts `count` more clients.
     pub fn start(&mut self, count: u32) -> Result<(), CheckError> {
         for _ in 0..count {
             let client = self.start_one()?;
@@ -121,7 +121,7 @@ impl Crew {
         Client::start(&self.setup, number, self.events.clone())
     }
 
-    /// Waits for news, at most so long, and sees to all that are there.
+    /// Waits at most `wait` for an event, then handles all pending events.
     pub fn hear(&mut self, wait: Duration) -> Result<(), CheckError> {
         if self.interrupted.load(Ordering::SeqCst) {
             return Err(CheckError::Interrupted);
@@ -130,14 +130,14 @@ impl Crew {
         while let Some(heard) = event {
             match heard {
                 Event::Failed(number, why) => return Err(CheckError::Client { number, why }),
-                Event::Talked(number, source) => return Err(CheckError::ClientTalk { number, source }),
+                Event::Talked(number, NoMessage(line)) => return Err(CheckError::ClientTalk { number, line }),
                 Event::Halted(number) => {
                     if let Some(index) = self.clients.iter().position(|client| client.number == number) {
                         self.half_way_kills += 1;
                         self.replace(index)?;
                     }
                 }
-                // One that was killed has been replaced, and nobody has its number any more.
+                // A killed client has already been replaced, so its number is not found.
                 Event::Ended(number) => {
                     if let Some(client) = self.clients.iter_mut().find(|client| client.number == number) {
                         client.talks = false;
@@ -149,24 +149,24 @@ impl Crew {
         Ok(())
     }
 
-    /// Kills a client, or orders it to stand still where it hurts most, to be killed there.
+    /// Kills a random client, or orders it to halt between two writes and be killed there.
     pub fn choose_victim(&mut self, random: &mut fastrand::Rng) -> Result<(), CheckError> {
         let candidates: Vec<usize> = (0..self.clients.len()).filter(|i| self.clients[*i].halting.is_none()).collect();
         let Some(victim) = random.choice(candidates) else { return Ok(()) };
         if !self.clients[victim].talks {
             let number = self.clients[victim].number;
-            return Err(CheckError::Client { number, why: "it ended by itself".into() });
+            return Err(CheckError::Client { number, why: "it exited unexpectedly".into() });
         }
         let chosen = self.kills + self.clients.iter().filter(|client| client.halting.is_some()).count() as u64;
         if chosen.is_multiple_of(HALF_WAY_ONE_IN) {
             self.clients[victim].halting = Some(Instant::now());
-            self.clients[victim].order(Order::Halt).map_err(doing("give a client an order"))
+            self.clients[victim].order(Order::Halt).map_err(doing("send a command to a client"))
         } else {
             self.replace(victim)
         }
     }
 
-    /// Kills who does not get to where it was to stand still.
+    /// Kills clients that did not reach their halting point in time.
     pub fn kill_stuck_victims(&mut self) -> Result<(), CheckError> {
         let stuck = |client: &Client| client.halting.is_some_and(|since| since.elapsed() >= HALF_WAY_TIMEOUT);
         while let Some(index) = self.clients.iter().position(stuck) {
@@ -182,10 +182,10 @@ impl Crew {
         Ok(())
     }
 
-    /// Lets the clients end their last transactions, and kills who does not.
+    /// Lets the clients finish their last transactions, and kills any that take too long.
     pub fn end(&mut self) -> Result<(), CheckError> {
         for client in &mut self.clients {
-            // Who is gone has no ears, and is found below.
+            // A client that has exited cannot be reached; the loop below notices the exit.
             let _ = client.order(Order::Quit);
         }
         let give_up = Instant::now() + QUIT_TIMEOUT;
@@ -214,8 +214,8 @@ impl Client {
             Owned::start(arguments, |command| command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log));
         let mut process = started.map_err(doing("start a client"))?;
         let pipes = process.pipes();
-        let orders = pipes.stdin.take().expect("asked for above");
-        let words = pipes.stdout.take().expect("asked for above");
+        let orders = pipes.stdin.take().expect("the stream is piped");
+        let words = pipes.stdout.take().expect("the stream is piped");
         let setup = setup.clone();
         let listener = thread::Builder::new()
             .name(format!("client-{number}"))
@@ -224,23 +224,23 @@ impl Client {
         Ok(Client { number, halting: None, talks: true, process, orders, listener: Some(listener) })
     }
 
-    /// Gives an order. A client that is gone does not hear it; the end of its output tells.
+    /// Sends an order. If the client has exited, the end of its output reports that.
     fn order(&mut self, order: Order) -> io::Result<()> {
         self.orders.write_all(format!("{order}\n").as_bytes())
     }
 
-    /// Kills it with SIGKILL and waits until all that it said was noted.
+    /// Sends SIGKILL and waits until all messages of the client are processed.
     fn kill(&mut self) {
         self.process.kill();
         if let Some(listener) = self.listener.take() {
-            // It panics only if the notes are broken, and then nobody reads on.
+            // The thread panics only if the callback does, and then there is nothing more to read.
             let _ = listener.join();
         }
     }
 }
 
 fn listen(setup: &ClientSetup, number: u32, words: ChildStdout, events: &Sender<Event>) {
-    // Whoever listens for events may have ended: then the run is over, and this client with it.
+    // The receiver is gone only if the run is over.
     let tell = |event| drop(events.send(event));
     let mut opened = None;
     let add = |row: Option<String>| {
@@ -259,7 +259,7 @@ fn listen(setup: &ClientSetup, number: u32, words: ChildStdout, events: &Sender<
         };
         (setup.note)(number, &message);
         match message {
-            // Of the one before nobody heard how it ended.
+            // If the previous transaction is still open, its outcome stays unknown.
             Message::Opened(row) => add(opened.replace(row)),
             Message::Closed(row) => {
                 opened = None;

@@ -1,11 +1,10 @@
-//! `seriatim check cluster`: clients work while the members of a cluster are killed, stopped and cut off from each other,
-//! their disks hang and the cluster shrinks and grows, and everything that holds for a server of its own has to hold for them
-//! together.
+//! `seriatim check cluster`: verifies that a cluster keeps all guarantees of a standalone server while members are
+//! killed, paused and partitioned, disks hang, and the cluster shrinks and grows.
 //!
 //! ```text
-//!  transactions on few keys ─▶ a history, judged as that of `check anomalies`
-//!  numbers ──────────────────▶ none comes twice or goes back, and who was taken over from hands out none, as in `check pointers`
-//!  commits ──────────────────▶ in the end each stands as its client was told, as in `check once`
+//!  transactions on few keys ─▶ a history, checked as in `check anomalies`
+//!  numbers ──────────────────▶ unique, monotonic, and none from a deposed leader, as in `check pointers`
+//!  commits ──────────────────▶ the final status matches the reply to the client, as in `check once`
 //!  this process ── `faults` ─▶ members
 //! ```
 
@@ -31,40 +30,40 @@ use super::server::{StorageKind, connect};
 use super::{once, pointers};
 use seriatim_console::output::{Outcome, note};
 
-/// Threads that take numbers, and threads that commit, beside the client processes.
+/// Number of threads that take timestamps, and of threads that commit, in addition to the client processes.
 const THREADS: u32 = 2;
-/// Pause after each commit, so that the members remember the outcomes of all that are asked about.
+/// Pause after each commit, so that the members still retain every outcome at the audit.
 const COMMIT_PAUSE: Duration = Duration::from_millis(1);
 /// The round before the first, for [`Fault::Resize`] alone, and its minimum length in seconds.
 const RESIZE_ROUND: u32 = 0;
 const RESIZE_SECS: u64 = 2;
 
-/// Bounds and choices of the check.
+/// Arguments of the check.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ClusterArgs {
-    /// Rounds, each with an empty store and a history of its own
+    /// Number of rounds; each has an empty store and its own history
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     rounds: u32,
     /// Length of a round in seconds
     #[arg(long, value_name = "SECS", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=300))]
     secs: u64,
-    /// Client processes that run at a time
+    /// Number of concurrent client processes
     #[arg(long, value_name = "N", default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..=128))]
     clients: u32,
-    /// What happens to members, in turn. Those that cut them off take root; without it: kill,all,stop,transfer,hang,resize
+    /// Faults to inject, one at a time. Network faults require root; otherwise use kill,all,stop,transfer,hang,resize
     #[arg(long, value_enum, value_delimiter = ',', value_name = "FAULT,FAULT", default_values_t = Fault::ALL)]
     faults: Vec<Fault>,
-    /// What the members keep their logs on
+    /// Storage for the members' logs
     #[arg(long, value_enum, default_value_t = StorageKind::Disk)]
     storage: StorageKind,
     #[command(flatten)]
     stage: StageArgs,
 }
 
-/// What happened. Field names are for programs and stay.
+/// Results of the run. Field names are stable JSON keys.
 #[derive(Debug, Default, Serialize)]
 struct Found {
-    /// How often each fault was there.
+    /// Number of injections of each fault.
     faults: BTreeMap<Fault, u64>,
     /// From the hang of a leader's disk until a transaction has committed at another member.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -72,17 +71,17 @@ struct Found {
     #[serde(skip)]
     handovers: Vec<Duration>,
     client_kills: u64,
-    /// Transactions of the histories, refused ones and looks included.
+    /// All transactions in the histories, including refused and read-only ones.
     transactions: u64,
     committed: u64,
     unknown: u64,
-    /// Timestamps and write pointers that were handed out, and compared.
+    /// Timestamps and write pointers that were issued, and compared.
     numbers: u64,
-    /// Commits that were asked about in the end.
+    /// Commits whose status was verified at the end.
     asked: u64,
 }
 
-/// Carries the check out, and prints what it found.
+/// Runs the check and prints its report.
 pub fn run(args: &ClusterArgs) -> Outcome {
     let cuts = args.faults.iter().any(|fault| fault.cuts());
     let hangs = args.faults.contains(&Fault::Hang);
@@ -99,9 +98,9 @@ fn check(args: &ClusterArgs, stage: &Stage, against: &mut Contradictions) -> Res
     for round in first..=args.rounds {
         let seen = play(args, stage, &client, round, &mut random, &mut found, against);
         let Seen { played, mut numbers, told } = match seen {
-            // They go on whatever happens to members, so the members have done something that they must not.
+            // Clients tolerate every injected fault, so a client failure means that the cluster broke a guarantee.
             Err(CheckError::Client { number, why }) => {
-                against.add(|| format!("client {number} cannot go on: {why}"));
+                against.add(|| format!("client {number} failed: {why}"));
                 return Ok(found);
             }
             Err(error @ CheckError::ServerEnded { .. }) if round == RESIZE_ROUND => {
@@ -121,19 +120,19 @@ fn check(args: &ClusterArgs, stage: &Stage, against: &mut Contradictions) -> Res
         found.asked += told.len() as u64;
         let name =
             if round == RESIZE_ROUND { "resize round".to_owned() } else { format!("round {round} of {}", args.rounds) };
-        note!("{name}: {} transactions, {} contradictions", found.committed, against.count());
+        note!("{name}: {} transactions, {} violations", found.committed, against.count());
     }
     for _ in found.handovers.iter().filter(|took| **took >= HANDOVER_TIMEOUT) {
         against.add(|| format!("the leader's disk hung for {HANDOVER_TIMEOUT:?}, and no other member served"));
     }
     found.handover_ms = (!found.handovers.is_empty()).then(|| Durations::of(&mut found.handovers));
     if found.committed == 0 || found.numbers == 0 || found.asked == 0 {
-        return Err(CheckError::Nothing("nobody was served"));
+        return Err(CheckError::Nothing("a workload made no progress"));
     }
     Ok(found)
 }
 
-/// What was seen of a round, and by whom.
+/// The observations of all three workloads in one round.
 struct Seen {
     played: Played,
     numbers: Vec<pointers::Taken>,
@@ -150,7 +149,7 @@ fn play(
     against: &mut Contradictions,
 ) -> Result<Seen, CheckError> {
     let directory = stage.directory.join(format!("round-{round}"));
-    fs::create_dir(&directory).map_err(doing("make a directory for a round"))?;
+    fs::create_dir(&directory).map_err(doing("create a directory for a round"))?;
     let addresses = stage.servers.addresses();
     let connect = |_| connect(addresses, ClientOptions::default());
     let clients = (0..2 * THREADS).map(connect).collect::<Result<Vec<_>, _>>()?;
@@ -189,7 +188,7 @@ fn play(
                 next.clone_from(&faults);
                 random.shuffle(&mut next);
             }
-            let fault = next.pop().expect("there are some");
+            let fault = next.pop().expect("refilled above");
             let from = Instant::now();
             fresh.extend(fault.strike(stage, client, random, &mut found.handovers)?);
             tracing::info!("{fault} took {:?}", from.elapsed());
@@ -218,15 +217,15 @@ impl fmt::Display for Found {
             writeln!(f, "{:<42} {count:>12}", fault.to_string())?;
         }
         if let Some(took) = &self.handover_ms {
-            writeln!(f, "{:<30} {took}", "served again after hang, p50")?;
+            writeln!(f, "{:<30} {took}", "failover after hang, p50")?;
         }
         let counts = [
             ("clients killed", self.client_kills),
             ("transactions", self.transactions),
             ("  committed", self.committed),
             ("  unknown", self.unknown),
-            ("numbers handed out", self.numbers),
-            ("commits asked about", self.asked),
+            ("timestamps and write pointers issued", self.numbers),
+            ("commits verified", self.asked),
         ];
         write_counts(f, counts)
     }

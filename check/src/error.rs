@@ -1,71 +1,58 @@
-//! Why a check could not be carried out, as opposed to: why it failed.
+//! Errors that prevent a check from completing, as opposed to the violations it finds.
 
 use std::io;
 use std::path::PathBuf;
 use std::process::ExitStatus;
 
-use super::clients::NoMessage;
-
-/// See the head of this file.
+/// The reason why a check did not complete.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
-    /// The operating system refused something.
     #[error("cannot {doing}")]
     Io { doing: &'static str, source: io::Error },
-    /// The directory of the run holds something.
-    #[error("the directory {0} is not empty: a check starts with an empty one")]
+    #[error("the directory {0} is not empty; a check needs an empty or new directory")]
     DirectoryInUse(PathBuf),
-    /// The server ended by itself.
-    #[error("the server ended by itself ({status}); its last words are in {log}")]
+    #[error("the server exited unexpectedly ({status}); see {log}")]
     ServerEnded { status: ExitStatus, log: PathBuf },
-    /// The server ended, and nobody had asked it to.
-    #[error("the server ended by itself; its last words are in the log of this run")]
+    /// The server exited, and its status is not known.
+    #[error("the server exited unexpectedly; see server.log in the run's directory")]
     Gone,
-    /// The server does not come up.
-    #[error("the server did not say where it listens; its last words are in {log}")]
+    #[error("the server did not start listening in time; see {log}")]
     ServerSilent { log: PathBuf },
-    /// The server's ports file, which is written whole, makes no sense.
+    /// The ports file is written atomically, so this is not a partial read.
     #[error("the ports file names no address for clients: {0:?}")]
     PortsFile(String),
-    /// The host of the store does not come up.
-    #[error("the store's host did not start")]
+    #[error("the store host did not start")]
     HostSilent,
-    /// A client failed.
     #[error("client {number} failed: {why}")]
     Client { number: u32, why: String },
-    /// A client said something else than it should.
-    #[error("client {number} does not keep to the protocol")]
-    ClientTalk { number: u32, source: NoMessage },
+    #[error("client {number} sent an invalid message: {line:?}")]
+    ClientTalk { number: u32, line: String },
     /// A transaction or an audit of the run itself failed.
     #[error("cannot {doing}")]
     Database { doing: &'static str, source: seriatim_kv::Error },
-    /// There is no way to the server.
     #[error("cannot reach the server")]
     Connect(#[source] seriatim_kv::BoxError),
-    /// A load could not be driven.
     #[error("cannot put the server under load")]
     Load(#[source] seriatim_perf::Error),
-    /// A disk is filled that somebody may want.
+    /// Guards against filling a disk that has other uses.
     #[error(
-        "a disk of {bytes} bytes is not filled: the limit is {bytes_max}. Put --data on a small file system of its own"
+        "refusing to fill a disk of {bytes} bytes (limit {bytes_max}); put --data on a small, dedicated file system"
     )]
     DiskTooLarge { bytes: u64, bytes_max: u64 },
-    /// The command that takes and gives the power of a disk failed.
-    #[error("the command for the power failed ({status})")]
+    #[error("the --power command failed ({status})")]
     Power { status: ExitStatus },
-    /// What was recorded cannot be judged.
-    #[error("the history of the run does not read")]
+    #[error("cannot read the history of the run")]
     History(#[source] seriatim_history::ReadError),
-    /// Clients that behave are not served at all.
+    /// No transaction of the well-behaved clients succeeded.
     #[error("no transaction was served: {0}")]
     Unserved(String),
-    /// This machine has not what it takes.
+    /// The machine lacks a privilege or a program.
     #[error("{0}")]
     Impossible(&'static str),
-    /// Nothing was proved.
-    #[error("nothing happened: {0}")]
+    /// The run made too little progress to verify anything.
+    #[error("the check is inconclusive: {0}")]
     Nothing(&'static str),
-    /// Ctrl-C, or its like.
+    /// SIGINT or SIGTERM.
     #[error("interrupted")]
     Interrupted,
 }

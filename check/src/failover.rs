@@ -1,5 +1,5 @@
-//! `seriatim check failover`: how long clients are not served when the member that leads is killed, stands still or is cut off,
-//! and that nothing counts which it does when it is back.
+//! `seriatim check failover`: measures how long clients are without service after the leader is killed, paused or
+//! isolated, and verifies that the old leader changes no outcome when it returns.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -22,66 +22,65 @@ use seriatim_console::output::{Outcome, note};
 
 /// Clients, each with a connection of its own.
 const CLIENTS: u32 = 4;
-/// Pause of each after a commit: the load is light.
+/// Pause after each commit, to keep the load light.
 const PAUSE: Duration = Duration::from_millis(2);
-/// A process that is told to stand still may still answer for so long.
+/// A process may still reply for this long after SIGSTOP.
 const STANDS_STILL_AFTER: Duration = Duration::from_millis(2);
-/// How long all is well between two rounds, so that whoever comes back has caught up and may vote.
+/// Fault-free time between rounds, so that the returning member catches up and can vote.
 const WELL_FOR: Duration = Duration::from_secs(1);
-/// What is promised, in ms. Who is killed closes its connections; that the others are gone shows by their silence alone, so half
-/// of their clients need not be quick.
+/// Limits for the outage, in ms. The median is limited only for a kill, which closes connections at once; the other
+/// faults are detected by timeouts.
 const KILLED_P50_MAX: f64 = 1_000.0;
 const MAX_MAX: f64 = 5_000.0;
 
-/// What happens to the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 enum End {
-    /// It is killed
+    /// Kill the leader
     Kill,
-    /// It stands still, and goes on later
+    /// Pause the leader with SIGSTOP and resume it later
     Stop,
-    /// Nobody reaches it and it reaches nobody: packets are dropped
+    /// Drop all packets to and from the leader
     Cut,
 }
 
-/// Bounds and choices of the check.
+/// Arguments of the check.
 #[derive(Clone, Debug, clap::Args)]
 pub struct FailoverArgs {
-    /// Rounds of each kind
+    /// Rounds for each fault
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     rounds: u32,
-    /// What happens to the leader, one after the other. To cut it off takes root; without it: kill,stop
+    /// Faults to inject at the leader, in order. Cut requires root; otherwise use kill,stop
     #[arg(long, value_enum, value_delimiter = ',', value_name = "END,END", default_values_t = [End::Kill, End::Stop, End::Cut])]
     ends: Vec<End>,
-    /// The longest time for which a leader that is stopped or cut off is away, in seconds; each is drawn up to that
+    /// Maximum duration of a pause or isolation, in seconds; each duration is random
     #[arg(long, value_name = "SECS", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=120))]
     away_secs: u64,
-    /// Show how long it took, and judge only what was answered: for a machine that is busy with other things
+    /// Report times without enforcing their limits, for a busy machine
     #[arg(long)]
     untimed: bool,
     #[command(flatten)]
     stage: StageArgs,
 }
 
-/// What happened. Field names are for programs and stay.
+/// Results of the run. Field names are stable JSON keys.
 #[derive(Debug, Default, Serialize)]
 struct Found {
     rounds: u32,
-    /// For each client from the leader's end to the first commit that it asked for afterwards.
+    /// For each client, the time from the fault until a transaction started after it has committed.
     unserved_ms: BTreeMap<End, Durations>,
-    /// From a leader's death until another member was chosen: what is left of the time is that in which clients find it.
+    /// The time from a kill until a new leader is elected. Clients spend the rest of the outage finding it.
     chosen_ms: Durations,
     commits: u64,
 }
 
-/// When the leader ended, and who has been served since.
+/// The time of the fault, and when each client was first served after it.
 struct Watch {
     since: Instant,
     served: [Option<Instant>; CLIENTS as usize],
 }
 
-/// Carries the check out, and prints what it found.
+/// Runs the check and prints its report.
 pub fn run(args: &FailoverArgs) -> Outcome {
     let needs = Needs { nodes: 3, cuts: args.ends.contains(&End::Cut), ..Needs::SERVER };
     harness::run("failover", &args.stage, needs, |stage, against| check(args, stage, against))
@@ -129,7 +128,7 @@ fn check(args: &FailoverArgs, stage: &Stage, against: &mut Contradictions) -> Re
     once::audit(&clients[0], &told, against)?;
     for (end, took) in found.unserved_ms.iter().filter(|_| !args.untimed) {
         if took.max > MAX_MAX || (*end == End::Kill && took.p50 > KILLED_P50_MAX) {
-            against.add(|| format!("{end}: clients were not served for too long"));
+            against.add(|| format!("{end}: the outage exceeded its limit"));
         }
     }
     Ok(found)
@@ -154,7 +153,7 @@ fn time_all(args: &FailoverArgs, stage: &Stage, watch: &Mutex<Watch>, found: &mu
     Ok(())
 }
 
-/// One round: for how long each client was not served.
+/// Runs one round. Returns the length of the outage for each client.
 fn time(
     end: End,
     away: Duration,
@@ -173,11 +172,11 @@ fn time(
     }
     *lock(watch) = Watch { since: Instant::now() + STANDS_STILL_AFTER, served: [None; CLIENTS as usize] };
     if end == End::Kill {
-        // One that stands still or is cut off still says that it leads.
+        // Measured only for kills: a paused or isolated leader still claims to lead.
         servers.leader()?;
         chosen.push(ended.elapsed());
     }
-    stage.wait_until("clients are not served any more", || lock(watch).served.iter().all(Option::is_some))?;
+    stage.wait_until("service did not resume", || lock(watch).served.iter().all(Option::is_some))?;
     let took = lock(watch).served.iter().flatten().map(|served| *served - ended).collect();
     thread::sleep(away.saturating_sub(ended.elapsed()));
     match end {
@@ -201,11 +200,11 @@ impl fmt::Display for End {
 impl fmt::Display for Found {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (end, took) in &self.unserved_ms {
-            writeln!(f, "{:<30} {took}", format!("not served after {end}, p50"))?;
+            writeln!(f, "{:<30} {took}", format!("outage after {end}, p50"))?;
         }
         if self.unserved_ms.contains_key(&End::Kill) {
-            writeln!(f, "{:<30} {}", "another one chosen, p50", self.chosen_ms)?;
+            writeln!(f, "{:<30} {}", "leader election, p50", self.chosen_ms)?;
         }
-        harness::write_counts(f, [("rounds", self.rounds.into()), ("commits asked about", self.commits)])
+        harness::write_counts(f, [("rounds", self.rounds.into()), ("commits verified", self.commits)])
     }
 }

@@ -1,4 +1,6 @@
-//! What most checks have in common: how they begin, what they may choose, and how they end.
+//! The machinery shared by the checks: common flags, server and child processes, network partitions and reports.
+//!
+//! Most checks pass a closure to [`run()`], which starts the servers, provides a [`Harness`] and prints the report.
 
 use std::fmt::{self, Display};
 use std::path::PathBuf;
@@ -19,18 +21,17 @@ use super::servers::{Servers, ServersSetup};
 use super::{interruption, say_seed, tell};
 use seriatim_console::output::{Outcome, OutputArgs, parse_id};
 
-/// Contradictions that are put into words.
+/// Maximum number of violations described in a report.
 const EXAMPLES_MAX: usize = 10;
-/// A check in which nothing moves for so long is given up.
+/// Timeout of [`Harness::wait_until`].
 const STILL_MAX: Duration = Duration::from_secs(60);
-/// How often it is looked whether something has come about.
 const LOOK_EVERY: Duration = Duration::from_millis(1);
 
-/// Choices that each of them offers.
+/// Arguments of the checks that use [`run()`].
 #[derive(Clone, Debug, clap::Args)]
 pub struct StageArgs {
-    /// Members of the cluster that is checked. Where a server is killed that is the one that leads. By default 3 for the checks
-    /// of clusters, and one server of its own for the others
+    /// Number of cluster members; 1 is a standalone server. In a cluster, server kills target the leader. Default: 3
+    /// for `cluster` and `failover`, otherwise 1
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=7))]
     nodes: Option<u8>,
     /// Start a server with this bug: the check must fail
@@ -43,17 +44,17 @@ pub struct StageArgs {
     output: OutputArgs,
 }
 
-/// What a check needs.
+/// The servers that a check needs.
 #[derive(Clone, Copy, Debug)]
 pub struct Needs {
     pub storage: StorageKind,
-    /// Servers, if the user does not say.
+    /// Default for `--nodes`.
     pub nodes: u8,
-    /// They can be cut off from each other.
+    /// Whether members can be partitioned.
     pub cuts: bool,
-    /// Their disks can be made to hang.
+    /// Whether disks can be made to hang.
     pub hangs: bool,
-    /// What they are told beside.
+    /// Additional arguments for `seriatim serve`.
     pub arguments: &'static [&'static str],
 }
 
@@ -62,26 +63,26 @@ impl Needs {
     pub const SERVER: Needs = Needs { storage: StorageKind::Disk, nodes: 1, cuts: false, hangs: false, arguments: &[] };
 }
 
-/// Servers that a check has for itself.
+/// The running servers and the context of a check.
 pub struct Stage {
     pub servers: Servers,
-    /// For files of its own.
+    /// A directory for the check's files.
     pub directory: PathBuf,
     pub seed: u64,
     pub interrupted: Arc<AtomicBool>,
 }
 
-/// What a server said or did that contradicts what it had promised: how often, and the first ones in words.
+/// Violations of the server's guarantees: their number, and descriptions of the first few.
 #[derive(Debug, Default, Serialize)]
 pub struct Contradictions {
     contradictions: u64,
     examples: Vec<String>,
 }
 
-/// What a check found. Field names are for programs and stay.
+/// Results of the run. Field names are stable JSON keys.
 #[derive(Serialize)]
 struct Report<F> {
-    /// True if there is a contradiction.
+    /// True if there is a violation.
     failed: bool,
     #[serde(flatten)]
     found: F,
@@ -90,7 +91,7 @@ struct Report<F> {
     seed: u64,
 }
 
-/// Starts servers, carries a check out on them, and prints what it found.
+/// Starts servers, runs `check` against them and prints the report.
 pub fn run<F: Serialize + Display>(
     name: &str,
     args: &StageArgs,
@@ -127,12 +128,12 @@ fn carry_out<F>(
 }
 
 impl Stage {
-    /// Ends the check if somebody wants it to end.
+    /// Fails after SIGINT or SIGTERM.
     pub fn go_on(&self) -> Result<(), CheckError> {
         if self.interrupted.load(Ordering::Relaxed) { Err(CheckError::Interrupted) } else { Ok(()) }
     }
 
-    /// Waits until something has come about; not for ever.
+    /// Polls until `condition` holds. On timeout, fails with the message `on_timeout`.
     pub fn wait_until(&self, nothing: &'static str, is_so: impl Fn() -> bool) -> Result<(), CheckError> {
         let give_up = Instant::now() + STILL_MAX;
         while !is_so() {
@@ -145,7 +146,7 @@ impl Stage {
         Ok(())
     }
 
-    /// Kills the server that leads with SIGKILL and starts it again.
+    /// Kills the leader with SIGKILL and restarts it.
     pub fn kill_and_restart(&self) -> Result<(), CheckError> {
         let leader = &self.servers.all()[self.servers.leader()?];
         leader.kill();
@@ -154,12 +155,10 @@ impl Stage {
 }
 
 impl Contradictions {
-    /// How many there are.
     pub fn count(&self) -> u64 {
         self.contradictions
     }
 
-    /// Enters one.
     pub fn add(&mut self, words: impl FnOnce() -> String) {
         self.contradictions += 1;
         if self.examples.len() < EXAMPLES_MAX {
@@ -168,7 +167,7 @@ impl Contradictions {
     }
 }
 
-/// Raised when this is dropped: by an error or a panic as well, so that nobody waits for ever for threads that look at it.
+/// Sets a stop flag when dropped, so that threads polling the flag also end after an error or a panic.
 pub struct RaiseOnDrop<'a>(pub &'a AtomicBool);
 
 impl Drop for RaiseOnDrop<'_> {
@@ -177,7 +176,7 @@ impl Drop for RaiseOnDrop<'_> {
     }
 }
 
-/// A promise that the client library saw broken, if that is why a call failed.
+/// The protocol violation that the client library detected, if one caused `error`.
 pub fn broken_promise(error: &Error) -> Option<&ProtocolError> {
     match error {
         Error::Lost(Cause::Protocol(broken))
@@ -187,8 +186,7 @@ pub fn broken_promise(error: &Error) -> Option<&ProtocolError> {
     }
 }
 
-/// The transactions that were asked for on this connection; asks again where the server was overloaded. Other answers that
-/// come meanwhile are passed over.
+/// Waits for the reply to a begin, skipping other replies. Repeats the begin if the server is overloaded.
 pub fn next_begun(bulk: &mut BulkConnection, options: BeginOptions, count: u32) -> Result<Block, Error> {
     loop {
         match bulk.next_answer()? {
@@ -207,7 +205,7 @@ pub fn pointers(block: &Block) -> impl Iterator<Item = WritePointer> + use<> {
     (block.first.0..block.first.0 + block.count).map(WritePointer)
 }
 
-/// Writes counts under each other.
+/// Writes one labelled count per line.
 pub fn write_counts<const N: usize>(f: &mut fmt::Formatter<'_>, counts: [(&str, u64); N]) -> fmt::Result {
     counts.iter().try_for_each(|(name, count)| writeln!(f, "{name:<42} {count:>12}"))
 }
@@ -216,7 +214,7 @@ impl<F: Display> Display for Report<F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Report { failed, found, against, seed } = self;
         write!(f, "{found}")?;
-        write_counts(f, [("contradictions", against.count())])?;
+        write_counts(f, [("violations", against.count())])?;
         against.examples.iter().try_for_each(|example| writeln!(f, "  {example}"))?;
         write!(f, "{} (seed {seed})", if *failed { "FAILED" } else { "passed" })
     }

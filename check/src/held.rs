@@ -1,9 +1,9 @@
-//! `seriatim check held`: a transaction is held open while a million others commit and the server is killed. It must not undo
-//! what was written meanwhile.
+//! `seriatim check held`: holds transactions open while a million others commit and the server is killed, and verifies
+//! that no update is lost.
 //!
-//! Two pairs are held, of which one commits before the kill and one after it. One of each pair wants a key that the very
-//! first of the others wrote: it has to be refused, however long ago that was. The other wants a key that nobody touched: it
-//! may commit, and it may be told that it is too old for that to be known.
+//! Two pairs are held: one commits before the kill, the other after it. In each pair, one transaction writes a key that
+//! the very first of the other commits wrote, and must be refused however old that commit is. The second writes an
+//! untouched key, and may either commit or be refused as too old.
 
 use std::fmt;
 
@@ -20,34 +20,34 @@ use seriatim_console::output::Outcome;
 const BATCH: u64 = 1000;
 /// The key that is written meanwhile.
 const TOUCHED: &[u8] = b"touched";
-/// For how long the held ones may stay open, in ms: a day.
+/// Timeout of the held transactions: one day.
 const HELD_MS: u64 = 24 * 3_600_000;
 
-/// Bounds and choices of the check.
+/// Arguments of the check.
 #[derive(Clone, Debug, clap::Args)]
 pub struct HeldArgs {
-    /// Transactions that commit meanwhile, in thousands
+    /// Transactions to commit while the others are held open, in thousands
     #[arg(long, value_name = "N", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=10_000_000))]
     thousands: u64,
-    /// Keys that each of them writes
+    /// Keys written by each transaction
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=1000))]
     writes: u64,
     #[command(flatten)]
     stage: StageArgs,
 }
 
-/// What happened. Field names are for programs and stay.
+/// Results of the run. Field names are stable JSON keys.
 #[derive(Debug, Default, Serialize)]
 struct Found {
     /// Commits while the two pairs were held.
     commits: u64,
-    /// Of the two whose key was written meanwhile, those that were refused.
+    /// Refused transactions, of the two with a conflicting key.
     touched_refused: u64,
-    /// Of the two whose key nobody touched, those that committed; the others were too old.
+    /// Committed transactions, of the two with an untouched key; the rest were too old.
     untouched_committed: u64,
 }
 
-/// Carries the check out, and prints what it found.
+/// Runs the check and prints its report.
 pub fn run(args: &HeldArgs) -> Outcome {
     harness::run("held", &args.stage, Needs::SERVER, |stage, against| check(args, stage, against))
 }
@@ -57,7 +57,7 @@ fn check(args: &HeldArgs, stage: &Stage, against: &mut Contradictions) -> Result
     let client = connect(stage.servers.addresses(), ClientOptions::default())?;
     let mut others = client.bulk_connection().map_err(lost)?;
     let mut found = Found::default();
-    // Not even the loss of their connection ends them.
+    // Detached transactions survive the loss of their connection.
     let options = BeginOptions { timeout_ms: Some(HELD_MS), detached: true, ..BeginOptions::default() };
     others.session().begin(options, 4);
     let held: Vec<_> = pointers(&next_begun(&mut others, options, 4).map_err(lost)?).collect();
@@ -72,7 +72,7 @@ fn check(args: &HeldArgs, stage: &Stage, against: &mut Contradictions) -> Result
     Ok(found)
 }
 
-/// Commits two that were held open: the first wants the key that was written meanwhile, the second one of its own.
+/// Commits a held pair: the first writes the conflicting key, the second an untouched one.
 fn commit_pair(
     client: &Client,
     pair: &[WritePointer],
@@ -82,8 +82,9 @@ fn commit_pair(
 ) -> Result<(), CheckError> {
     let (touched, untouched) = (pair[0], pair[1]);
     match client.commit(touched, &ChangeSet::of_writes([TOUCHED])) {
-        Ok(csn) => against
-            .add(|| format!("{touched}, committed {when} as number {csn}, undoes what was written since it began")),
+        Ok(csn) => {
+            against.add(|| format!("{touched}, committed {when} as number {csn}, overwrites a concurrent commit"))
+        }
         Err(Error::Commit(CommitError::Conflict { .. } | CommitError::TooOld { .. })) => found.touched_refused += 1,
         Err(error) => return Err(CheckError::Connect(error.into())),
     }
@@ -91,14 +92,16 @@ fn commit_pair(
         Ok(_) => found.untouched_committed += 1,
         Err(Error::Commit(CommitError::TooOld { .. })) => {}
         Err(Error::Commit(CommitError::Conflict { .. })) => {
-            against.add(|| format!("{untouched}, committed {when}, was refused for a key that nobody else wrote"));
+            against.add(|| {
+                format!("{untouched}, committed {when}, was refused for a key that no other transaction wrote")
+            });
         }
         Err(error) => return Err(CheckError::Connect(error.into())),
     }
     Ok(())
 }
 
-/// Begins and commits many transactions with keys of their own; the first of all writes the touched key as well.
+/// Begins and commits [`BATCH`] transactions with distinct keys. The very first also writes [`TOUCHED`].
 fn commit_batch(others: &mut BulkConnection, from: u64, writes: u64) -> Result<(), Error> {
     others.session().begin(BeginOptions::default(), BATCH as u32);
     let block = next_begun(others, BeginOptions::default(), BATCH as u32)?;

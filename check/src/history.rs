@@ -1,4 +1,4 @@
-//! `seriatim check history`: reads a history of transactions, as `history/FORMAT.md` describes it, and judges it.
+//! `seriatim check history`: checks a history in the format of `history/FORMAT.md` for isolation anomalies.
 
 use std::fs::File;
 use std::io::{self, BufReader, IsTerminal, Read};
@@ -10,23 +10,22 @@ use seriatim_history::{History, ReadError};
 use super::EXIT_FAILED;
 use seriatim_console::output::{Outcome, OutputArgs, chain, escape, note};
 
-/// Rows after which the reader says how far it is.
+/// Rows between progress messages.
 const PROGRESS_ROWS: u64 = 1_000_000;
 
-/// The history to be judged.
+/// Arguments of the check.
 #[derive(Clone, Debug, clap::Args)]
 pub struct HistoryArgs {
-    /// Rows as lines of JSON; `-` for standard input
+    /// History file in JSON Lines; `-` for standard input
     #[arg(value_name = "FILE")]
     file: PathBuf,
-    /// Anomalies of each kind that are shown; all are counted
+    /// Anomalies to show of each kind; all are counted
     #[arg(long, value_name = "N", default_value_t = 5)]
     examples: u64,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// A history that cannot be judged.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot read the history {}", file.display())]
 struct HistoryError {
@@ -34,7 +33,6 @@ struct HistoryError {
     source: ReadError,
 }
 
-/// A file that cannot be opened.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot open {}", file.display())]
 struct OpenError {
@@ -42,14 +40,14 @@ struct OpenError {
     source: io::Error,
 }
 
-/// A history that proves nothing. It would pass, where most likely its recorder has failed.
+/// An empty history would pass, although its recorder has most likely failed.
 #[derive(Debug, thiserror::Error)]
-#[error("the history {} holds no transaction: there is nothing to judge", file.display())]
+#[error("the history {} has no transactions: there is nothing to check", file.display())]
 struct EmptyError {
     file: PathBuf,
 }
 
-/// Judges the history, and prints what was found.
+/// Checks the history and prints the report.
 pub fn run(args: &HistoryArgs) -> Outcome {
     let input: Box<dyn Read> = if args.file == Path::new("-") {
         Box::new(io::stdin().lock())

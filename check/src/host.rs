@@ -1,11 +1,11 @@
-//! A store in a process of its own, reached over a Unix socket.
+//! The store host: a separate process that serves a store over a Unix socket.
 //!
-//! The check kills sequencers and clients, never the store: this process owns a fjall store, outlives them all, and
-//! gives them [`seriatim_kv::Store`] through [`HostedStore`]. It also remembers which versions were put last, so that an
-//! auditor finds the newest rows in one question.
+//! Checks kill sequencers and clients, never the store. The host owns a fjall store and offers [`seriatim_kv::Store`]
+//! through [`HostedStore`]. It also tracks the most recently written versions, so that an auditor finds the newest rows
+//! with one request.
 //!
 //! ```text
-//!  client process ── HostedStore ──┐   length-prefixed frames, one answer to each question
+//!  client process ── HostedStore ──┐   length-prefixed frames, one reply to each request
 //!  client process ── HostedStore ──┼── Unix socket ── serve: a thread per connection ── FjallStore
 //!  auditor        ── HostedStore ──┘
 //! ```
@@ -27,13 +27,13 @@ use super::children::Owned;
 use super::error::{CheckError, doing};
 use super::server::open_log;
 
-/// What the store's host says on its standard output when it listens.
+/// The line that the host prints once it listens.
 const READY: &str = "ready";
 
-/// A store in a process of its own; started by checks.
+/// Arguments of the store host, which checks start themselves.
 #[derive(Clone, Debug, clap::Args)]
 pub struct StoreHostArgs {
-    /// The socket to make.
+    /// Path of the socket to create.
     #[arg(long)]
     socket: PathBuf,
     /// Where the store keeps its files.
@@ -41,30 +41,30 @@ pub struct StoreHostArgs {
     dir: PathBuf,
 }
 
-/// Is the store's host, until it fails.
+/// Serves the store until an error occurs.
 pub fn run(args: &StoreHostArgs) -> Result<(), Box<dyn std::error::Error>> {
-    // Nobody kills this process, so what the operating system has is safe.
+    // This process is never killed during a run, so it need not sync.
     let store = FjallStore::open(&args.dir, Durability::Process)?;
     let host = StoreHost::bind(&args.socket, store)?;
     writeln!(std::io::stdout(), "{READY}")?;
     Ok(host.serve()?)
 }
 
-/// Where the host in the directory of a run listens.
+/// The path of the host's socket in a run's directory.
 pub fn socket(directory: &Path) -> PathBuf {
     directory.join("store.sock")
 }
 
-/// Starts the store's host and waits until it listens.
+/// Starts the store host and waits until it listens.
 pub fn start(directory: &Path) -> Result<Owned, CheckError> {
     let text = |path: PathBuf| path.to_string_lossy().into_owned();
     let (socket, store) = (text(socket(directory)), text(directory.join("store")));
     let arguments = ["check", "store-host", "--socket", &socket, "--dir", &store];
     let log = open_log(&directory.join("store.log"))?;
     let started = Owned::start(arguments, |command| command.stdout(Stdio::piped()).stderr(log));
-    let mut host = started.map_err(doing("start the store's host"))?;
-    let words = host.pipes().stdout.take().expect("asked for above");
+    let mut host = started.map_err(doing("start the store host"))?;
+    let words = host.pipes().stdout.take().expect("the stream is piped");
     let mut line = String::new();
-    BufReader::new(words).read_line(&mut line).map_err(doing("hear from the store's host"))?;
+    BufReader::new(words).read_line(&mut line).map_err(doing("read from the store host"))?;
     if line.trim_end() == READY { Ok(host) } else { Err(CheckError::HostSilent) }
 }

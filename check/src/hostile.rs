@@ -1,7 +1,8 @@
-//! `seriatim check hostile`: servers under attack and at their limits, beside clients that behave and must hardly notice.
+//! `seriatim check hostile`: subjects servers to misbehaving clients and overload, and verifies that well-behaved
+//! clients are hardly affected.
 //!
-//! Each scenario has a file of its own here, and starts servers of its own. What it found is held against limits; those of
-//! times can be left out on a machine that has other work. `beside.rs` has the clients that behave.
+//! Each scenario is a submodule that starts its own servers and compares its measurements with limits. `--untimed`
+//! disables the limits on times. [`well_behaved`] has the well-behaved clients.
 
 mod beside;
 mod descriptors;
@@ -30,46 +31,45 @@ use super::{EXIT_FAILED, EXIT_INTERRUPTED, interruption, say_seed};
 use seriatim_console::open_files::raise_limit;
 use seriatim_console::output::{Outcome, OutputArgs, note, parse_id};
 
-/// Exit code if a scenario that was asked for cannot be played.
+/// Exit code if a requested scenario cannot run on this machine.
 const EXIT_COULD_NOT: u8 = 1;
 
-/// What can be done to a server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, ValueEnum)]
 #[serde(rename_all = "kebab-case")]
 pub enum Scenario {
-    /// Frames that are none, whole and in pieces
+    /// Malformed frames, sent whole and in pieces
     Malformed,
-    /// Peers that read nothing, and others that send a byte a second
+    /// Clients that never read, and clients that send one byte per second
     Slow,
-    /// The largest change sets beside small ones, and more begins than there is room for
+    /// Maximum-size change sets alongside small ones, and more open transactions than allowed
     Large,
-    /// Ten times the work that it can do
+    /// Ten times the server's maximum throughput
     Overload,
-    /// The same for three members, of which the same one has to lead
+    /// The same overload on three members; the leader must not change
     ClusterOverload,
-    /// More clients than it may have files open
+    /// More clients than the server's limit of open files
     Descriptors,
-    /// Wrong tokens, no TLS where it is asked for, the other way round, and silent ones in every place
+    /// Wrong tokens, TLS mismatches, and unauthenticated connections in every slot
     Strangers,
-    /// SIGTERM under load, a disk that is stuck then, and a panic
+    /// SIGTERM under load and with a stuck disk, and a panic
     Stop,
-    /// Clients whose host vanishes without a word. Takes a minute and root
+    /// Clients whose host disappears without closing connections. Takes a minute and requires root
     HalfOpen,
 }
 
-/// Choices and sizes of the check.
+/// Arguments of the check.
 #[derive(Clone, Debug, clap::Args)]
 pub struct HostileArgs {
-    /// Play these alone, with commas between them; by default all that are possible here
+    /// Scenarios to run, separated by commas. Default: all that this machine supports
     #[arg(long, value_enum, value_name = "NAME", value_delimiter = ',')]
     only: Vec<Scenario>,
-    /// Take a tenth of the sizes below, and leave out what has to wait for a minute
+    /// Use a tenth of the sizes below, and skip the long waits
     #[arg(long)]
     quick: bool,
-    /// Frames that are none
+    /// Number of malformed frames
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u64).range(1_000..=1_000_000_000))]
     frames: u64,
-    /// Peers that do not read, or hardly send, or vanish
+    /// Number of clients that do not read, send slowly or disappear
     #[arg(long, value_name = "N", default_value_t = 1_000, value_parser = clap::value_parser!(u32).range(100..=9_000))]
     peers: u32,
     /// Logins with a wrong token
@@ -78,13 +78,13 @@ pub struct HostileArgs {
     /// Seconds of overload
     #[arg(long, value_name = "S", default_value_t = 10, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     overload_secs: u64,
-    /// Times that the clients that behave are measured alone and beside an attack
+    /// Number of measurements of the well-behaved clients, each without and with the attack
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     rounds: u32,
-    /// For how long each time, in ms
+    /// Length of each measurement, in ms
     #[arg(long, value_name = "MS", default_value_t = 1_000, value_parser = clap::value_parser!(u64).range(50..=600_000))]
     side_ms: u64,
-    /// Show times and judge none: on a machine that has other work they say little
+    /// Report times without enforcing their limits, for a busy machine
     #[arg(long)]
     untimed: bool,
     /// Chooses what is sent; random if not given
@@ -95,7 +95,7 @@ pub struct HostileArgs {
 }
 
 impl HostileArgs {
-    /// What `--quick` makes of them.
+    /// The arguments with `--quick` applied.
     fn sized(&self) -> HostileArgs {
         if !self.quick {
             return self.clone();
@@ -112,7 +112,7 @@ impl HostileArgs {
     }
 }
 
-/// What a scenario is played with.
+/// The inputs of a scenario.
 struct Stage<'a> {
     /// An empty directory.
     directory: PathBuf,
@@ -126,7 +126,7 @@ impl Stage<'_> {
         if self.interrupted.load(Ordering::SeqCst) { Err(CheckError::Interrupted) } else { Ok(()) }
     }
 
-    /// Waits, unless somebody presses Ctrl-C.
+    /// Sleeps for `time`; fails early if interrupted.
     fn wait(&self, time: Duration) -> Result<(), CheckError> {
         let until = Instant::now() + time;
         while let Some(left) = until.checked_duration_since(Instant::now()).filter(|left| !left.is_zero()) {
@@ -137,7 +137,7 @@ impl Stage<'_> {
     }
 }
 
-/// Carries the check out, and prints what it found.
+/// Runs the check and prints its report.
 pub fn run(args: &HostileArgs) -> Outcome {
     raise_limit();
     match check(args) {
@@ -166,7 +166,7 @@ fn check(args: &HostileArgs) -> Result<Report, CheckError> {
     let all =
         || Scenario::value_variants().iter().copied().filter(|scenario| !args.quick || !scenario.takes_a_minute());
     let scenarios: Vec<Scenario> = if args.only.is_empty() { all().collect() } else { args.only.clone() };
-    // Who waits for a minute does it beside the others.
+    // Scenarios that mostly wait run concurrently with the rest.
     let (aside, in_turn): (Vec<_>, Vec<_>) = scenarios.into_iter().partition(|scenario| scenario.takes_a_minute());
     let verdicts = thread::scope(|scope| {
         let aside: Vec<_> = aside.into_iter().map(|scenario| scope.spawn(move || play(scenario))).collect();
@@ -185,10 +185,10 @@ impl Scenario {
     }
 }
 
-/// Plays one scenario. One that fails does not keep the others from their verdicts.
+/// Runs one scenario. An error becomes its verdict, so that the other scenarios still run.
 fn play(scenario: Scenario, stage: &Stage<'_>) -> Result<Verdict, CheckError> {
     stage.check_interrupted()?;
-    std::fs::create_dir(&stage.directory).map_err(doing("make a directory"))?;
+    std::fs::create_dir(&stage.directory).map_err(doing("create a directory"))?;
     let (mut findings, started) = (Findings::new(stage.args.untimed), Instant::now());
     let played = match scenario {
         Scenario::Malformed => malformed::play(stage, &mut findings),

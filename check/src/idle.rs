@@ -1,7 +1,7 @@
-//! `seriatim check idle`: thousands of connections that say nothing, beside some that work.
+//! `seriatim check idle`: measures the cost of thousands of idle connections.
 //!
-//! What they cost is memory, processor time while nobody works, and the patience of those who do. The busy ones are measured
-//! in turn without the idle ones and beside them, as a machine's speed wanders; what is judged is the median of the rounds.
+//! The costs are memory, CPU time without load, and the latency of busy connections. Latency is measured alternately
+//! without and with the idle connections, because machine speed drifts; the limit applies to the median of the rounds.
 
 use std::fmt;
 use std::process::ExitCode;
@@ -18,60 +18,60 @@ use super::{EXIT_FAILED, EXIT_USAGE, raw};
 use seriatim_console::open_files::raise_limit;
 use seriatim_console::output::{Outcome, OutputArgs, note};
 
-/// What an idle connection may cost of the server's memory: 4 KiB.
+/// Limit for server memory per idle connection.
 const BYTES_MAX: f64 = 4096.0;
-/// How much longer the busy ones may wait beside the idle ones, at the 99th percentile.
+/// Limit for the ratio of p99 latencies with and without idle connections.
 const SLOWER_MAX: f64 = 1.5;
-/// What the server may use of a processor while nobody works: 1 in 100.
+/// Limit for the server's share of one CPU without load.
 const CPU_MAX: f64 = 0.01;
-/// For how long nobody works, in each round.
+/// Time without load in each round.
 const QUIET: Duration = Duration::from_secs(2);
-/// Connections that are not idle, and descriptors that are no connections.
+/// File descriptors for busy connections and other files.
 const OTHERS: u64 = 200;
 
-/// Sizes of the check.
+/// Arguments of the check.
 #[derive(Clone, Debug, clap::Args)]
 pub struct IdleArgs {
-    /// Connections that say hello and nothing more
+    /// Connections that stay idle after the handshake
     #[arg(long, value_name = "N", default_value_t = 9_900, value_parser = clap::value_parser!(u32).range(1..=9_900))]
     connections: u32,
     /// Connections that begin and commit, one transaction at a time
     #[arg(long, value_name = "N", default_value_t = 50, value_parser = clap::value_parser!(u32).range(1..=100))]
     busy: u32,
-    /// Seconds of work in all
+    /// Total duration of the load, in seconds
     #[arg(long, value_name = "S", default_value_t = 60, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     secs: u64,
-    /// Times that the busy ones are measured without the idle ones and beside them
+    /// Number of latency measurements, each without and with the idle connections
     #[arg(long, value_name = "N", default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=100))]
     rounds: u32,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// The findings. Field names are for programs and stay.
+/// Results of the run. Field names are stable JSON keys.
 #[derive(Debug, Serialize)]
 struct Report {
-    /// True if one of the three is over its limit.
+    /// True if memory, CPU time or latency exceeds its limit.
     failed: bool,
     connections: u32,
     /// Memory of the server for each idle connection.
     bytes_per_connection: f64,
-    /// Of one processor, used by the server while nobody worked.
+    /// The server's share of one CPU without load.
     idle_cpu: f64,
-    /// The 99th percentile of a transaction of the busy ones, in us, without the idle ones and beside them; medians.
+    /// Median p99 transaction latency, without and with the idle connections.
     p99_us_alone: f64,
     p99_us_beside: f64,
     /// Median of the ratios of each round.
     slower: f64,
 }
 
-/// Carries the check out, and prints what it found.
+/// Runs the check and prints its report.
 pub fn run(args: &IdleArgs) -> Outcome {
     let wanted = u64::from(args.connections) + OTHERS;
     let limit = raise_limit();
     if limit < wanted {
         note!(
-            "seriatim: {wanted} files have to be open, and {limit} may be: raise the hard limit (ulimit -Hn {wanted})"
+            "seriatim: the check needs {wanted} open files but the limit is {limit}; raise the hard limit (ulimit -Hn {wanted})"
         );
         return Ok(ExitCode::from(EXIT_USAGE));
     }
@@ -82,12 +82,12 @@ pub fn run(args: &IdleArgs) -> Outcome {
 
 fn check(args: &IdleArgs) -> Result<Report, CheckError> {
     let directory = tempfile::Builder::new().prefix("seriatim-idle-").tempdir();
-    let directory = directory.map_err(doing("make a temporary directory"))?;
+    let directory = directory.map_err(doing("create a temporary directory"))?;
     let server = Server::start(ServerSetup::within(directory.path()))?;
     let pid = server.process_id().ok_or(CheckError::Gone)?;
     let side = Duration::from_secs(args.secs) / (2 * args.rounds);
     let work = |seed| p99_us(server.address(), args.busy, side, seed);
-    // The first load takes the memory that the server will have from then on.
+    // Bring the server's memory to its steady state.
     work(0)?;
 
     let (mut alone, mut beside, mut slower) = (Vec::new(), Vec::new(), Vec::new());
@@ -95,18 +95,18 @@ fn check(args: &IdleArgs) -> Result<Report, CheckError> {
     for round in 0..args.rounds {
         let seed = u64::from(round) + 1;
         let without = work(seed)?;
-        let before = resident_bytes(pid).map_err(doing("look at the server's memory"))?;
+        let before = resident_bytes(pid).map_err(doing("read the server's memory usage"))?;
         let idle = raw::connect(server.address(), args.connections).map_err(doing("open the idle connections"))?;
-        // The server gives back what the hellos took when it next looks after its connections.
-        let share = cpu_share(pid, QUIET).map_err(doing("look at the server's processor time"))?;
-        let after = resident_bytes(pid).map_err(doing("look at the server's memory"))?;
+        // During this wait the server also frees the handshake buffers.
+        let share = cpu_share(pid, QUIET).map_err(doing("read the server's CPU time"))?;
+        let after = resident_bytes(pid).map_err(doing("read the server's memory usage"))?;
         let with = work(seed)?;
         drop(idle);
         alone.push(without);
         beside.push(with);
         slower.push(with / without);
         cpu.push(share);
-        // What was freed is taken again in later rounds: the first one tells what they cost.
+        // Later rounds reuse freed memory, so only the first shows the cost.
         bytes.push((after as f64 - before as f64) / f64::from(args.connections));
     }
     let (bytes_per_connection, idle_cpu, slower) = (bytes[0].max(0.0), median(cpu), median(slower));
@@ -133,12 +133,12 @@ impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Report { connections, bytes_per_connection, idle_cpu, p99_us_alone, p99_us_beside, slower, failed } = self;
         writeln!(f, "idle connections               {connections:>10}")?;
-        writeln!(f, "  memory for each              {bytes_per_connection:>10.0} bytes, {BYTES_MAX} at most")?;
-        writeln!(f, "  processor while nobody works {:>10.2} %, {} at most", 100.0 * idle_cpu, 100.0 * CPU_MAX)?;
-        writeln!(f, "p99 of the busy ones, alone    {p99_us_alone:>10.0} us")?;
+        writeln!(f, "  memory per connection        {bytes_per_connection:>10.0} bytes, {BYTES_MAX} at most")?;
+        writeln!(f, "  CPU usage without load       {:>10.2} %, {} at most", 100.0 * idle_cpu, 100.0 * CPU_MAX)?;
+        writeln!(f, "p99 of the busy connections    {p99_us_alone:>10.0} us")?;
         writeln!(
             f,
-            "                      beside   {p99_us_beside:>10.0} us, {slower:.2} times, {SLOWER_MAX} at most"
+            "  with idle connections        {p99_us_beside:>10.0} us, {slower:.2} times, {SLOWER_MAX} at most"
         )?;
         write!(f, "{}", if *failed { "FAILED" } else { "passed" })
     }

@@ -1,14 +1,12 @@
-//! `seriatim check kills`: a server under load is killed over and over, and every commit that it acknowledged has to be
-//! there afterwards, under the number that was acknowledged.
+//! `seriatim check kills`: repeatedly kills a server under load, and verifies that every acknowledged commit survives
+//! with its commit number.
 //!
 //! ```text
-//!  start ─▶ load for a moment ─▶ kill (SIGKILL, or --power cuts its disk off first) ─▶ start again ─▶ ask about
-//!    ▲                                                                                 each commit of that life
-//!    └──────────────────────────────────────────────────────────────────────────────────────────┘
+//! start ─▶ short load ─▶ SIGKILL (after --power cuts off the disk) ─▶ restart ─▶ verify the commits ─▶ repeat
 //! ```
-//! On a disk a kill shows what the process itself gets wrong, as the system keeps what was written. Where a kill is to take
-//! what was not synced, there is `--storage lossy`, and `--power` with a disk that can lose its power. With `--fill` the disk
-//! also runs full under load and has room again, and is full when the server is killed and started.
+//! With an ordinary disk the kernel keeps unsynced writes, so a kill only exposes bugs in the process itself. To lose
+//! unsynced writes, use `--storage lossy`, or `--power` with a device that can simulate power loss. With `--fill`, the
+//! disk is also filled and freed under load, and is full during each kill and restart.
 
 mod full_disk;
 mod ledger;
@@ -39,18 +37,17 @@ use super::server::{Planted, Server, ServerSetup, StorageKind};
 use super::{EXIT_USAGE, interruption, say_seed, tell};
 use seriatim_console::output::{Outcome, OutputArgs, note, parse_id};
 
-/// How long a question about a commit may take.
+/// Timeout of a status request.
 const ASK_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long it may take until a full disk, or one that has room again, shows: as long as the reserve lasts.
+/// Timeout for the server to react to a full or freed disk; it first uses up its reserve.
 const FULL_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often it is looked for.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
-/// Commits that show that there is room again.
+/// Number of commits that show that the server has resumed.
 const RESUMED: u64 = 100;
 /// Starts without a free byte, in each cycle.
 const STARTS_WHEN_FULL: u32 = 4;
 
-/// Bounds and choices of the check.
+/// Arguments of the check.
 #[derive(Clone, Debug, clap::Args)]
 pub struct KillsArgs {
     /// How often the server is killed
@@ -59,23 +56,23 @@ pub struct KillsArgs {
     /// Threads that begin and commit, one transaction at a time
     #[arg(long, value_name = "N", default_value_t = 16, value_parser = clap::value_parser!(u32).range(1..=256))]
     threads: u32,
-    /// The longest life under load, in ms; each is drawn between a tenth of it and all of it
+    /// Maximum time under load before each kill, in ms; each time is random, and at least a tenth of this
     #[arg(long, value_name = "MS", default_value_t = 300, value_parser = clap::value_parser!(u64).range(10..=60_000))]
     load_ms: u64,
-    /// What the server keeps its log on
+    /// Storage for the server's log
     #[arg(long, value_enum, default_value_t = StorageKind::Disk)]
     storage: StorageKind,
     /// Have the kernel deny io_uring to the server
     #[arg(long, value_enum)]
     deny: Option<Denied>,
-    /// Where the server's data is; has to be empty. By default a temporary directory, which is kept if something went wrong
+    /// Data directory of the server; must be empty. Default: a temporary directory, kept after a failure
     #[arg(long, value_name = "DIR")]
     data: Option<PathBuf>,
-    /// A command that takes the power of the disk under --data before each kill, and gives it back after it: it is run with
-    /// "off" and with "on"
+    /// Command that switches the power of the disk under --data: called with "off" before each kill and with "on" after
+    /// it
     #[arg(long, value_name = "COMMAND", requires = "data")]
     power: Option<PathBuf>,
-    /// Fill the disk under --data during each life, and during each kill and start. It has to be a small one
+    /// Fill the disk under --data under load, and keep it full during each kill and restart. The disk must be small
     #[arg(long, requires = "data")]
     fill: bool,
     /// A command that takes a snapshot or a reflink copy of --data before each fill, so that overwriting the log needs space
@@ -91,10 +88,10 @@ pub struct KillsArgs {
     output: OutputArgs,
 }
 
-/// Carries the check out, and prints what it found.
+/// Runs the check and prints its report.
 pub fn run(args: &KillsArgs) -> Outcome {
     if args.storage == StorageKind::Memory {
-        note!("seriatim: a server in memory forgets everything when it is killed: take --storage disk or lossy");
+        note!("seriatim: --storage memory loses all data when the server is killed; use --storage disk or lossy");
         return Ok(ExitCode::from(EXIT_USAGE));
     }
     tell(args.output, check(args), |report| report.failed)
@@ -175,7 +172,7 @@ fn cycles(
             }
         }
     }
-    // And once more all that the server is bound to remember.
+    // Verify once more all commits whose outcomes the server must still retain.
     let client = connect(server.address())?;
     verify(&client, &mut ledger.remembered(), &mut report)?;
     server.end();
@@ -191,7 +188,7 @@ fn connect(address: &str) -> Result<Client, CheckError> {
     Client::connect(address, options).map_err(|error| CheckError::Connect(error.into()))
 }
 
-/// The disk runs full until requests are refused, has room until commits go on, and is full again.
+/// Fills the disk until requests are refused, frees it until commits resume, and fills it again.
 fn run_full(disk: &mut FullDisk, server: &Server, progress: &Progress, report: &mut Report) -> Result<(), CheckError> {
     // The load may have nothing but commits that wait for space, so another client asks as well.
     let client = connect(server.address())?;
@@ -201,15 +198,15 @@ fn run_full(disk: &mut FullDisk, server: &Server, progress: &Progress, report: &
     disk.fill()?;
     let refused = progress.disk_full();
     progress.set_heavy(true);
-    wait_for(|| progress.disk_full() > refused || (has_snapshots && refuses()), "a full disk refused nothing")?;
+    wait_for(
+        || progress.disk_full() > refused || (has_snapshots && refuses()),
+        "no request was refused on a full disk",
+    )?;
     progress.set_heavy(false);
     disk.free()?;
     let freed = Instant::now();
     let acknowledged = progress.acknowledged();
-    wait_for(
-        || progress.acknowledged() > acknowledged + RESUMED,
-        "nothing was committed when the disk had room again",
-    )?;
+    wait_for(|| progress.acknowledged() > acknowledged + RESUMED, "commits did not resume after disk space was freed")?;
     report.resumed(freed.elapsed());
     if !has_snapshots {
         return disk.fill();
@@ -220,7 +217,7 @@ fn run_full(disk: &mut FullDisk, server: &Server, progress: &Progress, report: &
     disk.fill()?;
     let refused = progress.disk_full();
     server.signal(Signal::CONT)?;
-    wait_for(|| progress.disk_full() > refused || refuses(), "a full disk refused nothing")
+    wait_for(|| progress.disk_full() > refused || refuses(), "no request was refused on a full disk")
 }
 
 fn wait_for(is_so: impl Fn() -> bool, nothing: &'static str) -> Result<(), CheckError> {
@@ -234,9 +231,9 @@ fn wait_for(is_so: impl Fn() -> bool, nothing: &'static str) -> Result<(), Check
     Ok(())
 }
 
-/// How a transaction ended; it is ended if it has not.
+/// Returns the outcome of a transaction, ending it first if it is open.
 fn settle(client: &Client, tx: WritePointer) -> Result<Status, CheckError> {
-    // Room that has just come back is found with the next look for it.
+    // The server notices freed disk space only at its next probe.
     let give_up = Instant::now() + FULL_TIMEOUT;
     loop {
         match client.settle(tx) {
@@ -248,7 +245,7 @@ fn settle(client: &Client, tx: WritePointer) -> Result<Status, CheckError> {
     }
 }
 
-/// Asks about commits that were acknowledged.
+/// Verifies the status of acknowledged commits.
 fn verify(
     client: &Client,
     committed: &mut HashMap<WritePointer, CommitNumber>,
@@ -264,9 +261,9 @@ fn verify(
     Ok(())
 }
 
-/// Takes or gives the disk's power, where that can be done.
+/// Runs the `--power` command, if there is one.
 fn power(args: &KillsArgs, what: &str) -> Result<(), CheckError> {
     let Some(command) = &args.power else { return Ok(()) };
-    let status = Command::new(command).arg(what).status().map_err(doing("run the command for the power"))?;
+    let status = Command::new(command).arg(what).status().map_err(doing("run the --power command"))?;
     if status.success() { Ok(()) } else { Err(CheckError::Power { status }) }
 }

@@ -1,4 +1,7 @@
-//! Checks that a person can run: the house under load, with everything killed that may be killed, and recorded histories.
+//! The `seriatim check` commands: fault injection on real processes, history checking and standard workloads.
+//!
+//! Each check is a module named after its subcommand. They share `harness` (flags, servers, partitions, reports),
+//! `clients` (client processes that can be killed) and `error`.
 #![forbid(unsafe_code)]
 // These macros panic on a closed or full stream; `output` has the replacements.
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
@@ -43,96 +46,97 @@ use self::error::{CheckError, doing};
 use crate::workload::WorkloadCommand;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, note};
 
-/// Exit code of a usage that cannot be carried out.
+/// Exit code for invalid usage.
 const EXIT_USAGE: u8 = 2;
 /// Exit code after Ctrl-C.
 const EXIT_INTERRUPTED: u8 = 130;
 
-/// What can be checked.
+/// The subcommands of `seriatim check`.
 #[derive(Clone, Debug, clap::Subcommand)]
 pub enum CheckCommand {
-    /// Move money while everything is killed, and see that no coin is lost
+    /// Transfer money while server and clients are killed, and verify the balances
     ///
-    /// Starts a server, a store and clients of its own, kills server and clients over and over, and ends with code 0 if
-    /// nothing was lost, torn or taken back, and with 3 if something was.
+    /// Starts its own server, store and clients. Exits with 3 if a commit was lost, partly applied or rolled back after
+    /// it was read, and with 0 otherwise.
     Bank(bank::BankArgs),
-    /// Run transactions on few keys while everything fails, and judge what each of them saw
+    /// Run contended transactions under faults, and check them for isolation anomalies
     ///
-    /// Starts servers, stores and clients of its own; servers are killed and stopped, clients killed, connections cut. Ends
-    /// with code 0 if every transaction saw and did what it was promised, and with 3 if one did not.
+    /// Starts its own servers, stores and clients. Servers are killed and paused, clients killed and connections cut.
+    /// Exits with 3 if a transaction violated its isolation level, and with 0 otherwise.
     Anomalies(anomalies::AnomaliesArgs),
-    /// Kill a server under load over and over, and see that every acknowledged commit is there afterwards
+    /// Kill a server under load repeatedly, and verify that acknowledged commits survive
     ///
-    /// Ends with code 0 if nothing acknowledged was lost and no write pointer was handed out twice, and with 3 otherwise.
+    /// Exits with 0 if no acknowledged commit was lost and no write pointer was issued twice, and with 3 otherwise.
     Kills(kills::KillsArgs),
-    /// Lose replies, repeat requests and kill the server, and see that every commit has exactly one outcome
+    /// Drop replies, duplicate requests and kill the server, and verify that each commit has one outcome
     ///
-    /// Ends with code 0 if the server says of every transaction what its client was told, and with 3 otherwise.
+    /// Exits with 0 if the final status of every transaction matches the reply to its client, and with 3 otherwise.
     Once(once::OnceArgs),
-    /// Take numbers while the server is killed over and over, and see that none comes twice or goes back
+    /// Kill the server repeatedly, and verify that timestamps are unique and monotonic
     ///
-    /// Ends with code 0 if all timestamps and write pointers are unique and grow in real time, and with 3 otherwise.
+    /// Exits with 0 if all timestamps and write pointers are unique and increase in real time, and with 3 otherwise.
     Pointers(pointers::PointersArgs),
-    /// Have many clients commit the same key at once, and see that one of them wins each round
+    /// Commit the same key from many clients at once, and verify that exactly one wins
     ///
-    /// Ends with code 0 if each round had one winner and all others were told so, and with 3 otherwise.
+    /// Exits with 0 if each round had one winner and every conflict error named it, and with 3 otherwise.
     Storm(storm::StormArgs),
-    /// Hold transactions open while a million others commit and the server is killed, and see that no update is lost
+    /// Hold transactions open across a million commits and a restart, and verify that no update is lost
     ///
-    /// Ends with code 0 if those whose key was written meanwhile are refused, and with 3 otherwise.
+    /// Exits with 0 if the held transactions with a conflicting key are refused, and with 3 otherwise.
     Held(held::HeldArgs),
-    /// Kill, stop and cut off the members of a cluster while clients work, and see that nothing is lost, torn or taken back
+    /// Kill, pause and partition cluster members under load, and verify durability and isolation
     ///
-    /// Starts a cluster of its own. Ends with code 0 if everything holds that holds for a server of its own, and with 3 otherwise.
+    /// Starts its own cluster. Exits with 0 if it keeps all guarantees of a standalone server, and with 3 otherwise.
     Cluster(cluster::ClusterArgs),
-    /// End the member that leads a cluster over and over, and see how long clients are not served
+    /// Kill, pause and isolate a cluster's leader repeatedly, and measure the failover time
     ///
-    /// Starts a cluster of its own. Ends with code 0 if they are served again soon enough and nothing is lost, and with 3 otherwise.
+    /// Starts its own cluster. Exits with 0 if service resumes in time and no commit is lost, and with 3 otherwise.
     Failover(failover::FailoverArgs),
-    /// See whether this machine and a data directory are fit for a server: its disk, its clock, its limits
+    /// Test whether this machine's disk, clock and limits are suitable for a server
     ///
-    /// Ends with code 0 (PASS) if all is as it should be, and with 3 (FAIL) if something is not, with what to do about it.
+    /// Exits with 0 (PASS), or with 3 (FAIL) and advice for each failed test.
     Perf(perf::PerfArgs),
-    /// Hold thousands of idle connections open beside busy ones, and see what they cost
+    /// Measure the cost of thousands of idle connections
     ///
-    /// Starts a server of its own. Ends with code 0 if memory, processor time and the latency of the busy ones stay within their
-    /// limits, and with 3 if one does not.
+    /// Starts its own server. Exits with 0 if memory, CPU time and the latency of busy connections stay within their
+    /// limits, and with 3 otherwise.
     Idle(idle::IdleArgs),
-    /// Attack a server and drive it to its limits, beside clients that behave and must hardly notice
+    /// Run misbehaving clients and overload against a server, and measure the effect on other clients
     ///
-    /// Starts servers of its own. Ends with code 0 if every limit holds, with 3 if one does not, and with 1 if a scenario that was
-    /// asked for by name is not possible here.
+    /// Starts its own servers. Exits with 0 if every limit holds, with 3 if one does not, and with 1 if a scenario
+    /// named in --only cannot run on this machine.
     Hostile(hostile::HostileArgs),
-    /// Move money between Redis servers while they, the sequencer and the clients are killed, and see that nothing is half done
+    /// Transfer money between Redis servers while all processes are killed, and verify atomicity
     ///
-    /// Starts all of them itself. Ends with code 0 if every transfer that was acknowledged is there, whole and once, and with 3
-    /// otherwise.
+    /// Starts its own Redis servers, sequencer and clients. Exits with 0 if every acknowledged transfer was applied
+    /// completely and exactly once, and with 3 otherwise.
     Shards(shards::ShardsArgs),
+    /// The standard workloads, each a subcommand
     #[command(flatten)]
     Workload(WorkloadCommand),
-    /// Judge a recorded history of transactions against what it was promised
+    /// Check a recorded transaction history for isolation anomalies
     ///
-    /// Ends with code 0 if the history is what snapshot isolation allows (and serializability, for transactions that asked
-    /// for it), with 3 if it is not, and with 1 if it cannot be read.
+    /// Exits with 0 if the history satisfies snapshot isolation (and serializability, for transactions that asked for
+    /// it), with 3 if it does not, and with 1 if it cannot be read.
     History(history::HistoryArgs),
-    /// A client of the bank
+    /// Run a client process of `check bank`
     #[command(hide = true)]
     BankClient(bank::BankClientArgs),
-    /// A client of the hunt for anomalies
+    /// Run a client process of `check anomalies`
     #[command(hide = true)]
     AnomaliesClient(clients::ClientArgs),
-    /// A client of the shards
+    /// Run a client process of `check shards`
     #[command(hide = true)]
     ShardsClient(shards::ShardsClientArgs),
-    /// The store's host
+    /// Serve a store over a Unix socket
     #[command(hide = true)]
     StoreHost(host::StoreHostArgs),
-    /// A subcommand that dies with its parent
+    /// Run a command that is killed when its parent exits
     #[command(hide = true)]
     Child(children::ChildArgs),
 }
 
-/// Carries a check out. Exit codes: 0 passed, 1 could not be carried out, 2 wrong usage, 3 failed, 130 interrupted.
+/// Runs a check. Exit codes: 0 passed, 1 could not complete, 2 invalid usage, 3 failed, 130 interrupted.
 pub fn run(command: &CheckCommand) -> Outcome {
     match command {
         CheckCommand::Bank(args) => bank::run(args),
@@ -158,7 +162,7 @@ pub fn run(command: &CheckCommand) -> Outcome {
     }
 }
 
-/// Prints what a check found; the exit code says how it went.
+/// Prints the result of a check and returns its exit code.
 fn tell<R: Serialize + fmt::Display>(
     output: OutputArgs,
     checked: Result<R, CheckError>,
@@ -180,12 +184,12 @@ fn tell<R: Serialize + fmt::Display>(
     }
 }
 
-/// Clients go on whatever happens to a server. Where one does not, the server has done what it must not.
+/// Whether an error shows a server bug. Clients tolerate every injected fault, so a client failure does.
 fn is_finding(error: &CheckError) -> bool {
     matches!(error, CheckError::Client { .. }) || went_back(error)
 }
 
-/// Whether a server said what cannot be after what it had said before.
+/// Whether the error was caused by a snapshot or write pointer that regressed.
 fn went_back(error: &(dyn std::error::Error + 'static)) -> bool {
     let mut cause = Some(error);
     while let Some(error) = cause {
@@ -199,7 +203,7 @@ fn went_back(error: &(dyn std::error::Error + 'static)) -> bool {
     false
 }
 
-/// What Ctrl-C and its like raise, from here on.
+/// Installs handlers for SIGINT and SIGTERM, and returns the flag that they set.
 fn interruption() -> Result<Arc<AtomicBool>, CheckError> {
     let interrupted = Arc::new(AtomicBool::new(false));
     for signal in [SIGINT, SIGTERM] {

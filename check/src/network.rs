@@ -1,12 +1,12 @@
-//! A network that can be cut: each member of a cluster has a host of its own in it, and this process looks on.
+//! A virtual network for partitions, with a network namespace for each cluster member.
 //!
 //! ```text
-//!  this process, clients ── bridge ──┬── eth0, member 1      a network namespace each, and in it a filter that drops
-//!                                    ├── eth0, member 2      what is not to arrive or to leave
+//!  this process, clients ── bridge ──┬── eth0, member 1      each namespace has an nftables filter that can drop
+//!                                    ├── eth0, member 2      incoming or outgoing packets
 //!                                    └── eth0, member 3
 //! ```
-//! Nothing outside is touched, and nothing has to be cleaned up: the namespaces have no names, a shell holds each of them, and a
-//! shell ends when its orders do, so with this process, however that ends.
+//! The host's network is untouched and needs no cleanup. Each namespace is anonymous and kept alive by a shell,
+//! which exits when its input closes, and thus whenever this process exits.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, Write};
@@ -20,23 +20,21 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use super::error::{CheckError, doing};
 use seriatim_console::output::note;
 
-/// What a shell says when it has carried an order out, before the exit code.
+/// The marker that a shell prints after each command, before the exit code.
 const DONE: &str = "done ";
 
-/// Which way a member is cut off.
+/// The direction in which a member's packets are dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Way {
-    /// It hears nothing.
     In,
-    /// It is not heard.
     Out,
     Both,
 }
 
-/// See the head of this file.
+/// The namespaces of the members and of the bridge.
 pub struct Network {
     hosts: Vec<Mutex<Host>>,
-    /// Where the bridge is. It lives as long as the network.
+    /// Keeps the bridge's namespace alive.
     _bridge: Host,
 }
 
@@ -48,14 +46,14 @@ struct Host {
 }
 
 impl Network {
-    /// Makes a network with so many hosts, and moves this thread into it, with all that it starts from now on.
+    /// Creates a network of `hosts` members, and moves this thread and its future children into it.
     pub fn of(hosts: u8) -> Result<Network, CheckError> {
         let impossible = CheckError::Impossible(
-            "cutting members off takes root and the programs unshare, ip and nft: see the packages util-linux, iproute2 and \
+            "network partitions require root and the programs unshare, ip and nft: see the packages util-linux, iproute2 and \
              nftables",
         );
         Network::build(hosts).map_err(|error| {
-            note!("seriatim: no network of its own: {error}");
+            note!("seriatim: cannot create the virtual network: {error}");
             impossible
         })
     }
@@ -84,17 +82,17 @@ impl Network {
         Ok(Network { hosts, _bridge: bridge })
     }
 
-    /// Where a member is reached.
+    /// The IP address of a member.
     pub fn host(&self, place: usize) -> String {
         address(place as u8 + 1)
     }
 
-    /// A process in the network of a member.
+    /// The ID of a process in a member's namespace.
     pub fn process(&self, place: usize) -> u32 {
         self.with(place, |host| host.shell.id())
     }
 
-    /// Cuts a member off from the other members, or from everybody.
+    /// Partitions a member from the other members and, with `from_all`, from the clients too.
     pub fn cut(&self, place: usize, way: Way, from_all: bool) -> Result<(), CheckError> {
         let others = (0..self.hosts.len()).filter(|other| *other != place).map(|other| self.host(other));
         let mut others: Vec<String> = others.collect();
@@ -107,12 +105,12 @@ impl Network {
             Way::Out => mute,
             Way::Both => format!("{deaf} && {mute}"),
         };
-        self.with(place, |host| host.run(&order)).map_err(doing("cut a member off"))
+        self.with(place, |host| host.run(&order)).map_err(doing("partition a member"))
     }
 
-    /// Everybody reaches that member again.
+    /// Removes a member's partition.
     pub fn heal(&self, place: usize) -> Result<(), CheckError> {
-        self.with(place, |host| host.run("nft flush table inet cut")).map_err(doing("reach a member again"))
+        self.with(place, |host| host.run("nft flush table inet cut")).map_err(doing("remove a partition"))
     }
 
     fn with<T>(&self, place: usize, what: impl FnOnce(&mut Host) -> T) -> T {
@@ -123,18 +121,18 @@ impl Network {
 impl Host {
     fn open() -> io::Result<Host> {
         let mut command = Command::new("unshare");
-        // In a process group of its own, so that Ctrl-C at the terminal reaches the run alone.
+        // A separate process group, so that Ctrl-C reaches only the check.
         command.args(["--net", "sh"]).stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
         let mut shell = command.spawn()?;
-        let orders = shell.stdin.take().expect("asked for above");
-        let words = BufReader::new(shell.stdout.take().expect("asked for above"));
+        let orders = shell.stdin.take().expect("the stream is piped");
+        let words = BufReader::new(shell.stdout.take().expect("the stream is piped"));
         let mut host = Host { shell, orders, words };
-        // Before it answers it may still be in the network that it came from.
+        // Until its first reply the shell may still be in the parent's namespace.
         host.run("true")?;
         Ok(host)
     }
 
-    /// Runs a command there; its words are those of the error, if it fails.
+    /// Runs a command in the namespace. On failure, the error contains its output.
     fn run(&mut self, command: &str) -> io::Result<()> {
         writeln!(self.orders, "{{ {command}; }} 2>&1; code=$?; echo; echo {DONE}$code")?;
         let mut said = String::new();
@@ -160,13 +158,13 @@ impl Drop for Host {
     }
 }
 
-/// Moves this thread, and what it starts from now on, into the network of another process.
+/// Moves this thread and its future children into the network namespace of `process`.
 pub fn enter(process: u32) -> io::Result<()> {
     let network = File::open(format!("/proc/{process}/ns/net"))?;
     Ok(move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))?)
 }
 
-/// 0 is this process.
+/// The IP address of a host; number 0 is this process.
 fn address(number: u8) -> String {
     format!("10.200.0.{}", number + 1)
 }

@@ -1,11 +1,12 @@
-//! `seriatim check once`: every commit has exactly one outcome, whatever is lost on the way, comes twice, or is killed.
+//! `seriatim check once`: verifies that every commit has exactly one outcome despite lost replies, duplicate requests
+//! and server kills.
 //!
 //! ```text
 //!  threads ─▶ client library ─▶ proxy ─▶ server, killed now and then
 //!                                 loses replies, repeats requests: at once, and much later
-//!  in the end ───── status, settle ────▶ server        does it say what the clients were told?
+//!  in the end ───── status, settle ────▶ server        must match the replies to the clients
 //! ```
-//! It is asked twice: before and after the last of the repeated requests have come. What had ended must not change by them.
+//! The audit runs before and after the last duplicates are delivered: they must not change any outcome.
 
 mod proxy;
 
@@ -27,15 +28,15 @@ use seriatim_console::output::Outcome;
 
 /// Threads that share a client, and so a connection and its frames.
 const THREADS_PER_CLIENT: u32 = 4;
-/// Keys that many write, so that some commits are refused.
+/// Number of contended keys, so that some commits are refused.
 const HOT_KEYS: u64 = 16;
-/// Of so many commits one writes a hot key.
+/// One in this many commits writes a contended key.
 const HOT_EVERY: u64 = 4;
 
-/// Bounds and choices of the check.
+/// Arguments of the check.
 #[derive(Clone, Debug, clap::Args)]
 pub struct OnceArgs {
-    /// Transactions that commit
+    /// Number of commits to attempt
     #[arg(long, value_name = "N", default_value_t = 10_000, value_parser = clap::value_parser!(u64).range(1..=500_000))]
     commits: u64,
     /// Threads that begin and commit, one transaction at a time; four share a client
@@ -44,28 +45,28 @@ pub struct OnceArgs {
     /// How often the server is killed meanwhile
     #[arg(long, value_name = "N", default_value_t = 10, value_parser = clap::value_parser!(u64).range(0..=10_000))]
     kills: u64,
-    /// Of 100 replies, those that are lost
+    /// Percentage of replies to drop
     #[arg(long, value_name = "PERCENT", default_value_t = 20, value_parser = clap::value_parser!(u8).range(0..=50))]
     lost: u8,
-    /// Of 100 requests, those that come again: at once, and later on another connection
+    /// Percentage of requests to duplicate, both immediately and later on another connection
     #[arg(long, value_name = "PERCENT", default_value_t = 20, value_parser = clap::value_parser!(u8).range(0..=100))]
     repeated: u8,
-    /// How long a client waits for an answer, in ms
+    /// Client timeout, in ms
     #[arg(long, value_name = "MS", default_value_t = 250, value_parser = clap::value_parser!(u64).range(10..=60_000))]
     patience_ms: u64,
     #[command(flatten)]
     stage: StageArgs,
 }
 
-/// What happened. Field names are for programs and stay.
+/// Results of the run. Field names are stable JSON keys.
 #[derive(Debug, Default, Serialize)]
 struct Found {
     commits: u64,
     told_committed: u64,
     told_refused: u64,
-    /// No server would say within the time.
+    /// Commits still in doubt when the client gave up.
     told_unknown: u64,
-    /// Of these, those that had committed.
+    /// In-doubt commits that had committed.
     unknown_committed: u64,
     kills: u64,
     replies: u64,
@@ -74,10 +75,10 @@ struct Found {
     requests_repeated: u64,
 }
 
-/// A transaction, and what its client was told of it.
+/// A transaction and the outcome reported to its client.
 pub type Ended = (WritePointer, Told);
 
-/// Carries the check out, and prints what it found.
+/// Runs the check and prints its report.
 pub fn run(args: &OnceArgs) -> Outcome {
     harness::run("once", &args.stage, Needs::SERVER, |stage, against| check(args, stage, against))
 }
@@ -114,13 +115,14 @@ fn check(args: &OnceArgs, stage: &Stage, against: &mut Contradictions) -> Result
     Ok(found)
 }
 
-/// Asks about every transaction, and ends those that were not said to have committed; how each of them ended.
+/// Compares each reported outcome with the server's status, settling unacknowledged transactions. Returns the final
+/// outcomes.
 pub fn audit(client: &Client, told: &[Ended], against: &mut Contradictions) -> Result<Vec<Ended>, CheckError> {
     let mut numbers: HashMap<CommitNumber, WritePointer> = HashMap::new();
     let ended = told.iter().map(|(tx, told)| {
         let status = match told {
             Told::Committed(_) => client.status(*tx),
-            // Nobody may commit it from here on.
+            // After this the transaction can no longer commit.
             _ => client.settle(*tx),
         };
         let status = status.map_err(|error| CheckError::Connect(error.into()))?;
@@ -128,14 +130,14 @@ pub fn audit(client: &Client, told: &[Ended], against: &mut Contradictions) -> R
         if let Status::Committed(csn) = status
             && let Some(other) = numbers.insert(csn, *tx)
         {
-            against.add(|| format!("commit {csn} is that of {other} and of {tx}"));
+            against.add(|| format!("{other} and {tx} share commit number {csn}"));
         }
         Ok((*tx, told_by(status)))
     });
     ended.collect()
 }
 
-/// Has all threads commit while the server is killed; what their clients were told of each transaction.
+/// Commits from all threads while the server is killed. Returns the reported outcomes.
 fn commit_all(
     args: &OnceArgs,
     stage: &Stage,
@@ -159,16 +161,16 @@ fn commit_all(
                 })
             })
             .collect();
-        // At even distances, the last one before the end.
+        // The kills are evenly spaced, the last one before the end.
         let killed = (1..=args.kills).try_for_each(|kill| {
             let due = args.commits * kill / (args.kills + 1);
-            stage.wait_until("no commit had an end any more", || done.load(Ordering::Relaxed) >= due)?;
+            stage.wait_until("commits stopped completing", || done.load(Ordering::Relaxed) >= due)?;
             stage.kill_and_restart()
         });
         let finished = killed.and_then(|()| {
-            stage.wait_until("no commit had an end any more", || done.load(Ordering::Relaxed) >= args.commits)
+            stage.wait_until("commits stopped completing", || done.load(Ordering::Relaxed) >= args.commits)
         });
-        // Nobody goes on if something went wrong.
+        // Stops the workers after an error too.
         done.store(args.commits, Ordering::Relaxed);
         let mut told = Vec::new();
         for worker in workers {
@@ -180,14 +182,14 @@ fn commit_all(
     })
 }
 
-/// Begins and commits for as long as `goes_on` says, which hears each time what its last commit was told. All that was told, and
-/// what the client library found wrong with the answers.
+/// Begins and commits while `should_continue`, which receives the last outcome, returns true. Returns all outcomes, and
+/// the protocol violations that the client library detected.
 pub fn work(client: &Client, number: u32, mut goes_on: impl FnMut(Option<Told>) -> bool) -> (Vec<Ended>, Vec<String>) {
     let (mut told, mut broken) = (Vec::new(), Vec::new());
     let mut last = None;
     while goes_on(last.take()) {
         let tx = match client.begin(BeginOptions::default()) {
-            // It is left as its commit leaves it: nobody may end a doubt before the check does.
+            // No cleanup on drop: only the audit may resolve a commit that stays in doubt.
             Ok(tx) => tx.leave_open(),
             Err(error) => {
                 broken.extend(broken_promise(&error).map(ToString::to_string));
@@ -211,7 +213,7 @@ pub fn work(client: &Client, number: u32, mut goes_on: impl FnMut(Option<Told>) 
     (told, broken)
 }
 
-/// Enters it if a transaction does not stand as was told.
+/// Records a violation if `status` contradicts the reported outcome.
 fn judge(tx: WritePointer, told: Told, status: Status, against: &mut Contradictions) {
     let agrees = match (told, status) {
         (_, Status::Open | Status::Deciding | Status::Forgotten | Status::Recorded) => false,
@@ -221,11 +223,11 @@ fn judge(tx: WritePointer, told: Told, status: Status, against: &mut Contradicti
         (Told::NotCommitted | Told::Undecided, _) => true,
     };
     if !agrees {
-        against.add(|| format!("transaction {tx} was told to be {told:?}, and is {status:?}"));
+        against.add(|| format!("transaction {tx} was reported as {told:?}, and is {status:?}"));
     }
 }
 
-/// What is known of a transaction for good once this was said.
+/// The final outcome that a status implies.
 fn told_by(status: Status) -> Told {
     match status {
         Status::Committed(csn) => Told::Committed(csn),
@@ -237,9 +239,9 @@ impl fmt::Display for Found {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let counts = [
             ("commits", self.commits),
-            ("  told to be committed", self.told_committed),
-            ("  told to be refused", self.told_refused),
-            ("  told to be unknown", self.told_unknown),
+            ("  reported as committed", self.told_committed),
+            ("  reported as refused", self.told_refused),
+            ("  reported as unknown", self.told_unknown),
             ("    of these committed", self.unknown_committed),
             ("kills", self.kills),
             ("replies", self.replies),
@@ -258,7 +260,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_what_was_told_may_be() {
+    fn status_must_match_the_reported_outcome() {
         let (one, two) = (CommitNumber(1), CommitNumber(2));
         let contradicts = |told, status| {
             let mut against = Contradictions::default();

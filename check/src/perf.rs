@@ -1,7 +1,7 @@
 //! `seriatim check perf`: whether this machine and this directory are fit for a server.
 //!
-//! It writes a log of its own beside where the server's will be, by the same code and in the same way, one small group after the
-//! other: that is what a single client waits for.
+//! Writes a temporary log next to the data directory, with the server's own log code. It syncs one small group at a
+//! time, which gives the latency that a single client would see.
 
 use std::fmt;
 use std::fs;
@@ -20,27 +20,27 @@ use super::tell;
 use seriatim_console::open_files::{OTHER_FILES, raise_limit};
 use seriatim_console::output::{Outcome, OutputArgs};
 
-/// A commit waits for one sync at least: 99 in 100 take no longer than this.
+/// Limit for the p99 sync latency. Every commit waits for at least one sync.
 const SYNC_MAX: Duration = Duration::from_millis(25);
-/// No sync is measured as longer than a minute.
+/// Upper bound of the histogram: one minute.
 const SYNC_US_MAX: u64 = 60_000_000;
-/// Room for the log: eight segments and two images.
+/// Disk space for the log: eight segments and two images.
 const ROOM_MIN: u64 = 2 << 30;
-/// The probe writes a log of its own, which takes three segments.
+/// Disk space for the probe's log, which takes three segments.
 const ROOM_TRIED: u64 = 256 << 20;
-/// The wall clock may differ so much from the time that has passed: 50 ms.
+/// Limit for the drift of the wall clock against the monotonic clock.
 const DRIFT_MAX: Duration = Duration::from_millis(50);
-/// Seconds since the Unix epoch at the beginning of 2025: a clock that says less was never set.
+/// The start of 2025 in Unix time. An earlier clock was never set.
 const CLOCK_MIN_S: u64 = 1_735_689_600;
-/// File systems that live in memory, by the number that the system gives them.
+/// In-memory file systems, by `statfs` magic number.
 const IN_MEMORY: [(u64, &str); 2] = [(0x0102_1994, "tmpfs"), (0x8584_58f6, "ramfs")];
-/// What a record of the probe holds: a commit of four keys takes about as much.
+/// The probe's record, about the size of a commit of four keys.
 const RECORD: [u8; 64] = [7; 64];
 
-/// Which directory, and for how long.
+/// Arguments of the check.
 #[derive(Clone, Debug, clap::Args)]
 pub struct PerfArgs {
-    /// The server's data directory, or where it will be. Nothing that is there is touched
+    /// Existing or planned data directory. Its contents are not modified
     #[arg(long, value_name = "DIR", default_value = "seriatim-data")]
     data: PathBuf,
     /// Seconds for which syncs are measured
@@ -50,12 +50,12 @@ pub struct PerfArgs {
     output: OutputArgs,
 }
 
-/// The findings. Field names are for programs and stay.
+/// Results of the run. Field names are stable JSON keys.
 #[derive(Debug, Serialize)]
 struct Report {
-    /// True if one of the findings is not as it has to be.
+    /// True if any test failed.
     failed: bool,
-    /// Which way the log is written.
+    /// The log's write path.
     storage: String,
     sync_p50_us: u64,
     sync_p99_us: u64,
@@ -68,7 +68,7 @@ struct Finding {
     what: &'static str,
     passed: bool,
     found: String,
-    /// What to do where it is not as it has to be.
+    /// The next step if the test failed.
     advice: &'static str,
 }
 
@@ -77,8 +77,8 @@ pub fn run(args: &PerfArgs) -> Outcome {
     tell(args.output, check(args), |report| report.failed)
 }
 
-/// The directory, or the nearest one above it on the same disk where nobody minds what an interrupted check leaves: a server
-/// does not begin in a directory that holds something else.
+/// A directory for the probe, on the same disk as `data`. Avoids a data directory that is not initialised yet:
+/// leftovers of an interrupted check would keep a server from starting there.
 fn beside(data: &Path) -> PathBuf {
     let data = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
     let there = data.ancestors().find(|directory| directory.is_dir()).unwrap_or(Path::new("/"));
@@ -93,29 +93,27 @@ fn check(args: &PerfArgs) -> Result<Report, CheckError> {
     let mut findings = Vec::new();
     let mut find = |what, passed, found, advice| findings.push(Finding { what, passed, found, advice });
 
-    let kind = statfs(directory).map_err(|error| doing("look at the file system")(error.into()))?.f_type as u64;
+    let kind = statfs(directory).map_err(|error| doing("read the file system type")(error.into()))?.f_type as u64;
     let in_memory = IN_MEMORY.iter().find(|(number, _)| *number == kind & 0xffff_ffff);
     find(
         "file system",
         in_memory.is_none(),
-        in_memory.map_or("on a disk".to_owned(), |(_, name)| {
-            format!("{name}, which is gone after a restart of the machine")
-        }),
+        in_memory.map_or("on a disk".to_owned(), |(_, name)| format!("{name}, which does not survive a reboot")),
         "put --data on a disk",
     );
-    let room = statvfs(directory).map_err(|error| doing("look for room")(error.into()))?;
+    let room = statvfs(directory).map_err(|error| doing("read the free disk space")(error.into()))?;
     let room = room.f_bavail * room.f_frsize;
-    find("room", room >= ROOM_MIN, format!("{} MiB are free", room >> 20), "free some: 2 GiB are little");
+    find("room", room >= ROOM_MIN, format!("{} MiB are free", room >> 20), "provide at least 2 GiB");
     let files = raise_limit();
     let needed = ServerLimits::default().connections_max as u64 + OTHER_FILES;
     find(
         "open files",
         files >= needed,
         format!("{files} are allowed"),
-        "raise the limit (`ulimit -n`, LimitNOFILE=): each connection is one",
+        "raise the limit (`ulimit -n`, LimitNOFILE=): each connection needs a file descriptor",
     );
     if in_memory.is_some() || room < ROOM_TRIED {
-        // Containers have little of such memory: the probe would fail there, and its times would say nothing.
+        // In-memory file systems are small in containers. The probe could fail, and its times would be meaningless.
         let storage = "not tried".to_owned();
         return Ok(Report { failed: true, storage, sync_p50_us: 0, sync_p99_us: 0, syncs: 0, findings });
     }
@@ -136,14 +134,14 @@ fn check(args: &PerfArgs) -> Result<Report, CheckError> {
     find(
         "syncs",
         u128::from(sync_p99_us) <= SYNC_MAX.as_micros(),
-        format!("half within {sync_p50_us} µs, 99 in 100 within {sync_p99_us} µs"),
-        "use a disk of its own, better one with power loss protection: a commit waits for a sync",
+        format!("p50 {sync_p50_us} µs, p99 {sync_p99_us} µs"),
+        "use a dedicated disk, preferably with power loss protection: a commit waits for a sync",
     );
     let failed = findings.iter().any(|finding| !finding.passed);
     Ok(Report { failed, storage, sync_p50_us, sync_p99_us, syncs: syncs.len(), findings })
 }
 
-/// Writes groups one after the other, and says how, and how long each took in µs.
+/// Writes one group at a time. Returns the write path and the latencies in µs.
 fn measure(directory: &Path, time: Duration) -> Result<(String, Histogram<u64>), CheckError> {
     let scratch = tempfile::Builder::new().prefix("seriatim-perf-").tempdir_in(directory);
     let scratch = scratch.map_err(doing("write into the data directory"))?;
@@ -159,7 +157,7 @@ fn measure(directory: &Path, time: Duration) -> Result<(String, Histogram<u64>),
         log.append(1, &RECORD).map_err(|error| failed(error.into()))?;
         let from = Instant::now();
         let stamp = Stamp { token: 1, commits, ..Stamp::default() };
-        // Where no segment is ready yet, it waits for one.
+        // Waits if no segment is ready yet.
         while log.submit(&stamp).map_err(|error| failed(error.into()))?.is_none() {
             log.wait().map_err(|error| failed(error.into()))?;
         }
@@ -174,6 +172,8 @@ fn measure(directory: &Path, time: Duration) -> Result<(String, Histogram<u64>),
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for Finding { what, passed, found, advice } in &self.findings {
+            // "room" is the stable name in JSON.
+            let what = if *what == "room" { "disk space" } else { what };
             match passed {
                 true => writeln!(f, "ok      {what:<12} {found}")?,
                 false => writeln!(f, "FAILED  {what:<12} {found}; {advice}")?,

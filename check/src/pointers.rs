@@ -1,9 +1,8 @@
-//! `seriatim check pointers`: numbers that were handed out never come again and never go back, while the server is killed
-//! and started over and over.
+//! `seriatim check pointers`: verifies that timestamps and write pointers are unique and monotonic across server kills.
 //!
-//! Threads take timestamps in blocks and begin transactions, each through a client of its own that finds its way back to the
-//! server by itself. Before that so many are taken that the numbers run ahead of the clock: else a server that forgot its
-//! predecessor's would have greater ones all the same.
+//! Threads take blocks of timestamps and begin transactions, each through its own reconnecting client. The check first
+//! takes enough timestamps to run ahead of the clock. Otherwise a server that lost its state would still issue higher
+//! ones.
 
 use std::collections::HashSet;
 use std::fmt;
@@ -21,57 +20,57 @@ use super::harness::{self, Contradictions, Needs, Stage, StageArgs, broken_promi
 use super::server::connect;
 use seriatim_console::output::Outcome;
 
-/// Pause of a thread that was refused because the window of durable numbers was used up.
+/// Pause before a retry when the pointer window is exhausted.
 const PAUSE_WHEN_FULL: Duration = Duration::from_millis(1);
 
-/// Attempts at one call: they last for a second, and so over most starts of a server.
+/// Attempts per call. They span a second, which covers most restarts.
 const ATTEMPTS_MAX: u32 = 10;
 
-/// How far ahead of the clock the numbers are before the first kill: further than a start takes.
+/// Lead of the timestamps over the clock before the first kill: longer than a restart.
 const AHEAD_MS: u64 = 5_000;
 
-/// Bounds and choices of the check.
+/// Arguments of the check.
 #[derive(Clone, Debug, clap::Args)]
 pub struct PointersArgs {
     /// How often the server is killed and started again
     #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     restarts: u32,
-    /// Clients that take numbers, each with a thread and a connection of its own
+    /// Number of clients, each with its own thread and connection
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=256))]
     clients: u32,
-    /// The longest life of a server before it is killed, in ms; each is drawn between a tenth of it and all of it
+    /// Maximum uptime before each kill, in ms; each uptime is random, and at least a tenth of this
     #[arg(long, value_name = "MS", default_value_t = 50, value_parser = clap::value_parser!(u64).range(10..=60_000))]
     life_ms: u64,
     #[command(flatten)]
     stage: StageArgs,
 }
 
-/// What happened. Field names are for programs and stay.
+/// Results of the run. Field names are stable JSON keys.
 #[derive(Debug, Default, Serialize)]
 struct Found {
     restarts: u32,
-    /// Timestamps and write pointers that were handed out, and compared.
+    /// Timestamps and write pointers that were issued, and compared.
     numbers: u64,
-    /// In so many blocks; a begin is one of its own.
+    /// Number of blocks; a begin counts as one.
     blocks: u64,
     /// Blocks that were asked for before a kill and received after it.
     over_a_kill: u64,
-    /// Asked for in vain: the window was used up, or the server was away for too long.
+    /// Failed requests: the pointer window was exhausted, or the server was down too long.
     refused: u64,
 }
 
-/// Numbers that a client was given together.
+/// A block of numbers issued to a client.
 #[derive(Clone, Copy, Debug)]
 pub struct Taken {
     pub first: u64,
     pub last: u64,
     asked: Instant,
     received: Instant,
-    /// The run of the server that handed them out, where that is sure.
+    /// Boot ID of the issuing server, if it is certain.
     by: Option<u64>,
 }
 
-/// Carries the check out, and prints what it found.
+/// Runs the check and prints its report.
 pub fn run(args: &PointersArgs) -> Outcome {
     harness::run("pointers", &args.stage, Needs::SERVER, |stage, against| check(args, stage, against))
 }
@@ -87,9 +86,9 @@ fn check(args: &PointersArgs, stage: &Stage, against: &mut Contradictions) -> Re
     };
     let clients = (0..args.clients).map(client).collect::<Result<Vec<_>, _>>()?;
     let mut found = Found::default();
-    // The greatest number of all lives before: to know it is enough, as whatever comes later has to be greater.
+    // The highest number of all earlier cycles; every later number must exceed it.
     let mut greatest = run_ahead(&clients[0], stage)?;
-    // One contradiction is enough, and a server that contradicts itself may not start again.
+    // Stop at the first violation: a server with such a bug may not restart.
     while found.restarts < args.restarts && against.count() == 0 {
         stage.go_on()?;
         let life = Duration::from_millis(random.u64(args.life_ms / 10..=args.life_ms));
@@ -105,7 +104,7 @@ fn check(args: &PointersArgs, stage: &Stage, against: &mut Contradictions) -> Re
             thread::sleep(life);
             let killed = Instant::now();
             let restarted = stage.kill_and_restart();
-            // Whoever was asking meanwhile is answered by the new server before it stops.
+            // Pending requests complete at the new server before their threads stop.
             is_over.store(true, Ordering::Relaxed);
             let join = |taker: thread::ScopedJoinHandle<'_, Seen>| {
                 taker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
@@ -127,12 +126,12 @@ fn check(args: &PointersArgs, stage: &Stage, against: &mut Contradictions) -> Re
         greatest = judge(&mut blocks, greatest, against);
     }
     if found.over_a_kill == 0 && against.count() == 0 {
-        return Err(CheckError::Nothing("nobody was asking for numbers when the server was killed"));
+        return Err(CheckError::Nothing("no request was in flight when the server was killed"));
     }
     Ok(found)
 }
 
-/// Takes numbers until they are ahead of the clock; the greatest one.
+/// Takes timestamps until they are ahead of the clock. Returns the highest.
 pub fn run_ahead(client: &Client, stage: &Stage) -> Result<u64, CheckError> {
     let HelloReply { server_time_ms, limits, .. } = client.hello();
     let goal = WritePointer::at_ms(server_time_ms + AHEAD_MS);
@@ -142,23 +141,23 @@ pub fn run_ahead(client: &Client, stage: &Stage) -> Result<u64, CheckError> {
             Ok(block) if block.first >= goal => return Ok(block.first.0 + block.count - 1),
             Ok(_) => {}
             Err(Error::Begin(BeginError::Overloaded(_))) => thread::sleep(PAUSE_WHEN_FULL),
-            // What is wrong already will be wrong for the others too, who enter it.
+            // The worker threads will hit the same violation and record it.
             Err(error) if broken_promise(&error).is_some() => return Ok(0),
             Err(error) => return Err(CheckError::Connect(error.into())),
         }
     }
 }
 
-/// What one client saw of one life of the server.
+/// The observations of one client in one cycle.
 #[derive(Debug, Default)]
 pub struct Seen {
     pub blocks: Vec<Taken>,
     refused: u64,
-    /// What the client library itself noticed.
+    /// Protocol violations detected by the client library.
     pub broken: Vec<String>,
 }
 
-/// Takes numbers until it is over.
+/// Takes timestamps and write pointers until `is_over` is set.
 pub fn take(client: &Client, mut random: fastrand::Rng, is_over: &AtomicBool) -> Seen {
     let mut seen = Seen::default();
     let most = u64::from(client.hello().limits.block);
@@ -172,7 +171,7 @@ pub fn take(client: &Client, mut random: fastrand::Rng, is_over: &AtomicBool) ->
         match taken {
             Ok((first, count)) => {
                 let received = Instant::now();
-                // It may have found another server meanwhile.
+                // The client may have reconnected during the call.
                 let by = Some(run).filter(|run| *run == client.hello().boot);
                 seen.blocks.push(Taken { first: first.0, last: first.0 + count - 1, asked, received, by });
             }
@@ -188,23 +187,23 @@ pub fn take(client: &Client, mut random: fastrand::Rng, is_over: &AtomicBool) ->
     seen
 }
 
-/// Compares the numbers of one life with each other and with the greatest one before it; the greatest one now.
+/// Checks one cycle's blocks against each other and against the previous maximum, `before`. Returns the new maximum.
 pub fn judge(blocks: &mut [Taken], before: u64, against: &mut Contradictions) -> u64 {
     blocks.sort_unstable_by_key(|block| block.first);
     // The greatest number among blocks that start lower: one that starts at or below it shares numbers with them.
     let mut reached = 0;
-    // Whoever serves now, and those that others have taken over from.
+    // The current issuer, and the deposed ones.
     let (mut serves, mut over) = (None, HashSet::new());
     for block in &*blocks {
         if block.first <= reached {
-            against.add(|| format!("number {} was handed out twice", block.first));
+            against.add(|| format!("number {} was issued twice", block.first));
         }
         reached = reached.max(block.last);
         if block.by.is_some() && block.by != serves {
             over.extend(serves);
             serves = block.by;
             if block.by.is_some_and(|run| over.contains(&run)) {
-                against.add(|| format!("number {} is of a server that another one had taken over from", block.first));
+                against.add(|| format!("number {} was issued by a deposed leader", block.first));
             }
         }
     }
@@ -217,7 +216,7 @@ pub fn judge(blocks: &mut [Taken], before: u64, against: &mut Contradictions) ->
             greatest = greatest.max(earlier.last);
         }
         if block.first <= greatest {
-            against.add(|| format!("number {} was handed out after {greatest} had been received", block.first));
+            against.add(|| format!("number {} was issued after {greatest} had been received", block.first));
         }
     }
     before.max(reached)
@@ -227,10 +226,10 @@ impl fmt::Display for Found {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let counts = [
             ("kills", u64::from(self.restarts)),
-            ("numbers handed out", self.numbers),
+            ("timestamps and write pointers issued", self.numbers),
             ("  in blocks", self.blocks),
-            ("  of these asked for before a kill", self.over_a_kill),
-            ("refused for a while", self.refused),
+            ("  of these in flight during a kill", self.over_a_kill),
+            ("requests refused temporarily", self.refused),
         ];
         write_counts(f, counts)
     }
@@ -240,7 +239,7 @@ impl fmt::Display for Found {
 mod tests {
     use super::*;
 
-    /// Judges blocks given as first, last, asked, received.
+    /// Checks blocks given as (first, last, asked, received).
     fn contradictions(blocks: &[(u64, u64, u64, u64)], before: u64) -> (u64, u64) {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
@@ -252,19 +251,19 @@ mod tests {
     }
 
     #[test]
-    fn numbers_may_cross_on_the_way_and_nothing_else() {
-        // Asked for at the same time: either may be the greater one.
+    fn only_concurrent_disjoint_blocks_may_be_reordered() {
+        // Concurrent requests may be ordered either way.
         assert_eq!(contradictions(&[(20, 29, 0, 5), (10, 19, 1, 6), (30, 30, 7, 8)], 9), (0, 30));
-        // The same, but the second was asked for when the first was there.
+        // The second request started after the first completed.
         assert_eq!(contradictions(&[(20, 29, 0, 5), (10, 19, 6, 7)], 9), (1, 29));
-        // One number in two blocks, one inside of another, and one of an earlier life.
+        // Overlapping blocks, nested blocks, and a number of an earlier cycle.
         assert_eq!(contradictions(&[(10, 20, 0, 5), (20, 29, 1, 6)], 9), (1, 29));
         assert_eq!(contradictions(&[(10, 40, 0, 5), (20, 20, 1, 6), (30, 30, 2, 7)], 9), (2, 40));
         assert_eq!(contradictions(&[(10, 19, 0, 5)], 10), (1, 19));
     }
 
     #[test]
-    fn who_was_taken_over_from_hands_out_nothing_more() {
+    fn number_from_a_deposed_leader_is_a_violation() {
         let now = Instant::now();
         let count = |by: &[Option<u64>]| {
             let block = |(number, by): (u64, &Option<u64>)| Taken {

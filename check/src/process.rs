@@ -1,11 +1,11 @@
-//! What another process costs: its memory and its processor time, as the kernel counts them.
+//! Memory and CPU usage of another process, from `/proc`.
 
 use std::fs;
 use std::io;
 use std::thread;
 use std::time::{Duration, Instant};
 
-/// The share of one processor that a process uses from now on, for so long.
+/// Sleeps for `time` and returns the share of one CPU that the process used meanwhile.
 pub fn cpu_share(pid: u32, time: Duration) -> io::Result<f64> {
     let (started, before) = (Instant::now(), cpu_seconds(pid)?);
     thread::sleep(time);
@@ -13,7 +13,7 @@ pub fn cpu_share(pid: u32, time: Duration) -> io::Result<f64> {
 }
 
 fn cpu_seconds(pid: u32) -> io::Result<f64> {
-    // Nanoseconds on a processor, of each thread.
+    // The first field of `schedstat` is the thread's CPU time in ns.
     let threads = fs::read_dir(format!("/proc/{pid}/task"))?;
     threads
         .map(|thread| {
@@ -24,7 +24,6 @@ fn cpu_seconds(pid: u32) -> io::Result<f64> {
         .sum()
 }
 
-/// Memory that a process has.
 pub fn resident_bytes(pid: u32) -> io::Result<u64> {
     let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:"));
@@ -32,7 +31,6 @@ pub fn resident_bytes(pid: u32) -> io::Result<u64> {
     kib.map(|kib| kib << 10).ok_or_else(|| io::Error::other("no VmRSS in its status"))
 }
 
-/// The one in the middle.
 pub fn median(mut all: Vec<f64>) -> f64 {
     all.sort_unstable_by(f64::total_cmp);
     all[all.len() / 2]

@@ -1,4 +1,4 @@
-//! Connections without a client: bytes as a check wants them, and the server's words for it.
+//! Raw connections, for sending arbitrary bytes without the client library.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -12,7 +12,7 @@ pub fn hello() -> Vec<u8> {
     hello
 }
 
-/// Connections that have said hello and heard the answer.
+/// Opens `count` connections and completes their handshakes.
 pub fn connect(address: &str, count: u32) -> io::Result<Vec<TcpStream>> {
     let hello = hello();
     let say_hello = |_| {
@@ -34,18 +34,18 @@ pub fn connect(address: &str, count: u32) -> io::Result<Vec<TcpStream>> {
     Ok(streams)
 }
 
-/// What a server said until it closed a connection.
+/// The replies received before a connection closed.
 #[derive(Debug, Default)]
 pub struct Heard {
     /// Errors, in order.
     pub errors: Vec<ErrorCode>,
-    /// Replies that were none, the hello's among them.
+    /// Number of other replies, including that to the hello.
     pub replies: u32,
-    /// False if the end did not come within the socket's timeout.
+    /// False if the read timed out first.
     pub is_closed: bool,
 }
 
-/// Listens until the server closes the connection.
+/// Reads until the server closes the connection or the read times out.
 pub fn hear_out(stream: &mut impl Read) -> io::Result<Heard> {
     let (mut heard, mut input) = (Heard::default(), FrameBuffer::new(BODY_BYTES_MAX));
     loop {
@@ -74,8 +74,8 @@ pub fn hear_out(stream: &mut impl Read) -> io::Result<Heard> {
 pub fn connect_to_other(address: &str) -> io::Result<TcpStream> {
     let server = TcpStream::connect(address)?;
     if server.local_addr()? == server.peer_addr()? {
-        // Nobody listens, and by chance the socket was given that very port and met itself. Closed with a byte unread it
-        // leaves the port free.
+        // TCP self-connect: the server is down, and the socket was assigned the server's port. Closing with an unread
+        // byte resets the connection, which frees the port at once.
         (&server).write_all(&[0])?;
         server.peek(&mut [0])?;
         return Err(io::ErrorKind::ConnectionRefused.into());

@@ -1,4 +1,4 @@
-//! Where a run keeps its files.
+//! The directory for the files of a run.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -6,26 +6,25 @@ use std::path::{Path, PathBuf};
 use super::error::{CheckError, doing};
 use seriatim_console::output::note;
 
-/// See the head of this file.
 pub enum RunDirectory {
-    /// The user's.
+    /// Named by the user, and always kept.
     Given(PathBuf),
     /// Removed in the end, unless it is kept.
     Temporary(tempfile::TempDir),
 }
 
 impl RunDirectory {
-    /// The given one, which has to be empty, or a temporary one of this name.
+    /// Uses `given`, which must be empty, or creates a temporary directory with `name` in its prefix.
     pub fn prepare(given: Option<&Path>, name: &str) -> Result<RunDirectory, CheckError> {
         let Some(given) = given else {
             let temporary = tempfile::Builder::new().prefix(&format!("seriatim-{name}-")).tempdir();
-            return temporary.map(RunDirectory::Temporary).map_err(doing("make a temporary directory"));
+            return temporary.map(RunDirectory::Temporary).map_err(doing("create a temporary directory"));
         };
-        fs::create_dir_all(given).map_err(doing("make the directory"))?;
+        fs::create_dir_all(given).map_err(doing("create the directory"))?;
         if fs::read_dir(given).map_err(doing("read the directory"))?.next().is_some() {
             return Err(CheckError::DirectoryInUse(given.to_path_buf()));
         }
-        // Absolute, for the processes that are told of it.
+        // Child processes need an absolute path.
         given.canonicalize().map(RunDirectory::Given).map_err(doing("find the directory"))
     }
 
@@ -38,11 +37,11 @@ impl RunDirectory {
 
     fn keep(self) {
         if let RunDirectory::Temporary(directory) = self {
-            note!("everything of this run is kept in {}", directory.keep().display());
+            note!("the files of this run are kept in {}", directory.keep().display());
         }
     }
 
-    /// Keeps it where that is of use: something went wrong that nobody planted.
+    /// Keeps the directory after an error, or after a failure without an injected bug.
     pub fn keep_if_of_use<T>(
         self,
         result: &Result<T, CheckError>,

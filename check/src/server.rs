@@ -19,12 +19,11 @@ use super::error::{CheckError, doing};
 
 /// How long a start may take, recovery included.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
-/// How often a start is looked at.
 const LOOK_EVERY: Duration = Duration::from_millis(2);
 /// Pause before a start that failed is tried again.
 const PAUSE_BETWEEN_STARTS: Duration = Duration::from_millis(50);
 
-/// How long a connection is tried for: longer than a restart of the server takes.
+/// How long to retry connecting: longer than a server restart.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(30);
 /// Pause between two tries.
 const CONNECT_PAUSE: Duration = Duration::from_millis(5);
@@ -32,12 +31,12 @@ const CONNECT_PAUSE: Duration = Duration::from_millis(5);
 /// Limit for each step of [`Server::commits`].
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// What a server keeps its log on.
+/// Storage for a server's log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum StorageKind {
     /// Files, synced before anything is acknowledged
     Disk,
-    /// Nothing outlives the process
+    /// Memory only; lost when the process exits
     Memory,
     /// Files, but a killed server loses what was not synced, as in a power cut
     Lossy,
@@ -48,25 +47,25 @@ pub enum StorageKind {
 pub enum Planted {
     /// Commits are not checked for conflicts
     LostUpdate,
-    /// Commits are visible before they are durable. Shows with --storage lossy
+    /// Commits are visible before they are durable. Use with --storage lossy
     EarlyVisible,
-    /// The open transactions of a connection that ends are aborted at once
+    /// Open transactions are aborted as soon as their connection closes
     AbortOnDisconnect,
-    /// Whatever ends a transaction is answered before it is durable. Shows with --storage lossy
+    /// The end of a transaction is acknowledged before it is durable. Use with --storage lossy
     AckBeforeSync,
-    /// A commit that comes again is told that its transaction was aborted, however it ended
+    /// A repeated commit is reported as aborted, whatever its outcome
     RepeatDenied,
-    /// Timestamps are read off the clock
+    /// Timestamps are taken directly from the clock
     ClockTimestamps,
-    /// A member of a cluster says that it has what is not on its disk yet. Shows with --storage lossy
+    /// A cluster member acknowledges log entries before it syncs them. Use with --storage lossy
     AnswerBeforeSync,
-    /// A member of a cluster that was started again has forgotten the last thing that it had said to have
+    /// A restarted cluster member loses the last log entry that it acknowledged
     LastEntryForgotten,
-    /// A recorded batch is seen before all of it is applied. For `check shards`
+    /// An atomic batch is visible before it is fully applied. For `check shards`
     HalfBatch,
-    /// Batches that are applied for others are put above what was written since. For `check shards`
+    /// An applier writes an atomic batch over newer versions. For `check shards`
     ReplayOlder,
-    /// Stores clean away what hides a batch while somebody may still put its writes. For `check shards`
+    /// Stores remove versions that supersede a batch while an applier may still write it. For `check shards`
     LateApplier,
 }
 
@@ -79,9 +78,9 @@ pub struct ServerSetup {
     pub storage: StorageKind,
     pub plant: Option<Planted>,
     pub confined: Confined,
-    /// Where it listens first; a port that it chose it keeps.
+    /// The initial client address. Restarts reuse the port that was assigned.
     pub listen: String,
-    /// The same for the other members of its cluster, if it is one.
+    /// The initial peer address, for a cluster member.
     pub peers: Option<String>,
     /// Further arguments.
     pub arguments: Vec<String>,
@@ -100,7 +99,7 @@ impl ServerSetup {
         self.log.with_file_name("hang")
     }
 
-    /// A server on disk, on loopback, with all that it leaves in this directory.
+    /// A server with disk storage on a loopback port, with all its files in `directory`.
     pub fn within(directory: &Path) -> ServerSetup {
         ServerSetup {
             data: directory.join("data"),
@@ -123,18 +122,18 @@ struct Ports {
     peers: Option<String>,
 }
 
-/// The server. Auditors may strike it; only the thread that made it starts it again.
+/// A server process. Any thread may kill it, but only the thread that created it may restart it.
 #[derive(Debug)]
 pub struct Server {
     setup: ServerSetup,
     process: Mutex<Option<Owned>>,
     ports: Ports,
-    /// An auditor that has just seen a fresh commit is asked to strike.
+    /// Set while the next auditor that sees a fresh commit should kill the server.
     strike_wanted: AtomicBool,
 }
 
 impl Server {
-    /// Starts a server on a port of its own choice.
+    /// Starts a server and waits until it listens.
     pub fn start(setup: ServerSetup) -> Result<Server, CheckError> {
         let mut server = Server {
             process: Mutex::default(),
@@ -151,17 +150,16 @@ impl Server {
         &self.ports.client
     }
 
-    /// Asks the next auditor that sees a fresh commit to strike.
+    /// Asks the next auditor that sees a fresh commit to kill the server.
     pub fn want_strike(&self) {
         self.strike_wanted.store(true, Ordering::SeqCst);
     }
 
-    /// True while a strike is wanted.
     pub fn is_strike_wanted(&self) -> bool {
         self.strike_wanted.load(Ordering::SeqCst)
     }
 
-    /// Kills the server with SIGKILL, if that is still wanted.
+    /// Sends SIGKILL if a kill is requested, and clears the request.
     pub fn strike(&self) {
         if self.strike_wanted.swap(false, Ordering::SeqCst) {
             self.strike_now();
@@ -182,7 +180,6 @@ impl Server {
         }
     }
 
-    /// Its process, if it runs.
     pub fn process_id(&self) -> Option<u32> {
         self.process.lock().unwrap_or_else(PoisonError::into_inner).as_mut().map(|process| process.pipes().id())
     }
@@ -207,7 +204,7 @@ impl Server {
         }
     }
 
-    /// What the server has said, on both its outputs.
+    /// The server's standard output and standard error.
     pub fn words(&self) -> Result<String, CheckError> {
         fs::read_to_string(&self.setup.log).map_err(doing("read the server's log"))
     }
@@ -222,8 +219,8 @@ impl Server {
 
     /// Starts the server again after it was killed.
     ///
-    /// The port may be taken for a moment: a client that connects while nobody listens can, once in some thousand
-    /// times, be given that very port and meet itself. It notices and lets go, so a start that fails is tried again.
+    /// A failed start is retried, because the port may be briefly in use: once in a few thousand attempts, a client
+    /// that connects while the server is down is assigned that port and connects to itself, until it notices.
     pub fn restart(&self) -> Result<(), CheckError> {
         self.restart_with(&[])
     }
@@ -243,7 +240,7 @@ impl Server {
     /// Lets the disk hang, or work again.
     pub fn set_hanging(&self, hangs: bool) -> Result<(), CheckError> {
         let file = self.setup.hang_file();
-        if hangs { fs::write(file, "") } else { fs::remove_file(file) }.map_err(doing("switch a disk's hang"))
+        if hangs { fs::write(file, "") } else { fs::remove_file(file) }.map_err(doing("toggle the disk hang"))
     }
 
     /// Kills the server and removes its data directory.
@@ -267,7 +264,7 @@ impl Server {
         ended.map_or(Ok(()), |status| Err(CheckError::ServerEnded { status, log: self.setup.log.clone() }))
     }
 
-    /// Ends the server for good.
+    /// Kills the server at the end of a check.
     pub fn end(&self) {
         *self.process.lock().unwrap_or_else(PoisonError::into_inner) = None;
     }
@@ -288,7 +285,7 @@ impl Server {
         }
         arguments.extend(["--ports-file".into(), path(&setup.ports_file)]);
         arguments.extend(["--storage".into(), setup.storage.to_string()]);
-        // The port after a free one may be somebody's.
+        // The default admin port, one above the client port, may be in use.
         arguments.extend(["--admin".into(), "off".into()]);
         if let Some(plant) = setup.plant {
             arguments.extend(["--plant".into(), plant.to_string()]);
@@ -338,7 +335,7 @@ impl fmt::Display for Planted {
     }
 }
 
-/// Connects, and again while the server is being started.
+/// Connects, retrying while the server starts.
 pub fn connect(address: &str, options: ClientOptions) -> Result<Client, CheckError> {
     let give_up = Instant::now() + CONNECT_TIMEOUT;
     loop {
@@ -352,7 +349,7 @@ pub fn connect(address: &str, options: ClientOptions) -> Result<Client, CheckErr
     }
 }
 
-/// A file for what a child says on its standard error.
+/// Opens a child's log file for appending.
 pub fn open_log(path: &Path) -> Result<File, CheckError> {
     OpenOptions::new().create(true).append(true).open(path).map_err(doing("open a child's log"))
 }

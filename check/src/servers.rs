@@ -1,5 +1,5 @@
-//! The servers of a check: one of its own, or the members of a cluster, each of which may be killed, stopped, started again and
-//! cut off from the others.
+//! The servers of a check: a standalone server, or cluster members that can be killed, paused, restarted and
+//! partitioned.
 
 use std::fs;
 use std::path::Path;
@@ -14,42 +14,40 @@ use super::error::{CheckError, doing};
 use super::network::Network;
 use super::server::{Planted, Server, ServerSetup, StorageKind};
 
-/// How long it may take until a member leads, and until those that join have their votes: longer than anything takes that is
-/// not stuck.
+/// Generous timeout for electing a leader, and for new members to become voters.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
-/// How long a member may take to say who leads. One that stands still does not say.
+/// Timeout for querying a member; a paused one never replies.
 const ASK_TIMEOUT: Duration = Duration::from_millis(300);
-/// How often they are asked.
 const ASK_EVERY: Duration = Duration::from_millis(10);
-/// Ports of members in a network of their own.
+/// Ports of members in their own network namespaces.
 const CLIENT_PORT: u16 = 7600;
 const PEER_PORT: u16 = 7602;
 
-/// What servers are started.
+/// The servers to start.
 #[derive(Clone, Copy, Debug)]
 pub struct ServersSetup {
-    /// With one it is a server of its own, with more they are the members of a cluster.
+    /// 1 for a standalone server, more for a cluster.
     pub nodes: u8,
     pub storage: StorageKind,
     pub plant: Option<Planted>,
-    /// Each member is in a network of its own, so that it can be cut off.
+    /// Whether each member gets a network namespace, so that it can be partitioned.
     pub cuts: bool,
-    /// Their disks can be made to hang.
+    /// Whether disks can be made to hang.
     pub hangs: bool,
-    /// Further arguments of each.
+    /// Additional arguments for `seriatim serve`.
     pub arguments: &'static [&'static str],
 }
 
-/// See the head of this file.
+/// The running servers.
 pub struct Servers {
     all: Vec<Server>,
     addresses: String,
-    /// Ends after those that live in it.
+    /// Declared last, so that it is dropped after the servers.
     network: Option<Network>,
 }
 
 impl Servers {
-    /// Starts them, with all that they leave in this directory, and waits until they serve.
+    /// Starts the servers, with their files in `directory`, and waits until they serve.
     pub fn start(directory: &Path, setup: &ServersSetup) -> Result<Servers, CheckError> {
         let ServersSetup { nodes, storage, plant, cuts, hangs, arguments: further } = *setup;
         let further = further.iter().map(|argument| argument.to_string());
@@ -64,7 +62,7 @@ impl Servers {
         let mut all: Vec<Server> = Vec::new();
         for number in 0..nodes.into() {
             let directory = directory.join(format!("member-{}", number + 1));
-            fs::create_dir(&directory).map_err(doing("make a directory for a member"))?;
+            fs::create_dir(&directory).map_err(doing("create a directory for a member"))?;
             let mut arguments: Vec<String> = match all.first() {
                 None => vec!["--cluster-init".into()],
                 Some(first) => vec!["--join".into(), first.address().into()],
@@ -91,7 +89,7 @@ impl Servers {
         if self.all.len() == 1 {
             return Ok(());
         }
-        self.wait_until("the members do not get their votes", || {
+        self.wait_until("not all members became voters", || {
             let vote = |members: &Members| members.lines.iter().filter(|line| line.role == MemberRole::Voter).count();
             self.leading().filter(|(_, members)| vote(members) == self.all.len()).map(drop)
         })
@@ -102,40 +100,39 @@ impl Servers {
         self.wait_until("a member does not answer", || members(server.address())).map(|members| members.me)
     }
 
-    /// Asks the leader for a change of the members.
+    /// Sends a membership change to the leader.
     pub fn change(&self, change: MembersChange<'_>) -> Result<(), Error> {
         Client::connect(self.addresses(), ClientOptions::default())?.change_members(change)
     }
 
-    /// Where clients find them, over all restarts.
+    /// The client addresses, separated by commas. They are stable across restarts.
     pub fn addresses(&self) -> &str {
         &self.addresses
     }
 
-    /// All of them.
     pub fn all(&self) -> &[Server] {
         &self.all
     }
 
-    /// The place of the one that leads; waits until there is one.
+    /// Waits for a leader and returns its index.
     pub fn leader(&self) -> Result<usize, CheckError> {
         if self.all.len() == 1 {
             return Ok(0);
         }
-        self.wait_until("no member leads", || self.leading()).map(|(place, _)| place)
+        self.wait_until("no leader was elected", || self.leading()).map(|(place, _)| place)
     }
 
-    /// What the members call the one that leads: a number that grows with each change.
+    /// Waits for a leader and returns its term.
     pub fn token(&self) -> Result<u64, CheckError> {
-        self.wait_until("no member leads", || self.leading()).map(|(_, members)| members.token)
+        self.wait_until("no leader was elected", || self.leading()).map(|(_, members)| members.token)
     }
 
-    /// The network in which they can be cut off.
+    /// The virtual network, for partitions.
     pub fn network(&self) -> Result<&Network, CheckError> {
-        self.network.as_ref().ok_or(CheckError::Impossible("these servers are in no network of their own"))
+        self.network.as_ref().ok_or(CheckError::Impossible("network faults need a cluster: use --nodes 2 or more"))
     }
 
-    /// Who says to lead under the newest token, and what it knows.
+    /// The member that claims leadership in the highest term, and its view of the cluster.
     fn leading(&self) -> Option<(usize, Members)> {
         let said = self.all.iter().enumerate().filter_map(|(place, server)| Some((place, members(server.address())?)));
         said.filter(|(_, members)| members.leader == members.me).max_by_key(|(_, members)| members.token)
@@ -155,7 +152,7 @@ impl Servers {
     }
 }
 
-/// What a member knows of its cluster, if it says so at once.
+/// A member's view of the cluster, if it replies promptly.
 fn members(address: &str) -> Option<Members> {
     let (connect_timeout, request_timeout) = (ASK_TIMEOUT, ASK_TIMEOUT);
     let options = ClientOptions { connect_timeout, request_timeout, attempts_max: 1, ..ClientOptions::default() };

@@ -1,15 +1,15 @@
-//! `seriatim check shards`: money moves between accounts that three Redis servers hold between them, while these servers, the
-//! sequencer, the clients and whoever applies what they leave are killed in turn.
+//! `seriatim check shards`: transfers money between accounts sharded over three Redis servers, while those servers, the
+//! sequencer, the clients and the applier are killed in turn.
 //!
 //! ```text
-//!  clients ──▶ sequencer        each transfer is recorded with its commit,
+//!  clients ──▶ sequencer        each transfer is logged as an atomic batch,
 //!     └─────▶ redis ×3 ◀── replay     and applied by its client, or by `seriatim replay` if that dies
 //!  an auditor adds up all balances and counts coupons, snapshot by snapshot
-//!  a cleaner removes what nobody needs any more
+//!  a cleaner removes obsolete versions
 //! ```
-//! Half of the clients now and then take so long to write that others have applied what they recorded, and write it all the same.
-//! In the end every transfer that was acknowledged is in the ledger, and the balances are what the ledger makes of them: each was
-//! applied, and once.
+//! Half of the clients sometimes delay their writes until after an applier has applied the same batch.
+//! At the end, every acknowledged transfer must be in the ledger and the balances must match the ledger, which shows
+//! that each transfer was applied exactly once.
 
 mod coupons;
 mod late;
@@ -38,42 +38,42 @@ use super::harness::{self, Contradictions, Needs, RaiseOnDrop, Stage, StageArgs,
 use super::server::{connect, open_log};
 use seriatim_console::output::Outcome;
 
-/// The program that holds the accounts, and the Debian package that brings it.
+/// Name of both the program and its Debian package.
 const REDIS: &str = "redis-server";
-/// How long a store may take to come up, and everything that is recorded to be applied.
+/// Timeout for a store to start, and for all batches to be applied.
 const PATIENCE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(20);
-/// Between two passes over the stores that remove what nobody needs.
+/// Interval between garbage collection passes.
 const CLEAN_EVERY: Duration = Duration::from_millis(500);
-/// What the server is told, so that stores may clean soon. For how long an applier may write is not its choice.
-/// Writes are on their way for as long as some clients make them late.
+/// Server flags that allow early garbage collection. The write delay covers the late clients; the time for which an
+/// applier may write is not a server setting.
 const SOON: &[&str] = &["--snapshot-age-secs", "2", "--write-delay-secs", "13"];
-/// Deadline of a transaction, in ms: one whose client was killed is in the way of those who clean.
+/// Transaction timeout. It is short because the transaction of a killed client blocks garbage collection.
 const TIMEOUT_MS: u64 = 5_000;
 
-/// Bounds and choices of the check.
+/// Arguments of the check.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ShardsArgs {
-    /// Redis servers that hold the accounts between them
+    /// Number of Redis servers to shard the accounts over
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u8).range(1..=16))]
     shards: u8,
     /// Accounts in the bank
     #[arg(long, value_name = "N", default_value_t = 200, value_parser = clap::value_parser!(u32).range(i64::from(ACCOUNTS_MIN)..=100_000))]
     accounts: u32,
-    /// Client processes that run at a time
+    /// Number of concurrent client processes
     #[arg(long, value_name = "N", default_value_t = 6, value_parser = clap::value_parser!(u32).range(1..=64))]
     clients: u32,
-    /// How long money moves, in seconds
+    /// Duration of the run, in seconds
     #[arg(long, value_name = "SECS", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=86_400))]
     secs: u64,
-    /// Kill one of all those that take part every so many seconds
+    /// Seconds between kills
     #[arg(long, value_name = "SECS", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     kill_every: u64,
     #[command(flatten)]
     stage: StageArgs,
 }
 
-/// A client; for the check's own use.
+/// Arguments of a client process, which the check starts itself.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ShardsClientArgs {
     /// The sequencer.
@@ -82,26 +82,26 @@ pub struct ShardsClientArgs {
     /// The stores.
     #[arg(long)]
     store: Vec<String>,
-    /// Its number, which no other client had.
+    /// Client number, unique within a run.
     #[arg(long)]
     number: u32,
     /// Accounts in the bank.
     #[arg(long)]
     accounts: u32,
-    /// Chooses transfers.
+    /// Random seed.
     #[arg(long)]
     seed: u64,
-    /// It is late now and then.
+    /// Delay some writes.
     #[arg(long)]
     late: bool,
 }
 
-/// What the check found. Field names are for programs and stay.
+/// Results of the run. Field names are stable JSON keys.
 #[derive(Default, Serialize)]
 struct Found {
-    /// Transfers that clients were told of.
+    /// Transfers acknowledged to clients.
     acknowledged: u64,
-    /// Transfers in the ledger: also those whose client died before it heard.
+    /// Transfers in the ledger, including those whose client died before the reply.
     transfers: u64,
     /// Snapshots in which all balances were added up.
     audits: u64,
@@ -109,19 +109,19 @@ struct Found {
     appliers_killed: u64,
     clients_killed: u64,
     sequencer_killed: u64,
-    /// Versions that stores removed because nobody needs them. None in the first 45 s: for so long somebody may apply a batch again.
+    /// Obsolete versions removed. Zero for the first 45 s, during which a batch may still be applied again.
     cleaned: u64,
-    /// Batches that were left when the killing was over.
+    /// Batches still unapplied after the last kill.
     left: u64,
 }
 
-/// Carries the check out, and prints what it found.
+/// Runs the check and prints its report.
 pub fn run(args: &ShardsArgs) -> Outcome {
     let needs = Needs { arguments: SOON, ..Needs::SERVER };
     harness::run("shards", &args.stage, needs, |stage, against| check(args, stage, against))
 }
 
-/// One Redis server, over all of its lives.
+/// One Redis server, across restarts.
 struct Shard {
     directory: PathBuf,
     process: Option<Owned>,
@@ -129,7 +129,7 @@ struct Shard {
 
 impl Shard {
     fn start(directory: PathBuf) -> Result<Shard, CheckError> {
-        fs::create_dir(&directory).map_err(doing("make a directory for a store"))?;
+        fs::create_dir(&directory).map_err(doing("create a directory for a store"))?;
         let mut shard = Shard { directory, process: None };
         shard.restart()?;
         Ok(shard)
@@ -140,7 +140,7 @@ impl Shard {
         self.process = None;
         let (words, errors) = (self.log()?, self.log()?);
         let directory = self.directory.to_string_lossy();
-        // Synced before any answer. Beside the log there are no snapshots.
+        // Sync the append-only file before each reply, and take no RDB snapshots.
         let settings =
             ["--port", "0", "--unixsocket", "socket", "--dir", &directory, "--save", "", "--appendonly", "yes"];
         let settings = settings.into_iter().chain(["--appendfsync", "always"]);
@@ -172,7 +172,7 @@ impl Shard {
     }
 }
 
-/// All that is killed.
+/// The processes that the check kills.
 struct Cast<'s> {
     stage: &'s Stage,
     shards: Vec<Shard>,
@@ -196,7 +196,7 @@ impl Cast<'_> {
     fn start_applier(&mut self) -> Result<(), CheckError> {
         let mut arguments = vec!["replay".to_owned(), "--addr".into(), self.stage.servers.addresses().into()];
         self.named().into_iter().for_each(|store| arguments.extend(["--store".into(), store]));
-        // It gives up where somebody it needs is down as it starts; then another one comes.
+        // The applier exits if a store or the sequencer is down at its start; it is then started again.
         self.applier = None;
         self.applier = Some(self.child("applier.log", arguments)?);
         Ok(())
@@ -214,7 +214,7 @@ impl Cast<'_> {
         self.child(&format!("client-{number}"), arguments)
     }
 
-    /// What a child says on its standard output is in a file of this name.
+    /// Starts a child with its standard output in `file`.
     fn child(&self, file: &str, arguments: Vec<String>) -> Result<Owned, CheckError> {
         let said = open_log(&self.stage.directory.join(file))?;
         let errors = open_log(&self.stage.directory.join("children.log"))?;
@@ -251,7 +251,7 @@ fn check(args: &ShardsArgs, stage: &Stage, against: &mut Contradictions) -> Resu
                 match audit(&bank, &coupons, &db) {
                     Ok(seen) => {
                         audits.fetch_add(1, Ordering::Relaxed);
-                        wrong.lock().expect("nobody panics under it").extend(seen);
+                        wrong.lock().expect("the lock is not poisoned").extend(seen);
                     }
                     // A store or the sequencer is down.
                     Err(_) => thread::sleep(PAUSE),
@@ -261,7 +261,7 @@ fn check(args: &ShardsArgs, stage: &Stage, against: &mut Contradictions) -> Resu
         scope.spawn(|| {
             let name = StoreName::new("shards").expect("a short name");
             while !over.load(Ordering::Relaxed) {
-                // What it does not get done the next pass does.
+                // After an error, the next pass catches up.
                 let outdated = db.clean(&name).map_or(0, |cleaned| cleaned.outdated);
                 removed.fetch_add(outdated, Ordering::Relaxed);
                 thread::sleep(CLEAN_EVERY);
@@ -270,12 +270,12 @@ fn check(args: &ShardsArgs, stage: &Stage, against: &mut Contradictions) -> Resu
         kill_in_turn(args, &mut cast, &mut found)
     })?;
     (found.audits, found.cleaned) = (audits.into_inner(), removed.into_inner());
-    wrong.into_inner().expect("nobody panics under it").into_iter().for_each(|words| against.add(|| words));
+    wrong.into_inner().expect("the lock is not poisoned").into_iter().for_each(|words| against.add(|| words));
     cast.clients.clear();
     apply_what_is_left(&cast, &db, &mut found, against)?;
     hold_against_the_ledger(&cast, &bank, &db, &mut found, against)?;
     if found.acknowledged == 0 || found.audits == 0 {
-        return Err(CheckError::Nothing("no transfer was acknowledged, or no balances were added up"));
+        return Err(CheckError::Nothing("no transfer was acknowledged, or no audit completed"));
     }
     Ok(found)
 }
@@ -304,8 +304,8 @@ fn kill_in_turn(args: &ShardsArgs, cast: &mut Cast<'_>, found: &mut Found) -> Re
                 found.appliers_killed += 1;
             }
             2 => {
-                // All at once: the more of them, the more have just recorded and not applied. Those that are late live, or they never
-                // would be.
+                // Kill them all at once, to catch more batches that are logged but not applied. Spare the late clients,
+                // or their delayed writes would never happen.
                 let first = cast.clients.len() / 2;
                 found.clients_killed += (cast.clients.len() - first) as u64;
                 for place in first..cast.clients.len() {
@@ -323,7 +323,7 @@ fn kill_in_turn(args: &ShardsArgs, cast: &mut Cast<'_>, found: &mut Found) -> Re
     Ok(())
 }
 
-/// Nobody is killed any more: what is recorded is applied soon.
+/// Waits until all remaining batches are applied.
 fn apply_what_is_left(
     cast: &Cast<'_>,
     db: &Db,
@@ -338,10 +338,10 @@ fn apply_what_is_left(
     while left().map_err(failed)? > 0 {
         cast.stage.go_on()?;
         if Instant::now() >= give_up {
-            against.add(|| "there are batches that were recorded and are never applied".into());
+            against.add(|| "some atomic batches were logged but never applied".into());
             return Ok(());
         }
-        // Beside the applier that runs: they do not get in each other's way.
+        // Safe to run concurrently with the applier process.
         let _ = db.replay();
         thread::sleep(PAUSE);
     }
@@ -366,7 +366,7 @@ fn hold_against_the_ledger(
     for (account, balance, _) in bank.balances(&view).map_err(failed)? {
         let due = due.remove(&account).unwrap_or_default();
         if due != balance as i64 {
-            against.add(|| format!("account {account} holds {balance}, and the ledger makes {due} of it"));
+            against.add(|| format!("account {account} holds {balance}, but the ledger implies {due}"));
         }
     }
     due.keys().for_each(|account| against.add(|| format!("account {account} is gone")));
@@ -383,21 +383,21 @@ fn hold_against_the_ledger(
     Ok(())
 }
 
-/// What is wrong with a snapshot.
+/// Returns the violations in a new snapshot.
 fn audit(bank: &Bank, coupons: &Coupons, db: &Db) -> Result<Vec<String>, Error> {
     let view = db.snapshot()?;
     let sum: u64 = bank.balances(&view)?.iter().map(|(_, balance, _)| balance).sum();
     let wrong_sum =
-        (sum != bank.total()).then(|| format!("a snapshot held {sum} coins, and there are {}", bank.total()));
+        (sum != bank.total()).then(|| format!("the balances in a snapshot sum to {sum}, expected {}", bank.total()));
     Ok(wrong_sum.into_iter().chain(coupons.miscounted(&view)?).collect())
 }
 
-/// What a client was told: a line for each transfer. Its last one may be cut.
+/// Reads a client's acknowledged transfers, one per line. The last line may be truncated.
 fn read_acknowledged(file: &Path) -> Result<Vec<(u64, WritePointer)>, CheckError> {
-    let file = File::open(file).map_err(doing("read what a client was told"))?;
+    let file = File::open(file).map_err(doing("read a client's acknowledgements"))?;
     let mut told = Vec::new();
     for line in BufReader::new(file).split(b'\n') {
-        let line = line.map_err(doing("read what a client was told"))?;
+        let line = line.map_err(doing("read a client's acknowledgements"))?;
         let line = String::from_utf8_lossy(&line).into_owned();
         if let Some((sequence, tx)) = line.strip_suffix('.').and_then(|line| line.split_once(' '))
             && let (Ok(sequence), Ok(tx)) = (sequence.parse(), tx.parse())
@@ -408,7 +408,7 @@ fn read_acknowledged(file: &Path) -> Result<Vec<(u64, WritePointer)>, CheckError
     Ok(told)
 }
 
-/// Opens the database; `late` is the seed of those who are late.
+/// Opens the database. With `late`, a random seed, some writes are delayed.
 fn open(addresses: &str, stores: &[String], late: Option<u64>) -> Result<Db, CheckError> {
     let client = connect(addresses, ClientOptions::default())?;
     let store = |store: &String| {
@@ -459,13 +459,13 @@ impl fmt::Display for Found {
             [
                 ("transfers acknowledged", self.acknowledged),
                 ("transfers in the ledger", self.transfers),
-                ("snapshots that were added up", self.audits),
+                ("snapshots audited", self.audits),
                 ("Redis servers killed", self.stores_killed),
                 ("appliers killed", self.appliers_killed),
                 ("clients killed", self.clients_killed),
                 ("sequencer killed", self.sequencer_killed),
-                ("versions cleaned away", self.cleaned),
-                ("batches left after that, and applied", self.left),
+                ("obsolete versions removed", self.cleaned),
+                ("batches applied after the last kill", self.left),
             ],
         )
     }

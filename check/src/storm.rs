@@ -1,10 +1,7 @@
-//! `seriatim check storm`: many clients want the same key, round after round, and each round has exactly one winner.
+//! `seriatim check storm`: many clients write the same key in each round, and exactly one must win.
 //!
-//! ```text
-//!  round:  everybody begins ─▶ all have begun ─▶ everybody commits the same change id ─▶ one wins, and the others are told
-//!                                                                                        by whom they were beaten
-//! ```
-//! The winner of a round was acknowledged before the next one begins, so nobody loses to an earlier round.
+//! In a round, all clients begin, and then all commit the same change ID. Every loser's conflict error must name the
+//! winner. The winner is acknowledged before the next round begins, so no transaction conflicts with an earlier round.
 
 use std::fmt;
 
@@ -17,26 +14,26 @@ use super::harness::{self, Contradictions, Needs, Stage, StageArgs, next_begun, 
 use super::server::StorageKind;
 use seriatim_console::output::Outcome;
 
-/// Bounds and choices of the check.
+/// Arguments of the check.
 #[derive(Clone, Debug, clap::Args)]
 pub struct StormArgs {
     /// Rounds, each with one winner
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
     rounds: u32,
-    /// Connections that take part
+    /// Number of connections
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1024))]
     connections: u32,
-    /// Clients on each of them, all of whom want the key
+    /// Competing clients per connection
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1024))]
     clients: u32,
-    /// What the server keeps its log on. The decisions are the same on all, and a disk is waited for in each round
+    /// Storage for the server's log. It does not affect the outcomes; a disk adds a sync to each round
     #[arg(long, value_enum, default_value_t = StorageKind::Memory)]
     storage: StorageKind,
     #[command(flatten)]
     stage: StageArgs,
 }
 
-/// What happened. Field names are for programs and stay.
+/// Results of the run. Field names are stable JSON keys.
 #[derive(Debug, Default, Serialize)]
 struct Found {
     rounds: u32,
@@ -44,7 +41,7 @@ struct Found {
     conflicts: u64,
 }
 
-/// Carries the check out, and prints what it found.
+/// Runs the check and prints its report.
 pub fn run(args: &StormArgs) -> Outcome {
     let needs = Needs { storage: args.storage, ..Needs::SERVER };
     harness::run("storm", &args.stage, needs, |stage, against| check(args, stage, against))
@@ -71,22 +68,22 @@ fn check(args: &StormArgs, stage: &Stage, against: &mut Contradictions) -> Resul
         };
         for (tx, outcome) in &outcomes {
             if !outcome.as_ref().map_or_else(|error| is_beaten_by(winner, error), |_| true) {
-                against.add(|| format!("{tx} lost round {} to {winner:?}, and was told {outcome:?}", found.rounds));
+                against.add(|| format!("{tx} lost round {} to {winner:?}, but received {outcome:?}", found.rounds));
             }
         }
     }
     Ok(found)
 }
 
-/// Whether this is what the losers of a round have to be told.
+/// Whether `error` is a conflict that names this winner.
 fn is_beaten_by((tx, number): (WritePointer, CommitNumber), error: &CommitError) -> bool {
     matches!(error, CommitError::Conflict { csn, winner, .. } if *csn == number && *winner == Some(tx))
 }
 
-/// What a commit was answered.
+/// A transaction and the reply to its commit.
 type Committed = (WritePointer, Result<CommitNumber, CommitError>);
 
-/// Everybody begins; when all have, everybody commits.
+/// Begins all transactions, then commits them all.
 fn round(crowd: &mut [BulkConnection], clients: u32, key: &ChangeSet) -> Result<Vec<Committed>, Error> {
     for bulk in &mut *crowd {
         bulk.session().begin(BeginOptions::default(), clients);
@@ -110,7 +107,7 @@ fn round(crowd: &mut [BulkConnection], clients: u32, key: &ChangeSet) -> Result<
             }
         }
         for (tx, _) in outcomes[of_this..].iter().filter(|(_, outcome)| outcome.is_err()) {
-            // Leaves with the next round's begins.
+            // Sent with the next round's begins.
             bulk.session().abort_patiently(*tx);
         }
     }
@@ -119,6 +116,9 @@ fn round(crowd: &mut [BulkConnection], clients: u32, key: &ChangeSet) -> Result<
 
 impl fmt::Display for Found {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write_counts(f, [("rounds", u64::from(self.rounds)), ("committed", self.committed), ("beaten", self.conflicts)])
+        write_counts(
+            f,
+            [("rounds", u64::from(self.rounds)), ("committed", self.committed), ("conflicts", self.conflicts)],
+        )
     }
 }

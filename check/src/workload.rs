@@ -1,7 +1,7 @@
-//! Workloads that people know, as transactions over real stores: how fast they are, and whether what they leave adds up.
+//! Standard workloads over real stores: measures their performance and verifies the resulting data.
 //!
-//! Each worker runs one transaction after the other. What a transaction changed is noted when it has committed, and in the end the
-//! tables have to hold just that.
+//! Each worker runs one transaction at a time and adds up the effects of those that commit. At the end, the tables must
+//! match these sums.
 
 mod rows;
 mod smallbank;
@@ -33,55 +33,54 @@ use seriatim_console::target::ServerArgs;
 
 /// Exit code if the tables do not hold what was committed.
 const EXIT_WRONG: u8 = 3;
-/// Differences that are put into words.
+/// Maximum number of differences described in a report.
 const EXAMPLES_MAX: usize = 10;
-/// For an answer of the sequencer.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long it may take until everything that is recorded is applied.
+/// Timeout for all atomic batches to be applied.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// Which workload.
+/// The workload subcommands.
 #[derive(Clone, Debug, Subcommand)]
 pub enum WorkloadCommand {
-    /// SmallBank: payments and checks between accounts, some of which are in everybody's hands
+    /// Run SmallBank: payments and checks between accounts, some of them heavily contended
     Smallbank(smallbank::SmallbankArgs),
-    /// YCSB: reads and updates of records, by one of its mixes A to F
+    /// Run YCSB: reads and updates of records, in one of the mixes A to F
     Ycsb(ycsb::YcsbArgs),
-    /// New orders and payments, as those of TPC-C: transactions over many rows of many tables
+    /// Run new-order and payment transactions modelled on TPC-C, over many rows and tables
     Tpcc(tpcc::TpccArgs),
 }
 
-/// Over what, by how many, and for how long.
+/// Arguments shared by all workloads.
 #[derive(Clone, Debug, Args)]
 pub struct RunArgs {
-    /// Where the rows are
+    /// Embedded store for the rows
     #[arg(long, value_enum, default_value_t, conflicts_with = "url")]
     store: StoreKind,
-    /// Have them in a server: redis://HOST:PORT or postgres://USER@HOST/DATABASE. Given more than once, they hold the rows between them
+    /// Use a database server as the store: redis://HOST:PORT or postgres://USER@HOST/DATABASE. Repeat to shard the rows
     #[arg(long, value_name = "URL")]
     url: Vec<String>,
-    /// The sequencer. Without it one in this process, as durable as the store
+    /// Address of the sequencer. Default: an embedded sequencer, as durable as the store
     #[arg(long, value_name = "ADDR")]
     addr: Option<String>,
-    /// The file that holds the token for a sequencer that asks for one. Without it: what SERIATIM_TOKEN holds
+    /// File with the authentication token. Default: the value of SERIATIM_TOKEN
     #[arg(long, value_name = "FILE", requires = "addr")]
     token_file: Option<PathBuf>,
-    /// Connect to it under TLS; its certificate is signed by one in this file (PEM)
+    /// Connect with TLS, trusting the CA certificates in this PEM file
     #[arg(long, value_name = "FILE", requires = "addr")]
     tls_ca: Option<PathBuf>,
-    /// An empty or new directory for what is on disk; kept. By default a temporary one
+    /// Empty or new directory for the data; it is kept. Default: a temporary directory
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Threads, each with a transaction at a time
+    /// Number of threads, each running one transaction at a time
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=1024))]
     threads: u16,
     /// Seconds to measure
     #[arg(long, value_name = "S", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=86_400))]
     secs: u32,
-    /// Record the writes with each commit: nothing is half done, whoever dies
+    /// Commit each transaction as an atomic batch, which is applied even if the client dies
     #[arg(long)]
     recorded: bool,
-    /// Have checked what was read as well
+    /// Use serializable isolation: also check reads for conflicts
     #[arg(long)]
     serializable: bool,
     /// Chooses keys and transactions; random if not given
@@ -91,40 +90,38 @@ pub struct RunArgs {
     output: OutputArgs,
 }
 
-/// What holds the rows.
+/// The embedded stores.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
 enum StoreKind {
-    /// This process
+    /// In memory
     #[default]
     Memory,
     /// An LSM tree on disk, in this process
     Fjall,
 }
 
-/// A workload: its tables, its transactions, and what has to hold in the end. The tables are empty at first.
+/// A workload: its initially empty tables, its transactions and its invariants.
 trait Workload: Sync {
-    /// What committed transactions have changed, all together.
+    /// The summed effect of committed transactions.
     type Change: Default + Send + AddAssign;
 
-    /// Its tables.
     fn tables(&self) -> Vec<&Table>;
 
     /// Fills the tables.
     fn fill(&self, db: &Db) -> Result<(), Error>;
 
-    /// Runs one transaction, drawn by lot.
+    /// Runs one random transaction.
     fn step(&self, db: &Db, options: RunOptions, random: &mut fastrand::Rng) -> Result<Step<Self::Change>, Error>;
 
-    /// Whatever the tables hold that the changes do not make of them.
+    /// Describes each difference between the tables and the expected effect of `changes`.
     fn differences(&self, db: &Db, changes: Self::Change) -> Result<Vec<String>, Error>;
 }
 
 /// One transaction that has committed.
 struct Step<C> {
     change: C,
-    /// How often it ran.
     attempts: u32,
-    /// It is recorded under this pointer, and a store did not take it yet.
+    /// The write pointer, if the transaction is an atomic batch that is not fully applied yet.
     pending: Option<WritePointer>,
 }
 
@@ -134,20 +131,20 @@ impl<C> Step<C> {
     }
 }
 
-/// What a run came to. Field names are for programs and stay.
+/// Results of the run. Field names are stable JSON keys.
 #[derive(Serialize)]
 struct Report {
     workload: &'static str,
     tx_per_s: f64,
     transactions: u64,
-    /// Attempts that lost a race and ran again.
+    /// Attempts that were retried.
     retried: u64,
-    /// Transactions that were given up.
+    /// Transactions that failed.
     given_up: u64,
     p50_us: f64,
     p99_us: f64,
     max_us: f64,
-    /// What the tables hold and should not, or should hold and do not.
+    /// Differences between the tables and the committed changes.
     differences: u64,
     examples: Vec<String>,
     seed: u64,
@@ -168,7 +165,7 @@ fn carry_out<W: Workload>(name: &'static str, args: &RunArgs, workload: &W) -> O
     let db = open(args, args.dir.as_deref().unwrap_or(temporary.path()))?;
     for table in workload.tables() {
         if db.snapshot()?.scan(table, ..)?.next().transpose()?.is_some() {
-            return Err(format!("the table {:?} holds rows: take an empty store", table.name()).into());
+            return Err(format!("the table {:?} is not empty; use an empty store", table.name()).into());
         }
     }
     workload.fill(&db)?;
@@ -189,19 +186,15 @@ fn carry_out<W: Workload>(name: &'static str, args: &RunArgs, workload: &W) -> O
                         Err(error) => worked.give_up(error),
                     }
                 }
-                all.lock().expect("nobody panics under it").add(worked);
+                all.lock().expect("the lock is not poisoned").add(worked);
             });
         }
         thread::sleep(Duration::from_secs(args.secs.into()));
         is_over.store(true, Ordering::Relaxed);
     });
-    let (took, worked) = (began.elapsed(), all.into_inner().expect("nobody panics under it"));
+    let (took, worked) = (began.elapsed(), all.into_inner().expect("the lock is not poisoned"));
     if let Some(error) = worked.doubt {
-        return Err(format!(
-            "it is not known whether all transactions committed, so nothing is judged: {}",
-            chain(&error)
-        )
-        .into());
+        return Err(format!("cannot verify the tables, because a commit is in doubt: {}", chain(&error)).into());
     }
     if let (0, Some(error)) = (worked.ns.len(), &worked.failed) {
         return Err(format!("no transaction committed: {}", chain(error)).into());
@@ -227,7 +220,7 @@ fn carry_out<W: Workload>(name: &'static str, args: &RunArgs, workload: &W) -> O
     Ok(if report.differences == 0 { ExitCode::SUCCESS } else { ExitCode::from(EXIT_WRONG) })
 }
 
-/// What was recorded and not applied has to be there before anybody adds up, whoever applies it.
+/// Waits until the `pending` batches are applied, by this or another process, so that the tables can be verified.
 fn apply_what_is_left(db: &Db, mut pending: Vec<WritePointer>) -> Result<(), Box<dyn std::error::Error>> {
     let give_up = Instant::now() + PATIENCE;
     loop {
@@ -238,18 +231,18 @@ fn apply_what_is_left(db: &Db, mut pending: Vec<WritePointer>) -> Result<(), Box
             return Ok(());
         }
         if Instant::now() >= give_up {
-            return Err(format!("{left} recorded transactions were not applied; the warnings above say why").into());
+            return Err(format!("{left} atomic batches were not applied; see the warnings above").into());
         }
         db.replay()?;
         thread::sleep(Duration::from_millis(100));
     }
 }
 
-/// What workers did.
+/// Totals of one or more workers.
 struct Worked<C> {
     changes: C,
     pending: Vec<WritePointer>,
-    /// The last error of a transaction that did not commit, and of one of which that is not known.
+    /// The last definite failure, and the last in-doubt commit.
     failed: Option<Error>,
     doubt: Option<Error>,
     ns: Histogram<u64>,
@@ -260,7 +253,7 @@ struct Worked<C> {
 impl<C: Default + AddAssign> Worked<C> {
     fn new() -> Worked<C> {
         // Up to an hour, at three digits.
-        let ns = Histogram::new_with_max(3_600_000_000_000, 3).expect("bounds that go together");
+        let ns = Histogram::new_with_max(3_600_000_000_000, 3).expect("valid histogram bounds");
         Worked { changes: C::default(), ns, retried: 0, given_up: 0, pending: Vec::new(), failed: None, doubt: None }
     }
 
@@ -319,10 +312,10 @@ fn over<S: Into<AnyStore>>(
         let server = ServerArgs::new(address, args.token_file.clone(), args.tls_ca.clone());
         return Ok(Db::sharded(stores, Client::connect(address.as_str(), server.options(REQUEST_TIMEOUT)?)?));
     }
-    // A new sequencer knows of nobody who wrote before, so it would not see what stands there.
+    // A new sequencer knows none of the earlier transactions, so their rows would be invisible.
     for (_, store) in &stores {
         if !store.is_empty()? {
-            return Err("the store holds rows already: take an empty one".into());
+            return Err("the store is not empty; use an empty store".into());
         }
     }
     let options = Options::default();
@@ -336,13 +329,10 @@ fn over<S: Into<AnyStore>>(
 impl fmt::Display for Report {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Report { workload, tx_per_s, transactions, retried, given_up, p50_us, p99_us, max_us, seed, .. } = self;
-        writeln!(
-            f,
-            "{workload}: {tx_per_s:.0} transactions/s ({transactions} committed, {retried} attempts ran again)"
-        )?;
+        writeln!(f, "{workload}: {tx_per_s:.0} transactions/s ({transactions} committed, {retried} retries)")?;
         writeln!(f, "latency: p50 {p50_us:.0} µs, p99 {p99_us:.0} µs, max {max_us:.0} µs")?;
         if *given_up > 0 {
-            writeln!(f, "{given_up} transactions were given up")?;
+            writeln!(f, "{given_up} transactions failed")?;
         }
         self.examples.iter().try_for_each(|example| writeln!(f, "  {example}"))?;
         match self.differences {

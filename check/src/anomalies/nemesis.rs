@@ -1,4 +1,4 @@
-//! A round with a server of its own, and who is killed, stopped and cut off in it.
+//! Fault injection for one round against a standalone server.
 
 use std::fs;
 use std::path::Path;
@@ -15,12 +15,11 @@ use super::round::Round;
 use crate::error::{CheckError, doing};
 use crate::server::{Server, ServerSetup};
 
-/// How long a server is stopped, in ms: so that some clients give up, and some do not.
+/// Length of a server pause in ms, chosen so that only some clients time out.
 const STOPPED_MS: std::ops::Range<u64> = 20..1_000;
-/// One client in so many can be cut off by itself.
+/// One in this many clients connects through the proxy.
 const CUTTABLE_ONE_IN: usize = 4;
 
-/// What happens next.
 #[derive(Clone, Copy)]
 enum Blow {
     KillServer,
@@ -29,7 +28,7 @@ enum Blow {
     Cut,
 }
 
-/// Runs a round in a new directory, and adds to the report what came of it.
+/// Runs a round in a new directory and adds its results to the report.
 pub fn run_round(
     args: &AnomaliesArgs,
     directory: &Path,
@@ -37,7 +36,7 @@ pub fn run_round(
     interrupted: &Arc<AtomicBool>,
     report: &mut Report,
 ) -> Result<(), CheckError> {
-    fs::create_dir(directory).map_err(doing("make a directory for a round"))?;
+    fs::create_dir(directory).map_err(doing("create a directory for a round"))?;
     let setup = ServerSetup::within(directory);
     let server = Server::start(ServerSetup { storage: args.storage, plant: args.plant, ..setup })?;
     let cuttable = Cuttable::to(server.address())?;
@@ -50,7 +49,7 @@ pub fn run_round(
             blows = vec![Blow::KillServer, Blow::StopServer, Blow::KillClient, Blow::KillClient, Blow::Cut];
             random.shuffle(&mut blows);
         }
-        match blows.pop().expect("there are some") {
+        match blows.pop().expect("refilled above") {
             Blow::KillServer => {
                 server.kill();
                 server.restart()?;

@@ -1,4 +1,4 @@
-//! What all rounds found, for people and for programs.
+//! The report of `check anomalies`, summed over all rounds.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -8,37 +8,35 @@ use seriatim_history::{Anomaly, Kind};
 
 use crate::error::CheckError;
 
-/// The findings of a check. Field names are for programs and stay.
+/// Results of the run. Field names are stable JSON keys.
 #[derive(Clone, Debug, Serialize)]
 pub struct Report {
     /// True if there is any anomaly.
     pub failed: bool,
-    /// Transactions, refused ones and looks included.
+    /// All transactions, including refused and read-only ones.
     pub transactions: u64,
-    /// Of these committed.
+    /// Committed transactions.
     pub committed: u64,
-    /// Of these without a known outcome.
+    /// Transactions with an unknown outcome.
     pub unknown: u64,
-    /// Groups of transactions that no serial order explains, where that was not promised.
+    /// Non-serializable groups of transactions that did not ask for serializability.
     pub write_skews_allowed: u64,
     /// How often servers were killed and started again.
     pub restarts: u64,
-    /// How often they were stopped for a while.
+    /// How often servers were paused.
     pub stops: u64,
     /// How many client processes were killed.
     pub client_kills: u64,
     /// How many connections were cut.
     pub cuts: u64,
-    /// Chooses all of that.
     pub seed: u64,
-    /// Number of anomalies of each kind, without those that there are none of.
+    /// Number of anomalies of each kind that occurred.
     pub counts: BTreeMap<Kind, u64>,
-    /// The first of each kind.
+    /// The first anomalies of each kind.
     pub anomalies: Vec<Anomaly>,
 }
 
 impl Report {
-    /// A report of nothing yet.
     pub fn new(seed: u64) -> Report {
         Report {
             failed: false,
@@ -56,7 +54,7 @@ impl Report {
         }
     }
 
-    /// Adds what the judge says of a round.
+    /// Adds the checker's report on one round.
     pub fn add(&mut self, round: seriatim_history::Report) {
         self.transactions += round.transactions;
         self.committed += round.committed;
@@ -73,7 +71,7 @@ impl Report {
         self.counts.values().sum()
     }
 
-    /// Says whether it failed.
+    /// Sets `failed`. A run without a commit is an error.
     pub fn judge(self) -> Result<Report, CheckError> {
         if self.committed == 0 {
             return Err(CheckError::Nothing("no transaction committed"));

@@ -1,4 +1,4 @@
-//! One round: clients run transactions on few keys while somebody deals blows, and what they saw is judged.
+//! One round: clients run contended transactions while the caller injects faults, then their history is checked.
 
 use std::fs::File;
 use std::io::BufReader;
@@ -14,16 +14,16 @@ use crate::clients::{ClientSetup, Crew, LOOK_EVERY};
 use crate::error::{CheckError, doing};
 use crate::host;
 
-/// Pauses between two blows, in ms.
+/// Interval between faults, in ms.
 const BLOW_EVERY_MS: std::ops::Range<u64> = 100..900;
 /// Anomalies of each kind that are shown for a round.
 const EXAMPLES: u64 = 2;
 
-/// See the head of this file.
+/// Parameters of a round.
 pub struct Round<'a> {
-    /// An empty one, for everything.
+    /// An empty directory for the round's files.
     pub directory: &'a Path,
-    /// Ways to the servers. Clients take them in turn.
+    /// Server addresses, assigned to clients round-robin.
     pub servers: Vec<String>,
     /// Client processes.
     pub clients: u32,
@@ -31,7 +31,6 @@ pub struct Round<'a> {
     pub interrupted: &'a Arc<AtomicBool>,
 }
 
-/// What came of a round.
 pub struct Played {
     pub judged: Report,
     /// Clients that were killed.
@@ -39,7 +38,7 @@ pub struct Played {
 }
 
 impl Round<'_> {
-    /// Runs it to its end. A blow is over, and the servers serve, when `blow` returns.
+    /// Runs the round. When `inject` returns, its fault must be over and the servers available.
     pub fn play(
         self,
         random: &mut fastrand::Rng,

@@ -1,13 +1,13 @@
-//! What the clients do: transactions of four kinds, on so few keys that they meet all the time.
+//! The client workload: four kinds of transaction on a few heavily contended keys.
 //!
 //! | kind | does | would show |
 //! |---|---|---|
 //! | append | reads lists and writes them longer | lost updates, read skew |
-//! | fork | writes one side of a pair without a look | |
+//! | fork | writes one side of a pair without reading it | |
 //! | look | reads both sides of all those pairs in one snapshot | long forks |
 //! | skew | reads a pair and writes one side of it | write skew, where it is serializable |
 //!
-//! Values do not matter, as the judge goes by who wrote what was read; so a list is its length.
+//! The checker only uses the writer of each version that was read, so the values are placeholders.
 
 use seriatim_history::{Interval, Isolation, Outcome, Overwrite, Read, Row};
 use seriatim_kv::{Entry, Error, RunOptions, Table};
@@ -15,11 +15,11 @@ use seriatim_kv::{Entry, Error, RunOptions, Table};
 use crate::clients::record;
 use crate::clients::{ClientArgs, Message, Worker};
 
-/// Lists, and pairs of each kind.
+/// Number of lists, and of pairs of each kind.
 const LISTS: u8 = 12;
 const PAIRS: u8 = 4;
 
-/// What one transaction does. What it reads and writes it reads first.
+/// The keys of one transaction. All reads precede the writes.
 struct Plan {
     label: &'static str,
     isolation: Isolation,
@@ -62,9 +62,9 @@ pub fn run(args: &ClientArgs) -> Result<(), Box<dyn std::error::Error>> {
         let plan = Plan::draw(&mut random, halts);
         let done = if plan.writes.is_empty() { look(worker, &table, &plan) } else { write(worker, &table, &plan) };
         match done {
-            // Its row says so, or has no end.
+            // The history records the outcome as unknown.
             Err(Error::Unknown { .. }) => Ok(()),
-            // A look while the server is down.
+            // A read-only transaction while the server is down.
             Err(error) if error.is_retryable() => Ok(()),
             done => done,
         }
@@ -86,7 +86,7 @@ fn write(worker: &Worker, table: &Table, plan: &Plan) -> Result<(), Error> {
         worker.moves(|| Row {
             label: Some(plan.label.into()),
             isolation: plan.isolation,
-            // First committer wins, so what was read is what is replaced.
+            // The first committer wins, so the version that was read is the one overwritten.
             overwrites: reads.iter().filter(|read| plan.writes.contains(&read.key)).filter_map(replaced).collect(),
             reads,
             writes: plan.writes.clone(),

@@ -1,18 +1,16 @@
-//! The bank's books: accounts with balances, a ledger with one row per transfer, and what moves the one and writes the
-//! other.
+//! The bank's tables and transactions: account balances, and a ledger with one row per transfer.
 //!
 //! Every transfer reads two balances and writes both, so a lost update or a half-written transfer changes the total.
 //! Most transfers touch one of a few *hot* accounts, so that conflicts are common. The last few accounts are *quiet*:
-//! only transfers that are to be killed half-way touch them, so that nobody's later write covers the half up.
+//! only transfers that will be killed half-way touch them, so that no later write hides a partial transfer.
 
 use std::ops::Range;
 
 use seriatim_core::{CommitNumber, WritePointer};
 use seriatim_kv::{Db, Error, RunOptions, Table, Tx, View};
 
-/// What each account holds at first.
 pub const OPENING_BALANCE: u64 = 1_000;
-/// One leg in two of a transfer is at one of so many accounts.
+/// Half of all account choices fall on this many accounts.
 pub const HOT_ACCOUNTS: u32 = 8;
 /// The most that one transfer moves.
 pub const AMOUNT_MAX: u64 = 50;
@@ -29,7 +27,7 @@ pub struct Bank {
     count: u32,
 }
 
-/// Which accounts a transfer means to move how much between. What it does move depends on the balances.
+/// An intended transfer. The actual amount and direction depend on the balances.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Plan {
     pub from: u32,
@@ -49,7 +47,7 @@ pub struct Transfer {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Moved {
     pub transfer: Transfer,
-    /// The accounts that it read, and whose versions it got.
+    /// The accounts that were read, each with the version found.
     pub read: [(u32, Option<WritePointer>); 2],
 }
 
@@ -61,14 +59,14 @@ pub struct Opened {
     pub csn: Option<CommitNumber>,
 }
 
-/// Names a transfer: the client's number and the client's count.
+/// Identifies a transfer by client number and per-client sequence number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct TransferId {
     pub client: u32,
     pub sequence: u64,
 }
 
-/// The store holds what no bank writes.
+/// A stored row that cannot be decoded.
 #[derive(Debug, thiserror::Error)]
 #[error("the table {table:?} holds a broken row: key {key:02x?}, value {value:02x?}")]
 pub struct BrokenRow {
@@ -89,7 +87,7 @@ impl Bank {
         self.count
     }
 
-    /// What all accounts hold together, always.
+    /// The sum of all balances, which must never change.
     pub fn total(&self) -> u64 {
         u64::from(self.count) * OPENING_BALANCE
     }
@@ -111,7 +109,9 @@ impl Bank {
     pub fn plan(&self, random: &mut fastrand::Rng) -> Plan {
         let busy = self.first_quiet();
         let from = Self::pick(random, busy);
-        let to = std::iter::repeat_with(|| Self::pick(random, busy)).find(|to| *to != from).expect("there are others");
+        let to = std::iter::repeat_with(|| Self::pick(random, busy))
+            .find(|to| *to != from)
+            .expect("the iterator is endless");
         Plan { from, to, amount: random.u64(1..=AMOUNT_MAX) }
     }
 
@@ -123,8 +123,8 @@ impl Bank {
         Plan { from, to, amount: random.u64(1..=AMOUNT_MAX) }
     }
 
-    /// Moves coins and writes the ledger. Nobody is overdrawn: an empty account receives instead, and no more is moved
-    /// than is there.
+    /// Moves money and writes a ledger row. No account is overdrawn: the amount is capped at the balance, and an empty
+    /// source account reverses the direction.
     pub fn transfer(&self, tx: &mut Tx<'_>, id: TransferId, plan: Plan) -> Result<Moved, Error> {
         let Plan { mut from, mut to, amount } = plan;
         let ((mut have, one), (mut there, other)) = (self.balance(tx, from)?, self.balance(tx, to)?);
@@ -175,7 +175,7 @@ impl Bank {
         self.count - (self.count / 50).max(4)
     }
 
-    /// What an account holds, and who wrote that.
+    /// An account's balance and its version.
     fn balance(&self, tx: &Tx<'_>, account: u32) -> Result<(u64, Option<WritePointer>), Error> {
         let entry = tx.entry(&self.accounts, &account.to_be_bytes())?;
         let (value, version) = entry.map_or_else(Default::default, |entry| (entry.value, entry.version));
@@ -224,7 +224,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn plans_are_between_two_accounts_and_leave_the_quiet_ones_alone() {
+    fn plans_use_two_accounts_and_keep_quiet_ones_apart() {
         let seed = fastrand::u64(..);
         println!("seed {seed}");
         let mut random = fastrand::Rng::with_seed(seed);
@@ -240,7 +240,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_of_the_ledger_come_back() {
+    fn ledger_rows_round_trip() {
         let id = TransferId { client: 7, sequence: u64::MAX };
         assert_eq!(TransferId::from_key(&id.key()), Some(id));
         assert_eq!(TransferId::from_key(&id.key()[1..]), None);

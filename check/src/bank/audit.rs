@@ -1,8 +1,8 @@
-//! Auditors: they read all along, remember what they saw, and hold every later snapshot against it.
+//! Auditors: threads that read throughout the run and compare each snapshot with their earlier reads.
 //!
-//! A *full* audit reads every balance in one snapshot and adds them up. A *quick* one takes a snapshot and asks the store
-//! only for the versions put last, so it is over in well under a millisecond: what it saw is as fresh as can be when the
-//! server is killed, and a commit that was visible before it was durable is caught.
+//! A *full* audit sums all balances in one snapshot. A *quick* audit takes a snapshot and reads only the most recently
+//! written versions, in well under a millisecond. Its reads are therefore very recent when the server is killed, which
+//! catches commits that were visible before they were durable.
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -19,12 +19,12 @@ use super::rows;
 use crate::clients::record::{self, Record};
 use crate::host::HostedStore;
 
-/// Versions that a quick audit asks for: more than all clients together have under way.
+/// Versions read by a quick audit: more than all clients have in flight.
 const RECENT: u32 = 256;
 /// Violations of each kind that are kept as text.
 const EXAMPLES_MAX: u64 = 4;
 
-/// What all auditors found.
+/// Results shared by all auditors.
 #[derive(Debug, Default)]
 pub struct Findings {
     /// Full audits.
@@ -35,9 +35,9 @@ pub struct Findings {
     pub sum_errors: AtomicU64,
     /// Reads that a later snapshot contradicts.
     pub taken_back: AtomicU64,
-    /// The first violations of each kind in words.
+    /// Descriptions of the first violations of each kind.
     pub examples: Mutex<Vec<String>>,
-    /// The greatest commit number that anybody has seen: no snapshot taken later may have a smaller one.
+    /// The highest commit number seen by any client or auditor. No later snapshot may have a lower one.
     pub seen_csn: AtomicU64,
 }
 
@@ -62,7 +62,7 @@ impl Findings {
     }
 }
 
-/// One auditor and its memory.
+/// One auditor and its earlier reads.
 pub struct Auditor<'a> {
     pub bank: &'a Bank,
     pub db: &'a Db,
@@ -75,7 +75,7 @@ pub struct Auditor<'a> {
     looked: Instant,
 }
 
-/// What one auditor saw, in the order it saw it.
+/// The earlier reads of one auditor.
 #[derive(Debug, Default)]
 struct Memory {
     boot: u64,
@@ -86,12 +86,11 @@ struct Memory {
     ledger: HashMap<TransferId, Seen>,
 }
 
-/// A row of the ledger, when it was read first.
+/// The first read of a ledger row.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Seen {
-    /// Who wrote it.
     version: WritePointer,
-    /// The snapshot it was read in holds the commits up to this one, so its own is among them.
+    /// Commit number of the snapshot, and thus an upper bound for the writer's commit number.
     csn: CommitNumber,
 }
 
@@ -109,7 +108,7 @@ impl<'a> Auditor<'a> {
     /// Reads every balance in one snapshot.
     ///
     /// # Errors
-    /// If the server does not answer, which it may not, or the store, which it must.
+    /// If the server does not reply, which is expected while it is down, or if the store fails.
     pub fn audit(&mut self) -> Result<(), Error> {
         let sent = record::now();
         let view = self.look()?;
@@ -139,9 +138,9 @@ impl<'a> Auditor<'a> {
         Ok(())
     }
 
-    /// Takes a snapshot and reads the newest rows of the ledger in it. If it holds a commit that this auditor had not seen
-    /// before, `on_news` is first told how old that is at most: whatever it does to the server, the store keeps what the
-    /// snapshot shows.
+    /// Takes a snapshot and reads the newest ledger rows in it. If the snapshot has a commit that is new to this
+    /// auditor, first calls `on_new_commit` with the commit's maximum age. The callback may kill the server: the
+    /// remaining reads need only the store.
     ///
     /// # Errors
     /// As for [`Auditor::audit`].
@@ -151,8 +150,8 @@ impl<'a> Auditor<'a> {
         let view = self.look()?;
         if view.snapshot().csn > before {
             on_news(looked_before.elapsed());
-            // A version that is still in the store although the snapshot says that its transaction ended was committed:
-            // of an aborted one the versions are removed first.
+            // A version that is still stored after its transaction ended was committed, because an abort removes its
+            // versions first.
             for (row, version) in self.store.recent(RECENT)? {
                 let id = self.bank.ledger.key_of(&row).and_then(|key| TransferId::from_key(&key));
                 if let Some(id) = id.filter(|_| view.snapshot().is_visible(version)) {
@@ -164,8 +163,8 @@ impl<'a> Auditor<'a> {
         Ok(())
     }
 
-    /// Reads everything once more, at the end of the run, and holds it against all that was seen and acknowledged.
-    /// Answers how many acknowledged transfers are lost.
+    /// The final audit: compares the tables with all earlier reads and acknowledgements. Returns the number of
+    /// acknowledged transfers that are lost.
     ///
     /// # Errors
     /// As for [`Auditor::audit`].
@@ -186,7 +185,7 @@ impl<'a> Auditor<'a> {
             i128::from(*balance) != i128::from(OPENING_BALANCE) + moved
         });
         if let Some((account, balance, _)) = wrong {
-            self.findings.wrong_sum(|| format!("account {account} holds {balance}, and the ledger says otherwise"));
+            self.findings.wrong_sum(|| format!("account {account} holds {balance}, which differs from the ledger"));
         }
 
         let ledger: HashMap<TransferId, WritePointer> =
@@ -212,7 +211,7 @@ impl<'a> Auditor<'a> {
         Ok(books.lost(&ledger))
     }
 
-    /// Takes a snapshot and holds it against what was seen before.
+    /// Takes a snapshot and compares it with earlier reads.
     fn look(&mut self) -> Result<View, Error> {
         let seen_before = CommitNumber(self.findings.seen_csn.load(Ordering::SeqCst)).max(self.memory.csn);
         let view = self.db.snapshot()?;
@@ -238,7 +237,7 @@ impl Memory {
         if csn < seen_before {
             findings.take_back(|| format!("a snapshot at {csn:?} was taken after {seen_before:?} had been seen"));
         }
-        // Within one run of the server a pointer that has ended stays ended; only a restart may have forgotten.
+        // Only a restart can make the server lose the outcome of a transaction.
         if snapshot.id.boot != self.boot {
             self.boot = snapshot.id.boot;
             let missing = |version: &WritePointer| !snapshot.is_visible(*version);
@@ -273,7 +272,7 @@ mod tests {
     }
 
     #[test]
-    fn a_smaller_commit_number_is_noticed_whoever_saw_the_greater() {
+    fn commit_number_regression_is_detected() {
         let (mut memory, findings) = (Memory::default(), Findings::default());
         memory.hold_against(&snapshot(1, 5, &[]), CommitNumber(5), &findings);
         assert_eq!(findings.taken_back.load(Ordering::Relaxed), 0);
@@ -282,7 +281,7 @@ mod tests {
     }
 
     #[test]
-    fn a_version_that_was_read_and_is_excluded_after_a_restart_is_noticed_once() {
+    fn read_version_excluded_after_restart_is_reported_once() {
         let (mut memory, findings) = (Memory::default(), Findings::default());
         memory.hold_against(&snapshot(1, 5, &[]), CommitNumber(0), &findings);
         let id = |sequence| TransferId { client: 1, sequence };

@@ -7,7 +7,7 @@ use super::accounts::{ACCOUNTS_MIN, Bank, TransferId};
 use super::rows;
 use crate::clients::{ClientArgs, Message, Worker};
 
-/// A client of the bank check; started by it, never by hand.
+/// Arguments of a client process, which the check starts itself.
 #[derive(Clone, Debug, clap::Args)]
 pub struct BankClientArgs {
     #[command(flatten)]

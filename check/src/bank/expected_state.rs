@@ -1,4 +1,4 @@
-//! What the run was told by its clients, and has to find true in the end.
+//! The outcomes that clients reported, which the final audit verifies.
 
 use std::collections::{HashMap, HashSet};
 
@@ -7,12 +7,10 @@ use seriatim_core::{CommitNumber, WritePointer};
 use super::accounts::TransferId;
 use crate::clients::Message;
 
-/// What a client was told about a commit.
+/// An acknowledged commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Committed {
-    /// The transaction.
     pub tx: WritePointer,
-    /// Its place in the order of commits.
     pub csn: CommitNumber,
 }
 
@@ -23,7 +21,7 @@ pub struct Books {
     pub acknowledged: HashMap<TransferId, Committed>,
     /// Write pointers that were received more than once.
     pub duplicate_write_pointers: u64,
-    /// Lost answers whose outcome was learned by asking.
+    /// In-doubt commits that were settled.
     pub unknown_settled: u64,
     /// Transfers whose outcome could not be learned.
     pub unknown: u64,
@@ -31,7 +29,7 @@ pub struct Books {
 }
 
 impl Books {
-    /// Notes what a client said. Answers the commit number that it saw acknowledged, if it did.
+    /// Records a client's message. Returns the commit number if it is an acknowledgement.
     pub fn note(&mut self, client: u32, message: &Message) -> Option<CommitNumber> {
         match *message {
             Message::Began(tx) => self.duplicate_write_pointers += u64::from(!self.pointers.insert(tx)),
@@ -64,7 +62,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pointer_that_comes_twice_is_noticed_whoever_gets_it() {
+    fn duplicate_pointer_across_clients_is_detected() {
         let mut books = Books::default();
         books.note(1, &Message::Began(WritePointer(5)));
         books.note(2, &Message::Began(WritePointer(6)));
@@ -74,7 +72,7 @@ mod tests {
     }
 
     #[test]
-    fn an_acknowledged_transfer_is_lost_if_missing_or_somebody_elses() {
+    fn transfer_is_lost_if_missing_or_of_another_writer() {
         let mut books = Books::default();
         for (sequence, tx) in [(0, 10), (1, 11), (2, 12)] {
             let csn = CommitNumber(sequence + 1);

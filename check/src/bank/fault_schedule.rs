@@ -1,4 +1,4 @@
-//! Who is started, killed and started again, and when.
+//! The schedule of server and client kills.
 
 use std::io::IsTerminal;
 use std::sync::atomic::Ordering;
@@ -15,12 +15,11 @@ use crate::error::CheckError;
 use crate::server::Server;
 use seriatim_console::output::{note, write_stderr};
 
-/// A client is killed this often.
 const CLIENT_KILL_EVERY: Duration = Duration::from_secs(1);
-/// How long a strike at the server waits for an auditor with fresh news; then the run strikes by itself.
+/// How long a requested server kill waits for an auditor to see a fresh commit. After that the schedule kills the
+/// server itself.
 const STRIKE_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The course of a run.
 pub struct Plot<'a> {
     args: &'a BankArgs,
     server: &'a Server,
@@ -46,7 +45,7 @@ impl<'a> Plot<'a> {
         Plot { args, server, crew, books, findings, random, started, striking: None, restarts: 0 }
     }
 
-    /// Starts the clients and kills whom it must, until the time is over. The server is up when it returns.
+    /// Starts the clients and injects faults until the time is up. The server is running on return.
     pub fn play(&mut self) -> Result<(), CheckError> {
         self.crew.start(self.args.clients)?;
         self.started = Instant::now();
@@ -110,7 +109,7 @@ impl<'a> Plot<'a> {
         report.judge()
     }
 
-    /// Starts a server that was struck again. One that ends unasked is the end of the run.
+    /// Restarts the server after a requested kill. Any other exit is an error.
     fn mind_server(&mut self, now: Instant) -> Result<(), CheckError> {
         let down = self.server.is_down()?;
         match self.striking {
@@ -132,7 +131,7 @@ impl<'a> Plot<'a> {
     }
 }
 
-/// A line about the run, every second.
+/// The progress line, updated every second.
 #[derive(Default)]
 struct Progress {
     shown: Option<u64>,
@@ -152,7 +151,7 @@ impl Progress {
         let (restarts, kills) = (plot.restarts, plot.crew.kills);
         let line = format!(
             "{second:>4} s  {transfers} transfers, {audits} audits, {restarts} restarts, {kills} clients killed, \
-             {wrong} wrong sums, {back} reads taken back"
+             {wrong} wrong sums, {back} reads rolled back"
         );
         if std::io::stderr().is_terminal() { write_stderr(&format!("\r{line}\x1b[K")) } else { note!("{line}") }
     }

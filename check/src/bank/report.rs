@@ -1,10 +1,10 @@
-//! What a run found, for people and for programs.
+//! The report of `check bank`.
 
 use std::fmt;
 
 use serde::Serialize;
 
-/// The findings of a run. Field names are for programs and stay.
+/// Results of the run. Field names are stable JSON keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Report {
     /// True if one of the four counts that must be zero is not.
@@ -17,27 +17,26 @@ pub struct Report {
     pub snapshot_sum_errors: u64,
     /// Reads that a later snapshot contradicts. Must be 0.
     pub reads_taken_back: u64,
-    /// Write pointers that were handed out more than once. Must be 0.
+    /// Write pointers that were issued more than once. Must be 0.
     pub duplicate_write_pointers: u64,
     /// How often the server was killed and started again.
     pub restarts: u64,
     /// How many client processes were killed.
     pub client_kills: u64,
-    /// How many of these stood between their two writes.
+    /// Clients killed between their two writes.
     pub half_way_kills: u64,
     /// Snapshots in which all balances were added up.
     pub audits: u64,
     /// Snapshots in which only the newest rows were read.
     pub quick_audits: u64,
-    /// Commits whose answer was lost and whose outcome was learned by asking.
+    /// In-doubt commits that were settled.
     pub unknown_settled: u64,
-    /// Transfers whose outcome could not be learned; they count as nothing.
+    /// Transfers with an unknown outcome; they are not verified.
     pub unknown: u64,
     /// Length of the run in whole seconds.
     pub secs: u64,
-    /// Chooses the transfers and the victims.
     pub seed: u64,
-    /// The first violations in words.
+    /// Descriptions of the first violations.
     pub examples: Vec<String>,
 }
 
@@ -60,12 +59,12 @@ impl fmt::Display for Report {
             ("audits", self.audits),
             ("quick audits", self.quick_audits),
             ("  sums wrong", self.snapshot_sum_errors),
-            ("  reads taken back", self.reads_taken_back),
-            ("write pointers twice", self.duplicate_write_pointers),
+            ("  reads rolled back", self.reads_taken_back),
+            ("duplicate write pointers", self.duplicate_write_pointers),
             ("server restarts", self.restarts),
             ("clients killed", self.client_kills),
-            ("  half-way", self.half_way_kills),
-            ("doubts settled", self.unknown_settled),
+            ("  between two writes", self.half_way_kills),
+            ("in-doubt commits settled", self.unknown_settled),
             ("outcomes unknown", self.unknown),
             ("seconds", self.secs),
             ("seed", self.seed),
@@ -106,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn each_of_four_counts_fails_the_run_and_no_other() {
+    fn only_the_four_violation_counts_fail_the_run() {
         assert!(!clean().judge().failed);
         let failures: [fn(&mut Report); 4] = [
             |report| report.acknowledged_lost = 1,
@@ -122,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn programs_find_every_count_under_its_name() {
+    fn json_report_has_every_count() {
         let json = serde_json::to_value(clean()).unwrap();
         for name in [
             "transfers",

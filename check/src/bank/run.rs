@@ -25,19 +25,17 @@ use crate::run_directory::RunDirectory;
 use crate::server::{Server, ServerSetup, connect};
 use crate::{interruption, say_seed};
 
-/// News are fresh if they are younger than a sync of lossy storage takes: what was committed so lately is durable only
-/// where it became durable before it became visible.
+/// Maximum age of a fresh commit. It is less than a sync of lossy storage takes, so such a commit survives a kill only
+/// if it was durable before it became visible.
 const FRESH: Duration = Duration::from_millis(1);
 /// Pause of a full auditor between two audits, so that it leaves the machine to the clients.
 const AUDIT_PAUSE: Duration = Duration::from_millis(20);
-/// Pause of a quick auditor, while no strike is wanted.
+/// Pause between quick audits while no kill is requested.
 const QUICK_AUDIT_PAUSE: Duration = Duration::from_millis(2);
-/// Pause of an auditor whose question was not answered because the server is down.
+/// Pause before an auditor retries while the server is down.
 const SERVER_DOWN_PAUSE: Duration = Duration::from_millis(1);
-/// Quick auditors.
 const QUICK_AUDITORS: usize = 2;
 
-/// Carries the check out.
 pub fn run(args: &BankArgs) -> Result<Report, CheckError> {
     let interrupted = interruption()?;
     let seed = say_seed(args.seed);
@@ -92,7 +90,7 @@ fn run_in(
     let auditor = || Auditor::new(&bank, &db, &store, &findings, record.as_deref());
     let audits_end = AtomicBool::new(false);
     let report = thread::scope(|scope| {
-        // Dropped by an error or a panic as well, so that the scope does not wait for auditors for ever.
+        // Also stops the auditors on an error or panic, so that the scope can end.
         let ends_audits = RaiseOnDrop(&audits_end);
         let mut auditors: Vec<_> = (0..QUICK_AUDITORS)
             .map(|_| scope.spawn(|| watch(auditor(), &audits_end, |auditor| quick_watch(auditor, &server))))
@@ -111,7 +109,6 @@ fn run_in(
         drop(ends_audits);
         let mut seen = Vec::new();
         for auditor in auditors {
-            // An auditor that panicked takes the run with it.
             let watched = auditor.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
             seen.push(watched.map_err(running("audit"))?);
         }
@@ -142,7 +139,7 @@ fn opening(opened: Opened) -> Row {
     }
 }
 
-/// Runs an auditor until the run ends. Questions that a server which is down did not answer are asked again.
+/// Repeats an audit until the run ends, retrying while the server is down.
 fn watch<'a>(
     mut auditor: Auditor<'a>,
     end: &AtomicBool,
@@ -159,8 +156,8 @@ fn watch<'a>(
     Ok(auditor)
 }
 
-/// A quick audit; and if one is wanted, a strike at the server at the worst of moments: as soon as somebody has seen what
-/// was committed just now.
+/// Runs a quick audit. If a kill is requested, kills the server at the worst moment: right after a fresh commit was
+/// seen.
 fn quick_watch(auditor: &mut Auditor<'_>, server: &Server) -> Result<(), Error> {
     auditor.quick_audit(|age| {
         if age <= FRESH {

@@ -1,4 +1,4 @@
-//! A client's part in the history of a run: what each of its transactions saw and did, told while it happens.
+//! Builds the history row of each transaction inside a client process, as the transaction proceeds.
 
 use std::sync::{Mutex, PoisonError};
 
@@ -9,19 +9,18 @@ use seriatim_kv::{Begun, CommitFailure};
 use super::messages::Message;
 use super::record;
 
-/// The transaction under way. A client has one at a time.
+/// The row of the current transaction. A client runs one transaction at a time.
 pub struct Scribe {
     client: u32,
     row: Mutex<Option<Row>>,
 }
 
 impl Scribe {
-    /// The scribe of the client with this number.
     pub fn new(client: u32) -> Scribe {
         Scribe { client, row: Mutex::new(None) }
     }
 
-    /// A transaction began; its begin was sent at this time.
+    /// Starts a row. `sent` is the time of the begin request.
     pub fn began(&self, sent: u64, begun: &Begun) {
         let begin = Some(Interval { sent, answered: Some(record::now()) });
         let snapshot = Some(record::point(&begun.snapshot));
@@ -29,7 +28,7 @@ impl Scribe {
         self.put(Some(Row { tx: Some(begun.tx.0), session, begin, snapshot, ..Row::default() }));
     }
 
-    /// It read, and is about to write, what this row says. Answers what is to be said of it.
+    /// Adds the reads and intended writes in `touched`. Returns the message to send.
     pub fn moves(&self, touched: Row) -> Option<Message> {
         let Row { tx, session, begin, snapshot, .. } = self.take()?;
         let row = Row { tx, session, begin, snapshot, ..touched };
@@ -38,7 +37,7 @@ impl Scribe {
         Some(message)
     }
 
-    /// Its commit, sent at this time, was answered. Answers what is to be said of it: nothing if that is no end.
+    /// Records the reply to a commit sent at `sent`. Returns a message if the outcome is final.
     pub fn committed(&self, sent: u64, answer: &Result<CommitNumber, CommitFailure>) -> Option<Message> {
         match answer {
             Ok(csn) => self.ended(sent, Outcome::Committed, Some(*csn)),
@@ -46,7 +45,7 @@ impl Scribe {
             Err(CommitFailure::Refused(_)) => self.ended(sent, Outcome::Refused, None),
             Err(CommitFailure::Transport(_)) => self.ended(sent, Outcome::Aborted, None),
             Err(CommitFailure::Unknown(_)) => {
-                // Whatever is learned of it later, it was asked for now.
+                // Keep the time of the commit request for when the outcome is learned.
                 let row = self.take()?;
                 self.put(Some(Row { end: Some(Interval { sent, answered: None }), ..row }));
                 None
@@ -54,7 +53,7 @@ impl Scribe {
         }
     }
 
-    /// It was asked at this time what became of it. Answers what is to be said: nothing if that is no end.
+    /// Records the reply to a settle request sent at `sent`. Returns a message if the outcome is final.
     pub fn settled(&self, sent: u64, status: Status) -> Option<Message> {
         match status {
             Status::Committed(csn) => self.ended(sent, Outcome::Committed, Some(csn)),

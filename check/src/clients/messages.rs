@@ -1,6 +1,6 @@
-//! What a client process and the run say to each other: lines, each short enough that a pipe takes it whole.
+//! The line protocol between a check and its client processes. Each line fits in one atomic pipe write.
 //!
-//! A line that was written survives the SIGKILL of its writer, and one that was not is missing whole.
+//! A line therefore arrives whole or not at all, even if its writer is killed.
 
 use std::fmt;
 use std::str::FromStr;
@@ -10,39 +10,39 @@ use seriatim_core::{CommitNumber, WritePointer};
 /// From a client, on its standard output.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Message {
-    /// It received this write pointer.
+    /// The client received this write pointer.
     Began(WritePointer),
-    /// Its transfer was acknowledged as committed.
+    /// A transfer was acknowledged as committed.
     Acknowledged { sequence: u64, tx: WritePointer, csn: CommitNumber },
-    /// A commit's answer was lost, and the outcome was learned by asking.
+    /// An in-doubt commit was settled.
     Settled,
-    /// What became of a transfer could not be learned.
+    /// The outcome of a transfer is unknown.
     Unknown { sequence: u64 },
-    /// As ordered, it stands between the two writes of a transfer and does nothing more.
+    /// The client has halted between the two writes of a transfer, as ordered.
     Halted(WritePointer),
-    /// What a transaction read and means to write: a row of the run's history, its outcome unknown.
+    /// A history row with the reads and intended writes of a transaction, and no outcome yet.
     Opened(String),
-    /// How the transaction that was opened last has ended: its row.
+    /// The final history row of the current transaction.
     Closed(String),
-    /// It cannot go on.
+    /// A fatal error.
     Failed(String),
 }
 
 /// To a client, on its standard input.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// Stand still between the two writes of the next transfer.
+    /// Halt between the two writes of the next transfer.
     Halt,
-    /// End after the transfer under way.
+    /// Exit after the current transfer.
     Quit,
 }
 
-/// How much of an error is told: a pipe takes 4096 bytes at once, and a character has four at most.
+/// Maximum length of an error text: pipe writes are atomic up to 4096 bytes, and a character has at most four.
 const WHY_CHARS_MAX: usize = 1000;
 
-/// A line that is no message.
+/// A line that cannot be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("no message: {0:?}")]
+#[error("invalid message: {0:?}")]
 pub struct NoMessage(pub String);
 
 impl fmt::Display for Message {
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_and_orders_come_back() {
+    fn messages_and_orders_round_trip() {
         let tx = WritePointer(u64::MAX);
         let messages = [
             Message::Began(tx),

@@ -1,8 +1,8 @@
 //! The history of a run: a file with a row for every transaction, for `seriatim check history`.
 //!
-//! Who runs transactions is killed at any moment, so the run itself writes the file. A client says of a transaction what
-//! it read and means to write before the store hears of it, and again how it ended; of a client that was killed in
-//! between the first is what is written, and its outcome is unknown.
+//! Clients can be killed at any moment, so the parent writes the file. A client reports each transaction twice: its
+//! reads and intended writes before it writes to the store, and then its outcome. If the client is killed in between,
+//! the first report is written, with an unknown outcome.
 
 use std::fs::File;
 use std::io::{self, BufWriter, Write};
@@ -15,24 +15,24 @@ use seriatim_history::{Row, SnapshotPoint};
 
 use crate::error::{CheckError, doing};
 
-/// The file while it is written.
+/// An open history file.
 pub struct Record {
     written: Mutex<io::Result<BufWriter<File>>>,
 }
 
 impl Record {
-    /// Makes the file, and empties it if it is there.
+    /// Creates or truncates the file.
     pub fn create(path: &Path) -> Result<Record, CheckError> {
-        let file = File::create(path).map_err(doing("make the history's file"))?;
+        let file = File::create(path).map_err(doing("create the history file"))?;
         Ok(Record { written: Mutex::new(Ok(BufWriter::new(file))) })
     }
 
-    /// Adds a row. After a failure nothing more is written, and [`Record::finish`] tells.
+    /// Appends a row. After a write error nothing more is written, and [`Record::finish`] returns the error.
     pub fn add(&self, row: &Row) {
         self.add_line(&line(row));
     }
 
-    /// Adds a row that is a line already.
+    /// Appends an already encoded row.
     pub fn add_line(&self, line: &str) {
         let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
         if let Ok(file) = written.as_mut()
@@ -42,7 +42,7 @@ impl Record {
         }
     }
 
-    /// Writes out what is left.
+    /// Flushes and closes the file.
     pub fn finish(&self) -> Result<(), CheckError> {
         let mut written = self.written.lock().unwrap_or_else(PoisonError::into_inner);
         let ended = std::mem::replace(&mut *written, Err(io::Error::other("the history has ended")));
@@ -50,18 +50,18 @@ impl Record {
     }
 }
 
-/// A row as a line of JSON, without its end.
+/// Encodes a row as JSON, without a newline.
 pub fn line(row: &Row) -> String {
     serde_json::to_string(row).expect("a row is numbers and text")
 }
 
-/// ns of the machine's monotonic clock, the same for all processes.
+/// The monotonic clock in ns, comparable across processes.
 pub fn now() -> u64 {
     let time = clock_gettime(ClockId::Monotonic);
     time.tv_sec as u64 * 1_000_000_000 + time.tv_nsec as u64
 }
 
-/// A snapshot as rows have it.
+/// A snapshot in the history format.
 pub fn point(snapshot: &Snapshot) -> SnapshotPoint {
     SnapshotPoint { read_pointer: Some(snapshot.read_pointer.0), csn: Some(snapshot.csn.0) }
 }

@@ -1,4 +1,4 @@
-//! What happens to the members of a cluster, and how it ends.
+//! The faults of `check cluster`, and the recovery from each.
 
 use std::fmt;
 use std::thread;
@@ -17,39 +17,38 @@ use crate::once::{self, Ended};
 use crate::server::Server;
 use crate::servers::Servers;
 
-/// How long a fault lasts, in ms: some are over before anybody notices.
+/// Duration of a fault in ms. The shortest end before they are detected.
 const LASTS_MS: std::ops::Range<u64> = 20..3_000;
-/// How often a member is cut off and back, and how long each takes.
+/// Number of disconnections in a flap, and the length of each phase.
 const FLAPS: u32 = 3;
 const FLAP_TAKES: Duration = Duration::from_millis(500);
-/// How long a commit is awaited upon which all are killed: longer than a cluster takes to choose who leads.
+/// How long to wait for the commit that triggers killing all members: longer than a leader election.
 const FRESH_TIMEOUT: Duration = Duration::from_secs(10);
 /// A leader whose disk hangs has to be replaced within this time, even on a busy machine.
 pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(20);
-/// How often the members are asked meanwhile.
 const LOOK_EVERY: Duration = Duration::from_millis(20);
 
-/// See the head of this file.
+/// A fault that can be injected into a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Fault {
-    /// One is killed, and started again after a while
+    /// Kill a member and restart it after a while
     Kill,
-    /// All are killed at once, as by a power cut, and started again
+    /// Kill all members at once, like a power failure, and restart them
     All,
-    /// One stands still for a while
+    /// Pause a member with SIGSTOP for a while
     Stop,
-    /// One and the others do not hear each other for a while
+    /// Partition a member from the others for a while
     Partition,
-    /// One does not hear the others, or is not heard by them
+    /// Drop a member's packets from or to the others
     OneWay,
-    /// One is cut off and back again and again
+    /// Partition and reconnect a member repeatedly
     Flap,
-    /// Another one is asked to lead
+    /// Transfer leadership to another member
     Transfer,
-    /// The disk of one hangs; if it is the leader's, until another member serves
+    /// Make a member's disk hang; the leader's disk hangs until another member serves
     Hang,
-    /// The cluster shrinks to its founder, which is restarted while clients connect, and grows again. Has a round of its own
+    /// Shrink the cluster to its founder, restart it while clients connect, and grow again. Runs as a separate round
     Resize,
 }
 
@@ -66,13 +65,13 @@ impl Fault {
         Fault::Resize,
     ];
 
-    /// True if it takes a network of their own.
+    /// Whether the fault needs network namespaces.
     pub fn cuts(self) -> bool {
         matches!(self, Fault::Partition | Fault::OneWay | Fault::Flap)
     }
 
-    /// Lets it happen, most often to the one that leads, and ends it. Clients reach everybody all the time. Tells what was
-    /// committed for it through `client`, and adds to `handovers` the time from a hang until another member serves.
+    /// Injects the fault, usually at the leader, and then removes it. Clients are never partitioned. Returns the
+    /// commits made through `client`, and adds to `handovers` the time from a hang until another member serves.
     pub fn strike(
         self,
         stage: &Stage,
@@ -127,18 +126,19 @@ impl Fault {
                 Ok(())
             }),
             Fault::Transfer | Fault::All => transfer(servers, random).or_else(|error| {
-                // It may lose its leader meanwhile; that is what it asked for.
-                tracing::info!("no other leader: {error}");
+                // The request can fail because the leader changes, which is its purpose.
+                tracing::info!("leadership transfer failed: {error}");
                 Ok(())
             }),
         }
     }
 }
 
-/// At any moment, or when a commit has just been acknowledged: then those that do not lead may not have it yet.
+/// Kills and restarts all members. With `is_fresh`, does so right after a commit is acknowledged, when followers may
+/// not have it yet.
 fn kill_all(servers: &Servers, client: &Client, is_fresh: bool) -> Result<Vec<Ended>, CheckError> {
     let leader = servers.leader()?;
-    // Members that are broken may never acknowledge one; they are killed all the same, and judged in the end.
+    // A broken cluster may never acknowledge a commit. Kill it anyway; the final audit checks it.
     let give_up = Instant::now() + FRESH_TIMEOUT;
     let is_awaited = |last| is_fresh && !matches!(last, Some(Told::Committed(_))) && Instant::now() < give_up;
     let (told, _) = once::work(client, u32::MAX, is_awaited);

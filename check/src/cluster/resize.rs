@@ -23,7 +23,7 @@ const PAUSE: Duration = Duration::from_micros(200);
 /// Limit for a clean stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Goes through all of it. A standalone server is only restarted.
+/// Runs the whole sequence. A standalone server is only restarted.
 pub fn resize(stage: &Stage) -> Result<(), CheckError> {
     let servers = &stage.servers;
     let (founder, others) = servers.all().split_first().expect("there is a server");
@@ -51,7 +51,8 @@ fn restart(stage: &Stage, founder: &Server, number: u32) -> Result<(), CheckErro
         founder.ended_within(STOP_TIMEOUT)?;
     }
     founder.kill();
-    // Left to chance, an election hardly ever sees a write complete within a turn. The last run stays, and is a usual one.
+    // Without `--blocking-writes` a write hardly ever completes within one turn of an election. The last restart omits
+    // the flag, because that process keeps running.
     founder.restart_with(if number + 1 < RESTARTS { &["--blocking-writes"] } else { &[] })?;
     stage.wait_until("the founder does not serve", || founder.commits() || founder.is_down().unwrap_or(true))?;
     founder.check_running()

@@ -1,4 +1,4 @@
-//! The store as its clients see it: [`seriatim_kv::Store`] over the socket.
+//! The client of the store host: [`seriatim_kv::Store`] over a Unix socket.
 
 use std::io;
 use std::os::unix::net::UnixStream;
@@ -33,7 +33,7 @@ impl HostedStore {
     /// # Errors
     /// If the host does not answer.
     pub fn recent(&self, limit: u32) -> Result<Vec<(Vec<u8>, WritePointer)>, StoreError> {
-        self.ask("name the newest versions", Question::Recent { limit })
+        self.ask("list the newest versions", Question::Recent { limit })
     }
 
     fn ask<T: Field>(&self, action: &'static str, question: Question<'_>) -> Result<T, StoreError> {
@@ -45,9 +45,9 @@ impl HostedStore {
             None => Connection { stream: UnixStream::connect(&self.path).map_err(refused)?, buffer: Vec::new() },
         };
         let Connection { stream, buffer } = &mut connection;
-        // A connection that broke is dropped, by every early return, and what was asked over it is in doubt.
+        // Every early return drops the connection. After an I/O error the request is in doubt.
         if !write_frame(stream, buffer, |out| question.encode(out)).map_err(doubtful)? {
-            return Err(refused(io::Error::new(io::ErrorKind::InvalidInput, "over the limit of a frame")));
+            return Err(refused(io::Error::new(io::ErrorKind::InvalidInput, "the request exceeds the frame limit")));
         }
         if !read_frame(stream, buffer).map_err(doubtful)? {
             return Err(doubtful(io::ErrorKind::UnexpectedEof.into()));
@@ -111,7 +111,7 @@ mod tests {
     }
 
     #[test]
-    fn a_hosted_store_answers_as_the_store_itself() {
+    fn hosted_store_matches_a_local_store() {
         let directory = tempfile::tempdir().unwrap();
         let hosted = host(&directory);
         let plain = MemoryStore::new();
@@ -156,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_versions_are_named() {
+    fn recent_lists_newest_versions_first() {
         let directory = tempfile::tempdir().unwrap();
         let store = host(&directory);
         for version in 1..=5 {
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_host_nothing_was_done() {
+    fn put_without_a_host_fails_definitely() {
         let directory = tempfile::tempdir().unwrap();
         let store = HostedStore::new(&directory.path().join("nobody"));
         assert!(store.put(b"row", WritePointer(1), None).unwrap_err().is_definite());

@@ -1,9 +1,9 @@
-//! The bytes between a store's host and its clients.
+//! The wire protocol of the store host.
 //!
 //! ```text
 //! frame    = length u32, body                       length counts the body alone
-//! question = op u8, fields                          numbers little-endian; bytes = length u32, content
-//! answer   = 00, fields | 01 text | 02 text         done, refused, doubtful
+//! request  = op u8, fields                          numbers little-endian; bytes = length u32, content
+//! reply    = 00, fields | 01 text | 02 text         done, refused, doubtful
 //! ```
 
 use std::io::{self, Read, Write};
@@ -16,10 +16,9 @@ pub const FRAME_BYTES_MAX: usize = 4 << 20;
 /// A page or a list of versions is ended early when it holds this much, so that its frame stays within the limit
 /// whatever the size of one row.
 pub const PAGE_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
-/// The longest row with a value that the host takes, so that the page which holds it can be sent.
+/// Maximum size of a row key plus value, so that a page containing the row fits in a frame.
 pub const WRITE_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
 
-/// What a client asks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Question<'a> {
     Put { row: &'a [u8], version: WritePointer, value: Option<&'a [u8]> },
@@ -30,7 +29,7 @@ pub enum Question<'a> {
     Recent { limit: u32 },
 }
 
-/// What the host answers: the encoded result, or why there is none.
+/// A result, a definite failure, or a failure with an unknown effect.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Answer<T> {
     Done(T),
@@ -38,13 +37,11 @@ pub enum Answer<T> {
     Doubtful(String),
 }
 
-/// The bytes are not what this protocol says.
+/// A malformed frame body.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum ProtocolError {
-    /// They end too early.
     #[error("the frame ends within a field")]
     Short,
-    /// They go on too long.
     #[error("{0} bytes follow the last field")]
     Long(usize),
     /// An op code or a flag is unknown.
@@ -116,7 +113,7 @@ impl Question<'_> {
     }
 }
 
-/// What can be the result in an answer.
+/// A type that a reply can carry.
 pub trait Field: Sized {
     fn encode(&self, out: &mut Vec<u8>);
     fn decode(fields: &mut Fields<'_>) -> Result<Self, ProtocolError>;
@@ -218,7 +215,7 @@ impl Field for Vec<(Vec<u8>, WritePointer)> {
     }
 }
 
-/// The limits of a page, held to what fits a `u32`.
+/// Page limits, clamped to `u32`.
 pub fn limits_to_wire(limits: PageLimits) -> (u32, u32) {
     let clamp = |n: usize| u32::try_from(n).unwrap_or(u32::MAX);
     (clamp(limits.rows), clamp(limits.versions))
@@ -258,7 +255,7 @@ pub fn write_frame(
     Ok(true)
 }
 
-/// What is left of a body.
+/// The unread part of a frame body.
 pub struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {
@@ -346,7 +343,7 @@ mod tests {
     }
 
     #[test]
-    fn questions_come_back_and_broken_ones_are_errors() {
+    fn requests_round_trip_and_malformed_ones_fail() {
         for question in questions() {
             let mut body = Vec::new();
             question.encode(&mut body);
@@ -361,7 +358,7 @@ mod tests {
     }
 
     #[test]
-    fn answers_come_back_and_broken_ones_are_errors() {
+    fn replies_round_trip_and_truncated_ones_fail() {
         fn check<T: Field + PartialEq + std::fmt::Debug>(answer: Answer<T>) {
             let mut body = Vec::new();
             answer.encode(&mut body);

@@ -5,11 +5,10 @@ use std::sync::{Mutex, PoisonError};
 
 use seriatim_core::WritePointer;
 
-/// How many versions are remembered. At some thousand transfers per second of three versions each, that is what many
-/// syncs of a log hold.
+/// Number of versions kept. At a few thousand transfers per second, of three versions each, this spans many log syncs.
 pub const RECENT_MAX: usize = 1024;
 
-/// See the head of this file.
+/// A bounded queue of versions, oldest first.
 #[derive(Default)]
 pub struct Recent {
     versions: Mutex<VecDeque<(Vec<u8>, WritePointer)>>,
@@ -25,8 +24,8 @@ impl Recent {
         versions.push_back((row.to_vec(), version));
     }
 
-    /// Forgets a version before it is removed: who finds one here and then sees in an older snapshot that its
-    /// transaction has ended knows that it is no leftover of a rollback.
+    /// Must be called before the version is removed from the store. Then a version that is listed here, and whose
+    /// transaction had ended in an earlier snapshot, cannot be left over from a rollback.
     pub fn remove(&self, row: &[u8], version: WritePointer) {
         let mut versions = self.versions.lock().unwrap_or_else(PoisonError::into_inner);
         versions.retain(|(other_row, other)| *other != version || other_row != row);
@@ -44,7 +43,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_versions_are_remembered_and_removed_ones_are_not() {
+    fn recent_keeps_the_newest_and_drops_removed_versions() {
         let recent = Recent::default();
         for n in 0..RECENT_MAX as u64 + 10 {
             recent.put(&[n as u8 % 2], WritePointer(n));

@@ -1,4 +1,4 @@
-//! The host: one thread per connection, one answer to each question.
+//! The server side of the store host, with one thread per connection.
 
 use std::io;
 use std::os::unix::net::{UnixListener, UnixStream};
@@ -16,7 +16,7 @@ use super::recent::Recent;
 /// Connections that are served at a time; more wait in the listener's queue until one ends.
 pub const CONNECTIONS_MAX: usize = 256;
 
-/// A store that listens.
+/// A store and its listening socket.
 pub struct StoreHost<S> {
     listener: UnixListener,
     shared: Arc<Shared<S>>,
@@ -50,17 +50,17 @@ impl<S: Store> StoreHost<S> {
             let place = Place::take(self.shared.clone());
             let (stream, _) = self.listener.accept()?;
             let builder = thread::Builder::new().name("store-connection".into());
-            // A connection that breaks concerns its client alone, who notices by itself.
+            // A broken connection affects only its client, which sees the error itself.
             builder.spawn(move || drop(answer_all(stream, &place.0)))?;
         }
     }
 }
 
-/// One of the connections that may be served at a time.
+/// One of the [`CONNECTIONS_MAX`] connection slots.
 struct Place<S>(Arc<Shared<S>>);
 
 impl<S> Place<S> {
-    /// Waits until there is one.
+    /// Waits for a free slot.
     fn take(shared: Arc<Shared<S>>) -> Place<S> {
         let mut taken = shared.connections.lock().unwrap_or_else(PoisonError::into_inner);
         while *taken >= CONNECTIONS_MAX {
@@ -87,7 +87,7 @@ fn answer_all<S: Store>(mut stream: UnixStream, shared: &Shared<S>) -> io::Resul
             Err(error) => refuse(error, out),
         })?;
         if !sent {
-            return Err(io::Error::other("an answer is over the limit of a frame"));
+            return Err(io::Error::other("a reply exceeds the frame limit"));
         }
     }
     Ok(())

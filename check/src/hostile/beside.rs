@@ -1,7 +1,7 @@
-//! Clients that behave, and how long their transactions take: alone, and beside an attack.
+//! Well-behaved clients, whose latency and throughput are measured without and with an attack.
 //!
-//! They are measured in turn, as a machine's speed wanders, and what is judged is the median of the rounds. An attacker has a
-//! machine of its own in earnest; here it gets what the others leave of this one.
+//! The two measurements alternate because machine speed drifts, and limits apply to the median of the rounds. A real
+//! attacker would use another machine, so attacker threads run at the lowest priority.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, PoisonError};
@@ -17,46 +17,44 @@ use crate::error::{CheckError, doing};
 use crate::process::median;
 use crate::server::Server;
 
-/// How many there are, each with a connection of its own.
+/// Number of clients, each with its own connection.
 const CLIENTS: u64 = 4;
-/// For how long they work before the first time counts.
 const WARM_UP: Duration = Duration::from_millis(200);
-/// Pause after an error, which does not go away by being asked again at once.
+/// Pause after an error, since an immediate retry would fail too.
 const PAUSE: Duration = Duration::from_millis(1);
 /// How long the server may take to notice that attackers have gone.
 const GONE_WITHIN: Duration = Duration::from_secs(10);
 
-/// See the head of this file.
+/// The clients and their counters.
 pub struct Neighbours<'a> {
     clients: Vec<Client>,
-    /// They are measured once an attack has gone on for so long.
+    /// Delay between the start of an attack and the measurement.
     pub settled_after: Duration,
     stage: &'a Stage<'a>,
     committed: AtomicU64,
     failed: AtomicU64,
-    /// The first error, in words.
+    /// The message of the first error.
     example: Mutex<Option<String>>,
 }
 
-/// What an attack did to them. Times in µs.
+/// The effect of an attack on the clients. Times are p99 latencies in µs.
 pub struct Beside {
     pub alone_us: f64,
     pub beside_us: f64,
     /// Median of the ratios of each round.
     pub slower: f64,
-    /// How many times as many transactions they make alone; a median likewise.
+    /// Median ratio of the throughput without the attack to that with it.
     pub fewer: f64,
 }
 
-/// How they get on.
+/// The result of one measurement.
 struct Pace {
-    /// The 99th percentile of their transactions, in µs.
     p99_us: f64,
     per_s: f64,
 }
 
 impl<'a> Neighbours<'a> {
-    /// They connect in a certain way, and neither ask nor connect twice: whoever disturbs them shows.
+    /// Connects without retries, so that every disturbance shows as an error.
     pub fn connect(
         stage: &'a Stage<'a>,
         server: &Server,
@@ -71,7 +69,7 @@ impl<'a> Neighbours<'a> {
         Ok(Neighbours { clients, settled_after: Duration::ZERO, stage, committed, failed, example })
     }
 
-    /// The 99th percentile of their transactions, of so many ms, in µs.
+    /// Runs transactions for `time` and returns their p99 latency.
     pub fn p99_us(&self, time: Duration) -> Result<f64, CheckError> {
         self.pace(time).map(|pace| pace.p99_us)
     }
@@ -119,7 +117,7 @@ impl<'a> Neighbours<'a> {
         thread::sleep(PAUSE);
     }
 
-    /// Measures them alone and beside an attack, which goes on until it is told that the round is over.
+    /// Measures each round without and with `attack`, which must run until its flag is set.
     pub fn beside(
         &self,
         attack: impl Fn(u32, &AtomicBool) -> Result<(), CheckError> + Sync,
@@ -145,24 +143,24 @@ impl<'a> Neighbours<'a> {
         Ok(Beside { alone_us, beside_us, slower, fewer })
     }
 
-    /// Their errors, in all.
+    /// Number of failed transactions.
     pub fn failed(&self) -> u64 {
         self.failed.load(Ordering::Relaxed)
     }
 
-    /// Holds what an attack did to them against limits.
+    /// Applies a limit to the increase in latency.
     pub fn judge(&self, beside: &Beside, slower_max: f64, findings: &mut Findings) {
-        findings.note("p99 of clients that behave, alone, us", beside.alone_us);
-        findings.note("  beside the attack, us", beside.beside_us);
-        findings.time_at_most("  times as long", beside.slower, slower_max);
+        findings.note("p99 of well-behaved clients, baseline, us", beside.alone_us);
+        findings.note("  during the attack, us", beside.beside_us);
+        findings.time_at_most("  ratio to baseline", beside.slower, slower_max);
         self.judge_errors(findings);
     }
 
-    /// Holds how many transactions they made beside an attack against a limit. How long the slowest took is told.
+    /// Applies a limit to the drop in throughput. Latency is only reported.
     pub fn judge_rate(&self, beside: &Beside, fewer_max: f64, findings: &mut Findings) {
-        findings.note("p99 of clients that behave, alone, us", beside.alone_us);
-        findings.note("  beside the attack, us", beside.beside_us);
-        findings.time_at_most("  times as many transactions alone", beside.fewer, fewer_max);
+        findings.note("p99 of well-behaved clients, baseline, us", beside.alone_us);
+        findings.note("  during the attack, us", beside.beside_us);
+        findings.time_at_most("  baseline throughput / throughput during the attack", beside.fewer, fewer_max);
         self.judge_errors(findings);
     }
 
@@ -173,7 +171,8 @@ impl<'a> Neighbours<'a> {
         }
     }
 
-    /// How many of the server's counters are not what these clients alone have made them, once the attackers are gone.
+    /// Waits for the attackers to be gone. Returns the number of server counters that these clients alone do not
+    /// explain.
     pub fn counters_off(&self) -> Result<u64, CheckError> {
         let give_up = Instant::now() + GONE_WITHIN;
         loop {
@@ -189,7 +188,7 @@ impl<'a> Neighbours<'a> {
     }
 }
 
-/// Does something while an attack goes on, which is told when it is over.
+/// Runs `action` while `attack` runs on another thread, then sets the attack's stop flag.
 pub fn while_attacked<T>(
     attack: impl FnOnce(&AtomicBool) -> Result<(), CheckError> + Send,
     doing_this: impl FnOnce() -> Result<T, CheckError>,
@@ -207,13 +206,13 @@ pub fn while_attacked<T>(
     })
 }
 
-/// This thread, and those that it starts, from now on take what others leave of the processors.
+/// Gives this thread, and those it spawns, the lowest scheduling priority.
 fn step_back() -> Result<(), CheckError> {
     let least = 19;
-    rustix::process::nice(least).map(drop).map_err(|error| doing("give others precedence")(error.into()))
+    rustix::process::nice(least).map(drop).map_err(|error| doing("lower the thread priority")(error.into()))
 }
 
-/// Does something on so many threads, which are told their numbers, and says the first error.
+/// Calls `work` with each index on `count` threads. Returns the first error.
 pub fn on_threads(count: u64, work: impl Fn(u64) -> Result<(), CheckError> + Sync) -> Result<(), CheckError> {
     let work = &work;
     thread::scope(|scope| {
@@ -222,7 +221,7 @@ pub fn on_threads(count: u64, work: impl Fn(u64) -> Result<(), CheckError> + Syn
     })
 }
 
-/// What a thread came to. A panic goes on here.
+/// Joins a thread and propagates its panic.
 pub fn joined<T>(thread: thread::ScopedJoinHandle<'_, T>) -> T {
     thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

@@ -1,5 +1,5 @@
-//! More clients than the server may have files open: those who are in work on, the log gets the files that it needs, nobody
-//! spins, and when the crowd has gone others come in again.
+//! File descriptor exhaustion. Connected clients must keep working, the log must still open files, the server must not
+//! spin, and new clients must be accepted once the excess clients leave.
 
 use std::io::{self, Read, Write};
 use std::net::TcpStream;
@@ -21,20 +21,20 @@ use crate::server::{Server, ServerSetup};
 
 /// Files that the server may have open.
 const FILES: u64 = 64;
-/// Clients that want in.
+/// Number of excess clients.
 const CROWD: usize = 200;
-/// Who was refused comes again after this time.
+/// Delay before a rejected client reconnects.
 const AGAIN_AFTER: Duration = Duration::from_millis(100);
-/// What the server may use of a processor while nobody works.
+/// Limit for the server's share of one CPU while idle.
 const CPU_MAX: f64 = 0.2;
-/// For how long nobody works.
+/// Length of the idle period.
 const QUIET: Duration = Duration::from_secs(2);
-/// How much longer those who are in may wait.
+/// Limit for the latency ratio of connected clients.
 const SLOWER_MAX: f64 = 1.5;
-/// Change ids of a large commit, and how many of them fill two segments of the log, 64 MiB each.
+/// Change IDs of a large commit, and how many of them fill two segments of the log, 64 MiB each.
 const LARGE_IDS: u64 = 1 << 18;
 const LARGE_COMMITS: u32 = 64;
-/// How long it may take until others come in again.
+/// Limit for the time until new clients are accepted again.
 const RECOVERS_WITHIN: Duration = Duration::from_secs(1);
 
 pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError> {
@@ -44,11 +44,11 @@ pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError
     let connect = || Client::connect(server.address(), ClientOptions { attempts_max: 1, ..ClientOptions::default() });
     let neighbours = Neighbours::connect(stage, &server, &ClientOptions::default())?;
     let writer = connect().map_err(|error| CheckError::Connect(error.into()))?;
-    let crowd = |is_over: &AtomicBool| crowd(server.address(), is_over).map_err(doing("open the crowd's connections"));
+    let crowd = |is_over: &AtomicBool| crowd(server.address(), is_over).map_err(doing("open the excess connections"));
 
     let beside = neighbours.beside(|_, is_over| crowd(is_over))?;
     let (share, failed) = while_attacked(crowd, || {
-        let share = cpu_share(pid, QUIET).map_err(doing("look at the server's processor time"))?;
+        let share = cpu_share(pid, QUIET).map_err(doing("read the server's CPU time"))?;
         let mut failed = 0;
         for _ in 0..LARGE_COMMITS {
             stage.check_interrupted()?;
@@ -70,17 +70,17 @@ pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError
     }
     let recovered = gone.elapsed().as_secs_f64();
 
-    findings.note("files that the server may have open", FILES as f64);
-    findings.note("  clients that want in besides", CROWD as f64);
-    findings.time_at_most("  share of a processor while nobody works", share, CPU_MAX);
+    findings.note("server's limit of open files", FILES as f64);
+    findings.note("  excess clients", CROWD as f64);
+    findings.time_at_most("  share of one CPU while idle", share, CPU_MAX);
     neighbours.judge(&beside, SLOWER_MAX, findings);
     findings.at_most("  large commits that failed, of 64 over two segments", f64::from(failed), 0.0);
-    findings.at_most("  others who never came in again", f64::from(u8::from(!is_in)), 0.0);
-    findings.time_at_most("  seconds until others came in again", recovered, RECOVERS_WITHIN.as_secs_f64());
+    findings.at_most("  new clients never accepted afterwards", f64::from(u8::from(!is_in)), 0.0);
+    findings.time_at_most("  seconds until a new client was accepted", recovered, RECOVERS_WITHIN.as_secs_f64());
     Ok(())
 }
 
-/// So many clients say hello, stay if they are let in, and come again if they are not.
+/// Keeps [`CROWD`] clients connected, reconnecting those that are rejected.
 fn crowd(address: &str, is_over: &AtomicBool) -> io::Result<()> {
     let mut crowd: Vec<Option<TcpStream>> = (0..CROWD).map(|_| None).collect();
     while !is_over.load(Ordering::Relaxed) {

@@ -1,7 +1,7 @@
-//! Clients whose host vanishes without a word: their connections are given up within a minute, and what they had open ends
-//! when their grace is over.
+//! Half-open connections: the clients' host disappears. The server must close their connections within a minute, and
+//! end their transactions after the grace period.
 //!
-//! They are on a host of their own, which loses its address: what is sent there arrives nowhere. That takes root.
+//! The clients run in a network namespace whose address is then removed. This requires root.
 
 use std::fs::File;
 use std::net::TcpStream;
@@ -22,21 +22,20 @@ use crate::error::{CheckError, doing};
 use crate::raw;
 use crate::server::{Server, ServerSetup};
 
-/// How long connections to nobody may last, with the time between two looks.
+/// Limit for closing a half-open connection, including the polling interval.
 const GONE_WITHIN: Duration = Duration::from_secs(62);
-/// How much longer their transactions may: the grace of 5 s, and a moment.
+/// Limit for ending its transactions: the grace period of 5 s later, plus a margin.
 const ENDED_WITHIN: Duration = Duration::from_secs(69);
-/// After this time nothing is waited for any more.
+/// Overall timeout.
 const PATIENCE: Duration = Duration::from_secs(120);
-/// How often the server is asked.
 const LOOK_EVERY: Duration = Duration::from_millis(250);
-/// None of these transactions ends by itself meanwhile: an hour.
+/// Transaction timeout: an hour, so that none expires during the scenario.
 const TIMEOUT_MS: u64 = 3_600_000;
 
-/// A network of its own, joined to this one by a cable. It goes with this.
+/// A network namespace connected by a veth pair. Removed on drop.
 struct Elsewhere {
     name: String,
-    /// This end of the cable, and the address there.
+    /// The local veth device and its address.
     cable: String,
     address: String,
 }
@@ -58,7 +57,7 @@ pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError
     let before = state()?;
     elsewhere.vanish()?;
     let vanished = Instant::now();
-    // Their last words go nowhere.
+    // The FIN packets no longer reach the server.
     drop(there);
     let (mut gone, mut ended) = (None, None);
     while (gone.is_none() || ended.is_none()) && vanished.elapsed() < PATIENCE {
@@ -72,8 +71,8 @@ pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError
     findings.at_least("  with a transaction open", before.open as f64, f64::from(stage.args.peers));
     let [gone, ended] = [gone, ended].map(|after| after.unwrap_or(f64::INFINITY));
     let left = [gone, ended].iter().filter(|after| after.is_infinite()).count();
-    findings.at_most("  connections or transactions that never went", left as f64, 0.0);
-    findings.time_at_most("  seconds until their connections were given up", gone, GONE_WITHIN.as_secs_f64());
+    findings.at_most("  connections or transactions that never ended", left as f64, 0.0);
+    findings.time_at_most("  seconds until their connections were closed", gone, GONE_WITHIN.as_secs_f64());
     findings.time_at_most("  seconds until their transactions had ended", ended, ENDED_WITHIN.as_secs_f64());
     Ok(())
 }
@@ -81,9 +80,9 @@ pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError
 impl Elsewhere {
     fn make() -> Result<Elsewhere, CheckError> {
         if !geteuid().is_root() {
-            return Err(CheckError::Impossible("a network of its own takes root"));
+            return Err(CheckError::Impossible("creating a network namespace requires root"));
         }
-        // Names and addresses that no other run has at this time. The addresses are those for tests of networks.
+        // The process ID keeps concurrent runs apart. 198.18.0.0/15 is reserved for network tests.
         let pid = std::process::id();
         let (name, cable) = (format!("seriatim-{pid}"), format!("srt{pid}"));
         let [high, low] = ((pid % (1 << 14)) as u16 * 4).to_be_bytes();
@@ -99,10 +98,10 @@ impl Elsewhere {
         Ok(elsewhere)
     }
 
-    /// Clients there, each with a transaction open.
+    /// Connects `count` clients from the namespace, each with an open transaction.
     fn connect(&self, address: &str, count: u32) -> Result<Vec<TcpStream>, CheckError> {
         let network = File::open(format!("/run/netns/{}", self.name)).map_err(doing("find the other network"))?;
-        // Only this thread goes there. What it opens stays there.
+        // Only this thread enters the namespace; its sockets stay there.
         let connected = thread::scope(|scope| {
             let clients = scope.spawn(|| {
                 move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))?;
@@ -118,7 +117,7 @@ impl Elsewhere {
         connected.map_err(doing("connect from the other network"))
     }
 
-    /// From now on nobody there hears anything, or is heard.
+    /// Removes the namespace's address, so that no packet passes in either direction.
     fn vanish(&self) -> Result<(), CheckError> {
         ip(&["-n", &self.name, "addr", "flush", "dev", "cable"])
     }
@@ -126,7 +125,7 @@ impl Elsewhere {
 
 impl Drop for Elsewhere {
     fn drop(&mut self) {
-        // The network goes with its last socket; the cable at once.
+        // The veth pair is removed at once, the namespace with its last socket.
         for arguments in [["link", "del", &self.cable], ["netns", "del", &self.name]] {
             let _ = ip(&arguments);
         }
@@ -138,8 +137,8 @@ fn ip(arguments: &[&str]) -> Result<(), CheckError> {
         Ok(output) if output.status.success() => Ok(()),
         Ok(output) => {
             tracing::warn!("ip {}: {}", arguments.join(" "), String::from_utf8_lossy(&output.stderr).trim());
-            Err(CheckError::Impossible("this system does not allow networks of one's own"))
+            Err(CheckError::Impossible("this system does not allow network namespaces"))
         }
-        Err(_) => Err(CheckError::Impossible("there is no `ip` (Debian: iproute2)")),
+        Err(_) => Err(CheckError::Impossible("`ip` is not installed (Debian package iproute2)")),
     }
 }

@@ -1,5 +1,5 @@
-//! The largest change sets over many connections beside small ones, and more transactions begun than there is room for: what is
-//! too much is refused by name, memory is bounded, and whoever asks for little waits little.
+//! Maximum-size change sets on many connections, and more open transactions than allowed. The server must refuse the
+//! excess with specific errors, bound its memory, and keep serving small transactions.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -18,26 +18,26 @@ use crate::error::{CheckError, doing};
 use crate::process::resident_bytes;
 use crate::server::{Server, ServerSetup};
 
-/// Connections that commit the largest change sets,
+/// Connections that commit maximum-size change sets.
 const CONNECTIONS: u64 = 64;
-/// and while others are measured, who have the same processors as their clients here.
+/// The same while the well-behaved clients are measured: fewer, because all clients share the CPUs.
 const CONNECTIONS_BESIDE: u64 = 2;
-/// How many times as many small ones are committed without them.
+/// Limit for the factor by which the throughput of small transactions drops.
 const FEWER_MAX: f64 = 2.0;
-/// What the server may grow by: 640 MiB.
+/// Limit for the server's memory growth: 640 MiB.
 const GROWN_MAX: u64 = 640 << 20;
 /// Transactions that may be open.
 const BEGUN: u32 = 1 << 20;
-/// Of these begun in one frame.
+/// Transactions begun per frame.
 const BLOCK: u32 = 1 << 10;
-/// How long after they have gone others can begin again: the grace of 5 s, and time to end so many.
+/// Limit for the time until begins succeed again: the grace period of 5 s, plus time to end the abandoned transactions.
 const ROOM_WITHIN: Duration = Duration::from_secs(15);
 
-/// What came of the large ones.
+/// Outcomes of the large commits.
 #[derive(Default)]
 struct Tally {
     committed: AtomicU64,
-    /// Refused with a reason that says what to do.
+    /// Refused with a specific error.
     refused: AtomicU64,
     failed: AtomicU64,
     /// The first error of each kind.
@@ -54,7 +54,7 @@ impl Tally {
 pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError> {
     let server = Server::start(ServerSetup::within(&stage.directory))?;
     let pid = server.process_id().ok_or(CheckError::Gone)?;
-    let memory = || resident_bytes(pid).map_err(doing("look at the server's memory"));
+    let memory = || resident_bytes(pid).map_err(doing("read the server's memory usage"));
     let neighbours = Neighbours::connect(stage, &server, &ClientOptions::default())?;
     let ids = if stage.args.quick { CHANGE_IDS_MAX / 10 } else { CHANGE_IDS_MAX };
     let (tally, grown, before) = (Tally::default(), AtomicU64::new(0), memory()?);
@@ -76,9 +76,9 @@ pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError
     let side = Duration::from_millis(stage.args.side_ms);
     while_attacked(|is_over| attack(CONNECTIONS, u32::MAX, is_over), || stage.wait(side))?;
     let count = |count: &AtomicU64| count.load(Ordering::Relaxed) as f64;
-    findings.note("change ids of a large set", ids as f64);
+    findings.note("change IDs per large commit", ids as f64);
     findings.at_least("  committed over 64 connections", count(&tally.committed), 1.0);
-    findings.note("  refused for a time", count(&tally.refused));
+    findings.note("  refused temporarily", count(&tally.refused));
     findings.at_most("  that failed otherwise", count(&tally.failed), 0.0);
     for (what, example) in tally.examples.into_inner().unwrap_or_else(PoisonError::into_inner) {
         findings.say(format!("{what}, for example: {example}"));
@@ -99,8 +99,8 @@ pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError
     findings.note("transactions begun and not ended", f64::from(begun));
     findings.at_least("  refused, since too many are open", f64::from(refused), 1.0);
     findings.at_most("  refused for other reasons", f64::from(other), 0.0);
-    findings.at_most("  others who could never begin again", f64::from(u8::from(!may_begin)), 0.0);
-    findings.time_at_most("  seconds until others could begin again", room_after, ROOM_WITHIN.as_secs_f64());
+    findings.at_most("  clients unable to begin afterwards", f64::from(u8::from(!may_begin)), 0.0);
+    findings.time_at_most("  seconds until begins succeeded again", room_after, ROOM_WITHIN.as_secs_f64());
     let [grown, limit] = [grown.into_inner(), GROWN_MAX].map(|bytes| (bytes >> 20) as f64);
     findings.at_most("server's memory grew by, MiB", grown, limit);
     Ok(())
@@ -116,7 +116,7 @@ fn commit_large(address: &str, ids: usize, seed: u64, tally: &Tally, is_over: &A
             match client.begin(BeginOptions::default()).and_then(|tx| tx.commit(&changes)) {
                 Ok(_) => tally.committed.fetch_add(1, Ordering::Relaxed),
                 Err(error) if is_typed(&error) => {
-                    tally.say("refused for a time", &error);
+                    tally.say("refused temporarily", &error);
                     tally.refused.fetch_add(1, Ordering::Relaxed)
                 }
                 Err(error) => return Err(error),
@@ -130,7 +130,7 @@ fn commit_large(address: &str, ids: usize, seed: u64, tally: &Tally, is_over: &A
     }
 }
 
-/// True if the server has said what is too much.
+/// Whether the server refused the request with a specific error.
 fn is_typed(error: &Error) -> bool {
     let by_commit = matches!(
         error,
@@ -144,7 +144,8 @@ fn is_typed(error: &Error) -> bool {
     by_commit || matches!(error, Error::Begin(BeginError::Overloaded(_)) | Error::Server(_))
 }
 
-/// Begins until there is no room, and goes. How many began, how many were refused for it, and how many for something else.
+/// Begins transactions up to the server's limit, then disconnects. Returns the numbers begun, refused for that limit,
+/// and refused for other reasons.
 fn begin_too_many(server: &Server) -> Result<(u32, u32, u32), CheckError> {
     let lost = |error: Error| CheckError::Connect(error.into());
     let mut bulk = BulkConnection::connect(server.address(), &ClientOptions::default()).map_err(lost)?;
@@ -154,7 +155,7 @@ fn begin_too_many(server: &Server) -> Result<(u32, u32, u32), CheckError> {
         match bulk.next_answer().map_err(lost)?.1 {
             Answer::Begun(Ok(_)) => begun += BLOCK,
             Answer::Begun(Err(BeginError::Overloaded(Full::OpenTransactions))) => refused += BLOCK,
-            // The log is to keep up first.
+            // Let the log catch up.
             Answer::Begun(Err(BeginError::Overloaded(_))) => thread::sleep(Duration::from_millis(1)),
             _ => other += BLOCK,
         }

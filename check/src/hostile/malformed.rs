@@ -1,4 +1,5 @@
-//! Frames that are none: each is answered with the error that it deserves, or its connection closed, and nobody else notices.
+//! Malformed frames. The server must reply with the right error or close the connection, without affecting other
+//! clients.
 
 use std::io::{self, Write};
 use std::net::{Shutdown, TcpStream};
@@ -22,32 +23,32 @@ use crate::process::resident_bytes;
 use crate::raw::{hear_out, hello};
 use crate::server::{Server, ServerSetup};
 
-/// Threads that send them.
+/// Number of sending threads.
 const ATTACKERS: u64 = 2;
 /// How long an answer may take.
 const ANSWER_WITHIN: Duration = Duration::from_secs(10);
-/// How much longer the others may wait.
+/// Limit for the latency ratio of well-behaved clients.
 const SLOWER_MAX: f64 = 2.0;
-/// What the server may grow by: 64 MiB.
+/// Limit for the server's memory growth: 64 MiB.
 const GROWN_MAX: u64 = 64 << 20;
 
-/// What is said over one connection, and what there is to be heard.
+/// The bytes to send on one connection, and the expected errors.
 struct Talk {
     bytes: Vec<u8>,
     frames: u64,
     answers: Vec<ErrorCode>,
 }
 
-/// What came of all talks.
+/// Results of all cases.
 #[derive(Default)]
 struct Tally {
     frames: AtomicU64,
     answered: AtomicU64,
-    /// The connection was closed, and the answer that belongs to it was not heard.
+    /// The connection closed before the expected error arrived.
     unheard: AtomicU64,
-    /// Something else was answered.
+    /// The reply was not the expected error.
     wrong: AtomicU64,
-    /// Nothing came, and no end.
+    /// The connection was still open at the timeout.
     hung: AtomicU64,
     example: Mutex<Option<String>>,
 }
@@ -55,7 +56,7 @@ struct Tally {
 pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError> {
     let server = Server::start(ServerSetup::within(&stage.directory))?;
     let pid = server.process_id().ok_or(CheckError::Gone)?;
-    let memory = || resident_bytes(pid).map_err(doing("look at the server's memory"));
+    let memory = || resident_bytes(pid).map_err(doing("read the server's memory usage"));
     let neighbours = Neighbours::connect(stage, &server, &ClientOptions::default())?;
     let tally = Tally::default();
     let (share, grown) = (stage.args.frames.div_ceil(u64::from(stage.args.rounds)), AtomicU64::new(0));
@@ -74,33 +75,33 @@ pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError
     })?;
 
     let count = |count: &AtomicU64| count.load(Ordering::Relaxed) as f64;
-    findings.at_least("frames that are none", count(&tally.frames), stage.args.frames as f64);
-    findings.note("  errors that answered them", count(&tally.answered));
-    findings.note("  connections closed before their error was heard", count(&tally.unheard));
-    findings.at_most("  answers other than their error", count(&tally.wrong), 0.0);
+    findings.at_least("malformed frames", count(&tally.frames), stage.args.frames as f64);
+    findings.note("  error replies", count(&tally.answered));
+    findings.note("  connections closed before the error arrived", count(&tally.unheard));
+    findings.at_most("  unexpected replies", count(&tally.wrong), 0.0);
     findings.at_most("  connections neither answered nor closed", count(&tally.hung), 0.0);
     if let Some(example) = tally.example.into_inner().unwrap_or_else(PoisonError::into_inner) {
         findings.say(example);
     }
     neighbours.judge(&beside, SLOWER_MAX, findings);
     findings.at_most("server's memory grew by, MiB", (grown.into_inner() >> 20) as f64, (GROWN_MAX >> 20) as f64);
-    findings.at_most("counters of the server that are wrong", neighbours.counters_off()? as f64, 0.0);
+    findings.at_most("incorrect server counters", neighbours.counters_off()? as f64, 0.0);
     Ok(())
 }
 
-/// Says it over a connection of its own, in one piece or in two, and compares what comes back.
+/// Sends a case on a new connection, in one or two writes, and compares the replies.
 fn say(address: &str, talk: Talk, tally: &Tally, rng: &mut Rng) -> io::Result<()> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(ANSWER_WITHIN))?;
     let number = tally.frames.fetch_add(talk.frames, Ordering::Relaxed);
-    // One in four is cut, at every byte in turn.
+    // One case in four is split, at a position that cycles through all bytes.
     let cut = if rng.u8(..4) == 0 { number as usize % talk.bytes.len() } else { 0 };
     let (first, second) = talk.bytes.split_at(cut);
     // The server may close as soon as it has seen enough.
     let sent = stream.write_all(first).and_then(|()| stream.write_all(second));
     if sent.is_ok() && !talk.answers.last().is_some_and(|answer| answer.closes()) {
-        // It waits for the rest otherwise, which is right.
+        // Otherwise the server would rightly wait for more input.
         let _ = stream.shutdown(Shutdown::Write);
     }
     let heard = hear_out(&mut stream)?;
@@ -117,9 +118,8 @@ fn say(address: &str, talk: Talk, tally: &Tally, rng: &mut Rng) -> io::Result<()
     what.fetch_add(1, Ordering::Relaxed);
     if !std::ptr::eq(what, &tally.unheard) {
         let mut example = tally.example.lock().unwrap_or_else(PoisonError::into_inner);
-        example.get_or_insert_with(|| {
-            format!("{:?} was due, and this came: {heard:?}, for {:02x?}", talk.answers, talk.bytes)
-        });
+        example
+            .get_or_insert_with(|| format!("expected {:?}, received {heard:?}, for {:02x?}", talk.answers, talk.bytes));
     }
     Ok(())
 }
@@ -128,36 +128,37 @@ fn talk(rng: &mut Rng) -> Talk {
     let one = |bytes: Vec<u8>, answers: Vec<ErrorCode>| Talk { bytes, frames: 1, answers };
     let after_hello = |frame: &[u8]| [&hello()[..], frame].concat();
     match rng.u8(..7) {
-        // Cut off.
+        // Truncated frame.
         0 => {
             let frame = frame(rng, 2);
             one(after_hello(&frame[..rng.usize(1..frame.len())]), vec![])
         }
-        // Larger than any may be.
+        // Oversized frame.
         1 => {
             let mut frame = frame(rng, 2);
             frame[..4].copy_from_slice(&rng.u32(BODY_BYTES_MAX + 1..).to_le_bytes());
             one(after_hello(&frame), vec![ErrorCode::FrameTooLarge])
         }
-        // Of another version.
+        // Unsupported protocol version.
         2 => {
             let (mut bytes, version) = (Vec::new(), rng.u16(seriatim_wire::VERSION + 1..));
             Hello { version_min: version, version_max: version, ..Hello::new(0) }.encode(&mut bytes, 1);
             one(bytes, vec![ErrorCode::BadVersion])
         }
-        // Operations that there are not: the connection stays, so there are some of them.
+        // Unknown op codes. They do not close the connection, so send several.
         3 => {
             let frames = rng.u64(1..8);
             let mut bytes = hello();
             for id in 0..frames {
                 let mut frame = frame(rng, id + 2);
-                frame[4] =
-                    std::iter::repeat_with(|| rng.u8(..)).find(|op| Op::from_u8(*op).is_none()).expect("most are none");
+                frame[4] = std::iter::repeat_with(|| rng.u8(..))
+                    .find(|op| Op::from_u8(*op).is_none())
+                    .expect("most op codes are unused");
                 bytes.extend(frame);
             }
             Talk { bytes, frames, answers: vec![ErrorCode::UnknownOp; frames as usize] }
         }
-        // Something else than this protocol, with and without a length that could be one.
+        // Random bytes, with or without a plausible length.
         4 => {
             let mut bytes = vec![0; rng.usize(HEADER_BYTES..200)];
             rng.fill(&mut bytes);
@@ -173,7 +174,7 @@ fn talk(rng: &mut Rng) -> Talk {
             };
             one(bytes, answer)
         }
-        // Counts that say more or less than there is, and bytes that are not what they were.
+        // A body of the wrong length, or corrupted bytes.
         kind => loop {
             let mut frame = frame(rng, 2);
             if kind == 5 {
@@ -190,7 +191,7 @@ fn talk(rng: &mut Rng) -> Talk {
     }
 }
 
-/// What is wrong with a frame that has come whole, if anything is.
+/// The error that a complete frame should cause, if any.
 fn fault(bytes: &[u8]) -> Option<ErrorCode> {
     let mut frames = Frames::new(bytes, BODY_BYTES_MAX);
     let frame = match frames.next() {
@@ -203,7 +204,7 @@ fn fault(bytes: &[u8]) -> Option<ErrorCode> {
     (code != ErrorCode::LimitExceeded || frame.op != Op::Begin as u8).then_some(code)
 }
 
-/// A frame as it should be.
+/// A random well-formed frame.
 fn frame(rng: &mut Rng, id: u64) -> Vec<u8> {
     let mut out = Vec::new();
     let pointers: Vec<_> = (0..rng.u64(1..9)).map(|_| WritePointer(rng.u64(..))).collect();
@@ -221,7 +222,7 @@ fn frame(rng: &mut Rng, id: u64) -> Vec<u8> {
             request::begin(
                 &mut out,
                 id,
-                &BeginRequest { options, count: rng.u32(..), base: None, label: Some("nobody") },
+                &BeginRequest { options, count: rng.u32(..), base: None, label: Some("random") },
             );
         }
         4 => {

@@ -1,4 +1,5 @@
-//! Ten times the work that a server can do, for a while. It may be slow then; soon afterwards it is as quick as before.
+//! Ten times the server's maximum throughput. Latency may rise during the overload, but must return to normal soon
+//! after.
 
 use std::time::{Duration, Instant};
 
@@ -13,22 +14,22 @@ use crate::process::resident_bytes;
 use crate::server::{Server, ServerSetup, StorageKind};
 use crate::servers::{Servers, ServersSetup};
 
-/// How many times what it can do is asked for.
+/// Offered load as a multiple of the maximum throughput.
 const TIMES: f64 = 10.0;
-/// How long the others may take to be as quick as before.
+/// Limit for the time until latency is normal again.
 const NORMAL_WITHIN: Duration = Duration::from_secs(5);
-/// What counts as that.
+/// The highest latency ratio that counts as normal.
 const SLOWER_MAX: f64 = 1.5;
-/// What the server may grow by: 512 MiB.
+/// Limit for the server's memory growth: 512 MiB.
 const GROWN_MAX: u64 = 512 << 20;
 
 pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError> {
     let server = Server::start(ServerSetup::within(&stage.directory))?;
     let pid = server.process_id().ok_or(CheckError::Gone)?;
-    let memory = || resident_bytes(pid).map_err(doing("look at the server's memory"));
+    let memory = || resident_bytes(pid).map_err(doing("read the server's memory usage"));
     let side = Duration::from_millis(stage.args.side_ms);
     let load = Load { warmup: side / 4, measured: side, seed: stage.seed, ..Load::default() };
-    // The first load takes the memory that the server will have from then on.
+    // This first load also brings the server's memory to its steady state.
     let can_do = drive(server.address(), &load)?.tx_per_s;
     let neighbours = Neighbours::connect(stage, &server, &ClientOptions::default())?;
     neighbours.p99_us(side)?;
@@ -52,12 +53,12 @@ pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError
             break waited;
         }
     };
-    findings.note("transactions a second that it can do", can_do);
-    findings.note("  done while ten times as many were asked for", done);
-    findings.note("p99 of clients that behave, alone, us", alone);
-    findings.note("  beside the overload, us", beside);
+    findings.note("maximum throughput, tx/s", can_do);
+    findings.note("  throughput under tenfold load", done);
+    findings.note("p99 of well-behaved clients, baseline, us", alone);
+    findings.note("  during the overload, us", beside);
     findings.time_at_most(
-        "  seconds until it was normal again",
+        "  seconds until latency was normal again",
         normal_after.as_secs_f64(),
         NORMAL_WITHIN.as_secs_f64(),
     );
@@ -66,7 +67,7 @@ pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError
     Ok(())
 }
 
-/// The members of a cluster are as busy as their machine can be, and still hear each other in time: the same one leads.
+/// Overloads a cluster. Heartbeats must still arrive in time, so that the leader does not change.
 pub fn play_cluster(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError> {
     let setup =
         ServersSetup { nodes: 3, storage: StorageKind::Disk, plant: None, cuts: false, hangs: false, arguments: &[] };
@@ -79,16 +80,16 @@ pub fn play_cluster(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), Ch
     let time = Duration::from_secs(stage.args.overload_secs);
     let overload = Load { rate: Some(TIMES * can_do), depth: 4_096, warmup: Duration::ZERO, measured: time, ..load };
     let done = drive(leader, &overload)?.tx_per_s;
-    findings.note("transactions a second that three members can do", can_do);
-    findings.note("  done while ten times as many were asked for", done);
-    findings.time_at_most("  times that another one led", (servers.token()? - before) as f64, 0.0);
+    findings.note("maximum throughput of three members, tx/s", can_do);
+    findings.note("  throughput under tenfold load", done);
+    findings.time_at_most("  leader changes", (servers.token()? - before) as f64, 0.0);
     Ok(())
 }
 
 fn drive(address: &str, load: &Load) -> Result<Report, CheckError> {
     match drive_server(load, Address::from(address), &mut |_| {}) {
         Ok(report) => Ok(report),
-        // Who asks for too much, and steps back for others, may not have heard all answers when its time is over.
+        // An overloading generator at low priority may still have replies outstanding at the end.
         Err(Failed { error: Error::Stalled { .. }, partial: Some(report) }) if load.rate.is_some() => Ok(*report),
         Err(failed) => Err(CheckError::Load(failed.error)),
     }

@@ -1,5 +1,5 @@
-//! Peers that are slow: some ask and never read the answers, others send a byte a second. What the server keeps for them is
-//! bounded, and so is its patience.
+//! Slow clients: some never read their replies, others send one byte per second. The server must bound their buffers
+//! and time out incomplete handshakes.
 
 use std::io::{self, Write};
 use std::net::TcpStream;
@@ -18,32 +18,32 @@ use crate::process::resident_bytes;
 use crate::raw::{connect, hello};
 use crate::server::{Server, ServerSetup};
 
-/// How much longer the others may wait.
+/// Limit for the latency ratio of well-behaved clients.
 const SLOWER_MAX: f64 = 1.5;
-/// What the server may grow by, whatever the number of peers: 512 MiB. Without a bound each that does not read takes 4.6 MiB.
+/// Limit for the server's memory growth, for any number of clients. Without a bound, each client that does not read
+/// costs 4.6 MiB.
 const GROWN_MAX: u64 = 512 << 20;
 /// Bytes of a request whose answer is not read.
 const PING_BYTES: usize = 64 << 10;
-/// So much of a hello is not all of it.
+/// Length of an incomplete hello.
 const HELLO_IN_PART: usize = 30;
-/// By then who does not read has sent all that is taken of it.
+/// Time after which clients that do not read have filled all buffers.
 const FILLED_AFTER: Duration = Duration::from_secs(4);
-/// Who sends a byte does it so often.
 const BYTE_EVERY: Duration = Duration::from_secs(1);
-/// Pause between two looks at who takes more.
+/// Pause between attempts to write more.
 const PAUSE: Duration = Duration::from_millis(10);
-/// By then whoever has not said hello was sent away, and has noticed: the server gives them 10 s.
+/// Time by which clients without a complete hello have noticed their disconnection. The server allows them 10 s.
 const HELLO_WITHIN: Duration = Duration::from_secs(14);
 
-/// One of them.
+/// A slow client.
 struct Peer {
     stream: TcpStream,
-    /// What it says, over and over.
+    /// The bytes that the client sends repeatedly.
     says: Vec<u8>,
     said: usize,
-    /// It sends as much as is taken, and reads nothing.
+    /// The client writes as much as it can and never reads.
     is_deaf: bool,
-    /// It never gets to the end of its hello.
+    /// The client never completes its hello.
     is_stranger: bool,
     is_closed: bool,
 }
@@ -51,13 +51,13 @@ struct Peer {
 pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError> {
     let server = Server::start(ServerSetup::within(&stage.directory))?;
     let pid = server.process_id().ok_or(CheckError::Gone)?;
-    let memory = || resident_bytes(pid).map_err(doing("look at the server's memory"));
+    let memory = || resident_bytes(pid).map_err(doing("read the server's memory usage"));
     let mut neighbours = Neighbours::connect(stage, &server, &ClientOptions::default())?;
     neighbours.settled_after = FILLED_AFTER;
     let grown = AtomicU64::new(0);
     let hold = |is_over: &AtomicBool| -> Result<Vec<Peer>, CheckError> {
         let before = memory()?;
-        let mut peers = peers(server.address(), stage.args.peers).map_err(doing("connect slow peers"))?;
+        let mut peers = peers(server.address(), stage.args.peers).map_err(doing("connect slow clients"))?;
         let mut byte_at = Instant::now();
         while !is_over.load(Ordering::Relaxed) {
             let is_time = byte_at <= Instant::now();
@@ -69,7 +69,7 @@ pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError
         Ok(peers)
     };
     let beside = neighbours.beside(|_, is_over| hold(is_over).map(drop))?;
-    findings.note("slow peers", f64::from(stage.args.peers));
+    findings.note("slow clients", f64::from(stage.args.peers));
     neighbours.judge(&beside, SLOWER_MAX, findings);
     if !stage.args.quick {
         let mut strangers = 0;
@@ -78,15 +78,15 @@ pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError
             Ok(())
         };
         while_attacked(stay, || stage.wait(HELLO_WITHIN))?;
-        findings.at_most("peers that never finished their hello, and are there", strangers as f64, 0.0);
+        findings.at_most("clients still connected without a complete hello", strangers as f64, 0.0);
     }
     let [grown, limit] = [grown.into_inner(), GROWN_MAX].map(|bytes| (bytes >> 20) as f64);
     findings.at_most("server's memory grew by, MiB", grown, limit);
-    findings.at_most("counters of the server that are wrong", neighbours.counters_off()? as f64, 0.0);
+    findings.at_most("incorrect server counters", neighbours.counters_off()? as f64, 0.0);
     Ok(())
 }
 
-/// Half of them do not read. A quarter has not finished its hello, and a quarter a frame that is as large as one may be.
+/// Connects the clients: half never read, a quarter trickle a hello, and a quarter trickle a maximum-size frame.
 fn peers(address: &str, count: u32) -> io::Result<Vec<Peer>> {
     let mut ping = Vec::new();
     request::ping(&mut ping, 2, &[7; PING_BYTES]);
@@ -96,7 +96,7 @@ fn peers(address: &str, count: u32) -> io::Result<Vec<Peer>> {
     let peer = |stream: TcpStream, says: &[u8], is_deaf: bool, is_stranger: bool| {
         stream.set_nonblocking(true)?;
         if is_deaf {
-            // Its own system has no room for what it does not read: the server keeps it.
+            // A small receive buffer forces the server to hold the unread replies.
             set_socket_recv_buffer_size(&stream, 4096)?;
         }
         io::Result::Ok(Peer { stream, says: says.to_vec(), said: 0, is_deaf, is_stranger, is_closed: false })
@@ -115,7 +115,7 @@ fn peers(address: &str, count: u32) -> io::Result<Vec<Peer>> {
 }
 
 impl Peer {
-    /// Sends as much as is taken, or a single byte.
+    /// Writes until the socket blocks, or a single byte for a trickling client.
     fn speak(&mut self) {
         while !self.is_closed {
             let rest = &self.says[self.said..];

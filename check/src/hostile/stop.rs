@@ -1,5 +1,5 @@
-//! A stop under load: it takes less than ten seconds, whoever is connected is told, and what was acknowledged is there
-//! afterwards. A disk that is stuck then, or a panic anywhere, ends the process as well, and its exit code tells.
+//! Shutdown under load must take less than ten seconds, notify connected clients and keep all acknowledged commits.
+//! With a stuck disk, or after a panic in any thread, the process must also exit, with a distinct code.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -18,11 +18,11 @@ use crate::server::{Server, ServerSetup, StorageKind};
 
 /// Threads that begin and commit.
 const WORKERS: u32 = 16;
-/// Connections that listen to what the server says last.
+/// Idle connections that expect the shutdown notification.
 const LISTENERS: u32 = 50;
 /// How long a stop may take.
 const STOPS_WITHIN: Duration = Duration::from_secs(10);
-/// For how long it is waited for.
+/// Timeout for the process to exit.
 const PATIENCE: Duration = Duration::from_secs(20);
 /// Exit code of a server that could not stop cleanly, and of one that panicked.
 const NOT_CLEAN: i32 = 1;
@@ -31,12 +31,12 @@ const PANICKED: i32 = 101;
 pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError> {
     under_load(stage, findings)?;
     stage.check_interrupted()?;
-    // The disk is stuck when the server is to stop.
+    // The disk hangs during shutdown.
     let stuck = planted(stage, "stuck-disk")?;
     let (took, code) = stop(&stuck)?;
-    findings.time_at_most("with a stuck disk: seconds that a stop took", took, STOPS_WITHIN.as_secs_f64());
+    findings.time_at_most("with a stuck disk: seconds to shut down", took, STOPS_WITHIN.as_secs_f64());
     findings.at_most("  exit codes other than 1", f64::from(u8::from(code != Some(NOT_CLEAN))), 0.0);
-    // It is up for a moment, or not even that.
+    // The server may panic before or just after it starts listening.
     let code = match planted(stage, "panic-in-a-thread") {
         Ok(server) => server.ended_within(PATIENCE)?.and_then(|status| status.code()),
         Err(CheckError::ServerEnded { status, .. }) => status.code(),
@@ -46,15 +46,15 @@ pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError
     Ok(())
 }
 
-/// A server with a known fault, which keeps nothing.
+/// Starts an in-memory server with an injected fault.
 fn planted(stage: &Stage<'_>, plant: &str) -> Result<Server, CheckError> {
     let directory = stage.directory.join(plant);
-    std::fs::create_dir(&directory).map_err(doing("make a directory"))?;
+    std::fs::create_dir(&directory).map_err(doing("create a directory"))?;
     let arguments = vec!["--plant".into(), plant.into()];
     Server::start(ServerSetup { storage: StorageKind::Memory, arguments, ..ServerSetup::within(&directory) })
 }
 
-/// Asks a server to stop; how many seconds that took, and its exit code.
+/// Sends SIGTERM. Returns the seconds until the exit, and the exit code.
 fn stop(server: &Server) -> Result<(f64, Option<i32>), CheckError> {
     let asked = Instant::now();
     server.signal(Signal::TERM)?;
@@ -80,15 +80,15 @@ fn under_load(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckErr
             Ok(())
         };
         let lived = live();
-        // Its clients wait for a server that has not ended.
+        // The load threads do not end while the server runs.
         server.kill();
         lived
     })?;
     let (took, code) = stopped;
-    findings.time_at_most("under load: seconds that a stop took", took, STOPS_WITHIN.as_secs_f64());
+    findings.time_at_most("under load: seconds to shut down", took, STOPS_WITHIN.as_secs_f64());
     findings.at_most("  exit codes other than 0", f64::from(u8::from(code != Some(0))), 0.0);
-    findings.at_least("  of 50 idle connections, told that it stops", f64::from(told), f64::from(LISTENERS));
-    findings.at_most("  neither told nor closed", f64::from(left_hanging), 0.0);
+    findings.at_least("  of 50 idle connections, notified of the shutdown", f64::from(told), f64::from(LISTENERS));
+    findings.at_most("  neither notified nor closed", f64::from(left_hanging), 0.0);
 
     server.restart()?;
     let client = Client::connect(server.address(), ClientOptions::default());
@@ -99,6 +99,6 @@ fn under_load(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckErr
         lost += u32::from(status != Status::Committed(*csn));
     }
     findings.at_least("  commits that were acknowledged", seen.committed.len() as f64, 1.0);
-    findings.at_most("  of these not there after the next start", f64::from(lost), 0.0);
+    findings.at_most("  of these lost after a restart", f64::from(lost), 0.0);
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Strangers at a server with TLS and tokens: they are refused, whatever they try, keep nobody out, and no secret is in what
-//! the server says. Meanwhile tokens and certificates are replaced, which those who are in do not notice.
+//! Unauthenticated connections to a server with TLS and tokens. They must be rejected and must not lock out valid
+//! clients, and the server must log no secret. Reloading tokens and certificates must not affect connected clients.
 
 use std::io::{self, Write};
 use std::net::TcpStream;
@@ -31,18 +31,18 @@ const KEY: &str = include_str!("../../../cli/tests/certificates/key.pem");
 
 /// Threads that try tokens.
 const ATTACKERS: u64 = 2;
-/// How many times as many transactions the others may make without them.
+/// Limit for the factor by which the throughput of valid clients drops.
 const FEWER_MAX: f64 = 2.0;
-/// What the server may grow by: 64 MiB.
+/// Limit for the server's memory growth: 64 MiB.
 const GROWN_MAX: u64 = 64 << 20;
-/// Connections that a server takes.
+/// The server's connection limit.
 const PLACES: usize = 10_000;
-/// How long it may take to connect when strangers have all of them.
+/// Limit for the time to connect while unauthenticated connections fill every slot.
 const LET_IN_WITHIN: Duration = Duration::from_secs(1);
-/// How long a server may take to read its files again, and to close a connection that says nothing of use.
+/// Timeout for reloading files, and for closing a connection that sends invalid data.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 
-/// The files that a server reads again.
+/// The files that the server reloads on SIGHUP.
 struct Files {
     tokens: PathBuf,
     certificate: PathBuf,
@@ -58,7 +58,7 @@ pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError
     write(&key, KEY)?;
     let arguments = [("--tokens", &files.tokens), ("--tls-cert", &files.certificate), ("--tls-key", &key)];
     let arguments = arguments.iter().flat_map(|(name, path)| [(*name).into(), path.to_string_lossy().into()]);
-    // Hands are shaken beside the thread that decides.
+    // Keeps TLS handshakes off the request handler's thread.
     let arguments = arguments.chain(["--io-threads".into(), "1".into()]).collect();
     let server = Server::start(ServerSetup { arguments, ..ServerSetup::within(&stage.directory) })?;
     let friend = options(CERTIFICATE, &secret)?;
@@ -70,23 +70,23 @@ pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError
     for way in &wrong_ways {
         findings.say(format!("not refused: {way}"));
     }
-    findings.at_most("wrong ways to connect that were not refused", wrong_ways.len() as f64, 0.0);
+    findings.at_most("invalid connection attempts that were accepted", wrong_ways.len() as f64, 0.0);
 
     let words = server.words()?;
     let key = KEY.lines().filter(|line| !line.starts_with('-') && !line.is_empty());
     let said = key.chain([secret.as_str(), WRONG_TOKEN]).filter(|secret| words.contains(secret)).count();
-    findings.at_most("secrets in what the server said", said as f64, 0.0);
+    findings.at_most("secrets in the server's log", said as f64, 0.0);
     Ok(())
 }
 
-/// How every wrong token begins.
+/// The prefix of every wrong token.
 const WRONG_TOKEN: &str = "5ecre7";
 
 fn write(file: &Path, text: &str) -> Result<(), CheckError> {
     std::fs::write(file, text).map_err(doing("write a file for the server"))
 }
 
-/// How somebody connects who trusts this authority and has this token.
+/// Options of a client that trusts `authority` and presents `token`.
 fn options(authority: &str, token: &str) -> Result<ClientOptions, CheckError> {
     let tls = Tls::trusting(authority.as_bytes()).map_err(|error| CheckError::Connect(error.into()))?;
     Ok(ClientOptions { tls: Some(tls), token: Some(token.into()), attempts_max: 1, ..ClientOptions::default() })
@@ -96,7 +96,7 @@ fn is_unauthorized(connected: &Result<Client, Error>) -> bool {
     matches!(connected, Err(Error::Connect { cause: Cause::Server(said), .. }) if said.code == ErrorCode::Unauthorized)
 }
 
-/// Wrong tokens without end, while the files are read again and again.
+/// Tries wrong tokens continuously, with a reload of the token file in each round.
 fn logins(
     stage: &Stage<'_>,
     server: &Server,
@@ -105,14 +105,14 @@ fn logins(
     findings: &mut Findings,
 ) -> Result<(), CheckError> {
     let pid = server.process_id().ok_or(CheckError::Gone)?;
-    let memory = || resident_bytes(pid).map_err(doing("look at the server's memory"));
+    let memory = || resident_bytes(pid).map_err(doing("read the server's memory usage"));
     let tokens = std::fs::read_to_string(&files.tokens).map_err(doing("read the tokens"))?;
     let neighbours = Neighbours::connect(stage, server, friend)?;
     let (tried, let_in, grown) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
     let share = stage.args.logins.div_ceil(u64::from(stage.args.rounds));
     let beside = neighbours.beside(|round, is_over| {
         let (before, until) = (memory()?, share * u64::from(round + 1));
-        // One more token, and the others stay.
+        // Add a token and keep the existing ones.
         let more = Tokens::line(Role::Client, "newcomer", &format!("{round}"));
         write(&files.tokens, &format!("{tokens}\n{more}\n"))?;
         server.signal(Signal::HUP)?;
@@ -130,40 +130,41 @@ fn logins(
         Ok(())
     })?;
     findings.at_least("logins with a wrong token", tried.into_inner() as f64, stage.args.logins as f64);
-    findings.at_most("  not refused as such", let_in.into_inner() as f64, 0.0);
+    findings.at_most("  not rejected as unauthorized", let_in.into_inner() as f64, 0.0);
     neighbours.judge_rate(&beside, FEWER_MAX, findings);
     let [grown, limit] = [grown.into_inner(), GROWN_MAX].map(|bytes| (bytes >> 20) as f64);
     findings.at_most("server's memory grew by, MiB", grown, limit);
-    findings.at_most("counters of the server that are wrong", neighbours.counters_off()? as f64, 0.0);
+    findings.at_most("incorrect server counters", neighbours.counters_off()? as f64, 0.0);
     Ok(())
 }
 
-/// Silent connections in every place that there is, and then somebody who may come in.
+/// Fills every connection slot with silent connections, then connects a valid client.
 fn places(server: &Server, friend: &ClientOptions, findings: &mut Findings) -> Result<(), CheckError> {
     let wanted = PLACES + PLACES / 100;
     if raise_limit() < wanted as u64 + 100 {
-        findings.say(format!("strangers did not take all places: it takes {wanted} open files (ulimit -Hn)"));
+        findings.say(format!("skipped filling all connection slots: it needs {wanted} open files (ulimit -Hn)"));
         return Ok(());
     }
     let connect = |number: usize| {
-        // Who comes faster than the server accepts is left standing by the system, for a second each time.
+        // Overflowing the accept queue would delay a connection by a second each time.
         if number.is_multiple_of(100) {
             thread::sleep(Duration::from_millis(5));
         }
         TcpStream::connect(server.address())
     };
-    let silent = (0..wanted).map(connect).collect::<io::Result<Vec<_>>>().map_err(doing("connect strangers"))?;
+    let silent =
+        (0..wanted).map(connect).collect::<io::Result<Vec<_>>>().map_err(doing("open unauthenticated connections"))?;
     let started = Instant::now();
     let connected = Client::connect(server.address(), friend.clone());
     let took = if connected.is_ok() { started.elapsed().as_secs_f64() } else { f64::INFINITY };
-    findings.note("silent strangers who came at once", silent.len() as f64);
-    // It fails without a time if nobody gets in at all.
-    findings.at_most("  friends who were kept out by them", f64::from(u8::from(connected.is_err())), 0.0);
-    findings.time_at_most("  seconds until a friend was in", took, LET_IN_WITHIN.as_secs_f64());
+    findings.note("silent unauthenticated connections", silent.len() as f64);
+    // Unlike the time limit, this also applies with `--untimed`.
+    findings.at_most("  valid clients locked out", f64::from(u8::from(connected.is_err())), 0.0);
+    findings.time_at_most("  seconds for a valid client to connect", took, LET_IN_WITHIN.as_secs_f64());
     Ok(())
 }
 
-/// Tries everything that has to be refused, and says what was not.
+/// Makes each kind of invalid connection attempt. Returns those that were not rejected.
 fn wrong_ways(
     stage: &Stage<'_>,
     server: &Server,
@@ -179,15 +180,15 @@ fn wrong_ways(
     let none = ClientOptions { token: None, ..options(CERTIFICATE, secret)? };
     expect(is_unauthorized(&Client::connect(server.address(), none)), "no token");
     expect(Client::connect(server.address(), options(OTHER, secret)?).is_err(), "another authority's certificate");
-    expect(closes(server, &hello()).map_err(doing("speak without TLS"))?, "no TLS where it is asked for");
-    expect(closes(server, b"GET / HTTP/1.1\r\n\r\n").map_err(doing("speak HTTP"))?, "HTTP");
+    expect(closes(server, &hello()).map_err(doing("send a plaintext hello"))?, "plaintext to a TLS server");
+    expect(closes(server, b"GET / HTTP/1.1\r\n\r\n").map_err(doing("send an HTTP request"))?, "HTTP");
 
     let directory = stage.directory.join("plain");
-    std::fs::create_dir(&directory).map_err(doing("make a directory"))?;
+    std::fs::create_dir(&directory).map_err(doing("create a directory"))?;
     let plain = Server::start(ServerSetup { storage: StorageKind::Memory, ..ServerSetup::within(&directory) })?;
-    expect(Client::connect(plain.address(), options(CERTIFICATE, secret)?).is_err(), "TLS where there is none");
+    expect(Client::connect(plain.address(), options(CERTIFICATE, secret)?).is_err(), "TLS to a plaintext server");
 
-    // A certificate that nobody should take, and the one before again.
+    // Load an expired certificate, then the valid one again.
     let trusts =
         |authority| Ok::<_, CheckError>(Client::connect(server.address(), options(authority, secret)?).is_ok());
     write(&files.certificate, EXPIRED)?;
@@ -195,11 +196,11 @@ fn wrong_ways(
     expect(eventually(|| Ok(!trusts(CERTIFICATE)?))? && !trusts(EXPIRED)?, "an expired certificate");
     write(&files.certificate, CERTIFICATE)?;
     server.signal(Signal::HUP)?;
-    expect(eventually(|| trusts(CERTIFICATE))?, "(a friend was, after the certificate was replaced)");
+    expect(eventually(|| trusts(CERTIFICATE))?, "(a valid client was refused after the certificate was restored)");
     Ok(open)
 }
 
-/// True if the server closes a connection on which somebody says this.
+/// Whether the server closes a connection that sends these bytes, without a successful reply.
 fn closes(server: &Server, words: &[u8]) -> io::Result<bool> {
     let mut stream = TcpStream::connect(server.address())?;
     stream.set_read_timeout(Some(ANSWER_WITHIN))?;
@@ -208,7 +209,7 @@ fn closes(server: &Server, words: &[u8]) -> io::Result<bool> {
     Ok(heard.is_closed && heard.replies == 0)
 }
 
-/// Looks until it is so; what is waited for happens in the server.
+/// Polls `condition` until it holds; false on timeout.
 fn eventually(mut is_so: impl FnMut() -> Result<bool, CheckError>) -> Result<bool, CheckError> {
     let give_up = Instant::now() + ANSWER_WITHIN;
     while Instant::now() < give_up {

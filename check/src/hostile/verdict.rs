@@ -1,4 +1,4 @@
-//! What scenarios found, against their limits; for people and for programs.
+//! The report of `check hostile`: measurements, their limits, and a verdict for each scenario.
 
 use std::fmt;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use super::Scenario;
 use crate::error::CheckError;
 use seriatim_console::output::chain;
 
-/// One number, and what it may be. Field names are for programs and stay.
+/// A measurement and its limit. Field names are stable JSON keys.
 #[derive(Debug, Serialize)]
 pub struct Finding {
     what: &'static str,
@@ -19,7 +19,7 @@ pub struct Finding {
     at_most: Option<f64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     at_least: Option<f64>,
-    /// True if it is over a limit that is judged.
+    /// True if the value violates an enforced limit.
     failed: bool,
 }
 
@@ -27,7 +27,7 @@ pub struct Finding {
 #[derive(Debug)]
 pub struct Findings {
     all: Vec<Finding>,
-    /// What was found besides, in words.
+    /// Free-text remarks.
     words: Vec<String>,
     untimed: bool,
 }
@@ -37,25 +37,25 @@ impl Findings {
         Findings { all: Vec::new(), words: Vec::new(), untimed }
     }
 
-    /// For information.
+    /// Records a value without a limit.
     pub fn note(&mut self, what: &'static str, value: f64) {
         self.all.push(Finding { what, value, at_most: None, at_least: None, failed: false });
     }
 
-    /// A number with a limit, whatever else the machine does.
+    /// Records a value with an upper limit that is always enforced.
     pub fn at_most(&mut self, what: &'static str, value: f64, limit: f64) {
-        // A number that is none is over every limit.
+        // NaN violates every limit.
         let failed = !matches!(value.partial_cmp(&limit), Some(order) if order.is_le());
         self.all.push(Finding { what, value, at_most: Some(limit), at_least: None, failed });
     }
 
-    /// As [`Findings::at_most`], the other way round.
+    /// Records a value with a lower limit that is always enforced.
     pub fn at_least(&mut self, what: &'static str, value: f64, limit: f64) {
         let failed = !matches!(value.partial_cmp(&limit), Some(order) if order.is_ge());
         self.all.push(Finding { what, value, at_most: None, at_least: Some(limit), failed });
     }
 
-    /// A time, or a ratio of times, with a limit that holds on a machine with no other work.
+    /// Records a time, or a ratio of times, whose upper limit `--untimed` disables.
     pub fn time_at_most(&mut self, what: &'static str, value: f64, limit: f64) {
         self.at_most(what, value, limit);
         if self.untimed
@@ -65,23 +65,22 @@ impl Findings {
         }
     }
 
-    /// An example of what was wrong.
+    /// Adds a remark, such as an example of an error.
     pub fn say(&mut self, words: impl Into<String>) {
         self.words.push(words.into());
     }
 }
 
-/// What became of a scenario.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 enum Came {
     Passed,
     Failed,
-    /// It could not be played here.
+    /// The scenario cannot run on this machine.
     Impossible,
 }
 
-/// The findings of one scenario. Field names are for programs and stay.
+/// The result of one scenario. Field names are stable JSON keys.
 #[derive(Debug, Serialize)]
 pub struct Verdict {
     scenario: Scenario,
@@ -92,14 +91,13 @@ pub struct Verdict {
 }
 
 impl Verdict {
-    /// Judges a scenario.
     pub fn new(scenario: Scenario, findings: Findings, played: Result<(), CheckError>, took: Duration) -> Verdict {
         let Findings { all, mut words, .. } = findings;
         let verdict = match &played {
             Ok(()) if all.iter().any(|finding| finding.failed) => Came::Failed,
             Ok(()) => Came::Passed,
             Err(CheckError::Impossible(_)) => Came::Impossible,
-            // Nobody else had reason to hinder it: a server that does not answer is what this is about.
+            // An unresponsive server is exactly the failure that the scenarios look for.
             Err(_) => Came::Failed,
         };
         words.extend(played.err().map(|error| chain(&error)));
@@ -135,24 +133,23 @@ impl Verdict {
     }
 }
 
-/// Few digits where there is a fraction, and none where there is none.
+/// Formats a value with two decimals, unless it is whole or at least 1000.
 fn number(value: f64) -> String {
     if value.fract() == 0.0 || value.abs() >= 1000.0 { format!("{value:.0}") } else { format!("{value:.2}") }
 }
 
-/// The findings of a run. Field names are for programs and stay.
+/// Results of the run. Field names are stable JSON keys.
 #[derive(Debug, Serialize)]
 pub struct Report {
     /// True if a limit did not hold.
     pub failed: bool,
-    /// True if a scenario could not be played here.
+    /// True if a scenario could not run on this machine.
     pub could_not: bool,
     seed: u64,
     scenarios: Vec<Verdict>,
 }
 
 impl Report {
-    /// Adds up.
     pub fn new(seed: u64, scenarios: Vec<Verdict>) -> Report {
         let has = |came| scenarios.iter().any(|verdict| verdict.verdict == came);
         Report { failed: has(Came::Failed), could_not: has(Came::Impossible), seed, scenarios }
@@ -180,7 +177,7 @@ mod tests {
     }
 
     #[test]
-    fn a_limit_that_does_not_hold_fails_and_that_of_a_time_only_where_times_are_judged() {
+    fn violated_limit_fails_except_times_when_untimed() {
         assert_eq!(verdict(false, |found| found.at_most("n", 1.0, 1.0), Ok(())), Came::Passed);
         assert_eq!(verdict(true, |found| found.at_most("n", 2.0, 1.0), Ok(())), Came::Failed);
         assert_eq!(verdict(true, |found| found.at_least("n", 0.0, 1.0), Ok(())), Came::Failed);
@@ -190,7 +187,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_be_played_here_has_not_failed_and_a_server_that_does_not_answer_has() {
+    fn unsupported_scenario_is_skipped_and_error_fails() {
         assert_eq!(verdict(false, |_| {}, Err(CheckError::Impossible("no root"))), Came::Impossible);
         assert_eq!(verdict(false, |_| {}, Err(CheckError::Nothing("no answer"))), Came::Failed);
     }

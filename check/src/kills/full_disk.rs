@@ -1,4 +1,4 @@
-//! A disk that runs full, and has room again: everything that is free is taken by one file.
+//! Fills a file system with one ballast file, and frees it again.
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -9,12 +9,12 @@ use tempfile::NamedTempFile;
 
 use crate::error::{CheckError, doing};
 
-/// Only a disk that was made for it is filled.
+/// Larger disks are probably not dedicated to the check, and are never filled.
 const DISK_BYTES_MAX: u64 = 8 << 30;
-/// Less than this a file system does not give.
+/// The smallest allocation unit of a file system.
 const LEAST_BYTES: u64 = 512;
 
-/// A file system, and the file that takes its room while it is full.
+/// A file system and, while it is full, its ballast file.
 #[derive(Debug)]
 pub struct FullDisk {
     directory: PathBuf,
@@ -24,10 +24,10 @@ pub struct FullDisk {
 }
 
 impl FullDisk {
-    /// For the file system on which a directory is; it takes nothing yet.
+    /// Prepares to fill the file system of `data`; allocates nothing yet.
     pub fn beside(data: &Path, snapshot: Option<PathBuf>) -> Result<FullDisk, CheckError> {
         let directory = data.parent().unwrap_or(data);
-        let system = statvfs(directory).map_err(|error| doing("look at the disk")(error.into()))?;
+        let system = statvfs(directory).map_err(|error| doing("read the size of the file system")(error.into()))?;
         let bytes = system.f_blocks * system.f_frsize;
         if bytes > DISK_BYTES_MAX {
             return Err(CheckError::DiskTooLarge { bytes, bytes_max: DISK_BYTES_MAX });
@@ -40,7 +40,7 @@ impl FullDisk {
         self.snapshot.is_some()
     }
 
-    /// Takes all that is free, to the last block.
+    /// Allocates all free space, to the last block.
     pub fn fill(&mut self) -> Result<(), CheckError> {
         if let Some(command) = &self.snapshot {
             let check = |status: std::process::ExitStatus| {
@@ -64,7 +64,7 @@ impl FullDisk {
         fill().map_err(doing("fill the disk"))
     }
 
-    /// Gives everything back.
+    /// Removes the ballast file.
     pub fn free(&mut self) -> Result<(), CheckError> {
         self.ballast.take().map_or(Ok(()), NamedTempFile::close).map_err(doing("free the disk"))
     }

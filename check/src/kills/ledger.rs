@@ -1,18 +1,18 @@
-//! What a sequencer has promised in all its lives, and whether it contradicts itself.
+//! Tracks write pointers and commit numbers across restarts, and detects duplicates and regressions.
 
 use std::collections::{HashMap, HashSet};
 
 use seriatim_core::{CommitNumber, WritePointer};
 
-/// Commits that are asked about at the end: fewer than the outcomes that a server keeps.
+/// Commits verified at the end: fewer than the outcomes that a server retains.
 const REMEMBERED_MAX: usize = 200_000;
-/// Contradictions that are put into words.
+/// Maximum number of violations described in a report.
 const EXAMPLES_MAX: usize = 10;
 
-/// What the threads saw of one life of the server.
+/// The observations of the load threads between a start and a kill.
 #[derive(Debug, Default)]
 pub struct Seen {
-    /// Pointers that were handed out.
+    /// Pointers that were issued.
     pub begun: Vec<WritePointer>,
     /// Commits that were acknowledged.
     pub committed: Vec<(WritePointer, CommitNumber)>,
@@ -20,11 +20,11 @@ pub struct Seen {
     pub doubtful: Vec<WritePointer>,
     /// Transactions whose commit was refused.
     pub refused: Vec<WritePointer>,
-    /// What the server said that cannot be, if it did.
+    /// The error, if the client library saw a snapshot or pointer regress.
     pub went_back: Option<String>,
 }
 
-/// What is to be asked after a life.
+/// The transactions to verify after a restart.
 #[derive(Debug)]
 pub struct Life {
     pub committed: HashMap<WritePointer, CommitNumber>,
@@ -32,7 +32,7 @@ pub struct Life {
     pub refused: Vec<WritePointer>,
 }
 
-/// See the head of this file.
+/// The observations of all cycles.
 #[derive(Debug, Default)]
 pub struct Ledger {
     pointers: HashSet<WritePointer>,
@@ -41,30 +41,28 @@ pub struct Ledger {
     latest: Vec<(WritePointer, CommitNumber)>,
     /// Acknowledged commits.
     pub acknowledged: u64,
-    /// Pointers that were handed out twice.
+    /// Pointers that were issued twice.
     pub duplicates: u64,
-    /// Pointers that are not above all of the lives before.
+    /// Pointers not above all those of earlier cycles.
     pub went_back: u64,
     /// Commit numbers that two transactions have.
     pub shared_numbers: u64,
-    /// The first contradictions in words.
+    /// Descriptions of the first violations.
     pub examples: Vec<String>,
 }
 
 impl Ledger {
-    /// Enters what was seen of a life.
+    /// Records the observations of one cycle.
     pub fn live(&mut self, seen: Seen) -> Life {
         let before = self.greatest;
         for pointer in seen.begun {
             if !self.pointers.insert(pointer) {
                 self.duplicates += 1;
-                self.example(format!("write pointer {pointer} was handed out twice"));
+                self.example(format!("write pointer {pointer} was issued twice"));
             }
             if pointer <= before {
                 self.went_back += 1;
-                self.example(format!(
-                    "write pointer {pointer} came after {before}, which was handed out before the kill"
-                ));
+                self.example(format!("write pointer {pointer} came after {before}, which was issued before the kill"));
             }
             self.greatest = self.greatest.max(pointer);
         }
@@ -75,16 +73,16 @@ impl Ledger {
         Life { committed: seen.committed.into_iter().collect(), doubtful: seen.doubtful, refused: seen.refused }
     }
 
-    /// Enters a commit that is known to be one.
+    /// Records a confirmed commit.
     pub fn committed(&mut self, tx: WritePointer, csn: CommitNumber) {
         if let Some(other) = self.commits.insert(csn, tx).filter(|other| *other != tx) {
             self.shared_numbers += 1;
-            self.example(format!("commit {csn} is that of {other} and of {tx}"));
+            self.example(format!("{other} and {tx} share commit number {csn}"));
         }
         self.latest.push((tx, csn));
     }
 
-    /// The latest commits, as many as a server keeps the outcomes of.
+    /// The latest commits, whose outcomes the server must still retain.
     pub fn remembered(&self) -> HashMap<WritePointer, CommitNumber> {
         self.latest.iter().rev().take(REMEMBERED_MAX).copied().collect()
     }
@@ -111,7 +109,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sequencer_that_contradicts_itself_is_noticed() {
+    fn duplicate_and_regressing_numbers_are_detected() {
         let mut ledger = Ledger::default();
         ledger.live(seen(&[3, 1, 2], &[(1, 1), (3, 2)]));
         ledger.live(seen(&[7, 5], &[(5, 3)]));

@@ -13,14 +13,14 @@ use crate::error::CheckError;
 use crate::went_back;
 use seriatim_console::output::chain;
 
-/// How long an answer is waited for; a server that is killed closes its connections at once.
+/// Request timeout. A kill does not incur it, because it closes the connections at once.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Pause of a thread that was refused for a full disk.
 const PAUSE_WHEN_FULL: Duration = Duration::from_millis(1);
 /// Keys of each transaction under heavy load: 32 KB of log.
 const HEAVY_KEYS: u64 = 4_000;
 
-/// What the load has met so far.
+/// State shared between the load threads and the check.
 #[derive(Debug, Default)]
 pub struct Progress {
     acknowledged: AtomicU64,
@@ -45,7 +45,7 @@ impl Progress {
     }
 }
 
-/// Loads a server while `live` lives; it ends by killing the server. Tells what the threads saw.
+/// Applies load while `control` runs, which must end by killing the server. Returns the threads' observations.
 pub fn run(
     address: &str,
     threads: u32,
@@ -79,7 +79,7 @@ pub fn run(
     })
 }
 
-/// Every transaction has keys of its own, so that none is refused for a conflict; they differ in size, as groups do.
+/// Transactions use distinct keys, so that none conflicts. Their sizes vary, and so do those of the log groups.
 fn work(client: &Client, number: u32, progress: &Progress) -> Seen {
     let mut seen = Seen::default();
     for turn in 0u64.. {

@@ -1,4 +1,4 @@
-//! What a run found, for people and for programs.
+//! The report of `check kills`.
 
 use std::fmt;
 use std::time::Duration;
@@ -8,10 +8,10 @@ use seriatim_core::{CommitNumber, Status, WritePointer};
 
 use super::ledger::Ledger;
 
-/// Losses that are put into words.
+/// Maximum number of violations described in a report.
 const EXAMPLES_MAX: usize = 10;
 
-/// The findings of a run. Field names are for programs and stay.
+/// Results of the run. Field names are stable JSON keys.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Report {
     /// True if one of the five counts that must be zero is not.
@@ -20,29 +20,28 @@ pub struct Report {
     pub cycles: u32,
     /// Commits that were acknowledged.
     pub acknowledged: u64,
-    /// Of these, those that were not there after a kill, or under another number. Must be 0.
+    /// Acknowledged commits that were missing or renumbered after a kill. Must be 0.
     pub acknowledged_lost: u64,
-    /// Commits that were refused, and are there. Must be 0.
+    /// Refused commits that took effect. Must be 0.
     pub refused_committed: u64,
-    /// Write pointers that were handed out twice. Must be 0.
+    /// Write pointers that were issued twice. Must be 0.
     pub duplicate_write_pointers: u64,
     /// Write pointers that were not above those from before a kill. Must be 0.
     pub write_pointers_back: u64,
     /// Commit numbers that two transactions have. Must be 0.
     pub shared_commit_numbers: u64,
-    /// Commits whose answer was lost and that had happened.
+    /// In-doubt commits that had committed.
     pub doubtful_committed: u64,
-    /// Commits whose answer was lost and that had not.
+    /// In-doubt commits that had not committed.
     pub doubtful_undone: u64,
-    /// Questions about commits.
+    /// Status requests sent.
     pub asked: u64,
     /// From the start of the process to its first answer, in ms.
     pub recovery_ms: Durations,
-    /// From a full disk's having room again to further commits, in ms.
+    /// From freeing a full disk until commits resume, in ms.
     pub resume_ms: Durations,
-    /// Chooses the moments.
     pub seed: u64,
-    /// The first violations in words.
+    /// Descriptions of the first violations.
     pub examples: Vec<String>,
     #[serde(skip)]
     recoveries: Vec<Duration>,
@@ -50,7 +49,7 @@ pub struct Report {
     resumes: Vec<Duration>,
 }
 
-/// How long something took.
+/// Percentiles of durations, in ms.
 #[derive(Clone, Debug, Default, Serialize)]
 pub struct Durations {
     pub p50: f64,
@@ -59,28 +58,27 @@ pub struct Durations {
 }
 
 impl Report {
-    /// Of a run that has not begun.
     pub fn new(seed: u64) -> Report {
         Report { seed, ..Report::default() }
     }
 
-    /// A start is over.
+    /// Records the duration of a restart.
     pub fn recovered(&mut self, took: Duration) {
         self.recoveries.push(took);
     }
 
-    /// Commits went on after the disk had been full.
+    /// Records how long commits took to resume after a full disk.
     pub fn resumed(&mut self, took: Duration) {
         self.resumes.push(took);
     }
 
-    /// A commit that was refused is there all the same.
+    /// Records a refused commit that took effect.
     pub fn undone(&mut self, tx: WritePointer, csn: CommitNumber) {
         self.refused_committed += 1;
         self.example(format!("{tx} was refused, and is commit {csn}"));
     }
 
-    /// An acknowledged commit is not what it was.
+    /// Records an acknowledged commit whose status has changed.
     pub fn lost(&mut self, tx: WritePointer, csn: CommitNumber, status: Status) {
         self.acknowledged_lost += 1;
         self.example(format!("{tx} was acknowledged as commit {csn}, and is {status:?}"));
@@ -92,7 +90,7 @@ impl Report {
         }
     }
 
-    /// Adds up, and says whether it failed.
+    /// Computes the totals and sets `failed`.
     pub fn judge(&mut self, ledger: &Ledger) {
         self.acknowledged = ledger.acknowledged;
         self.duplicate_write_pointers = ledger.duplicates;
@@ -108,7 +106,7 @@ impl Report {
 }
 
 impl Durations {
-    /// Sorts them.
+    /// Computes the percentiles, sorting `all` in place.
     pub fn of(all: &mut [Duration]) -> Durations {
         all.sort_unstable();
         let ms = |share: f64| {
@@ -133,19 +131,19 @@ impl fmt::Display for Report {
             ("kills", u64::from(self.cycles)),
             ("commits acknowledged", self.acknowledged),
             ("  of these lost", self.acknowledged_lost),
-            ("refused and committed", self.refused_committed),
-            ("write pointers twice", self.duplicate_write_pointers),
-            ("write pointers that went back", self.write_pointers_back),
-            ("commit numbers twice", self.shared_commit_numbers),
-            ("answers lost: committed", self.doubtful_committed),
-            ("answers lost: not committed", self.doubtful_undone),
+            ("refused but committed", self.refused_committed),
+            ("duplicate write pointers", self.duplicate_write_pointers),
+            ("write pointer regressions", self.write_pointers_back),
+            ("duplicate commit numbers", self.shared_commit_numbers),
+            ("in doubt: committed", self.doubtful_committed),
+            ("in doubt: not committed", self.doubtful_undone),
         ];
         for (name, count) in counts {
             writeln!(f, "{name:<30} {count:>12}")?;
         }
         writeln!(f, "{:<30} {}", "recovery p50", self.recovery_ms)?;
         if !self.resumes.is_empty() {
-            writeln!(f, "{:<30} {}", "disk full and free, p50", self.resume_ms)?;
+            writeln!(f, "{:<30} {}", "resumed after full disk, p50", self.resume_ms)?;
         }
         self.examples.iter().try_for_each(|example| writeln!(f, "  {example}"))?;
         write!(f, "{} (seed {})", if self.failed { "FAILED" } else { "passed" }, self.seed)

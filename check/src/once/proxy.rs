@@ -1,11 +1,11 @@
-//! Stands between clients and a server, and loses and repeats what passes.
+//! A proxy that drops replies and duplicates requests.
 //!
 //! ```text
-//!  client ── request ─▶ ──────────────────────────▶ server      as it is
-//!                        └─ the same again ───────▶ server      of the two answers the client is given one
-//!                        └─ kept ─▶ much later, on a connection of its own, as a retry would come
-//!  client ◀── reply ──── ◀─────────────────────────  server      as it is
-//!                   ✕                                           swallowed, mostly with the connection
+//!  client ── request ─▶ ──────────────────────────▶ server      unchanged
+//!                        └─ the same again ───────▶ server      the client receives one of the two replies
+//!                        └─ kept ─▶ much later, on a new connection, like a retry
+//!  client ◀── reply ──── ◀─────────────────────────  server      unchanged
+//!                   ✕                                           dropped, usually with the connection
 //! ```
 //! Its threads live as long as the connections that they serve, or as long as the process.
 
@@ -21,21 +21,21 @@ use seriatim_wire::{BODY_BYTES_MAX, ErrorCode, ErrorReply, Frame, FrameBuffer, O
 
 use crate::raw::connect_to_other;
 
-/// Of the replies that are lost, those that take their connection with them: the others cost their client its patience.
+/// Share of dropped replies that also close the connection. The rest make the client time out.
 const LOST_WITH_CONNECTION: f64 = 0.75;
 /// Requests that are kept to be sent again later.
 const KEPT_MAX: usize = 500;
-/// How long the answer to one of them is waited for.
+/// Timeout for the reply to a delayed duplicate.
 const LATE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// How often something happens to a frame, from 0 to 1.
+/// Fault probabilities per frame, from 0 to 1.
 #[derive(Clone, Copy, Debug)]
 pub struct Odds {
     pub reply_lost: f64,
     pub request_repeated: f64,
 }
 
-/// What has passed, and what was made of it.
+/// Frame counters.
 #[derive(Debug, Default)]
 pub struct Counts {
     pub replies: AtomicU64,
@@ -44,7 +44,7 @@ pub struct Counts {
     pub requests_repeated: AtomicU64,
 }
 
-/// The proxy; see the head of this file.
+/// A running proxy.
 #[derive(Debug)]
 pub struct Proxy {
     address: SocketAddr,
@@ -53,9 +53,9 @@ pub struct Proxy {
 
 #[derive(Debug)]
 struct Shared {
-    /// The members of a cluster, or a server of its own.
+    /// Addresses of the cluster members, or of a standalone server.
     servers: Vec<String>,
-    /// Which of them is thought to lead.
+    /// Index of the presumed leader.
     at: AtomicUsize,
     odds: Odds,
     counts: Counts,
@@ -63,7 +63,7 @@ struct Shared {
     kept: Mutex<Vec<Kept>>,
 }
 
-/// A request that will come again, after the hello of its connection.
+/// A request to send again later, with the hello of its connection.
 #[derive(Debug)]
 struct Kept {
     hello: Vec<u8>,
@@ -71,8 +71,7 @@ struct Kept {
 }
 
 impl Proxy {
-    /// Listens on a free port of the loopback interface, for clients of these servers. They are led to the one that leads, and
-    /// told of no other.
+    /// Listens on a free loopback port. Forwards clients to the leader among `servers`, and hides redirects from them.
     pub fn start(servers: &str, odds: Odds, seed: u64) -> io::Result<Proxy> {
         let listener = TcpListener::bind(("127.0.0.1", 0))?;
         let address = listener.local_addr()?;
@@ -88,19 +87,18 @@ impl Proxy {
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 let shared = shared.clone();
-                // Whatever ends a connection is what its client has to live with.
+                // Errors only close the connection, which clients must tolerate.
                 thread::spawn(move || shared.serve(&client));
             }
         });
         Ok(proxy)
     }
 
-    /// Where clients connect.
+    /// The address for clients.
     pub fn address(&self) -> String {
         self.address.to_string()
     }
 
-    /// What has passed so far.
     pub fn counts(&self) -> &Counts {
         &self.shared.counts
     }
@@ -116,9 +114,9 @@ impl Shared {
     fn serve(&self, client: &TcpStream) -> io::Result<()> {
         let (server, at) = self.connect()?;
         client.set_nodelay(true)?;
-        // Of each request that was sent twice: whether the client is given the next answer, the next one last.
+        // For each duplicated request, a stack of flags: whether to forward the next reply.
         let twice = Mutex::default();
-        // Whichever way ends first takes the other with it. Who has ended already needs no end.
+        // When one direction ends, close both. A socket may be closed already.
         let end = || [client, &server].into_iter().for_each(|stream| drop(stream.shutdown(Shutdown::Both)));
         thread::scope(|scope| {
             scope.spawn(|| {
@@ -142,7 +140,7 @@ impl Shared {
                 out.extend_from_slice(&request);
                 self.counts.requests.fetch_add(1, Ordering::Relaxed);
                 let Some(hello) = &hello else {
-                    // Said once on each connection.
+                    // The hello is never duplicated.
                     hello = Some(request);
                     continue;
                 };
@@ -157,7 +155,7 @@ impl Shared {
             (&*server).write_all(&out)?;
             for kept in again {
                 if let Some(due) = self.keep(kept) {
-                    // The server may be away: then it was lost, as requests are.
+                    // If the server is down, the duplicate is simply lost.
                     let _ = self.send_again(&due);
                 }
             }
@@ -196,7 +194,7 @@ impl Shared {
         Ok(())
     }
 
-    /// Keeps a request; hands out one of the others if there are too many.
+    /// Stores a request. If there are too many, removes and returns a random one.
     fn keep(&self, request: Kept) -> Option<Kept> {
         let mut kept = lock(&self.kept);
         kept.push(request);
@@ -220,16 +218,16 @@ impl Shared {
         Ok(())
     }
 
-    /// To the server that is thought to lead, and which that is.
+    /// Connects to the presumed leader, and also returns its index.
     fn connect(&self) -> io::Result<(TcpStream, usize)> {
         let at = self.at.load(Ordering::Relaxed);
         let server = connect_to_other(&self.servers[at % self.servers.len()]);
         server.inspect_err(|_| self.go_on_from(at)).map(|server| (server, at))
     }
 
-    /// This one does not lead, or is away: the next one may.
+    /// Moves on to the next server, because server `at` is down or not the leader.
     fn go_on_from(&self, at: usize) {
-        // Somebody else may have said so already.
+        // Another thread may have moved on already.
         let _ = self.at.compare_exchange(at, at + 1, Ordering::Relaxed, Ordering::Relaxed);
     }
 
@@ -238,7 +236,7 @@ impl Shared {
     }
 }
 
-/// By request id, what becomes of the answers to come.
+/// By request ID, which of the outstanding replies to forward.
 type Twice = Mutex<HashMap<u64, Vec<bool>>>;
 
 fn lock<T>(what: &Mutex<T>) -> MutexGuard<'_, T> {
@@ -250,7 +248,7 @@ fn is_not_leader(frame: &Frame<'_>) -> bool {
         && matches!(Reply::decode(frame), Ok(Reply::Error(ErrorReply { code: ErrorCode::NotLeader, .. })))
 }
 
-/// A frame as it came.
+/// Re-encodes a frame.
 fn bytes_of(frame: &Frame<'_>) -> Vec<u8> {
     let Frame { op, flags, id, body } = *frame;
     [&(body.len() as u32).to_le_bytes()[..], &[op, flags, 0, 0], &id.to_le_bytes(), body].concat()

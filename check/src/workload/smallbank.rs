@@ -6,25 +6,24 @@ use seriatim_kv::{Db, Error, RunOptions, Table, Tx};
 use super::rows::{get, key, read, value};
 use super::{RunArgs, Step, Workload};
 
-/// What each account holds at first.
+/// Opening balance of each account.
 const OPENING: i64 = 10_000;
-/// Of 100 customers that are drawn, so many are hot.
+/// Percentage of choices that fall on the [`HOT`] customers.
 const HOT_OF_100: u32 = 25;
 const HOT: u32 = 100;
-/// Customers that one transaction enters.
+/// Customers inserted per transaction.
 const AT_ONCE: u32 = 5_000;
 
-/// Its size.
+/// Arguments of the workload.
 #[derive(Clone, Debug, Args)]
 pub struct SmallbankArgs {
-    /// Customers; one in four is drawn among 100 of them
+    /// Number of customers; a quarter of all accesses go to 100 of them
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(2..))]
     customers: u32,
     #[command(flatten)]
     pub run: RunArgs,
 }
 
-/// See the head of this file.
 pub struct Smallbank {
     customers: u32,
     checking: Table,
@@ -49,7 +48,7 @@ impl Smallbank {
 }
 
 impl Workload for Smallbank {
-    /// By how much the bank holds more.
+    /// The change in the sum of all balances.
     type Change = i64;
 
     fn tables(&self) -> Vec<&Table> {
@@ -81,19 +80,19 @@ impl Workload for Smallbank {
             }
             // DepositChecking
             15..30 => Self::add(tx, checking, &one, amount),
-            // TransactSavings: nobody is overdrawn
+            // TransactSavings, without overdraft
             30..45 => {
                 let [balance] = get(tx, savings, &one)?;
                 Self::add(tx, savings, &one, -amount.min(balance))
             }
-            // Amalgamate: all of one customer's goes to the other
+            // Amalgamate: moves all funds of one customer to the other
             45..60 if one != other => {
                 let all = get::<1>(tx, savings, &one)?[0] + get::<1>(tx, checking, &one)?[0];
                 tx.put(savings, &one, &value([0]))?;
                 tx.put(checking, &one, &value([0]))?;
                 Self::add(tx, checking, &other, all).map(|_| 0)
             }
-            // WriteCheck: with a penalty of 1 for who has not as much
+            // WriteCheck, with a penalty of 1 for an overdraft
             60..75 => {
                 let has = get::<1>(tx, savings, &one)?[0] + get::<1>(tx, checking, &one)?[0];
                 Self::add(tx, checking, &one, -amount - i64::from(has < amount))
@@ -117,7 +116,7 @@ impl Workload for Smallbank {
         }
         let due = 2 * i64::from(self.customers) * OPENING + change;
         Ok((holds != due)
-            .then(|| format!("the bank holds {holds}, and what was committed makes {due}"))
+            .then(|| format!("the bank holds {holds}, but the committed transactions imply {due}"))
             .into_iter()
             .collect())
     }

@@ -1,5 +1,5 @@
-//! New orders and payments, after the two transactions that make up most of TPC-C. Rows are short and there are fewer of them, so
-//! figures are no TPC-C results. Of its consistency conditions the first is checked, and the second and the fourth by counting.
+//! New-order and payment, the two main transactions of TPC-C. Rows are shorter and fewer, so the figures are not TPC-C
+//! results. Consistency condition 1 is checked directly, 2 and 4 by counting.
 
 use std::ops::AddAssign;
 
@@ -9,25 +9,25 @@ use seriatim_kv::{Db, Error, RunOptions, Table, View};
 use super::rows::{get, key, read, value};
 use super::{RunArgs, Step, Workload};
 
-/// Of each warehouse.
+/// Per warehouse.
 const DISTRICTS: u32 = 10;
-/// Of each district.
+/// Per district.
 const CUSTOMERS: u32 = 300;
 const ITEMS: u32 = 10_000;
-/// Rows that one transaction enters.
+/// Rows inserted per transaction.
 const AT_ONCE: usize = 5_000;
 
-/// Its size.
+/// Arguments of the workload.
 #[derive(Clone, Debug, Args)]
 pub struct TpccArgs {
-    /// Warehouses. Payments to the same one get in each other's way
+    /// Number of warehouses. Payments to the same warehouse conflict
     #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1_000))]
     warehouses: u32,
     #[command(flatten)]
     pub run: RunArgs,
 }
 
-/// See the head of this file.
+/// The tables, each documented with its columns.
 pub struct Tpcc {
     warehouses: u32,
     /// Sum of its payments.
@@ -36,15 +36,15 @@ pub struct Tpcc {
     district: Table,
     /// Balance, and number of payments.
     customer: Table,
-    /// Pieces that are there, and that were ordered.
+    /// Quantity in stock, and quantity ordered.
     stock: Table,
     /// Customer, and number of lines.
     order: Table,
-    /// Item, and pieces.
+    /// Item and quantity.
     line: Table,
 }
 
-/// What transactions have done.
+/// The summed effect of transactions.
 #[derive(Clone, Copy, Default)]
 pub struct Change {
     orders: i64,
@@ -137,7 +137,7 @@ impl Workload for Tpcc {
             for (at, (item, pieces)) in lines.iter().enumerate() {
                 let shelf = key([warehouse, *item]);
                 let [there, ordered] = get(tx, &self.stock, &shelf)?;
-                // It is filled up before it is empty.
+                // Restock before the item runs out.
                 let there = if there - pieces >= 10 { there - pieces } else { there - pieces + 91 };
                 tx.put(&self.stock, &shelf, &value([there, ordered + pieces]))?;
                 let line = key([warehouse, district, order, at as u32]);
@@ -152,7 +152,7 @@ impl Workload for Tpcc {
         let (view, mut wrong) = (db.snapshot()?, Vec::new());
         let mut hold = |what: String, is: i64, due: i64| {
             if is != due {
-                wrong.push(format!("{what}: {is}, and it should be {due}"));
+                wrong.push(format!("{what}: {is}, expected {due}"));
             }
         };
         let (mut orders_in_all, mut paid_in_all) = (0, 0);
@@ -175,7 +175,7 @@ impl Workload for Tpcc {
         let ([balances, _], _) = self.sum(&view, &self.customer, &[])?;
         hold("balances of the customers".into(), balances, -change.paid);
         hold("orders".into(), orders_in_all, change.orders);
-        hold("pieces that were ordered".into(), ordered, change.pieces);
+        hold("quantity ordered".into(), ordered, change.pieces);
         hold("payments".into(), paid_in_all, change.paid);
         Ok(wrong)
     }

@@ -8,20 +8,20 @@ use seriatim_kv::{Db, Error, RunOptions, Table};
 use super::rows::{key, read, value};
 use super::{RunArgs, Step, Workload};
 
-/// Records that one transaction enters.
+/// Records inserted per transaction.
 const AT_ONCE: u32 = 1_000;
 /// The most records that one scan reads.
 const SCAN_MAX: usize = 100;
-/// YCSB's constant: how much more often the first record is drawn than later ones.
+/// YCSB's Zipfian constant.
 const THETA: f64 = 0.99;
 
-/// Its size and mix.
+/// Arguments of the workload.
 #[derive(Clone, Debug, Args)]
 pub struct YcsbArgs {
     /// The mix of operations
     #[arg(value_enum, default_value_t)]
     mix: Mix,
-    /// Records at first
+    /// Initial number of records
     #[arg(long, value_name = "N", default_value_t = 100_000, value_parser = clap::value_parser!(u32).range(2..=100_000_000))]
     records: u32,
     /// Bytes of a record
@@ -31,30 +31,28 @@ pub struct YcsbArgs {
     pub run: RunArgs,
 }
 
-/// Who reads and who writes.
 #[derive(Clone, Copy, Debug, Default, ValueEnum)]
 enum Mix {
-    /// Half reads, half updates. These read what they replace, so that it can be counted: it is F here
+    /// 50 % reads, 50 % updates. Updates read first, so that they can be counted; A therefore equals F
     #[default]
     A,
     /// 95 % reads, 5 % updates
     B,
-    /// Reads alone
+    /// Reads only
     C,
     /// 95 % reads of the newest records, 5 % new ones
     D,
     /// 95 % short scans, 5 % new records
     E,
-    /// Half reads, half updates of what was read
+    /// 50 % reads, 50 % read-modify-writes
     F,
 }
 
-/// See the head of this file.
 pub struct Ycsb {
     mix: Mix,
     records: u32,
     bytes: usize,
-    /// Records that were ever entered, or are about to be.
+    /// The key of the next insert.
     next: AtomicU32,
     table: Table,
     zipf: Zipf,
@@ -73,7 +71,7 @@ impl Ycsb {
         }
     }
 
-    /// A record starts with how often it was written.
+    /// Builds a record, which starts with its write count.
     fn record(&self, written: i64) -> Vec<u8> {
         let mut record = value([written]);
         record.resize(self.bytes, b'.');
@@ -108,7 +106,7 @@ impl Workload for Ycsb {
         let (writes, drawn) = (random.u32(..100) < writes_of_100, self.zipf.draw(random));
         let record = match newest {
             true => self.next.load(Ordering::Relaxed) - 1 - drawn,
-            // Scattered, so that those which are drawn often are no neighbours.
+            // Hashed, so that hot records are not adjacent.
             false => (u64::from(drawn).wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 20) as u32 % self.records,
         };
         let done = match (writes, newest || scans) {
@@ -143,7 +141,7 @@ impl Workload for Ycsb {
     }
 }
 
-/// Draws small numbers more often than great ones, by the method of Gray and others (1994) that YCSB uses.
+/// A Zipfian distribution, by the method of Gray and others (1994) that YCSB uses.
 struct Zipf {
     count: f64,
     zeta: f64,
@@ -176,7 +174,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_first_numbers_are_drawn_most() {
+    fn zipf_frequencies_match_the_distribution() {
         let (zipf, mut random) = (Zipf::new(1_000), fastrand::Rng::with_seed(1));
         let mut drawn = vec![0u32; 1_000];
         (0..100_000).for_each(|_| drawn[zipf.draw(&mut random) as usize] += 1);
