@@ -3,15 +3,15 @@
 //!
 //! ```text
 //!  clients (`work`) ─┬──────────────────────▶ server: SIGKILL, SIGSTOP (`nemesis`)
-//!       │ rows       └──▶ `cuttable` ────────▶
+//!       │ rows       └──▶ `proxy` ───────────▶
 //!       ▼
 //!  a history ──▶ seriatim-history: checks snapshot isolation and serializability
 //! ```
 //!
 //! To test the check itself, `--inject-bug` starts servers with a known bug, which the checker must find.
 
-mod cuttable;
 mod nemesis;
+mod proxy;
 mod report;
 pub mod round;
 mod work;
@@ -20,11 +20,11 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use self::report::Report;
-use super::clients::ClientArgs;
-use super::error::CheckError;
-use super::run_directory::RunDirectory;
-use super::server::{Planted, StorageKind};
-use super::{EXIT_USAGE, interruption, say_seed, tell};
+use crate::clients::ClientArgs;
+use crate::error::CheckError;
+use crate::harness::run_directory::RunDirectory;
+use crate::harness::server::{Planted, StorageKind};
+use crate::{EXIT_USAGE, interruption, say_seed, tell};
 use seriatim_console::output::{Outcome, OutputArgs, note, parse_id};
 
 /// Arguments of the check.

@@ -23,8 +23,8 @@ mod run;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use super::server::{Planted, StorageKind};
-use super::{EXIT_USAGE, tell};
+use crate::harness::server::{Planted, StorageKind};
+use crate::{EXIT_USAGE, tell};
 use seriatim_console::output::{Outcome, OutputArgs, note, parse_id};
 
 pub use client::BankClientArgs;

@@ -27,9 +27,9 @@ pub use self::worker::{ClientArgs, Worker};
 
 use self::messages::{NoMessage, Order};
 use self::record::Record;
-use super::children::Owned;
-use super::error::{CheckError, doing};
-use super::server::open_log;
+use crate::error::{CheckError, doing};
+use crate::harness::child_process::Owned;
+use crate::harness::server::open_log;
 
 /// One in this many kills happens between the two writes of a transaction.
 const HALF_WAY_ONE_IN: u64 = 4;

@@ -22,12 +22,12 @@ use serde::Serialize;
 use seriatim_client::{Client, ClientOptions};
 
 use self::faults::{Fault, HANDOVER_TIMEOUT};
-use super::anomalies::round::{Played, Round};
-use super::error::{CheckError, doing};
-use super::harness::{self, Contradictions, Needs, RaiseOnDrop, Stage, StageArgs, write_counts};
-use super::kills::Durations;
-use super::server::{StorageKind, connect};
-use super::{once, pointers};
+use crate::anomalies::round::{Played, Round};
+use crate::error::{CheckError, doing};
+use crate::harness::server::{StorageKind, connect};
+use crate::harness::{self, Contradictions, Needs, RaiseOnDrop, Stage, StageArgs, write_counts};
+use crate::kills::Durations;
+use crate::{once, pointers};
 use seriatim_console::output::{Outcome, note};
 
 /// Number of threads that take timestamps, and of threads that commit, in addition to the client processes.

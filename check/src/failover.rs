@@ -12,12 +12,12 @@ use rustix::process::Signal;
 use serde::Serialize;
 use seriatim_client::{ClientOptions, Outcome as Told};
 
-use super::error::CheckError;
-use super::harness::{self, Contradictions, Needs, RaiseOnDrop, Stage, StageArgs};
-use super::kills::Durations;
-use super::network::Way;
-use super::once;
-use super::server::connect;
+use crate::error::CheckError;
+use crate::harness::network::Way;
+use crate::harness::server::connect;
+use crate::harness::{self, Contradictions, Needs, RaiseOnDrop, Stage, StageArgs};
+use crate::kills::Durations;
+use crate::once;
 use seriatim_console::output::{Outcome, note};
 
 /// Clients, each with a connection of its own.
@@ -193,7 +193,7 @@ fn lock(watch: &Mutex<Watch>) -> MutexGuard<'_, Watch> {
 
 impl fmt::Display for End {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        super::value_name(self, f)
+        crate::value_name(self, f)
     }
 }
 

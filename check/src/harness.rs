@@ -2,6 +2,15 @@
 //!
 //! Most checks pass a closure to [`run()`], which starts the servers, provides a [`Harness`] and prints the report.
 
+pub mod child_process;
+pub mod network;
+pub mod process_stats;
+pub mod raw_connection;
+pub mod run_directory;
+pub mod server;
+pub mod servers;
+pub mod store_host;
+
 use std::fmt::{self, Display};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -14,11 +23,11 @@ use seriatim_client::{Answer, BulkConnection, Cause, Error, ProtocolError};
 use seriatim_core::{BeginError, BeginOptions, WritePointer};
 use seriatim_wire::Block;
 
-use super::error::CheckError;
-use super::run_directory::RunDirectory;
-use super::server::{Planted, StorageKind};
-use super::servers::{Servers, ServersSetup};
-use super::{interruption, say_seed, tell};
+use self::run_directory::RunDirectory;
+use self::server::{Planted, StorageKind};
+use self::servers::{Servers, ServersSetup};
+use crate::error::CheckError;
+use crate::{interruption, say_seed, tell};
 use seriatim_console::output::{Outcome, OutputArgs, parse_id};
 
 /// Maximum number of violations described in a report.

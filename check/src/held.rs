@@ -11,9 +11,9 @@ use serde::Serialize;
 use seriatim_client::{Answer, BulkConnection, Client, ClientOptions, Error};
 use seriatim_core::{BeginOptions, ChangeSet, CommitError, WritePointer};
 
-use super::error::CheckError;
-use super::harness::{self, Contradictions, Needs, Stage, StageArgs, next_begun, pointers, write_counts};
-use super::server::connect;
+use crate::error::CheckError;
+use crate::harness::server::connect;
+use crate::harness::{self, Contradictions, Needs, Stage, StageArgs, next_begun, pointers, write_counts};
 use seriatim_console::output::Outcome;
 
 /// Transactions that begin and commit together.

@@ -7,7 +7,7 @@ use std::process::ExitCode;
 
 use seriatim_history::{History, ReadError};
 
-use super::EXIT_FAILED;
+use crate::EXIT_FAILED;
 use seriatim_console::output::{Outcome, OutputArgs, chain, escape, note};
 
 /// Rows between progress messages.

@@ -4,16 +4,16 @@
 //! Each scenario is a submodule that starts its own servers and compares its measurements with limits. `--untimed`
 //! disables the limits on times. [`well_behaved`] has the well-behaved clients.
 
-mod beside;
 mod descriptors;
 mod half_open;
 mod large;
 mod malformed;
 mod overload;
+mod report;
 mod slow;
 mod stop;
 mod unauthenticated;
-mod verdict;
+mod well_behaved;
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -24,10 +24,10 @@ use std::time::{Duration, Instant};
 use clap::ValueEnum;
 use serde::Serialize;
 
-use self::verdict::{Findings, Report, Verdict};
-use super::error::{CheckError, doing};
-use super::run_directory::RunDirectory;
-use super::{EXIT_FAILED, EXIT_INTERRUPTED, interruption, say_seed};
+use self::report::{Findings, Report, Verdict};
+use crate::error::{CheckError, doing};
+use crate::harness::run_directory::RunDirectory;
+use crate::{EXIT_FAILED, EXIT_INTERRUPTED, interruption, say_seed};
 use seriatim_console::open_files::raise_limit;
 use seriatim_console::output::{Outcome, OutputArgs, note, parse_id};
 
@@ -171,7 +171,7 @@ fn check(args: &HostileArgs) -> Result<Report, CheckError> {
     let verdicts = thread::scope(|scope| {
         let aside: Vec<_> = aside.into_iter().map(|scenario| scope.spawn(move || play(scenario))).collect();
         let mut verdicts: Vec<_> = in_turn.into_iter().map(play).collect();
-        verdicts.extend(aside.into_iter().map(beside::joined));
+        verdicts.extend(aside.into_iter().map(well_behaved::joined));
         verdicts.into_iter().collect::<Result<Vec<_>, _>>()
     });
     let report = verdicts.map(|verdicts| Report::new(seed, verdicts));

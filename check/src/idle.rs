@@ -11,10 +11,11 @@ use serde::Serialize;
 use seriatim_client::Address;
 use seriatim_perf::{Load, drive_server};
 
-use super::error::{CheckError, doing};
-use super::process::{cpu_share, median, resident_bytes};
-use super::server::{Server, ServerSetup};
-use super::{EXIT_FAILED, EXIT_USAGE, raw};
+use crate::error::{CheckError, doing};
+use crate::harness::process_stats::{cpu_share, median, resident_bytes};
+use crate::harness::raw_connection;
+use crate::harness::server::{Server, ServerSetup};
+use crate::{EXIT_FAILED, EXIT_USAGE};
 use seriatim_console::open_files::raise_limit;
 use seriatim_console::output::{Outcome, OutputArgs, note};
 
@@ -96,7 +97,8 @@ fn check(args: &IdleArgs) -> Result<Report, CheckError> {
         let seed = u64::from(round) + 1;
         let without = work(seed)?;
         let before = resident_bytes(pid).map_err(doing("read the server's memory usage"))?;
-        let idle = raw::connect(server.address(), args.connections).map_err(doing("open the idle connections"))?;
+        let idle =
+            raw_connection::connect(server.address(), args.connections).map_err(doing("open the idle connections"))?;
         // During this wait the server also frees the handshake buffers.
         let share = cpu_share(pid, QUIET).map_err(doing("read the server's CPU time"))?;
         let after = resident_bytes(pid).map_err(doing("read the server's memory usage"))?;

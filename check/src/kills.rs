@@ -30,11 +30,11 @@ use self::ledger::Ledger;
 use self::load::Progress;
 pub use self::report::Durations;
 use self::report::Report;
-use super::children::{Confined, Denied};
-use super::error::{CheckError, doing};
-use super::run_directory::RunDirectory;
-use super::server::{Planted, Server, ServerSetup, StorageKind};
-use super::{EXIT_USAGE, interruption, say_seed, tell};
+use crate::error::{CheckError, doing};
+use crate::harness::child_process::{Confined, Denied};
+use crate::harness::run_directory::RunDirectory;
+use crate::harness::server::{Planted, Server, ServerSetup, StorageKind};
+use crate::{EXIT_USAGE, interruption, say_seed, tell};
 use seriatim_console::output::{Outcome, OutputArgs, note, parse_id};
 
 /// Timeout of a status request.

@@ -8,7 +8,6 @@
 
 mod anomalies;
 mod bank;
-mod children;
 mod clients;
 mod cluster;
 mod error;
@@ -16,19 +15,12 @@ mod failover;
 mod harness;
 mod held;
 mod history;
-mod host;
 mod hostile;
 mod idle;
 mod kills;
-mod network;
 mod once;
 mod perf;
 mod pointers;
-mod process;
-mod raw;
-mod run_directory;
-mod server;
-mod servers;
 mod shards;
 mod storm;
 pub mod workload;
@@ -43,7 +35,9 @@ use seriatim_client::{Cause, ProtocolError};
 use signal_hook::consts::{SIGINT, SIGTERM};
 
 use self::error::{CheckError, doing};
-use crate::workload::WorkloadCommand;
+use self::harness::{child_process, store_host};
+use self::harness::{server, store_host as host};
+use self::workload::WorkloadCommand;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, note};
 
 /// Exit code for invalid usage.
@@ -130,10 +124,10 @@ pub enum CheckCommand {
     ShardsClient(shards::ShardsClientArgs),
     /// Serve a store over a Unix socket
     #[command(hide = true)]
-    StoreHost(host::StoreHostArgs),
+    StoreHost(store_host::StoreHostArgs),
     /// Run a command that is killed when its parent exits
     #[command(hide = true)]
-    Child(children::ChildArgs),
+    Child(child_process::ChildArgs),
 }
 
 /// Runs a check. Exit codes: 0 passed, 1 could not complete, 2 invalid usage, 3 failed, 130 interrupted.
@@ -157,8 +151,8 @@ pub fn run(command: &CheckCommand) -> Outcome {
         CheckCommand::History(args) => history::run(args),
         CheckCommand::BankClient(args) => bank::run_client(args),
         CheckCommand::AnomaliesClient(args) => anomalies::run_client(args),
-        CheckCommand::StoreHost(args) => host::run(args).map(|()| ExitCode::SUCCESS),
-        CheckCommand::Child(args) => Err(children::become_child(args).into()),
+        CheckCommand::StoreHost(args) => store_host::run(args).map(|()| ExitCode::SUCCESS),
+        CheckCommand::Child(args) => Err(child_process::become_child(args).into()),
     }
 }
 

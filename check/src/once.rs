@@ -21,9 +21,9 @@ use seriatim_client::{Client, ClientOptions, Outcome as Told};
 use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Status, WritePointer};
 
 use self::proxy::{Odds, Proxy};
-use super::error::{CheckError, doing};
-use super::harness::{self, Contradictions, Needs, Stage, StageArgs, broken_promise, write_counts};
-use super::server::connect;
+use crate::error::{CheckError, doing};
+use crate::harness::server::connect;
+use crate::harness::{self, Contradictions, Needs, Stage, StageArgs, broken_promise, write_counts};
 use seriatim_console::output::Outcome;
 
 /// Threads that share a client, and so a connection and its frames.

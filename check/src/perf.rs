@@ -15,8 +15,8 @@ use serde::Serialize;
 use seriatim_net::ServerLimits;
 use seriatim_wal::{DiskOptions, DiskStorage, Log, Options, Stamp};
 
-use super::error::{CheckError, doing};
-use super::tell;
+use crate::error::{CheckError, doing};
+use crate::tell;
 use seriatim_console::open_files::{OTHER_FILES, raise_limit};
 use seriatim_console::output::{Outcome, OutputArgs};
 

@@ -15,9 +15,9 @@ use seriatim_client::{Client, ClientOptions, Error};
 use seriatim_core::{BeginError, BeginOptions, WritePointer};
 use seriatim_wire::HelloReply;
 
-use super::error::CheckError;
-use super::harness::{self, Contradictions, Needs, Stage, StageArgs, broken_promise, write_counts};
-use super::server::connect;
+use crate::error::CheckError;
+use crate::harness::server::connect;
+use crate::harness::{self, Contradictions, Needs, Stage, StageArgs, broken_promise, write_counts};
 use seriatim_console::output::Outcome;
 
 /// Pause before a retry when the pointer window is exhausted.

@@ -31,11 +31,11 @@ use seriatim_kv::{AnyStore, Db, Durability, Error, RedisStore, RunOptions, Store
 
 use self::coupons::Coupons;
 use self::late::LateStore;
-use super::bank::accounts::{ACCOUNTS_MIN, Bank, OPENING_BALANCE, TransferId};
-use super::children::{Confined, Owned};
-use super::error::{CheckError, doing};
-use super::harness::{self, Contradictions, Needs, RaiseOnDrop, Stage, StageArgs, write_counts};
-use super::server::{connect, open_log};
+use crate::bank::accounts::{ACCOUNTS_MIN, Bank, OPENING_BALANCE, TransferId};
+use crate::error::{CheckError, doing};
+use crate::harness::child_process::{Confined, Owned};
+use crate::harness::server::{connect, open_log};
+use crate::harness::{self, Contradictions, Needs, RaiseOnDrop, Stage, StageArgs, write_counts};
 use seriatim_console::output::Outcome;
 
 /// Name of both the program and its Debian package.

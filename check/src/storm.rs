@@ -9,9 +9,9 @@ use serde::Serialize;
 use seriatim_client::{Answer, BulkConnection, ClientOptions, Error};
 use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, WritePointer};
 
-use super::error::CheckError;
-use super::harness::{self, Contradictions, Needs, Stage, StageArgs, next_begun, pointers, write_counts};
-use super::server::StorageKind;
+use crate::error::CheckError;
+use crate::harness::server::StorageKind;
+use crate::harness::{self, Contradictions, Needs, Stage, StageArgs, next_begun, pointers, write_counts};
 use seriatim_console::output::Outcome;
 
 /// Arguments of the check.

@@ -9,11 +9,11 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use super::AnomaliesArgs;
-use super::cuttable::Cuttable;
+use super::proxy::Cuttable;
 use super::report::Report;
 use super::round::Round;
 use crate::error::{CheckError, doing};
-use crate::server::{Server, ServerSetup};
+use crate::harness::server::{Server, ServerSetup};
 
 /// Length of a server pause in ms, chosen so that only some clients time out.
 const STOPPED_MS: std::ops::Range<u64> = 20..1_000;

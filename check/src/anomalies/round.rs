@@ -12,7 +12,7 @@ use seriatim_history::{History, Report};
 use crate::clients::record::Record;
 use crate::clients::{ClientSetup, Crew, LOOK_EVERY};
 use crate::error::{CheckError, doing};
-use crate::host;
+use crate::harness::store_host;
 
 /// Interval between faults, in ms.
 const BLOW_EVERY_MS: std::ops::Range<u64> = 100..900;
@@ -45,12 +45,12 @@ impl Round<'_> {
         mut blow: impl FnMut(&mut Crew, &mut fastrand::Rng) -> Result<(), CheckError>,
     ) -> Result<Played, CheckError> {
         let path = |name: &str| self.directory.join(name);
-        let _host = host::start(self.directory)?;
+        let _host = store_host::start(self.directory)?;
         let record = Arc::new(Record::create(&path("history.jsonl"))?);
         let setup = ClientSetup {
             command: vec!["anomalies-client".into()],
             servers: self.servers,
-            store: host::socket(self.directory),
+            store: store_host::socket(self.directory),
             log: path("clients.log"),
             seed: random.u64(..),
             note: Arc::new(|_, _| ()),

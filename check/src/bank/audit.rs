@@ -17,7 +17,7 @@ use super::accounts::{Bank, OPENING_BALANCE, TransferId};
 use super::expected_state::Books;
 use super::rows;
 use crate::clients::record::{self, Record};
-use crate::host::HostedStore;
+use crate::harness::store_host::HostedStore;
 
 /// Versions read by a quick audit: more than all clients have in flight.
 const RECENT: u32 = 256;

@@ -12,7 +12,7 @@ use super::report::Report;
 use super::run::lock;
 use crate::clients::{Crew, LOOK_EVERY};
 use crate::error::CheckError;
-use crate::server::Server;
+use crate::harness::server::Server;
 use seriatim_console::output::{note, write_stderr};
 
 const CLIENT_KILL_EVERY: Duration = Duration::from_secs(1);

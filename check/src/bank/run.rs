@@ -20,9 +20,9 @@ use crate::clients::record::Record;
 use crate::clients::{ClientSetup, Crew, Message};
 use crate::error::{CheckError, running};
 use crate::harness::RaiseOnDrop;
-use crate::host::{self, HostedStore};
-use crate::run_directory::RunDirectory;
-use crate::server::{Server, ServerSetup, connect};
+use crate::harness::run_directory::RunDirectory;
+use crate::harness::server::{Server, ServerSetup, connect};
+use crate::harness::store_host::{self, HostedStore};
 use crate::{interruption, say_seed};
 
 /// Maximum age of a fresh commit. It is less than a sync of lossy storage takes, so such a commit survives a kill only
@@ -55,10 +55,10 @@ fn run_in(
     interrupted: Arc<AtomicBool>,
 ) -> Result<Report, CheckError> {
     let path = |name: &str| directory.join(name);
-    let _host = host::start(directory)?;
+    let _host = store_host::start(directory)?;
     let server =
         Server::start(ServerSetup { storage: args.storage, plant: args.plant, ..ServerSetup::within(directory) })?;
-    let store = Arc::new(HostedStore::new(&host::socket(directory)));
+    let store = Arc::new(HostedStore::new(&store_host::socket(directory)));
     // The run looks again by itself, and sooner than the client would.
     let (label, request_timeout) = ("bank-auditors".into(), Duration::from_secs(10));
     let options = ClientOptions { attempts_max: 1, request_timeout, label, ..ClientOptions::default() };
@@ -81,7 +81,7 @@ fn run_in(
     let setup = ClientSetup {
         command: ["bank-client", "--accounts", &args.accounts.to_string()].map(Into::into).into(),
         servers: vec![server.address().to_string()],
-        store: host::socket(directory),
+        store: store_host::socket(directory),
         log: path("clients.log"),
         seed,
         note: Arc::new(note),

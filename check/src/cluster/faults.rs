@@ -12,10 +12,10 @@ use seriatim_wire::MembersChange;
 use super::resize::resize;
 use crate::error::CheckError;
 use crate::harness::Stage;
-use crate::network::Way;
+use crate::harness::network::Way;
+use crate::harness::server::Server;
+use crate::harness::servers::Servers;
 use crate::once::{self, Ended};
-use crate::server::Server;
-use crate::servers::Servers;
 
 /// Duration of a fault in ms. The shortest end before they are detected.
 const LASTS_MS: std::ops::Range<u64> = 20..3_000;

@@ -10,8 +10,8 @@ use rustix::process::Signal;
 use seriatim_wire::MembersChange;
 
 use crate::error::CheckError;
+use crate::harness::server::Server;
 use crate::harness::{RaiseOnDrop, Stage};
-use crate::server::Server;
 
 /// Restarts of the lone founder. Every second one follows a clean stop.
 const RESTARTS: u32 = 3;

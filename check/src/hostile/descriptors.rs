@@ -11,13 +11,13 @@ use seriatim_client::{Client, ClientOptions};
 use seriatim_core::{BeginOptions, ChangeId, ChangeSet};
 
 use super::Stage;
-use super::beside::{Neighbours, while_attacked};
-use super::verdict::Findings;
-use crate::children::Confined;
+use super::report::Findings;
+use super::well_behaved::{Neighbours, while_attacked};
 use crate::error::{CheckError, doing};
-use crate::process::cpu_share;
-use crate::raw::hello;
-use crate::server::{Server, ServerSetup};
+use crate::harness::child_process::Confined;
+use crate::harness::process_stats::cpu_share;
+use crate::harness::raw_connection::hello;
+use crate::harness::server::{Server, ServerSetup};
 
 /// Files that the server may have open.
 const FILES: u64 = 64;

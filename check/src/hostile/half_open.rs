@@ -17,10 +17,10 @@ use seriatim_core::BeginOptions;
 use seriatim_wire::{BeginRequest, request};
 
 use super::Stage;
-use super::verdict::Findings;
+use super::report::Findings;
 use crate::error::{CheckError, doing};
-use crate::raw;
-use crate::server::{Server, ServerSetup};
+use crate::harness::raw_connection;
+use crate::harness::server::{Server, ServerSetup};
 
 /// Limit for closing a half-open connection, including the polling interval.
 const GONE_WITHIN: Duration = Duration::from_secs(62);
@@ -105,7 +105,7 @@ impl Elsewhere {
         let connected = thread::scope(|scope| {
             let clients = scope.spawn(|| {
                 move_into_link_name_space(network.as_fd(), Some(LinkNameSpaceType::Network))?;
-                let mut streams = raw::connect(address, count)?;
+                let mut streams = raw_connection::connect(address, count)?;
                 let options = BeginOptions { timeout_ms: Some(TIMEOUT_MS), ..BeginOptions::default() };
                 let mut begin = Vec::new();
                 request::begin(&mut begin, 2, &BeginRequest { options, count: 1, base: None, label: None });

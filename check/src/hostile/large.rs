@@ -12,11 +12,11 @@ use seriatim_client::{Answer, BulkConnection, Client, ClientOptions, Error};
 use seriatim_core::{BeginError, BeginOptions, CHANGE_IDS_MAX, ChangeId, ChangeSet, CommitError, Full};
 
 use super::Stage;
-use super::beside::{Neighbours, while_attacked};
-use super::verdict::Findings;
+use super::report::Findings;
+use super::well_behaved::{Neighbours, while_attacked};
 use crate::error::{CheckError, doing};
-use crate::process::resident_bytes;
-use crate::server::{Server, ServerSetup};
+use crate::harness::process_stats::resident_bytes;
+use crate::harness::server::{Server, ServerSetup};
 
 /// Connections that commit maximum-size change sets.
 const CONNECTIONS: u64 = 64;

@@ -16,12 +16,12 @@ use seriatim_wire::{
 };
 
 use super::Stage;
-use super::beside::{Neighbours, on_threads};
-use super::verdict::Findings;
+use super::report::Findings;
+use super::well_behaved::{Neighbours, on_threads};
 use crate::error::{CheckError, doing};
-use crate::process::resident_bytes;
-use crate::raw::{hear_out, hello};
-use crate::server::{Server, ServerSetup};
+use crate::harness::process_stats::resident_bytes;
+use crate::harness::raw_connection::{hear_out, hello};
+use crate::harness::server::{Server, ServerSetup};
 
 /// Number of sending threads.
 const ATTACKERS: u64 = 2;

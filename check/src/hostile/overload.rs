@@ -7,12 +7,12 @@ use seriatim_client::{Address, ClientOptions};
 use seriatim_perf::{Error, Failed, Load, Report, drive_server};
 
 use super::Stage;
-use super::beside::{Neighbours, while_attacked};
-use super::verdict::Findings;
+use super::report::Findings;
+use super::well_behaved::{Neighbours, while_attacked};
 use crate::error::{CheckError, doing};
-use crate::process::resident_bytes;
-use crate::server::{Server, ServerSetup, StorageKind};
-use crate::servers::{Servers, ServersSetup};
+use crate::harness::process_stats::resident_bytes;
+use crate::harness::server::{Server, ServerSetup, StorageKind};
+use crate::harness::servers::{Servers, ServersSetup};
 
 /// Offered load as a multiple of the maximum throughput.
 const TIMES: f64 = 10.0;

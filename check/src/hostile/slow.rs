@@ -11,12 +11,12 @@ use seriatim_client::ClientOptions;
 use seriatim_wire::{BODY_BYTES_MAX, FrameWriter, Op, request};
 
 use super::Stage;
-use super::beside::{Neighbours, while_attacked};
-use super::verdict::Findings;
+use super::report::Findings;
+use super::well_behaved::{Neighbours, while_attacked};
 use crate::error::{CheckError, doing};
-use crate::process::resident_bytes;
-use crate::raw::{connect, hello};
-use crate::server::{Server, ServerSetup};
+use crate::harness::process_stats::resident_bytes;
+use crate::harness::raw_connection::{connect, hello};
+use crate::harness::server::{Server, ServerSetup};
 
 /// Limit for the latency ratio of well-behaved clients.
 const SLOWER_MAX: f64 = 1.5;

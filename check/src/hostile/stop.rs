@@ -10,11 +10,11 @@ use seriatim_core::Status;
 use seriatim_wire::ErrorCode;
 
 use super::Stage;
-use super::verdict::Findings;
+use super::report::Findings;
 use crate::error::{CheckError, doing};
+use crate::harness::raw_connection::{connect, hear_out};
+use crate::harness::server::{Server, ServerSetup, StorageKind};
 use crate::kills::load;
-use crate::raw::{connect, hear_out};
-use crate::server::{Server, ServerSetup, StorageKind};
 
 /// Threads that begin and commit.
 const WORKERS: u32 = 16;

@@ -15,12 +15,12 @@ use seriatim_net::Tokens;
 use seriatim_wire::{ErrorCode, Role};
 
 use super::Stage;
-use super::beside::{Neighbours, on_threads};
-use super::verdict::Findings;
+use super::report::Findings;
+use super::well_behaved::{Neighbours, on_threads};
 use crate::error::{CheckError, doing};
-use crate::process::resident_bytes;
-use crate::raw::{hear_out, hello};
-use crate::server::{Server, ServerSetup, StorageKind};
+use crate::harness::process_stats::resident_bytes;
+use crate::harness::raw_connection::{hear_out, hello};
+use crate::harness::server::{Server, ServerSetup, StorageKind};
 use seriatim_console::open_files::raise_limit;
 
 /// Certificates of two authorities and one that has expired, all for the same key.

@@ -19,7 +19,7 @@ use std::time::Duration;
 
 use seriatim_wire::{BODY_BYTES_MAX, ErrorCode, ErrorReply, Frame, FrameBuffer, Op, Reply};
 
-use crate::raw::connect_to_other;
+use crate::harness::raw_connection::connect_to_other;
 
 /// Share of dropped replies that also close the connection. The rest make the client time out.
 const LOST_WITH_CONNECTION: f64 = 0.75;

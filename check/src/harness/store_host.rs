@@ -23,9 +23,9 @@ use seriatim_kv::{Durability, FjallStore};
 
 pub use self::client::HostedStore;
 use self::server::StoreHost;
-use super::children::Owned;
-use super::error::{CheckError, doing};
+use super::child_process::Owned;
 use super::server::open_log;
+use crate::error::{CheckError, doing};
 
 /// The line that the host prints once it listens.
 const READY: &str = "ready";

@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::thread;
 
 use crate::error::{CheckError, doing};
-use crate::raw::connect_to_other;
+use crate::harness::raw_connection::connect_to_other;
 
 /// A running proxy.
 pub struct Cuttable {

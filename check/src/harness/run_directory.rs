@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use super::error::{CheckError, doing};
+use crate::error::{CheckError, doing};
 use seriatim_console::output::note;
 
 pub enum RunDirectory {

@@ -14,8 +14,8 @@ use rustix::process::Signal;
 use seriatim_client::{Client, ClientOptions};
 use seriatim_core::{BeginOptions, ChangeSet};
 
-use super::children::{Confined, Owned};
-use super::error::{CheckError, doing};
+use super::child_process::{Confined, Owned};
+use crate::error::{CheckError, doing};
 
 /// How long a start may take, recovery included.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
@@ -325,13 +325,13 @@ impl Server {
 
 impl fmt::Display for StorageKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        super::value_name(self, f)
+        crate::value_name(self, f)
     }
 }
 
 impl fmt::Display for Planted {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        super::value_name(self, f)
+        crate::value_name(self, f)
     }
 }
 

@@ -17,7 +17,7 @@ use std::sync::{Mutex, PoisonError};
 
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 
-use super::error::{CheckError, doing};
+use crate::error::{CheckError, doing};
 use seriatim_console::output::note;
 
 /// The marker that a shell prints after each command, before the exit code.

@@ -48,7 +48,7 @@ impl Denied {
 
 impl fmt::Display for Denied {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        super::value_name(self, f)
+        crate::value_name(self, f)
     }
 }
 

@@ -12,10 +12,10 @@ use seriatim_client::{Client, ClientOptions, Error};
 use seriatim_core::{BeginOptions, ChangeSet};
 
 use super::Stage;
-use super::verdict::Findings;
+use super::report::Findings;
 use crate::error::{CheckError, doing};
-use crate::process::median;
-use crate::server::Server;
+use crate::harness::process_stats::median;
+use crate::harness::server::Server;
 
 /// Number of clients, each with its own connection.
 const CLIENTS: u64 = 4;

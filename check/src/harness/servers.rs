@@ -9,10 +9,10 @@ use std::time::{Duration, Instant};
 use seriatim_client::{Client, ClientOptions, Error};
 use seriatim_wire::{MemberRole, Members, MembersChange};
 
-use super::children::Confined;
-use super::error::{CheckError, doing};
+use super::child_process::Confined;
 use super::network::Network;
 use super::server::{Planted, Server, ServerSetup, StorageKind};
+use crate::error::{CheckError, doing};
 
 /// Generous timeout for electing a leader, and for new members to become voters.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(60);
