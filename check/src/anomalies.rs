@@ -22,10 +22,12 @@ use std::process::ExitCode;
 use self::report::Report;
 use crate::clients::ClientArgs;
 use crate::error::CheckError;
+use crate::harness::args::CommonArgs;
+use crate::harness::report::{EXIT_USAGE, tell};
 use crate::harness::run_directory::RunDirectory;
-use crate::harness::server::{Planted, StorageKind};
-use crate::{EXIT_USAGE, interruption, say_seed, tell};
-use seriatim_console::output::{Outcome, OutputArgs, note, parse_id};
+use crate::harness::server::StorageKind;
+use crate::harness::threads::interruption;
+use seriatim_console::output::{Outcome, note};
 
 /// Arguments of the check.
 #[derive(Clone, Debug, clap::Args)]
@@ -42,18 +44,12 @@ pub struct AnomaliesArgs {
     /// Storage for the server's log
     #[arg(long, value_enum, default_value_t = StorageKind::Disk)]
     storage: StorageKind,
-    /// Start servers with this bug: the check must fail
-    #[arg(long, value_enum)]
-    plant: Option<Planted>,
-    /// Chooses transactions, victims and moments; random if not given
-    #[arg(long, value_name = "N", value_parser = parse_id)]
-    seed: Option<u64>,
     /// Empty or new directory for the run's files, including histories; it is kept. Default: a temporary directory,
     /// kept only after an unexpected failure
     #[arg(long)]
     dir: Option<PathBuf>,
     #[command(flatten)]
-    output: OutputArgs,
+    common: CommonArgs,
 }
 
 /// Runs the check and prints its report.
@@ -62,7 +58,7 @@ pub fn run(args: &AnomaliesArgs) -> Outcome {
         note!("seriatim: --storage memory loses all data when the server is killed; use --storage disk or lossy");
         return Ok(ExitCode::from(EXIT_USAGE));
     }
-    tell(args.output, check(args), |report| report.failed)
+    tell(args.common.output, check(args), |report| report.failed)
 }
 
 /// Runs one client, for [`run()`].
@@ -73,7 +69,7 @@ pub fn run_client(args: &ClientArgs) -> Outcome {
 
 fn check(args: &AnomaliesArgs) -> Result<Report, CheckError> {
     let interrupted = interruption()?;
-    let seed = say_seed(args.seed);
+    let seed = args.common.seed.announce();
     let directory = RunDirectory::prepare(args.dir.as_deref(), "anomalies")?;
     let mut report = Report::new(seed);
     let mut random = fastrand::Rng::with_seed(seed);
@@ -89,6 +85,6 @@ fn check(args: &AnomaliesArgs) -> Result<Report, CheckError> {
         Ok(())
     });
     let result = rounds.and_then(|()| report.judge());
-    directory.keep_if_of_use(&result, |report| report.failed, args.plant.is_some());
+    directory.keep_if_of_use(&result, |report| report.failed, args.common.inject_bug.is_some());
     result
 }

@@ -23,9 +23,10 @@ mod run;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use crate::harness::server::{Planted, StorageKind};
-use crate::{EXIT_USAGE, tell};
-use seriatim_console::output::{Outcome, OutputArgs, note, parse_id};
+use crate::harness::args::CommonArgs;
+use crate::harness::report::{EXIT_USAGE, tell};
+use crate::harness::server::StorageKind;
+use seriatim_console::output::{Outcome, note};
 
 pub use client::BankClientArgs;
 
@@ -47,12 +48,6 @@ pub struct BankArgs {
     /// Storage for the server's log. Memory does not survive a kill, so it requires --kill-every 0
     #[arg(long, value_enum, default_value_t = StorageKind::Disk)]
     storage: StorageKind,
-    /// Start a server with this bug: the check must fail
-    #[arg(long, value_enum)]
-    plant: Option<Planted>,
-    /// Chooses transfers and victims; random if not given
-    #[arg(long, value_name = "N", value_parser = parse_id)]
-    seed: Option<u64>,
     /// Empty or new directory for the run's files; it is kept. Default: a temporary directory, kept only after an
     /// unexpected failure
     #[arg(long)]
@@ -61,7 +56,7 @@ pub struct BankArgs {
     #[arg(long, value_name = "FILE")]
     history: Option<PathBuf>,
     #[command(flatten)]
-    output: OutputArgs,
+    common: CommonArgs,
 }
 
 /// Runs the check and prints its report.
@@ -70,7 +65,7 @@ pub fn run(args: &BankArgs) -> Outcome {
         note!("seriatim: --storage memory loses all data when the server is killed; add --kill-every 0");
         return Ok(ExitCode::from(EXIT_USAGE));
     }
-    tell(args.output, run::run(args), |report| report.failed)
+    tell(args.common.output, run::run(args), |report| report.failed)
 }
 
 /// Runs one client, for [`run()`].

@@ -24,9 +24,10 @@ use seriatim_client::{Client, ClientOptions};
 use self::faults::{Fault, HANDOVER_TIMEOUT};
 use crate::anomalies::round::{Played, Round};
 use crate::error::{CheckError, doing};
+use crate::harness::report::{Contradictions, Durations, write_counts};
 use crate::harness::server::{StorageKind, connect};
-use crate::harness::{self, Contradictions, Needs, RaiseOnDrop, Stage, StageArgs, write_counts};
-use crate::kills::Durations;
+use crate::harness::threads::{RaiseOnDrop, joined};
+use crate::harness::{self, Needs, Stage, StageArgs};
 use crate::{once, pointers};
 use seriatim_console::output::{Outcome, note};
 
@@ -198,12 +199,12 @@ fn play(
         drop(ends);
         let (mut numbers, mut told) = (Vec::new(), fresh);
         for taker in takers {
-            let seen = taker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            let seen = joined(taker);
             numbers.extend(seen.blocks);
             seen.broken.into_iter().for_each(|words| against.add(|| words));
         }
         for committer in committers {
-            let (its, broken) = committer.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            let (its, broken) = joined(committer);
             told.extend(its);
             broken.into_iter().for_each(|words| against.add(|| words));
         }

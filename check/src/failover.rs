@@ -13,10 +13,12 @@ use serde::Serialize;
 use seriatim_client::{ClientOptions, Outcome as Told};
 
 use crate::error::CheckError;
+use crate::harness::args::value_name;
 use crate::harness::network::Way;
+use crate::harness::report::{Contradictions, Durations, write_counts};
 use crate::harness::server::connect;
-use crate::harness::{self, Contradictions, Needs, RaiseOnDrop, Stage, StageArgs};
-use crate::kills::Durations;
+use crate::harness::threads::{RaiseOnDrop, joined};
+use crate::harness::{self, Needs, Stage, StageArgs};
 use crate::once;
 use seriatim_console::output::{Outcome, note};
 
@@ -118,7 +120,7 @@ fn check(args: &FailoverArgs, stage: &Stage, against: &mut Contradictions) -> Re
         drop(ends);
         let mut told = Vec::new();
         for worker in workers {
-            let (its, broken) = worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            let (its, broken) = joined(worker);
             told.extend(its);
             broken.into_iter().for_each(|words| against.add(|| words));
         }
@@ -193,7 +195,7 @@ fn lock(watch: &Mutex<Watch>) -> MutexGuard<'_, Watch> {
 
 impl fmt::Display for End {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        crate::value_name(self, f)
+        value_name(self, f)
     }
 }
 
@@ -205,6 +207,6 @@ impl fmt::Display for Found {
         if self.unserved_ms.contains_key(&End::Kill) {
             writeln!(f, "{:<30} {}", "leader election, p50", self.chosen_ms)?;
         }
-        harness::write_counts(f, [("rounds", self.rounds.into()), ("commits verified", self.commits)])
+        write_counts(f, [("rounds", self.rounds.into()), ("commits verified", self.commits)])
     }
 }

@@ -2,14 +2,18 @@
 //!
 //! Most checks pass a closure to [`run()`], which starts the servers, provides a [`Harness`] and prints the report.
 
+pub mod args;
+pub mod calls;
 pub mod child_process;
 pub mod network;
 pub mod process_stats;
 pub mod raw_connection;
+pub mod report;
 pub mod run_directory;
 pub mod server;
 pub mod servers;
 pub mod store_host;
+pub mod threads;
 
 use std::fmt::{self, Display};
 use std::path::PathBuf;
@@ -19,19 +23,16 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use serde::Serialize;
-use seriatim_client::{Answer, BulkConnection, Cause, Error, ProtocolError};
-use seriatim_core::{BeginError, BeginOptions, WritePointer};
-use seriatim_wire::Block;
 
+use self::args::CommonArgs;
+use self::report::{Contradictions, tell, write_counts};
 use self::run_directory::RunDirectory;
-use self::server::{Planted, StorageKind};
+use self::server::StorageKind;
 use self::servers::{Servers, ServersSetup};
+use self::threads::interruption;
 use crate::error::CheckError;
-use crate::{interruption, say_seed, tell};
-use seriatim_console::output::{Outcome, OutputArgs, parse_id};
+use seriatim_console::output::Outcome;
 
-/// Maximum number of violations described in a report.
-const EXAMPLES_MAX: usize = 10;
 /// Timeout of [`Harness::wait_until`].
 const STILL_MAX: Duration = Duration::from_secs(60);
 const LOOK_EVERY: Duration = Duration::from_millis(1);
@@ -43,14 +44,8 @@ pub struct StageArgs {
     /// for `cluster` and `failover`, otherwise 1
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=7))]
     nodes: Option<u8>,
-    /// Start a server with this bug: the check must fail
-    #[arg(long, value_enum)]
-    plant: Option<Planted>,
-    /// Chooses what is left to chance; random if not given
-    #[arg(long, value_name = "N", value_parser = parse_id)]
-    seed: Option<u64>,
     #[command(flatten)]
-    output: OutputArgs,
+    common: CommonArgs,
 }
 
 /// The servers that a check needs.
@@ -81,13 +76,6 @@ pub struct Stage {
     pub interrupted: Arc<AtomicBool>,
 }
 
-/// Violations of the server's guarantees: their number, and descriptions of the first few.
-#[derive(Debug, Default, Serialize)]
-pub struct Contradictions {
-    contradictions: u64,
-    examples: Vec<String>,
-}
-
 /// Results of the run. Field names are stable JSON keys.
 #[derive(Serialize)]
 struct Report<F> {
@@ -107,7 +95,7 @@ pub fn run<F: Serialize + Display>(
     needs: Needs,
     check: impl FnOnce(&Stage, &mut Contradictions) -> Result<F, CheckError>,
 ) -> Outcome {
-    tell(args.output, carry_out(name, args, needs, check), |report| report.failed)
+    tell(args.common.output, carry_out(name, args, needs, check), |report| report.failed)
 }
 
 fn carry_out<F>(
@@ -116,12 +104,12 @@ fn carry_out<F>(
     needs: Needs,
     check: impl FnOnce(&Stage, &mut Contradictions) -> Result<F, CheckError>,
 ) -> Result<Report<F>, CheckError> {
-    let (interrupted, seed) = (interruption()?, say_seed(args.seed));
+    let (interrupted, seed) = (interruption()?, args.common.seed.announce());
     let directory = RunDirectory::prepare(None, name)?;
     let setup = ServersSetup {
         nodes: args.nodes.unwrap_or(needs.nodes),
         storage: needs.storage,
-        plant: args.plant,
+        plant: args.common.inject_bug,
         cuts: needs.cuts,
         hangs: needs.hangs,
         arguments: needs.arguments,
@@ -132,7 +120,7 @@ fn carry_out<F>(
         check(&stage, &mut against)
     });
     let failed = against.count() > 0;
-    directory.keep_if_of_use(&result, |_| failed, args.plant.is_some());
+    directory.keep_if_of_use(&result, |_| failed, args.common.inject_bug.is_some());
     result.map(|found| Report { failed, found, against, seed })
 }
 
@@ -161,62 +149,6 @@ impl Stage {
         leader.kill();
         leader.restart()
     }
-}
-
-impl Contradictions {
-    pub fn count(&self) -> u64 {
-        self.contradictions
-    }
-
-    pub fn add(&mut self, words: impl FnOnce() -> String) {
-        self.contradictions += 1;
-        if self.examples.len() < EXAMPLES_MAX {
-            self.examples.push(words());
-        }
-    }
-}
-
-/// Sets a stop flag when dropped, so that threads polling the flag also end after an error or a panic.
-pub struct RaiseOnDrop<'a>(pub &'a AtomicBool);
-
-impl Drop for RaiseOnDrop<'_> {
-    fn drop(&mut self) {
-        self.0.store(true, Ordering::SeqCst);
-    }
-}
-
-/// The protocol violation that the client library detected, if one caused `error`.
-pub fn broken_promise(error: &Error) -> Option<&ProtocolError> {
-    match error {
-        Error::Lost(Cause::Protocol(broken))
-        | Error::Connect { cause: Cause::Protocol(broken), .. }
-        | Error::Unknown { cause: Cause::Protocol(broken), .. } => Some(broken),
-        _ => None,
-    }
-}
-
-/// Waits for the reply to a begin, skipping other replies. Repeats the begin if the server is overloaded.
-pub fn next_begun(bulk: &mut BulkConnection, options: BeginOptions, count: u32) -> Result<Block, Error> {
-    loop {
-        match bulk.next_answer()? {
-            (_, Answer::Begun(Err(BeginError::Overloaded(_)))) => {
-                thread::sleep(LOOK_EVERY);
-                bulk.session().begin(options, count);
-            }
-            (_, Answer::Begun(begun)) => return Ok(begun?.block),
-            _ => {}
-        }
-    }
-}
-
-/// The pointers of a block.
-pub fn pointers(block: &Block) -> impl Iterator<Item = WritePointer> + use<> {
-    (block.first.0..block.first.0 + block.count).map(WritePointer)
-}
-
-/// Writes one labelled count per line.
-pub fn write_counts<const N: usize>(f: &mut fmt::Formatter<'_>, counts: [(&str, u64); N]) -> fmt::Result {
-    counts.iter().try_for_each(|(name, count)| writeln!(f, "{name:<42} {count:>12}"))
 }
 
 impl<F: Display> Display for Report<F> {

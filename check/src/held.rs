@@ -12,8 +12,10 @@ use seriatim_client::{Answer, BulkConnection, Client, ClientOptions, Error};
 use seriatim_core::{BeginOptions, ChangeSet, CommitError, WritePointer};
 
 use crate::error::CheckError;
+use crate::harness::calls::{next_begun, pointers};
+use crate::harness::report::{Contradictions, write_counts};
 use crate::harness::server::connect;
-use crate::harness::{self, Contradictions, Needs, Stage, StageArgs, next_begun, pointers, write_counts};
+use crate::harness::{self, Needs, Stage, StageArgs};
 use seriatim_console::output::Outcome;
 
 /// Transactions that begin and commit together.

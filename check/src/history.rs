@@ -7,8 +7,7 @@ use std::process::ExitCode;
 
 use seriatim_history::{History, ReadError};
 
-use crate::EXIT_FAILED;
-use seriatim_console::output::{Outcome, OutputArgs, chain, escape, note};
+use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape, note};
 
 /// Rows between progress messages.
 const PROGRESS_ROWS: u64 = 1_000_000;

@@ -26,10 +26,12 @@ use serde::Serialize;
 
 use self::report::{Findings, Report, Verdict};
 use crate::error::{CheckError, doing};
+use crate::harness::args::SeedArgs;
+use crate::harness::report::EXIT_INTERRUPTED;
 use crate::harness::run_directory::RunDirectory;
-use crate::{EXIT_FAILED, EXIT_INTERRUPTED, interruption, say_seed};
+use crate::harness::threads::{interruption, joined};
 use seriatim_console::open_files::raise_limit;
-use seriatim_console::output::{Outcome, OutputArgs, note, parse_id};
+use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, note};
 
 /// Exit code if a requested scenario cannot run on this machine.
 const EXIT_COULD_NOT: u8 = 1;
@@ -87,9 +89,8 @@ pub struct HostileArgs {
     /// Report times without enforcing their limits, for a busy machine
     #[arg(long)]
     untimed: bool,
-    /// Chooses what is sent; random if not given
-    #[arg(long, value_name = "N", value_parser = parse_id)]
-    seed: Option<u64>,
+    #[command(flatten)]
+    seed: SeedArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -155,7 +156,7 @@ pub fn run(args: &HostileArgs) -> Outcome {
 }
 
 fn check(args: &HostileArgs) -> Result<Report, CheckError> {
-    let (interrupted, seed) = (interruption()?, say_seed(args.seed));
+    let (interrupted, seed) = (interruption()?, args.seed.announce());
     let directory = RunDirectory::prepare(None, "hostile")?;
     let sized = args.sized();
     let play = |scenario: Scenario| {
@@ -171,7 +172,7 @@ fn check(args: &HostileArgs) -> Result<Report, CheckError> {
     let verdicts = thread::scope(|scope| {
         let aside: Vec<_> = aside.into_iter().map(|scenario| scope.spawn(move || play(scenario))).collect();
         let mut verdicts: Vec<_> = in_turn.into_iter().map(play).collect();
-        verdicts.extend(aside.into_iter().map(well_behaved::joined));
+        verdicts.extend(aside.into_iter().map(joined));
         verdicts.into_iter().collect::<Result<Vec<_>, _>>()
     });
     let report = verdicts.map(|verdicts| Report::new(seed, verdicts));

@@ -14,10 +14,10 @@ use seriatim_perf::{Load, drive_server};
 use crate::error::{CheckError, doing};
 use crate::harness::process_stats::{cpu_share, median, resident_bytes};
 use crate::harness::raw_connection;
+use crate::harness::report::EXIT_USAGE;
 use crate::harness::server::{Server, ServerSetup};
-use crate::{EXIT_FAILED, EXIT_USAGE};
 use seriatim_console::open_files::raise_limit;
-use seriatim_console::output::{Outcome, OutputArgs, note};
+use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, note};
 
 /// Limit for server memory per idle connection.
 const BYTES_MAX: f64 = 4096.0;

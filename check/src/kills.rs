@@ -28,14 +28,15 @@ use seriatim_wire::ErrorCode;
 use self::full_disk::FullDisk;
 use self::ledger::Ledger;
 use self::load::Progress;
-pub use self::report::Durations;
 use self::report::Report;
 use crate::error::{CheckError, doing};
+use crate::harness::args::CommonArgs;
 use crate::harness::child_process::{Confined, Denied};
+use crate::harness::report::{EXIT_USAGE, tell};
 use crate::harness::run_directory::RunDirectory;
-use crate::harness::server::{Planted, Server, ServerSetup, StorageKind};
-use crate::{EXIT_USAGE, interruption, say_seed, tell};
-use seriatim_console::output::{Outcome, OutputArgs, note, parse_id};
+use crate::harness::server::{Server, ServerSetup, StorageKind};
+use crate::harness::threads::interruption;
+use seriatim_console::output::{Outcome, note};
 
 /// Timeout of a status request.
 const ASK_TIMEOUT: Duration = Duration::from_secs(20);
@@ -78,14 +79,8 @@ pub struct KillsArgs {
     /// A command that takes a snapshot or a reflink copy of --data before each fill, so that overwriting the log needs space
     #[arg(long, value_name = "COMMAND", requires = "fill")]
     snapshot: Option<PathBuf>,
-    /// Start a server with this bug: the check must fail
-    #[arg(long, value_enum)]
-    plant: Option<Planted>,
-    /// Chooses the moments; random if not given
-    #[arg(long, value_name = "N", value_parser = parse_id)]
-    seed: Option<u64>,
     #[command(flatten)]
-    output: OutputArgs,
+    common: CommonArgs,
 }
 
 /// Runs the check and prints its report.
@@ -94,12 +89,12 @@ pub fn run(args: &KillsArgs) -> Outcome {
         note!("seriatim: --storage memory loses all data when the server is killed; use --storage disk or lossy");
         return Ok(ExitCode::from(EXIT_USAGE));
     }
-    tell(args.output, check(args), |report| report.failed)
+    tell(args.common.output, check(args), |report| report.failed)
 }
 
 fn check(args: &KillsArgs) -> Result<Report, CheckError> {
     let interrupted = interruption()?;
-    let seed = say_seed(args.seed);
+    let seed = args.common.seed.announce();
     let directory = RunDirectory::prepare(None, "kills")?;
     let data = match &args.data {
         Some(data) => std::path::absolute(data).map_err(doing("find the directory"))?,
@@ -109,7 +104,7 @@ fn check(args: &KillsArgs) -> Result<Report, CheckError> {
         return Err(CheckError::DirectoryInUse(data));
     }
     let result = cycles(args, seed, directory.path(), data, &interrupted);
-    directory.keep_if_of_use(&result, |report| report.failed, args.plant.is_some());
+    directory.keep_if_of_use(&result, |report| report.failed, args.common.inject_bug.is_some());
     result
 }
 
@@ -127,7 +122,7 @@ fn cycles(
     let server = Server::start(ServerSetup {
         data,
         storage: args.storage,
-        plant: args.plant,
+        plant: args.common.inject_bug,
         confined: Confined { denied: args.deny, ..Confined::default() },
         ..ServerSetup::within(directory)
     })?;

@@ -25,25 +25,12 @@ mod shards;
 mod storm;
 pub mod workload;
 
-use std::fmt;
 use std::process::ExitCode;
-use std::sync::Arc;
-use std::sync::atomic::AtomicBool;
 
-use serde::Serialize;
-use seriatim_client::{Cause, ProtocolError};
-use signal_hook::consts::{SIGINT, SIGTERM};
-
-use self::error::{CheckError, doing};
 use self::harness::{child_process, store_host};
 use self::harness::{server, store_host as host};
 use self::workload::WorkloadCommand;
-use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, note};
-
-/// Exit code for invalid usage.
-const EXIT_USAGE: u8 = 2;
-/// Exit code after Ctrl-C.
-const EXIT_INTERRUPTED: u8 = 130;
+use seriatim_console::output::Outcome;
 
 /// The subcommands of `seriatim check`.
 #[derive(Clone, Debug, clap::Subcommand)]
@@ -156,65 +143,24 @@ pub fn run(command: &CheckCommand) -> Outcome {
     }
 }
 
-/// Prints the result of a check and returns its exit code.
-fn tell<R: Serialize + fmt::Display>(
-    output: OutputArgs,
-    checked: Result<R, CheckError>,
-    has_failed: impl FnOnce(&R) -> bool,
-) -> Outcome {
-    match checked {
-        Ok(report) => {
-            output.print(&report, |report, out| writeln!(out, "{report}"))?;
-            Ok(if has_failed(&report) { ExitCode::from(EXIT_FAILED) } else { ExitCode::SUCCESS })
-        }
-        Err(CheckError::Interrupted) => Ok(ExitCode::from(EXIT_INTERRUPTED)),
-        Err(error) if is_finding(&error) => {
-            let error = chain(&error);
-            let report = serde_json::json!({ "failed": true, "error": error });
-            output.print(&report, |_, out| writeln!(out, "{error}\nFAILED"))?;
-            Ok(ExitCode::from(EXIT_FAILED))
-        }
-        Err(error) => Err(error.into()),
-    }
-}
+#[cfg(test)]
+mod tests {
+    use clap::{Command, Subcommand};
 
-/// Whether an error shows a server bug. Clients tolerate every injected fault, so a client failure does.
-fn is_finding(error: &CheckError) -> bool {
-    matches!(error, CheckError::Client { .. }) || went_back(error)
-}
+    use super::CheckCommand;
+    use crate::harness::args::Planted;
 
-/// Whether the error was caused by a snapshot or write pointer that regressed.
-fn went_back(error: &(dyn std::error::Error + 'static)) -> bool {
-    let mut cause = Some(error);
-    while let Some(error) = cause {
-        if let Some(Cause::Protocol(ProtocolError::SnapshotWentBack { .. } | ProtocolError::PointerWentBack { .. })) =
-            error.downcast_ref()
+    #[test]
+    fn checks_accept_inject_bug_and_its_alias() {
+        let command = CheckCommand::augment_subcommands(Command::new("check"));
+        for check in
+            ["anomalies", "bank", "cluster", "failover", "held", "kills", "once", "pointers", "shards", "storm"]
         {
-            return true;
+            for flag in ["--inject-bug", "--plant"] {
+                let parsed = command.clone().try_get_matches_from(["check", check, flag, "lost-update"]).unwrap();
+                let bug = parsed.subcommand_matches(check).unwrap().get_one("inject_bug");
+                assert_eq!(bug, Some(&Planted::LostUpdate), "{check} {flag}");
+            }
         }
-        cause = error.source();
     }
-    false
-}
-
-/// Installs handlers for SIGINT and SIGTERM, and returns the flag that they set.
-fn interruption() -> Result<Arc<AtomicBool>, CheckError> {
-    let interrupted = Arc::new(AtomicBool::new(false));
-    for signal in [SIGINT, SIGTERM] {
-        signal_hook::flag::register(signal, interrupted.clone()).map_err(doing("catch signals"))?;
-    }
-    Ok(interrupted)
-}
-
-/// The seed of a run, which is told before anything can go wrong.
-fn say_seed(given: Option<u64>) -> u64 {
-    let seed = given.unwrap_or_else(|| fastrand::u64(..));
-    note!("seed {seed}");
-    seed
-}
-
-/// The name of a value on the command line.
-fn value_name(value: &impl clap::ValueEnum, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-    let value = value.to_possible_value().expect("no value is skipped");
-    f.write_str(value.get_name())
 }

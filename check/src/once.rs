@@ -22,8 +22,11 @@ use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Status, WritePointer}
 
 use self::proxy::{Odds, Proxy};
 use crate::error::{CheckError, doing};
+use crate::harness::calls::broken_promise;
+use crate::harness::report::{Contradictions, write_counts};
 use crate::harness::server::connect;
-use crate::harness::{self, Contradictions, Needs, Stage, StageArgs, broken_promise, write_counts};
+use crate::harness::threads::joined;
+use crate::harness::{self, Needs, Stage, StageArgs};
 use seriatim_console::output::Outcome;
 
 /// Threads that share a client, and so a connection and its frames.
@@ -174,7 +177,7 @@ fn commit_all(
         done.store(args.commits, Ordering::Relaxed);
         let mut told = Vec::new();
         for worker in workers {
-            let (its, broken) = worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            let (its, broken) = joined(worker);
             told.extend(its);
             broken.into_iter().for_each(|words| against.add(|| words));
         }

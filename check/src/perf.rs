@@ -16,7 +16,7 @@ use seriatim_net::ServerLimits;
 use seriatim_wal::{DiskOptions, DiskStorage, Log, Options, Stamp};
 
 use crate::error::{CheckError, doing};
-use crate::tell;
+use crate::harness::report::tell;
 use seriatim_console::open_files::{OTHER_FILES, raise_limit};
 use seriatim_console::output::{Outcome, OutputArgs};
 

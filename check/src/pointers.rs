@@ -16,8 +16,11 @@ use seriatim_core::{BeginError, BeginOptions, WritePointer};
 use seriatim_wire::HelloReply;
 
 use crate::error::CheckError;
+use crate::harness::calls::broken_promise;
+use crate::harness::report::{Contradictions, write_counts};
 use crate::harness::server::connect;
-use crate::harness::{self, Contradictions, Needs, Stage, StageArgs, broken_promise, write_counts};
+use crate::harness::threads::joined;
+use crate::harness::{self, Needs, Stage, StageArgs};
 use seriatim_console::output::Outcome;
 
 /// Pause before a retry when the pointer window is exhausted.
@@ -106,10 +109,7 @@ fn check(args: &PointersArgs, stage: &Stage, against: &mut Contradictions) -> Re
             let restarted = stage.kill_and_restart();
             // Pending requests complete at the new server before their threads stop.
             is_over.store(true, Ordering::Relaxed);
-            let join = |taker: thread::ScopedJoinHandle<'_, Seen>| {
-                taker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
-            };
-            let seen: Vec<Seen> = takers.into_iter().map(join).collect();
+            let seen: Vec<Seen> = takers.into_iter().map(joined).collect();
             restarted.map(|()| (seen, killed))
         })?;
         found.restarts += 1;

@@ -34,8 +34,10 @@ use self::late::LateStore;
 use crate::bank::accounts::{ACCOUNTS_MIN, Bank, OPENING_BALANCE, TransferId};
 use crate::error::{CheckError, doing};
 use crate::harness::child_process::{Confined, Owned};
+use crate::harness::report::{Contradictions, write_counts};
 use crate::harness::server::{connect, open_log};
-use crate::harness::{self, Contradictions, Needs, RaiseOnDrop, Stage, StageArgs, write_counts};
+use crate::harness::threads::RaiseOnDrop;
+use crate::harness::{self, Needs, Stage, StageArgs};
 use seriatim_console::output::Outcome;
 
 /// Name of both the program and its Debian package.

@@ -10,8 +10,10 @@ use seriatim_client::{Answer, BulkConnection, ClientOptions, Error};
 use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, WritePointer};
 
 use crate::error::CheckError;
+use crate::harness::calls::{next_begun, pointers};
+use crate::harness::report::{Contradictions, write_counts};
 use crate::harness::server::StorageKind;
-use crate::harness::{self, Contradictions, Needs, Stage, StageArgs, next_begun, pointers, write_counts};
+use crate::harness::{self, Needs, Stage, StageArgs};
 use seriatim_console::output::Outcome;
 
 /// Arguments of the check.

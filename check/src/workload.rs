@@ -28,13 +28,11 @@ use seriatim_kv::{
 };
 use seriatim_net::{Embedded, Options};
 
-use seriatim_console::output::{Outcome, OutputArgs, chain, parse_id};
+use crate::harness::args::SeedArgs;
+use crate::harness::report::EXAMPLES_MAX;
+use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain};
 use seriatim_console::target::ServerArgs;
 
-/// Exit code if the tables do not hold what was committed.
-const EXIT_WRONG: u8 = 3;
-/// Maximum number of differences described in a report.
-const EXAMPLES_MAX: usize = 10;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for all atomic batches to be applied.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -83,9 +81,8 @@ pub struct RunArgs {
     /// Use serializable isolation: also check reads for conflicts
     #[arg(long)]
     serializable: bool,
-    /// Chooses keys and transactions; random if not given
-    #[arg(long, value_name = "N", value_parser = parse_id)]
-    seed: Option<u64>,
+    #[command(flatten)]
+    seed: SeedArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -160,7 +157,7 @@ pub fn run(command: &WorkloadCommand) -> Outcome {
 }
 
 fn carry_out<W: Workload>(name: &'static str, args: &RunArgs, workload: &W) -> Outcome {
-    let seed = args.seed.unwrap_or_else(|| fastrand::u64(..));
+    let seed = args.seed.choose();
     let temporary = tempfile::tempdir()?;
     let db = open(args, args.dir.as_deref().unwrap_or(temporary.path()))?;
     for table in workload.tables() {
@@ -217,7 +214,7 @@ fn carry_out<W: Workload>(name: &'static str, args: &RunArgs, workload: &W) -> O
     report.differences = report.examples.len() as u64;
     report.examples.truncate(EXAMPLES_MAX);
     args.output.print(&report, |report, out| writeln!(out, "{report}"))?;
-    Ok(if report.differences == 0 { ExitCode::SUCCESS } else { ExitCode::from(EXIT_WRONG) })
+    Ok(if report.differences == 0 { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
 }
 
 /// Waits until the `pending` batches are applied, by this or another process, so that the tables can be verified.

@@ -38,7 +38,7 @@ pub fn run_round(
 ) -> Result<(), CheckError> {
     fs::create_dir(directory).map_err(doing("create a directory for a round"))?;
     let setup = ServerSetup::within(directory);
-    let server = Server::start(ServerSetup { storage: args.storage, plant: args.plant, ..setup })?;
+    let server = Server::start(ServerSetup { storage: args.storage, plant: args.common.inject_bug, ..setup })?;
     let cuttable = Cuttable::to(server.address())?;
     let mut servers = vec![server.address().to_string(); CUTTABLE_ONE_IN];
     servers[0] = cuttable.address().to_string();

@@ -1,6 +1,7 @@
 //! The outcomes that clients reported, which the final audit verifies.
 
 use std::collections::{HashMap, HashSet};
+use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use seriatim_core::{CommitNumber, WritePointer};
 
@@ -55,6 +56,10 @@ impl Books {
         numbers.sort_unstable();
         numbers.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0]).collect()
     }
+}
+
+pub fn lock(books: &Mutex<Books>) -> MutexGuard<'_, Books> {
+    books.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]

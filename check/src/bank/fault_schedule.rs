@@ -7,9 +7,8 @@ use std::time::{Duration, Instant};
 
 use super::BankArgs;
 use super::audit::Findings;
-use super::expected_state::Books;
+use super::expected_state::{Books, lock};
 use super::report::Report;
-use super::run::lock;
 use crate::clients::{Crew, LOOK_EVERY};
 use crate::error::CheckError;
 use crate::harness::server::Server;

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::thread;
 use std::time::Duration;
 
@@ -12,18 +12,17 @@ use seriatim_kv::{Db, Error};
 
 use super::accounts::{Bank, Opened};
 use super::audit::{Auditor, Findings};
-use super::expected_state::Books;
+use super::expected_state::{Books, lock};
 use super::fault_schedule::Plot;
 use super::report::Report;
 use super::{BankArgs, rows};
 use crate::clients::record::Record;
 use crate::clients::{ClientSetup, Crew, Message};
 use crate::error::{CheckError, running};
-use crate::harness::RaiseOnDrop;
 use crate::harness::run_directory::RunDirectory;
 use crate::harness::server::{Server, ServerSetup, connect};
 use crate::harness::store_host::{self, HostedStore};
-use crate::{interruption, say_seed};
+use crate::harness::threads::{RaiseOnDrop, interruption, joined};
 
 /// Maximum age of a fresh commit. It is less than a sync of lossy storage takes, so such a commit survives a kill only
 /// if it was durable before it became visible.
@@ -38,12 +37,12 @@ const QUICK_AUDITORS: usize = 2;
 
 pub fn run(args: &BankArgs) -> Result<Report, CheckError> {
     let interrupted = interruption()?;
-    let seed = say_seed(args.seed);
+    let seed = args.common.seed.announce();
     let record = args.history.as_deref().map(Record::create).transpose()?.map(Arc::new);
     let directory = RunDirectory::prepare(args.dir.as_deref(), "bank")?;
     let result = run_in(directory.path(), args, seed, record.clone(), interrupted);
     let result = result.and_then(|report| record.map_or(Ok(()), |record| record.finish()).map(|()| report));
-    directory.keep_if_of_use(&result, |report| report.failed, args.plant.is_some());
+    directory.keep_if_of_use(&result, |report| report.failed, args.common.inject_bug.is_some());
     result
 }
 
@@ -56,8 +55,11 @@ fn run_in(
 ) -> Result<Report, CheckError> {
     let path = |name: &str| directory.join(name);
     let _host = store_host::start(directory)?;
-    let server =
-        Server::start(ServerSetup { storage: args.storage, plant: args.plant, ..ServerSetup::within(directory) })?;
+    let server = Server::start(ServerSetup {
+        storage: args.storage,
+        plant: args.common.inject_bug,
+        ..ServerSetup::within(directory)
+    })?;
     let store = Arc::new(HostedStore::new(&store_host::socket(directory)));
     // The run looks again by itself, and sooner than the client would.
     let (label, request_timeout) = ("bank-auditors".into(), Duration::from_secs(10));
@@ -109,7 +111,7 @@ fn run_in(
         drop(ends_audits);
         let mut seen = Vec::new();
         for auditor in auditors {
-            let watched = auditor.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            let watched = joined(auditor);
             seen.push(watched.map_err(running("audit"))?);
         }
         let books = lock(&books);
@@ -121,10 +123,6 @@ fn run_in(
         return Err(CheckError::Nothing("no transfer was acknowledged"));
     }
     Ok(report)
-}
-
-pub fn lock(books: &Mutex<Books>) -> MutexGuard<'_, Books> {
-    books.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// The transaction that opened accounts, as a row of the history.

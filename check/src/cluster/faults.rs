@@ -12,6 +12,7 @@ use seriatim_wire::MembersChange;
 use super::resize::resize;
 use crate::error::CheckError;
 use crate::harness::Stage;
+use crate::harness::args::value_name;
 use crate::harness::network::Way;
 use crate::harness::server::Server;
 use crate::harness::servers::Servers;
@@ -182,6 +183,6 @@ fn transfer(servers: &Servers, random: &mut fastrand::Rng) -> Result<(), Error> 
 
 impl fmt::Display for Fault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        crate::value_name(self, f)
+        value_name(self, f)
     }
 }

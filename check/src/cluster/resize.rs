@@ -10,8 +10,9 @@ use rustix::process::Signal;
 use seriatim_wire::MembersChange;
 
 use crate::error::CheckError;
+use crate::harness::Stage;
 use crate::harness::server::Server;
-use crate::harness::{RaiseOnDrop, Stage};
+use crate::harness::threads::RaiseOnDrop;
 
 /// Restarts of the lone founder. Every second one follows a clean stop.
 const RESTARTS: u32 = 3;

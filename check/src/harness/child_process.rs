@@ -14,6 +14,7 @@ use rustix::process::{
 };
 use seccompiler::{BpfProgram, SeccompAction, SeccompFilter, TargetArch};
 
+use super::args::value_name;
 use super::network;
 
 /// Ways to deny io_uring to a process.
@@ -48,7 +49,7 @@ impl Denied {
 
 impl fmt::Display for Denied {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        crate::value_name(self, f)
+        value_name(self, f)
     }
 }
 

@@ -14,6 +14,7 @@ use rustix::process::Signal;
 use seriatim_client::{Client, ClientOptions};
 use seriatim_core::{BeginOptions, ChangeSet};
 
+use super::args::{Planted, value_name};
 use super::child_process::{Confined, Owned};
 use crate::error::{CheckError, doing};
 
@@ -40,33 +41,6 @@ pub enum StorageKind {
     Memory,
     /// Files, but a killed server loses what was not synced, as in a power cut
     Lossy,
-}
-
-/// Bugs that a server can be started with.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Planted {
-    /// Commits are not checked for conflicts
-    LostUpdate,
-    /// Commits are visible before they are durable. Use with --storage lossy
-    EarlyVisible,
-    /// Open transactions are aborted as soon as their connection closes
-    AbortOnDisconnect,
-    /// The end of a transaction is acknowledged before it is durable. Use with --storage lossy
-    AckBeforeSync,
-    /// A repeated commit is reported as aborted, whatever its outcome
-    RepeatDenied,
-    /// Timestamps are taken directly from the clock
-    ClockTimestamps,
-    /// A cluster member acknowledges log entries before it syncs them. Use with --storage lossy
-    AnswerBeforeSync,
-    /// A restarted cluster member loses the last log entry that it acknowledged
-    LastEntryForgotten,
-    /// An atomic batch is visible before it is fully applied. For `check shards`
-    HalfBatch,
-    /// An applier writes an atomic batch over newer versions. For `check shards`
-    ReplayOlder,
-    /// Stores remove versions that supersede a batch while an applier may still write it. For `check shards`
-    LateApplier,
 }
 
 /// Where the server keeps its data, and how it is run.
@@ -325,13 +299,7 @@ impl Server {
 
 impl fmt::Display for StorageKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        crate::value_name(self, f)
-    }
-}
-
-impl fmt::Display for Planted {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        crate::value_name(self, f)
+        value_name(self, f)
     }
 }
 

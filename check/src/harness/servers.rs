@@ -9,9 +9,10 @@ use std::time::{Duration, Instant};
 use seriatim_client::{Client, ClientOptions, Error};
 use seriatim_wire::{MemberRole, Members, MembersChange};
 
+use super::args::Planted;
 use super::child_process::Confined;
 use super::network::Network;
-use super::server::{Planted, Server, ServerSetup, StorageKind};
+use super::server::{Server, ServerSetup, StorageKind};
 use crate::error::{CheckError, doing};
 
 /// Generous timeout for electing a leader, and for new members to become voters.

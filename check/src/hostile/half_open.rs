@@ -21,6 +21,7 @@ use super::report::Findings;
 use crate::error::{CheckError, doing};
 use crate::harness::raw_connection;
 use crate::harness::server::{Server, ServerSetup};
+use crate::harness::threads::joined;
 
 /// Limit for closing a half-open connection, including the polling interval.
 const GONE_WITHIN: Duration = Duration::from_secs(62);
@@ -112,7 +113,7 @@ impl Elsewhere {
                 streams.iter_mut().try_for_each(|stream| std::io::Write::write_all(stream, &begin))?;
                 Ok(streams)
             });
-            clients.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+            joined(clients)
         });
         connected.map_err(doing("connect from the other network"))
     }

@@ -16,6 +16,7 @@ use super::report::Findings;
 use crate::error::{CheckError, doing};
 use crate::harness::process_stats::median;
 use crate::harness::server::Server;
+use crate::harness::threads::joined;
 
 /// Number of clients, each with its own connection.
 const CLIENTS: u64 = 4;
@@ -219,9 +220,4 @@ pub fn on_threads(count: u64, work: impl Fn(u64) -> Result<(), CheckError> + Syn
         let threads: Vec<_> = (0..count).map(|number| scope.spawn(move || work(number))).collect();
         threads.into_iter().try_for_each(joined)
     })
-}
-
-/// Joins a thread and propagates its panic.
-pub fn joined<T>(thread: thread::ScopedJoinHandle<'_, T>) -> T {
-    thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
 }

@@ -4,10 +4,10 @@ use std::collections::{HashMap, HashSet};
 
 use seriatim_core::{CommitNumber, WritePointer};
 
+use crate::harness::report::EXAMPLES_MAX;
+
 /// Commits verified at the end: fewer than the outcomes that a server retains.
 const REMEMBERED_MAX: usize = 200_000;
-/// Maximum number of violations described in a report.
-const EXAMPLES_MAX: usize = 10;
 
 /// The observations of the load threads between a start and a kill.
 #[derive(Debug, Default)]

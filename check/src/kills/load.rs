@@ -10,7 +10,8 @@ use seriatim_wire::ErrorCode;
 
 use super::ledger::Seen;
 use crate::error::CheckError;
-use crate::went_back;
+use crate::harness::calls::went_back;
+use crate::harness::threads::joined;
 use seriatim_console::output::chain;
 
 /// Request timeout. A kill does not incur it, because it closes the connections at once.
@@ -66,7 +67,7 @@ pub fn run(
         live(&progress)?;
         let mut all = Seen::default();
         for (worker, number) in workers.into_iter().zip(0..) {
-            let seen = worker.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            let seen = joined(worker);
             if let Some(why) = seen.went_back {
                 return Err(CheckError::Client { number, why });
             }

@@ -7,9 +7,7 @@ use serde::Serialize;
 use seriatim_core::{CommitNumber, Status, WritePointer};
 
 use super::ledger::Ledger;
-
-/// Maximum number of violations described in a report.
-const EXAMPLES_MAX: usize = 10;
+use crate::harness::report::{Durations, EXAMPLES_MAX};
 
 /// Results of the run. Field names are stable JSON keys.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -47,14 +45,6 @@ pub struct Report {
     recoveries: Vec<Duration>,
     #[serde(skip)]
     resumes: Vec<Duration>,
-}
-
-/// Percentiles of durations, in ms.
-#[derive(Clone, Debug, Default, Serialize)]
-pub struct Durations {
-    pub p50: f64,
-    pub p99: f64,
-    pub max: f64,
 }
 
 impl Report {
@@ -102,26 +92,6 @@ impl Report {
         self.failed = counts.iter().any(|count| *count > 0);
         self.recovery_ms = Durations::of(&mut self.recoveries);
         self.resume_ms = Durations::of(&mut self.resumes);
-    }
-}
-
-impl Durations {
-    /// Computes the percentiles, sorting `all` in place.
-    pub fn of(all: &mut [Duration]) -> Durations {
-        all.sort_unstable();
-        let ms = |share: f64| {
-            let place = (all.len() as f64 * share) as usize;
-            let took = all.get(place.min(all.len().saturating_sub(1)));
-            took.map_or(0.0, |took| (took.as_secs_f64() * 1e4).round() / 10.0)
-        };
-        Durations { p50: ms(0.5), p99: ms(0.99), max: ms(1.0) }
-    }
-}
-
-impl fmt::Display for Durations {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Durations { p50, p99, max } = self;
-        write!(f, "{p50:>12} ms, p99 {p99} ms, max {max} ms")
     }
 }
 

@@ -6,6 +6,7 @@ use std::path::Path;
 use std::sync::{Arc, Condvar, Mutex, PoisonError};
 use std::thread;
 
+use seriatim_console::output::chain;
 use seriatim_kv::{Page, PageLimits, Store, StoreError, Versions};
 
 use super::protocol::{
@@ -131,20 +132,10 @@ impl<S: Store> Shared<S> {
 fn finish<T: Field>(result: Result<T, StoreError>, out: &mut Vec<u8>) {
     let answer = match result {
         Ok(result) => Answer::Done(result),
-        Err(error) if error.is_definite() => Answer::Refused(with_sources(&error)),
-        Err(error) => Answer::Doubtful(with_sources(&error)),
+        Err(error) if error.is_definite() => Answer::Refused(chain(&error)),
+        Err(error) => Answer::Doubtful(chain(&error)),
     };
     answer.encode(out);
-}
-
-fn with_sources(error: &dyn std::error::Error) -> String {
-    let mut text = error.to_string();
-    let mut source = error.source();
-    while let Some(error) = source {
-        text = format!("{text}: {error}");
-        source = error.source();
-    }
-    text
 }
 
 /// As many of the versions as fit a frame, at least one.

@@ -1,0 +1,78 @@
+//! Flags that several checks share, and the bugs that `--inject-bug` accepts.
+
+use std::fmt;
+
+use seriatim_console::output::{OutputArgs, note, parse_id};
+
+/// Flags of every check that can run against a server with an injected bug.
+#[derive(Clone, Debug, clap::Args)]
+pub struct CommonArgs {
+    /// Start the servers with this known bug; the check must then fail
+    #[arg(long, alias = "plant", value_enum, value_name = "BUG")]
+    pub inject_bug: Option<Planted>,
+    #[command(flatten)]
+    pub seed: SeedArgs,
+    #[command(flatten)]
+    pub output: OutputArgs,
+}
+
+/// The `--seed` flag.
+#[derive(Clone, Copy, Debug, clap::Args)]
+pub struct SeedArgs {
+    /// Seed for all random choices. Default: a random seed
+    #[arg(long, value_name = "N", value_parser = parse_id)]
+    seed: Option<u64>,
+}
+
+impl SeedArgs {
+    /// The given seed, or a new random one.
+    pub fn choose(self) -> u64 {
+        self.seed.unwrap_or_else(|| fastrand::u64(..))
+    }
+
+    /// Chooses the seed and prints it at once, so that it is known even if the run ends without a report.
+    pub fn announce(self) -> u64 {
+        let seed = self.choose();
+        note!("seed {seed}");
+        seed
+    }
+}
+
+/// Bugs that a server can be started with.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
+pub enum Planted {
+    /// Commits are not checked for conflicts
+    LostUpdate,
+    /// Commits are visible before they are durable. Use with --storage lossy
+    EarlyVisible,
+    /// Open transactions are aborted as soon as their connection closes
+    AbortOnDisconnect,
+    /// The end of a transaction is acknowledged before it is durable. Use with --storage lossy
+    AckBeforeSync,
+    /// A repeated commit is reported as aborted, whatever its outcome
+    RepeatDenied,
+    /// Timestamps are taken directly from the clock
+    ClockTimestamps,
+    /// A cluster member acknowledges log entries before it syncs them. Use with --storage lossy
+    AnswerBeforeSync,
+    /// A restarted cluster member loses the last log entry that it acknowledged
+    LastEntryForgotten,
+    /// An atomic batch is visible before it is fully applied. For `check shards`
+    HalfBatch,
+    /// An applier writes an atomic batch over newer versions. For `check shards`
+    ReplayOlder,
+    /// Stores remove versions that supersede a batch while an applier may still write it. For `check shards`
+    LateApplier,
+}
+
+impl fmt::Display for Planted {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        value_name(self, f)
+    }
+}
+
+/// The name of a value on the command line.
+pub fn value_name(value: &impl clap::ValueEnum, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+    let value = value.to_possible_value().expect("no value is skipped");
+    f.write_str(value.get_name())
+}
