@@ -23,7 +23,7 @@ use self::report::Report;
 use crate::clients::ClientArgs;
 use crate::error::CheckError;
 use crate::harness::args::CommonArgs;
-use crate::harness::report::{EXIT_USAGE, tell};
+use crate::harness::report::{EXIT_USAGE, print_report};
 use crate::harness::run_directory::RunDirectory;
 use crate::harness::server::StorageKind;
 use crate::harness::threads::interruption;
@@ -58,7 +58,7 @@ pub fn run(args: &AnomaliesArgs) -> Outcome {
         note!("seriatim: --storage memory loses all data when the server is killed; use --storage disk or lossy");
         return Ok(ExitCode::from(EXIT_USAGE));
     }
-    tell(args.common.output, check(args), |report| report.failed)
+    print_report(args.common.output, check(args), |report| report.failed)
 }
 
 /// Runs one client, for [`run()`].
@@ -84,7 +84,7 @@ fn check(args: &AnomaliesArgs) -> Result<Report, CheckError> {
         );
         Ok(())
     });
-    let result = rounds.and_then(|()| report.judge());
-    directory.keep_if_of_use(&result, |report| report.failed, args.common.inject_bug.is_some());
+    let result = rounds.and_then(|()| report.finish());
+    directory.keep_on_failure(&result, |report| report.failed, args.common.inject_bug.is_some());
     result
 }

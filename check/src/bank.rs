@@ -24,7 +24,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use crate::harness::args::CommonArgs;
-use crate::harness::report::{EXIT_USAGE, tell};
+use crate::harness::report::{EXIT_USAGE, print_report};
 use crate::harness::server::StorageKind;
 use seriatim_console::output::{Outcome, note};
 
@@ -65,7 +65,7 @@ pub fn run(args: &BankArgs) -> Outcome {
         note!("seriatim: --storage memory loses all data when the server is killed; add --kill-every 0");
         return Ok(ExitCode::from(EXIT_USAGE));
     }
-    tell(args.common.output, run::run(args), |report| report.failed)
+    print_report(args.common.output, run::run(args), |report| report.failed)
 }
 
 /// Runs one client, for [`run()`].

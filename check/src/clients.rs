@@ -25,10 +25,10 @@ use std::time::{Duration, Instant};
 pub use self::messages::Message;
 pub use self::worker::{ClientArgs, Worker};
 
-use self::messages::{NoMessage, Order};
-use self::record::Record;
+use self::messages::{InvalidMessage, Order};
+use self::record::HistoryFile;
 use crate::error::{CheckError, doing};
-use crate::harness::child_process::Owned;
+use crate::harness::child_process::ChildProcess;
 use crate::harness::server::open_log;
 
 /// One in this many kills happens between the two writes of a transaction.
@@ -38,7 +38,7 @@ const HALF_WAY_TIMEOUT: Duration = Duration::from_secs(3);
 /// How long clients may take to end their last transactions.
 const QUIT_TIMEOUT: Duration = Duration::from_secs(15);
 /// Longest interval between polls of the pool.
-pub const LOOK_EVERY: Duration = Duration::from_millis(10);
+pub const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// An event from the client with the given number.
 #[derive(Debug)]
@@ -48,13 +48,13 @@ enum Event {
     /// The client reported a fatal error.
     Failed(u32, String),
     /// The client wrote an invalid line.
-    Talked(u32, NoMessage),
+    Invalid(u32, InvalidMessage),
     /// The client's output is closed, and all its messages were processed.
     Ended(u32),
 }
 
 /// Callback for every message, with the number of the client that sent it.
-pub type Note = Arc<dyn Fn(u32, &Message) + Send + Sync>;
+pub type OnMessage = Arc<dyn Fn(u32, &Message) + Send + Sync>;
 
 /// Settings shared by all clients of a run.
 #[derive(Clone)]
@@ -66,9 +66,9 @@ pub struct ClientSetup {
     pub store: PathBuf,
     pub log: PathBuf,
     pub seed: u64,
-    pub note: Note,
+    pub on_message: OnMessage,
     /// The run's history, if one is written.
-    pub record: Option<Arc<Record>>,
+    pub record: Option<Arc<HistoryFile>>,
 }
 
 /// A client process.
@@ -78,17 +78,17 @@ struct Client {
     /// When the client was ordered to halt.
     halting: Option<Instant>,
     /// False once its output has ended.
-    talks: bool,
-    process: Owned,
+    is_alive: bool,
+    process: ChildProcess,
     orders: ChildStdin,
     listener: Option<JoinHandle<()>>,
 }
 
 /// The clients of a run.
-pub struct Crew {
+pub struct ClientPool {
     setup: ClientSetup,
     events: Sender<Event>,
-    heard: Receiver<Event>,
+    received: Receiver<Event>,
     interrupted: Arc<AtomicBool>,
     clients: Vec<Client>,
     next_number: u32,
@@ -98,12 +98,12 @@ pub struct Crew {
     pub half_way_kills: u64,
 }
 
-impl Crew {
+impl ClientPool {
     /// Creates an empty pool. Polling fails once `interrupted` is set.
-    pub fn new(setup: ClientSetup, interrupted: Arc<AtomicBool>) -> Crew {
-        let (events, heard) = mpsc::channel();
+    pub fn new(setup: ClientSetup, interrupted: Arc<AtomicBool>) -> ClientPool {
+        let (events, received) = mpsc::channel();
         let (clients, next_number) = (Vec::new(), 1);
-        Crew { setup, events, heard, interrupted, clients, next_number, kills: 0, half_way_kills: 0 }
+        ClientPool { setup, events, received, interrupted, clients, next_number, kills: 0, half_way_kills: 0 }
     }
 
     /// Starts `count` more clients.
@@ -122,15 +122,17 @@ impl Crew {
     }
 
     /// Waits at most `wait` for an event, then handles all pending events.
-    pub fn hear(&mut self, wait: Duration) -> Result<(), CheckError> {
+    pub fn poll(&mut self, wait: Duration) -> Result<(), CheckError> {
         if self.interrupted.load(Ordering::SeqCst) {
             return Err(CheckError::Interrupted);
         }
-        let mut event = self.heard.recv_timeout(wait).ok();
-        while let Some(heard) = event {
-            match heard {
+        let mut event = self.received.recv_timeout(wait).ok();
+        while let Some(received) = event {
+            match received {
                 Event::Failed(number, why) => return Err(CheckError::Client { number, why }),
-                Event::Talked(number, NoMessage(line)) => return Err(CheckError::ClientTalk { number, line }),
+                Event::Invalid(number, InvalidMessage(line)) => {
+                    return Err(CheckError::ClientProtocol { number, line });
+                }
                 Event::Halted(number) => {
                     if let Some(index) = self.clients.iter().position(|client| client.number == number) {
                         self.half_way_kills += 1;
@@ -140,11 +142,11 @@ impl Crew {
                 // A killed client has already been replaced, so its number is not found.
                 Event::Ended(number) => {
                     if let Some(client) = self.clients.iter_mut().find(|client| client.number == number) {
-                        client.talks = false;
+                        client.is_alive = false;
                     }
                 }
             }
-            event = self.heard.try_recv().ok();
+            event = self.received.try_recv().ok();
         }
         Ok(())
     }
@@ -153,7 +155,7 @@ impl Crew {
     pub fn choose_victim(&mut self, random: &mut fastrand::Rng) -> Result<(), CheckError> {
         let candidates: Vec<usize> = (0..self.clients.len()).filter(|i| self.clients[*i].halting.is_none()).collect();
         let Some(victim) = random.choice(candidates) else { return Ok(()) };
-        if !self.clients[victim].talks {
+        if !self.clients[victim].is_alive {
             let number = self.clients[victim].number;
             return Err(CheckError::Client { number, why: "it exited unexpectedly".into() });
         }
@@ -189,8 +191,8 @@ impl Crew {
             let _ = client.order(Order::Quit);
         }
         let give_up = Instant::now() + QUIT_TIMEOUT;
-        while self.clients.iter().any(|client| client.talks) && Instant::now() < give_up {
-            self.hear(LOOK_EVERY)?;
+        while self.clients.iter().any(|client| client.is_alive) && Instant::now() < give_up {
+            self.poll(POLL_INTERVAL)?;
         }
         self.clients.iter_mut().for_each(Client::kill);
         Ok(())
@@ -211,17 +213,17 @@ impl Client {
         }
         let log = open_log(&setup.log)?;
         let started =
-            Owned::start(arguments, |command| command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log));
+            ChildProcess::start(arguments, |command| command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(log));
         let mut process = started.map_err(doing("start a client"))?;
         let pipes = process.pipes();
         let orders = pipes.stdin.take().expect("the stream is piped");
-        let words = pipes.stdout.take().expect("the stream is piped");
+        let output = pipes.stdout.take().expect("the stream is piped");
         let setup = setup.clone();
         let listener = thread::Builder::new()
             .name(format!("client-{number}"))
-            .spawn(move || listen(&setup, number, words, &events))
+            .spawn(move || listen(&setup, number, output, &events))
             .map_err(doing("start a thread"))?;
-        Ok(Client { number, halting: None, talks: true, process, orders, listener: Some(listener) })
+        Ok(Client { number, halting: None, is_alive: true, process, orders, listener: Some(listener) })
     }
 
     /// Sends an order. If the client has exited, the end of its output reports that.
@@ -239,25 +241,25 @@ impl Client {
     }
 }
 
-fn listen(setup: &ClientSetup, number: u32, words: ChildStdout, events: &Sender<Event>) {
+fn listen(setup: &ClientSetup, number: u32, output: ChildStdout, events: &Sender<Event>) {
     // The receiver is gone only if the run is over.
-    let tell = |event| drop(events.send(event));
+    let send = |event| drop(events.send(event));
     let mut opened = None;
     let add = |row: Option<String>| {
         if let (Some(row), Some(record)) = (row, &setup.record) {
             record.add_line(&row);
         }
     };
-    for line in BufReader::new(words).lines() {
+    for line in BufReader::new(output).lines() {
         let Ok(line) = line else { break };
         let message = match line.parse::<Message>() {
             Ok(message) => message,
             Err(error) => {
-                tell(Event::Talked(number, error));
+                send(Event::Invalid(number, error));
                 break;
             }
         };
-        (setup.note)(number, &message);
+        (setup.on_message)(number, &message);
         match message {
             // If the previous transaction is still open, its outcome stays unknown.
             Message::Opened(row) => add(opened.replace(row)),
@@ -265,11 +267,11 @@ fn listen(setup: &ClientSetup, number: u32, words: ChildStdout, events: &Sender<
                 opened = None;
                 add(Some(row));
             }
-            Message::Halted(_) => tell(Event::Halted(number)),
-            Message::Failed(why) => tell(Event::Failed(number, why)),
+            Message::Halted(_) => send(Event::Halted(number)),
+            Message::Failed(why) => send(Event::Failed(number, why)),
             _ => {}
         }
     }
     add(opened);
-    tell(Event::Ended(number));
+    send(Event::Ended(number));
 }

@@ -22,12 +22,12 @@ use serde::Serialize;
 use seriatim_client::{Client, ClientOptions};
 
 use self::faults::{Fault, HANDOVER_TIMEOUT};
-use crate::anomalies::round::{Played, Round};
+use crate::anomalies::round::{Round, RoundResult};
 use crate::error::{CheckError, doing};
-use crate::harness::report::{Contradictions, Durations, write_counts};
+use crate::harness::report::{Durations, Violations, write_counts};
 use crate::harness::server::{StorageKind, connect};
-use crate::harness::threads::{RaiseOnDrop, joined};
-use crate::harness::{self, Needs, Stage, StageArgs};
+use crate::harness::threads::{SetOnDrop, joined};
+use crate::harness::{self, Harness, HarnessArgs, Requirements};
 use crate::{once, pointers};
 use seriatim_console::output::{Outcome, note};
 
@@ -58,12 +58,12 @@ pub struct ClusterArgs {
     #[arg(long, value_enum, default_value_t = StorageKind::Disk)]
     storage: StorageKind,
     #[command(flatten)]
-    stage: StageArgs,
+    harness: HarnessArgs,
 }
 
 /// Results of the run. Field names are stable JSON keys.
 #[derive(Debug, Default, Serialize)]
-struct Found {
+struct Results {
     /// Number of injections of each fault.
     faults: BTreeMap<Fault, u64>,
     /// From the hang of a leader's disk until a transaction has committed at another member.
@@ -86,72 +86,72 @@ struct Found {
 pub fn run(args: &ClusterArgs) -> Outcome {
     let cuts = args.faults.iter().any(|fault| fault.cuts());
     let hangs = args.faults.contains(&Fault::Hang);
-    let needs = Needs { storage: args.storage, nodes: 3, cuts, hangs, ..Needs::SERVER };
-    harness::run("cluster", &args.stage, needs, |stage, against| check(args, stage, against))
+    let requirements = Requirements { storage: args.storage, nodes: 3, cuts, hangs, ..Requirements::SERVER };
+    harness::run("cluster", &args.harness, requirements, |harness, violations| check(args, harness, violations))
 }
 
-fn check(args: &ClusterArgs, stage: &Stage, against: &mut Contradictions) -> Result<Found, CheckError> {
-    let mut random = fastrand::Rng::with_seed(stage.seed);
-    let client = connect(stage.servers.addresses(), ClientOptions::default())?;
-    let mut greatest = pointers::run_ahead(&client, stage)?;
-    let mut found = Found::default();
+fn check(args: &ClusterArgs, harness: &Harness, violations: &mut Violations) -> Result<Results, CheckError> {
+    let mut random = fastrand::Rng::with_seed(harness.seed);
+    let client = connect(harness.servers.addresses(), ClientOptions::default())?;
+    let mut greatest = pointers::run_ahead(&client, harness)?;
+    let mut results = Results::default();
     let first = if args.faults.contains(&Fault::Resize) { RESIZE_ROUND } else { 1 };
     for round in first..=args.rounds {
-        let seen = play(args, stage, &client, round, &mut random, &mut found, against);
-        let Seen { played, mut numbers, told } = match seen {
+        let seen = run_round(args, harness, &client, round, &mut random, &mut results, violations);
+        let Seen { result, mut numbers, reported } = match seen {
             // Clients tolerate every injected fault, so a client failure means that the cluster broke a guarantee.
             Err(CheckError::Client { number, why }) => {
-                against.add(|| format!("client {number} failed: {why}"));
-                return Ok(found);
+                violations.add(|| format!("client {number} failed: {why}"));
+                return Ok(results);
             }
             Err(error @ CheckError::ServerEnded { .. }) if round == RESIZE_ROUND => {
-                against.add(|| format!("a member did not survive the resize: {error}"));
-                return Ok(found);
+                violations.add(|| format!("a member did not survive the resize: {error}"));
+                return Ok(results);
             }
             seen => seen?,
         };
-        greatest = pointers::judge(&mut numbers, greatest, against);
-        once::audit(&client, &told, against)?;
-        played.judged.anomalies.iter().for_each(|anomaly| against.add(|| anomaly.to_string()));
-        found.client_kills += played.client_kills;
-        found.transactions += played.judged.transactions;
-        found.committed += played.judged.committed;
-        found.unknown += played.judged.unknown;
-        found.numbers += numbers.iter().map(|block| block.last - block.first + 1).sum::<u64>();
-        found.asked += told.len() as u64;
+        greatest = pointers::check_blocks(&mut numbers, greatest, violations);
+        once::audit(&client, &reported, violations)?;
+        result.report.anomalies.iter().for_each(|anomaly| violations.add(|| anomaly.to_string()));
+        results.client_kills += result.client_kills;
+        results.transactions += result.report.transactions;
+        results.committed += result.report.committed;
+        results.unknown += result.report.unknown;
+        results.numbers += numbers.iter().map(|block| block.last - block.first + 1).sum::<u64>();
+        results.asked += reported.len() as u64;
         let name =
             if round == RESIZE_ROUND { "resize round".to_owned() } else { format!("round {round} of {}", args.rounds) };
-        note!("{name}: {} transactions, {} violations", found.committed, against.count());
+        note!("{name}: {} transactions, {} violations", results.committed, violations.count());
     }
-    for _ in found.handovers.iter().filter(|took| **took >= HANDOVER_TIMEOUT) {
-        against.add(|| format!("the leader's disk hung for {HANDOVER_TIMEOUT:?}, and no other member served"));
+    for _ in results.handovers.iter().filter(|took| **took >= HANDOVER_TIMEOUT) {
+        violations.add(|| format!("the leader's disk hung for {HANDOVER_TIMEOUT:?}, and no other member served"));
     }
-    found.handover_ms = (!found.handovers.is_empty()).then(|| Durations::of(&mut found.handovers));
-    if found.committed == 0 || found.numbers == 0 || found.asked == 0 {
-        return Err(CheckError::Nothing("a workload made no progress"));
+    results.handover_ms = (!results.handovers.is_empty()).then(|| Durations::of(&mut results.handovers));
+    if results.committed == 0 || results.numbers == 0 || results.asked == 0 {
+        return Err(CheckError::Inconclusive("a workload made no progress"));
     }
-    Ok(found)
+    Ok(results)
 }
 
 /// The observations of all three workloads in one round.
 struct Seen {
-    played: Played,
-    numbers: Vec<pointers::Taken>,
-    told: Vec<once::Ended>,
+    result: RoundResult,
+    numbers: Vec<pointers::Issued>,
+    reported: Vec<once::Ended>,
 }
 
-fn play(
+fn run_round(
     args: &ClusterArgs,
-    stage: &Stage,
+    harness: &Harness,
     client: &Client,
     round: u32,
     random: &mut fastrand::Rng,
-    found: &mut Found,
-    against: &mut Contradictions,
+    results: &mut Results,
+    violations: &mut Violations,
 ) -> Result<Seen, CheckError> {
-    let directory = stage.directory.join(format!("round-{round}"));
+    let directory = harness.directory.join(format!("round-{round}"));
     fs::create_dir(&directory).map_err(doing("create a directory for a round"))?;
-    let addresses = stage.servers.addresses();
+    let addresses = harness.servers.addresses();
     let connect = |_| connect(addresses, ClientOptions::default());
     let clients = (0..2 * THREADS).map(connect).collect::<Result<Vec<_>, _>>()?;
     let (takers, committers) = clients.split_at(THREADS as usize);
@@ -161,7 +161,7 @@ fn play(
     let secs = if round == RESIZE_ROUND { RESIZE_SECS } else { args.secs };
     let (mut next, mut fresh) = (Vec::new(), Vec::new());
     thread::scope(|scope| {
-        let ends = RaiseOnDrop(&is_over);
+        let ends = SetOnDrop(&is_over);
         let is_over = &is_over;
         let takers: Vec<_> = takers
             .iter()
@@ -182,37 +182,37 @@ fn play(
             })
             .collect();
         let servers = vec![addresses.to_owned()];
-        let (clients, interrupted) = (args.clients, &stage.interrupted);
+        let (clients, interrupted) = (args.clients, &harness.interrupted);
         let round = Round { directory: &directory, servers, clients, secs, interrupted };
-        let played = round.play(random, |crew, random| {
+        let result = round.run(random, |pool, random| {
             if next.is_empty() {
                 next.clone_from(&faults);
                 random.shuffle(&mut next);
             }
             let fault = next.pop().expect("refilled above");
             let from = Instant::now();
-            fresh.extend(fault.strike(stage, client, random, &mut found.handovers)?);
+            fresh.extend(fault.inject(harness, client, random, &mut results.handovers)?);
             tracing::info!("{fault} took {:?}", from.elapsed());
-            *found.faults.entry(fault).or_default() += 1;
-            crew.choose_victim(random)
+            *results.faults.entry(fault).or_default() += 1;
+            pool.choose_victim(random)
         });
         drop(ends);
-        let (mut numbers, mut told) = (Vec::new(), fresh);
+        let (mut numbers, mut reported) = (Vec::new(), fresh);
         for taker in takers {
             let seen = joined(taker);
             numbers.extend(seen.blocks);
-            seen.broken.into_iter().for_each(|words| against.add(|| words));
+            seen.broken.into_iter().for_each(|text| violations.add(|| text));
         }
         for committer in committers {
             let (its, broken) = joined(committer);
-            told.extend(its);
-            broken.into_iter().for_each(|words| against.add(|| words));
+            reported.extend(its);
+            broken.into_iter().for_each(|text| violations.add(|| text));
         }
-        Ok(Seen { played: played?, numbers, told })
+        Ok(Seen { result: result?, numbers, reported })
     })
 }
 
-impl fmt::Display for Found {
+impl fmt::Display for Results {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (fault, count) in &self.faults {
             writeln!(f, "{:<42} {count:>12}", fault.to_string())?;

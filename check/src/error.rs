@@ -15,7 +15,7 @@ pub enum CheckError {
     ServerEnded { status: ExitStatus, log: PathBuf },
     /// The server exited, and its status is not known.
     #[error("the server exited unexpectedly; see server.log in the run's directory")]
-    Gone,
+    ServerGone,
     #[error("the server did not start listening in time; see {log}")]
     ServerSilent { log: PathBuf },
     /// The ports file is written atomically, so this is not a partial read.
@@ -26,7 +26,7 @@ pub enum CheckError {
     #[error("client {number} failed: {why}")]
     Client { number: u32, why: String },
     #[error("client {number} sent an invalid message: {line:?}")]
-    ClientTalk { number: u32, line: String },
+    ClientProtocol { number: u32, line: String },
     /// A transaction or an audit of the run itself failed.
     #[error("cannot {doing}")]
     Database { doing: &'static str, source: seriatim_kv::Error },
@@ -51,7 +51,7 @@ pub enum CheckError {
     Impossible(&'static str),
     /// The run made too little progress to verify anything.
     #[error("the check is inconclusive: {0}")]
-    Nothing(&'static str),
+    Inconclusive(&'static str),
     /// SIGINT or SIGTERM.
     #[error("interrupted")]
     Interrupted,

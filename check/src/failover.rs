@@ -10,15 +10,15 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde::Serialize;
-use seriatim_client::{ClientOptions, Outcome as Told};
+use seriatim_client::{ClientOptions, Outcome as CommitOutcome};
 
 use crate::error::CheckError;
 use crate::harness::args::value_name;
-use crate::harness::network::Way;
-use crate::harness::report::{Contradictions, Durations, write_counts};
+use crate::harness::network::Direction;
+use crate::harness::report::{Durations, Violations, write_counts};
 use crate::harness::server::connect;
-use crate::harness::threads::{RaiseOnDrop, joined};
-use crate::harness::{self, Needs, Stage, StageArgs};
+use crate::harness::threads::{SetOnDrop, joined};
+use crate::harness::{self, Harness, HarnessArgs, Requirements};
 use crate::once;
 use seriatim_console::output::{Outcome, note};
 
@@ -27,17 +27,17 @@ const CLIENTS: u32 = 4;
 /// Pause after each commit, to keep the load light.
 const PAUSE: Duration = Duration::from_millis(2);
 /// A process may still reply for this long after SIGSTOP.
-const STANDS_STILL_AFTER: Duration = Duration::from_millis(2);
+const STOP_DELAY: Duration = Duration::from_millis(2);
 /// Fault-free time between rounds, so that the returning member catches up and can vote.
-const WELL_FOR: Duration = Duration::from_secs(1);
+const CATCH_UP_TIME: Duration = Duration::from_secs(1);
 /// Limits for the outage, in ms. The median is limited only for a kill, which closes connections at once; the other
 /// faults are detected by timeouts.
 const KILLED_P50_MAX: f64 = 1_000.0;
-const MAX_MAX: f64 = 5_000.0;
+const OUTAGE_MAX: f64 = 5_000.0;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum, Serialize)]
 #[serde(rename_all = "kebab-case")]
-enum End {
+enum LeaderFault {
     /// Kill the leader
     Kill,
     /// Pause the leader with SIGSTOP and resume it later
@@ -53,8 +53,8 @@ pub struct FailoverArgs {
     #[arg(long, value_name = "N", default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..=10_000))]
     rounds: u32,
     /// Faults to inject at the leader, in order. Cut requires root; otherwise use kill,stop
-    #[arg(long, value_enum, value_delimiter = ',', value_name = "END,END", default_values_t = [End::Kill, End::Stop, End::Cut])]
-    ends: Vec<End>,
+    #[arg(long, value_enum, value_delimiter = ',', value_name = "END,END", default_values_t = [LeaderFault::Kill, LeaderFault::Stop, LeaderFault::Cut])]
+    ends: Vec<LeaderFault>,
     /// Maximum duration of a pause or isolation, in seconds; each duration is random
     #[arg(long, value_name = "SECS", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=120))]
     away_secs: u64,
@@ -62,15 +62,15 @@ pub struct FailoverArgs {
     #[arg(long)]
     untimed: bool,
     #[command(flatten)]
-    stage: StageArgs,
+    harness: HarnessArgs,
 }
 
 /// Results of the run. Field names are stable JSON keys.
 #[derive(Debug, Default, Serialize)]
-struct Found {
+struct Results {
     rounds: u32,
     /// For each client, the time from the fault until a transaction started after it has committed.
-    unserved_ms: BTreeMap<End, Durations>,
+    unserved_ms: BTreeMap<LeaderFault, Durations>,
     /// The time from a kill until a new leader is elected. Clients spend the rest of the outage finding it.
     chosen_ms: Durations,
     commits: u64,
@@ -84,18 +84,18 @@ struct Watch {
 
 /// Runs the check and prints its report.
 pub fn run(args: &FailoverArgs) -> Outcome {
-    let needs = Needs { nodes: 3, cuts: args.ends.contains(&End::Cut), ..Needs::SERVER };
-    harness::run("failover", &args.stage, needs, |stage, against| check(args, stage, against))
+    let requirements = Requirements { nodes: 3, cuts: args.ends.contains(&LeaderFault::Cut), ..Requirements::SERVER };
+    harness::run("failover", &args.harness, requirements, |harness, violations| check(args, harness, violations))
 }
 
-fn check(args: &FailoverArgs, stage: &Stage, against: &mut Contradictions) -> Result<Found, CheckError> {
-    let client = |_| connect(stage.servers.addresses(), ClientOptions::default());
+fn check(args: &FailoverArgs, harness: &Harness, violations: &mut Violations) -> Result<Results, CheckError> {
+    let client = |_| connect(harness.servers.addresses(), ClientOptions::default());
     let clients = (0..CLIENTS).map(client).collect::<Result<Vec<_>, _>>()?;
     let watch = Mutex::new(Watch { since: Instant::now(), served: [None; CLIENTS as usize] });
     let is_over = AtomicBool::new(false);
-    let mut found = Found::default();
-    let told = thread::scope(|scope| {
-        let ends = RaiseOnDrop(&is_over);
+    let mut results = Results::default();
+    let reported = thread::scope(|scope| {
+        let ends = SetOnDrop(&is_over);
         let workers: Vec<_> = (0..)
             .zip(&clients)
             .map(|(number, client)| {
@@ -103,7 +103,7 @@ fn check(args: &FailoverArgs, stage: &Stage, against: &mut Contradictions) -> Re
                 scope.spawn(move || {
                     let mut asked = Instant::now();
                     once::work(client, number, |last| {
-                        if matches!(last, Some(Told::Committed(_))) {
+                        if matches!(last, Some(CommitOutcome::Committed(_))) {
                             let mut watch = lock(watch);
                             if asked >= watch.since {
                                 watch.served[number as usize].get_or_insert_with(Instant::now);
@@ -116,75 +116,80 @@ fn check(args: &FailoverArgs, stage: &Stage, against: &mut Contradictions) -> Re
                 })
             })
             .collect();
-        let timed = time_all(args, stage, &watch, &mut found);
+        let timed = time_all(args, harness, &watch, &mut results);
         drop(ends);
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         for worker in workers {
             let (its, broken) = joined(worker);
-            told.extend(its);
-            broken.into_iter().for_each(|words| against.add(|| words));
+            reported.extend(its);
+            broken.into_iter().for_each(|text| violations.add(|| text));
         }
-        timed.map(|()| told)
+        timed.map(|()| reported)
     })?;
-    found.commits = told.len() as u64;
-    once::audit(&clients[0], &told, against)?;
-    for (end, took) in found.unserved_ms.iter().filter(|_| !args.untimed) {
-        if took.max > MAX_MAX || (*end == End::Kill && took.p50 > KILLED_P50_MAX) {
-            against.add(|| format!("{end}: the outage exceeded its limit"));
+    results.commits = reported.len() as u64;
+    once::audit(&clients[0], &reported, violations)?;
+    for (fault, took) in results.unserved_ms.iter().filter(|_| !args.untimed) {
+        if took.max > OUTAGE_MAX || (*fault == LeaderFault::Kill && took.p50 > KILLED_P50_MAX) {
+            violations.add(|| format!("{fault}: the outage exceeded its limit"));
         }
     }
-    Ok(found)
+    Ok(results)
 }
 
-fn time_all(args: &FailoverArgs, stage: &Stage, watch: &Mutex<Watch>, found: &mut Found) -> Result<(), CheckError> {
-    let mut random = fastrand::Rng::with_seed(stage.seed);
+fn time_all(
+    args: &FailoverArgs,
+    harness: &Harness,
+    watch: &Mutex<Watch>,
+    results: &mut Results,
+) -> Result<(), CheckError> {
+    let mut random = fastrand::Rng::with_seed(harness.seed);
     let mut chosen = Vec::new();
-    for end in &args.ends {
+    for fault in &args.ends {
         let mut took = Vec::new();
         for _ in 0..args.rounds {
-            thread::sleep(WELL_FOR);
-            stage.go_on()?;
+            thread::sleep(CATCH_UP_TIME);
+            harness.check_interrupted()?;
             let away = Duration::from_millis(random.u64(100..=args.away_secs * 1_000));
-            took.extend(time(*end, away, stage, watch, &mut chosen)?);
-            found.rounds += 1;
+            took.extend(time(*fault, away, harness, watch, &mut chosen)?);
+            results.rounds += 1;
         }
-        found.unserved_ms.insert(*end, Durations::of(&mut took));
-        note!("{end}: {}", found.unserved_ms[end]);
+        results.unserved_ms.insert(*fault, Durations::of(&mut took));
+        note!("{fault}: {}", results.unserved_ms[fault]);
     }
-    found.chosen_ms = Durations::of(&mut chosen);
+    results.chosen_ms = Durations::of(&mut chosen);
     Ok(())
 }
 
 /// Runs one round. Returns the length of the outage for each client.
 fn time(
-    end: End,
+    fault: LeaderFault,
     away: Duration,
-    stage: &Stage,
+    harness: &Harness,
     watch: &Mutex<Watch>,
     chosen: &mut Vec<Duration>,
 ) -> Result<Vec<Duration>, CheckError> {
-    let servers = &stage.servers;
-    let place = servers.leader()?;
-    let leader = &servers.all()[place];
+    let servers = &harness.servers;
+    let index = servers.leader()?;
+    let leader = &servers.all()[index];
     let ended = Instant::now();
-    match end {
-        End::Kill => leader.kill(),
-        End::Stop => leader.signal(Signal::STOP)?,
-        End::Cut => servers.network()?.cut(place, Way::Both, true)?,
+    match fault {
+        LeaderFault::Kill => leader.kill(),
+        LeaderFault::Stop => leader.signal(Signal::STOP)?,
+        LeaderFault::Cut => servers.network()?.cut(index, Direction::Both, true)?,
     }
-    *lock(watch) = Watch { since: Instant::now() + STANDS_STILL_AFTER, served: [None; CLIENTS as usize] };
-    if end == End::Kill {
+    *lock(watch) = Watch { since: Instant::now() + STOP_DELAY, served: [None; CLIENTS as usize] };
+    if fault == LeaderFault::Kill {
         // Measured only for kills: a paused or isolated leader still claims to lead.
         servers.leader()?;
         chosen.push(ended.elapsed());
     }
-    stage.wait_until("service did not resume", || lock(watch).served.iter().all(Option::is_some))?;
+    harness.wait_until("service did not resume", || lock(watch).served.iter().all(Option::is_some))?;
     let took = lock(watch).served.iter().flatten().map(|served| *served - ended).collect();
     thread::sleep(away.saturating_sub(ended.elapsed()));
-    match end {
-        End::Kill => leader.restart()?,
-        End::Stop => leader.signal(Signal::CONT)?,
-        End::Cut => servers.network()?.heal(place)?,
+    match fault {
+        LeaderFault::Kill => leader.restart()?,
+        LeaderFault::Stop => leader.signal(Signal::CONT)?,
+        LeaderFault::Cut => servers.network()?.heal(index)?,
     }
     Ok(took)
 }
@@ -193,18 +198,18 @@ fn lock(watch: &Mutex<Watch>) -> MutexGuard<'_, Watch> {
     watch.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-impl fmt::Display for End {
+impl fmt::Display for LeaderFault {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         value_name(self, f)
     }
 }
 
-impl fmt::Display for Found {
+impl fmt::Display for Results {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        for (end, took) in &self.unserved_ms {
-            writeln!(f, "{:<30} {took}", format!("outage after {end}, p50"))?;
+        for (fault, took) in &self.unserved_ms {
+            writeln!(f, "{:<30} {took}", format!("outage after {fault}, p50"))?;
         }
-        if self.unserved_ms.contains_key(&End::Kill) {
+        if self.unserved_ms.contains_key(&LeaderFault::Kill) {
             writeln!(f, "{:<30} {}", "leader election, p50", self.chosen_ms)?;
         }
         write_counts(f, [("rounds", self.rounds.into()), ("commits verified", self.commits)])

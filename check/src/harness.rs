@@ -25,7 +25,7 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 
 use self::args::CommonArgs;
-use self::report::{Contradictions, tell, write_counts};
+use self::report::{Violations, print_report, write_counts};
 use self::run_directory::RunDirectory;
 use self::server::StorageKind;
 use self::servers::{Servers, ServersSetup};
@@ -34,12 +34,12 @@ use crate::error::CheckError;
 use seriatim_console::output::Outcome;
 
 /// Timeout of [`Harness::wait_until`].
-const STILL_MAX: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(1);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
 /// Arguments of the checks that use [`run()`].
 #[derive(Clone, Debug, clap::Args)]
-pub struct StageArgs {
+pub struct HarnessArgs {
     /// Number of cluster members; 1 is a standalone server. In a cluster, server kills target the leader. Default: 3
     /// for `cluster` and `failover`, otherwise 1
     #[arg(long, value_name = "N", value_parser = clap::value_parser!(u8).range(1..=7))]
@@ -50,7 +50,7 @@ pub struct StageArgs {
 
 /// The servers that a check needs.
 #[derive(Clone, Copy, Debug)]
-pub struct Needs {
+pub struct Requirements {
     pub storage: StorageKind,
     /// Default for `--nodes`.
     pub nodes: u8,
@@ -62,13 +62,14 @@ pub struct Needs {
     pub arguments: &'static [&'static str],
 }
 
-impl Needs {
+impl Requirements {
     /// One server on disk.
-    pub const SERVER: Needs = Needs { storage: StorageKind::Disk, nodes: 1, cuts: false, hangs: false, arguments: &[] };
+    pub const SERVER: Requirements =
+        Requirements { storage: StorageKind::Disk, nodes: 1, cuts: false, hangs: false, arguments: &[] };
 }
 
 /// The running servers and the context of a check.
-pub struct Stage {
+pub struct Harness {
     pub servers: Servers,
     /// A directory for the check's files.
     pub directory: PathBuf,
@@ -82,63 +83,63 @@ struct Report<F> {
     /// True if there is a violation.
     failed: bool,
     #[serde(flatten)]
-    found: F,
+    results: F,
     #[serde(flatten)]
-    against: Contradictions,
+    violations: Violations,
     seed: u64,
 }
 
 /// Starts servers, runs `check` against them and prints the report.
 pub fn run<F: Serialize + Display>(
     name: &str,
-    args: &StageArgs,
-    needs: Needs,
-    check: impl FnOnce(&Stage, &mut Contradictions) -> Result<F, CheckError>,
+    args: &HarnessArgs,
+    requirements: Requirements,
+    check: impl FnOnce(&Harness, &mut Violations) -> Result<F, CheckError>,
 ) -> Outcome {
-    tell(args.common.output, carry_out(name, args, needs, check), |report| report.failed)
+    print_report(args.common.output, run_with_servers(name, args, requirements, check), |report| report.failed)
 }
 
-fn carry_out<F>(
+fn run_with_servers<F>(
     name: &str,
-    args: &StageArgs,
-    needs: Needs,
-    check: impl FnOnce(&Stage, &mut Contradictions) -> Result<F, CheckError>,
+    args: &HarnessArgs,
+    requirements: Requirements,
+    check: impl FnOnce(&Harness, &mut Violations) -> Result<F, CheckError>,
 ) -> Result<Report<F>, CheckError> {
     let (interrupted, seed) = (interruption()?, args.common.seed.announce());
     let directory = RunDirectory::prepare(None, name)?;
     let setup = ServersSetup {
-        nodes: args.nodes.unwrap_or(needs.nodes),
-        storage: needs.storage,
-        plant: args.common.inject_bug,
-        cuts: needs.cuts,
-        hangs: needs.hangs,
-        arguments: needs.arguments,
+        nodes: args.nodes.unwrap_or(requirements.nodes),
+        storage: requirements.storage,
+        bug: args.common.inject_bug,
+        cuts: requirements.cuts,
+        hangs: requirements.hangs,
+        arguments: requirements.arguments,
     };
-    let mut against = Contradictions::default();
+    let mut violations = Violations::default();
     let result = Servers::start(directory.path(), &setup).and_then(|servers| {
-        let stage = Stage { servers, directory: directory.path().into(), seed, interrupted };
-        check(&stage, &mut against)
+        let harness = Harness { servers, directory: directory.path().into(), seed, interrupted };
+        check(&harness, &mut violations)
     });
-    let failed = against.count() > 0;
-    directory.keep_if_of_use(&result, |_| failed, args.common.inject_bug.is_some());
-    result.map(|found| Report { failed, found, against, seed })
+    let failed = violations.count() > 0;
+    directory.keep_on_failure(&result, |_| failed, args.common.inject_bug.is_some());
+    result.map(|results| Report { failed, results, violations, seed })
 }
 
-impl Stage {
+impl Harness {
     /// Fails after SIGINT or SIGTERM.
-    pub fn go_on(&self) -> Result<(), CheckError> {
+    pub fn check_interrupted(&self) -> Result<(), CheckError> {
         if self.interrupted.load(Ordering::Relaxed) { Err(CheckError::Interrupted) } else { Ok(()) }
     }
 
     /// Polls until `condition` holds. On timeout, fails with the message `on_timeout`.
-    pub fn wait_until(&self, nothing: &'static str, is_so: impl Fn() -> bool) -> Result<(), CheckError> {
-        let give_up = Instant::now() + STILL_MAX;
-        while !is_so() {
-            self.go_on()?;
+    pub fn wait_until(&self, on_timeout: &'static str, condition: impl Fn() -> bool) -> Result<(), CheckError> {
+        let give_up = Instant::now() + WAIT_TIMEOUT;
+        while !condition() {
+            self.check_interrupted()?;
             if Instant::now() >= give_up {
-                return Err(CheckError::Nothing(nothing));
+                return Err(CheckError::Inconclusive(on_timeout));
             }
-            thread::sleep(LOOK_EVERY);
+            thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -153,10 +154,10 @@ impl Stage {
 
 impl<F: Display> Display for Report<F> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Report { failed, found, against, seed } = self;
-        write!(f, "{found}")?;
-        write_counts(f, [("violations", against.count())])?;
-        against.examples.iter().try_for_each(|example| writeln!(f, "  {example}"))?;
+        let Report { failed, results, violations, seed } = self;
+        write!(f, "{results}")?;
+        write_counts(f, [("violations", violations.count())])?;
+        violations.examples.iter().try_for_each(|example| writeln!(f, "  {example}"))?;
         write!(f, "{} (seed {seed})", if *failed { "FAILED" } else { "passed" })
     }
 }

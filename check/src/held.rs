@@ -13,9 +13,9 @@ use seriatim_core::{BeginOptions, ChangeSet, CommitError, WritePointer};
 
 use crate::error::CheckError;
 use crate::harness::calls::{next_begun, pointers};
-use crate::harness::report::{Contradictions, write_counts};
+use crate::harness::report::{Violations, write_counts};
 use crate::harness::server::connect;
-use crate::harness::{self, Needs, Stage, StageArgs};
+use crate::harness::{self, Harness, HarnessArgs, Requirements};
 use seriatim_console::output::Outcome;
 
 /// Transactions that begin and commit together.
@@ -35,12 +35,12 @@ pub struct HeldArgs {
     #[arg(long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=1000))]
     writes: u64,
     #[command(flatten)]
-    stage: StageArgs,
+    harness: HarnessArgs,
 }
 
 /// Results of the run. Field names are stable JSON keys.
 #[derive(Debug, Default, Serialize)]
-struct Found {
+struct Results {
     /// Commits while the two pairs were held.
     commits: u64,
     /// Refused transactions, of the two with a conflicting key.
@@ -51,27 +51,27 @@ struct Found {
 
 /// Runs the check and prints its report.
 pub fn run(args: &HeldArgs) -> Outcome {
-    harness::run("held", &args.stage, Needs::SERVER, |stage, against| check(args, stage, against))
+    harness::run("held", &args.harness, Requirements::SERVER, |harness, violations| check(args, harness, violations))
 }
 
-fn check(args: &HeldArgs, stage: &Stage, against: &mut Contradictions) -> Result<Found, CheckError> {
+fn check(args: &HeldArgs, harness: &Harness, violations: &mut Violations) -> Result<Results, CheckError> {
     let lost = |error: Error| CheckError::Connect(error.into());
-    let client = connect(stage.servers.addresses(), ClientOptions::default())?;
+    let client = connect(harness.servers.addresses(), ClientOptions::default())?;
     let mut others = client.bulk_connection().map_err(lost)?;
-    let mut found = Found::default();
+    let mut results = Results::default();
     // Detached transactions survive the loss of their connection.
     let options = BeginOptions { timeout_ms: Some(HELD_MS), detached: true, ..BeginOptions::default() };
     others.session().begin(options, 4);
     let held: Vec<_> = pointers(&next_begun(&mut others, options, 4).map_err(lost)?).collect();
-    while found.commits < args.thousands * BATCH {
-        stage.go_on()?;
-        commit_batch(&mut others, found.commits, args.writes).map_err(lost)?;
-        found.commits += BATCH;
+    while results.commits < args.thousands * BATCH {
+        harness.check_interrupted()?;
+        commit_batch(&mut others, results.commits, args.writes).map_err(lost)?;
+        results.commits += BATCH;
     }
-    commit_pair(&client, &held[..2], "before the kill", &mut found, against)?;
-    stage.kill_and_restart()?;
-    commit_pair(&client, &held[2..], "after the kill", &mut found, against)?;
-    Ok(found)
+    commit_pair(&client, &held[..2], "before the kill", &mut results, violations)?;
+    harness.kill_and_restart()?;
+    commit_pair(&client, &held[2..], "after the kill", &mut results, violations)?;
+    Ok(results)
 }
 
 /// Commits a held pair: the first writes the conflicting key, the second an untouched one.
@@ -79,22 +79,22 @@ fn commit_pair(
     client: &Client,
     pair: &[WritePointer],
     when: &str,
-    found: &mut Found,
-    against: &mut Contradictions,
+    results: &mut Results,
+    violations: &mut Violations,
 ) -> Result<(), CheckError> {
     let (touched, untouched) = (pair[0], pair[1]);
     match client.commit(touched, &ChangeSet::of_writes([TOUCHED])) {
         Ok(csn) => {
-            against.add(|| format!("{touched}, committed {when} as number {csn}, overwrites a concurrent commit"))
+            violations.add(|| format!("{touched}, committed {when} as number {csn}, overwrites a concurrent commit"))
         }
-        Err(Error::Commit(CommitError::Conflict { .. } | CommitError::TooOld { .. })) => found.touched_refused += 1,
+        Err(Error::Commit(CommitError::Conflict { .. } | CommitError::TooOld { .. })) => results.touched_refused += 1,
         Err(error) => return Err(CheckError::Connect(error.into())),
     }
     match client.commit(untouched, &ChangeSet::of_writes([when.as_bytes()])) {
-        Ok(_) => found.untouched_committed += 1,
+        Ok(_) => results.untouched_committed += 1,
         Err(Error::Commit(CommitError::TooOld { .. })) => {}
         Err(Error::Commit(CommitError::Conflict { .. })) => {
-            against.add(|| {
+            violations.add(|| {
                 format!("{untouched}, committed {when}, was refused for a key that no other transaction wrote")
             });
         }
@@ -126,7 +126,7 @@ fn commit_batch(others: &mut BulkConnection, from: u64, writes: u64) -> Result<(
     Ok(())
 }
 
-impl fmt::Display for Found {
+impl fmt::Display for Results {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let counts = [
             ("commits meanwhile", self.commits),

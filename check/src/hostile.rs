@@ -114,7 +114,7 @@ impl HostileArgs {
 }
 
 /// The inputs of a scenario.
-struct Stage<'a> {
+struct Context<'a> {
     /// An empty directory.
     directory: PathBuf,
     args: &'a HostileArgs,
@@ -122,7 +122,7 @@ struct Stage<'a> {
     interrupted: &'a AtomicBool,
 }
 
-impl Stage<'_> {
+impl Context<'_> {
     fn check_interrupted(&self) -> Result<(), CheckError> {
         if self.interrupted.load(Ordering::SeqCst) { Err(CheckError::Interrupted) } else { Ok(()) }
     }
@@ -159,10 +159,10 @@ fn check(args: &HostileArgs) -> Result<Report, CheckError> {
     let (interrupted, seed) = (interruption()?, args.seed.announce());
     let directory = RunDirectory::prepare(None, "hostile")?;
     let sized = args.sized();
-    let play = |scenario: Scenario| {
+    let run = |scenario: Scenario| {
         let name = scenario.to_possible_value().expect("no value is skipped").get_name().to_owned();
-        let stage = Stage { directory: directory.path().join(name), args: &sized, seed, interrupted: &interrupted };
-        play(scenario, &stage)
+        let context = Context { directory: directory.path().join(name), args: &sized, seed, interrupted: &interrupted };
+        run_scenario(scenario, &context)
     };
     let all =
         || Scenario::value_variants().iter().copied().filter(|scenario| !args.quick || !scenario.takes_a_minute());
@@ -170,13 +170,13 @@ fn check(args: &HostileArgs) -> Result<Report, CheckError> {
     // Scenarios that mostly wait run concurrently with the rest.
     let (aside, in_turn): (Vec<_>, Vec<_>) = scenarios.into_iter().partition(|scenario| scenario.takes_a_minute());
     let verdicts = thread::scope(|scope| {
-        let aside: Vec<_> = aside.into_iter().map(|scenario| scope.spawn(move || play(scenario))).collect();
-        let mut verdicts: Vec<_> = in_turn.into_iter().map(play).collect();
+        let aside: Vec<_> = aside.into_iter().map(|scenario| scope.spawn(move || run(scenario))).collect();
+        let mut verdicts: Vec<_> = in_turn.into_iter().map(run).collect();
         verdicts.extend(aside.into_iter().map(joined));
         verdicts.into_iter().collect::<Result<Vec<_>, _>>()
     });
     let report = verdicts.map(|verdicts| Report::new(seed, verdicts));
-    directory.keep_if_of_use(&report, |report| report.failed, false);
+    directory.keep_on_failure(&report, |report| report.failed, false);
     report
 }
 
@@ -187,25 +187,25 @@ impl Scenario {
 }
 
 /// Runs one scenario. An error becomes its verdict, so that the other scenarios still run.
-fn play(scenario: Scenario, stage: &Stage<'_>) -> Result<Verdict, CheckError> {
-    stage.check_interrupted()?;
-    std::fs::create_dir(&stage.directory).map_err(doing("create a directory"))?;
-    let (mut findings, started) = (Findings::new(stage.args.untimed), Instant::now());
-    let played = match scenario {
-        Scenario::Malformed => malformed::play(stage, &mut findings),
-        Scenario::Slow => slow::play(stage, &mut findings),
-        Scenario::Large => large::play(stage, &mut findings),
-        Scenario::Overload => overload::play(stage, &mut findings),
-        Scenario::ClusterOverload => overload::play_cluster(stage, &mut findings),
-        Scenario::Descriptors => descriptors::play(stage, &mut findings),
-        Scenario::Strangers => unauthenticated::play(stage, &mut findings),
-        Scenario::Stop => stop::play(stage, &mut findings),
-        Scenario::HalfOpen => half_open::play(stage, &mut findings),
+fn run_scenario(scenario: Scenario, context: &Context<'_>) -> Result<Verdict, CheckError> {
+    context.check_interrupted()?;
+    std::fs::create_dir(&context.directory).map_err(doing("create a directory"))?;
+    let (mut findings, started) = (Findings::new(context.args.untimed), Instant::now());
+    let result = match scenario {
+        Scenario::Malformed => malformed::run(context, &mut findings),
+        Scenario::Slow => slow::run(context, &mut findings),
+        Scenario::Large => large::run(context, &mut findings),
+        Scenario::Overload => overload::run(context, &mut findings),
+        Scenario::ClusterOverload => overload::run_cluster(context, &mut findings),
+        Scenario::Descriptors => descriptors::run(context, &mut findings),
+        Scenario::Strangers => unauthenticated::run(context, &mut findings),
+        Scenario::Stop => stop::run(context, &mut findings),
+        Scenario::HalfOpen => half_open::run(context, &mut findings),
     };
-    if matches!(played, Err(CheckError::Interrupted)) {
+    if matches!(result, Err(CheckError::Interrupted)) {
         return Err(CheckError::Interrupted);
     }
-    let verdict = Verdict::new(scenario, findings, played, started.elapsed());
+    let verdict = Verdict::new(scenario, findings, result, started.elapsed());
     note!("{verdict}");
     Ok(verdict)
 }

@@ -85,7 +85,7 @@ fn check(args: &IdleArgs) -> Result<Report, CheckError> {
     let directory = tempfile::Builder::new().prefix("seriatim-idle-").tempdir();
     let directory = directory.map_err(doing("create a temporary directory"))?;
     let server = Server::start(ServerSetup::within(directory.path()))?;
-    let pid = server.process_id().ok_or(CheckError::Gone)?;
+    let pid = server.process_id().ok_or(CheckError::ServerGone)?;
     let side = Duration::from_secs(args.secs) / (2 * args.rounds);
     let work = |seed| p99_us(server.address(), args.busy, side, seed);
     // Bring the server's memory to its steady state.
@@ -128,7 +128,7 @@ fn p99_us(address: &str, connections: u32, measured: Duration, seed: u64) -> Res
     let load = Load { connections, depth: 1, warmup: Duration::from_millis(100), measured, seed, ..Load::default() };
     let report =
         drive_server(&load, Address::from(address), &mut |_| {}).map_err(|failed| CheckError::Load(failed.error))?;
-    report.tx_us.map(|latency| latency.p99).ok_or(CheckError::Nothing("no transaction ended"))
+    report.tx_us.map(|latency| latency.p99).ok_or(CheckError::Inconclusive("no transaction ended"))
 }
 
 impl fmt::Display for Report {

@@ -31,8 +31,8 @@ use self::load::Progress;
 use self::report::Report;
 use crate::error::{CheckError, doing};
 use crate::harness::args::CommonArgs;
-use crate::harness::child_process::{Confined, Denied};
-use crate::harness::report::{EXIT_USAGE, tell};
+use crate::harness::child_process::{Denied, Restrictions};
+use crate::harness::report::{EXIT_USAGE, print_report};
 use crate::harness::run_directory::RunDirectory;
 use crate::harness::server::{Server, ServerSetup, StorageKind};
 use crate::harness::threads::interruption;
@@ -42,7 +42,7 @@ use seriatim_console::output::{Outcome, note};
 const ASK_TIMEOUT: Duration = Duration::from_secs(20);
 /// Timeout for the server to react to a full or freed disk; it first uses up its reserve.
 const FULL_TIMEOUT: Duration = Duration::from_secs(60);
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Number of commits that show that the server has resumed.
 const RESUMED: u64 = 100;
 /// Starts without a free byte, in each cycle.
@@ -89,7 +89,7 @@ pub fn run(args: &KillsArgs) -> Outcome {
         note!("seriatim: --storage memory loses all data when the server is killed; use --storage disk or lossy");
         return Ok(ExitCode::from(EXIT_USAGE));
     }
-    tell(args.common.output, check(args), |report| report.failed)
+    print_report(args.common.output, check(args), |report| report.failed)
 }
 
 fn check(args: &KillsArgs) -> Result<Report, CheckError> {
@@ -104,7 +104,7 @@ fn check(args: &KillsArgs) -> Result<Report, CheckError> {
         return Err(CheckError::DirectoryInUse(data));
     }
     let result = cycles(args, seed, directory.path(), data, &interrupted);
-    directory.keep_if_of_use(&result, |report| report.failed, args.common.inject_bug.is_some());
+    directory.keep_on_failure(&result, |report| report.failed, args.common.inject_bug.is_some());
     result
 }
 
@@ -122,24 +122,24 @@ fn cycles(
     let server = Server::start(ServerSetup {
         data,
         storage: args.storage,
-        plant: args.common.inject_bug,
-        confined: Confined { denied: args.deny, ..Confined::default() },
+        bug: args.common.inject_bug,
+        restrictions: Restrictions { denied: args.deny, ..Restrictions::default() },
         ..ServerSetup::within(directory)
     })?;
     for _ in 0..args.cycles {
         if interrupted.load(Ordering::SeqCst) {
             return Err(CheckError::Interrupted);
         }
-        let life = Duration::from_millis(random.u64(args.load_ms / 10..=args.load_ms));
+        let uptime = Duration::from_millis(random.u64(args.load_ms / 10..=args.load_ms));
         let seen = load::run(server.address(), args.threads, |progress| {
-            thread::sleep(life);
-            let lived = full_disk.as_mut().map_or(Ok(()), |disk| run_full(disk, &server, progress, &mut report));
+            thread::sleep(uptime);
+            let filled = full_disk.as_mut().map_or(Ok(()), |disk| run_full(disk, &server, progress, &mut report));
             power(args, "off")?;
             server.kill();
-            lived
+            filled
         })?;
         power(args, "on")?;
-        let mut life = ledger.live(seen);
+        let mut cycle = ledger.add_cycle(seen);
         for _ in 0..if args.fill { STARTS_WHEN_FULL } else { 1 } {
             server.kill();
             let killed = Instant::now();
@@ -148,16 +148,16 @@ fn cycles(
         }
         report.cycles += 1;
         let client = connect(server.address())?;
-        verify(&client, &mut life.committed, &mut report)?;
+        verify(&client, &mut cycle.committed, &mut report)?;
         if let Some(disk) = &mut full_disk {
             disk.free()?;
         }
-        for tx in life.refused {
+        for tx in cycle.refused {
             if let Status::Committed(csn) = settle(&client, tx)? {
-                report.undone(tx, csn);
+                report.refused_but_committed(tx, csn);
             }
         }
-        for tx in life.doubtful {
+        for tx in cycle.in_doubt {
             match settle(&client, tx)? {
                 Status::Committed(csn) => {
                     report.doubtful_committed += 1;
@@ -171,9 +171,9 @@ fn cycles(
     let client = connect(server.address())?;
     verify(&client, &mut ledger.remembered(), &mut report)?;
     server.end();
-    report.judge(&ledger);
+    report.finish(&ledger);
     if report.acknowledged == 0 {
-        return Err(CheckError::Nothing("no commit was acknowledged"));
+        return Err(CheckError::Inconclusive("no commit was acknowledged"));
     }
     Ok(report)
 }
@@ -215,13 +215,13 @@ fn run_full(disk: &mut FullDisk, server: &Server, progress: &Progress, report: &
     wait_for(|| progress.disk_full() > refused || refuses(), "no request was refused on a full disk")
 }
 
-fn wait_for(is_so: impl Fn() -> bool, nothing: &'static str) -> Result<(), CheckError> {
+fn wait_for(condition: impl Fn() -> bool, on_timeout: &'static str) -> Result<(), CheckError> {
     let give_up = Instant::now() + FULL_TIMEOUT;
-    while !is_so() {
+    while !condition() {
         if Instant::now() >= give_up {
-            return Err(CheckError::Nothing(nothing));
+            return Err(CheckError::Inconclusive(on_timeout));
         }
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(POLL_INTERVAL);
     }
     Ok(())
 }
@@ -233,7 +233,7 @@ fn settle(client: &Client, tx: WritePointer) -> Result<Status, CheckError> {
     loop {
         match client.settle(tx) {
             Err(Error::Server(error)) if error.code == ErrorCode::DiskFull && Instant::now() < give_up => {
-                thread::sleep(LOOK_EVERY);
+                thread::sleep(POLL_INTERVAL);
             }
             settled => return settled.map_err(|error| CheckError::Connect(error.into())),
         }

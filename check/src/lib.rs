@@ -139,7 +139,7 @@ pub fn run(command: &CheckCommand) -> Outcome {
         CheckCommand::BankClient(args) => bank::run_client(args),
         CheckCommand::AnomaliesClient(args) => anomalies::run_client(args),
         CheckCommand::StoreHost(args) => store_host::run(args).map(|()| ExitCode::SUCCESS),
-        CheckCommand::Child(args) => Err(child_process::become_child(args).into()),
+        CheckCommand::Child(args) => Err(child_process::exec_child(args).into()),
     }
 }
 
@@ -148,7 +148,7 @@ mod tests {
     use clap::{Command, Subcommand};
 
     use super::CheckCommand;
-    use crate::harness::args::Planted;
+    use crate::harness::args::InjectedBug;
 
     #[test]
     fn checks_accept_inject_bug_and_its_alias() {
@@ -159,7 +159,7 @@ mod tests {
             for flag in ["--inject-bug", "--plant"] {
                 let parsed = command.clone().try_get_matches_from(["check", check, flag, "lost-update"]).unwrap();
                 let bug = parsed.subcommand_matches(check).unwrap().get_one("inject_bug");
-                assert_eq!(bug, Some(&Planted::LostUpdate), "{check} {flag}");
+                assert_eq!(bug, Some(&InjectedBug::LostUpdate), "{check} {flag}");
             }
         }
     }

@@ -17,16 +17,16 @@ use std::thread;
 use std::time::Duration;
 
 use serde::Serialize;
-use seriatim_client::{Client, ClientOptions, Outcome as Told};
+use seriatim_client::{Client, ClientOptions, Outcome as CommitOutcome};
 use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Status, WritePointer};
 
-use self::proxy::{Odds, Proxy};
+use self::proxy::{FaultRates, Proxy};
 use crate::error::{CheckError, doing};
-use crate::harness::calls::broken_promise;
-use crate::harness::report::{Contradictions, write_counts};
+use crate::harness::calls::protocol_violation;
+use crate::harness::report::{Violations, write_counts};
 use crate::harness::server::connect;
 use crate::harness::threads::joined;
-use crate::harness::{self, Needs, Stage, StageArgs};
+use crate::harness::{self, Harness, HarnessArgs, Requirements};
 use seriatim_console::output::Outcome;
 
 /// Threads that share a client, and so a connection and its frames.
@@ -58,12 +58,12 @@ pub struct OnceArgs {
     #[arg(long, value_name = "MS", default_value_t = 250, value_parser = clap::value_parser!(u64).range(10..=60_000))]
     patience_ms: u64,
     #[command(flatten)]
-    stage: StageArgs,
+    harness: HarnessArgs,
 }
 
 /// Results of the run. Field names are stable JSON keys.
 #[derive(Debug, Default, Serialize)]
-struct Found {
+struct Results {
     commits: u64,
     told_committed: u64,
     told_refused: u64,
@@ -79,63 +79,67 @@ struct Found {
 }
 
 /// A transaction and the outcome reported to its client.
-pub type Ended = (WritePointer, Told);
+pub type Ended = (WritePointer, CommitOutcome);
 
 /// Runs the check and prints its report.
 pub fn run(args: &OnceArgs) -> Outcome {
-    harness::run("once", &args.stage, Needs::SERVER, |stage, against| check(args, stage, against))
+    harness::run("once", &args.harness, Requirements::SERVER, |harness, violations| check(args, harness, violations))
 }
 
-fn check(args: &OnceArgs, stage: &Stage, against: &mut Contradictions) -> Result<Found, CheckError> {
-    let odds = Odds { reply_lost: f64::from(args.lost) / 100.0, request_repeated: f64::from(args.repeated) / 100.0 };
-    let proxy = Proxy::start(stage.servers.addresses(), odds, stage.seed).map_err(doing("start the proxy"))?;
-    let told = commit_all(args, stage, &proxy.address(), against)?;
+fn check(args: &OnceArgs, harness: &Harness, violations: &mut Violations) -> Result<Results, CheckError> {
+    let rates =
+        FaultRates { reply_lost: f64::from(args.lost) / 100.0, request_repeated: f64::from(args.repeated) / 100.0 };
+    let proxy = Proxy::start(harness.servers.addresses(), rates, harness.seed).map_err(doing("start the proxy"))?;
+    let reported = commit_all(args, harness, &proxy.address(), violations)?;
 
-    let client = connect(stage.servers.addresses(), ClientOptions::default())?;
-    let ended = audit(&client, &told, against)?;
-    proxy.send_kept().map_err(doing("send the last requests again"))?;
-    audit(&client, &ended, against)?;
+    let client = connect(harness.servers.addresses(), ClientOptions::default())?;
+    let ended = audit(&client, &reported, violations)?;
+    proxy.send_delayed().map_err(doing("send the last requests again"))?;
+    audit(&client, &ended, violations)?;
 
-    let count = |is_so: fn(&Told) -> bool| told.iter().filter(|(_, told)| is_so(told)).count() as u64;
-    let unknown = told.iter().zip(&ended).filter(|((_, told), _)| *told == Told::Unknown);
+    let count = |condition: fn(&CommitOutcome) -> bool| {
+        reported.iter().filter(|(_, reported)| condition(reported)).count() as u64
+    };
+    let unknown = reported.iter().zip(&ended).filter(|((_, reported), _)| *reported == CommitOutcome::Unknown);
     let passed = |count: &AtomicU64| count.load(Ordering::Relaxed);
     let counts = proxy.counts();
-    let found = Found {
-        commits: told.len() as u64,
-        told_committed: count(|told| matches!(told, Told::Committed(_))),
-        told_refused: count(|told| matches!(told, Told::NotCommitted | Told::Undecided)),
-        told_unknown: count(|told| *told == Told::Unknown),
-        unknown_committed: unknown.filter(|(_, (_, ended))| matches!(ended, Told::Committed(_))).count() as u64,
+    let results = Results {
+        commits: reported.len() as u64,
+        told_committed: count(|reported| matches!(reported, CommitOutcome::Committed(_))),
+        told_refused: count(|reported| matches!(reported, CommitOutcome::NotCommitted | CommitOutcome::Undecided)),
+        told_unknown: count(|reported| *reported == CommitOutcome::Unknown),
+        unknown_committed: unknown.filter(|(_, (_, ended))| matches!(ended, CommitOutcome::Committed(_))).count()
+            as u64,
         kills: args.kills,
         replies: passed(&counts.replies),
         replies_lost: passed(&counts.replies_lost),
         requests: passed(&counts.requests),
         requests_repeated: passed(&counts.requests_repeated),
     };
-    if found.told_committed == 0 {
-        return Err(CheckError::Nothing("no commit was acknowledged"));
+    if results.told_committed == 0 {
+        return Err(CheckError::Inconclusive("no commit was acknowledged"));
     }
-    Ok(found)
+    Ok(results)
 }
 
 /// Compares each reported outcome with the server's status, settling unacknowledged transactions. Returns the final
 /// outcomes.
-pub fn audit(client: &Client, told: &[Ended], against: &mut Contradictions) -> Result<Vec<Ended>, CheckError> {
+pub fn audit(client: &Client, reported: &[Ended], violations: &mut Violations) -> Result<Vec<Ended>, CheckError> {
     let mut numbers: HashMap<CommitNumber, WritePointer> = HashMap::new();
-    let ended = told.iter().map(|(tx, told)| {
-        let status = match told {
-            Told::Committed(_) => client.status(*tx),
+    let ended = reported.iter().map(|(tx, reported)| {
+        let status = match reported {
+            CommitOutcome::Committed(_) => client.status(*tx),
             // After this the transaction can no longer commit.
             _ => client.settle(*tx),
         };
         let status = status.map_err(|error| CheckError::Connect(error.into()))?;
-        judge(*tx, *told, status, against);
+        check_status(*tx, *reported, status, violations);
         if let Status::Committed(csn) = status
             && let Some(other) = numbers.insert(csn, *tx)
         {
-            against.add(|| format!("{other} and {tx} share commit number {csn}"));
+            violations.add(|| format!("{other} and {tx} share commit number {csn}"));
         }
-        Ok((*tx, told_by(status)))
+        Ok((*tx, final_outcome(status)))
     });
     ended.collect()
 }
@@ -143,12 +147,12 @@ pub fn audit(client: &Client, told: &[Ended], against: &mut Contradictions) -> R
 /// Commits from all threads while the server is killed. Returns the reported outcomes.
 fn commit_all(
     args: &OnceArgs,
-    stage: &Stage,
+    harness: &Harness,
     proxy: &str,
-    against: &mut Contradictions,
+    violations: &mut Violations,
 ) -> Result<Vec<Ended>, CheckError> {
-    let patience = Duration::from_millis(args.patience_ms);
-    let options = || ClientOptions { connect_timeout: patience, request_timeout: patience, ..ClientOptions::default() };
+    let timeout = Duration::from_millis(args.patience_ms);
+    let options = || ClientOptions { connect_timeout: timeout, request_timeout: timeout, ..ClientOptions::default() };
     let clients = args.threads.div_ceil(THREADS_PER_CLIENT);
     let clients = (0..clients).map(|_| connect(proxy, options())).collect::<Result<Vec<_>, _>>()?;
     let done = AtomicU64::new(0);
@@ -167,78 +171,82 @@ fn commit_all(
         // The kills are evenly spaced, the last one before the end.
         let killed = (1..=args.kills).try_for_each(|kill| {
             let due = args.commits * kill / (args.kills + 1);
-            stage.wait_until("commits stopped completing", || done.load(Ordering::Relaxed) >= due)?;
-            stage.kill_and_restart()
+            harness.wait_until("commits stopped completing", || done.load(Ordering::Relaxed) >= due)?;
+            harness.kill_and_restart()
         });
         let finished = killed.and_then(|()| {
-            stage.wait_until("commits stopped completing", || done.load(Ordering::Relaxed) >= args.commits)
+            harness.wait_until("commits stopped completing", || done.load(Ordering::Relaxed) >= args.commits)
         });
         // Stops the workers after an error too.
         done.store(args.commits, Ordering::Relaxed);
-        let mut told = Vec::new();
+        let mut reported = Vec::new();
         for worker in workers {
             let (its, broken) = joined(worker);
-            told.extend(its);
-            broken.into_iter().for_each(|words| against.add(|| words));
+            reported.extend(its);
+            broken.into_iter().for_each(|text| violations.add(|| text));
         }
-        finished.map(|()| told)
+        finished.map(|()| reported)
     })
 }
 
 /// Begins and commits while `should_continue`, which receives the last outcome, returns true. Returns all outcomes, and
 /// the protocol violations that the client library detected.
-pub fn work(client: &Client, number: u32, mut goes_on: impl FnMut(Option<Told>) -> bool) -> (Vec<Ended>, Vec<String>) {
-    let (mut told, mut broken) = (Vec::new(), Vec::new());
+pub fn work(
+    client: &Client,
+    number: u32,
+    mut should_continue: impl FnMut(Option<CommitOutcome>) -> bool,
+) -> (Vec<Ended>, Vec<String>) {
+    let (mut reported, mut broken) = (Vec::new(), Vec::new());
     let mut last = None;
-    while goes_on(last.take()) {
+    while should_continue(last.take()) {
         let tx = match client.begin(BeginOptions::default()) {
             // No cleanup on drop: only the audit may resolve a commit that stays in doubt.
             Ok(tx) => tx.leave_open(),
             Err(error) => {
-                broken.extend(broken_promise(&error).map(ToString::to_string));
+                broken.extend(protocol_violation(&error).map(ToString::to_string));
                 continue;
             }
         };
-        let turn = told.len() as u64;
+        let turn = reported.len() as u64;
         let own = [u64::from(number).to_le_bytes(), turn.to_le_bytes()].concat();
         let hot = (turn % HOT_KEYS).to_le_bytes();
         let key = if turn.is_multiple_of(HOT_EVERY) { &hot[..] } else { &own };
         let outcome = match client.commit(tx, &ChangeSet::of_writes([key])) {
-            Ok(csn) => Told::Committed(csn),
+            Ok(csn) => CommitOutcome::Committed(csn),
             Err(error) => {
-                broken.extend(broken_promise(&error).map(ToString::to_string));
+                broken.extend(protocol_violation(&error).map(ToString::to_string));
                 error.outcome()
             }
         };
-        told.push((tx, outcome));
+        reported.push((tx, outcome));
         last = Some(outcome);
     }
-    (told, broken)
+    (reported, broken)
 }
 
 /// Records a violation if `status` contradicts the reported outcome.
-fn judge(tx: WritePointer, told: Told, status: Status, against: &mut Contradictions) {
-    let agrees = match (told, status) {
+fn check_status(tx: WritePointer, reported: CommitOutcome, status: Status, violations: &mut Violations) {
+    let agrees = match (reported, status) {
         (_, Status::Open | Status::Deciding | Status::Forgotten | Status::Recorded) => false,
-        (Told::Unknown, _) => true,
-        (Told::Committed(told), Status::Committed(csn)) => told == csn,
-        (Told::Committed(_), _) | (_, Status::Committed(_)) => false,
-        (Told::NotCommitted | Told::Undecided, _) => true,
+        (CommitOutcome::Unknown, _) => true,
+        (CommitOutcome::Committed(reported), Status::Committed(csn)) => reported == csn,
+        (CommitOutcome::Committed(_), _) | (_, Status::Committed(_)) => false,
+        (CommitOutcome::NotCommitted | CommitOutcome::Undecided, _) => true,
     };
     if !agrees {
-        against.add(|| format!("transaction {tx} was reported as {told:?}, and is {status:?}"));
+        violations.add(|| format!("transaction {tx} was reported as {reported:?}, and is {status:?}"));
     }
 }
 
 /// The final outcome that a status implies.
-fn told_by(status: Status) -> Told {
+fn final_outcome(status: Status) -> CommitOutcome {
     match status {
-        Status::Committed(csn) => Told::Committed(csn),
-        _ => Told::NotCommitted,
+        Status::Committed(csn) => CommitOutcome::Committed(csn),
+        _ => CommitOutcome::NotCommitted,
     }
 }
 
-impl fmt::Display for Found {
+impl fmt::Display for Results {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let counts = [
             ("commits", self.commits),
@@ -265,30 +273,30 @@ mod tests {
     #[test]
     fn status_must_match_the_reported_outcome() {
         let (one, two) = (CommitNumber(1), CommitNumber(2));
-        let contradicts = |told, status| {
-            let mut against = Contradictions::default();
-            judge(WritePointer(7), told, status, &mut against);
-            against.count() > 0
+        let contradicts = |reported, status| {
+            let mut violations = Violations::default();
+            check_status(WritePointer(7), reported, status, &mut violations);
+            violations.count() > 0
         };
         let invalid = Status::Invalid(InvalidCause::Settled);
-        for (told, status) in [
-            (Told::Committed(one), Status::Committed(one)),
-            (Told::Unknown, Status::Committed(one)),
-            (Told::Unknown, invalid),
-            (Told::NotCommitted, Status::Refused),
-            (Told::Undecided, invalid),
+        for (reported, status) in [
+            (CommitOutcome::Committed(one), Status::Committed(one)),
+            (CommitOutcome::Unknown, Status::Committed(one)),
+            (CommitOutcome::Unknown, invalid),
+            (CommitOutcome::NotCommitted, Status::Refused),
+            (CommitOutcome::Undecided, invalid),
         ] {
-            assert!(!contradicts(told, status), "{told:?} {status:?}");
+            assert!(!contradicts(reported, status), "{reported:?} {status:?}");
         }
-        for (told, status) in [
-            (Told::Committed(one), Status::Committed(two)),
-            (Told::Committed(one), Status::Aborted),
-            (Told::NotCommitted, Status::Committed(one)),
-            (Told::Undecided, Status::Committed(one)),
-            (Told::Unknown, Status::Open),
-            (Told::Unknown, Status::Forgotten),
+        for (reported, status) in [
+            (CommitOutcome::Committed(one), Status::Committed(two)),
+            (CommitOutcome::Committed(one), Status::Aborted),
+            (CommitOutcome::NotCommitted, Status::Committed(one)),
+            (CommitOutcome::Undecided, Status::Committed(one)),
+            (CommitOutcome::Unknown, Status::Open),
+            (CommitOutcome::Unknown, Status::Forgotten),
         ] {
-            assert!(contradicts(told, status), "{told:?} {status:?}");
+            assert!(contradicts(reported, status), "{reported:?} {status:?}");
         }
     }
 }

@@ -16,7 +16,7 @@ use seriatim_net::ServerLimits;
 use seriatim_wal::{DiskOptions, DiskStorage, Log, Options, Stamp};
 
 use crate::error::{CheckError, doing};
-use crate::harness::report::tell;
+use crate::harness::report::print_report;
 use seriatim_console::open_files::{OTHER_FILES, raise_limit};
 use seriatim_console::output::{Outcome, OutputArgs};
 
@@ -25,9 +25,9 @@ const SYNC_MAX: Duration = Duration::from_millis(25);
 /// Upper bound of the histogram: one minute.
 const SYNC_US_MAX: u64 = 60_000_000;
 /// Disk space for the log: eight segments and two images.
-const ROOM_MIN: u64 = 2 << 30;
+const FREE_BYTES_MIN: u64 = 2 << 30;
 /// Disk space for the probe's log, which takes three segments.
-const ROOM_TRIED: u64 = 256 << 20;
+const PROBE_BYTES: u64 = 256 << 20;
 /// Limit for the drift of the wall clock against the monotonic clock.
 const DRIFT_MAX: Duration = Duration::from_millis(50);
 /// The start of 2025 in Unix time. An earlier clock was never set.
@@ -74,12 +74,12 @@ struct Finding {
 
 /// Runs the command.
 pub fn run(args: &PerfArgs) -> Outcome {
-    tell(args.output, check(args), |report| report.failed)
+    print_report(args.output, check(args), |report| report.failed)
 }
 
 /// A directory for the probe, on the same disk as `data`. Avoids a data directory that is not initialised yet:
 /// leftovers of an interrupted check would keep a server from starting there.
-fn beside(data: &Path) -> PathBuf {
+fn probe_directory(data: &Path) -> PathBuf {
     let data = std::path::absolute(data).unwrap_or_else(|_| data.to_owned());
     let there = data.ancestors().find(|directory| directory.is_dir()).unwrap_or(Path::new("/"));
     let disk = |directory: &Path| fs::metadata(directory).map(|found| found.dev()).ok();
@@ -89,7 +89,7 @@ fn beside(data: &Path) -> PathBuf {
 }
 
 fn check(args: &PerfArgs) -> Result<Report, CheckError> {
-    let directory = &beside(&args.data);
+    let directory = &probe_directory(&args.data);
     let mut findings = Vec::new();
     let mut find = |what, passed, found, advice| findings.push(Finding { what, passed, found, advice });
 
@@ -101,9 +101,9 @@ fn check(args: &PerfArgs) -> Result<Report, CheckError> {
         in_memory.map_or("on a disk".to_owned(), |(_, name)| format!("{name}, which does not survive a reboot")),
         "put --data on a disk",
     );
-    let room = statvfs(directory).map_err(|error| doing("read the free disk space")(error.into()))?;
-    let room = room.f_bavail * room.f_frsize;
-    find("room", room >= ROOM_MIN, format!("{} MiB are free", room >> 20), "provide at least 2 GiB");
+    let free = statvfs(directory).map_err(|error| doing("read the free disk space")(error.into()))?;
+    let free = free.f_bavail * free.f_frsize;
+    find("room", free >= FREE_BYTES_MIN, format!("{} MiB are free", free >> 20), "provide at least 2 GiB");
     let files = raise_limit();
     let needed = ServerLimits::default().connections_max as u64 + OTHER_FILES;
     find(
@@ -112,7 +112,7 @@ fn check(args: &PerfArgs) -> Result<Report, CheckError> {
         format!("{files} are allowed"),
         "raise the limit (`ulimit -n`, LimitNOFILE=): each connection needs a file descriptor",
     );
-    if in_memory.is_some() || room < ROOM_TRIED {
+    if in_memory.is_some() || free < PROBE_BYTES {
         // In-memory file systems are small in containers. The probe could fail, and its times would be meaningless.
         let storage = "not tried".to_owned();
         return Ok(Report { failed: true, storage, sync_p50_us: 0, sync_p99_us: 0, syncs: 0, findings });

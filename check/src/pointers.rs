@@ -16,11 +16,11 @@ use seriatim_core::{BeginError, BeginOptions, WritePointer};
 use seriatim_wire::HelloReply;
 
 use crate::error::CheckError;
-use crate::harness::calls::broken_promise;
-use crate::harness::report::{Contradictions, write_counts};
+use crate::harness::calls::protocol_violation;
+use crate::harness::report::{Violations, write_counts};
 use crate::harness::server::connect;
 use crate::harness::threads::joined;
-use crate::harness::{self, Needs, Stage, StageArgs};
+use crate::harness::{self, Harness, HarnessArgs, Requirements};
 use seriatim_console::output::Outcome;
 
 /// Pause before a retry when the pointer window is exhausted.
@@ -45,12 +45,12 @@ pub struct PointersArgs {
     #[arg(long, value_name = "MS", default_value_t = 50, value_parser = clap::value_parser!(u64).range(10..=60_000))]
     life_ms: u64,
     #[command(flatten)]
-    stage: StageArgs,
+    harness: HarnessArgs,
 }
 
 /// Results of the run. Field names are stable JSON keys.
 #[derive(Debug, Default, Serialize)]
-struct Found {
+struct Results {
     restarts: u32,
     /// Timestamps and write pointers that were issued, and compared.
     numbers: u64,
@@ -64,7 +64,7 @@ struct Found {
 
 /// A block of numbers issued to a client.
 #[derive(Clone, Copy, Debug)]
-pub struct Taken {
+pub struct Issued {
     pub first: u64,
     pub last: u64,
     asked: Instant,
@@ -75,26 +75,28 @@ pub struct Taken {
 
 /// Runs the check and prints its report.
 pub fn run(args: &PointersArgs) -> Outcome {
-    harness::run("pointers", &args.stage, Needs::SERVER, |stage, against| check(args, stage, against))
+    harness::run("pointers", &args.harness, Requirements::SERVER, |harness, violations| {
+        check(args, harness, violations)
+    })
 }
 
-fn check(args: &PointersArgs, stage: &Stage, against: &mut Contradictions) -> Result<Found, CheckError> {
-    let mut random = fastrand::Rng::with_seed(stage.seed);
+fn check(args: &PointersArgs, harness: &Harness, violations: &mut Violations) -> Result<Results, CheckError> {
+    let mut random = fastrand::Rng::with_seed(harness.seed);
     let client = |number| {
         let label = format!("pointers-{number}");
         connect(
-            stage.servers.addresses(),
+            harness.servers.addresses(),
             ClientOptions { attempts_max: ATTEMPTS_MAX, label, ..ClientOptions::default() },
         )
     };
     let clients = (0..args.clients).map(client).collect::<Result<Vec<_>, _>>()?;
-    let mut found = Found::default();
+    let mut results = Results::default();
     // The highest number of all earlier cycles; every later number must exceed it.
-    let mut greatest = run_ahead(&clients[0], stage)?;
+    let mut greatest = run_ahead(&clients[0], harness)?;
     // Stop at the first violation: a server with such a bug may not restart.
-    while found.restarts < args.restarts && against.count() == 0 {
-        stage.go_on()?;
-        let life = Duration::from_millis(random.u64(args.life_ms / 10..=args.life_ms));
+    while results.restarts < args.restarts && violations.count() == 0 {
+        harness.check_interrupted()?;
+        let uptime = Duration::from_millis(random.u64(args.life_ms / 10..=args.life_ms));
         let is_over = AtomicBool::new(false);
         let (seen, killed) = thread::scope(|scope| {
             let takers: Vec<_> = clients
@@ -104,45 +106,45 @@ fn check(args: &PointersArgs, stage: &Stage, against: &mut Contradictions) -> Re
                     scope.spawn(move || take(client, random, is_over))
                 })
                 .collect();
-            thread::sleep(life);
+            thread::sleep(uptime);
             let killed = Instant::now();
-            let restarted = stage.kill_and_restart();
+            let restarted = harness.kill_and_restart();
             // Pending requests complete at the new server before their threads stop.
             is_over.store(true, Ordering::Relaxed);
             let seen: Vec<Seen> = takers.into_iter().map(joined).collect();
             restarted.map(|()| (seen, killed))
         })?;
-        found.restarts += 1;
+        results.restarts += 1;
         let mut blocks = Vec::new();
         for seen in seen {
-            found.refused += seen.refused;
+            results.refused += seen.refused;
             blocks.extend(seen.blocks);
-            seen.broken.into_iter().for_each(|words| against.add(|| words));
+            seen.broken.into_iter().for_each(|text| violations.add(|| text));
         }
-        found.blocks += blocks.len() as u64;
-        found.numbers += blocks.iter().map(|block| block.last - block.first + 1).sum::<u64>();
-        found.over_a_kill +=
+        results.blocks += blocks.len() as u64;
+        results.numbers += blocks.iter().map(|block| block.last - block.first + 1).sum::<u64>();
+        results.over_a_kill +=
             blocks.iter().filter(|block| block.asked < killed && block.received > killed).count() as u64;
-        greatest = judge(&mut blocks, greatest, against);
+        greatest = check_blocks(&mut blocks, greatest, violations);
     }
-    if found.over_a_kill == 0 && against.count() == 0 {
-        return Err(CheckError::Nothing("no request was in flight when the server was killed"));
+    if results.over_a_kill == 0 && violations.count() == 0 {
+        return Err(CheckError::Inconclusive("no request was in flight when the server was killed"));
     }
-    Ok(found)
+    Ok(results)
 }
 
 /// Takes timestamps until they are ahead of the clock. Returns the highest.
-pub fn run_ahead(client: &Client, stage: &Stage) -> Result<u64, CheckError> {
+pub fn run_ahead(client: &Client, harness: &Harness) -> Result<u64, CheckError> {
     let HelloReply { server_time_ms, limits, .. } = client.hello();
     let goal = WritePointer::at_ms(server_time_ms + AHEAD_MS);
     loop {
-        stage.go_on()?;
+        harness.check_interrupted()?;
         match client.timestamps(limits.block.into()) {
             Ok(block) if block.first >= goal => return Ok(block.first.0 + block.count - 1),
             Ok(_) => {}
             Err(Error::Begin(BeginError::Overloaded(_))) => thread::sleep(PAUSE_WHEN_FULL),
             // The worker threads will hit the same violation and record it.
-            Err(error) if broken_promise(&error).is_some() => return Ok(0),
+            Err(error) if protocol_violation(&error).is_some() => return Ok(0),
             Err(error) => return Err(CheckError::Connect(error.into())),
         }
     }
@@ -151,7 +153,7 @@ pub fn run_ahead(client: &Client, stage: &Stage) -> Result<u64, CheckError> {
 /// The observations of one client in one cycle.
 #[derive(Debug, Default)]
 pub struct Seen {
-    pub blocks: Vec<Taken>,
+    pub blocks: Vec<Issued>,
     refused: u64,
     /// Protocol violations detected by the client library.
     pub broken: Vec<String>,
@@ -173,11 +175,11 @@ pub fn take(client: &Client, mut random: fastrand::Rng, is_over: &AtomicBool) ->
                 let received = Instant::now();
                 // The client may have reconnected during the call.
                 let by = Some(run).filter(|run| *run == client.hello().boot);
-                seen.blocks.push(Taken { first: first.0, last: first.0 + count - 1, asked, received, by });
+                seen.blocks.push(Issued { first: first.0, last: first.0 + count - 1, asked, received, by });
             }
             Err(error) => {
                 seen.refused += 1;
-                seen.broken.extend(broken_promise(&error).map(ToString::to_string));
+                seen.broken.extend(protocol_violation(&error).map(ToString::to_string));
                 if matches!(error, Error::Begin(BeginError::Overloaded(_))) {
                     thread::sleep(PAUSE_WHEN_FULL);
                 }
@@ -188,7 +190,7 @@ pub fn take(client: &Client, mut random: fastrand::Rng, is_over: &AtomicBool) ->
 }
 
 /// Checks one cycle's blocks against each other and against the previous maximum, `before`. Returns the new maximum.
-pub fn judge(blocks: &mut [Taken], before: u64, against: &mut Contradictions) -> u64 {
+pub fn check_blocks(blocks: &mut [Issued], before: u64, violations: &mut Violations) -> u64 {
     blocks.sort_unstable_by_key(|block| block.first);
     // The greatest number among blocks that start lower: one that starts at or below it shares numbers with them.
     let mut reached = 0;
@@ -196,14 +198,14 @@ pub fn judge(blocks: &mut [Taken], before: u64, against: &mut Contradictions) ->
     let (mut serves, mut over) = (None, HashSet::new());
     for block in &*blocks {
         if block.first <= reached {
-            against.add(|| format!("number {} was issued twice", block.first));
+            violations.add(|| format!("number {} was issued twice", block.first));
         }
         reached = reached.max(block.last);
         if block.by.is_some() && block.by != serves {
             over.extend(serves);
             serves = block.by;
             if block.by.is_some_and(|run| over.contains(&run)) {
-                against.add(|| format!("number {} was issued by a deposed leader", block.first));
+                violations.add(|| format!("number {} was issued by a deposed leader", block.first));
             }
         }
     }
@@ -216,13 +218,13 @@ pub fn judge(blocks: &mut [Taken], before: u64, against: &mut Contradictions) ->
             greatest = greatest.max(earlier.last);
         }
         if block.first <= greatest {
-            against.add(|| format!("number {} was issued after {greatest} had been received", block.first));
+            violations.add(|| format!("number {} was issued after {greatest} had been received", block.first));
         }
     }
     before.max(reached)
 }
 
-impl fmt::Display for Found {
+impl fmt::Display for Results {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let counts = [
             ("kills", u64::from(self.restarts)),
@@ -240,42 +242,43 @@ mod tests {
     use super::*;
 
     /// Checks blocks given as (first, last, asked, received).
-    fn contradictions(blocks: &[(u64, u64, u64, u64)], before: u64) -> (u64, u64) {
+    fn count_violations(blocks: &[(u64, u64, u64, u64)], before: u64) -> (u64, u64) {
         let start = Instant::now();
         let at = |ms| start + Duration::from_millis(ms);
         let block =
-            |(first, last, asked, received)| Taken { first, last, asked: at(asked), received: at(received), by: None };
-        let mut against = Contradictions::default();
-        let greatest = judge(&mut blocks.iter().copied().map(block).collect::<Vec<_>>(), before, &mut against);
-        (against.count(), greatest)
+            |(first, last, asked, received)| Issued { first, last, asked: at(asked), received: at(received), by: None };
+        let mut violations = Violations::default();
+        let greatest =
+            check_blocks(&mut blocks.iter().copied().map(block).collect::<Vec<_>>(), before, &mut violations);
+        (violations.count(), greatest)
     }
 
     #[test]
     fn only_concurrent_disjoint_blocks_may_be_reordered() {
         // Concurrent requests may be ordered either way.
-        assert_eq!(contradictions(&[(20, 29, 0, 5), (10, 19, 1, 6), (30, 30, 7, 8)], 9), (0, 30));
+        assert_eq!(count_violations(&[(20, 29, 0, 5), (10, 19, 1, 6), (30, 30, 7, 8)], 9), (0, 30));
         // The second request started after the first completed.
-        assert_eq!(contradictions(&[(20, 29, 0, 5), (10, 19, 6, 7)], 9), (1, 29));
+        assert_eq!(count_violations(&[(20, 29, 0, 5), (10, 19, 6, 7)], 9), (1, 29));
         // Overlapping blocks, nested blocks, and a number of an earlier cycle.
-        assert_eq!(contradictions(&[(10, 20, 0, 5), (20, 29, 1, 6)], 9), (1, 29));
-        assert_eq!(contradictions(&[(10, 40, 0, 5), (20, 20, 1, 6), (30, 30, 2, 7)], 9), (2, 40));
-        assert_eq!(contradictions(&[(10, 19, 0, 5)], 10), (1, 19));
+        assert_eq!(count_violations(&[(10, 20, 0, 5), (20, 29, 1, 6)], 9), (1, 29));
+        assert_eq!(count_violations(&[(10, 40, 0, 5), (20, 20, 1, 6), (30, 30, 2, 7)], 9), (2, 40));
+        assert_eq!(count_violations(&[(10, 19, 0, 5)], 10), (1, 19));
     }
 
     #[test]
     fn number_from_a_deposed_leader_is_a_violation() {
         let now = Instant::now();
         let count = |by: &[Option<u64>]| {
-            let block = |(number, by): (u64, &Option<u64>)| Taken {
+            let block = |(number, by): (u64, &Option<u64>)| Issued {
                 first: number,
                 last: number,
                 asked: now,
                 received: now,
                 by: *by,
             };
-            let mut against = Contradictions::default();
-            judge(&mut (1..).zip(by).map(block).collect::<Vec<_>>(), 0, &mut against);
-            against.count()
+            let mut violations = Violations::default();
+            check_blocks(&mut (1..).zip(by).map(block).collect::<Vec<_>>(), 0, &mut violations);
+            violations.count()
         };
         assert_eq!(count(&[Some(1), None, Some(1), Some(2), None, Some(2)]), 0);
         assert_eq!(count(&[Some(1), Some(2), Some(1)]), 1);

@@ -33,23 +33,23 @@ use self::coupons::Coupons;
 use self::late::LateStore;
 use crate::bank::accounts::{ACCOUNTS_MIN, Bank, OPENING_BALANCE, TransferId};
 use crate::error::{CheckError, doing};
-use crate::harness::child_process::{Confined, Owned};
-use crate::harness::report::{Contradictions, write_counts};
+use crate::harness::child_process::{ChildProcess, Restrictions};
+use crate::harness::report::{Violations, write_counts};
 use crate::harness::server::{connect, open_log};
-use crate::harness::threads::RaiseOnDrop;
-use crate::harness::{self, Needs, Stage, StageArgs};
+use crate::harness::threads::SetOnDrop;
+use crate::harness::{self, Harness, HarnessArgs, Requirements};
 use seriatim_console::output::Outcome;
 
 /// Name of both the program and its Debian package.
 const REDIS: &str = "redis-server";
 /// Timeout for a store to start, and for all batches to be applied.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(20);
 /// Interval between garbage collection passes.
 const CLEAN_EVERY: Duration = Duration::from_millis(500);
 /// Server flags that allow early garbage collection. The write delay covers the late clients; the time for which an
 /// applier may write is not a server setting.
-const SOON: &[&str] = &["--snapshot-age-secs", "2", "--write-delay-secs", "13"];
+const SERVER_FLAGS: &[&str] = &["--snapshot-age-secs", "2", "--write-delay-secs", "13"];
 /// Transaction timeout. It is short because the transaction of a killed client blocks garbage collection.
 const TIMEOUT_MS: u64 = 5_000;
 
@@ -72,7 +72,7 @@ pub struct ShardsArgs {
     #[arg(long, value_name = "SECS", default_value_t = 3, value_parser = clap::value_parser!(u64).range(1..=3_600))]
     kill_every: u64,
     #[command(flatten)]
-    stage: StageArgs,
+    harness: HarnessArgs,
 }
 
 /// Arguments of a client process, which the check starts itself.
@@ -100,7 +100,7 @@ pub struct ShardsClientArgs {
 
 /// Results of the run. Field names are stable JSON keys.
 #[derive(Default, Serialize)]
-struct Found {
+struct Results {
     /// Transfers acknowledged to clients.
     acknowledged: u64,
     /// Transfers in the ledger, including those whose client died before the reply.
@@ -119,14 +119,14 @@ struct Found {
 
 /// Runs the check and prints its report.
 pub fn run(args: &ShardsArgs) -> Outcome {
-    let needs = Needs { arguments: SOON, ..Needs::SERVER };
-    harness::run("shards", &args.stage, needs, |stage, against| check(args, stage, against))
+    let requirements = Requirements { arguments: SERVER_FLAGS, ..Requirements::SERVER };
+    harness::run("shards", &args.harness, requirements, |harness, violations| check(args, harness, violations))
 }
 
 /// One Redis server, across restarts.
 struct Shard {
     directory: PathBuf,
-    process: Option<Owned>,
+    process: Option<ChildProcess>,
 }
 
 impl Shard {
@@ -140,19 +140,20 @@ impl Shard {
     /// Kills it, if it runs, and starts it again on the same data.
     fn restart(&mut self) -> Result<(), CheckError> {
         self.process = None;
-        let (words, errors) = (self.log()?, self.log()?);
+        let (output, errors) = (self.log()?, self.log()?);
         let directory = self.directory.to_string_lossy();
         // Sync the append-only file before each reply, and take no RDB snapshots.
         let settings =
             ["--port", "0", "--unixsocket", "socket", "--dir", &directory, "--save", "", "--appendonly", "yes"];
         let settings = settings.into_iter().chain(["--appendfsync", "always"]);
-        let confined = Confined { program: Some(REDIS), ..Confined::default() };
-        let started = Owned::start_confined(confined, settings, |command| command.stdout(words).stderr(errors));
+        let restrictions = Restrictions { program: Some(REDIS), ..Restrictions::default() };
+        let started =
+            ChildProcess::start_restricted(restrictions, settings, |command| command.stdout(output).stderr(errors));
         self.process = Some(started.map_err(doing("start redis-server"))?);
-        let give_up = Instant::now() + PATIENCE;
+        let give_up = Instant::now() + TIMEOUT;
         while self.store().is_err() {
             if Instant::now() >= give_up {
-                return Err(CheckError::Nothing(
+                return Err(CheckError::Inconclusive(
                     "a Redis server does not answer: is the package redis-server installed?",
                 ));
             }
@@ -175,28 +176,28 @@ impl Shard {
 }
 
 /// The processes that the check kills.
-struct Cast<'s> {
-    stage: &'s Stage,
+struct Processes<'s> {
+    harness: &'s Harness,
     shards: Vec<Shard>,
-    applier: Option<Owned>,
-    clients: Vec<Owned>,
+    applier: Option<ChildProcess>,
+    clients: Vec<ChildProcess>,
     /// Clients that were ever started.
     started: u32,
     accounts: u32,
     random: fastrand::Rng,
 }
 
-impl Cast<'_> {
+impl Processes<'_> {
     fn named(&self) -> Vec<String> {
         self.shards.iter().enumerate().map(|(number, shard)| format!("shard-{number}={}", shard.address())).collect()
     }
 
     fn db(&self) -> Result<Db, CheckError> {
-        open(self.stage.servers.addresses(), &self.named(), None)
+        open(self.harness.servers.addresses(), &self.named(), None)
     }
 
     fn start_applier(&mut self) -> Result<(), CheckError> {
-        let mut arguments = vec!["replay".to_owned(), "--addr".into(), self.stage.servers.addresses().into()];
+        let mut arguments = vec!["replay".to_owned(), "--addr".into(), self.harness.servers.addresses().into()];
         self.named().into_iter().for_each(|store| arguments.extend(["--store".into(), store]));
         // The applier exits if a store or the sequencer is down at its start; it is then started again.
         self.applier = None;
@@ -204,50 +205,50 @@ impl Cast<'_> {
         Ok(())
     }
 
-    fn start_client(&mut self, late: bool) -> Result<Owned, CheckError> {
+    fn start_client(&mut self, late: bool) -> Result<ChildProcess, CheckError> {
         self.started += 1;
         let (number, seed) = (self.started.to_string(), self.random.u64(..).to_string());
         let mut arguments: Vec<String> =
             ["check", "shards-client", "--number", &number, "--seed", &seed].map(str::to_owned).into();
         arguments.extend(["--accounts".into(), self.accounts.to_string()]);
-        arguments.extend(["--addr".into(), self.stage.servers.addresses().into()]);
+        arguments.extend(["--addr".into(), self.harness.servers.addresses().into()]);
         self.named().into_iter().for_each(|store| arguments.extend(["--store".into(), store]));
         arguments.extend(late.then(|| "--late".into()));
         self.child(&format!("client-{number}"), arguments)
     }
 
     /// Starts a child with its standard output in `file`.
-    fn child(&self, file: &str, arguments: Vec<String>) -> Result<Owned, CheckError> {
-        let said = open_log(&self.stage.directory.join(file))?;
-        let errors = open_log(&self.stage.directory.join("children.log"))?;
-        Owned::start(arguments, |command| command.stdout(said).stderr(errors)).map_err(doing("start a child"))
+    fn child(&self, file: &str, arguments: Vec<String>) -> Result<ChildProcess, CheckError> {
+        let said = open_log(&self.harness.directory.join(file))?;
+        let errors = open_log(&self.harness.directory.join("children.log"))?;
+        ChildProcess::start(arguments, |command| command.stdout(said).stderr(errors)).map_err(doing("start a child"))
     }
 }
 
-fn check(args: &ShardsArgs, stage: &Stage, against: &mut Contradictions) -> Result<Found, CheckError> {
-    let shards = (0..args.shards).map(|number| Shard::start(stage.directory.join(format!("shard-{number}"))));
-    let mut cast = Cast {
-        stage,
+fn check(args: &ShardsArgs, harness: &Harness, violations: &mut Violations) -> Result<Results, CheckError> {
+    let shards = (0..args.shards).map(|number| Shard::start(harness.directory.join(format!("shard-{number}"))));
+    let mut processes = Processes {
+        harness,
         shards: shards.collect::<Result<_, _>>()?,
         applier: None,
         clients: Vec::new(),
         started: 0,
         accounts: args.accounts,
-        random: fastrand::Rng::with_seed(stage.seed),
+        random: fastrand::Rng::with_seed(harness.seed),
     };
-    let (bank, coupons, db) = (Bank::new(args.accounts), Coupons::new(), cast.db()?);
-    let opened = bank.open(&db).and_then(|_| coupons.issue(&db, &mut cast.random));
+    let (bank, coupons, db) = (Bank::new(args.accounts), Coupons::new(), processes.db()?);
+    let opened = bank.open(&db).and_then(|_| coupons.issue(&db, &mut processes.random));
     opened.map_err(|source| CheckError::Database { doing: "open the accounts", source })?;
-    cast.start_applier()?;
-    for place in 0..args.clients {
-        let client = cast.start_client(place < args.clients / 2)?;
-        cast.clients.push(client);
+    processes.start_applier()?;
+    for index in 0..args.clients {
+        let client = processes.start_client(index < args.clients / 2)?;
+        processes.clients.push(client);
     }
     let (over, wrong) = (AtomicBool::new(false), std::sync::Mutex::new(Vec::new()));
     let (audits, removed) = (AtomicU64::new(0), AtomicU64::new(0));
-    let mut found = Found::default();
+    let mut results = Results::default();
     thread::scope(|scope| {
-        let _over = RaiseOnDrop(&over);
+        let _over = SetOnDrop(&over);
         scope.spawn(|| {
             while !over.load(Ordering::Relaxed) {
                 match audit(&bank, &coupons, &db) {
@@ -269,27 +270,27 @@ fn check(args: &ShardsArgs, stage: &Stage, against: &mut Contradictions) -> Resu
                 thread::sleep(CLEAN_EVERY);
             }
         });
-        kill_in_turn(args, &mut cast, &mut found)
+        kill_in_turn(args, &mut processes, &mut results)
     })?;
-    (found.audits, found.cleaned) = (audits.into_inner(), removed.into_inner());
-    wrong.into_inner().expect("the lock is not poisoned").into_iter().for_each(|words| against.add(|| words));
-    cast.clients.clear();
-    apply_what_is_left(&cast, &db, &mut found, against)?;
-    hold_against_the_ledger(&cast, &bank, &db, &mut found, against)?;
-    if found.acknowledged == 0 || found.audits == 0 {
-        return Err(CheckError::Nothing("no transfer was acknowledged, or no audit completed"));
+    (results.audits, results.cleaned) = (audits.into_inner(), removed.into_inner());
+    wrong.into_inner().expect("the lock is not poisoned").into_iter().for_each(|text| violations.add(|| text));
+    processes.clients.clear();
+    apply_remaining(&processes, &db, &mut results, violations)?;
+    verify_ledger(&processes, &bank, &db, &mut results, violations)?;
+    if results.acknowledged == 0 || results.audits == 0 {
+        return Err(CheckError::Inconclusive("no transfer was acknowledged, or no audit completed"));
     }
-    Ok(found)
+    Ok(results)
 }
 
-fn kill_in_turn(args: &ShardsArgs, cast: &mut Cast<'_>, found: &mut Found) -> Result<(), CheckError> {
+fn kill_in_turn(args: &ShardsArgs, processes: &mut Processes<'_>, results: &mut Results) -> Result<(), CheckError> {
     let (end, every) = (Instant::now() + Duration::from_secs(args.secs), Duration::from_secs(args.kill_every));
     let (mut due, mut turn) = (Instant::now() + every, 0);
     while Instant::now() < end {
-        cast.stage.go_on()?;
+        processes.harness.check_interrupted()?;
         thread::sleep(PAUSE);
-        if cast.applier.as_mut().is_none_or(|applier| applier.ended().is_ok_and(|ended| ended.is_some())) {
-            cast.start_applier()?;
+        if processes.applier.as_mut().is_none_or(|applier| applier.ended().is_ok_and(|ended| ended.is_some())) {
+            processes.start_applier()?;
         }
         if Instant::now() < due {
             continue;
@@ -297,27 +298,27 @@ fn kill_in_turn(args: &ShardsArgs, cast: &mut Cast<'_>, found: &mut Found) -> Re
         due += every;
         match turn % 4 {
             0 => {
-                let victim = cast.random.usize(..cast.shards.len());
-                cast.shards[victim].restart()?;
-                found.stores_killed += 1;
+                let victim = processes.random.usize(..processes.shards.len());
+                processes.shards[victim].restart()?;
+                results.stores_killed += 1;
             }
             1 => {
-                cast.start_applier()?;
-                found.appliers_killed += 1;
+                processes.start_applier()?;
+                results.appliers_killed += 1;
             }
             2 => {
                 // Kill them all at once, to catch more batches that are logged but not applied. Spare the late clients,
                 // or their delayed writes would never happen.
-                let first = cast.clients.len() / 2;
-                found.clients_killed += (cast.clients.len() - first) as u64;
-                for place in first..cast.clients.len() {
-                    cast.clients[place].kill();
-                    cast.clients[place] = cast.start_client(false)?;
+                let first = processes.clients.len() / 2;
+                results.clients_killed += (processes.clients.len() - first) as u64;
+                for index in first..processes.clients.len() {
+                    processes.clients[index].kill();
+                    processes.clients[index] = processes.start_client(false)?;
                 }
             }
             _ => {
-                cast.stage.kill_and_restart()?;
-                found.sequencer_killed += 1;
+                processes.harness.kill_and_restart()?;
+                results.sequencer_killed += 1;
             }
         }
         turn += 1;
@@ -326,21 +327,21 @@ fn kill_in_turn(args: &ShardsArgs, cast: &mut Cast<'_>, found: &mut Found) -> Re
 }
 
 /// Waits until all remaining batches are applied.
-fn apply_what_is_left(
-    cast: &Cast<'_>,
+fn apply_remaining(
+    processes: &Processes<'_>,
     db: &Db,
-    found: &mut Found,
-    against: &mut Contradictions,
+    results: &mut Results,
+    violations: &mut Violations,
 ) -> Result<(), CheckError> {
-    let client = connect(cast.stage.servers.addresses(), ClientOptions::default())?;
+    let client = connect(processes.harness.servers.addresses(), ClientOptions::default())?;
     let left = || client.list_batches(WritePointer(0), 1_000, false).map(|batches| batches.len() as u64);
     let failed = |error: seriatim_client::Error| CheckError::Connect(error.into());
-    found.left = left().map_err(failed)?;
-    let give_up = Instant::now() + PATIENCE;
+    results.left = left().map_err(failed)?;
+    let give_up = Instant::now() + TIMEOUT;
     while left().map_err(failed)? > 0 {
-        cast.stage.go_on()?;
+        processes.harness.check_interrupted()?;
         if Instant::now() >= give_up {
-            against.add(|| "some atomic batches were logged but never applied".into());
+            violations.add(|| "some atomic batches were logged but never applied".into());
             return Ok(());
         }
         // Safe to run concurrently with the applier process.
@@ -350,12 +351,12 @@ fn apply_what_is_left(
     Ok(())
 }
 
-fn hold_against_the_ledger(
-    cast: &Cast<'_>,
+fn verify_ledger(
+    processes: &Processes<'_>,
     bank: &Bank,
     db: &Db,
-    found: &mut Found,
-    against: &mut Contradictions,
+    results: &mut Results,
+    violations: &mut Violations,
 ) -> Result<(), CheckError> {
     let failed = |source: Error| CheckError::Database { doing: "read the bank", source };
     let view = db.snapshot().map_err(failed)?;
@@ -368,17 +369,18 @@ fn hold_against_the_ledger(
     for (account, balance, _) in bank.balances(&view).map_err(failed)? {
         let due = due.remove(&account).unwrap_or_default();
         if due != balance as i64 {
-            against.add(|| format!("account {account} holds {balance}, but the ledger implies {due}"));
+            violations.add(|| format!("account {account} holds {balance}, but the ledger implies {due}"));
         }
     }
-    due.keys().for_each(|account| against.add(|| format!("account {account} is gone")));
+    due.keys().for_each(|account| violations.add(|| format!("account {account} is gone")));
     let ledger: HashMap<TransferId, WritePointer> = ledger.into_iter().map(|(id, _, tx)| (id, tx)).collect();
-    found.transfers = ledger.len() as u64;
-    for client in 1..=cast.started {
-        for (sequence, tx) in read_acknowledged(&cast.stage.directory.join(format!("client-{client}")))? {
-            found.acknowledged += 1;
+    results.transfers = ledger.len() as u64;
+    for client in 1..=processes.started {
+        for (sequence, tx) in read_acknowledged(&processes.harness.directory.join(format!("client-{client}")))? {
+            results.acknowledged += 1;
             if ledger.get(&TransferId { client, sequence }) != Some(&tx) {
-                against.add(|| format!("transfer {sequence} of client {client} was acknowledged as {tx}, and is lost"));
+                violations
+                    .add(|| format!("transfer {sequence} of client {client} was acknowledged as {tx}, and is lost"));
             }
         }
     }
@@ -397,17 +399,17 @@ fn audit(bank: &Bank, coupons: &Coupons, db: &Db) -> Result<Vec<String>, Error> 
 /// Reads a client's acknowledged transfers, one per line. The last line may be truncated.
 fn read_acknowledged(file: &Path) -> Result<Vec<(u64, WritePointer)>, CheckError> {
     let file = File::open(file).map_err(doing("read a client's acknowledgements"))?;
-    let mut told = Vec::new();
+    let mut reported = Vec::new();
     for line in BufReader::new(file).split(b'\n') {
         let line = line.map_err(doing("read a client's acknowledgements"))?;
         let line = String::from_utf8_lossy(&line).into_owned();
         if let Some((sequence, tx)) = line.strip_suffix('.').and_then(|line| line.split_once(' '))
             && let (Ok(sequence), Ok(tx)) = (sequence.parse(), tx.parse())
         {
-            told.push((sequence, WritePointer(tx)));
+            reported.push((sequence, WritePointer(tx)));
         }
     }
-    Ok(told)
+    Ok(reported)
 }
 
 /// Opens the database. With `late`, a random seed, some writes are delayed.
@@ -454,7 +456,7 @@ pub fn run_client(args: &ShardsClientArgs) -> Outcome {
     Ok(ExitCode::SUCCESS)
 }
 
-impl fmt::Display for Found {
+impl fmt::Display for Results {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write_counts(
             f,

@@ -11,9 +11,9 @@ use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber
 
 use crate::error::CheckError;
 use crate::harness::calls::{next_begun, pointers};
-use crate::harness::report::{Contradictions, write_counts};
+use crate::harness::report::{Violations, write_counts};
 use crate::harness::server::StorageKind;
-use crate::harness::{self, Needs, Stage, StageArgs};
+use crate::harness::{self, Harness, HarnessArgs, Requirements};
 use seriatim_console::output::Outcome;
 
 /// Arguments of the check.
@@ -32,12 +32,12 @@ pub struct StormArgs {
     #[arg(long, value_enum, default_value_t = StorageKind::Memory)]
     storage: StorageKind,
     #[command(flatten)]
-    stage: StageArgs,
+    harness: HarnessArgs,
 }
 
 /// Results of the run. Field names are stable JSON keys.
 #[derive(Debug, Default, Serialize)]
-struct Found {
+struct Results {
     rounds: u32,
     committed: u64,
     conflicts: u64,
@@ -45,36 +45,37 @@ struct Found {
 
 /// Runs the check and prints its report.
 pub fn run(args: &StormArgs) -> Outcome {
-    let needs = Needs { storage: args.storage, ..Needs::SERVER };
-    harness::run("storm", &args.stage, needs, |stage, against| check(args, stage, against))
+    let requirements = Requirements { storage: args.storage, ..Requirements::SERVER };
+    harness::run("storm", &args.harness, requirements, |harness, violations| check(args, harness, violations))
 }
 
-fn check(args: &StormArgs, stage: &Stage, against: &mut Contradictions) -> Result<Found, CheckError> {
+fn check(args: &StormArgs, harness: &Harness, violations: &mut Violations) -> Result<Results, CheckError> {
     let lost = |error: Error| CheckError::Connect(error.into());
-    let connect = |_| BulkConnection::connect(stage.servers.addresses(), &ClientOptions::default());
+    let connect = |_| BulkConnection::connect(harness.servers.addresses(), &ClientOptions::default());
     let mut crowd = (0..args.connections).map(connect).collect::<Result<Vec<_>, _>>().map_err(lost)?;
-    let key = ChangeSet { writes: [ChangeId(stage.seed)].into_iter().collect(), ..ChangeSet::default() };
-    let mut found = Found::default();
-    while found.rounds < args.rounds {
-        stage.go_on()?;
+    let key = ChangeSet { writes: [ChangeId(harness.seed)].into_iter().collect(), ..ChangeSet::default() };
+    let mut results = Results::default();
+    while results.rounds < args.rounds {
+        harness.check_interrupted()?;
         let outcomes = round(&mut crowd, args.clients, &key).map_err(lost)?;
-        found.rounds += 1;
+        results.rounds += 1;
         let winners: Vec<_> =
             outcomes.iter().filter_map(|(tx, outcome)| Some((*tx, *outcome.as_ref().ok()?))).collect();
-        found.committed += winners.len() as u64;
-        found.conflicts += (outcomes.len() - winners.len()) as u64;
+        results.committed += winners.len() as u64;
+        results.conflicts += (outcomes.len() - winners.len()) as u64;
         let [winner] = winners[..] else {
             let first = &winners[..winners.len().min(2)];
-            against.add(|| format!("round {} has {} winners, the first {first:?}", found.rounds, winners.len()));
+            violations.add(|| format!("round {} has {} winners, the first {first:?}", results.rounds, winners.len()));
             continue;
         };
         for (tx, outcome) in &outcomes {
             if !outcome.as_ref().map_or_else(|error| is_beaten_by(winner, error), |_| true) {
-                against.add(|| format!("{tx} lost round {} to {winner:?}, but received {outcome:?}", found.rounds));
+                violations
+                    .add(|| format!("{tx} lost round {} to {winner:?}, but received {outcome:?}", results.rounds));
             }
         }
     }
-    Ok(found)
+    Ok(results)
 }
 
 /// Whether `error` is a conflict that names this winner.
@@ -116,7 +117,7 @@ fn round(crowd: &mut [BulkConnection], clients: u32, key: &ChangeSet) -> Result<
     Ok(outcomes)
 }
 
-impl fmt::Display for Found {
+impl fmt::Display for Results {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write_counts(
             f,

@@ -35,7 +35,7 @@ use seriatim_console::target::ServerArgs;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 /// Timeout for all atomic batches to be applied.
-const PATIENCE: Duration = Duration::from_secs(60);
+const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The workload subcommands.
 #[derive(Clone, Debug, Subcommand)]
@@ -150,13 +150,13 @@ struct Report {
 /// Runs a workload.
 pub fn run(command: &WorkloadCommand) -> Outcome {
     match command {
-        WorkloadCommand::Smallbank(args) => carry_out("smallbank", &args.run, &smallbank::Smallbank::new(args)),
-        WorkloadCommand::Ycsb(args) => carry_out("ycsb", &args.run, &ycsb::Ycsb::new(args)),
-        WorkloadCommand::Tpcc(args) => carry_out("tpcc", &args.run, &tpcc::Tpcc::new(args)),
+        WorkloadCommand::Smallbank(args) => run_workload("smallbank", &args.run, &smallbank::Smallbank::new(args)),
+        WorkloadCommand::Ycsb(args) => run_workload("ycsb", &args.run, &ycsb::Ycsb::new(args)),
+        WorkloadCommand::Tpcc(args) => run_workload("tpcc", &args.run, &tpcc::Tpcc::new(args)),
     }
 }
 
-fn carry_out<W: Workload>(name: &'static str, args: &RunArgs, workload: &W) -> Outcome {
+fn run_workload<W: Workload>(name: &'static str, args: &RunArgs, workload: &W) -> Outcome {
     let seed = args.seed.choose();
     let temporary = tempfile::tempdir()?;
     let db = open(args, args.dir.as_deref().unwrap_or(temporary.path()))?;
@@ -168,47 +168,47 @@ fn carry_out<W: Workload>(name: &'static str, args: &RunArgs, workload: &W) -> O
     workload.fill(&db)?;
     let isolation = if args.serializable { Isolation::Serializable } else { Isolation::Snapshot };
     let options = RunOptions { isolation, recorded: args.recorded, ..RunOptions::default() };
-    let (is_over, all) = (AtomicBool::new(false), Mutex::new(Worked::new()));
+    let (is_over, all) = (AtomicBool::new(false), Mutex::new(Totals::new()));
     let began = Instant::now();
     thread::scope(|scope| {
         for worker in 0..u64::from(args.threads) {
             let (db, is_over, all) = (db.clone(), &is_over, &all);
             scope.spawn(move || {
                 let mut random = fastrand::Rng::with_seed(seed.wrapping_add(worker));
-                let mut worked = Worked::new();
+                let mut totals = Totals::new();
                 while !is_over.load(Ordering::Relaxed) {
                     let asked = Instant::now();
                     match workload.step(&db, options, &mut random) {
-                        Ok(step) => worked.note(step, asked.elapsed()),
-                        Err(error) => worked.give_up(error),
+                        Ok(step) => totals.note(step, asked.elapsed()),
+                        Err(error) => totals.give_up(error),
                     }
                 }
-                all.lock().expect("the lock is not poisoned").add(worked);
+                all.lock().expect("the lock is not poisoned").add(totals);
             });
         }
         thread::sleep(Duration::from_secs(args.secs.into()));
         is_over.store(true, Ordering::Relaxed);
     });
-    let (took, worked) = (began.elapsed(), all.into_inner().expect("the lock is not poisoned"));
-    if let Some(error) = worked.doubt {
+    let (took, totals) = (began.elapsed(), all.into_inner().expect("the lock is not poisoned"));
+    if let Some(error) = totals.doubt {
         return Err(format!("cannot verify the tables, because a commit is in doubt: {}", chain(&error)).into());
     }
-    if let (0, Some(error)) = (worked.ns.len(), &worked.failed) {
+    if let (0, Some(error)) = (totals.ns.len(), &totals.failed) {
         return Err(format!("no transaction committed: {}", chain(error)).into());
     }
-    apply_what_is_left(&db, worked.pending)?;
+    apply_remaining(&db, totals.pending)?;
     let us = |ns: u64| ns as f64 / 1_000.0;
     let mut report = Report {
         workload: name,
-        tx_per_s: worked.ns.len() as f64 / took.as_secs_f64(),
-        transactions: worked.ns.len(),
-        retried: worked.retried,
-        given_up: worked.given_up,
-        p50_us: us(worked.ns.value_at_quantile(0.5)),
-        p99_us: us(worked.ns.value_at_quantile(0.99)),
-        max_us: us(worked.ns.max()),
+        tx_per_s: totals.ns.len() as f64 / took.as_secs_f64(),
+        transactions: totals.ns.len(),
+        retried: totals.retried,
+        given_up: totals.given_up,
+        p50_us: us(totals.ns.value_at_quantile(0.5)),
+        p99_us: us(totals.ns.value_at_quantile(0.99)),
+        max_us: us(totals.ns.max()),
         differences: 0,
-        examples: workload.differences(&db, worked.changes)?,
+        examples: workload.differences(&db, totals.changes)?,
         seed,
     };
     report.differences = report.examples.len() as u64;
@@ -218,8 +218,8 @@ fn carry_out<W: Workload>(name: &'static str, args: &RunArgs, workload: &W) -> O
 }
 
 /// Waits until the `pending` batches are applied, by this or another process, so that the tables can be verified.
-fn apply_what_is_left(db: &Db, mut pending: Vec<WritePointer>) -> Result<(), Box<dyn std::error::Error>> {
-    let give_up = Instant::now() + PATIENCE;
+fn apply_remaining(db: &Db, mut pending: Vec<WritePointer>) -> Result<(), Box<dyn std::error::Error>> {
+    let give_up = Instant::now() + TIMEOUT;
     loop {
         let view = db.snapshot()?;
         pending.retain(|tx| !view.snapshot().is_visible(*tx));
@@ -236,7 +236,7 @@ fn apply_what_is_left(db: &Db, mut pending: Vec<WritePointer>) -> Result<(), Box
 }
 
 /// Totals of one or more workers.
-struct Worked<C> {
+struct Totals<C> {
     changes: C,
     pending: Vec<WritePointer>,
     /// The last definite failure, and the last in-doubt commit.
@@ -247,11 +247,11 @@ struct Worked<C> {
     given_up: u64,
 }
 
-impl<C: Default + AddAssign> Worked<C> {
-    fn new() -> Worked<C> {
+impl<C: Default + AddAssign> Totals<C> {
+    fn new() -> Totals<C> {
         // Up to an hour, at three digits.
         let ns = Histogram::new_with_max(3_600_000_000_000, 3).expect("valid histogram bounds");
-        Worked { changes: C::default(), ns, retried: 0, given_up: 0, pending: Vec::new(), failed: None, doubt: None }
+        Totals { changes: C::default(), ns, retried: 0, given_up: 0, pending: Vec::new(), failed: None, doubt: None }
     }
 
     fn note(&mut self, step: Step<C>, took: Duration) {
@@ -267,7 +267,7 @@ impl<C: Default + AddAssign> Worked<C> {
         *place = Some(error);
     }
 
-    fn add(&mut self, other: Worked<C>) {
+    fn add(&mut self, other: Totals<C>) {
         self.changes += other.changes;
         self.ns.add(other.ns).expect("the same bounds");
         self.retried += other.retried;

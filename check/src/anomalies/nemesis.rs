@@ -9,7 +9,7 @@ use std::time::Duration;
 use rustix::process::Signal;
 
 use super::AnomaliesArgs;
-use super::proxy::Cuttable;
+use super::proxy::Proxy;
 use super::report::Report;
 use super::round::Round;
 use crate::error::{CheckError, doing};
@@ -18,10 +18,10 @@ use crate::harness::server::{Server, ServerSetup};
 /// Length of a server pause in ms, chosen so that only some clients time out.
 const STOPPED_MS: std::ops::Range<u64> = 20..1_000;
 /// One in this many clients connects through the proxy.
-const CUTTABLE_ONE_IN: usize = 4;
+const PROXIED_ONE_IN: usize = 4;
 
 #[derive(Clone, Copy)]
-enum Blow {
+enum Fault {
     KillServer,
     StopServer,
     KillClient,
@@ -38,35 +38,35 @@ pub fn run_round(
 ) -> Result<(), CheckError> {
     fs::create_dir(directory).map_err(doing("create a directory for a round"))?;
     let setup = ServerSetup::within(directory);
-    let server = Server::start(ServerSetup { storage: args.storage, plant: args.common.inject_bug, ..setup })?;
-    let cuttable = Cuttable::to(server.address())?;
-    let mut servers = vec![server.address().to_string(); CUTTABLE_ONE_IN];
-    servers[0] = cuttable.address().to_string();
-    let mut blows = Vec::new();
+    let server = Server::start(ServerSetup { storage: args.storage, bug: args.common.inject_bug, ..setup })?;
+    let proxy = Proxy::to(server.address())?;
+    let mut servers = vec![server.address().to_string(); PROXIED_ONE_IN];
+    servers[0] = proxy.address().to_string();
+    let mut faults = Vec::new();
     let round = Round { directory, servers, clients: args.clients, secs: args.secs, interrupted };
-    let played = round.play(&mut random, |crew, random| {
-        if blows.is_empty() {
-            blows = vec![Blow::KillServer, Blow::StopServer, Blow::KillClient, Blow::KillClient, Blow::Cut];
-            random.shuffle(&mut blows);
+    let result = round.run(&mut random, |pool, random| {
+        if faults.is_empty() {
+            faults = vec![Fault::KillServer, Fault::StopServer, Fault::KillClient, Fault::KillClient, Fault::Cut];
+            random.shuffle(&mut faults);
         }
-        match blows.pop().expect("refilled above") {
-            Blow::KillServer => {
+        match faults.pop().expect("refilled above") {
+            Fault::KillServer => {
                 server.kill();
                 server.restart()?;
                 report.restarts += 1;
             }
-            Blow::StopServer => {
+            Fault::StopServer => {
                 server.signal(Signal::STOP)?;
                 std::thread::sleep(Duration::from_millis(random.u64(STOPPED_MS)));
                 server.signal(Signal::CONT)?;
                 report.stops += 1;
             }
-            Blow::KillClient => crew.choose_victim(random)?,
-            Blow::Cut => report.cuts += cuttable.cut(),
+            Fault::KillClient => pool.choose_victim(random)?,
+            Fault::Cut => report.cuts += proxy.cut(),
         }
-        if server.is_down()? { Err(CheckError::Gone) } else { Ok(()) }
+        if server.is_down()? { Err(CheckError::ServerGone) } else { Ok(()) }
     })?;
-    report.client_kills += played.client_kills;
-    report.add(played.judged);
+    report.client_kills += result.client_kills;
+    report.add(result.report);
     Ok(())
 }

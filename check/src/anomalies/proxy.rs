@@ -9,27 +9,27 @@ use crate::error::{CheckError, doing};
 use crate::harness::raw_connection::connect_to_other;
 
 /// A running proxy.
-pub struct Cuttable {
+pub struct Proxy {
     address: String,
     /// The client-facing socket of each connection.
-    ends: Arc<Mutex<Vec<TcpStream>>>,
+    sockets: Arc<Mutex<Vec<TcpStream>>>,
 }
 
-impl Cuttable {
+impl Proxy {
     /// Listens on a free port and forwards every connection to `server`.
-    pub fn to(server: &str) -> Result<Cuttable, CheckError> {
+    pub fn to(server: &str) -> Result<Proxy, CheckError> {
         let listener = TcpListener::bind("127.0.0.1:0").map_err(doing("listen for clients"))?;
         let address = listener.local_addr().map_err(doing("listen for clients"))?.to_string();
-        let (ends, server) = (Arc::new(Mutex::new(Vec::new())), server.to_string());
-        let kept = ends.clone();
+        let (sockets, server) = (Arc::new(Mutex::new(Vec::new())), server.to_string());
+        let kept = sockets.clone();
         // This thread and those it spawns end with the process.
         thread::spawn(move || {
             for client in listener.incoming().flatten() {
                 // If the server is down, the client is disconnected, as it would be without the proxy.
-                let _ = pass_on(client, &server, &kept);
+                let _ = forward(client, &server, &kept);
             }
         });
-        Ok(Cuttable { address, ends })
+        Ok(Proxy { address, sockets })
     }
 
     /// The address for clients.
@@ -39,16 +39,16 @@ impl Cuttable {
 
     /// Cuts all connections and returns their number.
     pub fn cut(&self) -> u64 {
-        let ends = std::mem::take(&mut *self.ends.lock().unwrap_or_else(PoisonError::into_inner));
+        let sockets = std::mem::take(&mut *self.sockets.lock().unwrap_or_else(PoisonError::into_inner));
         // Connections that are already closed do not count.
-        ends.into_iter().filter(|end| end.shutdown(Shutdown::Both).is_ok()).count() as u64
+        sockets.into_iter().filter(|end| end.shutdown(Shutdown::Both).is_ok()).count() as u64
     }
 }
 
-fn pass_on(client: TcpStream, server: &str, ends: &Mutex<Vec<TcpStream>>) -> io::Result<()> {
+fn forward(client: TcpStream, server: &str, sockets: &Mutex<Vec<TcpStream>>) -> io::Result<()> {
     let server = connect_to_other(server)?;
     client.set_nodelay(true)?;
-    ends.lock().unwrap_or_else(PoisonError::into_inner).push(client.try_clone()?);
+    sockets.lock().unwrap_or_else(PoisonError::into_inner).push(client.try_clone()?);
     for (mut from, mut to) in [(client.try_clone()?, server.try_clone()?), (server, client)] {
         thread::spawn(move || {
             // When one direction ends, close the other too.

@@ -72,9 +72,9 @@ impl Report {
     }
 
     /// Sets `failed`. A run without a commit is an error.
-    pub fn judge(self) -> Result<Report, CheckError> {
+    pub fn finish(self) -> Result<Report, CheckError> {
         if self.committed == 0 {
-            return Err(CheckError::Nothing("no transaction committed"));
+            return Err(CheckError::Inconclusive("no transaction committed"));
         }
         Ok(Report { failed: self.found() > 0, ..self })
     }

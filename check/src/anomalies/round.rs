@@ -9,13 +9,13 @@ use std::time::{Duration, Instant};
 
 use seriatim_history::{History, Report};
 
-use crate::clients::record::Record;
-use crate::clients::{ClientSetup, Crew, LOOK_EVERY};
+use crate::clients::record::HistoryFile;
+use crate::clients::{ClientPool, ClientSetup, POLL_INTERVAL};
 use crate::error::{CheckError, doing};
 use crate::harness::store_host;
 
 /// Interval between faults, in ms.
-const BLOW_EVERY_MS: std::ops::Range<u64> = 100..900;
+const FAULT_EVERY_MS: std::ops::Range<u64> = 100..900;
 /// Anomalies of each kind that are shown for a round.
 const EXAMPLES: u64 = 2;
 
@@ -31,48 +31,48 @@ pub struct Round<'a> {
     pub interrupted: &'a Arc<AtomicBool>,
 }
 
-pub struct Played {
-    pub judged: Report,
+pub struct RoundResult {
+    pub report: Report,
     /// Clients that were killed.
     pub client_kills: u64,
 }
 
 impl Round<'_> {
     /// Runs the round. When `inject` returns, its fault must be over and the servers available.
-    pub fn play(
+    pub fn run(
         self,
         random: &mut fastrand::Rng,
-        mut blow: impl FnMut(&mut Crew, &mut fastrand::Rng) -> Result<(), CheckError>,
-    ) -> Result<Played, CheckError> {
+        mut inject: impl FnMut(&mut ClientPool, &mut fastrand::Rng) -> Result<(), CheckError>,
+    ) -> Result<RoundResult, CheckError> {
         let path = |name: &str| self.directory.join(name);
         let _host = store_host::start(self.directory)?;
-        let record = Arc::new(Record::create(&path("history.jsonl"))?);
+        let record = Arc::new(HistoryFile::create(&path("history.jsonl"))?);
         let setup = ClientSetup {
             command: vec!["anomalies-client".into()],
             servers: self.servers,
             store: store_host::socket(self.directory),
             log: path("clients.log"),
             seed: random.u64(..),
-            note: Arc::new(|_, _| ()),
+            on_message: Arc::new(|_, _| ()),
             record: Some(record.clone()),
         };
-        let mut crew = Crew::new(setup, self.interrupted.clone());
-        crew.start(self.clients)?;
+        let mut pool = ClientPool::new(setup, self.interrupted.clone());
+        pool.start(self.clients)?;
 
         let end = Instant::now() + Duration::from_secs(self.secs);
-        let mut next_blow = Instant::now() + Duration::from_millis(random.u64(BLOW_EVERY_MS));
+        let mut next_fault = Instant::now() + Duration::from_millis(random.u64(FAULT_EVERY_MS));
         while Instant::now() < end {
-            crew.hear(LOOK_EVERY)?;
-            crew.kill_stuck_victims()?;
-            if Instant::now() >= next_blow {
-                blow(&mut crew, random)?;
-                next_blow = Instant::now() + Duration::from_millis(random.u64(BLOW_EVERY_MS));
+            pool.poll(POLL_INTERVAL)?;
+            pool.kill_stuck_victims()?;
+            if Instant::now() >= next_fault {
+                inject(&mut pool, random)?;
+                next_fault = Instant::now() + Duration::from_millis(random.u64(FAULT_EVERY_MS));
             }
         }
-        crew.end()?;
+        pool.end()?;
         record.finish()?;
         let history = File::open(path("history.jsonl")).map_err(doing("read the history"))?;
         let history = History::read(BufReader::with_capacity(1 << 20, history), |_| ()).map_err(CheckError::History)?;
-        Ok(Played { judged: history.judge(EXAMPLES), client_kills: crew.kills })
+        Ok(RoundResult { report: history.judge(EXAMPLES), client_kills: pool.kills })
     }
 }

@@ -36,8 +36,8 @@ impl Plan {
         let sides = |kind: &str| [true, false].map(|one| side(kind, pair, one)).to_vec();
         match random.u8(..8) {
             0 | 1 if !writes_twice => {
-                let looks = (0..PAIRS).flat_map(|pair| [true, false].map(|one| side("fork", pair, one)));
-                Plan { label: "look", isolation: Isolation::Snapshot, reads: looks.collect(), writes: Vec::new() }
+                let keys = (0..PAIRS).flat_map(|pair| [true, false].map(|one| side("fork", pair, one)));
+                Plan { label: "look", isolation: Isolation::Snapshot, reads: keys.collect(), writes: Vec::new() }
             }
             2 | 3 if !writes_twice => {
                 Plan { label: "fork", isolation, reads: Vec::new(), writes: vec![side("fork", pair, random.bool())] }
@@ -60,7 +60,7 @@ pub fn run(args: &ClientArgs) -> Result<(), Box<dyn std::error::Error>> {
     let mut random = fastrand::Rng::with_seed(args.seed);
     let work = |worker: &Worker, _, halts| {
         let plan = Plan::draw(&mut random, halts);
-        let done = if plan.writes.is_empty() { look(worker, &table, &plan) } else { write(worker, &table, &plan) };
+        let done = if plan.writes.is_empty() { read_only(worker, &table, &plan) } else { write(worker, &table, &plan) };
         match done {
             // The history records the outcome as unknown.
             Err(Error::Unknown { .. }) => Ok(()),
@@ -98,7 +98,7 @@ fn write(worker: &Worker, table: &Table, plan: &Plan) -> Result<(), Error> {
 }
 
 /// Reads in one snapshot, without a transaction.
-fn look(worker: &Worker, table: &Table, plan: &Plan) -> Result<(), Error> {
+fn read_only(worker: &Worker, table: &Table, plan: &Plan) -> Result<(), Error> {
     let sent = record::now();
     let view = worker.db.snapshot()?;
     let begin = Some(Interval { sent, answered: Some(record::now()) });

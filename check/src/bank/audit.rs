@@ -14,9 +14,9 @@ use seriatim_history::{Interval, Outcome, Row};
 use seriatim_kv::{Db, Error, View};
 
 use super::accounts::{Bank, OPENING_BALANCE, TransferId};
-use super::expected_state::Books;
+use super::expected_state::ExpectedState;
 use super::rows;
-use crate::clients::record::{self, Record};
+use crate::clients::record::{self, HistoryFile};
 use crate::harness::store_host::HostedStore;
 
 /// Versions read by a quick audit: more than all clients have in flight.
@@ -34,7 +34,7 @@ pub struct Findings {
     /// Snapshots whose balances do not add up.
     pub sum_errors: AtomicU64,
     /// Reads that a later snapshot contradicts.
-    pub taken_back: AtomicU64,
+    pub rolled_back: AtomicU64,
     /// Descriptions of the first violations of each kind.
     pub examples: Mutex<Vec<String>>,
     /// The highest commit number seen by any client or auditor. No later snapshot may have a lower one.
@@ -57,8 +57,8 @@ impl Findings {
         self.violation(&self.sum_errors, describe);
     }
 
-    fn take_back(&self, describe: impl FnOnce() -> String) {
-        self.violation(&self.taken_back, describe);
+    fn report_rollback(&self, describe: impl FnOnce() -> String) {
+        self.violation(&self.rolled_back, describe);
     }
 }
 
@@ -69,15 +69,15 @@ pub struct Auditor<'a> {
     pub store: &'a HostedStore,
     pub findings: &'a Findings,
     /// The run's history, if one is written.
-    record: Option<&'a Record>,
-    memory: Memory,
+    record: Option<&'a HistoryFile>,
+    past: PastReads,
     /// When the last quick audit asked for its snapshot.
-    looked: Instant,
+    audited_at: Instant,
 }
 
 /// The earlier reads of one auditor.
 #[derive(Debug, Default)]
-struct Memory {
+struct PastReads {
     boot: u64,
     csn: CommitNumber,
     /// Which version of each account the last full audit read.
@@ -100,9 +100,9 @@ impl<'a> Auditor<'a> {
         db: &'a Db,
         store: &'a HostedStore,
         findings: &'a Findings,
-        record: Option<&'a Record>,
+        record: Option<&'a HistoryFile>,
     ) -> Auditor<'a> {
-        Auditor { bank, db, store, findings, record, memory: Memory::default(), looked: Instant::now() }
+        Auditor { bank, db, store, findings, record, past: PastReads::default(), audited_at: Instant::now() }
     }
 
     /// Reads every balance in one snapshot.
@@ -111,7 +111,7 @@ impl<'a> Auditor<'a> {
     /// If the server does not reply, which is expected while it is down, or if the store fails.
     pub fn audit(&mut self) -> Result<(), Error> {
         let sent = record::now();
-        let view = self.look()?;
+        let view = self.snapshot()?;
         let begin = Interval { sent, answered: Some(record::now()) };
         let balances = self.bank.balances(&view)?;
         let csn = view.snapshot().csn;
@@ -127,9 +127,9 @@ impl<'a> Auditor<'a> {
         }
         self.add_up(csn, &balances);
         for (account, _, version) in balances {
-            let before = self.memory.accounts.insert(account, version);
+            let before = self.past.accounts.insert(account, version);
             if let Some(before) = before.filter(|before| *before > version) {
-                self.findings.take_back(|| {
+                self.findings.report_rollback(|| {
                     format!("account {account}: {before:?} was read, and at {csn:?} {version:?} is newest")
                 });
             }
@@ -144,18 +144,18 @@ impl<'a> Auditor<'a> {
     ///
     /// # Errors
     /// As for [`Auditor::audit`].
-    pub fn quick_audit(&mut self, on_news: impl FnOnce(Duration)) -> Result<(), Error> {
-        let (before, looked_before) = (self.memory.csn, self.looked);
-        self.looked = Instant::now();
-        let view = self.look()?;
+    pub fn quick_audit(&mut self, on_new_commit: impl FnOnce(Duration)) -> Result<(), Error> {
+        let (before, previous_audit) = (self.past.csn, self.audited_at);
+        self.audited_at = Instant::now();
+        let view = self.snapshot()?;
         if view.snapshot().csn > before {
-            on_news(looked_before.elapsed());
+            on_new_commit(previous_audit.elapsed());
             // A version that is still stored after its transaction ended was committed, because an abort removes its
             // versions first.
             for (row, version) in self.store.recent(RECENT)? {
                 let id = self.bank.ledger.key_of(&row).and_then(|key| TransferId::from_key(&key));
                 if let Some(id) = id.filter(|_| view.snapshot().is_visible(version)) {
-                    self.memory.ledger.entry(id).or_insert(Seen { version, csn: view.snapshot().csn });
+                    self.past.ledger.entry(id).or_insert(Seen { version, csn: view.snapshot().csn });
                 }
             }
         }
@@ -168,9 +168,9 @@ impl<'a> Auditor<'a> {
     ///
     /// # Errors
     /// As for [`Auditor::audit`].
-    pub fn close(mut self, others: Vec<Auditor<'_>>, books: &Books) -> Result<u64, Error> {
+    pub fn final_audit(mut self, others: Vec<Auditor<'_>>, expected_state: &ExpectedState) -> Result<u64, Error> {
         self.audit()?;
-        let view = self.look()?;
+        let view = self.snapshot()?;
         let csn = view.snapshot().csn;
         let transfers = self.bank.transfers(&view)?;
         let balances = self.bank.balances(&view)?;
@@ -190,32 +190,36 @@ impl<'a> Auditor<'a> {
 
         let ledger: HashMap<TransferId, WritePointer> =
             transfers.into_iter().map(|(id, _, version)| (id, version)).collect();
-        for memory in others.iter().map(|other| &other.memory).chain([&self.memory]) {
-            for (id, seen) in &memory.ledger {
+        for past in others.iter().map(|other| &other.past).chain([&self.past]) {
+            for (id, seen) in &past.ledger {
                 let Seen { version, csn: seen_csn } = *seen;
                 if ledger.get(id) != Some(&version) {
-                    self.findings.take_back(|| format!("{id:?} by {version:?} was read, and at {csn:?} it is missing"));
+                    self.findings
+                        .report_rollback(|| format!("{id:?} by {version:?} was read, and at {csn:?} it is missing"));
                 }
-                let told = books.acknowledged.get(id).filter(|told| told.tx == version && told.csn > seen_csn);
-                if let Some(told) = told {
-                    let number = told.csn;
-                    self.findings.take_back(|| {
+                let reported = expected_state
+                    .acknowledged
+                    .get(id)
+                    .filter(|reported| reported.tx == version && reported.csn > seen_csn);
+                if let Some(reported) = reported {
+                    let number = reported.csn;
+                    self.findings.report_rollback(|| {
                         format!("{id:?} by {version:?} was read at {seen_csn:?}, and committed as {number:?}")
                     });
                 }
             }
         }
-        for csn in books.commit_numbers_twice() {
-            self.findings.take_back(|| format!("two transfers were acknowledged as {csn:?}"));
+        for csn in expected_state.duplicate_commit_numbers() {
+            self.findings.report_rollback(|| format!("two transfers were acknowledged as {csn:?}"));
         }
-        Ok(books.lost(&ledger))
+        Ok(expected_state.lost(&ledger))
     }
 
     /// Takes a snapshot and compares it with earlier reads.
-    fn look(&mut self) -> Result<View, Error> {
-        let seen_before = CommitNumber(self.findings.seen_csn.load(Ordering::SeqCst)).max(self.memory.csn);
+    fn snapshot(&mut self) -> Result<View, Error> {
+        let seen_before = CommitNumber(self.findings.seen_csn.load(Ordering::SeqCst)).max(self.past.csn);
         let view = self.db.snapshot()?;
-        self.memory.hold_against(view.snapshot(), seen_before, self.findings);
+        self.past.compare(view.snapshot(), seen_before, self.findings);
         self.findings.saw(view.snapshot().csn);
         Ok(view)
     }
@@ -231,21 +235,23 @@ impl<'a> Auditor<'a> {
     }
 }
 
-impl Memory {
-    fn hold_against(&mut self, snapshot: &Snapshot, seen_before: CommitNumber, findings: &Findings) {
+impl PastReads {
+    fn compare(&mut self, snapshot: &Snapshot, seen_before: CommitNumber, findings: &Findings) {
         let csn = snapshot.csn;
         if csn < seen_before {
-            findings.take_back(|| format!("a snapshot at {csn:?} was taken after {seen_before:?} had been seen"));
+            findings.report_rollback(|| format!("a snapshot at {csn:?} was taken after {seen_before:?} had been seen"));
         }
         // Only a restart can make the server lose the outcome of a transaction.
         if snapshot.id.boot != self.boot {
             self.boot = snapshot.id.boot;
             let missing = |version: &WritePointer| !snapshot.is_visible(*version);
             for (id, Seen { version, .. }) in self.ledger.extract_if(|_, seen| missing(&seen.version)) {
-                findings.take_back(|| format!("{id:?} by {version:?} was read, and at {csn:?} it is excluded"));
+                findings.report_rollback(|| format!("{id:?} by {version:?} was read, and at {csn:?} it is excluded"));
             }
             for (account, version) in self.accounts.extract_if(|_, version| missing(version)) {
-                findings.take_back(|| format!("account {account} by {version:?} was read, and at {csn:?} is excluded"));
+                findings.report_rollback(|| {
+                    format!("account {account} by {version:?} was read, and at {csn:?} is excluded")
+                });
             }
         }
         self.csn = csn;
@@ -273,27 +279,27 @@ mod tests {
 
     #[test]
     fn commit_number_regression_is_detected() {
-        let (mut memory, findings) = (Memory::default(), Findings::default());
-        memory.hold_against(&snapshot(1, 5, &[]), CommitNumber(5), &findings);
-        assert_eq!(findings.taken_back.load(Ordering::Relaxed), 0);
-        memory.hold_against(&snapshot(1, 5, &[]), CommitNumber(6), &findings);
-        assert_eq!(findings.taken_back.load(Ordering::Relaxed), 1);
+        let (mut past, findings) = (PastReads::default(), Findings::default());
+        past.compare(&snapshot(1, 5, &[]), CommitNumber(5), &findings);
+        assert_eq!(findings.rolled_back.load(Ordering::Relaxed), 0);
+        past.compare(&snapshot(1, 5, &[]), CommitNumber(6), &findings);
+        assert_eq!(findings.rolled_back.load(Ordering::Relaxed), 1);
     }
 
     #[test]
     fn read_version_excluded_after_restart_is_reported_once() {
-        let (mut memory, findings) = (Memory::default(), Findings::default());
-        memory.hold_against(&snapshot(1, 5, &[]), CommitNumber(0), &findings);
+        let (mut past, findings) = (PastReads::default(), Findings::default());
+        past.compare(&snapshot(1, 5, &[]), CommitNumber(0), &findings);
         let id = |sequence| TransferId { client: 1, sequence };
         let seen = |version| Seen { version: WritePointer(version), csn: CommitNumber(5) };
-        memory.ledger.extend([(id(1), seen(10)), (id(2), seen(11))]);
-        memory.accounts.insert(3, WritePointer(11));
-        memory.hold_against(&snapshot(2, 6, &[10]), CommitNumber(5), &findings);
-        memory.hold_against(&snapshot(3, 7, &[10]), CommitNumber(6), &findings);
-        assert_eq!(findings.taken_back.load(Ordering::Relaxed), 1);
-        assert_eq!(memory.ledger.len(), 1);
-        memory.hold_against(&snapshot(4, 7, &[10, 11]), CommitNumber(7), &findings);
-        assert_eq!(findings.taken_back.load(Ordering::Relaxed), 3);
+        past.ledger.extend([(id(1), seen(10)), (id(2), seen(11))]);
+        past.accounts.insert(3, WritePointer(11));
+        past.compare(&snapshot(2, 6, &[10]), CommitNumber(5), &findings);
+        past.compare(&snapshot(3, 7, &[10]), CommitNumber(6), &findings);
+        assert_eq!(findings.rolled_back.load(Ordering::Relaxed), 1);
+        assert_eq!(past.ledger.len(), 1);
+        past.compare(&snapshot(4, 7, &[10, 11]), CommitNumber(7), &findings);
+        assert_eq!(findings.rolled_back.load(Ordering::Relaxed), 3);
         assert_eq!(findings.examples.lock().unwrap().len(), 3);
     }
 }

@@ -17,7 +17,7 @@ pub struct Committed {
 
 /// Everything that clients reported. It grows by about a hundred bytes per transfer, for as long as the run lasts.
 #[derive(Debug, Default)]
-pub struct Books {
+pub struct ExpectedState {
     /// Acknowledged transfers.
     pub acknowledged: HashMap<TransferId, Committed>,
     /// Write pointers that were received more than once.
@@ -29,7 +29,7 @@ pub struct Books {
     pointers: HashSet<WritePointer>,
 }
 
-impl Books {
+impl ExpectedState {
     /// Records a client's message. Returns the commit number if it is an acknowledgement.
     pub fn note(&mut self, client: u32, message: &Message) -> Option<CommitNumber> {
         match *message {
@@ -51,15 +51,15 @@ impl Books {
     }
 
     /// Commit numbers that two transfers were acknowledged under.
-    pub fn commit_numbers_twice(&self) -> Vec<CommitNumber> {
+    pub fn duplicate_commit_numbers(&self) -> Vec<CommitNumber> {
         let mut numbers: Vec<CommitNumber> = self.acknowledged.values().map(|committed| committed.csn).collect();
         numbers.sort_unstable();
         numbers.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0]).collect()
     }
 }
 
-pub fn lock(books: &Mutex<Books>) -> MutexGuard<'_, Books> {
-    books.lock().unwrap_or_else(PoisonError::into_inner)
+pub fn lock(expected_state: &Mutex<ExpectedState>) -> MutexGuard<'_, ExpectedState> {
+    expected_state.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 #[cfg(test)]
@@ -68,32 +68,32 @@ mod tests {
 
     #[test]
     fn duplicate_pointer_across_clients_is_detected() {
-        let mut books = Books::default();
-        books.note(1, &Message::Began(WritePointer(5)));
-        books.note(2, &Message::Began(WritePointer(6)));
-        assert_eq!(books.duplicate_write_pointers, 0);
-        books.note(2, &Message::Began(WritePointer(5)));
-        assert_eq!(books.duplicate_write_pointers, 1);
+        let mut expected_state = ExpectedState::default();
+        expected_state.note(1, &Message::Began(WritePointer(5)));
+        expected_state.note(2, &Message::Began(WritePointer(6)));
+        assert_eq!(expected_state.duplicate_write_pointers, 0);
+        expected_state.note(2, &Message::Began(WritePointer(5)));
+        assert_eq!(expected_state.duplicate_write_pointers, 1);
     }
 
     #[test]
     fn transfer_is_lost_if_missing_or_of_another_writer() {
-        let mut books = Books::default();
+        let mut expected_state = ExpectedState::default();
         for (sequence, tx) in [(0, 10), (1, 11), (2, 12)] {
             let csn = CommitNumber(sequence + 1);
             let message = Message::Acknowledged { sequence, tx: WritePointer(tx), csn };
-            assert_eq!(books.note(7, &message), Some(csn));
+            assert_eq!(expected_state.note(7, &message), Some(csn));
         }
         let id = |sequence| TransferId { client: 7, sequence };
         let mut ledger = HashMap::from([(id(0), WritePointer(10)), (id(1), WritePointer(99))]);
-        assert_eq!(books.lost(&ledger), 2);
-        assert_eq!(books.commit_numbers_twice(), []);
+        assert_eq!(expected_state.lost(&ledger), 2);
+        assert_eq!(expected_state.duplicate_commit_numbers(), []);
         let again = Message::Acknowledged { sequence: 3, tx: WritePointer(13), csn: CommitNumber(2) };
-        books.note(7, &again);
-        assert_eq!(books.commit_numbers_twice(), [CommitNumber(2)]);
+        expected_state.note(7, &again);
+        assert_eq!(expected_state.duplicate_commit_numbers(), [CommitNumber(2)]);
         ledger.insert(id(3), WritePointer(13));
         ledger.insert(id(1), WritePointer(11));
         ledger.insert(id(2), WritePointer(12));
-        assert_eq!(books.lost(&ledger), 0);
+        assert_eq!(expected_state.lost(&ledger), 0);
     }
 }

@@ -42,7 +42,7 @@ pub struct Report {
 
 impl Report {
     /// Sets [`Report::failed`] by the counts.
-    pub fn judge(mut self) -> Report {
+    pub fn finish(mut self) -> Report {
         self.failed =
             [self.acknowledged_lost, self.snapshot_sum_errors, self.reads_taken_back, self.duplicate_write_pointers]
                 .iter()
@@ -106,7 +106,7 @@ mod tests {
 
     #[test]
     fn only_the_four_violation_counts_fail_the_run() {
-        assert!(!clean().judge().failed);
+        assert!(!clean().finish().failed);
         let failures: [fn(&mut Report); 4] = [
             |report| report.acknowledged_lost = 1,
             |report| report.snapshot_sum_errors = 1,
@@ -116,7 +116,7 @@ mod tests {
         for fail in failures {
             let mut report = clean();
             fail(&mut report);
-            assert!(report.judge().failed);
+            assert!(report.finish().failed);
         }
     }
 

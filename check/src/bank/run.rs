@@ -12,17 +12,17 @@ use seriatim_kv::{Db, Error};
 
 use super::accounts::{Bank, Opened};
 use super::audit::{Auditor, Findings};
-use super::expected_state::{Books, lock};
-use super::fault_schedule::Plot;
+use super::expected_state::{ExpectedState, lock};
+use super::fault_schedule::FaultSchedule;
 use super::report::Report;
 use super::{BankArgs, rows};
-use crate::clients::record::Record;
-use crate::clients::{ClientSetup, Crew, Message};
+use crate::clients::record::HistoryFile;
+use crate::clients::{ClientPool, ClientSetup, Message};
 use crate::error::{CheckError, running};
 use crate::harness::run_directory::RunDirectory;
 use crate::harness::server::{Server, ServerSetup, connect};
 use crate::harness::store_host::{self, HostedStore};
-use crate::harness::threads::{RaiseOnDrop, interruption, joined};
+use crate::harness::threads::{SetOnDrop, interruption, joined};
 
 /// Maximum age of a fresh commit. It is less than a sync of lossy storage takes, so such a commit survives a kill only
 /// if it was durable before it became visible.
@@ -38,11 +38,11 @@ const QUICK_AUDITORS: usize = 2;
 pub fn run(args: &BankArgs) -> Result<Report, CheckError> {
     let interrupted = interruption()?;
     let seed = args.common.seed.announce();
-    let record = args.history.as_deref().map(Record::create).transpose()?.map(Arc::new);
+    let record = args.history.as_deref().map(HistoryFile::create).transpose()?.map(Arc::new);
     let directory = RunDirectory::prepare(args.dir.as_deref(), "bank")?;
     let result = run_in(directory.path(), args, seed, record.clone(), interrupted);
     let result = result.and_then(|report| record.map_or(Ok(()), |record| record.finish()).map(|()| report));
-    directory.keep_if_of_use(&result, |report| report.failed, args.common.inject_bug.is_some());
+    directory.keep_on_failure(&result, |report| report.failed, args.common.inject_bug.is_some());
     result
 }
 
@@ -50,14 +50,14 @@ fn run_in(
     directory: &Path,
     args: &BankArgs,
     seed: u64,
-    record: Option<Arc<Record>>,
+    record: Option<Arc<HistoryFile>>,
     interrupted: Arc<AtomicBool>,
 ) -> Result<Report, CheckError> {
     let path = |name: &str| directory.join(name);
     let _host = store_host::start(directory)?;
     let server = Server::start(ServerSetup {
         storage: args.storage,
-        plant: args.common.inject_bug,
+        bug: args.common.inject_bug,
         ..ServerSetup::within(directory)
     })?;
     let store = Arc::new(HostedStore::new(&store_host::socket(directory)));
@@ -72,11 +72,11 @@ fn run_in(
         }
     }
 
-    let (books, findings) = (Arc::new(Mutex::new(Books::default())), Arc::new(Findings::default()));
-    let note = {
-        let (books, findings) = (books.clone(), findings.clone());
+    let (expected_state, findings) = (Arc::new(Mutex::new(ExpectedState::default())), Arc::new(Findings::default()));
+    let on_message = {
+        let (expected_state, findings) = (expected_state.clone(), findings.clone());
         move |client: u32, message: &Message| {
-            let acknowledged = lock(&books).note(client, message);
+            let acknowledged = lock(&expected_state).note(client, message);
             acknowledged.into_iter().for_each(|csn| findings.saw(csn));
         }
     };
@@ -86,14 +86,14 @@ fn run_in(
         store: store_host::socket(directory),
         log: path("clients.log"),
         seed,
-        note: Arc::new(note),
+        on_message: Arc::new(on_message),
         record: record.clone(),
     };
     let auditor = || Auditor::new(&bank, &db, &store, &findings, record.as_deref());
     let audits_end = AtomicBool::new(false);
     let report = thread::scope(|scope| {
         // Also stops the auditors on an error or panic, so that the scope can end.
-        let ends_audits = RaiseOnDrop(&audits_end);
+        let ends_audits = SetOnDrop(&audits_end);
         let mut auditors: Vec<_> = (0..QUICK_AUDITORS)
             .map(|_| scope.spawn(|| watch(auditor(), &audits_end, |auditor| quick_watch(auditor, &server))))
             .collect();
@@ -105,22 +105,23 @@ fn run_in(
             })
         }));
 
-        let mut plot = Plot::new(args, &server, Crew::new(setup, interrupted), seed, &books, &findings);
-        plot.play()?;
-        plot.end_clients()?;
+        let mut schedule =
+            FaultSchedule::new(args, &server, ClientPool::new(setup, interrupted), seed, &expected_state, &findings);
+        schedule.run()?;
+        schedule.end_clients()?;
         drop(ends_audits);
         let mut seen = Vec::new();
         for auditor in auditors {
             let watched = joined(auditor);
             seen.push(watched.map_err(running("audit"))?);
         }
-        let books = lock(&books);
-        let lost = auditor().close(seen, &books).map_err(running("make the last audit"))?;
-        Ok(plot.report(seed, lost, &books))
+        let expected_state = lock(&expected_state);
+        let lost = auditor().final_audit(seen, &expected_state).map_err(running("make the last audit"))?;
+        Ok(schedule.report(seed, lost, &expected_state))
     })?;
     server.end();
     if report.transfers == 0 {
-        return Err(CheckError::Nothing("no transfer was acknowledged"));
+        return Err(CheckError::Inconclusive("no transfer was acknowledged"));
     }
     Ok(report)
 }
@@ -141,10 +142,10 @@ fn opening(opened: Opened) -> Row {
 fn watch<'a>(
     mut auditor: Auditor<'a>,
     end: &AtomicBool,
-    mut look: impl FnMut(&mut Auditor<'a>) -> Result<(), Error>,
+    mut audit: impl FnMut(&mut Auditor<'a>) -> Result<(), Error>,
 ) -> Result<Auditor<'a>, Error> {
     while !end.load(Ordering::SeqCst) {
-        match look(&mut auditor) {
+        match audit(&mut auditor) {
             Ok(()) => {}
             Err(Error::Transport(error)) if error.transient => thread::sleep(SERVER_DOWN_PAUSE),
             Err(Error::SnapshotTooOld { .. }) => {}
@@ -159,10 +160,10 @@ fn watch<'a>(
 fn quick_watch(auditor: &mut Auditor<'_>, server: &Server) -> Result<(), Error> {
     auditor.quick_audit(|age| {
         if age <= FRESH {
-            server.strike();
+            server.kill_if_requested();
         }
     })?;
-    if !server.is_strike_wanted() {
+    if !server.is_kill_requested() {
         thread::sleep(QUICK_AUDIT_PAUSE);
     }
     Ok(())

@@ -43,7 +43,7 @@ const WHY_CHARS_MAX: usize = 1000;
 /// A line that cannot be parsed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid message: {0:?}")]
-pub struct NoMessage(pub String);
+pub struct InvalidMessage(pub String);
 
 impl fmt::Display for Message {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -64,10 +64,10 @@ impl fmt::Display for Message {
 }
 
 impl FromStr for Message {
-    type Err = NoMessage;
+    type Err = InvalidMessage;
 
-    fn from_str(line: &str) -> Result<Message, NoMessage> {
-        let no_message = || NoMessage(line.to_string());
+    fn from_str(line: &str) -> Result<Message, InvalidMessage> {
+        let invalid = || InvalidMessage(line.to_string());
         let (word, rest) = line.split_once(' ').unwrap_or((line, ""));
         let numbers: Option<Vec<u64>> = rest.split_terminator(' ').map(|number| number.parse().ok()).collect();
         match (word, numbers.as_deref()) {
@@ -81,7 +81,7 @@ impl FromStr for Message {
             ("opened", _) => Ok(Message::Opened(rest.to_string())),
             ("closed", _) => Ok(Message::Closed(rest.to_string())),
             ("failed", _) => Ok(Message::Failed(rest.to_string())),
-            _ => Err(no_message()),
+            _ => Err(invalid()),
         }
     }
 }
@@ -96,13 +96,13 @@ impl fmt::Display for Order {
 }
 
 impl FromStr for Order {
-    type Err = NoMessage;
+    type Err = InvalidMessage;
 
-    fn from_str(line: &str) -> Result<Order, NoMessage> {
+    fn from_str(line: &str) -> Result<Order, InvalidMessage> {
         match line {
             "halt" => Ok(Order::Halt),
             "quit" => Ok(Order::Quit),
-            _ => Err(NoMessage(line.to_string())),
+            _ => Err(InvalidMessage(line.to_string())),
         }
     }
 }
@@ -133,7 +133,7 @@ mod tests {
             assert_eq!(order.to_string().parse(), Ok(order));
         }
         for line in ["", "began", "began x", "began 1 2", "acknowledged 1 2", "settled 1", "what 1"] {
-            assert_eq!(line.parse::<Message>(), Err(NoMessage(line.into())));
+            assert_eq!(line.parse::<Message>(), Err(InvalidMessage(line.into())));
         }
     }
 }

@@ -16,18 +16,18 @@ use seriatim_history::{Row, SnapshotPoint};
 use crate::error::{CheckError, doing};
 
 /// An open history file.
-pub struct Record {
+pub struct HistoryFile {
     written: Mutex<io::Result<BufWriter<File>>>,
 }
 
-impl Record {
+impl HistoryFile {
     /// Creates or truncates the file.
-    pub fn create(path: &Path) -> Result<Record, CheckError> {
+    pub fn create(path: &Path) -> Result<HistoryFile, CheckError> {
         let file = File::create(path).map_err(doing("create the history file"))?;
-        Ok(Record { written: Mutex::new(Ok(BufWriter::new(file))) })
+        Ok(HistoryFile { written: Mutex::new(Ok(BufWriter::new(file))) })
     }
 
-    /// Appends a row. After a write error nothing more is written, and [`Record::finish`] returns the error.
+    /// Appends a row. After a write error nothing more is written, and [`HistoryFile::finish`] returns the error.
     pub fn add(&self, row: &Row) {
         self.add_line(&line(row));
     }

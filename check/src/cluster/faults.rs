@@ -6,14 +6,14 @@ use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use serde::Serialize;
-use seriatim_client::{Client, ClientOptions, Error, Outcome as Told};
+use seriatim_client::{Client, ClientOptions, Error, Outcome as CommitOutcome};
 use seriatim_wire::MembersChange;
 
 use super::resize::resize;
 use crate::error::CheckError;
-use crate::harness::Stage;
+use crate::harness::Harness;
 use crate::harness::args::value_name;
-use crate::harness::network::Way;
+use crate::harness::network::Direction;
 use crate::harness::server::Server;
 use crate::harness::servers::Servers;
 use crate::once::{self, Ended};
@@ -27,7 +27,7 @@ const FLAP_TAKES: Duration = Duration::from_millis(500);
 const FRESH_TIMEOUT: Duration = Duration::from_secs(10);
 /// A leader whose disk hangs has to be replaced within this time, even on a busy machine.
 pub const HANDOVER_TIMEOUT: Duration = Duration::from_secs(20);
-const LOOK_EVERY: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A fault that can be injected into a cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, clap::ValueEnum, Serialize)]
@@ -73,29 +73,29 @@ impl Fault {
 
     /// Injects the fault, usually at the leader, and then removes it. Clients are never partitioned. Returns the
     /// commits made through `client`, and adds to `handovers` the time from a hang until another member serves.
-    pub fn strike(
+    pub fn inject(
         self,
-        stage: &Stage,
+        harness: &Harness,
         client: &Client,
         random: &mut fastrand::Rng,
         handovers: &mut Vec<Duration>,
     ) -> Result<Vec<Ended>, CheckError> {
         if self == Fault::All {
-            return kill_all(&stage.servers, client, random.bool());
+            return kill_all(&harness.servers, client, random.bool());
         }
-        self.strike_one(stage, random, handovers).map(|()| Vec::new())
+        self.inject_at_member(harness, random, handovers).map(|()| Vec::new())
     }
 
-    fn strike_one(
+    fn inject_at_member(
         self,
-        stage: &Stage,
+        harness: &Harness,
         random: &mut fastrand::Rng,
         handovers: &mut Vec<Duration>,
     ) -> Result<(), CheckError> {
-        let servers = &stage.servers;
+        let servers = &harness.servers;
         let leader = servers.leader()?;
-        let place = if random.u8(0..3) > 0 { leader } else { random.usize(..servers.all().len()) };
-        let victim = &servers.all()[place];
+        let index = if random.u8(0..3) > 0 { leader } else { random.usize(..servers.all().len()) };
+        let victim = &servers.all()[index];
         let lasts = Duration::from_millis(random.u64(LASTS_MS));
         match self {
             Fault::Kill => {
@@ -110,19 +110,19 @@ impl Fault {
             }
             Fault::Hang => {
                 // The first one always hits the leader, so that each run has a time to report.
-                let place = if handovers.is_empty() { leader } else { place };
-                servers.all()[place].set_hanging(true)?;
-                if place == leader && servers.all().len() >= 3 {
-                    handovers.push(time_handover(stage, leader)?);
+                let index = if handovers.is_empty() { leader } else { index };
+                servers.all()[index].set_hanging(true)?;
+                if index == leader && servers.all().len() >= 3 {
+                    handovers.push(time_handover(harness, leader)?);
                 }
                 thread::sleep(lasts);
-                servers.all()[place].set_hanging(false)
+                servers.all()[index].set_hanging(false)
             }
-            Fault::Resize => resize(stage),
-            Fault::Partition => cut(servers, place, Way::Both, lasts),
-            Fault::OneWay => cut(servers, place, if random.bool() { Way::In } else { Way::Out }, lasts),
+            Fault::Resize => resize(harness),
+            Fault::Partition => cut(servers, index, Direction::Both, lasts),
+            Fault::OneWay => cut(servers, index, if random.bool() { Direction::In } else { Direction::Out }, lasts),
             Fault::Flap => (0..FLAPS).try_for_each(|_| {
-                cut(servers, place, Way::Both, FLAP_TAKES)?;
+                cut(servers, index, Direction::Both, FLAP_TAKES)?;
                 thread::sleep(FLAP_TAKES);
                 Ok(())
             }),
@@ -141,34 +141,34 @@ fn kill_all(servers: &Servers, client: &Client, is_fresh: bool) -> Result<Vec<En
     let leader = servers.leader()?;
     // A broken cluster may never acknowledge a commit. Kill it anyway; the final audit checks it.
     let give_up = Instant::now() + FRESH_TIMEOUT;
-    let is_awaited = |last| is_fresh && !matches!(last, Some(Told::Committed(_))) && Instant::now() < give_up;
-    let (told, _) = once::work(client, u32::MAX, is_awaited);
-    let followers = servers.all().iter().enumerate().filter(|(place, _)| *place != leader);
-    followers.for_each(|(_, server)| server.strike_now());
-    servers.all()[leader].strike_now();
+    let is_awaited = |last| is_fresh && !matches!(last, Some(CommitOutcome::Committed(_))) && Instant::now() < give_up;
+    let (reported, _) = once::work(client, u32::MAX, is_awaited);
+    let followers = servers.all().iter().enumerate().filter(|(index, _)| *index != leader);
+    followers.for_each(|(_, server)| server.send_kill());
+    servers.all()[leader].send_kill();
     servers.all().iter().for_each(Server::kill);
     servers.all().iter().try_for_each(Server::restart)?;
-    Ok(told)
+    Ok(reported)
 }
 
 /// The time until a transaction begins and commits at another member; at least [`HANDOVER_TIMEOUT`] if none does.
-fn time_handover(stage: &Stage, hung: usize) -> Result<Duration, CheckError> {
+fn time_handover(harness: &Harness, hung: usize) -> Result<Duration, CheckError> {
     let from = Instant::now();
     loop {
-        stage.go_on()?;
-        let leader = stage.servers.leader()?;
-        if (leader != hung && stage.servers.all()[leader].commits()) || from.elapsed() >= HANDOVER_TIMEOUT {
+        harness.check_interrupted()?;
+        let leader = harness.servers.leader()?;
+        if (leader != hung && harness.servers.all()[leader].commits()) || from.elapsed() >= HANDOVER_TIMEOUT {
             return Ok(from.elapsed());
         }
-        thread::sleep(LOOK_EVERY);
+        thread::sleep(POLL_INTERVAL);
     }
 }
 
-fn cut(servers: &Servers, place: usize, way: Way, lasts: Duration) -> Result<(), CheckError> {
+fn cut(servers: &Servers, index: usize, direction: Direction, lasts: Duration) -> Result<(), CheckError> {
     let network = servers.network()?;
-    network.cut(place, way, false)?;
+    network.cut(index, direction, false)?;
     thread::sleep(lasts);
-    network.heal(place)
+    network.heal(index)
 }
 
 fn transfer(servers: &Servers, random: &mut fastrand::Rng) -> Result<(), Error> {

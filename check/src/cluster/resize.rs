@@ -10,9 +10,9 @@ use rustix::process::Signal;
 use seriatim_wire::MembersChange;
 
 use crate::error::CheckError;
-use crate::harness::Stage;
+use crate::harness::Harness;
 use crate::harness::server::Server;
-use crate::harness::threads::RaiseOnDrop;
+use crate::harness::threads::SetOnDrop;
 
 /// Restarts of the lone founder. Every second one follows a clean stop.
 const RESTARTS: u32 = 3;
@@ -25,28 +25,28 @@ const PAUSE: Duration = Duration::from_micros(200);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Runs the whole sequence. A standalone server is only restarted.
-pub fn resize(stage: &Stage) -> Result<(), CheckError> {
-    let servers = &stage.servers;
+pub fn resize(harness: &Harness) -> Result<(), CheckError> {
+    let servers = &harness.servers;
     let (founder, others) = servers.all().split_first().expect("there is a server");
     for other in others {
         let id = servers.member_id(other)?;
         let is_removed = || servers.change(MembersChange::Remove { id }).is_ok();
-        stage.wait_until("a member cannot be removed", is_removed)?;
+        harness.wait_until("a member cannot be removed", is_removed)?;
         other.wipe()?;
     }
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
-        let _ends = RaiseOnDrop(&is_over);
+        let _ends = SetOnDrop(&is_over);
         for _ in 0..CONNECTORS {
             scope.spawn(|| keep_connecting(founder.address(), &is_over));
         }
-        (0..RESTARTS).try_for_each(|number| restart(stage, founder, number))
+        (0..RESTARTS).try_for_each(|number| restart(harness, founder, number))
     })?;
     others.iter().try_for_each(Server::restart)?;
     servers.wait_for_votes()
 }
 
-fn restart(stage: &Stage, founder: &Server, number: u32) -> Result<(), CheckError> {
+fn restart(harness: &Harness, founder: &Server, number: u32) -> Result<(), CheckError> {
     if number % 2 == 1 {
         founder.signal(Signal::TERM)?;
         founder.ended_within(STOP_TIMEOUT)?;
@@ -55,7 +55,7 @@ fn restart(stage: &Stage, founder: &Server, number: u32) -> Result<(), CheckErro
     // Without `--blocking-writes` a write hardly ever completes within one turn of an election. The last restart omits
     // the flag, because that process keeps running.
     founder.restart_with(if number + 1 < RESTARTS { &["--blocking-writes"] } else { &[] })?;
-    stage.wait_until("the founder does not serve", || founder.commits() || founder.is_down().unwrap_or(true))?;
+    harness.wait_until("the founder does not serve", || founder.commits() || founder.is_down().unwrap_or(true))?;
     founder.check_running()
 }
 

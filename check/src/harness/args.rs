@@ -9,7 +9,7 @@ use seriatim_console::output::{OutputArgs, note, parse_id};
 pub struct CommonArgs {
     /// Start the servers with this known bug; the check must then fail
     #[arg(long, alias = "plant", value_enum, value_name = "BUG")]
-    pub inject_bug: Option<Planted>,
+    pub inject_bug: Option<InjectedBug>,
     #[command(flatten)]
     pub seed: SeedArgs,
     #[command(flatten)]
@@ -40,7 +40,7 @@ impl SeedArgs {
 
 /// Bugs that a server can be started with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
-pub enum Planted {
+pub enum InjectedBug {
     /// Commits are not checked for conflicts
     LostUpdate,
     /// Commits are visible before they are durable. Use with --storage lossy
@@ -65,7 +65,7 @@ pub enum Planted {
     LateApplier,
 }
 
-impl fmt::Display for Planted {
+impl fmt::Display for InjectedBug {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         value_name(self, f)
     }

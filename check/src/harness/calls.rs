@@ -25,7 +25,7 @@ pub fn went_back(error: &(dyn std::error::Error + 'static)) -> bool {
 }
 
 /// The protocol violation that the client library detected, if one caused `error`.
-pub fn broken_promise(error: &Error) -> Option<&ProtocolError> {
+pub fn protocol_violation(error: &Error) -> Option<&ProtocolError> {
     match error {
         Error::Lost(Cause::Protocol(broken))
         | Error::Connect { cause: Cause::Protocol(broken), .. }

@@ -55,7 +55,7 @@ impl fmt::Display for Denied {
 
 /// Restrictions and options for a child process.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Confined {
+pub struct Restrictions {
     /// How io_uring is denied, if at all.
     pub denied: Option<Denied>,
     /// Limit for open files, including sockets.
@@ -92,7 +92,7 @@ pub struct ChildArgs {
 /// Requests the parent-death signal, applies the restrictions and execs the command.
 ///
 /// Returns only on failure.
-pub fn become_child(args: &ChildArgs) -> io::Error {
+pub fn exec_child(args: &ChildArgs) -> io::Error {
     if let Err(error) = set_parent_process_death_signal(Some(Signal::KILL)) {
         return error.into();
     }
@@ -123,9 +123,9 @@ pub fn become_child(args: &ChildArgs) -> io::Error {
 
 /// A child process that is killed when this is dropped.
 #[derive(Debug)]
-pub struct Owned(Child);
+pub struct ChildProcess(Child);
 
-impl Owned {
+impl ChildProcess {
     /// Starts a subcommand of this program.
     ///
     /// The calling thread must live as long as the child: the kernel sends the parent-death signal when that thread
@@ -136,38 +136,38 @@ impl Owned {
     pub fn start<A: AsRef<str>>(
         arguments: impl IntoIterator<Item = A>,
         set_up: impl FnOnce(&mut Command) -> &mut Command,
-    ) -> io::Result<Owned> {
-        Owned::start_confined(Confined::default(), arguments, set_up)
+    ) -> io::Result<ChildProcess> {
+        ChildProcess::start_restricted(Restrictions::default(), arguments, set_up)
     }
 
-    /// As [`Owned::start`], with restrictions.
+    /// As [`ChildProcess::start`], with restrictions.
     ///
     /// # Errors
     /// If the process cannot be spawned.
-    pub fn start_confined<A: AsRef<str>>(
-        confined: Confined,
+    pub fn start_restricted<A: AsRef<str>>(
+        restrictions: Restrictions,
         arguments: impl IntoIterator<Item = A>,
         set_up: impl FnOnce(&mut Command) -> &mut Command,
-    ) -> io::Result<Owned> {
+    ) -> io::Result<ChildProcess> {
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["check", "child", "--parent", &getpid().as_raw_nonzero().to_string()]);
-        if let Some(denied) = confined.denied {
+        if let Some(denied) = restrictions.denied {
             command.args(["--deny", &denied.to_string()]);
         }
-        if let Some(files) = confined.files {
+        if let Some(files) = restrictions.files {
             command.args(["--files", &files.to_string()]);
         }
-        if let Some(network) = confined.network {
+        if let Some(network) = restrictions.network {
             command.args(["--network", &network.to_string()]);
         }
-        if let Some(program) = confined.program {
+        if let Some(program) = restrictions.program {
             command.args(["--program", program]);
         }
         command.arg("--");
         command.args(arguments.into_iter().map(|argument| argument.as_ref().to_string()));
         // A separate process group, so that Ctrl-C reaches only the parent.
         command.stdin(Stdio::null()).process_group(0);
-        set_up(&mut command).spawn().map(Owned)
+        set_up(&mut command).spawn().map(ChildProcess)
     }
 
     /// The process, for its pipes.
@@ -193,19 +193,19 @@ impl Owned {
     }
 
     /// Sends SIGKILL and does not wait. Nothing happens if it has ended.
-    pub fn strike(&mut self) {
+    pub fn send_kill(&mut self) {
         // The only error is that it has ended and was waited for.
         let _ = self.0.kill();
     }
 
     /// Sends SIGKILL and waits for the exit.
     pub fn kill(&mut self) {
-        self.strike();
+        self.send_kill();
         let _ = self.0.wait();
     }
 }
 
-impl Drop for Owned {
+impl Drop for ChildProcess {
     fn drop(&mut self) {
         self.kill();
     }

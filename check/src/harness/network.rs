@@ -25,7 +25,7 @@ const DONE: &str = "done ";
 
 /// The direction in which a member's packets are dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Way {
+pub enum Direction {
     In,
     Out,
     Both,
@@ -42,7 +42,7 @@ pub struct Network {
 struct Host {
     shell: Child,
     orders: ChildStdin,
-    words: BufReader<ChildStdout>,
+    output: BufReader<ChildStdout>,
 }
 
 impl Network {
@@ -73,8 +73,10 @@ impl Network {
                 address(number)
             ))?;
             host.run("nft add table inet cut")?;
-            for way in ["input", "output"] {
-                host.run(&format!("nft 'add chain inet cut {way} {{ type filter hook {way} priority 0; }}'"))?;
+            for direction in ["input", "output"] {
+                host.run(&format!(
+                    "nft 'add chain inet cut {direction} {{ type filter hook {direction} priority 0; }}'"
+                ))?;
             }
             hosts.push(Mutex::new(host));
         }
@@ -83,38 +85,38 @@ impl Network {
     }
 
     /// The IP address of a member.
-    pub fn host(&self, place: usize) -> String {
-        address(place as u8 + 1)
+    pub fn host(&self, index: usize) -> String {
+        address(index as u8 + 1)
     }
 
     /// The ID of a process in a member's namespace.
-    pub fn process(&self, place: usize) -> u32 {
-        self.with(place, |host| host.shell.id())
+    pub fn process(&self, index: usize) -> u32 {
+        self.with(index, |host| host.shell.id())
     }
 
     /// Partitions a member from the other members and, with `from_all`, from the clients too.
-    pub fn cut(&self, place: usize, way: Way, from_all: bool) -> Result<(), CheckError> {
-        let others = (0..self.hosts.len()).filter(|other| *other != place).map(|other| self.host(other));
+    pub fn cut(&self, index: usize, direction: Direction, from_all: bool) -> Result<(), CheckError> {
+        let others = (0..self.hosts.len()).filter(|other| *other != index).map(|other| self.host(other));
         let mut others: Vec<String> = others.collect();
         others.extend(from_all.then(|| address(0)));
         let others = others.join(", ");
         let order = |chain, side| format!("nft 'add rule inet cut {chain} ip {side} {{ {others} }} drop'");
-        let (deaf, mute) = (order("input", "saddr"), order("output", "daddr"));
-        let order = match way {
-            Way::In => deaf,
-            Way::Out => mute,
-            Way::Both => format!("{deaf} && {mute}"),
+        let (drop_input, drop_output) = (order("input", "saddr"), order("output", "daddr"));
+        let order = match direction {
+            Direction::In => drop_input,
+            Direction::Out => drop_output,
+            Direction::Both => format!("{drop_input} && {drop_output}"),
         };
-        self.with(place, |host| host.run(&order)).map_err(doing("partition a member"))
+        self.with(index, |host| host.run(&order)).map_err(doing("partition a member"))
     }
 
     /// Removes a member's partition.
-    pub fn heal(&self, place: usize) -> Result<(), CheckError> {
-        self.with(place, |host| host.run("nft flush table inet cut")).map_err(doing("remove a partition"))
+    pub fn heal(&self, index: usize) -> Result<(), CheckError> {
+        self.with(index, |host| host.run("nft flush table inet cut")).map_err(doing("remove a partition"))
     }
 
-    fn with<T>(&self, place: usize, what: impl FnOnce(&mut Host) -> T) -> T {
-        what(&mut self.hosts[place].lock().unwrap_or_else(PoisonError::into_inner))
+    fn with<T>(&self, index: usize, what: impl FnOnce(&mut Host) -> T) -> T {
+        what(&mut self.hosts[index].lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
@@ -125,8 +127,8 @@ impl Host {
         command.args(["--net", "sh"]).stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
         let mut shell = command.spawn()?;
         let orders = shell.stdin.take().expect("the stream is piped");
-        let words = BufReader::new(shell.stdout.take().expect("the stream is piped"));
-        let mut host = Host { shell, orders, words };
+        let output = BufReader::new(shell.stdout.take().expect("the stream is piped"));
+        let mut host = Host { shell, orders, output };
         // Until its first reply the shell may still be in the parent's namespace.
         host.run("true")?;
         Ok(host)
@@ -135,15 +137,15 @@ impl Host {
     /// Runs a command in the namespace. On failure, the error contains its output.
     fn run(&mut self, command: &str) -> io::Result<()> {
         writeln!(self.orders, "{{ {command}; }} 2>&1; code=$?; echo; echo {DONE}$code")?;
-        let mut said = String::new();
+        let mut text = String::new();
         loop {
-            let start = said.len();
-            if self.words.read_line(&mut said)? == 0 {
+            let start = text.len();
+            if self.output.read_line(&mut text)? == 0 {
                 return Err(io::Error::other("the shell has ended"));
             }
-            match said[start..].strip_prefix(DONE) {
+            match text[start..].strip_prefix(DONE) {
                 Some(code) if code.trim() == "0" => return Ok(()),
-                Some(_) => return Err(io::Error::other(format!("{command}: {}", said[..start].trim()))),
+                Some(_) => return Err(io::Error::other(format!("{command}: {}", text[..start].trim()))),
                 None => {}
             }
         }

@@ -36,7 +36,7 @@ pub fn connect(address: &str, count: u32) -> io::Result<Vec<TcpStream>> {
 
 /// The replies received before a connection closed.
 #[derive(Debug, Default)]
-pub struct Heard {
+pub struct Received {
     /// Errors, in order.
     pub errors: Vec<ErrorCode>,
     /// Number of other replies, including that to the hello.
@@ -46,28 +46,28 @@ pub struct Heard {
 }
 
 /// Reads until the server closes the connection or the read times out.
-pub fn hear_out(stream: &mut impl Read) -> io::Result<Heard> {
-    let (mut heard, mut input) = (Heard::default(), FrameBuffer::new(BODY_BYTES_MAX));
+pub fn read_until_closed(stream: &mut impl Read) -> io::Result<Received> {
+    let (mut received, mut input) = (Received::default(), FrameBuffer::new(BODY_BYTES_MAX));
     loop {
         match input.read_from(stream) {
             Ok(0) => break,
             Ok(_) => {}
             Err(error) if matches!(error.kind(), io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe) => break,
             Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => {
-                return Ok(heard);
+                return Ok(received);
             }
             Err(error) => return Err(error),
         }
         while let Some(frame) = input.next_frame().map_err(io::Error::other)? {
             if frame.op != Op::ERROR {
-                heard.replies += 1;
+                received.replies += 1;
             } else if let Reply::Error(error) = Reply::decode(&frame).map_err(io::Error::other)? {
-                heard.errors.push(error.code);
+                received.errors.push(error.code);
             }
         }
     }
-    heard.is_closed = true;
-    Ok(heard)
+    received.is_closed = true;
+    Ok(received)
 }
 
 /// Connects to a server that may be down just now.

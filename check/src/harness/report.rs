@@ -19,7 +19,7 @@ pub const EXIT_INTERRUPTED: u8 = 130;
 pub const EXAMPLES_MAX: usize = 10;
 
 /// Prints the result of a check and returns its exit code.
-pub fn tell<R: Serialize + fmt::Display>(
+pub fn print_report<R: Serialize + fmt::Display>(
     output: OutputArgs,
     checked: Result<R, CheckError>,
     has_failed: impl FnOnce(&R) -> bool,
@@ -47,21 +47,21 @@ fn is_finding(error: &CheckError) -> bool {
 
 /// Violations of the server's guarantees: their number, and descriptions of the first few.
 #[derive(Debug, Default, Serialize)]
-pub struct Contradictions {
+pub struct Violations {
     #[serde(rename = "contradictions")]
     count: u64,
     pub(super) examples: Vec<String>,
 }
 
-impl Contradictions {
+impl Violations {
     pub fn count(&self) -> u64 {
         self.count
     }
 
-    pub fn add(&mut self, words: impl FnOnce() -> String) {
+    pub fn add(&mut self, text: impl FnOnce() -> String) {
         self.count += 1;
         if self.examples.len() < EXAMPLES_MAX {
-            self.examples.push(words());
+            self.examples.push(text());
         }
     }
 }

@@ -42,18 +42,18 @@ impl RunDirectory {
     }
 
     /// Keeps the directory after an error, or after a failure without an injected bug.
-    pub fn keep_if_of_use<T>(
+    pub fn keep_on_failure<T>(
         self,
         result: &Result<T, CheckError>,
         has_failed: impl FnOnce(&T) -> bool,
-        is_planted: bool,
+        has_injected_bug: bool,
     ) {
-        let is_of_use = match result {
-            Ok(report) => has_failed(report) && !is_planted,
+        let should_keep = match result {
+            Ok(report) => has_failed(report) && !has_injected_bug,
             Err(CheckError::Interrupted) => false,
             Err(_) => true,
         };
-        if is_of_use {
+        if should_keep {
             self.keep();
         }
     }

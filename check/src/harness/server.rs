@@ -14,13 +14,13 @@ use rustix::process::Signal;
 use seriatim_client::{Client, ClientOptions};
 use seriatim_core::{BeginOptions, ChangeSet};
 
-use super::args::{Planted, value_name};
-use super::child_process::{Confined, Owned};
+use super::args::{InjectedBug, value_name};
+use super::child_process::{ChildProcess, Restrictions};
 use crate::error::{CheckError, doing};
 
 /// How long a start may take, recovery included.
 const START_TIMEOUT: Duration = Duration::from_secs(20);
-const LOOK_EVERY: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// Pause before a start that failed is tried again.
 const PAUSE_BETWEEN_STARTS: Duration = Duration::from_millis(50);
 
@@ -50,8 +50,8 @@ pub struct ServerSetup {
     pub ports_file: PathBuf,
     pub log: PathBuf,
     pub storage: StorageKind,
-    pub plant: Option<Planted>,
-    pub confined: Confined,
+    pub bug: Option<InjectedBug>,
+    pub restrictions: Restrictions,
     /// The initial client address. Restarts reuse the port that was assigned.
     pub listen: String,
     /// The initial peer address, for a cluster member.
@@ -80,8 +80,8 @@ impl ServerSetup {
             ports_file: directory.join("ports.json"),
             log: directory.join("server.log"),
             storage: StorageKind::Disk,
-            plant: None,
-            confined: Confined::default(),
+            bug: None,
+            restrictions: Restrictions::default(),
             listen: "127.0.0.1:0".into(),
             peers: None,
             arguments: Vec::new(),
@@ -100,10 +100,10 @@ struct Ports {
 #[derive(Debug)]
 pub struct Server {
     setup: ServerSetup,
-    process: Mutex<Option<Owned>>,
+    process: Mutex<Option<ChildProcess>>,
     ports: Ports,
     /// Set while the next auditor that sees a fresh commit should kill the server.
-    strike_wanted: AtomicBool,
+    kill_requested: AtomicBool,
 }
 
 impl Server {
@@ -113,7 +113,7 @@ impl Server {
             process: Mutex::default(),
             ports: Ports { client: setup.listen.clone(), peers: setup.peers.clone() },
             setup,
-            strike_wanted: AtomicBool::new(false),
+            kill_requested: AtomicBool::new(false),
         };
         server.ports = server.try_start(&[])?;
         Ok(server)
@@ -125,25 +125,25 @@ impl Server {
     }
 
     /// Asks the next auditor that sees a fresh commit to kill the server.
-    pub fn want_strike(&self) {
-        self.strike_wanted.store(true, Ordering::SeqCst);
+    pub fn request_kill(&self) {
+        self.kill_requested.store(true, Ordering::SeqCst);
     }
 
-    pub fn is_strike_wanted(&self) -> bool {
-        self.strike_wanted.load(Ordering::SeqCst)
+    pub fn is_kill_requested(&self) -> bool {
+        self.kill_requested.load(Ordering::SeqCst)
     }
 
     /// Sends SIGKILL if a kill is requested, and clears the request.
-    pub fn strike(&self) {
-        if self.strike_wanted.swap(false, Ordering::SeqCst) {
-            self.strike_now();
+    pub fn kill_if_requested(&self) {
+        if self.kill_requested.swap(false, Ordering::SeqCst) {
+            self.send_kill();
         }
     }
 
     /// Kills the server with SIGKILL and does not wait for its end.
-    pub fn strike_now(&self) {
+    pub fn send_kill(&self) {
         if let Some(process) = &mut *self.process.lock().unwrap_or_else(PoisonError::into_inner) {
-            process.strike();
+            process.send_kill();
         }
     }
 
@@ -161,7 +161,7 @@ impl Server {
     /// Sends the server a signal.
     pub fn signal(&self, signal: Signal) -> Result<(), CheckError> {
         let process = self.process.lock().unwrap_or_else(PoisonError::into_inner);
-        process.as_ref().ok_or(CheckError::Gone)?.signal(signal).map_err(doing("send the server a signal"))
+        process.as_ref().ok_or(CheckError::ServerGone)?.signal(signal).map_err(doing("send the server a signal"))
     }
 
     /// How the process ended, once it has; `None` if it still runs after this time.
@@ -169,17 +169,17 @@ impl Server {
         let give_up = Instant::now() + time;
         loop {
             let mut process = self.process.lock().unwrap_or_else(PoisonError::into_inner);
-            let process = process.as_mut().ok_or(CheckError::Gone)?;
+            let process = process.as_mut().ok_or(CheckError::ServerGone)?;
             let ended = process.ended().map_err(doing("wait for the server"))?;
             if ended.is_some() || Instant::now() >= give_up {
                 return Ok(ended);
             }
-            thread::sleep(LOOK_EVERY);
+            thread::sleep(POLL_INTERVAL);
         }
     }
 
     /// The server's standard output and standard error.
-    pub fn words(&self) -> Result<String, CheckError> {
+    pub fn output(&self) -> Result<String, CheckError> {
         fs::read_to_string(&self.setup.log).map_err(doing("read the server's log"))
     }
 
@@ -261,13 +261,14 @@ impl Server {
         arguments.extend(["--storage".into(), setup.storage.to_string()]);
         // The default admin port, one above the client port, may be in use.
         arguments.extend(["--admin".into(), "off".into()]);
-        if let Some(plant) = setup.plant {
-            arguments.extend(["--plant".into(), plant.to_string()]);
+        if let Some(bug) = setup.bug {
+            arguments.extend(["--plant".into(), bug.to_string()]);
         }
         arguments.extend_from_slice(&setup.arguments);
         arguments.extend(flags.iter().map(ToString::to_string));
-        let (words, log) = (open_log(&setup.log)?, open_log(&setup.log)?);
-        let started = Owned::start_confined(setup.confined, arguments, |command| command.stdout(words).stderr(log));
+        let (output, log) = (open_log(&setup.log)?, open_log(&setup.log)?);
+        let started =
+            ChildProcess::start_restricted(setup.restrictions, arguments, |command| command.stdout(output).stderr(log));
         let mut process = started.map_err(doing("start the server"))?;
 
         let give_up = Instant::now() + START_TIMEOUT;
@@ -282,7 +283,7 @@ impl Server {
             if Instant::now() >= give_up {
                 return Err(CheckError::ServerSilent { log: setup.log.clone() });
             }
-            thread::sleep(LOOK_EVERY);
+            thread::sleep(POLL_INTERVAL);
         };
         *self.process.lock().unwrap_or_else(PoisonError::into_inner) = Some(process);
         Ok(ports)

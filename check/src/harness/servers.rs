@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use seriatim_client::{Client, ClientOptions, Error};
 use seriatim_wire::{MemberRole, Members, MembersChange};
 
-use super::args::Planted;
-use super::child_process::Confined;
+use super::args::InjectedBug;
+use super::child_process::Restrictions;
 use super::network::Network;
 use super::server::{Server, ServerSetup, StorageKind};
 use crate::error::{CheckError, doing};
@@ -30,7 +30,7 @@ pub struct ServersSetup {
     /// 1 for a standalone server, more for a cluster.
     pub nodes: u8,
     pub storage: StorageKind,
-    pub plant: Option<Planted>,
+    pub bug: Option<InjectedBug>,
     /// Whether each member gets a network namespace, so that it can be partitioned.
     pub cuts: bool,
     /// Whether disks can be made to hang.
@@ -50,11 +50,11 @@ pub struct Servers {
 impl Servers {
     /// Starts the servers, with their files in `directory`, and waits until they serve.
     pub fn start(directory: &Path, setup: &ServersSetup) -> Result<Servers, CheckError> {
-        let ServersSetup { nodes, storage, plant, cuts, hangs, arguments: further } = *setup;
+        let ServersSetup { nodes, storage, bug, cuts, hangs, arguments: further } = *setup;
         let further = further.iter().map(|argument| argument.to_string());
         if nodes == 1 {
             let server = Server::start(
-                ServerSetup { storage, plant, arguments: further.collect(), ..ServerSetup::within(directory) }
+                ServerSetup { storage, bug, arguments: further.collect(), ..ServerSetup::within(directory) }
                     .hanging(hangs),
             )?;
             return Ok(Servers { addresses: server.address().to_owned(), all: vec![server], network: None });
@@ -69,12 +69,12 @@ impl Servers {
                 Some(first) => vec!["--join".into(), first.address().into()],
             };
             arguments.extend(further.clone());
-            let mut setup = ServerSetup { storage, plant, ..ServerSetup::within(&directory) };
+            let mut setup = ServerSetup { storage, bug, ..ServerSetup::within(&directory) };
             setup.peers = Some("127.0.0.1:0".into());
             if let Some(network) = &network {
                 let host = network.host(number);
                 (setup.listen, setup.peers) = (format!("{host}:{CLIENT_PORT}"), Some(format!("{host}:{PEER_PORT}")));
-                setup.confined = Confined { network: Some(network.process(number)), ..Confined::default() };
+                setup.restrictions = Restrictions { network: Some(network.process(number)), ..Restrictions::default() };
                 arguments.push("--trust-network".into());
             }
             all.push(Server::start(ServerSetup { arguments, ..setup }.hanging(hangs))?);
@@ -120,11 +120,11 @@ impl Servers {
         if self.all.len() == 1 {
             return Ok(0);
         }
-        self.wait_until("no leader was elected", || self.leading()).map(|(place, _)| place)
+        self.wait_until("no leader was elected", || self.leading()).map(|(index, _)| index)
     }
 
     /// Waits for a leader and returns its term.
-    pub fn token(&self) -> Result<u64, CheckError> {
+    pub fn term(&self) -> Result<u64, CheckError> {
         self.wait_until("no leader was elected", || self.leading()).map(|(_, members)| members.token)
     }
 
@@ -135,18 +135,18 @@ impl Servers {
 
     /// The member that claims leadership in the highest term, and its view of the cluster.
     fn leading(&self) -> Option<(usize, Members)> {
-        let said = self.all.iter().enumerate().filter_map(|(place, server)| Some((place, members(server.address())?)));
+        let said = self.all.iter().enumerate().filter_map(|(index, server)| Some((index, members(server.address())?)));
         said.filter(|(_, members)| members.leader == members.me).max_by_key(|(_, members)| members.token)
     }
 
-    fn wait_until<T>(&self, nothing: &'static str, look: impl Fn() -> Option<T>) -> Result<T, CheckError> {
+    fn wait_until<T>(&self, on_timeout: &'static str, poll: impl Fn() -> Option<T>) -> Result<T, CheckError> {
         let give_up = Instant::now() + LEADER_TIMEOUT;
         loop {
-            if let Some(found) = look() {
+            if let Some(found) = poll() {
                 return Ok(found);
             }
             if Instant::now() >= give_up {
-                return Err(CheckError::Nothing(nothing));
+                return Err(CheckError::Inconclusive(on_timeout));
             }
             thread::sleep(ASK_EVERY);
         }

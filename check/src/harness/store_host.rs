@@ -23,7 +23,7 @@ use seriatim_kv::{Durability, FjallStore};
 
 pub use self::client::HostedStore;
 use self::server::StoreHost;
-use super::child_process::Owned;
+use super::child_process::ChildProcess;
 use super::server::open_log;
 use crate::error::{CheckError, doing};
 
@@ -56,15 +56,15 @@ pub fn socket(directory: &Path) -> PathBuf {
 }
 
 /// Starts the store host and waits until it listens.
-pub fn start(directory: &Path) -> Result<Owned, CheckError> {
+pub fn start(directory: &Path) -> Result<ChildProcess, CheckError> {
     let text = |path: PathBuf| path.to_string_lossy().into_owned();
     let (socket, store) = (text(socket(directory)), text(directory.join("store")));
     let arguments = ["check", "store-host", "--socket", &socket, "--dir", &store];
     let log = open_log(&directory.join("store.log"))?;
-    let started = Owned::start(arguments, |command| command.stdout(Stdio::piped()).stderr(log));
+    let started = ChildProcess::start(arguments, |command| command.stdout(Stdio::piped()).stderr(log));
     let mut host = started.map_err(doing("start the store host"))?;
-    let words = host.pipes().stdout.take().expect("the stream is piped");
+    let output = host.pipes().stdout.take().expect("the stream is piped");
     let mut line = String::new();
-    BufReader::new(words).read_line(&mut line).map_err(doing("read from the store host"))?;
+    BufReader::new(output).read_line(&mut line).map_err(doing("read from the store host"))?;
     if line.trim_end() == READY { Ok(host) } else { Err(CheckError::HostSilent) }
 }

@@ -18,9 +18,9 @@ pub fn interruption() -> Result<Arc<AtomicBool>, CheckError> {
 }
 
 /// Sets a stop flag when dropped, so that threads polling the flag also end after an error or a panic.
-pub struct RaiseOnDrop<'a>(pub &'a AtomicBool);
+pub struct SetOnDrop<'a>(pub &'a AtomicBool);
 
-impl Drop for RaiseOnDrop<'_> {
+impl Drop for SetOnDrop<'_> {
     fn drop(&mut self) {
         self.0.store(true, Ordering::SeqCst);
     }

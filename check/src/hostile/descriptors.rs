@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 use seriatim_client::{Client, ClientOptions};
 use seriatim_core::{BeginOptions, ChangeId, ChangeSet};
 
-use super::Stage;
+use super::Context;
 use super::report::Findings;
-use super::well_behaved::{Neighbours, while_attacked};
+use super::well_behaved::{WellBehaved, while_attacked};
 use crate::error::{CheckError, doing};
-use crate::harness::child_process::Confined;
+use crate::harness::child_process::Restrictions;
 use crate::harness::process_stats::cpu_share;
 use crate::harness::raw_connection::hello;
 use crate::harness::server::{Server, ServerSetup};
@@ -37,26 +37,26 @@ const LARGE_COMMITS: u32 = 64;
 /// Limit for the time until new clients are accepted again.
 const RECOVERS_WITHIN: Duration = Duration::from_secs(1);
 
-pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError> {
-    let confined = Confined { files: Some(FILES), ..Confined::default() };
-    let server = Server::start(ServerSetup { confined, ..ServerSetup::within(&stage.directory) })?;
-    let pid = server.process_id().ok_or(CheckError::Gone)?;
+pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckError> {
+    let restrictions = Restrictions { files: Some(FILES), ..Restrictions::default() };
+    let server = Server::start(ServerSetup { restrictions, ..ServerSetup::within(&context.directory) })?;
+    let pid = server.process_id().ok_or(CheckError::ServerGone)?;
     let connect = || Client::connect(server.address(), ClientOptions { attempts_max: 1, ..ClientOptions::default() });
-    let neighbours = Neighbours::connect(stage, &server, &ClientOptions::default())?;
+    let clients = WellBehaved::connect(context, &server, &ClientOptions::default())?;
     let writer = connect().map_err(|error| CheckError::Connect(error.into()))?;
     let crowd = |is_over: &AtomicBool| crowd(server.address(), is_over).map_err(doing("open the excess connections"));
 
-    let beside = neighbours.beside(|_, is_over| crowd(is_over))?;
+    let impact = clients.compare(|_, is_over| crowd(is_over))?;
     let (share, failed) = while_attacked(crowd, || {
         let share = cpu_share(pid, QUIET).map_err(doing("read the server's CPU time"))?;
         let mut failed = 0;
         for _ in 0..LARGE_COMMITS {
-            stage.check_interrupted()?;
+            context.check_interrupted()?;
             let writes = (0..LARGE_IDS).map(|_| ChangeId(fastrand::u64(..))).collect();
             let changes = ChangeSet { writes, ..ChangeSet::default() };
             let committed = writer.begin(BeginOptions::default()).and_then(|tx| tx.commit(&changes));
             if let Err(error) = committed {
-                findings.say(seriatim_console::output::chain(&error));
+                findings.remark(seriatim_console::output::chain(&error));
                 failed += 1;
             }
         }
@@ -73,7 +73,7 @@ pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError
     findings.note("server's limit of open files", FILES as f64);
     findings.note("  excess clients", CROWD as f64);
     findings.time_at_most("  share of one CPU while idle", share, CPU_MAX);
-    neighbours.judge(&beside, SLOWER_MAX, findings);
+    clients.check_latency(&impact, SLOWER_MAX, findings);
     findings.at_most("  large commits that failed, of 64 over two segments", f64::from(failed), 0.0);
     findings.at_most("  new clients never accepted afterwards", f64::from(u8::from(!is_in)), 0.0);
     findings.time_at_most("  seconds until a new client was accepted", recovered, RECOVERS_WITHIN.as_secs_f64());

@@ -16,7 +16,7 @@ use seriatim_client::{Client, ClientOptions};
 use seriatim_core::BeginOptions;
 use seriatim_wire::{BeginRequest, request};
 
-use super::Stage;
+use super::Context;
 use super::report::Findings;
 use crate::error::{CheckError, doing};
 use crate::harness::raw_connection;
@@ -28,48 +28,48 @@ const GONE_WITHIN: Duration = Duration::from_secs(62);
 /// Limit for ending its transactions: the grace period of 5 s later, plus a margin.
 const ENDED_WITHIN: Duration = Duration::from_secs(69);
 /// Overall timeout.
-const PATIENCE: Duration = Duration::from_secs(120);
-const LOOK_EVERY: Duration = Duration::from_millis(250);
+const TIMEOUT: Duration = Duration::from_secs(120);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Transaction timeout: an hour, so that none expires during the scenario.
 const TIMEOUT_MS: u64 = 3_600_000;
 
 /// A network namespace connected by a veth pair. Removed on drop.
-struct Elsewhere {
+struct Namespace {
     name: String,
     /// The local veth device and its address.
-    cable: String,
+    veth: String,
     address: String,
 }
 
-pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError> {
-    let elsewhere = Elsewhere::make()?;
-    let listen = format!("{}:0", elsewhere.address);
+pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckError> {
+    let namespace = Namespace::make()?;
+    let listen = format!("{}:0", namespace.address);
     let arguments = vec!["--trust-network".into()];
-    let server = Server::start(ServerSetup { listen, arguments, ..ServerSetup::within(&stage.directory) })?;
+    let server = Server::start(ServerSetup { listen, arguments, ..ServerSetup::within(&context.directory) })?;
     let client = Client::connect(server.address(), ClientOptions::default());
     let client = client.map_err(|error| CheckError::Connect(error.into()))?;
     let state = || client.state().map_err(|error| CheckError::Connect(error.into()));
 
-    let there = elsewhere.connect(server.address(), stage.args.peers)?;
+    let there = namespace.connect(server.address(), context.args.peers)?;
     let give_up = Instant::now() + GONE_WITHIN;
-    while state()?.open < u64::from(stage.args.peers) && Instant::now() < give_up {
-        stage.wait(LOOK_EVERY)?;
+    while state()?.open < u64::from(context.args.peers) && Instant::now() < give_up {
+        context.wait(POLL_INTERVAL)?;
     }
     let before = state()?;
-    elsewhere.vanish()?;
+    namespace.vanish()?;
     let vanished = Instant::now();
     // The FIN packets no longer reach the server.
     drop(there);
     let (mut gone, mut ended) = (None, None);
-    while (gone.is_none() || ended.is_none()) && vanished.elapsed() < PATIENCE {
-        stage.wait(LOOK_EVERY)?;
+    while (gone.is_none() || ended.is_none()) && vanished.elapsed() < TIMEOUT {
+        context.wait(POLL_INTERVAL)?;
         let state = state()?;
         let now = vanished.elapsed().as_secs_f64();
         gone = gone.or((state.connections <= 1).then_some(now));
         ended = ended.or((state.open == 0).then_some(now));
     }
-    findings.at_least("clients whose host vanished", (before.connections - 1) as f64, f64::from(stage.args.peers));
-    findings.at_least("  with a transaction open", before.open as f64, f64::from(stage.args.peers));
+    findings.at_least("clients whose host vanished", (before.connections - 1) as f64, f64::from(context.args.peers));
+    findings.at_least("  with a transaction open", before.open as f64, f64::from(context.args.peers));
     let [gone, ended] = [gone, ended].map(|after| after.unwrap_or(f64::INFINITY));
     let left = [gone, ended].iter().filter(|after| after.is_infinite()).count();
     findings.at_most("  connections or transactions that never ended", left as f64, 0.0);
@@ -78,25 +78,25 @@ pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError
     Ok(())
 }
 
-impl Elsewhere {
-    fn make() -> Result<Elsewhere, CheckError> {
+impl Namespace {
+    fn make() -> Result<Namespace, CheckError> {
         if !geteuid().is_root() {
             return Err(CheckError::Impossible("creating a network namespace requires root"));
         }
         // The process ID keeps concurrent runs apart. 198.18.0.0/15 is reserved for network tests.
         let pid = std::process::id();
-        let (name, cable) = (format!("seriatim-{pid}"), format!("srt{pid}"));
+        let (name, veth) = (format!("seriatim-{pid}"), format!("srt{pid}"));
         let [high, low] = ((pid % (1 << 14)) as u16 * 4).to_be_bytes();
         let [here, there] = [1, 2].map(|end| format!("198.18.{high}.{}", low + end));
         ip(&["netns", "add", &name])?;
-        let elsewhere = Elsewhere { name, cable, address: here };
-        let Elsewhere { name, cable, address } = &elsewhere;
-        ip(&["link", "add", cable, "type", "veth", "peer", "name", "cable", "netns", name])?;
-        ip(&["addr", "add", &format!("{address}/30"), "dev", cable])?;
-        ip(&["link", "set", cable, "up"])?;
+        let namespace = Namespace { name, veth, address: here };
+        let Namespace { name, veth, address } = &namespace;
+        ip(&["link", "add", veth, "type", "veth", "peer", "name", "cable", "netns", name])?;
+        ip(&["addr", "add", &format!("{address}/30"), "dev", veth])?;
+        ip(&["link", "set", veth, "up"])?;
         ip(&["-n", name, "addr", "add", &format!("{there}/30"), "dev", "cable"])?;
         ip(&["-n", name, "link", "set", "cable", "up"])?;
-        Ok(elsewhere)
+        Ok(namespace)
     }
 
     /// Connects `count` clients from the namespace, each with an open transaction.
@@ -124,10 +124,10 @@ impl Elsewhere {
     }
 }
 
-impl Drop for Elsewhere {
+impl Drop for Namespace {
     fn drop(&mut self) {
         // The veth pair is removed at once, the namespace with its last socket.
-        for arguments in [["link", "del", &self.cable], ["netns", "del", &self.name]] {
+        for arguments in [["link", "del", &self.veth], ["netns", "del", &self.name]] {
             let _ = ip(&arguments);
         }
     }

@@ -11,9 +11,9 @@ use fastrand::Rng;
 use seriatim_client::{Answer, BulkConnection, Client, ClientOptions, Error};
 use seriatim_core::{BeginError, BeginOptions, CHANGE_IDS_MAX, ChangeId, ChangeSet, CommitError, Full};
 
-use super::Stage;
+use super::Context;
 use super::report::Findings;
-use super::well_behaved::{Neighbours, while_attacked};
+use super::well_behaved::{WellBehaved, while_attacked};
 use crate::error::{CheckError, doing};
 use crate::harness::process_stats::resident_bytes;
 use crate::harness::server::{Server, ServerSetup};
@@ -31,7 +31,7 @@ const BEGUN: u32 = 1 << 20;
 /// Transactions begun per frame.
 const BLOCK: u32 = 1 << 10;
 /// Limit for the time until begins succeed again: the grace period of 5 s, plus time to end the abandoned transactions.
-const ROOM_WITHIN: Duration = Duration::from_secs(15);
+const RECOVERS_WITHIN: Duration = Duration::from_secs(15);
 
 /// Outcomes of the large commits.
 #[derive(Default)]
@@ -45,23 +45,23 @@ struct Tally {
 }
 
 impl Tally {
-    fn say(&self, what: &'static str, error: &Error) {
+    fn remark(&self, what: &'static str, error: &Error) {
         let mut examples = self.examples.lock().unwrap_or_else(PoisonError::into_inner);
         examples.entry(what).or_insert_with(|| seriatim_console::output::chain(error));
     }
 }
 
-pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError> {
-    let server = Server::start(ServerSetup::within(&stage.directory))?;
-    let pid = server.process_id().ok_or(CheckError::Gone)?;
+pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckError> {
+    let server = Server::start(ServerSetup::within(&context.directory))?;
+    let pid = server.process_id().ok_or(CheckError::ServerGone)?;
     let memory = || resident_bytes(pid).map_err(doing("read the server's memory usage"));
-    let neighbours = Neighbours::connect(stage, &server, &ClientOptions::default())?;
-    let ids = if stage.args.quick { CHANGE_IDS_MAX / 10 } else { CHANGE_IDS_MAX };
+    let clients = WellBehaved::connect(context, &server, &ClientOptions::default())?;
+    let ids = if context.args.quick { CHANGE_IDS_MAX / 10 } else { CHANGE_IDS_MAX };
     let (tally, grown, before) = (Tally::default(), AtomicU64::new(0), memory()?);
     let attack = |connections, round: u32, is_over: &AtomicBool| {
         thread::scope(|scope| {
             for number in 0..connections {
-                let seed = stage.seed ^ (u64::from(round) << 32 | number);
+                let seed = context.seed ^ (u64::from(round) << 32 | number);
                 let (server, tally) = (&server, &tally);
                 scope.spawn(move || commit_large(server.address(), ids, seed, tally, is_over));
             }
@@ -72,18 +72,18 @@ pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError
             Ok(())
         })
     };
-    let beside = neighbours.beside(|round, is_over| attack(CONNECTIONS_BESIDE, round, is_over))?;
-    let side = Duration::from_millis(stage.args.side_ms);
-    while_attacked(|is_over| attack(CONNECTIONS, u32::MAX, is_over), || stage.wait(side))?;
+    let impact = clients.compare(|round, is_over| attack(CONNECTIONS_BESIDE, round, is_over))?;
+    let duration = Duration::from_millis(context.args.side_ms);
+    while_attacked(|is_over| attack(CONNECTIONS, u32::MAX, is_over), || context.wait(duration))?;
     let count = |count: &AtomicU64| count.load(Ordering::Relaxed) as f64;
     findings.note("change IDs per large commit", ids as f64);
     findings.at_least("  committed over 64 connections", count(&tally.committed), 1.0);
     findings.note("  refused temporarily", count(&tally.refused));
     findings.at_most("  that failed otherwise", count(&tally.failed), 0.0);
     for (what, example) in tally.examples.into_inner().unwrap_or_else(PoisonError::into_inner) {
-        findings.say(format!("{what}, for example: {example}"));
+        findings.remark(format!("{what}, for example: {example}"));
     }
-    neighbours.judge_rate(&beside, FEWER_MAX, findings);
+    clients.check_throughput(&impact, FEWER_MAX, findings);
 
     let (begun, refused, other) = begin_too_many(&server)?;
     grown.fetch_max(memory()?.saturating_sub(before), Ordering::Relaxed);
@@ -91,16 +91,16 @@ pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError
     let client = Client::connect(server.address(), ClientOptions::default());
     let client = client.map_err(|error| CheckError::Connect(error.into()))?;
     let mut may_begin = client.begin(BeginOptions::default()).is_ok();
-    while !may_begin && gone.elapsed() < 4 * ROOM_WITHIN {
-        stage.wait(Duration::from_millis(10))?;
+    while !may_begin && gone.elapsed() < 4 * RECOVERS_WITHIN {
+        context.wait(Duration::from_millis(10))?;
         may_begin = client.begin(BeginOptions::default()).is_ok();
     }
-    let room_after = gone.elapsed().as_secs_f64();
+    let recovered_after = gone.elapsed().as_secs_f64();
     findings.note("transactions begun and not ended", f64::from(begun));
     findings.at_least("  refused, since too many are open", f64::from(refused), 1.0);
     findings.at_most("  refused for other reasons", f64::from(other), 0.0);
     findings.at_most("  clients unable to begin afterwards", f64::from(u8::from(!may_begin)), 0.0);
-    findings.time_at_most("  seconds until begins succeeded again", room_after, ROOM_WITHIN.as_secs_f64());
+    findings.time_at_most("  seconds until begins succeeded again", recovered_after, RECOVERS_WITHIN.as_secs_f64());
     let [grown, limit] = [grown.into_inner(), GROWN_MAX].map(|bytes| (bytes >> 20) as f64);
     findings.at_most("server's memory grew by, MiB", grown, limit);
     Ok(())
@@ -116,7 +116,7 @@ fn commit_large(address: &str, ids: usize, seed: u64, tally: &Tally, is_over: &A
             match client.begin(BeginOptions::default()).and_then(|tx| tx.commit(&changes)) {
                 Ok(_) => tally.committed.fetch_add(1, Ordering::Relaxed),
                 Err(error) if is_typed(&error) => {
-                    tally.say("refused temporarily", &error);
+                    tally.remark("refused temporarily", &error);
                     tally.refused.fetch_add(1, Ordering::Relaxed)
                 }
                 Err(error) => return Err(error),
@@ -126,7 +126,7 @@ fn commit_large(address: &str, ids: usize, seed: u64, tally: &Tally, is_over: &A
     };
     if let Err(error) = work() {
         tally.failed.fetch_add(1, Ordering::Relaxed);
-        tally.say("failed", &error);
+        tally.remark("failed", &error);
     }
 }
 

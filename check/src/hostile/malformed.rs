@@ -15,12 +15,12 @@ use seriatim_wire::{
     Request, request,
 };
 
-use super::Stage;
+use super::Context;
 use super::report::Findings;
-use super::well_behaved::{Neighbours, on_threads};
+use super::well_behaved::{WellBehaved, on_threads};
 use crate::error::{CheckError, doing};
 use crate::harness::process_stats::resident_bytes;
-use crate::harness::raw_connection::{hear_out, hello};
+use crate::harness::raw_connection::{hello, read_until_closed};
 use crate::harness::server::{Server, ServerSetup};
 
 /// Number of sending threads.
@@ -33,7 +33,7 @@ const SLOWER_MAX: f64 = 2.0;
 const GROWN_MAX: u64 = 64 << 20;
 
 /// The bytes to send on one connection, and the expected errors.
-struct Talk {
+struct Case {
     bytes: Vec<u8>,
     frames: u64,
     answers: Vec<ErrorCode>,
@@ -45,7 +45,7 @@ struct Tally {
     frames: AtomicU64,
     answered: AtomicU64,
     /// The connection closed before the expected error arrived.
-    unheard: AtomicU64,
+    closed_early: AtomicU64,
     /// The reply was not the expected error.
     wrong: AtomicU64,
     /// The connection was still open at the timeout.
@@ -53,20 +53,20 @@ struct Tally {
     example: Mutex<Option<String>>,
 }
 
-pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError> {
-    let server = Server::start(ServerSetup::within(&stage.directory))?;
-    let pid = server.process_id().ok_or(CheckError::Gone)?;
+pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckError> {
+    let server = Server::start(ServerSetup::within(&context.directory))?;
+    let pid = server.process_id().ok_or(CheckError::ServerGone)?;
     let memory = || resident_bytes(pid).map_err(doing("read the server's memory usage"));
-    let neighbours = Neighbours::connect(stage, &server, &ClientOptions::default())?;
+    let clients = WellBehaved::connect(context, &server, &ClientOptions::default())?;
     let tally = Tally::default();
-    let (share, grown) = (stage.args.frames.div_ceil(u64::from(stage.args.rounds)), AtomicU64::new(0));
-    let beside = neighbours.beside(|round, is_over| {
+    let (share, grown) = (context.args.frames.div_ceil(u64::from(context.args.rounds)), AtomicU64::new(0));
+    let impact = clients.compare(|round, is_over| {
         let (before, until) = (memory()?, share * u64::from(round + 1));
         on_threads(ATTACKERS, |number| {
-            let mut rng = Rng::with_seed(stage.seed ^ (u64::from(round) << 32 | number));
+            let mut rng = Rng::with_seed(context.seed ^ (u64::from(round) << 32 | number));
             while !is_over.load(Ordering::Relaxed) || tally.frames.load(Ordering::Relaxed) < until {
-                stage.check_interrupted()?;
-                say(server.address(), talk(&mut rng), &tally, &mut rng).map_err(doing("attack the server"))?;
+                context.check_interrupted()?;
+                send(server.address(), random_case(&mut rng), &tally, &mut rng).map_err(doing("attack the server"))?;
             }
             Ok(())
         })?;
@@ -75,57 +75,58 @@ pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError
     })?;
 
     let count = |count: &AtomicU64| count.load(Ordering::Relaxed) as f64;
-    findings.at_least("malformed frames", count(&tally.frames), stage.args.frames as f64);
+    findings.at_least("malformed frames", count(&tally.frames), context.args.frames as f64);
     findings.note("  error replies", count(&tally.answered));
-    findings.note("  connections closed before the error arrived", count(&tally.unheard));
+    findings.note("  connections closed before the error arrived", count(&tally.closed_early));
     findings.at_most("  unexpected replies", count(&tally.wrong), 0.0);
     findings.at_most("  connections neither answered nor closed", count(&tally.hung), 0.0);
     if let Some(example) = tally.example.into_inner().unwrap_or_else(PoisonError::into_inner) {
-        findings.say(example);
+        findings.remark(example);
     }
-    neighbours.judge(&beside, SLOWER_MAX, findings);
+    clients.check_latency(&impact, SLOWER_MAX, findings);
     findings.at_most("server's memory grew by, MiB", (grown.into_inner() >> 20) as f64, (GROWN_MAX >> 20) as f64);
-    findings.at_most("incorrect server counters", neighbours.counters_off()? as f64, 0.0);
+    findings.at_most("incorrect server counters", clients.wrong_counters()? as f64, 0.0);
     Ok(())
 }
 
 /// Sends a case on a new connection, in one or two writes, and compares the replies.
-fn say(address: &str, talk: Talk, tally: &Tally, rng: &mut Rng) -> io::Result<()> {
+fn send(address: &str, case: Case, tally: &Tally, rng: &mut Rng) -> io::Result<()> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_nodelay(true)?;
     stream.set_read_timeout(Some(ANSWER_WITHIN))?;
-    let number = tally.frames.fetch_add(talk.frames, Ordering::Relaxed);
+    let number = tally.frames.fetch_add(case.frames, Ordering::Relaxed);
     // One case in four is split, at a position that cycles through all bytes.
-    let cut = if rng.u8(..4) == 0 { number as usize % talk.bytes.len() } else { 0 };
-    let (first, second) = talk.bytes.split_at(cut);
+    let cut = if rng.u8(..4) == 0 { number as usize % case.bytes.len() } else { 0 };
+    let (first, second) = case.bytes.split_at(cut);
     // The server may close as soon as it has seen enough.
     let sent = stream.write_all(first).and_then(|()| stream.write_all(second));
-    if sent.is_ok() && !talk.answers.last().is_some_and(|answer| answer.closes()) {
+    if sent.is_ok() && !case.answers.last().is_some_and(|answer| answer.closes()) {
         // Otherwise the server would rightly wait for more input.
         let _ = stream.shutdown(Shutdown::Write);
     }
-    let heard = hear_out(&mut stream)?;
-    tally.answered.fetch_add(heard.errors.len() as u64, Ordering::Relaxed);
-    let what = if !heard.is_closed {
+    let received = read_until_closed(&mut stream)?;
+    tally.answered.fetch_add(received.errors.len() as u64, Ordering::Relaxed);
+    let what = if !received.is_closed {
         &tally.hung
-    } else if heard.errors == talk.answers && heard.replies <= 1 {
+    } else if received.errors == case.answers && received.replies <= 1 {
         return Ok(());
-    } else if talk.answers.starts_with(&heard.errors) && heard.replies <= 1 {
-        &tally.unheard
+    } else if case.answers.starts_with(&received.errors) && received.replies <= 1 {
+        &tally.closed_early
     } else {
         &tally.wrong
     };
     what.fetch_add(1, Ordering::Relaxed);
-    if !std::ptr::eq(what, &tally.unheard) {
+    if !std::ptr::eq(what, &tally.closed_early) {
         let mut example = tally.example.lock().unwrap_or_else(PoisonError::into_inner);
-        example
-            .get_or_insert_with(|| format!("expected {:?}, received {heard:?}, for {:02x?}", talk.answers, talk.bytes));
+        example.get_or_insert_with(|| {
+            format!("expected {:?}, received {received:?}, for {:02x?}", case.answers, case.bytes)
+        });
     }
     Ok(())
 }
 
-fn talk(rng: &mut Rng) -> Talk {
-    let one = |bytes: Vec<u8>, answers: Vec<ErrorCode>| Talk { bytes, frames: 1, answers };
+fn random_case(rng: &mut Rng) -> Case {
+    let one = |bytes: Vec<u8>, answers: Vec<ErrorCode>| Case { bytes, frames: 1, answers };
     let after_hello = |frame: &[u8]| [&hello()[..], frame].concat();
     match rng.u8(..7) {
         // Truncated frame.
@@ -156,7 +157,7 @@ fn talk(rng: &mut Rng) -> Talk {
                     .expect("most op codes are unused");
                 bytes.extend(frame);
             }
-            Talk { bytes, frames, answers: vec![ErrorCode::UnknownOp; frames as usize] }
+            Case { bytes, frames, answers: vec![ErrorCode::UnknownOp; frames as usize] }
         }
         // Random bytes, with or without a plausible length.
         4 => {

@@ -66,14 +66,14 @@ impl Findings {
     }
 
     /// Adds a remark, such as an example of an error.
-    pub fn say(&mut self, words: impl Into<String>) {
+    pub fn remark(&mut self, words: impl Into<String>) {
         self.words.push(words.into());
     }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
-enum Came {
+enum Status {
     Passed,
     Failed,
     /// The scenario cannot run on this machine.
@@ -84,23 +84,23 @@ enum Came {
 #[derive(Debug, Serialize)]
 pub struct Verdict {
     scenario: Scenario,
-    verdict: Came,
+    verdict: Status,
     secs: f64,
     findings: Vec<Finding>,
     words: Vec<String>,
 }
 
 impl Verdict {
-    pub fn new(scenario: Scenario, findings: Findings, played: Result<(), CheckError>, took: Duration) -> Verdict {
+    pub fn new(scenario: Scenario, findings: Findings, result: Result<(), CheckError>, took: Duration) -> Verdict {
         let Findings { all, mut words, .. } = findings;
-        let verdict = match &played {
-            Ok(()) if all.iter().any(|finding| finding.failed) => Came::Failed,
-            Ok(()) => Came::Passed,
-            Err(CheckError::Impossible(_)) => Came::Impossible,
+        let verdict = match &result {
+            Ok(()) if all.iter().any(|finding| finding.failed) => Status::Failed,
+            Ok(()) => Status::Passed,
+            Err(CheckError::Impossible(_)) => Status::Impossible,
             // An unresponsive server is exactly the failure that the scenarios look for.
-            Err(_) => Came::Failed,
+            Err(_) => Status::Failed,
         };
-        words.extend(played.err().map(|error| chain(&error)));
+        words.extend(result.err().map(|error| chain(&error)));
         Verdict { scenario, verdict, secs: took.as_secs_f64(), findings: all, words }
     }
 }
@@ -125,9 +125,9 @@ impl Verdict {
     fn line(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let name = self.scenario.to_possible_value().expect("no value is skipped").get_name().to_owned();
         let verdict = match self.verdict {
-            Came::Passed => "passed",
-            Came::Failed => "FAILED",
-            Came::Impossible => "not possible here",
+            Status::Passed => "passed",
+            Status::Failed => "FAILED",
+            Status::Impossible => "not possible here",
         };
         write!(f, "{name:<12} {verdict:<18} {:>6.1} s", self.secs)
     }
@@ -151,8 +151,8 @@ pub struct Report {
 
 impl Report {
     pub fn new(seed: u64, scenarios: Vec<Verdict>) -> Report {
-        let has = |came| scenarios.iter().any(|verdict| verdict.verdict == came);
-        Report { failed: has(Came::Failed), could_not: has(Came::Impossible), seed, scenarios }
+        let has = |status| scenarios.iter().any(|verdict| verdict.verdict == status);
+        Report { failed: has(Status::Failed), could_not: has(Status::Impossible), seed, scenarios }
     }
 }
 
@@ -170,25 +170,25 @@ impl fmt::Display for Report {
 mod tests {
     use super::*;
 
-    fn verdict(untimed: bool, find: impl FnOnce(&mut Findings), played: Result<(), CheckError>) -> Came {
+    fn verdict(untimed: bool, find: impl FnOnce(&mut Findings), result: Result<(), CheckError>) -> Status {
         let mut findings = Findings::new(untimed);
         find(&mut findings);
-        Verdict::new(Scenario::Stop, findings, played, Duration::ZERO).verdict
+        Verdict::new(Scenario::Stop, findings, result, Duration::ZERO).verdict
     }
 
     #[test]
     fn violated_limit_fails_except_times_when_untimed() {
-        assert_eq!(verdict(false, |found| found.at_most("n", 1.0, 1.0), Ok(())), Came::Passed);
-        assert_eq!(verdict(true, |found| found.at_most("n", 2.0, 1.0), Ok(())), Came::Failed);
-        assert_eq!(verdict(true, |found| found.at_least("n", 0.0, 1.0), Ok(())), Came::Failed);
-        assert_eq!(verdict(true, |found| found.at_most("n", f64::NAN, 1.0), Ok(())), Came::Failed);
-        assert_eq!(verdict(false, |found| found.time_at_most("n", 2.0, 1.0), Ok(())), Came::Failed);
-        assert_eq!(verdict(true, |found| found.time_at_most("n", 2.0, 1.0), Ok(())), Came::Passed);
+        assert_eq!(verdict(false, |found| found.at_most("n", 1.0, 1.0), Ok(())), Status::Passed);
+        assert_eq!(verdict(true, |found| found.at_most("n", 2.0, 1.0), Ok(())), Status::Failed);
+        assert_eq!(verdict(true, |found| found.at_least("n", 0.0, 1.0), Ok(())), Status::Failed);
+        assert_eq!(verdict(true, |found| found.at_most("n", f64::NAN, 1.0), Ok(())), Status::Failed);
+        assert_eq!(verdict(false, |found| found.time_at_most("n", 2.0, 1.0), Ok(())), Status::Failed);
+        assert_eq!(verdict(true, |found| found.time_at_most("n", 2.0, 1.0), Ok(())), Status::Passed);
     }
 
     #[test]
     fn unsupported_scenario_is_skipped_and_error_fails() {
-        assert_eq!(verdict(false, |_| {}, Err(CheckError::Impossible("no root"))), Came::Impossible);
-        assert_eq!(verdict(false, |_| {}, Err(CheckError::Nothing("no answer"))), Came::Failed);
+        assert_eq!(verdict(false, |_| {}, Err(CheckError::Impossible("no root"))), Status::Impossible);
+        assert_eq!(verdict(false, |_| {}, Err(CheckError::Inconclusive("no answer"))), Status::Failed);
     }
 }

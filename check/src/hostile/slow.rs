@@ -10,9 +10,9 @@ use rustix::net::sockopt::set_socket_recv_buffer_size;
 use seriatim_client::ClientOptions;
 use seriatim_wire::{BODY_BYTES_MAX, FrameWriter, Op, request};
 
-use super::Stage;
+use super::Context;
 use super::report::Findings;
-use super::well_behaved::{Neighbours, while_attacked};
+use super::well_behaved::{WellBehaved, while_attacked};
 use crate::error::{CheckError, doing};
 use crate::harness::process_stats::resident_bytes;
 use crate::harness::raw_connection::{connect, hello};
@@ -39,50 +39,50 @@ const HELLO_WITHIN: Duration = Duration::from_secs(14);
 struct Peer {
     stream: TcpStream,
     /// The bytes that the client sends repeatedly.
-    says: Vec<u8>,
-    said: usize,
+    bytes: Vec<u8>,
+    sent: usize,
     /// The client writes as much as it can and never reads.
-    is_deaf: bool,
+    never_reads: bool,
     /// The client never completes its hello.
-    is_stranger: bool,
+    is_unauthenticated: bool,
     is_closed: bool,
 }
 
-pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError> {
-    let server = Server::start(ServerSetup::within(&stage.directory))?;
-    let pid = server.process_id().ok_or(CheckError::Gone)?;
+pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckError> {
+    let server = Server::start(ServerSetup::within(&context.directory))?;
+    let pid = server.process_id().ok_or(CheckError::ServerGone)?;
     let memory = || resident_bytes(pid).map_err(doing("read the server's memory usage"));
-    let mut neighbours = Neighbours::connect(stage, &server, &ClientOptions::default())?;
-    neighbours.settled_after = FILLED_AFTER;
+    let mut clients = WellBehaved::connect(context, &server, &ClientOptions::default())?;
+    clients.settled_after = FILLED_AFTER;
     let grown = AtomicU64::new(0);
     let hold = |is_over: &AtomicBool| -> Result<Vec<Peer>, CheckError> {
         let before = memory()?;
-        let mut peers = peers(server.address(), stage.args.peers).map_err(doing("connect slow clients"))?;
+        let mut peers = peers(server.address(), context.args.peers).map_err(doing("connect slow clients"))?;
         let mut byte_at = Instant::now();
         while !is_over.load(Ordering::Relaxed) {
             let is_time = byte_at <= Instant::now();
-            peers.iter_mut().filter(|peer| peer.is_deaf || is_time).for_each(Peer::speak);
+            peers.iter_mut().filter(|peer| peer.never_reads || is_time).for_each(Peer::send);
             byte_at += if is_time { BYTE_EVERY } else { Duration::ZERO };
             grown.fetch_max(memory()?.saturating_sub(before), Ordering::Relaxed);
             std::thread::sleep(PAUSE);
         }
         Ok(peers)
     };
-    let beside = neighbours.beside(|_, is_over| hold(is_over).map(drop))?;
-    findings.note("slow clients", f64::from(stage.args.peers));
-    neighbours.judge(&beside, SLOWER_MAX, findings);
-    if !stage.args.quick {
-        let mut strangers = 0;
+    let impact = clients.compare(|_, is_over| hold(is_over).map(drop))?;
+    findings.note("slow clients", f64::from(context.args.peers));
+    clients.check_latency(&impact, SLOWER_MAX, findings);
+    if !context.args.quick {
+        let mut unauthenticated = 0;
         let stay = |is_over: &AtomicBool| {
-            strangers = hold(is_over)?.iter().filter(|peer| peer.is_stranger && !peer.is_closed).count();
+            unauthenticated = hold(is_over)?.iter().filter(|peer| peer.is_unauthenticated && !peer.is_closed).count();
             Ok(())
         };
-        while_attacked(stay, || stage.wait(HELLO_WITHIN))?;
-        findings.at_most("clients still connected without a complete hello", strangers as f64, 0.0);
+        while_attacked(stay, || context.wait(HELLO_WITHIN))?;
+        findings.at_most("clients still connected without a complete hello", unauthenticated as f64, 0.0);
     }
     let [grown, limit] = [grown.into_inner(), GROWN_MAX].map(|bytes| (bytes >> 20) as f64);
     findings.at_most("server's memory grew by, MiB", grown, limit);
-    findings.at_most("incorrect server counters", neighbours.counters_off()? as f64, 0.0);
+    findings.at_most("incorrect server counters", clients.wrong_counters()? as f64, 0.0);
     Ok(())
 }
 
@@ -93,22 +93,29 @@ fn peers(address: &str, count: u32) -> io::Result<Vec<Peer>> {
     let mut huge = Vec::new();
     FrameWriter::request(&mut huge, Op::Commit, 2).finish();
     huge[..4].copy_from_slice(&BODY_BYTES_MAX.to_le_bytes());
-    let peer = |stream: TcpStream, says: &[u8], is_deaf: bool, is_stranger: bool| {
+    let peer = |stream: TcpStream, bytes: &[u8], never_reads: bool, is_unauthenticated: bool| {
         stream.set_nonblocking(true)?;
-        if is_deaf {
+        if never_reads {
             // A small receive buffer forces the server to hold the unread replies.
             set_socket_recv_buffer_size(&stream, 4096)?;
         }
-        io::Result::Ok(Peer { stream, says: says.to_vec(), said: 0, is_deaf, is_stranger, is_closed: false })
+        io::Result::Ok(Peer {
+            stream,
+            bytes: bytes.to_vec(),
+            sent: 0,
+            never_reads,
+            is_unauthenticated,
+            is_closed: false,
+        })
     };
-    let strangers = count / 4;
+    let unauthenticated = count / 4;
     let mut peers = Vec::new();
-    for (number, stream) in connect(address, count - strangers)?.into_iter().enumerate() {
+    for (number, stream) in connect(address, count - unauthenticated)?.into_iter().enumerate() {
         // Two of the three quarters.
-        let is_deaf = number % 3 != 0;
-        peers.push(peer(stream, if is_deaf { &ping } else { &huge }, is_deaf, false)?);
+        let never_reads = number % 3 != 0;
+        peers.push(peer(stream, if never_reads { &ping } else { &huge }, never_reads, false)?);
     }
-    for _ in 0..strangers {
+    for _ in 0..unauthenticated {
         peers.push(peer(TcpStream::connect(address)?, &hello()[..HELLO_IN_PART], false, true)?);
     }
     Ok(peers)
@@ -116,15 +123,15 @@ fn peers(address: &str, count: u32) -> io::Result<Vec<Peer>> {
 
 impl Peer {
     /// Writes until the socket blocks, or a single byte for a trickling client.
-    fn speak(&mut self) {
+    fn send(&mut self) {
         while !self.is_closed {
-            let rest = &self.says[self.said..];
-            match self.stream.write(if self.is_deaf { rest } else { &rest[..1] }) {
-                Ok(count) => self.said = (self.said + count) % self.says.len(),
+            let rest = &self.bytes[self.sent..];
+            match self.stream.write(if self.never_reads { rest } else { &rest[..1] }) {
+                Ok(count) => self.sent = (self.sent + count) % self.bytes.len(),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(_) => self.is_closed = true,
             }
-            if !self.is_deaf {
+            if !self.never_reads {
                 return;
             }
         }

@@ -9,10 +9,10 @@ use seriatim_client::{Client, ClientOptions};
 use seriatim_core::Status;
 use seriatim_wire::ErrorCode;
 
-use super::Stage;
+use super::Context;
 use super::report::Findings;
 use crate::error::{CheckError, doing};
-use crate::harness::raw_connection::{connect, hear_out};
+use crate::harness::raw_connection::{connect, read_until_closed};
 use crate::harness::server::{Server, ServerSetup, StorageKind};
 use crate::kills::load;
 
@@ -23,22 +23,22 @@ const LISTENERS: u32 = 50;
 /// How long a stop may take.
 const STOPS_WITHIN: Duration = Duration::from_secs(10);
 /// Timeout for the process to exit.
-const PATIENCE: Duration = Duration::from_secs(20);
+const TIMEOUT: Duration = Duration::from_secs(20);
 /// Exit code of a server that could not stop cleanly, and of one that panicked.
 const NOT_CLEAN: i32 = 1;
 const PANICKED: i32 = 101;
 
-pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError> {
-    under_load(stage, findings)?;
-    stage.check_interrupted()?;
+pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckError> {
+    under_load(context, findings)?;
+    context.check_interrupted()?;
     // The disk hangs during shutdown.
-    let stuck = planted(stage, "stuck-disk")?;
+    let stuck = start_with_bug(context, "stuck-disk")?;
     let (took, code) = stop(&stuck)?;
     findings.time_at_most("with a stuck disk: seconds to shut down", took, STOPS_WITHIN.as_secs_f64());
     findings.at_most("  exit codes other than 1", f64::from(u8::from(code != Some(NOT_CLEAN))), 0.0);
     // The server may panic before or just after it starts listening.
-    let code = match planted(stage, "panic-in-a-thread") {
-        Ok(server) => server.ended_within(PATIENCE)?.and_then(|status| status.code()),
+    let code = match start_with_bug(context, "panic-in-a-thread") {
+        Ok(server) => server.ended_within(TIMEOUT)?.and_then(|status| status.code()),
         Err(CheckError::ServerEnded { status, .. }) => status.code(),
         Err(error) => return Err(error),
     };
@@ -47,10 +47,10 @@ pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError
 }
 
 /// Starts an in-memory server with an injected fault.
-fn planted(stage: &Stage<'_>, plant: &str) -> Result<Server, CheckError> {
-    let directory = stage.directory.join(plant);
+fn start_with_bug(context: &Context<'_>, bug: &str) -> Result<Server, CheckError> {
+    let directory = context.directory.join(bug);
     std::fs::create_dir(&directory).map_err(doing("create a directory"))?;
-    let arguments = vec!["--plant".into(), plant.into()];
+    let arguments = vec!["--plant".into(), bug.into()];
     Server::start(ServerSetup { storage: StorageKind::Memory, arguments, ..ServerSetup::within(&directory) })
 }
 
@@ -58,24 +58,24 @@ fn planted(stage: &Stage<'_>, plant: &str) -> Result<Server, CheckError> {
 fn stop(server: &Server) -> Result<(f64, Option<i32>), CheckError> {
     let asked = Instant::now();
     server.signal(Signal::TERM)?;
-    let ended = server.ended_within(PATIENCE)?;
+    let ended = server.ended_within(TIMEOUT)?;
     Ok((asked.elapsed().as_secs_f64(), ended.and_then(|status| status.code())))
 }
 
-fn under_load(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError> {
-    let server = Server::start(ServerSetup::within(&stage.directory))?;
+fn under_load(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckError> {
+    let server = Server::start(ServerSetup::within(&context.directory))?;
     let mut stopped = (0.0, None);
-    let (mut told, mut left_hanging) = (0, 0);
+    let (mut notified, mut left_hanging) = (0, 0);
     let seen = load::run(server.address(), WORKERS, |_| {
         let mut live = || {
             let mut listeners = connect(server.address(), LISTENERS).map_err(doing("connect listeners"))?;
-            thread::sleep(Duration::from_millis(stage.args.side_ms));
+            thread::sleep(Duration::from_millis(context.args.side_ms));
             stopped = stop(&server)?;
             for listener in &mut listeners {
                 listener.set_read_timeout(Some(STOPS_WITHIN)).map_err(doing("listen"))?;
-                let heard = hear_out(listener).map_err(doing("listen"))?;
-                told += u32::from(heard.errors.last() == Some(&ErrorCode::ShuttingDown));
-                left_hanging += u32::from(!heard.is_closed);
+                let received = read_until_closed(listener).map_err(doing("listen"))?;
+                notified += u32::from(received.errors.last() == Some(&ErrorCode::ShuttingDown));
+                left_hanging += u32::from(!received.is_closed);
             }
             Ok(())
         };
@@ -87,7 +87,7 @@ fn under_load(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckErr
     let (took, code) = stopped;
     findings.time_at_most("under load: seconds to shut down", took, STOPS_WITHIN.as_secs_f64());
     findings.at_most("  exit codes other than 0", f64::from(u8::from(code != Some(0))), 0.0);
-    findings.at_least("  of 50 idle connections, notified of the shutdown", f64::from(told), f64::from(LISTENERS));
+    findings.at_least("  of 50 idle connections, notified of the shutdown", f64::from(notified), f64::from(LISTENERS));
     findings.at_most("  neither notified nor closed", f64::from(left_hanging), 0.0);
 
     server.restart()?;

@@ -14,12 +14,12 @@ use seriatim_client::{Cause, Client, ClientOptions, Error, Tls};
 use seriatim_net::Tokens;
 use seriatim_wire::{ErrorCode, Role};
 
-use super::Stage;
+use super::Context;
 use super::report::Findings;
-use super::well_behaved::{Neighbours, on_threads};
+use super::well_behaved::{WellBehaved, on_threads};
 use crate::error::{CheckError, doing};
 use crate::harness::process_stats::resident_bytes;
-use crate::harness::raw_connection::{hear_out, hello};
+use crate::harness::raw_connection::{hello, read_until_closed};
 use crate::harness::server::{Server, ServerSetup, StorageKind};
 use seriatim_console::open_files::raise_limit;
 
@@ -36,9 +36,9 @@ const FEWER_MAX: f64 = 2.0;
 /// Limit for the server's memory growth: 64 MiB.
 const GROWN_MAX: u64 = 64 << 20;
 /// The server's connection limit.
-const PLACES: usize = 10_000;
+const SLOTS: usize = 10_000;
 /// Limit for the time to connect while unauthenticated connections fill every slot.
-const LET_IN_WITHIN: Duration = Duration::from_secs(1);
+const CONNECT_WITHIN: Duration = Duration::from_secs(1);
 /// Timeout for reloading files, and for closing a connection that sends invalid data.
 const ANSWER_WITHIN: Duration = Duration::from_secs(15);
 
@@ -48,10 +48,10 @@ struct Files {
     certificate: PathBuf,
 }
 
-pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError> {
-    let mut rng = Rng::with_seed(stage.seed);
+pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckError> {
+    let mut rng = Rng::with_seed(context.seed);
     let secret: String = std::iter::repeat_with(|| format!("{:016x}", rng.u64(..))).take(4).collect();
-    let path = |name: &str| stage.directory.join(name);
+    let path = |name: &str| context.directory.join(name);
     let (files, key) = (Files { tokens: path("tokens"), certificate: path("certificate.pem") }, path("key.pem"));
     write(&files.tokens, &Tokens::line(Role::Client, "friend", &secret))?;
     write(&files.certificate, CERTIFICATE)?;
@@ -60,21 +60,21 @@ pub fn play(stage: &Stage<'_>, findings: &mut Findings) -> Result<(), CheckError
     let arguments = arguments.iter().flat_map(|(name, path)| [(*name).into(), path.to_string_lossy().into()]);
     // Keeps TLS handshakes off the request handler's thread.
     let arguments = arguments.chain(["--io-threads".into(), "1".into()]).collect();
-    let server = Server::start(ServerSetup { arguments, ..ServerSetup::within(&stage.directory) })?;
-    let friend = options(CERTIFICATE, &secret)?;
+    let server = Server::start(ServerSetup { arguments, ..ServerSetup::within(&context.directory) })?;
+    let valid = options(CERTIFICATE, &secret)?;
 
-    logins(stage, &server, &files, &friend, findings)?;
-    stage.check_interrupted()?;
-    places(&server, &friend, findings)?;
-    let wrong_ways = wrong_ways(stage, &server, &files, &secret)?;
-    for way in &wrong_ways {
-        findings.say(format!("not refused: {way}"));
+    logins(context, &server, &files, &valid, findings)?;
+    context.check_interrupted()?;
+    fill_slots(&server, &valid, findings)?;
+    let invalid_attempts = invalid_attempts(context, &server, &files, &secret)?;
+    for way in &invalid_attempts {
+        findings.remark(format!("not refused: {way}"));
     }
-    findings.at_most("invalid connection attempts that were accepted", wrong_ways.len() as f64, 0.0);
+    findings.at_most("invalid connection attempts that were accepted", invalid_attempts.len() as f64, 0.0);
 
-    let words = server.words()?;
+    let text = server.output()?;
     let key = KEY.lines().filter(|line| !line.starts_with('-') && !line.is_empty());
-    let said = key.chain([secret.as_str(), WRONG_TOKEN]).filter(|secret| words.contains(secret)).count();
+    let said = key.chain([secret.as_str(), WRONG_TOKEN]).filter(|secret| text.contains(secret)).count();
     findings.at_most("secrets in the server's log", said as f64, 0.0);
     Ok(())
 }
@@ -98,19 +98,19 @@ fn is_unauthorized(connected: &Result<Client, Error>) -> bool {
 
 /// Tries wrong tokens continuously, with a reload of the token file in each round.
 fn logins(
-    stage: &Stage<'_>,
+    context: &Context<'_>,
     server: &Server,
     files: &Files,
-    friend: &ClientOptions,
+    valid: &ClientOptions,
     findings: &mut Findings,
 ) -> Result<(), CheckError> {
-    let pid = server.process_id().ok_or(CheckError::Gone)?;
+    let pid = server.process_id().ok_or(CheckError::ServerGone)?;
     let memory = || resident_bytes(pid).map_err(doing("read the server's memory usage"));
     let tokens = std::fs::read_to_string(&files.tokens).map_err(doing("read the tokens"))?;
-    let neighbours = Neighbours::connect(stage, server, friend)?;
-    let (tried, let_in, grown) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
-    let share = stage.args.logins.div_ceil(u64::from(stage.args.rounds));
-    let beside = neighbours.beside(|round, is_over| {
+    let clients = WellBehaved::connect(context, server, valid)?;
+    let (tried, accepted, grown) = (AtomicU64::new(0), AtomicU64::new(0), AtomicU64::new(0));
+    let share = context.args.logins.div_ceil(u64::from(context.args.rounds));
+    let impact = clients.compare(|round, is_over| {
         let (before, until) = (memory()?, share * u64::from(round + 1));
         // Add a token and keep the existing ones.
         let more = Tokens::line(Role::Client, "newcomer", &format!("{round}"));
@@ -118,31 +118,31 @@ fn logins(
         server.signal(Signal::HUP)?;
         on_threads(ATTACKERS, |_| {
             while !is_over.load(Ordering::Relaxed) || tried.load(Ordering::Relaxed) < until {
-                stage.check_interrupted()?;
+                context.check_interrupted()?;
                 let token = format!("{WRONG_TOKEN}{}", tried.fetch_add(1, Ordering::Relaxed));
-                let options = ClientOptions { token: Some(token.as_str().into()), ..friend.clone() };
+                let options = ClientOptions { token: Some(token.as_str().into()), ..valid.clone() };
                 let is_refused = is_unauthorized(&Client::connect(server.address(), options));
-                let_in.fetch_add(u64::from(!is_refused), Ordering::Relaxed);
+                accepted.fetch_add(u64::from(!is_refused), Ordering::Relaxed);
             }
             Ok(())
         })?;
         grown.fetch_max(memory()?.saturating_sub(before), Ordering::Relaxed);
         Ok(())
     })?;
-    findings.at_least("logins with a wrong token", tried.into_inner() as f64, stage.args.logins as f64);
-    findings.at_most("  not rejected as unauthorized", let_in.into_inner() as f64, 0.0);
-    neighbours.judge_rate(&beside, FEWER_MAX, findings);
+    findings.at_least("logins with a wrong token", tried.into_inner() as f64, context.args.logins as f64);
+    findings.at_most("  not rejected as unauthorized", accepted.into_inner() as f64, 0.0);
+    clients.check_throughput(&impact, FEWER_MAX, findings);
     let [grown, limit] = [grown.into_inner(), GROWN_MAX].map(|bytes| (bytes >> 20) as f64);
     findings.at_most("server's memory grew by, MiB", grown, limit);
-    findings.at_most("incorrect server counters", neighbours.counters_off()? as f64, 0.0);
+    findings.at_most("incorrect server counters", clients.wrong_counters()? as f64, 0.0);
     Ok(())
 }
 
 /// Fills every connection slot with silent connections, then connects a valid client.
-fn places(server: &Server, friend: &ClientOptions, findings: &mut Findings) -> Result<(), CheckError> {
-    let wanted = PLACES + PLACES / 100;
+fn fill_slots(server: &Server, valid: &ClientOptions, findings: &mut Findings) -> Result<(), CheckError> {
+    let wanted = SLOTS + SLOTS / 100;
     if raise_limit() < wanted as u64 + 100 {
-        findings.say(format!("skipped filling all connection slots: it needs {wanted} open files (ulimit -Hn)"));
+        findings.remark(format!("skipped filling all connection slots: it needs {wanted} open files (ulimit -Hn)"));
         return Ok(());
     }
     let connect = |number: usize| {
@@ -155,18 +155,18 @@ fn places(server: &Server, friend: &ClientOptions, findings: &mut Findings) -> R
     let silent =
         (0..wanted).map(connect).collect::<io::Result<Vec<_>>>().map_err(doing("open unauthenticated connections"))?;
     let started = Instant::now();
-    let connected = Client::connect(server.address(), friend.clone());
+    let connected = Client::connect(server.address(), valid.clone());
     let took = if connected.is_ok() { started.elapsed().as_secs_f64() } else { f64::INFINITY };
     findings.note("silent unauthenticated connections", silent.len() as f64);
     // Unlike the time limit, this also applies with `--untimed`.
     findings.at_most("  valid clients locked out", f64::from(u8::from(connected.is_err())), 0.0);
-    findings.time_at_most("  seconds for a valid client to connect", took, LET_IN_WITHIN.as_secs_f64());
+    findings.time_at_most("  seconds for a valid client to connect", took, CONNECT_WITHIN.as_secs_f64());
     Ok(())
 }
 
 /// Makes each kind of invalid connection attempt. Returns those that were not rejected.
-fn wrong_ways(
-    stage: &Stage<'_>,
+fn invalid_attempts(
+    context: &Context<'_>,
     server: &Server,
     files: &Files,
     secret: &str,
@@ -183,7 +183,7 @@ fn wrong_ways(
     expect(closes(server, &hello()).map_err(doing("send a plaintext hello"))?, "plaintext to a TLS server");
     expect(closes(server, b"GET / HTTP/1.1\r\n\r\n").map_err(doing("send an HTTP request"))?, "HTTP");
 
-    let directory = stage.directory.join("plain");
+    let directory = context.directory.join("plain");
     std::fs::create_dir(&directory).map_err(doing("create a directory"))?;
     let plain = Server::start(ServerSetup { storage: StorageKind::Memory, ..ServerSetup::within(&directory) })?;
     expect(Client::connect(plain.address(), options(CERTIFICATE, secret)?).is_err(), "TLS to a plaintext server");
@@ -201,19 +201,19 @@ fn wrong_ways(
 }
 
 /// Whether the server closes a connection that sends these bytes, without a successful reply.
-fn closes(server: &Server, words: &[u8]) -> io::Result<bool> {
+fn closes(server: &Server, text: &[u8]) -> io::Result<bool> {
     let mut stream = TcpStream::connect(server.address())?;
     stream.set_read_timeout(Some(ANSWER_WITHIN))?;
-    stream.write_all(words)?;
-    let heard = hear_out(&mut stream)?;
-    Ok(heard.is_closed && heard.replies == 0)
+    stream.write_all(text)?;
+    let received = read_until_closed(&mut stream)?;
+    Ok(received.is_closed && received.replies == 0)
 }
 
 /// Polls `condition` until it holds; false on timeout.
-fn eventually(mut is_so: impl FnMut() -> Result<bool, CheckError>) -> Result<bool, CheckError> {
+fn eventually(mut condition: impl FnMut() -> Result<bool, CheckError>) -> Result<bool, CheckError> {
     let give_up = Instant::now() + ANSWER_WITHIN;
     while Instant::now() < give_up {
-        if is_so()? {
+        if condition()? {
             return Ok(true);
         }
         thread::sleep(Duration::from_millis(5));

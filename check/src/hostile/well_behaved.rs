@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use seriatim_client::{Client, ClientOptions, Error};
 use seriatim_core::{BeginOptions, ChangeSet};
 
-use super::Stage;
+use super::Context;
 use super::report::Findings;
 use crate::error::{CheckError, doing};
 use crate::harness::process_stats::median;
@@ -27,11 +27,11 @@ const PAUSE: Duration = Duration::from_millis(1);
 const GONE_WITHIN: Duration = Duration::from_secs(10);
 
 /// The clients and their counters.
-pub struct Neighbours<'a> {
+pub struct WellBehaved<'a> {
     clients: Vec<Client>,
     /// Delay between the start of an attack and the measurement.
     pub settled_after: Duration,
-    stage: &'a Stage<'a>,
+    context: &'a Context<'a>,
     committed: AtomicU64,
     failed: AtomicU64,
     /// The message of the first error.
@@ -39,9 +39,9 @@ pub struct Neighbours<'a> {
 }
 
 /// The effect of an attack on the clients. Times are p99 latencies in µs.
-pub struct Beside {
-    pub alone_us: f64,
-    pub beside_us: f64,
+pub struct Impact {
+    pub baseline_us: f64,
+    pub attacked_us: f64,
     /// Median of the ratios of each round.
     pub slower: f64,
     /// Median ratio of the throughput without the attack to that with it.
@@ -49,34 +49,34 @@ pub struct Beside {
 }
 
 /// The result of one measurement.
-struct Pace {
+struct Measurement {
     p99_us: f64,
     per_s: f64,
 }
 
-impl<'a> Neighbours<'a> {
+impl<'a> WellBehaved<'a> {
     /// Connects without retries, so that every disturbance shows as an error.
     pub fn connect(
-        stage: &'a Stage<'a>,
+        context: &'a Context<'a>,
         server: &Server,
         options: &ClientOptions,
-    ) -> Result<Neighbours<'a>, CheckError> {
+    ) -> Result<WellBehaved<'a>, CheckError> {
         let connect = |number: u64| {
             let options = ClientOptions { attempts_max: 1, session: number + 1, ..options.clone() };
             Client::connect(server.address(), options).map_err(|error| CheckError::Connect(error.into()))
         };
         let clients = (0..CLIENTS).map(connect).collect::<Result<_, _>>()?;
         let (committed, failed, example) = Default::default();
-        Ok(Neighbours { clients, settled_after: Duration::ZERO, stage, committed, failed, example })
+        Ok(WellBehaved { clients, settled_after: Duration::ZERO, context, committed, failed, example })
     }
 
     /// Runs transactions for `time` and returns their p99 latency.
     pub fn p99_us(&self, time: Duration) -> Result<f64, CheckError> {
-        self.pace(time).map(|pace| pace.p99_us)
+        self.measure(time).map(|measure| measure.p99_us)
     }
 
-    fn pace(&self, time: Duration) -> Result<Pace, CheckError> {
-        self.stage.check_interrupted()?;
+    fn measure(&self, time: Duration) -> Result<Measurement, CheckError> {
+        self.context.check_interrupted()?;
         let until = Instant::now() + time;
         let mut all: Vec<f64> = thread::scope(|scope| {
             let work = |client| scope.spawn(move || self.work(client, until));
@@ -88,7 +88,7 @@ impl<'a> Neighbours<'a> {
             return Err(CheckError::Unserved(example.unwrap_or_else(|| "no answer".into())));
         }
         all.sort_unstable_by(f64::total_cmp);
-        Ok(Pace { p99_us: all[all.len() * 99 / 100], per_s: all.len() as f64 / time.as_secs_f64() })
+        Ok(Measurement { p99_us: all[all.len() * 99 / 100], per_s: all.len() as f64 / time.as_secs_f64() })
     }
 
     fn work(&self, client: &Client, until: Instant) -> Vec<f64> {
@@ -119,29 +119,29 @@ impl<'a> Neighbours<'a> {
     }
 
     /// Measures each round without and with `attack`, which must run until its flag is set.
-    pub fn beside(
+    pub fn compare(
         &self,
         attack: impl Fn(u32, &AtomicBool) -> Result<(), CheckError> + Sync,
-    ) -> Result<Beside, CheckError> {
-        let side = Duration::from_millis(self.stage.args.side_ms);
+    ) -> Result<Impact, CheckError> {
+        let duration = Duration::from_millis(self.context.args.side_ms);
         self.p99_us(WARM_UP)?;
-        let (mut alone, mut beside, mut slower, mut fewer) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
-        for round in 0..self.stage.args.rounds {
-            let without = self.pace(side)?;
+        let (mut baseline, mut attacked, mut slower, mut fewer) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+        for round in 0..self.context.args.rounds {
+            let without = self.measure(duration)?;
             let with = while_attacked(
                 |is_over| attack(round, is_over),
                 || {
-                    self.stage.wait(self.settled_after)?;
-                    self.pace(side)
+                    self.context.wait(self.settled_after)?;
+                    self.measure(duration)
                 },
             )?;
-            alone.push(without.p99_us);
-            beside.push(with.p99_us);
+            baseline.push(without.p99_us);
+            attacked.push(with.p99_us);
             slower.push(with.p99_us / without.p99_us);
             fewer.push(without.per_s / with.per_s);
         }
-        let [alone_us, beside_us, slower, fewer] = [alone, beside, slower, fewer].map(median);
-        Ok(Beside { alone_us, beside_us, slower, fewer })
+        let [baseline_us, attacked_us, slower, fewer] = [baseline, attacked, slower, fewer].map(median);
+        Ok(Impact { baseline_us, attacked_us, slower, fewer })
     }
 
     /// Number of failed transactions.
@@ -150,31 +150,31 @@ impl<'a> Neighbours<'a> {
     }
 
     /// Applies a limit to the increase in latency.
-    pub fn judge(&self, beside: &Beside, slower_max: f64, findings: &mut Findings) {
-        findings.note("p99 of well-behaved clients, baseline, us", beside.alone_us);
-        findings.note("  during the attack, us", beside.beside_us);
-        findings.time_at_most("  ratio to baseline", beside.slower, slower_max);
-        self.judge_errors(findings);
+    pub fn check_latency(&self, impact: &Impact, slower_max: f64, findings: &mut Findings) {
+        findings.note("p99 of well-behaved clients, baseline, us", impact.baseline_us);
+        findings.note("  during the attack, us", impact.attacked_us);
+        findings.time_at_most("  ratio to baseline", impact.slower, slower_max);
+        self.check_errors(findings);
     }
 
     /// Applies a limit to the drop in throughput. Latency is only reported.
-    pub fn judge_rate(&self, beside: &Beside, fewer_max: f64, findings: &mut Findings) {
-        findings.note("p99 of well-behaved clients, baseline, us", beside.alone_us);
-        findings.note("  during the attack, us", beside.beside_us);
-        findings.time_at_most("  baseline throughput / throughput during the attack", beside.fewer, fewer_max);
-        self.judge_errors(findings);
+    pub fn check_throughput(&self, impact: &Impact, fewer_max: f64, findings: &mut Findings) {
+        findings.note("p99 of well-behaved clients, baseline, us", impact.baseline_us);
+        findings.note("  during the attack, us", impact.attacked_us);
+        findings.time_at_most("  baseline throughput / throughput during the attack", impact.fewer, fewer_max);
+        self.check_errors(findings);
     }
 
-    fn judge_errors(&self, findings: &mut Findings) {
+    fn check_errors(&self, findings: &mut Findings) {
         findings.at_most("  transactions that failed", self.failed() as f64, 0.0);
         if let Some(example) = self.example.lock().unwrap_or_else(PoisonError::into_inner).take() {
-            findings.say(example);
+            findings.remark(example);
         }
     }
 
     /// Waits for the attackers to be gone. Returns the number of server counters that these clients alone do not
     /// explain.
-    pub fn counters_off(&self) -> Result<u64, CheckError> {
+    pub fn wrong_counters(&self) -> Result<u64, CheckError> {
         let give_up = Instant::now() + GONE_WITHIN;
         loop {
             let state = self.clients[0].state().map_err(|error| CheckError::Connect(error.into()))?;
@@ -192,15 +192,15 @@ impl<'a> Neighbours<'a> {
 /// Runs `action` while `attack` runs on another thread, then sets the attack's stop flag.
 pub fn while_attacked<T>(
     attack: impl FnOnce(&AtomicBool) -> Result<(), CheckError> + Send,
-    doing_this: impl FnOnce() -> Result<T, CheckError>,
+    action: impl FnOnce() -> Result<T, CheckError>,
 ) -> Result<T, CheckError> {
     let is_over = AtomicBool::new(false);
     thread::scope(|scope| {
         let attacker = scope.spawn(|| {
-            step_back()?;
+            lower_priority()?;
             attack(&is_over)
         });
-        let done = doing_this();
+        let done = action();
         is_over.store(true, Ordering::SeqCst);
         joined(attacker)?;
         done
@@ -208,7 +208,7 @@ pub fn while_attacked<T>(
 }
 
 /// Gives this thread, and those it spawns, the lowest scheduling priority.
-fn step_back() -> Result<(), CheckError> {
+fn lower_priority() -> Result<(), CheckError> {
     let least = 19;
     rustix::process::nice(least).map(drop).map_err(|error| doing("lower the thread priority")(error.into()))
 }

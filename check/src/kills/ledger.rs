@@ -17,7 +17,7 @@ pub struct Seen {
     /// Commits that were acknowledged.
     pub committed: Vec<(WritePointer, CommitNumber)>,
     /// Transactions whose commit was sent and not answered.
-    pub doubtful: Vec<WritePointer>,
+    pub in_doubt: Vec<WritePointer>,
     /// Transactions whose commit was refused.
     pub refused: Vec<WritePointer>,
     /// The error, if the client library saw a snapshot or pointer regress.
@@ -26,9 +26,9 @@ pub struct Seen {
 
 /// The transactions to verify after a restart.
 #[derive(Debug)]
-pub struct Life {
+pub struct ToVerify {
     pub committed: HashMap<WritePointer, CommitNumber>,
-    pub doubtful: Vec<WritePointer>,
+    pub in_doubt: Vec<WritePointer>,
     pub refused: Vec<WritePointer>,
 }
 
@@ -53,7 +53,7 @@ pub struct Ledger {
 
 impl Ledger {
     /// Records the observations of one cycle.
-    pub fn live(&mut self, seen: Seen) -> Life {
+    pub fn add_cycle(&mut self, seen: Seen) -> ToVerify {
         let before = self.greatest;
         for pointer in seen.begun {
             if !self.pointers.insert(pointer) {
@@ -70,7 +70,7 @@ impl Ledger {
             self.acknowledged += 1;
             self.committed(*tx, *csn);
         }
-        Life { committed: seen.committed.into_iter().collect(), doubtful: seen.doubtful, refused: seen.refused }
+        ToVerify { committed: seen.committed.into_iter().collect(), in_doubt: seen.in_doubt, refused: seen.refused }
     }
 
     /// Records a confirmed commit.
@@ -87,9 +87,9 @@ impl Ledger {
         self.latest.iter().rev().take(REMEMBERED_MAX).copied().collect()
     }
 
-    fn example(&mut self, words: String) {
+    fn example(&mut self, text: String) {
         if self.examples.len() < EXAMPLES_MAX {
-            self.examples.push(words);
+            self.examples.push(text);
         }
     }
 }
@@ -102,7 +102,7 @@ mod tests {
         Seen {
             begun: begun.iter().copied().map(WritePointer).collect(),
             committed: committed.iter().map(|(tx, csn)| (WritePointer(*tx), CommitNumber(*csn))).collect(),
-            doubtful: Vec::new(),
+            in_doubt: Vec::new(),
             refused: Vec::new(),
             went_back: None,
         }
@@ -111,14 +111,14 @@ mod tests {
     #[test]
     fn duplicate_and_regressing_numbers_are_detected() {
         let mut ledger = Ledger::default();
-        ledger.live(seen(&[3, 1, 2], &[(1, 1), (3, 2)]));
-        ledger.live(seen(&[7, 5], &[(5, 3)]));
+        ledger.add_cycle(seen(&[3, 1, 2], &[(1, 1), (3, 2)]));
+        ledger.add_cycle(seen(&[7, 5], &[(5, 3)]));
         assert_eq!((ledger.duplicates, ledger.went_back, ledger.shared_numbers), (0, 0, 0));
-        ledger.live(seen(&[6, 8], &[(8, 4)]));
+        ledger.add_cycle(seen(&[6, 8], &[(8, 4)]));
         assert_eq!((ledger.duplicates, ledger.went_back, ledger.shared_numbers), (0, 1, 0));
-        ledger.live(seen(&[9, 9], &[]));
+        ledger.add_cycle(seen(&[9, 9], &[]));
         assert_eq!((ledger.duplicates, ledger.went_back, ledger.shared_numbers), (1, 1, 0));
-        ledger.live(seen(&[10], &[(10, 4)]));
+        ledger.add_cycle(seen(&[10], &[(10, 4)]));
         assert_eq!((ledger.duplicates, ledger.went_back, ledger.shared_numbers), (1, 1, 1));
         assert_eq!((ledger.acknowledged, ledger.examples.len()), (5, 3));
     }

@@ -50,7 +50,7 @@ impl Progress {
 pub fn run(
     address: &str,
     threads: u32,
-    live: impl FnOnce(&Progress) -> Result<(), CheckError>,
+    control: impl FnOnce(&Progress) -> Result<(), CheckError>,
 ) -> Result<Seen, CheckError> {
     let options = ClientOptions { attempts_max: 1, request_timeout: ANSWER_TIMEOUT, ..ClientOptions::default() };
     let client = Client::connect(address, options).map_err(|error| CheckError::Connect(error.into()))?;
@@ -64,7 +64,7 @@ pub fn run(
                 })
             })
             .collect();
-        live(&progress)?;
+        control(&progress)?;
         let mut all = Seen::default();
         for (worker, number) in workers.into_iter().zip(0..) {
             let seen = joined(worker);
@@ -73,7 +73,7 @@ pub fn run(
             }
             all.begun.extend(seen.begun);
             all.committed.extend(seen.committed);
-            all.doubtful.extend(seen.doubtful);
+            all.in_doubt.extend(seen.in_doubt);
             all.refused.extend(seen.refused);
         }
         Ok(all)
@@ -109,7 +109,7 @@ fn work(client: &Client, number: u32, progress: &Progress) -> Seen {
             }
             Err(error) if is_full(&error, progress) => seen.refused.push(pointer),
             Err(error) => {
-                seen.doubtful.push(pointer);
+                seen.in_doubt.push(pointer);
                 if !matches!(error, Error::Commit(_)) {
                     break;
                 }

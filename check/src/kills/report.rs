@@ -63,7 +63,7 @@ impl Report {
     }
 
     /// Records a refused commit that took effect.
-    pub fn undone(&mut self, tx: WritePointer, csn: CommitNumber) {
+    pub fn refused_but_committed(&mut self, tx: WritePointer, csn: CommitNumber) {
         self.refused_committed += 1;
         self.example(format!("{tx} was refused, and is commit {csn}"));
     }
@@ -74,14 +74,14 @@ impl Report {
         self.example(format!("{tx} was acknowledged as commit {csn}, and is {status:?}"));
     }
 
-    fn example(&mut self, words: String) {
+    fn example(&mut self, text: String) {
         if self.examples.len() < EXAMPLES_MAX {
-            self.examples.push(words);
+            self.examples.push(text);
         }
     }
 
     /// Computes the totals and sets `failed`.
-    pub fn judge(&mut self, ledger: &Ledger) {
+    pub fn finish(&mut self, ledger: &Ledger) {
         self.acknowledged = ledger.acknowledged;
         self.duplicate_write_pointers = ledger.duplicates;
         self.write_pointers_back = ledger.went_back;

@@ -8,7 +8,7 @@ use std::sync::{Mutex, PoisonError};
 use seriatim_core::WritePointer;
 use seriatim_kv::{Page, PageLimits, Store, StoreError, Versions};
 
-use super::protocol::{Answer, Field, Question, limits_to_wire, read_frame, write_frame};
+use super::protocol::{Field, Reply, Request, limits_to_wire, read_frame, write_frame};
 
 /// A store that lives in another process. Any number of threads may use it; each call in progress has a connection of
 /// its own, and idle ones are kept for the next.
@@ -33,10 +33,10 @@ impl HostedStore {
     /// # Errors
     /// If the host does not answer.
     pub fn recent(&self, limit: u32) -> Result<Vec<(Vec<u8>, WritePointer)>, StoreError> {
-        self.ask("list the newest versions", Question::Recent { limit })
+        self.call("list the newest versions", Request::Recent { limit })
     }
 
-    fn ask<T: Field>(&self, action: &'static str, question: Question<'_>) -> Result<T, StoreError> {
+    fn call<T: Field>(&self, action: &'static str, request: Request<'_>) -> Result<T, StoreError> {
         let refused = |error: io::Error| StoreError::Refused { action, source: error.into() };
         let doubtful = |error: io::Error| StoreError::Doubtful { action, source: error.into() };
         let idle = self.idle.lock().unwrap_or_else(PoisonError::into_inner).pop();
@@ -46,18 +46,18 @@ impl HostedStore {
         };
         let Connection { stream, buffer } = &mut connection;
         // Every early return drops the connection. After an I/O error the request is in doubt.
-        if !write_frame(stream, buffer, |out| question.encode(out)).map_err(doubtful)? {
+        if !write_frame(stream, buffer, |out| request.encode(out)).map_err(doubtful)? {
             return Err(refused(io::Error::new(io::ErrorKind::InvalidInput, "the request exceeds the frame limit")));
         }
         if !read_frame(stream, buffer).map_err(doubtful)? {
             return Err(doubtful(io::ErrorKind::UnexpectedEof.into()));
         }
-        let answer = Answer::decode(buffer).map_err(|error| doubtful(io::Error::other(error)))?;
+        let reply = Reply::decode(buffer).map_err(|error| doubtful(io::Error::other(error)))?;
         self.idle.lock().unwrap_or_else(PoisonError::into_inner).push(connection);
-        match answer {
-            Answer::Done(result) => Ok(result),
-            Answer::Refused(why) => Err(refused(io::Error::other(why))),
-            Answer::Doubtful(why) => Err(doubtful(io::Error::other(why))),
+        match reply {
+            Reply::Done(result) => Ok(result),
+            Reply::Refused(why) => Err(refused(io::Error::other(why))),
+            Reply::Doubtful(why) => Err(doubtful(io::Error::other(why))),
         }
     }
 }
@@ -66,25 +66,25 @@ impl Store for HostedStore {
     const VERSIONED: bool = true;
 
     fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
-        self.ask("put a version", Question::Put { row, version, value })
+        self.call("put a version", Request::Put { row, version, value })
     }
 
     fn remove(&self, row: &[u8], version: WritePointer) -> Result<(), StoreError> {
-        self.ask("remove a version", Question::Remove { row, version })
+        self.call("remove a version", Request::Remove { row, version })
     }
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
         let limit = u32::try_from(limit).unwrap_or(u32::MAX);
-        self.ask("read the versions of a row", Question::Versions { row, at_most, limit })
+        self.call("read the versions of a row", Request::Versions { row, at_most, limit })
     }
 
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
         let (rows, versions) = limits_to_wire(limits);
-        self.ask("scan rows", Question::Scan { start, end, at_most, rows, versions })
+        self.call("scan rows", Request::Scan { start, end, at_most, rows, versions })
     }
 
     fn flush(&self) -> Result<(), StoreError> {
-        self.ask("flush", Question::Flush)
+        self.call("flush", Request::Flush)
     }
 }
 
@@ -170,7 +170,7 @@ mod tests {
     #[test]
     fn put_without_a_host_fails_definitely() {
         let directory = tempfile::tempdir().unwrap();
-        let store = HostedStore::new(&directory.path().join("nobody"));
+        let store = HostedStore::new(&directory.path().join("missing"));
         assert!(store.put(b"row", WritePointer(1), None).unwrap_err().is_definite());
     }
 }

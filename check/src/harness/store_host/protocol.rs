@@ -20,7 +20,7 @@ pub const PAGE_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
 pub const WRITE_BYTES_MAX: usize = FRAME_BYTES_MAX / 4;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Question<'a> {
+pub enum Request<'a> {
     Put { row: &'a [u8], version: WritePointer, value: Option<&'a [u8]> },
     Remove { row: &'a [u8], version: WritePointer },
     Versions { row: &'a [u8], at_most: WritePointer, limit: u32 },
@@ -31,7 +31,7 @@ pub enum Question<'a> {
 
 /// A result, a definite failure, or a failure with an unknown effect.
 #[derive(Debug, PartialEq, Eq)]
-pub enum Answer<T> {
+pub enum Reply<T> {
     Done(T),
     Refused(String),
     Doubtful(String),
@@ -49,27 +49,27 @@ pub enum ProtocolError {
     UnknownCode(u8),
 }
 
-impl Question<'_> {
+impl Request<'_> {
     pub fn encode(&self, out: &mut Vec<u8>) {
         match *self {
-            Question::Put { row, version, value } => {
+            Request::Put { row, version, value } => {
                 out.push(1);
                 put_u64(out, version.0);
                 put_bytes(out, row);
                 put_value(out, value);
             }
-            Question::Remove { row, version } => {
+            Request::Remove { row, version } => {
                 out.push(2);
                 put_u64(out, version.0);
                 put_bytes(out, row);
             }
-            Question::Versions { row, at_most, limit } => {
+            Request::Versions { row, at_most, limit } => {
                 out.push(3);
                 put_u64(out, at_most.0);
                 put_u32(out, limit);
                 put_bytes(out, row);
             }
-            Question::Scan { start, end, at_most, rows, versions } => {
+            Request::Scan { start, end, at_most, rows, versions } => {
                 out.push(4);
                 put_u64(out, at_most.0);
                 put_u32(out, rows);
@@ -77,39 +77,39 @@ impl Question<'_> {
                 put_bytes(out, start);
                 put_bytes(out, end);
             }
-            Question::Flush => out.push(5),
-            Question::Recent { limit } => {
+            Request::Flush => out.push(5),
+            Request::Recent { limit } => {
                 out.push(6);
                 put_u32(out, limit);
             }
         }
     }
 
-    pub fn decode(body: &[u8]) -> Result<Question<'_>, ProtocolError> {
+    pub fn decode(body: &[u8]) -> Result<Request<'_>, ProtocolError> {
         let mut fields = Fields(body);
-        let question = match fields.u8()? {
+        let request = match fields.u8()? {
             1 => {
                 let version = fields.pointer()?;
-                Question::Put { row: fields.bytes()?, version, value: fields.value()? }
+                Request::Put { row: fields.bytes()?, version, value: fields.value()? }
             }
             2 => {
                 let version = fields.pointer()?;
-                Question::Remove { row: fields.bytes()?, version }
+                Request::Remove { row: fields.bytes()?, version }
             }
             3 => {
                 let (at_most, limit) = (fields.pointer()?, fields.u32()?);
-                Question::Versions { row: fields.bytes()?, at_most, limit }
+                Request::Versions { row: fields.bytes()?, at_most, limit }
             }
             4 => {
                 let (at_most, rows, versions) = (fields.pointer()?, fields.u32()?, fields.u32()?);
-                Question::Scan { start: fields.bytes()?, end: fields.bytes()?, at_most, rows, versions }
+                Request::Scan { start: fields.bytes()?, end: fields.bytes()?, at_most, rows, versions }
             }
-            5 => Question::Flush,
-            6 => Question::Recent { limit: fields.u32()? },
+            5 => Request::Flush,
+            6 => Request::Recent { limit: fields.u32()? },
             code => return Err(ProtocolError::UnknownCode(code)),
         };
         fields.end()?;
-        Ok(question)
+        Ok(request)
     }
 }
 
@@ -119,34 +119,34 @@ pub trait Field: Sized {
     fn decode(fields: &mut Fields<'_>) -> Result<Self, ProtocolError>;
 }
 
-impl<T: Field> Answer<T> {
+impl<T: Field> Reply<T> {
     pub fn encode(&self, out: &mut Vec<u8>) {
         match self {
-            Answer::Done(result) => {
+            Reply::Done(result) => {
                 out.push(0);
                 result.encode(out);
             }
-            Answer::Refused(why) => {
+            Reply::Refused(why) => {
                 out.push(1);
                 put_bytes(out, why.as_bytes());
             }
-            Answer::Doubtful(why) => {
+            Reply::Doubtful(why) => {
                 out.push(2);
                 put_bytes(out, why.as_bytes());
             }
         }
     }
 
-    pub fn decode(body: &[u8]) -> Result<Answer<T>, ProtocolError> {
+    pub fn decode(body: &[u8]) -> Result<Reply<T>, ProtocolError> {
         let mut fields = Fields(body);
-        let answer = match fields.u8()? {
-            0 => Answer::Done(T::decode(&mut fields)?),
-            1 => Answer::Refused(String::from_utf8_lossy(fields.bytes()?).into_owned()),
-            2 => Answer::Doubtful(String::from_utf8_lossy(fields.bytes()?).into_owned()),
+        let reply = match fields.u8()? {
+            0 => Reply::Done(T::decode(&mut fields)?),
+            1 => Reply::Refused(String::from_utf8_lossy(fields.bytes()?).into_owned()),
+            2 => Reply::Doubtful(String::from_utf8_lossy(fields.bytes()?).into_owned()),
             code => return Err(ProtocolError::UnknownCode(code)),
         };
         fields.end()?;
-        Ok(answer)
+        Ok(reply)
     }
 }
 
@@ -329,55 +329,55 @@ fn put_value(out: &mut Vec<u8>, value: Option<&[u8]>) {
 mod tests {
     use super::*;
 
-    fn questions() -> Vec<Question<'static>> {
+    fn requests() -> Vec<Request<'static>> {
         let (version, at_most) = (WritePointer(7), WritePointer(u64::MAX));
         vec![
-            Question::Put { row: b"row", version, value: Some(b"") },
-            Question::Put { row: b"", version, value: None },
-            Question::Remove { row: b"row", version },
-            Question::Versions { row: b"row", at_most, limit: 3 },
-            Question::Scan { start: b"a", end: b"b", at_most, rows: 1, versions: u32::MAX },
-            Question::Flush,
-            Question::Recent { limit: 9 },
+            Request::Put { row: b"row", version, value: Some(b"") },
+            Request::Put { row: b"", version, value: None },
+            Request::Remove { row: b"row", version },
+            Request::Versions { row: b"row", at_most, limit: 3 },
+            Request::Scan { start: b"a", end: b"b", at_most, rows: 1, versions: u32::MAX },
+            Request::Flush,
+            Request::Recent { limit: 9 },
         ]
     }
 
     #[test]
     fn requests_round_trip_and_malformed_ones_fail() {
-        for question in questions() {
+        for request in requests() {
             let mut body = Vec::new();
-            question.encode(&mut body);
-            assert_eq!(Question::decode(&body), Ok(question));
+            request.encode(&mut body);
+            assert_eq!(Request::decode(&body), Ok(request));
             for cut in 0..body.len() {
-                assert_eq!(Question::decode(&body[..cut]), Err(ProtocolError::Short), "{question:?} cut at {cut}");
+                assert_eq!(Request::decode(&body[..cut]), Err(ProtocolError::Short), "{request:?} cut at {cut}");
             }
             body.push(0);
-            assert_eq!(Question::decode(&body), Err(ProtocolError::Long(1)));
+            assert_eq!(Request::decode(&body), Err(ProtocolError::Long(1)));
         }
-        assert_eq!(Question::decode(&[99]), Err(ProtocolError::UnknownCode(99)));
+        assert_eq!(Request::decode(&[99]), Err(ProtocolError::UnknownCode(99)));
     }
 
     #[test]
     fn replies_round_trip_and_truncated_ones_fail() {
-        fn check<T: Field + PartialEq + std::fmt::Debug>(answer: Answer<T>) {
+        fn check<T: Field + PartialEq + std::fmt::Debug>(reply: Reply<T>) {
             let mut body = Vec::new();
-            answer.encode(&mut body);
-            assert_eq!(Answer::decode(&body).as_ref(), Ok(&answer));
+            reply.encode(&mut body);
+            assert_eq!(Reply::decode(&body).as_ref(), Ok(&reply));
             for cut in 0..body.len() {
-                assert_eq!(Answer::<T>::decode(&body[..cut]), Err(ProtocolError::Short), "{answer:?} cut at {cut}");
+                assert_eq!(Reply::<T>::decode(&body[..cut]), Err(ProtocolError::Short), "{reply:?} cut at {cut}");
             }
         }
         let version =
             |n: u64, value: Option<&[u8]>| Version { pointer: WritePointer(n), value: value.map(<[u8]>::to_vec) };
         let versions = Versions { newest: vec![version(2, Some(b"two")), version(1, None)], more: true };
-        check(Answer::Done(()));
-        check(Answer::<()>::Refused("full".into()));
-        check(Answer::<()>::Doubtful("on fire".into()));
-        check(Answer::Done(versions.clone()));
-        check(Answer::Done(vec![(b"row".to_vec(), WritePointer(5))]));
+        check(Reply::Done(()));
+        check(Reply::<()>::Refused("full".into()));
+        check(Reply::<()>::Doubtful("on fire".into()));
+        check(Reply::Done(versions.clone()));
+        check(Reply::Done(vec![(b"row".to_vec(), WritePointer(5))]));
         let row = Row { row: b"row".to_vec(), versions };
-        check(Answer::Done(Page { rows: vec![row.clone()], next: None }));
-        check(Answer::Done(Page { rows: vec![row.clone(), row], next: Some(b"next".to_vec()) }));
+        check(Reply::Done(Page { rows: vec![row.clone()], next: None }));
+        check(Reply::Done(Page { rows: vec![row.clone(), row], next: Some(b"next".to_vec()) }));
     }
 
     #[test]

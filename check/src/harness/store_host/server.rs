@@ -9,9 +9,7 @@ use std::thread;
 use seriatim_console::output::chain;
 use seriatim_kv::{Page, PageLimits, Store, StoreError, Versions};
 
-use super::protocol::{
-    Answer, Field, PAGE_BYTES_MAX, ProtocolError, Question, WRITE_BYTES_MAX, read_frame, write_frame,
-};
+use super::protocol::{Field, PAGE_BYTES_MAX, ProtocolError, Reply, Request, WRITE_BYTES_MAX, read_frame, write_frame};
 use super::recent::Recent;
 
 /// Connections that are served at a time; more wait in the listener's queue until one ends.
@@ -48,43 +46,43 @@ impl<S: Store> StoreHost<S> {
     /// If no further connection can be taken.
     pub fn serve(self) -> io::Result<()> {
         loop {
-            let place = Place::take(self.shared.clone());
+            let slot = Slot::take(self.shared.clone());
             let (stream, _) = self.listener.accept()?;
             let builder = thread::Builder::new().name("store-connection".into());
             // A broken connection affects only its client, which sees the error itself.
-            builder.spawn(move || drop(answer_all(stream, &place.0)))?;
+            builder.spawn(move || drop(serve_connection(stream, &slot.0)))?;
         }
     }
 }
 
 /// One of the [`CONNECTIONS_MAX`] connection slots.
-struct Place<S>(Arc<Shared<S>>);
+struct Slot<S>(Arc<Shared<S>>);
 
-impl<S> Place<S> {
+impl<S> Slot<S> {
     /// Waits for a free slot.
-    fn take(shared: Arc<Shared<S>>) -> Place<S> {
+    fn take(shared: Arc<Shared<S>>) -> Slot<S> {
         let mut taken = shared.connections.lock().unwrap_or_else(PoisonError::into_inner);
         while *taken >= CONNECTIONS_MAX {
             taken = shared.one_ended.wait(taken).unwrap_or_else(PoisonError::into_inner);
         }
         *taken += 1;
         drop(taken);
-        Place(shared)
+        Slot(shared)
     }
 }
 
-impl<S> Drop for Place<S> {
+impl<S> Drop for Slot<S> {
     fn drop(&mut self) {
         *self.0.connections.lock().unwrap_or_else(PoisonError::into_inner) -= 1;
         self.0.one_ended.notify_one();
     }
 }
 
-fn answer_all<S: Store>(mut stream: UnixStream, shared: &Shared<S>) -> io::Result<()> {
+fn serve_connection<S: Store>(mut stream: UnixStream, shared: &Shared<S>) -> io::Result<()> {
     let (mut body, mut out) = (Vec::new(), Vec::new());
     while read_frame(&mut stream, &mut body)? {
-        let sent = write_frame(&mut stream, &mut out, |out| match Question::decode(&body) {
-            Ok(question) => shared.answer(question, out),
+        let sent = write_frame(&mut stream, &mut out, |out| match Request::decode(&body) {
+            Ok(request) => shared.reply(request, out),
             Err(error) => refuse(error, out),
         })?;
         if !sent {
@@ -95,47 +93,47 @@ fn answer_all<S: Store>(mut stream: UnixStream, shared: &Shared<S>) -> io::Resul
 }
 
 fn refuse(error: ProtocolError, out: &mut Vec<u8>) {
-    Answer::<()>::Refused(error.to_string()).encode(out);
+    Reply::<()>::Refused(error.to_string()).encode(out);
 }
 
 impl<S: Store> Shared<S> {
-    fn answer(&self, question: Question<'_>, out: &mut Vec<u8>) {
-        match question {
-            Question::Put { row, value, .. } if row.len() + value.map_or(0, <[u8]>::len) > WRITE_BYTES_MAX => {
-                Answer::<()>::Refused(format!("the host takes rows with values up to {WRITE_BYTES_MAX} bytes"))
+    fn reply(&self, request: Request<'_>, out: &mut Vec<u8>) {
+        match request {
+            Request::Put { row, value, .. } if row.len() + value.map_or(0, <[u8]>::len) > WRITE_BYTES_MAX => {
+                Reply::<()>::Refused(format!("the host takes rows with values up to {WRITE_BYTES_MAX} bytes"))
                     .encode(out);
             }
-            Question::Put { row, version, value } => {
+            Request::Put { row, version, value } => {
                 let result = self.store.put(row, version, value);
                 if result.is_ok() {
                     self.recent.put(row, version);
                 }
                 finish(result, out);
             }
-            Question::Remove { row, version } => {
+            Request::Remove { row, version } => {
                 self.recent.remove(row, version);
                 finish(self.store.remove(row, version), out);
             }
-            Question::Versions { row, at_most, limit } => {
+            Request::Versions { row, at_most, limit } => {
                 finish(self.store.versions(row, at_most, limit as usize).map(cut_versions), out);
             }
-            Question::Scan { start, end, at_most, rows, versions } => {
+            Request::Scan { start, end, at_most, rows, versions } => {
                 let limits = PageLimits { rows: rows as usize, versions: versions as usize };
                 finish(self.store.scan(start, end, at_most, limits).map(cut_page), out);
             }
-            Question::Flush => finish(self.store.flush(), out),
-            Question::Recent { limit } => finish(Ok(self.recent.newest(limit as usize)), out),
+            Request::Flush => finish(self.store.flush(), out),
+            Request::Recent { limit } => finish(Ok(self.recent.newest(limit as usize)), out),
         }
     }
 }
 
 fn finish<T: Field>(result: Result<T, StoreError>, out: &mut Vec<u8>) {
-    let answer = match result {
-        Ok(result) => Answer::Done(result),
-        Err(error) if error.is_definite() => Answer::Refused(chain(&error)),
-        Err(error) => Answer::Doubtful(chain(&error)),
+    let reply = match result {
+        Ok(result) => Reply::Done(result),
+        Err(error) if error.is_definite() => Reply::Refused(chain(&error)),
+        Err(error) => Reply::Doubtful(chain(&error)),
     };
-    answer.encode(out);
+    reply.encode(out);
 }
 
 /// As many of the versions as fit a frame, at least one.
