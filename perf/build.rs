@@ -1,9 +1,9 @@
-//! Tells the crate which commit it is built from, for reports that are to be repeated.
+//! Embeds the current commit in the crate, so that reports are reproducible.
 
 use std::path::Path;
 use std::process::Command;
 
-/// The rooms that a measurement measures: a change in one of them makes the tree another one than its commit.
+/// The measured crates. A change in one of them reruns this script, which marks the commit as dirty.
 const MEASURED: [&str; 6] = ["core", "wal", "wire", "net", "client", "perf"];
 
 fn git(arguments: &[&str]) -> Option<String> {
@@ -15,7 +15,7 @@ fn main() {
     for room in MEASURED {
         println!("cargo:rerun-if-changed=../{room}/src");
     }
-    // Without a repository nothing is known, and nothing is wrong.
+    // Building outside a repository is fine; the commit is then empty.
     if let Some(log) = git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|log| Path::new(log).exists()) {
         println!("cargo:rerun-if-changed={log}");
     }

@@ -1,10 +1,10 @@
 #!/usr/bin/env bash
 # Records where a command of this project spends its time, as a flame graph: perf/flame.sh OUT.svg COMMAND...
 #
-#   perf/flame.sh bars.svg seriatim-perf bars --only P1
+#   perf/flame.sh p1.svg seriatim-perf benchmarks --only P1
 #   perf/flame.sh server.svg seriatim serve --data /tmp/log   (put it under load from elsewhere, then stop it)
 #
-# By software events, 999 times a second of processor time, as many virtual machines have no hardware counters. Builds with
+# Samples a software clock at 999 Hz of CPU time, because many virtual machines have no hardware counters. Builds with
 # frame pointers, into target/flame.
 set -euo pipefail
 if (($# < 2)); then
@@ -31,7 +31,7 @@ RUSTFLAGS="-C force-frame-pointers=yes" cargo build --quiet --release --target-d
 
 recorded=$(mktemp)
 trap 'rm -f "$recorded"' EXIT
-# Stopped by a signal, the command ends and what was recorded is kept.
+# Keep the recording if a signal stops the command.
 perf record --quiet -e cpu-clock -F 999 --call-graph fp -o "$recorded" -- "target/flame/release/$program" "$@" || true
 perf script -i "$recorded" 2>/dev/null | "$tools/bin/inferno-collapse-perf" --quiet >"$recorded.folded"
 "$tools/bin/inferno-flamegraph" --title "$program $*" "$recorded.folded" >"$out"

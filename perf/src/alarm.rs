@@ -1,4 +1,4 @@
-//! A timer that wakes a poll at a moment: polls themselves wait in whole milliseconds.
+//! A high-resolution timer for a poll, whose own timeout has only millisecond resolution.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd};
@@ -11,22 +11,21 @@ use rustix::time::{
     Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
 };
 
-/// The timer. What it has to say is said by the event, so nobody reads it: it is watched edge by edge.
+/// A timerfd. It is registered edge-triggered, so it never needs to be read.
 #[derive(Debug)]
 pub(crate) struct Alarm(OwnedFd);
 
 impl Alarm {
-    /// A timer that is not set.
+    /// Creates a disarmed timer.
     pub fn new() -> io::Result<Alarm> {
         Ok(Alarm(timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?))
     }
 
-    /// Has a poll watch it.
     pub fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
         SourceFd(&self.0.as_raw_fd()).register(registry, token, Interest::READABLE)
     }
 
-    /// Wakes the poll at this moment, and at none that was set before. At once if it has passed.
+    /// Arms the timer for `at`, replacing any earlier setting. Fires at once if `at` has passed.
     pub fn set(&self, now: Instant, at: Instant) -> io::Result<()> {
         // A time of 0 would stop the timer.
         let wait = at.saturating_duration_since(now).max(Duration::from_nanos(1));

@@ -1,4 +1,4 @@
-//! When the transactions of an open loop are due: a schedule that is fixed ahead and waits for nobody.
+//! The arrival times of an open loop, which do not depend on the server's replies.
 
 use std::time::{Duration, Instant};
 
@@ -7,18 +7,18 @@ use rand_distr::{Distribution, Exp1};
 use crate::load::{Arrival, Load};
 use crate::rng::{Dice, seed_of};
 
-/// The random numbers of arrivals are others than those of any connection's keys.
+/// Keeps the random stream of arrivals distinct from every connection's keys.
 const SEED_INDEX: u64 = u64::MAX;
 
-/// Arrivals, one after the other.
+/// A generator of arrivals.
 #[derive(Clone, Debug)]
 pub(crate) struct Arrivals {
     dice: Dice,
     law: Arrival,
-    /// From one to the next, on average.
+    /// Mean interval between arrivals.
     interval_ns: f64,
     start: Instant,
-    /// The next one, after the start: summed up apart from what is rounded.
+    /// Offset of the next arrival from `start`. A float, so that rounding errors do not accumulate.
     next_ns: f64,
     /// Transactions that arrive together.
     burst: u32,
@@ -26,7 +26,7 @@ pub(crate) struct Arrivals {
     index: u64,
 }
 
-/// So many transactions, due at the same moment on the same connection.
+/// A burst of transactions, due at the same time on one connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Due {
     pub at: Instant,
@@ -50,12 +50,12 @@ impl Arrivals {
         })
     }
 
-    /// When the next ones are due.
+    /// The time of the next arrival.
     pub fn next_at(&self) -> Instant {
         self.start + Duration::from_nanos(self.next_ns as u64)
     }
 
-    /// The next ones, if they are due.
+    /// Takes the next arrival if it is due.
     pub fn take(&mut self, now: Instant) -> Option<Due> {
         let at = self.next_at();
         if at > now {
@@ -86,7 +86,7 @@ mod tests {
     }
 
     #[test]
-    fn constant_arrivals_keep_their_distance_and_go_round_the_connections() {
+    fn constant_arrivals_are_even_and_round_robin() {
         let load = Load { rate: Some(1000.0), connections: 2, ..Load::default() };
         let due = all(&load, Duration::from_millis(3));
         assert_eq!(due, [(0, 1, 0), (1000, 1, 1), (2000, 1, 0), (3000, 1, 1)]);
@@ -96,11 +96,11 @@ mod tests {
     }
 
     #[test]
-    fn arrivals_without_memory_keep_the_rate_on_average_and_no_distance() {
+    fn poisson_arrivals_keep_the_mean_rate() {
         let load = Load { rate: Some(10_000.0), arrival: Arrival::Poisson, seed: 3, ..Load::default() };
         let due = all(&load, Duration::from_secs(1));
         assert!((9_600..10_400).contains(&due.len()), "{}", due.len());
-        // As many distances as 1/e are longer than the average one.
+        // A share of 1/e of the intervals is longer than the mean.
         let longer = due.windows(2).filter(|pair| pair[1].0 - pair[0].0 > 100).count();
         assert!((3_300..4_000).contains(&longer), "{longer}");
         assert_eq!(due, all(&load, Duration::from_secs(1)), "one seed, one schedule");

@@ -1,4 +1,4 @@
-//! Yardsticks: small honest programs that do only the physical work that nobody can do without.
+//! Baselines: minimal programs that do only the unavoidable memory, network or disk work of an operation.
 
 pub mod cold_read;
 pub mod echo;

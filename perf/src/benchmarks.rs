@@ -1,10 +1,10 @@
-//! Bars: the sequencer against its yardsticks, in turn, in one run.
+//! Benchmarks that compare the sequencer with a baseline, each with a target for the ratio.
 //!
-//! A bar is measured in rounds. Each round runs the yardstick and then the product, and its ratio is the one by the other;
-//! so whatever slows the machine down for a while slows both. What counts is the median of the ratios.
+//! Each round measures the baseline and then the product, so that a temporary slowdown of the machine affects both. The
+//! target applies to the median of the rounds' ratios.
 //!
-//! A busy neighbour slows the two unequally, and stays for minutes. So the rounds of a bar do not follow each other: they
-//! are spread over [`Sizes::passes`] through all the bars.
+//! A noisy neighbour slows the two sides unequally and can last for minutes. The rounds of a benchmark are therefore
+//! spread over [`Sizes::passes`] through all benchmarks.
 
 pub(crate) mod in_process;
 mod kv;
@@ -24,18 +24,18 @@ use serde::Serialize;
 use crate::error::Error;
 pub use table::write_table;
 
-/// How large a measurement is.
+/// Parameters of a benchmark run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Sizes {
-    /// The sizes that the design names, where they take long: 10 million commits for P8, ten minutes for P9.
+    /// Use the full sizes for the slow benchmarks: 10 million commits for P8, ten minutes for P9.
     pub full: bool,
-    /// Rounds of each bar, at least 1.
+    /// Rounds per benchmark, at least 1.
     pub rounds: u32,
-    /// How often all bars are gone through, each time with its share of the rounds; at least 1.
+    /// Passes through all benchmarks, each with its share of the rounds; at least 1.
     pub passes: u32,
-    /// How long one side of one round takes, about, where that can be chosen.
+    /// Approximate duration of each side of a round, where the benchmark allows a choice.
     pub side: Duration,
-    /// Start of the random numbers.
+    /// Random seed.
     pub seed: u64,
 }
 
@@ -46,7 +46,7 @@ impl Default for Sizes {
     }
 }
 
-/// What the median of a bar's ratios has to be.
+/// The target for a benchmark's median ratio.
 #[derive(Clone, Copy, PartialEq, Debug)]
 pub enum Bound {
     /// At least this, where more is better.
@@ -63,20 +63,20 @@ impl Bound {
         }
     }
 
-    /// The number in it.
+    /// The target's value.
     pub fn value(self) -> f64 {
         let (Bound::AtLeast(value) | Bound::AtMost(value)) = self;
         value
     }
 }
 
-/// Both sides of a bar, ready to be measured again and again.
+/// The two sides of a benchmark, set up for repeated measurement.
 trait Pair {
-    /// The physical work alone, in the unit of the bar.
+    /// Measures the baseline, in the benchmark's unit.
     fn yardstick(&mut self) -> Result<f64, Error>;
-    /// The same with everything that a sequencer does.
+    /// Measures the sequencer, in the same unit.
     fn product(&mut self) -> Result<f64, Error>;
-    /// What else was seen.
+    /// A remark for the report.
     fn note(&self) -> Option<String> {
         None
     }
@@ -84,34 +84,34 @@ trait Pair {
 
 type Prepare = fn(&Sizes) -> Result<Box<dyn Pair>, Error>;
 
-/// One bar.
+/// A benchmark and its target.
 pub struct Bar {
-    /// `P1`; a bar of several parts has one for each: `P1/one`.
+    /// An ID such as `P1`, or `P1/one` for a variant.
     pub id: &'static str,
-    /// What is measured.
+    /// A short description.
     pub what: &'static str,
     /// The unit of both sides.
     pub unit: &'static str,
-    /// What the ratio has to be.
+    /// The target for the ratio of product to baseline.
     pub bound: Bound,
     rounds: Rounds,
-    /// `None` if a part that it measures is not built yet.
+    /// `None` if the benchmark is not implemented.
     prepare: Option<Prepare>,
 }
 
-/// Least, median and greatest of the rounds.
+/// Summary statistics over rounds.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize)]
 pub struct Spread {
-    /// The least.
+    /// The minimum.
     pub min: f64,
-    /// Half of the rounds are at or below it.
+    /// The median.
     pub median: f64,
-    /// The greatest.
+    /// The maximum.
     pub max: f64,
 }
 
 impl Spread {
-    /// The spread of some rounds; `None` of none.
+    /// `None` if there are no rounds.
     pub(crate) fn of(rounds: impl IntoIterator<Item = f64>) -> Option<Spread> {
         let mut rounds: Vec<f64> = rounds.into_iter().collect();
         rounds.sort_by(f64::total_cmp);
@@ -122,7 +122,7 @@ impl Spread {
     }
 }
 
-/// What came of a bar.
+/// The result of a benchmark. Field names are stable JSON keys.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Outcome {
     /// See [`Bar::id`].
@@ -131,25 +131,25 @@ pub struct Outcome {
     pub what: &'static str,
     /// See [`Bar::unit`].
     pub unit: &'static str,
-    /// The product, in its unit; `None` if the bar is not built.
+    /// The sequencer's result; `None` if the benchmark is not implemented.
     pub product: Option<Spread>,
-    /// The yardstick, in the same unit.
+    /// The baseline's result, in the same unit.
     pub yardstick: Option<Spread>,
-    /// The one by the other, round by round.
+    /// Product divided by baseline, per round.
     pub ratio: Option<Spread>,
-    /// The number of [`Bar::bound`].
+    /// The target: the value of [`Bar::bound`].
     pub bar: f64,
-    /// `>=` or `<=`: the ratio has to be so to the bar.
+    /// The required relation of the ratio to the target: `>=` or `<=`.
     pub bound: &'static str,
-    /// Whether the median of the ratios is; `None` if the bar is not built.
+    /// Whether the median ratio meets the target; `None` if the benchmark is not implemented.
     pub met: Option<bool>,
     /// Rounds that were measured.
     pub rounds: u32,
-    /// What else was seen.
+    /// Additional observations.
     pub note: Option<String>,
 }
 
-/// Every bar, in order.
+/// All benchmarks, in order.
 pub fn bars() -> Vec<Bar> {
     use Bound::{AtLeast, AtMost};
     let bar =
@@ -172,37 +172,34 @@ pub fn bars() -> Vec<Bar> {
         bar("P11", "share of TooOld at an age of 500 000 commits", "share", AtMost(1.0), in_process::too_old),
         bar("P12", "P1 on two threads, turns of 16, sum", "tx/s", AtLeast(0.8), in_process::two_threads).of(BOTH_CORES),
         bar("P13", "p99 of a begin while a sync stalls", "us", AtMost(2.0), stall::stall).of(BOTH_CORES),
-        bar("P14", "P5 with 1 000 bytes recorded, and applied", "tx/s", AtLeast(0.2), replay::recorded),
-        bar("P15", "p99 of a commit beside 10 000 stale batches", "us", AtMost(1.5), replay::replay).of(LONG),
-        bar("P16", "transactions over fjall, and without a sequencer", "tx/s", AtLeast(0.4), kv::kv),
+        bar("P14", "P5 as atomic batches of 1 000 bytes", "tx/s", AtLeast(0.2), replay::recorded),
+        bar("P15", "p99 of a commit with 10 000 stale batches", "us", AtMost(1.5), replay::replay).of(LONG),
+        bar("P16", "transactions over fjall, against fjall alone", "tx/s", AtLeast(0.4), kv::kv),
     ]
 }
 
-/// How many rounds a bar takes, where so many were asked for.
+/// Adjusts the requested number of rounds: multiplied by `times`, then clamped to `least..=most`.
 #[derive(Clone, Copy)]
 struct Rounds {
-    /// Of those, this many times as many,
     times: u32,
-    /// but at least these,
     least: u32,
-    /// and at most these.
     most: u32,
 }
 
 /// As many as were asked for.
 const ANY: Rounds = Rounds { times: 1, least: 1, most: u32::MAX };
-/// A tail wobbles more than a mean does.
+/// Percentiles are noisier than means.
 const TAIL: Rounds = Rounds { times: 1, least: 9, ..ANY };
-/// Whoever needs both cores for itself meets the neighbours most often.
+/// Benchmarks that need both cores suffer most from noisy neighbours.
 const BOTH_CORES: Rounds = Rounds { times: 2, least: 9, ..ANY };
 /// Bytes hardly depend on the machine.
 const BYTES: Rounds = Rounds { most: 3, ..ANY };
-/// Each takes ten seconds.
+/// Each round takes ten seconds.
 const LONG: Rounds = Rounds { most: 5, ..ANY };
-/// The start is there once.
+/// For a baseline that exists only once, at the start.
 const ONCE: Rounds = Rounds { most: 1, ..ANY };
 
-/// Measures some bars. `tell` hears the bar, the round and the ratio of every round.
+/// Runs the benchmarks. Calls `progress` after each round with the benchmark, the round number and the ratio.
 ///
 /// # Errors
 /// If one of their sides could not be run.
@@ -210,7 +207,7 @@ pub fn measure(bars: &[Bar], sizes: &Sizes, tell: &mut dyn FnMut(&Bar, u32, f64)
     let mut measured: Vec<Measured> = bars.iter().map(|_| Measured::default()).collect();
     let passes = sizes.passes.max(1);
     for pass in 1..=passes {
-        // The passes differ in what they draw, and a run can be repeated.
+        // Each pass has a different, reproducible seed.
         let seed = sizes.seed.wrapping_add(u64::from(pass - 1) << 32);
         for (bar, measured) in zip(bars, &mut measured) {
             let until = bar.rounds_of(sizes.rounds) * pass / passes;
@@ -221,10 +218,10 @@ pub fn measure(bars: &[Bar], sizes: &Sizes, tell: &mut dyn FnMut(&Bar, u32, f64)
     Ok(zip(bars, measured).map(|(bar, measured)| bar.outcome(measured)).collect())
 }
 
-/// What was measured of a bar.
+/// The measurements of one benchmark so far.
 #[derive(Default)]
 struct Measured {
-    /// Product and yardstick of every round.
+    /// Product and baseline of every round.
     rounds: Vec<(f64, f64)>,
     note: Option<String>,
 }
@@ -234,19 +231,19 @@ impl Bar {
         Bar { rounds, ..self }
     }
 
-    /// True if `name` asks for it: by its id, or by that of all its parts.
+    /// Whether `name` selects this benchmark: it is the ID, or the part of the ID before `/`.
     pub fn is_called(&self, name: &str) -> bool {
         let rest = self.id.strip_prefix(name);
         rest.is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
     }
 
-    /// How many rounds it takes, where so many were asked for.
+    /// The number of rounds to run when `asked` are requested.
     fn rounds_of(&self, asked: u32) -> u32 {
         let Rounds { times, least, most } = self.rounds;
         asked.saturating_mul(times).clamp(least, most)
     }
 
-    /// Measures until there are so many rounds.
+    /// Measures until `measured` has `until` rounds.
     fn visit(
         &self,
         sizes: &Sizes,
@@ -292,13 +289,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_spread_has_its_middle() {
+    fn spread_computes_the_median() {
         let spread = |rounds: &[f64]| Spread::of(rounds.iter().copied()).map(|spread| spread.median);
         assert_eq!([spread(&[]), spread(&[3.0]), spread(&[4.0, 1.0, 2.0, 9.0])], [None, Some(3.0), Some(3.0)]);
     }
 
     #[test]
-    fn a_bar_is_called_by_its_id_and_by_that_of_all_its_parts() {
+    fn name_selects_a_benchmark_and_its_variants() {
         let called = |name: &str| bars().iter().filter(|bar| bar.is_called(name)).count();
         assert_eq!([called("P1"), called("P1/one"), called("P10"), called("P"), called("P17")], [2, 1, 2, 0, 0]);
     }
@@ -319,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_bar_that_is_not_built_says_so_and_a_missed_one_is_no_error() {
+    fn unimplemented_or_missed_benchmark_is_no_error() {
         let bars =
             [Bar { prepare: None, ..slow(Bound::AtLeast(0.4)) }, slow(Bound::AtLeast(0.6)), slow(Bound::AtMost(0.5))];
         let outcomes = measure(&bars, &Sizes::default(), &mut |_, _, _| {}).expect("measured");

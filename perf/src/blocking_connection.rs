@@ -1,4 +1,4 @@
-//! A connection that waits for its answers: for what comes before a load and after it.
+//! A blocking connection, for the setup before a load and the cleanup after it.
 
 use std::io::Write;
 use std::time::Duration;
@@ -11,12 +11,12 @@ use crate::error::Error;
 use crate::socket::Blocking;
 use crate::target::Target;
 
-/// How long a connection may take to be made, and a server to answer.
+/// Connect and read timeout.
 const TIMEOUT: Duration = Duration::from_secs(5);
 /// Transactions that are begun, or ended, in one go.
 const AT_ONCE: usize = 4096;
 
-/// What is asked for a transaction.
+/// Queues a request about one transaction.
 type Ask = fn(&mut Session, WritePointer) -> AnswerPlace;
 
 /// A connection and its session.
@@ -27,7 +27,7 @@ pub(crate) struct Conversation {
 }
 
 impl Conversation {
-    /// Connects, says hello, and waits for the answer, which brings the server's limits.
+    /// Connects and completes the handshake, which provides the server's limits.
     pub fn connect(target: &Target) -> Result<Conversation, Error> {
         let socket = Blocking::connect(target, TIMEOUT)
             .map_err(|source| Error::Connect { address: target.address.clone(), source })?;
@@ -39,7 +39,7 @@ impl Conversation {
         Ok(conversation)
     }
 
-    /// Sends what the session was asked for and waits for all answers.
+    /// Sends the queued requests and calls `each` with every reply.
     pub fn settle(&mut self, each: &mut dyn FnMut(&Answer<'_>) -> Result<(), Error>) -> Result<(), Error> {
         let mut output = Vec::new();
         self.session.take_output(&mut output);
@@ -71,7 +71,7 @@ impl Conversation {
         state.ok_or(Error::Closed)
     }
 
-    /// Begins so many transactions.
+    /// Begins `count` transactions.
     pub fn begin(&mut self, options: BeginOptions, count: u32) -> Result<Vec<WritePointer>, Error> {
         let mut begun = Vec::with_capacity(count as usize);
         let mut left = count;
@@ -91,7 +91,7 @@ impl Conversation {
         Ok(begun)
     }
 
-    /// Asks for something for each transaction, many at once, and waits.
+    /// Sends a request for each transaction, pipelined, and waits for the replies.
     pub fn each(&mut self, all: &[WritePointer], ask: Ask) -> Result<(), Error> {
         for some in all.chunks(AT_ONCE) {
             for tx in some {

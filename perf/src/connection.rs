@@ -1,4 +1,5 @@
-//! One connection of a load: so many transactions in flight, and more as they end or as they are due.
+//! One pipelined connection of a load. It begins transactions as others end (closed loop) or as they arrive (open
+//! loop).
 
 pub(crate) mod recorded;
 
@@ -23,9 +24,9 @@ use crate::socket::Socket;
 use crate::tally::Tally;
 use recorded::Recording;
 
-/// How long a connection keeps quiet that was told to repeat after a pause.
+/// Backoff after the server refuses a request.
 const PAUSE: Duration = Duration::from_millis(1);
-/// Which of a run's seeds draws what is no key.
+/// Seed index for random choices other than keys.
 const SEED_INDEX: u64 = 1 << 32;
 
 /// Transactions that were due at the same moment.
@@ -57,13 +58,13 @@ struct CommitFrame {
     sent_at: Instant,
 }
 
-/// What the connections of one thread share.
+/// State shared by the connections of one thread.
 pub(crate) struct Shared<'s> {
     pub schedule: &'s mut Schedule,
     pub tally: &'s mut Tally,
 }
 
-/// What a connection asks for, of what the load says.
+/// The parts of a [`Load`] that a connection needs.
 #[derive(Clone, Copy, Debug)]
 struct Asks {
     kind: Kind,
@@ -74,26 +75,26 @@ struct Asks {
     is_open_loop: bool,
 }
 
-/// One connection; see the head of this file.
+/// A non-blocking connection and its transactions in flight.
 #[derive(Debug)]
 pub(crate) struct Connection {
     socket: Socket,
     session: Session,
     keys: Keys,
     asks: Asks,
-    /// What was taken from the session and how much of it was sent.
+    /// Encoded requests, of which `sent` bytes are written.
     output: Vec<u8>,
     sent: usize,
     begins: VecDeque<BeginFrame>,
     commits: VecDeque<CommitFrame>,
-    /// What each transaction writes, if that is recorded with it.
+    /// The payload of each atomic batch; empty for ordinary commits.
     writes: Vec<u8>,
     records: VecDeque<Recording>,
     /// Transactions that may begin to fill the depth.
     vacant: u32,
-    /// Operations of an open loop that are due and have not been asked for.
+    /// Open-loop operations that are due but not sent yet.
     due: VecDeque<Run>,
-    /// Transactions that have begun and think about it until then.
+    /// Transactions in their think time, each with its end.
     thinking: VecDeque<(Instant, Open)>,
     /// Transactions that have begun and are to be committed.
     begun: Vec<Open>,
@@ -102,21 +103,21 @@ pub(crate) struct Connection {
     rng: fastrand::Rng,
     /// Transactions to be aborted.
     refused: Vec<WritePointer>,
-    /// Memory of answered frames.
+    /// Buffers for reuse.
     spare: Vec<Vec<Open>>,
     spare_runs: Vec<Vec<Run>>,
     paused_until: Option<Instant>,
 }
 
 impl Connection {
-    /// A connection that has said hello, the one of the load with this index. Begins its share of what is rolling.
+    /// Turns an established connection into connection `index` of the load, and begins its share of [`Load::rolling`].
     pub fn new(mut conversation: Conversation, load: &Load, index: u32) -> Result<Connection, Error> {
         let rolling = load.rolling / load.connections + u32::from(index < load.rolling % load.connections);
         let lives_long = rolling > 0 || !load.think.is_zero();
         let options = if lives_long { begin_for(load) } else { BEGIN };
         let rolling = conversation.begin(options, rolling)?;
         let polled = conversation.socket.into_polled();
-        let socket = polled.map_err(|source| Error::Io { what: "set a socket to be polled", source })?;
+        let socket = polled.map_err(|source| Error::Io { what: "make a socket non-blocking", source })?;
         let seed = seed_of(load.seed, u64::from(index));
         let asks =
             Asks { kind: load.kind, options, block: load.block, think: load.think, is_open_loop: load.rate.is_some() };
@@ -148,16 +149,16 @@ impl Connection {
         &mut self.socket
     }
 
-    /// When the connection has something to say without having heard anything.
+    /// The next time at which the connection has requests to send, even without input.
     pub fn wakes_at(&self) -> Option<Instant> {
         match self.paused_until {
-            // It says nothing before.
+            // Nothing is sent during a backoff.
             Some(until) => Some(until),
             None => self.thinking.front().map(|(until, _)| *until),
         }
     }
 
-    /// True if everything that was asked has been answered.
+    /// True if no request is pending or in flight.
     pub fn is_quiet(&self) -> bool {
         self.session.in_flight() == 0
             && self.begun.is_empty()
@@ -166,12 +167,12 @@ impl Connection {
             && self.sent == self.output.len()
     }
 
-    /// Operations of an open loop are due; they are asked for at the next turn.
+    /// Queues open-loop operations for the next turn.
     pub fn found_due(&mut self, at: Instant, count: u32) {
         self.due.push_back((at, count));
     }
 
-    /// Nothing begins any more: what was due and has not been asked for never is, and what was rolling is taken back.
+    /// Counts the queued operations as not started, and schedules aborts for the rolling transactions.
     pub fn stop_beginning(&mut self, now: Instant, tally: &mut Tally) {
         for (due, count) in self.due.drain(..) {
             tally.not_started(count, due, now);
@@ -179,13 +180,13 @@ impl Connection {
         self.refused.append(&mut self.rolling);
     }
 
-    /// What there is to ask is asked, though nothing was heard.
+    /// Sends pending requests without reading.
     pub fn speak(&mut self, now: Instant, shared: &mut Shared<'_>) -> Result<(), Error> {
         self.ask(now, shared);
         self.write(shared.tally)
     }
 
-    /// Everything that has arrived is answered with everything that there is to ask, in one write.
+    /// Handles all received replies, then sends all pending requests in one write.
     pub fn turn(&mut self, shared: &mut Shared<'_>) -> Result<(), Error> {
         self.read(shared.tally)?;
         let now = Instant::now();
@@ -217,7 +218,7 @@ impl Connection {
         }
     }
 
-    /// The server has closed. If it said why, that stands among its last answers.
+    /// Returns the error for a closed connection, with the server's reason if it sent one.
     fn last_words(&mut self) -> Result<(), Error> {
         while let Some((_, answer)) = self.session.next_answer()? {
             if let Answer::Error(reply) = answer
@@ -235,22 +236,26 @@ impl Connection {
         let Some((request, answer)) = self.session.next_answer()? else { return Ok(None) };
         match answer {
             Answer::Begun(Ok(begun)) => {
-                let frame = remove(&mut self.begins, |frame| frame.request == request).expect("asked");
+                let frame =
+                    remove(&mut self.begins, |frame| frame.request == request).expect("the request is in flight");
                 self.take_begun(frame, begun.block.iter(), now, shared);
             }
             Answer::Timestamps(Ok(_)) => {
-                let frame = remove(&mut self.begins, |frame| frame.request == request).expect("asked");
+                let frame =
+                    remove(&mut self.begins, |frame| frame.request == request).expect("the request is in flight");
                 self.take_begun(frame, [].into_iter(), now, shared);
             }
             Answer::Begun(Err(error)) | Answer::Timestamps(Err(error)) => {
-                let frame = remove(&mut self.begins, |frame| frame.request == request).expect("asked");
+                let frame =
+                    remove(&mut self.begins, |frame| frame.request == request).expect("the request is in flight");
                 tally.errors(error_kind::of_begin(&error), u64::from(frame.count));
                 self.vacant += frame.count;
                 self.paused_until = Some(now + PAUSE);
                 self.recycle(frame.runs);
             }
             Answer::Committed(outcomes) => {
-                let frame = remove(&mut self.commits, |frame| frame.request == request).expect("asked");
+                let frame =
+                    remove(&mut self.commits, |frame| frame.request == request).expect("the request is in flight");
                 let (mut commits, mut conflicts) = (0, 0);
                 for (open, outcome) in frame.transactions.iter().zip(outcomes) {
                     let Err(error) = outcome else {
@@ -273,7 +278,7 @@ impl Connection {
                 tally.commits(commits);
                 tally.conflicts(conflicts);
                 tally.commit_latency(frame.transactions.len() as u64, frame.sent_at, now);
-                // Those that were due together mostly end together: one record for them all.
+                // Transactions that were due together usually end together, and share one histogram update.
                 for same in frame.transactions.chunk_by(|a, b| a.due == b.due && a.begin_sent_at == b.begin_sent_at) {
                     tally.tx_latency(same.len() as u64, same[0].due, same[0].begin_sent_at, now);
                 }
@@ -291,7 +296,7 @@ impl Connection {
         Ok(Some(()))
     }
 
-    /// Operations have what they began with.
+    /// Handles a successful reply to begins or timestamp requests.
     fn take_begun(
         &mut self,
         frame: BeginFrame,
@@ -328,7 +333,7 @@ impl Connection {
         self.recycle(runs);
     }
 
-    /// Transactions have ended, one way or the other, and make room.
+    /// Frees the pipeline slots of ended transactions.
     fn take_ended(&mut self, mut transactions: Vec<Open>) {
         self.vacant += transactions.len() as u32;
         transactions.clear();
@@ -340,7 +345,7 @@ impl Connection {
         self.spare_runs.push(runs);
     }
 
-    /// A whole frame was not done.
+    /// Handles an error reply to a whole frame.
     fn take_refusal(&mut self, request: u64, kind: &'static str, now: Instant, tally: &mut Tally) {
         self.paused_until = Some(now + PAUSE);
         if let Some(frame) = remove(&mut self.begins, |frame| frame.request == request) {
@@ -358,7 +363,7 @@ impl Connection {
         }
     }
 
-    /// Asks for everything that there is to ask, unless there is a pause to keep.
+    /// Queues all pending requests, except during a backoff.
     fn ask(&mut self, now: Instant, shared: &mut Shared<'_>) {
         if self.paused_until.is_some_and(|until| now < until) {
             return;
@@ -377,7 +382,7 @@ impl Connection {
         self.ask_begins(now, shared);
     }
 
-    /// Begins as many as there is room for, and as are due.
+    /// Queues the begins that are due, up to the pipeline depth.
     fn ask_begins(&mut self, now: Instant, shared: &mut Shared<'_>) {
         let block_max = match self.asks.kind {
             Kind::Tx | Kind::Begin => self.session.limits().block.max(1),
@@ -413,7 +418,7 @@ impl Connection {
         }
     }
 
-    /// At most so many operations that are due and have room.
+    /// Takes at most `most` due operations, within the pipeline depth.
     fn take_due(&mut self, now: Instant, most: u32, schedule: &mut Schedule) -> Option<Run> {
         let most = most.min(self.vacant);
         let run = if self.asks.is_open_loop {
@@ -435,7 +440,7 @@ impl Connection {
         for open in self.begun.drain(..) {
             match self.session.commit(open.tx, self.keys.next()) {
                 Ok(ticket) => {
-                    // What does not fit one frame goes on in the next.
+                    // The session started a new frame because the last one is full.
                     if let Some(full) = frame.take_if(|frame| frame.request != ticket.request) {
                         self.commits.push_back(full);
                     }
@@ -446,7 +451,7 @@ impl Connection {
                     });
                     frame.transactions.push(open);
                 }
-                // The session knows the server's limits and need not ask.
+                // The session enforces the server's limits locally.
                 Err(error) => {
                     tally.errors(error_kind::of_commit(&error).unwrap_or("refused"), 1);
                     self.session.abort_patiently(open.tx);
@@ -457,7 +462,7 @@ impl Connection {
         self.commits.extend(frame);
     }
 
-    /// Writes once; what the socket does not take waits until it can be written again.
+    /// Writes until the socket would block; the rest waits for the next writable event.
     fn write(&mut self, tally: &mut Tally) -> Result<(), Error> {
         if self.sent == self.output.len() {
             self.sent = 0;

@@ -3,11 +3,10 @@
 use std::fs;
 use std::time::Duration;
 
-/// Ticks a second in which the kernel tells programs times, on every architecture that is in use.
+/// `USER_HZ`, which is 100 on every current architecture.
 const TICKS_PER_S: f64 = 100.0;
 
-/// Processor time that the calling thread has used so far, up to one tick of the scheduler ago. `None` if this kernel does
-/// not say.
+/// CPU time of the calling thread, accurate to one scheduler tick. `None` if the kernel does not report it.
 pub(crate) fn of_this_thread() -> Option<Duration> {
     let stat = fs::read_to_string("/proc/thread-self/schedstat").ok()?;
     stat.split_ascii_whitespace().next()?.parse().ok().map(Duration::from_nanos)
@@ -32,15 +31,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_stand_behind_whatever_the_name_is() {
+    fn ticks_are_parsed_after_any_process_name() {
         let line = "77 (a) b (c) S 1 77 77 0 -1 4194560 100 0 0 0 250 50 0 0 20 0 1 0 1234 0 0";
         assert_eq!(ticks_in(line), Some(300));
         assert_eq!(ticks_in("77 (a) S 1"), None);
     }
 
     #[test]
-    fn working_takes_time() {
-        // A kernel without these statistics says so every time.
+    fn cpu_time_advances_in_a_busy_loop() {
+        // Skip on a kernel without scheduler statistics.
         let Some(before) = of_this_thread() else { return };
         while of_this_thread().expect("it was there before") == before {}
         assert!(of_process(std::process::id()).is_some());

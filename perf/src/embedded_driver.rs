@@ -1,4 +1,4 @@
-//! The load in this process: no sockets, no frames, the sequencer alone.
+//! The load driver for an embedded sequencer, without sockets or frames.
 //!
 //! A connection becomes a task, and a thread drives its tasks together: it begins `depth` transactions for each, one
 //! block for each, then commits those of all tasks and waits once until they are durable. So as many transactions are in
@@ -26,23 +26,23 @@ use crate::schedule::Schedule;
 use crate::tally::Tally;
 use crate::watch::{MOMENT_EVERY, Moment, Phase};
 
-/// How long a thread keeps quiet that was told to repeat after a pause.
+/// Backoff after a turn in which nothing could begin.
 const PAUSE: Duration = Duration::from_millis(1);
 
-/// The sequencer that a run makes for itself.
+/// The storage of the embedded sequencer.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum EmbeddedTarget {
-    /// Durable, in this directory, which is made if it is not there.
+    /// Durable, in this directory, which is created if necessary.
     Disk(PathBuf),
-    /// Remembers nothing.
+    /// In memory; not durable.
     Memory,
 }
 
-/// Makes a load on a sequencer in this process and measures it, with connections shared among `threads` threads. `watch`
-/// is called about once a second, on the calling thread.
+/// Runs and measures a load on an embedded sequencer, with the connections divided among `threads` threads. Calls
+/// `watch` about once a second, on the calling thread.
 ///
 /// # Errors
-/// If the load cannot be made, or the sequencer cannot start or fails; with what was measured until then.
+/// If the load is invalid, or the sequencer cannot start or fails. The error includes any partial report.
 pub fn drive_embedded(
     load: &Load,
     target: &EmbeddedTarget,
@@ -69,7 +69,7 @@ pub fn drive_embedded(
                 scope.spawn(move || {
                     let failure = worker.until_end(progress).err();
                     worker.stop_measuring();
-                    // Nobody listens any more if the run is over for another reason.
+                    // The receiver is gone only if the run has already ended.
                     let _ = done.send(());
                     (worker.tally, worker.measured, failure)
                 })
@@ -104,7 +104,7 @@ pub fn drive_embedded(
     }
 }
 
-/// Shows moments until every worker is done, or dead.
+/// Reports progress until every worker has finished or panicked.
 fn watch_over(
     load: &Load,
     started: Instant,
@@ -131,7 +131,7 @@ fn watch_over(
     }
 }
 
-/// What the workers have done, for those who watch. Written after every turn; Relaxed, for nothing hangs on it.
+/// Counters for progress reports, updated after every turn. Relaxed ordering suffices, as they are only displayed.
 #[derive(Default)]
 struct Progress {
     commits: AtomicU64,
@@ -170,14 +170,14 @@ struct Worker<'w> {
     tally: Tally,
     mark: Option<(Instant, Option<Duration>)>,
     measured: Measured,
-    /// Memory of one turn.
+    /// Buffers reused by each turn.
     transactions: Vec<WritePointer>,
     changes: Vec<ChangeSet>,
     scratch: Scratch,
 }
 
 impl<'w> Worker<'w> {
-    /// The share of one thread of many.
+    /// Creates worker `index` of `threads`.
     fn new(
         load: &Load,
         sequencer: &'w Embedded,
@@ -272,7 +272,7 @@ impl<'w> Worker<'w> {
         Ok(())
     }
 
-    /// Commits what a turn began that started then.
+    /// Commits the transactions of the turn that started at `began_at`.
     fn commit(&mut self, began_at: Instant) -> Result<(), Error> {
         let (sequencer, transactions, changes) = (self.sequencer, &self.transactions, &self.changes);
         let asked_at = Instant::now();
@@ -309,7 +309,7 @@ pub(crate) fn refused<E: std::error::Error + 'static>(error: EmbeddedError<E>) -
     }
 }
 
-/// Rolls back; a log without room for it leaves the transaction to its deadline.
+/// Aborts a transaction. If the log has no capacity for that, the transaction is left to expire.
 fn abort(sequencer: &Embedded, tx: WritePointer) -> Result<(), Error> {
     match sequencer.abort(tx) {
         Ok(_) | Err(EmbeddedError::Refused(_)) => Ok(()),

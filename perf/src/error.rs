@@ -1,4 +1,4 @@
-//! What ends a run before its time.
+//! Errors of load runs and benchmarks.
 
 use std::io;
 use std::time::Duration;
@@ -14,75 +14,75 @@ use crate::report::Report;
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// The load cannot be made.
+    /// The load is invalid.
     #[error(transparent)]
     Load(#[from] LoadError),
-    /// Nobody listens there, or not for us.
+    /// The server could not be reached.
     #[error("connect to {address}")]
     Connect {
-        /// Where.
+        /// The server's address.
         address: Address,
-        /// Why not.
+        /// The cause.
         source: io::Error,
     },
     /// A connection broke.
     #[error("{what}")]
     Io {
-        /// What was being done.
+        /// The operation that failed.
         what: &'static str,
-        /// What went wrong.
+        /// The cause.
         source: io::Error,
     },
     /// The server closed a connection.
     #[error("the server closed a connection")]
     Closed,
-    /// The server said that it cannot go on.
-    #[error("the server said {code:?}: {message}")]
+    /// The server replied with an error that ends the run.
+    #[error("the server replied {code:?}: {message}")]
     Server {
-        /// Its code.
+        /// The error code.
         code: ErrorCode,
-        /// Its words.
+        /// The server's message.
         message: String,
     },
     /// The server broke the protocol.
     #[error(transparent)]
     Protocol(#[from] ProtocolError),
-    /// What was in flight at the end did not end.
-    #[error("{in_flight} transactions had not ended {after:?} after the last began")]
+    /// Transactions were still in flight when the drain timed out.
+    #[error("{in_flight} transactions were still in flight {after:?} after the last begin")]
     Stalled {
         /// Transactions without an answer.
         in_flight: u64,
-        /// How long they were waited for.
+        /// The drain timeout.
         after: Duration,
     },
-    /// Another system that is compared with is not on this machine.
+    /// A system to compare with is not installed.
     #[error("{program} is not installed (Debian package {package})")]
     NotInstalled {
-        /// What was looked for.
+        /// The missing program.
         program: &'static str,
-        /// What brings it.
+        /// The Debian package that provides it.
         package: &'static str,
     },
-    /// A bar could not be measured.
+    /// A benchmark could not be measured.
     #[error("{id}")]
     Bar {
-        /// Which.
+        /// The benchmark's ID.
         id: &'static str,
-        /// Why not.
+        /// The cause.
         source: Box<Error>,
     },
-    /// Another program could not be run, or did not do what it was run for.
+    /// An external program could not be run, or failed.
     #[error("run {program}")]
     Program {
-        /// Which.
+        /// The program's name.
         program: &'static str,
-        /// Why not.
+        /// The cause.
         source: io::Error,
     },
     /// The embedded sequencer did not start.
     #[error(transparent)]
     Start(#[from] StartError),
-    /// The sequencer did not do what a measurement needs.
+    /// The sequencer refused an operation that a measurement needs.
     #[error("the sequencer refused: {0}")]
     Refused(String),
     /// The embedded sequencer failed.
@@ -94,9 +94,9 @@ pub enum Error {
 #[derive(Debug, thiserror::Error)]
 #[error("{error}")]
 pub struct Failed {
-    /// Why.
+    /// The cause.
     pub error: Error,
-    /// What was measured until then, if it had started.
+    /// The measurements up to the error, if the run had started.
     pub partial: Option<Box<Report>>,
 }
 

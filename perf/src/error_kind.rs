@@ -1,4 +1,4 @@
-//! Short names under which a report counts what was neither a commit nor a conflict.
+//! The names of error kinds in a report.
 
 use seriatim_core::{BeginError, CommitError, Full};
 use seriatim_wire::ErrorCode;

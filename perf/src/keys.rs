@@ -1,4 +1,4 @@
-//! Which keys a transaction writes.
+//! Random change sets for a load.
 
 use rand_distr::{Distribution, Zipf};
 use seriatim_core::{ChangeId, ChangeSet};
@@ -6,35 +6,34 @@ use seriatim_core::{ChangeId, ChangeSet};
 use crate::load::Load;
 use crate::rng::Dice;
 
-/// How one key is drawn out of all.
+/// The key distribution.
 #[derive(Clone, Copy, Debug)]
 enum Draw {
-    /// Each with the same chance.
     Uniform,
-    /// The second half as often as the first, the third a third as often, and so on, to some power.
+    /// The key of rank k has a probability proportional to 1 / k^exponent.
     Zipf(Zipf<f64>),
 }
 
-/// Draws change sets: so many keys, and for a share of transactions none.
+/// A generator of change sets with `writes` keys each, or none for read-only transactions.
 #[derive(Clone, Debug)]
 pub(crate) struct Keys {
     dice: Dice,
     keys: u64,
     writes: u32,
     draw: Draw,
-    /// How many of all transactions write nothing.
+    /// The share of read-only transactions.
     read_only: f64,
     changes: ChangeSet,
 }
 
 impl Keys {
-    /// Keys each as likely as the other, and every transaction writes.
+    /// Uniformly distributed keys, without read-only transactions.
     pub fn new(seed: u64, keys: u64, writes: u32) -> Keys {
         let dice = Dice(fastrand::Rng::with_seed(seed));
         Keys { dice, keys, writes, draw: Draw::Uniform, read_only: 0.0, changes: ChangeSet::default() }
     }
 
-    /// As the load says.
+    /// The distribution that `load` specifies.
     pub fn of(load: &Load, seed: u64) -> Keys {
         let draw = match load.zipf {
             None => Draw::Uniform,
@@ -51,19 +50,19 @@ impl Keys {
         &self.changes
     }
 
-    /// Writes the next change set into memory that is there.
+    /// Writes the next change set into `changes`, reusing its allocation.
     pub fn fill(&mut self, changes: &mut ChangeSet) {
         changes.writes.clear();
-        // Nothing is drawn where everybody writes, so that a seed means the same keys with and without this.
+        // A share of 0 consumes no random number, so that it does not change the keys of a seed.
         if self.read_only > 0.0 && self.dice.0.f64() < self.read_only {
             return;
         }
         let (dice, keys) = (&mut self.dice, self.keys);
-        // Hashed as a client would: the bits of an id say nothing about its neighbours, and hot keys are no neighbours.
+        // Hash keys as a client would, so that adjacent and hot keys are scattered.
         let id = |key: u64| ChangeId::of(&key.to_le_bytes());
         match self.draw {
             Draw::Uniform => changes.writes.extend((0..self.writes).map(|_| id(dice.0.u64(0..keys)))),
-            // From 1 on.
+            // Zipf ranks start at 1.
             Draw::Zipf(zipf) => changes.writes.extend((0..self.writes).map(|_| id(zipf.sample(dice) as u64 - 1))),
         }
     }
@@ -76,7 +75,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_seed_draws_the_same_keys_again_and_another_draws_others() {
+    fn keys_are_determined_by_the_seed() {
         let draw = |seed| {
             let mut keys = Keys::new(seed, 1 << 40, 4);
             (0..100).map(|_| keys.next().clone()).collect::<Vec<_>>()
@@ -96,7 +95,7 @@ mod tests {
     }
 
     #[test]
-    fn the_hottest_key_of_zipfs_law_is_drawn_as_often_as_the_law_says() {
+    fn hottest_zipf_key_has_the_expected_frequency() {
         let mut keys = Keys::of(&Load { keys: 1000, writes: 1, zipf: Some(1.0), ..Load::default() }, 3);
         let hottest = ChangeId::of(&0u64.to_le_bytes());
         let drawn = 20_000;
@@ -107,7 +106,7 @@ mod tests {
     }
 
     #[test]
-    fn the_share_that_writes_nothing_is_as_asked() {
+    fn read_only_share_matches_the_load() {
         let mut keys = Keys::of(&Load { read_only: 0.25, ..Load::default() }, 5);
         let empty = (0..10_000).filter(|_| keys.next().writes.is_empty()).count();
         assert!((2_300..2_700).contains(&empty), "{empty}");

@@ -1,18 +1,17 @@
-//! Load generators: what a sequencer is asked, how hard, and what came of it.
+//! Load generators for a sequencer, benchmarks against baselines, and comparisons with other systems.
 //!
 //! ```text
 //!  Load ──▶ Schedule, Arrivals ──▶ driver ──▶ Tally ──▶ Report
-//!  what      when                   │          counts    for people and programs
+//!  what      when                   │          counts    results
 //!                                   ├─ server_driver: one thread, one poll, all connections
 //!                                   └─ embedded_driver: the sequencer in this process
 //! ```
 //!
-//! A load is a closed loop, each transaction that ends makes room for another, or an open one, where transactions are due at
-//! moments that are fixed beforehand; see [`Load`]. The latencies of the one say how long a caller waits at this depth, those
-//! of the other how long it waits at this rate.
+//! A [`Load`] is a closed loop, where each transaction that ends starts another, or an open loop with predetermined
+//! arrival times. A closed loop measures latency at a given concurrency, an open loop at a given rate.
 //!
-//! A generator shares the machine with what it measures. It takes whole frames of begins and commits in one turn, draws
-//! keys from a generator that costs a nanosecond, and records one latency for a frame, not for each of its transactions.
+//! The generator shares the machine with the sequencer, so it must be cheap. It handles whole frames of begins and
+//! commits per turn, draws a key in a nanosecond, and records one latency per frame rather than per transaction.
 #![deny(unsafe_code)]
 
 mod alarm;

@@ -1,102 +1,100 @@
-//! What a run asks of a sequencer, how fast, and for how long.
+//! The parameters of a load, and their validation.
 
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use seriatim_core::CHANGE_IDS_MAX;
 
-/// The most connections that one run opens: what a server takes by default.
+/// A server's default connection limit.
 const CONNECTIONS_MAX: u64 = 10_000;
-/// The most transactions that one connection keeps in flight: what a server keeps open by default.
+/// A server's default limit of open transactions.
 const DEPTH_MAX: u64 = 1 << 20;
-/// The most timestamps of a block: what a server gives by default.
+/// A server's default limit of timestamps per block.
 const BLOCK_MAX: u64 = 1 << 20;
 /// The longest run: a week.
 const DURATION_MAX: Duration = Duration::from_secs(7 * 24 * 3600);
-/// The longest time to think: what a transaction may live by default.
+/// The default maximum lifetime of a transaction.
 const THINK_MAX: Duration = Duration::from_secs(24 * 3600);
-/// The most that arrive in a second, which is more than one thread asks for.
+/// Maximum arrivals per second: more than one thread can generate.
 const RATE_MAX: f64 = 1e8;
-/// The most transactions that are invalidated beforehand: what a server keeps by default.
+/// A server's default limit of invalid transactions.
 const INVALIDATED_MAX: u64 = 10_000_000;
 
-/// The most that is recorded with a transaction: what a server takes by default.
+/// A server's default size limit for an atomic batch.
 const RECORDED_MAX: u64 = 1 << 20;
 
-/// What is asked for.
+/// The operation that a load repeats.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Kind {
-    /// Begin, then commit with some random change ids.
+    /// Begin, then commit with some random change IDs.
     #[default]
     Tx,
-    /// Begin. The aborts that empty the table again are sent and not waited for.
+    /// Begin only. The transactions are then aborted, without waiting for the replies.
     Begin,
     /// A block of timestamps.
     Tso,
 }
 
-/// How the transactions of an open loop follow one another.
+/// The arrival process of an open loop.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Arrival {
-    /// At equal distances.
+    /// Equal intervals.
     #[default]
     Constant,
-    /// Without memory, as the calls of many callers who do not know of each other: now close, now far apart.
+    /// Exponentially distributed intervals, as with many independent callers.
     Poisson,
 }
 
-/// What a run asks for.
+/// The parameters of a run.
 ///
-/// Without a rate the loop is closed: each transaction that ends makes room for another, and latencies say how long a caller
-/// waits at this depth. With a rate it is open: transactions are due at moments that are fixed beforehand, whatever the
-/// server does, and latencies count from those moments. So a server that pauses is charged for everything that was due
-/// meanwhile, and not only for what was in flight.
+/// Without a rate the loop is closed: each transaction that ends starts another. With a rate it is open: transactions
+/// are due at predetermined times, whatever the server does, and latency is measured from those times. This avoids
+/// coordinated omission: a server pause counts for every transaction due during it, not only those in flight.
 #[derive(Clone, PartialEq, Debug)]
 pub struct Load {
-    /// What is asked for.
+    /// The operation to repeat.
     pub kind: Kind,
     /// Connections, 1 to 10 000.
     pub connections: u32,
-    /// Transactions that each connection keeps in flight, at most where the loop is open; 1 to 2^20.
+    /// Transactions in flight per connection, 1 to 2^20. In an open loop this is a maximum.
     pub depth: u32,
     /// Transactions that are due in a second, all connections together; at most 10^8. `None`: a closed loop.
     pub rate: Option<f64>,
-    /// How they follow one another.
+    /// The arrival process of an open loop.
     pub arrival: Arrival,
-    /// So many are due together, on one connection; the rate counts each of them. 1 to 2^20.
+    /// Transactions that arrive together on one connection, 1 to 2^20. Each counts towards the rate.
     pub burst: u32,
-    /// Written keys of a transaction, 0 to 2^20. Few of many keys may be the same one twice.
+    /// Keys written per transaction, 0 to 2^20. They are drawn independently, so a key can repeat.
     pub writes: u32,
     /// How many keys there are to draw from. At least 1.
     pub keys: u64,
-    /// Draw keys by Zipf's law with this exponent, above 0 and at most 10, as hot as it is large. `None`: each as likely as
-    /// the other.
+    /// Exponent of a Zipf distribution of keys, above 0 and at most 10; higher is more skewed. `None`: uniform.
     pub zipf: Option<f64>,
     /// The share of transactions that write nothing, 0 to 1.
     pub read_only: f64,
-    /// Bytes of writes that are recorded with each commit; they are called applied at once, and are in no store. At most 1 MiB; 0: none.
+    /// Payload bytes for committing each transaction as an atomic batch, at most 1 MiB; 0 for ordinary commits. Batches
+    /// are marked applied at once, without a store.
     pub recorded: u32,
-    /// Time between a transaction's pointer and its commit; at most 24 h.
+    /// Think time between the reply to a begin and the commit; at most 24 h.
     pub think: Duration,
     /// Timestamps of a block, 1 to 2^20. For [`Kind::Tso`].
     pub block: u32,
     /// Transactions that are begun beforehand and stay open for the whole run; at most 2^20.
     pub held: u32,
-    /// Transactions that are begun beforehand and change places: each that begins takes the place of one of these, drawn at
-    /// random, and that one commits. So this many are open, and end in random order. At most 2^20.
+    /// Size of a pool of open transactions that end in random order, at most 2^20. Each new transaction replaces a
+    /// random one in the pool, which commits instead.
     pub rolling: u32,
-    /// Transactions that are invalidated beforehand: about every second of twice as many. At most 10 million.
+    /// Transactions invalidated beforehand, chosen at random from about twice as many. At most 10 million.
     pub invalidated: u32,
-    /// Start of the random numbers. The same load and seed draw the same keys, connection by connection.
+    /// Random seed. The same load and seed draw the same keys, connection by connection.
     pub seed: u64,
     /// Time before the measurement starts.
     pub warmup: Duration,
     /// Time that is measured; at most 7 days with the warm-up.
     pub measured: Duration,
-    /// Begin this many transactions, all connections and the warm-up together, and end when they have ended. The time
-    /// still bounds the run.
+    /// Ends the run after this many transactions in total, including the warm-up. The time limit still applies.
     pub count: Option<u64>,
 }
 
@@ -128,7 +126,7 @@ impl Default for Load {
     }
 }
 
-/// Why a load cannot be made.
+/// The reason why a load is invalid.
 #[derive(Clone, Copy, PartialEq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LoadError {
@@ -137,40 +135,40 @@ pub enum LoadError {
     OutOfRange {
         /// The field of [`Load`].
         name: &'static str,
-        /// What it was set to.
+        /// The given value.
         value: u64,
-        /// The least that it may be.
+        /// The minimum.
         min: u64,
-        /// The most that it may be.
+        /// The maximum.
         max: u64,
     },
-    /// A number with a fraction that is outside its bounds, or none.
+    /// A floating-point number outside its bounds, or NaN.
     #[error("{name} = {value} is not between {min} and {max}")]
     FractionOutOfRange {
         /// The field of [`Load`].
         name: &'static str,
-        /// What it was set to.
+        /// The given value.
         value: f64,
-        /// The least that it may be.
+        /// The minimum.
         min: f64,
-        /// The most that it may be.
+        /// The maximum.
         max: f64,
     },
-    /// The sequencer in this process is driven in turns, by a closed loop of whole transactions.
-    #[error("{name} is for a load on a server, not on the sequencer in this process")]
+    /// The setting needs a server: the embedded driver only runs a closed loop of whole transactions.
+    #[error("{name} requires a server; an embedded sequencer does not support it")]
     ServerOnly {
         /// The field of [`Load`].
         name: &'static str,
     },
-    /// Only a transaction that is to commit can do this.
-    #[error("{name} is for begin and commit, not for {kind:?} alone")]
+    /// The setting needs [`Kind::Tx`].
+    #[error("{name} requires a load of whole transactions, not {kind:?}")]
     TxOnly {
         /// The field of [`Load`].
         name: &'static str,
-        /// What was to be asked for.
+        /// The load's kind.
         kind: Kind,
     },
-    /// Nothing would be measured, or it would never end.
+    /// The duration is too short or too long.
     #[error("a run of {asked:?} is not between 1 ms and 7 days")]
     Duration {
         /// Warm-up and measured time together, or the measured time alone if that is 0.
@@ -179,7 +177,7 @@ pub enum LoadError {
 }
 
 impl Load {
-    /// Refuses a load that cannot be made.
+    /// Validates the load.
     ///
     /// # Errors
     /// If a number is out of its bounds.
@@ -236,10 +234,10 @@ impl Load {
         }
     }
 
-    /// Refuses a load that can only be made on a server.
+    /// Validates the load for an embedded sequencer.
     ///
     /// # Errors
-    /// If it is one, or cannot be made at all.
+    /// If the load is invalid or needs a server.
     pub fn check_embedded(&self) -> Result<(), LoadError> {
         self.check()?;
         let of_servers = [
@@ -255,7 +253,7 @@ impl Load {
         }
     }
 
-    /// How long the run may take until its last transaction has ended, about: for deadlines of what stays open so long.
+    /// A generous bound on the run's duration, as the timeout of transactions that stay open throughout.
     pub(crate) fn at_most(&self) -> Duration {
         self.warmup + self.measured + self.think + Duration::from_secs(60)
     }
@@ -266,7 +264,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_load_that_cannot_be_made_is_refused_by_name() {
+    fn invalid_load_error_names_the_field() {
         assert_eq!(Load::default().check(), Ok(()));
         let wrong = Load { depth: 0, ..Load::default() };
         assert_eq!(wrong.check(), Err(LoadError::OutOfRange { name: "depth", value: 0, min: 1, max: DEPTH_MAX }));

@@ -1,16 +1,16 @@
-//! What a run needs to be repeated: what was called, what it was built from, and where it ran.
+//! The information needed to reproduce a run: command line, commit and machine.
 
 use std::fs;
 use std::time::{SystemTime, UNIX_EPOCH};
 
 use serde::{Deserialize, Serialize};
 
-/// Where and when a run was made, and of what.
+/// The provenance of a run.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct RunInfo {
     /// The program with its arguments.
     pub command: Vec<String>,
-    /// The commit that it was built from, with `-dirty` if there was more in the tree; empty if that was not known.
+    /// The commit of the build, with `-dirty` if the tree was modified; empty if unknown.
     pub commit: String,
     /// When the report was made, in seconds since 1970.
     pub unix_s: u64,
@@ -19,7 +19,7 @@ pub struct RunInfo {
 }
 
 impl RunInfo {
-    /// Of this process, now.
+    /// Describes this process at the current time.
     pub fn here() -> RunInfo {
         let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
         RunInfo {
@@ -31,10 +31,10 @@ impl RunInfo {
     }
 }
 
-/// A machine.
+/// Hardware and kernel of a machine.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct Machine {
-    /// What its processors call themselves; empty if they do not say.
+    /// The CPU model name; empty if unknown.
     pub processor: String,
     /// Processors that this process may use.
     pub processors: usize,
@@ -45,7 +45,7 @@ pub struct Machine {
 }
 
 impl Machine {
-    /// The one that this process runs on.
+    /// Describes this machine.
     pub fn this() -> Machine {
         let text = |file| fs::read_to_string(file).unwrap_or_default();
         let system = rustix::system::uname();
@@ -58,7 +58,7 @@ impl Machine {
     }
 }
 
-/// Resident memory of this process, in bytes. `None` if this kernel does not say.
+/// Resident memory of this process, in bytes. `None` if the kernel does not report it.
 pub(crate) fn resident_bytes() -> Option<u64> {
     Some(kib_of(&fs::read_to_string("/proc/self/status").ok()?, "VmRSS")? << 10)
 }
@@ -80,14 +80,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn values_stand_behind_their_names() {
+    fn proc_values_are_found_by_exact_name() {
         let text = "MemTotal:       16384 kB\nMemFree: 1 kB\nmodel name\t: A B\n";
         assert_eq!((kib_of(text, "MemTotal"), kib_of(text, "Mem")), (Some(16384), None));
         assert_eq!(value_of(text, "model name"), Some("A B"));
     }
 
     #[test]
-    fn a_run_says_where_it_was() {
+    fn run_info_describes_this_machine() {
         let here = RunInfo::here();
         assert!(!here.command.is_empty() && here.machine.processors > 0 && !here.machine.kernel.is_empty(), "{here:?}");
         assert!(resident_bytes().is_some_and(|bytes| bytes > 1 << 20));

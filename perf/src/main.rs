@@ -1,4 +1,4 @@
-//! `seriatim-perf`: measures the bars, and says which are met.
+//! `seriatim-perf`: runs the benchmarks, the scenarios and the comparisons with other systems.
 
 use std::io::{self, IsTerminal, Write};
 use std::process::ExitCode;
@@ -12,10 +12,10 @@ use seriatim_perf::benchmarks::{Bar, Outcome, Sizes, bars, measure, write_table}
 use seriatim_perf::peers::{Peer, PeerSizes, Shape, compare, write_comparisons};
 use seriatim_perf::scenarios::{Measured, measure_situations};
 
-/// A bar was missed, and that was to be a failure.
+/// Exit code if a target is missed under `--strict`.
 const EXIT_MISSED: u8 = 3;
 
-/// Measure the sequencer against yardsticks that do only the physical work
+/// Benchmark the sequencer against minimal baselines and other systems
 #[derive(Parser)]
 #[command(name = "seriatim-perf", version)]
 struct Arguments {
@@ -25,60 +25,60 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum Command {
-    /// Run yardstick and product in turn, and print a table of the bars
+    /// Measure the sequencer against baselines, and show which targets are met
     Bars(BarsArgs),
-    /// Run another system and ours in turn, where it is installed
+    /// Compare Seriatim with another system, if it is installed
     Peers(PeersArgs),
-    /// Measure the sequencer beside idle, queued and old transactions, in process
+    /// Measure an embedded sequencer with idle, queued and old transactions open
     Situations(SituationsArgs),
 }
 
 #[derive(clap::Args)]
 struct BarsArgs {
-    /// Only these bars, and their parts
+    /// Run only these benchmarks and their variants
     #[arg(long, value_name = "ID,...", value_delimiter = ',')]
     only: Vec<String>,
-    /// The sizes of the design, which take hours
+    /// Use the full sizes, which take hours
     #[arg(long)]
     full: bool,
-    /// A missed bar is a failure: exit code 3
+    /// Exit with 3 if a target is missed
     #[arg(long)]
     strict: bool,
-    /// Rounds of each bar
+    /// Rounds per benchmark
     #[arg(long, value_name = "N", default_value_t = 21, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: u32,
-    /// Passes through all the bars, over which their rounds are spread
+    /// Passes through all benchmarks, over which the rounds are spread
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000))]
     passes: u32,
-    /// Milliseconds that one side of a round takes, where that can be chosen
+    /// Duration of each side of a round in ms, where the benchmark allows a choice
     #[arg(long, value_name = "MS", default_value_t = 400, value_parser = clap::value_parser!(u64).range(1..=600_000))]
     side_ms: u64,
-    /// Start of the random numbers
+    /// Random seed
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
-    /// How to print
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     output: Format,
 }
 
 #[derive(clap::Args)]
 struct PeersArgs {
-    /// Which system
+    /// The system to compare with
     #[arg(value_enum)]
     peer: PeerName,
     /// Rounds of each comparison
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: u32,
-    /// Milliseconds that one side of a round takes
+    /// Duration of each side of a round, in ms
     #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=600_000))]
     side_ms: u64,
-    /// Connections and in flight on each of them
+    /// Loads to run, each as connections x pipeline depth
     #[arg(long, value_name = "CxD,...", value_delimiter = ',', default_value = "1x1,16x1,16x64")]
     shapes: Vec<Shape>,
-    /// Start of the random numbers
+    /// Random seed
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
-    /// How to print
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     output: Format,
 }
@@ -88,10 +88,10 @@ struct SituationsArgs {
     /// Milliseconds for each measurement
     #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=600_000))]
     side_ms: u64,
-    /// Start of the random numbers
+    /// Random seed
     #[arg(long, value_name = "N", default_value_t = 1)]
     seed: u64,
-    /// How to print
+    /// Output format
     #[arg(short, long, value_enum, default_value_t = Format::Table)]
     output: Format,
 }
@@ -106,9 +106,9 @@ enum PeerName {
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Format {
-    /// For people
+    /// A text table
     Table,
-    /// For programs
+    /// JSON
     Json,
 }
 
@@ -129,7 +129,7 @@ fn main() -> ExitCode {
     };
     match done {
         Ok(code) => code,
-        // Whoever reads has seen enough.
+        // The reader closed the pipe, as `head` does.
         Err(error) if error.kind() == io::ErrorKind::BrokenPipe => ExitCode::SUCCESS,
         Err(error) => {
             let _ = writeln!(io::stderr(), "error: {}", escape(&error.to_string()));
@@ -141,7 +141,8 @@ fn main() -> ExitCode {
 fn run_bars(args: &BarsArgs) -> io::Result<ExitCode> {
     let all = bars();
     if let Some(unknown) = args.only.iter().find(|name| !all.iter().any(|bar| bar.is_called(name))) {
-        let _ = writeln!(io::stderr(), "error: {unknown} is no bar: P1 to P13 are");
+        let ids = all.iter().map(|bar| bar.id).collect::<Vec<_>>().join(", ");
+        let _ = writeln!(io::stderr(), "error: unknown benchmark {unknown}; choose from {ids}");
         return Ok(ExitCode::from(2));
     }
     let started = Instant::now();
@@ -211,7 +212,11 @@ fn run_situations(args: &SituationsArgs) -> io::Result<ExitCode> {
     let mut out = io::stdout().lock();
     match args.output {
         Format::Table => {
-            writeln!(out, "{:<44} {:>14} {:>14}", "transactions a second, ten ids each", "one by one", "turns of 64")?;
+            writeln!(
+                out,
+                "{:<44} {:>14} {:>14}",
+                "transactions per second, ten change IDs each", "one by one", "turns of 64"
+            )?;
             for Measured { situation, one_by_one, turns_of_64 } in &measured {
                 writeln!(out, "{situation:<44} {one_by_one:>14.0} {turns_of_64:>14.0}")?;
             }
@@ -224,7 +229,7 @@ fn run_situations(args: &SituationsArgs) -> io::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-/// An error with what caused it.
+/// Formats an error with its causes.
 fn chain(error: &dyn std::error::Error) -> String {
     let causes = std::iter::successors(error.source(), |cause| cause.source());
     causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))

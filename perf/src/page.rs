@@ -1,5 +1,5 @@
-//! Runs as one page for a browser, which needs nothing but itself: throughput against latency, percentiles, what is open and
-//! invalid, the course of time, and a table.
+//! A self-contained HTML report of runs: latency against throughput, percentiles, the effect of open and invalid
+//! transactions, a time series and a table.
 
 mod chart;
 
@@ -15,7 +15,7 @@ use chart::{Across, Chart, Line, Up};
 /// A chart has no more lines than this, so that they can be told apart.
 const LINES_MAX: usize = 12;
 
-/// Why a page was not made.
+/// The reason why a page could not be rendered.
 #[derive(Debug, thiserror::Error)]
 pub enum PageError {
     /// There is nothing to show.
@@ -26,7 +26,7 @@ pub enum PageError {
     Drawing(String),
 }
 
-/// The page.
+/// Renders the runs as HTML.
 ///
 /// # Errors
 /// See [`PageError`].
@@ -63,7 +63,7 @@ pub fn page(runs: &[Report]) -> Result<String, PageError> {
             }
         }
         (table(&named))
-        h2 { "To run them again" }
+        h2 { "Commands to reproduce" }
         @for run in &named { pre { (escape(&run.report.run.command.join(" "))) } }
     };
     let page = html! {
@@ -92,7 +92,7 @@ th:first-child, td:first-child { text-align: left; }
 .not-valid { color: #a00; } pre { white-space: pre-wrap; font-size: .8rem; background: #f6f6f6; padding: .5rem; }
 ";
 
-/// A run, and what tells it from the others.
+/// A run, named by the settings that distinguish it from the others.
 struct Named<'r> {
     report: &'r Report,
     /// Name and value of every setting, in words.
@@ -114,7 +114,7 @@ impl<'r> Named<'r> {
         parts.map(|((report, settings), name)| Named { report, settings, name }).collect()
     }
 
-    /// What it shares with the runs of its line, where this setting is what lies along the line.
+    /// The name of the run's chart line: its distinguishing settings other than `along`.
     fn line(&self, along: &str, all: &[Named<'_>]) -> String {
         let differs = |place: usize| all.iter().any(|other| other.settings[place] != self.settings[place]);
         let own = self.settings.iter().enumerate().filter(|(place, (name, _))| *name != along && differs(*place));
@@ -147,19 +147,19 @@ fn settings(report: &Report) -> Vec<(&'static str, String)> {
     ]
 }
 
-/// How many transactions of some kind there were beforehand.
+/// Returns a run's number of preloaded transactions of one kind.
 type CountOf = fn(&Report) -> u32;
 
-/// Every chart that these runs are enough for.
+/// All charts for which the runs have enough data.
 fn charts(runs: &[Named<'_>]) -> Vec<Chart> {
-    // What was swept in a closed loop is the depth, in an open one the rate.
+    // A closed loop sweeps the depth, an open loop the rate.
     let along = if runs.iter().any(|run| run.report.rate.is_some()) { "rate" } else { "depth" };
     let latency = |of: fn(&Latency) -> f64| {
         move |report: &Report| report.tx_us.as_ref().map(|latency| (report.tx_per_s, of(latency)))
     };
     let against = |title: &str, of: fn(&Latency) -> f64| Chart {
         title: title.to_owned(),
-        x: "operations a second".to_owned(),
+        x: "operations per second".to_owned(),
         y: "latency, us".to_owned(),
         across: Across::Linear,
         up: Up::Logarithmic,
@@ -181,16 +181,21 @@ fn charts(runs: &[Named<'_>]) -> Vec<Chart> {
         if runs.iter().all(|run| count(run.report) == count(runs[0].report)) {
             continue;
         }
-        // A logarithm has no place for none: they stand at one.
+        // A logarithmic axis has no zero, so 0 is plotted at 1.
         let at = move |report: &Report| f64::from(count(report).max(1));
         let chart = |title: String, y: &str, up, lines| {
             let x = format!("transactions {what} beforehand");
             Chart { title, x, y: y.to_owned(), across: Across::Counts, up, lines }
         };
         let rates = lines(runs, what, move |report| Some((at(report), report.tx_per_s)));
-        charts.push(chart(format!("Throughput by how many are {what}"), "operations a second", Up::Linear, rates));
+        charts.push(chart(
+            format!("Throughput by number of {what} transactions"),
+            "operations per second",
+            Up::Linear,
+            rates,
+        ));
         let tails = lines(runs, what, move |report| report.tx_us.map(|latency| (at(report), latency.p99)));
-        charts.push(chart(format!("p99 by how many are {what}"), "latency, us", Up::Logarithmic, tails));
+        charts.push(chart(format!("p99 by number of {what} transactions"), "latency, us", Up::Logarithmic, tails));
     }
     charts.push(Chart {
         title: "p99 of each second".to_owned(),
@@ -200,7 +205,7 @@ fn charts(runs: &[Named<'_>]) -> Vec<Chart> {
         up: Up::Logarithmic,
         lines: runs.iter().map(seconds).collect(),
     });
-    // A line of one point says nothing; a chart needs one that says something, or several of them.
+    // A chart needs at least two points.
     charts.retain(|chart| chart.lines.iter().map(|line| line.points.len()).sum::<usize>() > 1);
     charts
 }
@@ -220,7 +225,7 @@ fn lines(runs: &[Named<'_>], along: &str, point: impl Fn(&Report) -> Option<(f64
     order.into_iter().map(|name| Line { points: lines.remove(&name).unwrap_or_default(), name }).collect()
 }
 
-/// Along the share of those that were slower: one of two, of ten, of a hundred.
+/// Latency against 1 / (1 - quantile): 2 is the median, 10 is p90, 100 is p99.
 fn percentiles(run: &Named<'_>) -> Line {
     let curve = run.report.tx_us_curve.iter().filter(|(quantile, _)| *quantile < 1.0);
     Line { name: run.name.clone(), points: curve.map(|(quantile, us)| (1.0 / (1.0 - quantile), *us)).collect() }
@@ -249,7 +254,7 @@ fn table(runs: &[Named<'_>]) -> Markup {
                 }
                 @for Named { report, name, .. } in runs {
                     tr.not-valid[!report.valid] title=[(!report.valid).then(|| escape(&report.invalid_because.join("; ")).into_owned())] {
-                        td { (name) @if !report.valid { " (not valid)" } @if !report.complete { " (broken off)" } }
+                        td { (name) @if !report.valid { " (not valid)" } @if !report.complete { " (incomplete)" } }
                         td { (report.connections) }
                         td { (report.depth) }
                         td { @if let Some(rate) = report.rate { (rate) } }

@@ -1,9 +1,9 @@
-//! Other systems on the same machine, in turn with ours: Redis and etcd, as Debian packages them.
+//! Comparisons with Redis and etcd, as packaged by Debian, on the same machine.
 //!
-//! A comparison says what each side promises when it answers, and both do the same number of operations at the same depth
-//! over the same loopback, onto the same disk. Each has a client of its own kind: Redis the one that it brings, etcd a gRPC
-//! client, ours the load generator behind `seriatim bench`. Rounds are in turn (A B A B …), and what counts is the median
-//! of their ratios. The peer's process is started on a free port, in a directory of its own, and dies with this one.
+//! Each comparison names the durability of both sides, which use the same connections, pipeline depth, loopback
+//! interface and disk. Redis is driven by `redis-benchmark`, etcd by a gRPC client, and Seriatim by the load generator
+//! of `seriatim bench`. The sides alternate (A B A B …), and the result is the median ratio. The other system runs on a
+//! free port in a temporary directory, and dies with this process.
 
 mod child;
 mod etcd;
@@ -23,7 +23,7 @@ use crate::machine::RunInfo;
 use crate::report::Report;
 use crate::served::Served;
 
-/// Time before a run of ours is measured.
+/// Warm-up of each Seriatim run.
 const WARM_UP: Duration = Duration::from_millis(200);
 
 /// Another system.
@@ -56,7 +56,7 @@ impl FromStr for Shape {
 
     fn from_str(text: &str) -> Result<Shape, String> {
         let positive = |part: &str| part.parse().ok().filter(|number| (1..=10_000).contains(number));
-        let (connections, depth) = text.split_once('x').ok_or("say connections x depth: 16x64")?;
+        let (connections, depth) = text.split_once('x').ok_or("expected connections x depth, such as 16x64")?;
         match (positive(connections), positive(depth)) {
             (Some(connections), Some(depth)) => Ok(Shape { connections, depth }),
             _ => Err("connections and depth are numbers from 1 to 10000".to_owned()),
@@ -64,16 +64,16 @@ impl FromStr for Shape {
     }
 }
 
-/// How large a comparison is.
+/// Parameters of a comparison.
 #[derive(Clone, PartialEq, Debug)]
 pub struct PeerSizes {
     /// Rounds of each comparison, at least 1.
     pub rounds: u32,
     /// How long one side of one round takes, about.
     pub side: Duration,
-    /// At which connections and depths.
+    /// The loads to run.
     pub shapes: Vec<Shape>,
-    /// Start of the random numbers.
+    /// Random seed.
     pub seed: u64,
 }
 
@@ -86,7 +86,7 @@ impl Default for PeerSizes {
     }
 }
 
-/// What one side of one round came to.
+/// The result of one side of one round.
 #[derive(Clone, Copy, PartialEq, Debug)]
 struct Measured {
     per_s: f64,
@@ -96,17 +96,17 @@ struct Measured {
 
 impl Measured {
     fn of(report: &Report) -> Result<Measured, Error> {
-        let ended = report.tx_us.ok_or_else(|| Error::Refused("nothing ended within a round".to_owned()))?;
+        let ended = report.tx_us.ok_or_else(|| Error::Refused("no operation completed within a round".to_owned()))?;
         Ok(Measured { per_s: report.tx_per_s, p50_us: ended.p50, p99_us: ended.p99 })
     }
 }
 
-/// A peer that runs, and is asked for one operation again and again.
+/// A running system that can be measured repeatedly.
 trait Running {
     fn measure(&mut self, shape: Shape, side: Duration) -> Result<Measured, Error>;
 }
 
-/// One operation of a peer beside one of ours.
+/// An operation of the other system and its Seriatim counterpart.
 struct Pair {
     theirs: &'static str,
     ours: &'static str,
@@ -121,7 +121,7 @@ pub struct Side {
     pub per_s: Spread,
     /// Median of an operation's latency, µs.
     pub p50_us: Spread,
-    /// 99 of 100 operations took no longer, µs.
+    /// p99 latency, µs.
     pub p99_us: Spread,
 }
 
@@ -136,37 +136,37 @@ impl Side {
     }
 }
 
-/// What came of one comparison.
+/// The result of one comparison.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Comparison {
-    /// What the peer does.
+    /// The other system's operation.
     pub theirs: &'static str,
-    /// What ours does.
+    /// Seriatim's operation.
     pub ours: &'static str,
-    /// At which connections and depth.
+    /// Connections and pipeline depth.
     pub shape: Shape,
-    /// The peer.
+    /// The other system's results.
     pub peer: Side,
-    /// Ours.
+    /// Seriatim's results.
     pub seriatim: Side,
-    /// Ours a second by theirs, round by round.
+    /// Seriatim's throughput divided by the other system's, per round.
     pub ratio: Spread,
 }
 
-/// What came of all of them.
+/// The results of all comparisons with one system.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct PeerReport {
-    /// What the peer calls itself.
+    /// The other system's version string.
     pub version: String,
     /// Every comparison at every shape.
     pub comparisons: Vec<Comparison>,
     /// Rounds of each.
     pub rounds: u32,
-    /// What is needed to run it again.
+    /// The information needed to reproduce the run.
     pub run: RunInfo,
 }
 
-/// Compares with a peer. `tell` hears every round: what, which, and its ratio.
+/// Runs the comparisons. Calls `progress` after each round with a description, the round number and the ratio.
 ///
 /// # Errors
 /// [`Error::NotInstalled`] if there is no such peer on this machine; whatever else stops a run.
@@ -209,7 +209,7 @@ pub fn compare(peer: Peer, sizes: &PeerSizes, tell: &mut dyn FnMut(&str, u32, f6
     Ok(PeerReport { version, comparisons, rounds: sizes.rounds.max(1), run: RunInfo::here() })
 }
 
-/// Timestamps, which no crash hands out twice.
+/// Timestamps, which stay unique across crashes.
 fn timestamps() -> Load {
     Load { kind: Kind::Tso, ..Load::default() }
 }
@@ -222,9 +222,13 @@ fn one_write() -> Load {
 /// Writes the comparisons as a table.
 ///
 /// # Errors
-/// If that cannot be written.
+/// If writing fails.
 pub fn write_comparisons(report: &PeerReport, out: &mut dyn Write) -> io::Result<()> {
-    writeln!(out, "{}; {} rounds in turn, medians; ratio: ours a second by theirs", report.version, report.rounds)?;
+    writeln!(
+        out,
+        "{}; medians of {} alternating rounds; ratio: our throughput / theirs",
+        report.version, report.rounds
+    )?;
     writeln!(
         out,
         "{:<30} {:<26} {:>7} {:>11} {:>11}  {:>7} {:>7} {:>7}  {:>9} {:>9}  {:>9} {:>9}",
@@ -254,7 +258,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_shape_is_connections_by_depth() {
+    fn shape_parses_connections_and_depth() {
         assert_eq!("16x64".parse(), Ok(Shape { connections: 16, depth: 64 }));
         for wrong in ["", "16", "x", "0x1", "1x0", "1x10001", "1x1x1", "a x b"] {
             assert!(wrong.parse::<Shape>().is_err(), "{wrong}");

@@ -1,4 +1,4 @@
-//! What a load finds: transactions that are held open, and ones that were invalidated.
+//! Creates the open and invalid transactions that exist before a load starts.
 
 use seriatim_client::Session;
 use seriatim_core::{BeginOptions, Status, WritePointer};
@@ -11,22 +11,21 @@ use crate::load::Load;
 use crate::rng::seed_of;
 use crate::target::Target;
 
-/// The random numbers of the backdrop are others than those of any connection's keys.
+/// Keeps the preload's random stream distinct from every connection's keys.
 const SEED_INDEX: u64 = u64::MAX - 1;
-/// Transactions that are begun at once, of which about every second is invalidated.
+/// Transactions begun at once; about half of them are invalidated.
 const BLOCK: u32 = 2048;
 
-/// What transactions of the load ask for. No store hears of their writes, so losing this process is no reason to keep
-/// anything of them excluded.
+/// Begin options of a load. Its transactions write to no store, so they need not become invalid if this process dies.
 pub(crate) const BEGIN: BeginOptions =
     BeginOptions { kind: seriatim_core::Kind::Short, timeout_ms: None, deferred: true, detached: false };
 
-/// What transactions ask for that live as long as the run.
+/// Begin options of transactions that stay open for the whole run.
 pub(crate) fn begin_for(load: &Load) -> BeginOptions {
     BeginOptions { timeout_ms: u64::try_from(load.at_most().as_millis()).ok(), ..BEGIN }
 }
 
-/// Which of a block of transactions are invalidated: about every second, and no more than are wanted.
+/// Selects about half of each block for invalidation, up to `wanted` in total.
 struct Choice {
     rng: fastrand::Rng,
     wanted: usize,
@@ -48,7 +47,7 @@ impl Choice {
     }
 }
 
-/// The backdrop of a run on a server, on a connection of its own.
+/// The preloaded transactions on a server, and the connection that owns them.
 #[derive(Debug, Default)]
 pub(crate) struct Backdrop {
     conversation: Option<Conversation>,
@@ -57,14 +56,14 @@ pub(crate) struct Backdrop {
 }
 
 impl Backdrop {
-    /// Makes it, if the load wants any.
+    /// Creates the transactions that `load` asks for, if any.
     pub fn make(load: &Load, target: &Target) -> Result<Backdrop, Error> {
         let mut backdrop = Backdrop::default();
         if load.held == 0 && load.invalidated == 0 {
             return Ok(backdrop);
         }
         let conversation = backdrop.conversation.insert(Conversation::connect(target)?);
-        // First what is over soon, so that what is held is no part of it.
+        // Invalidate first, so that the held transactions are not open during this phase.
         let mut choice = Choice::of(load);
         while backdrop.invalid.len() < choice.wanted {
             let block = conversation.begin(BEGIN, BLOCK)?;
@@ -77,7 +76,7 @@ impl Backdrop {
         Ok(backdrop)
     }
 
-    /// Takes it away again.
+    /// Removes the preloaded transactions from the server.
     pub fn clear(&mut self) -> Result<(), Error> {
         let Some(conversation) = &mut self.conversation else { return Ok(()) };
         conversation.each(&self.held, Session::abort)?;
@@ -85,7 +84,7 @@ impl Backdrop {
     }
 }
 
-/// Makes the backdrop of a sequencer in this process, which goes with it.
+/// Preloads an embedded sequencer. No cleanup follows, since the sequencer ends with the run.
 pub(crate) fn make_embedded(load: &Load, sequencer: &Embedded) -> Result<(), Error> {
     let begin = |options: &BeginOptions, count: u32| -> Result<Vec<WritePointer>, Error> {
         let begun = sequencer.begin_many(options, count).map_err(refused)?;

@@ -1,4 +1,4 @@
-//! What came of a run.
+//! The report of a load run.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,48 +10,46 @@ use crate::load::{Arrival, Kind, Load};
 use crate::machine::RunInfo;
 use crate::tally::{self, Tally};
 
-/// The generator's own share of a processor above which it is taken for what held the load back.
+/// The generator's share of a CPU above which it counts as the bottleneck.
 const GENERATOR_CPU_MAX: f64 = 0.9;
-/// Lateness of the generator that is let pass, whatever the latencies are. µs.
+/// Generator lag that is always tolerated, in µs.
 const LATE_US_FREE: f64 = 100.0;
-/// Lateness of the generator that is let pass as a part of the latencies, p99 against p99.
+/// Tolerated p99 generator lag, as a share of the p99 latency.
 const LATE_SHARE_MAX: f64 = 0.1;
 
-/// What came of a run. Unless it says otherwise, of its measured time: the warm-up and the end are left out.
+/// The results of a run. Unless stated otherwise they cover the measured time, without warm-up and drain.
 ///
-/// Counts are of what ended in the measured time, latencies of what was due in it.
+/// Counts cover operations that ended in the measured time; latencies cover those that were due in it.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Report {
-    /// False if the generator itself held the load back, so that the figures say little about the sequencer.
+    /// False if the generator was the bottleneck, so that the figures say little about the sequencer.
     pub valid: bool,
-    /// Why it is not valid, in words.
+    /// The reasons why `valid` is false.
     pub invalid_because: Vec<String>,
     /// See [`Load::kind`].
     pub kind: Kind,
-    /// Acknowledged commits a second; of a load of begins or timestamps alone, begins or blocks of them.
+    /// Acknowledged commits per second; begins or timestamp blocks per second for those kinds of load.
     pub tx_per_s: f64,
     /// Acknowledged commits.
     pub commits: u64,
     /// Commits refused because another transaction had written one of the keys.
     pub conflicts: u64,
-    /// Begins or blocks of timestamps that were all that was asked for.
+    /// Completed operations of a load of begins or timestamps.
     pub begins: u64,
-    /// Transactions that were due and had not begun when the measured time ended, for the server had not kept up: their
-    /// latencies count as what they had waited by then. 0 in a closed loop.
+    /// Transactions that were due but had not begun by the end, because the server fell behind. Their waiting time
+    /// counts as their latency. 0 in a closed loop.
     pub not_started: u64,
     /// Transactions that ended otherwise, by kind.
     pub errors: BTreeMap<String, u64>,
-    /// From when a transaction was due, in a closed loop from its begin, to its pointer; `None` if there was none.
+    /// From a transaction's due time (closed loop: its begin request) to the begin reply; `None` without samples.
     pub begin_us: Option<Latency>,
     /// From a commit to its acknowledgement or refusal; `None` if there was none.
     pub commit_us: Option<Latency>,
-    /// From when a transaction was due, in a closed loop from its begin, to its end; `None` if there was none.
+    /// From a transaction's due time (closed loop: its begin request) to its end; `None` without samples.
     pub tx_us: Option<Latency>,
-    /// From a transaction's begin to its end, whenever it was due: what a closed loop would have seen. `None` if there was
-    /// none.
+    /// Service time, from the begin request to the end, as a closed loop would measure it; `None` without samples.
     pub service_us: Option<Latency>,
-    /// How late the generator itself was: from when a transaction was due to when it was found due. `None` in a closed
-    /// loop.
+    /// Generator lag, from a transaction's due time until the generator noticed it. `None` in a closed loop.
     pub late_us: Option<Latency>,
     /// The latencies of `tx_us` by quantile: pairs of quantile and µs.
     pub tx_us_curve: Vec<(f64, f64)>,
@@ -59,12 +57,11 @@ pub struct Report {
     pub series: Vec<Second>,
     /// Bytes of begin replies without their headers, for each transaction begun. `None` without a server.
     pub bytes_per_begin: Option<f64>,
-    /// Bytes that went to the server, and bytes that came back, for each transaction that ended well. `None` without a
-    /// server.
+    /// Bytes sent per successful transaction. `None` without a server.
     pub sent_bytes_per_tx: Option<f64>,
-    /// See `sent_bytes_per_tx`.
+    /// Bytes received per successful transaction. `None` without a server.
     pub received_bytes_per_tx: Option<f64>,
-    /// What was acknowledged survives the process and the machine.
+    /// Whether acknowledged commits survive a crash of the process or the machine.
     pub durable: bool,
     /// See [`Load::connections`].
     pub connections: u32,
@@ -107,44 +104,44 @@ pub struct Report {
     pub count: Option<u64>,
     /// How the sequencer was reached.
     pub transport: Transport,
-    /// Threads that made the load.
+    /// Number of generator threads.
     pub threads: u32,
     /// Seconds that were measured.
     pub measured_secs: f64,
-    /// Who was measured.
+    /// The sequencer under test.
     pub server: ServerInfo,
-    /// Of the measured time, the share that the threads that made the load were on a processor, each of them.
+    /// Mean CPU utilisation of a generator thread, from 0 to 1.
     pub client_cpu_share: Option<f64>,
-    /// Processor time of the threads that made the load, in µs for each acknowledged commit; without a server, they do its
-    /// work as well. `None` if this kernel does not say.
+    /// Generator CPU time per acknowledged commit, in µs; includes the work of an embedded sequencer. `None` if the
+    /// kernel does not report it.
     pub client_cpu_us_per_tx: Option<f64>,
     /// Processor time of the server, likewise; `None` if it is on another machine, or in the same process.
     pub server_cpu_us_per_tx: Option<f64>,
     /// The run from the first begin to the last answer.
     pub whole: WholeRun,
-    /// False if the run was broken off: the rest is what was measured until then.
+    /// False if the run ended early; the report then covers the time until the error.
     pub complete: bool,
-    /// What it takes to repeat it.
+    /// The information needed to reproduce the run.
     pub run: RunInfo,
 }
 
-/// Several runs, which differ in what was swept over.
+/// The runs of a parameter sweep.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Sweep {
     /// The runs, in the order in which they were made.
     pub runs: Vec<Report>,
-    /// False if a run broke off the sweep; what was measured of it is the last of the runs, if anything was.
+    /// False if a failed run ended the sweep. Its partial report, if any, is the last in `runs`.
     pub complete: bool,
 }
 
 /// A second of a run's measured time.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Second {
-    /// When it was over, in seconds of the measured time.
+    /// The end of the interval, in seconds since the measurement started.
     pub ended_after: f64,
     /// See [`Report::tx_per_s`].
     pub tx_per_s: f64,
-    /// Of the latencies of [`Report::tx_us`] that ended in this second; `None` if none did.
+    /// Median of the [`Report::tx_us`] latencies that ended in this second; `None` if none did.
     pub p50_us: Option<f64>,
     /// See `p50_us`.
     pub p99_us: Option<f64>,
@@ -155,19 +152,19 @@ pub struct Second {
 /// Latencies in µs, to three digits.
 #[derive(Clone, Copy, PartialEq, Debug, Serialize, Deserialize)]
 pub struct Latency {
-    /// How many there were.
+    /// Number of samples.
     pub count: u64,
-    /// Half of them were shorter.
+    /// The median.
     pub p50: f64,
-    /// Of ten, one was longer.
+    /// The 90th percentile.
     pub p90: f64,
-    /// Of a hundred, one was longer.
+    /// The 99th percentile.
     pub p99: f64,
-    /// Of a thousand, one was longer.
+    /// The 99.9th percentile.
     pub p999: f64,
-    /// Of ten thousand, one was longer.
+    /// The 99.99th percentile.
     pub p9999: f64,
-    /// The longest.
+    /// The maximum.
     pub max: f64,
 }
 
@@ -183,14 +180,14 @@ pub enum Transport {
     Embedded,
 }
 
-/// Who was measured.
+/// The sequencer under test.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize)]
 pub struct ServerInfo {
     /// Its version.
     pub version: String,
     /// Its storage.
     pub storage: String,
-    /// True if what it acknowledges survives the process and the machine.
+    /// Whether acknowledged commits survive a crash of the process or the machine.
     #[serde(skip, default)]
     pub durable: bool,
 }
@@ -206,7 +203,7 @@ pub struct WholeRun {
     pub conflicts: u64,
     /// See [`Report::begins`].
     pub begins: u64,
-    /// Everything else, what had no answer when the run was broken off included.
+    /// All other transactions, including those without a reply when the run ended early.
     pub errors: u64,
 }
 
@@ -236,7 +233,7 @@ impl Report {
         let cpu_share = measured.client_cpu.and_then(|cpu| ratio(cpu.as_secs_f64(), secs * f64::from(setting.threads)));
         let (tx_us, late_us) = (Latency::of(&tally.tx_ns), Latency::of(&tally.late_ns));
         let invalid_because = match load.rate {
-            // A closed loop says what the two of them can do together.
+            // A closed loop measures generator and server together, so it is always valid.
             None => Vec::new(),
             Some(_) => what_held_back(cpu_share, late_us, tx_us),
         };
@@ -300,7 +297,7 @@ impl Report {
     }
 }
 
-/// Whether an open loop's generator was what held the load back.
+/// The signs that an open loop's generator was the bottleneck.
 fn what_held_back(cpu_share: Option<f64>, late_us: Option<Latency>, tx_us: Option<Latency>) -> Vec<String> {
     let mut reasons = Vec::new();
     if let Some(share) = cpu_share.filter(|share| *share > GENERATOR_CPU_MAX) {
@@ -311,7 +308,7 @@ fn what_held_back(cpu_share: Option<f64>, late_us: Option<Latency>, tx_us: Optio
         && late.p99 > tx.p99 * LATE_SHARE_MAX
     {
         let (late, tx) = (late.p99, tx.p99);
-        reasons.push(format!("the generator was late: p99 {late:.0} us of {tx:.0} us of latency are its own"));
+        reasons.push(format!("the generator was late: it caused {late:.0} us of the p99 latency of {tx:.0} us"));
     }
     reasons
 }
@@ -360,17 +357,17 @@ mod tests {
     }
 
     #[test]
-    fn a_generator_that_held_the_load_back_is_told() {
+    fn generator_bottleneck_is_reported() {
         let reasons = |share, late, tx| what_held_back(share, latency(late), latency(tx)).len();
-        assert_eq!(reasons(Some(0.5), 90.0, 200.0), 0, "what is short is let pass");
-        assert_eq!(reasons(Some(0.5), 900.0, 10_000.0), 0, "what is a small part is let pass");
+        assert_eq!(reasons(Some(0.5), 90.0, 200.0), 0, "a short lag is tolerated");
+        assert_eq!(reasons(Some(0.5), 900.0, 10_000.0), 0, "a small share of the latency is tolerated");
         assert_eq!(reasons(Some(0.5), 1100.0, 10_000.0), 1);
         assert_eq!(reasons(Some(0.95), 1100.0, 10_000.0), 2);
         assert_eq!(reasons(None, 1.0, 10.0), 0);
     }
 
     #[test]
-    fn a_curve_goes_up_to_its_longest() {
+    fn latency_curve_rises_to_the_maximum() {
         let mut ns = Histogram::new_with_max(1_000_000, 3).expect("bounds");
         (1..=1000u64).for_each(|us| ns.record(us * 1000).expect("within bounds"));
         let curve = curve(&ns);

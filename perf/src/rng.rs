@@ -1,10 +1,10 @@
-//! The generator of random numbers, as distributions want it.
+//! Adapts `fastrand` to the trait that `rand_distr` needs.
 
 use std::convert::Infallible;
 
 use rand::TryRng;
 
-/// A generator that costs a nanosecond a number and draws the same ones again from the same seed.
+/// A seeded generator that takes about a nanosecond per number.
 #[derive(Clone, Debug)]
 pub(crate) struct Dice(pub fastrand::Rng);
 

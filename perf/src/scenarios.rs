@@ -1,6 +1,7 @@
-//! What other managers of transactions slow down in: idle transactions, queues of open ones, one that is old.
+//! Scenarios that slow down other transaction managers: idle transactions, queues of open ones, and one old
+//! transaction.
 //!
-//! Transactions of ten change ids each, in process over memory storage: begin, commit, published before the next turn.
+//! Transactions of ten change IDs each, in process over memory storage: begin, commit, published before the next turn.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -15,10 +16,10 @@ use crate::error::Error;
 use crate::preload::BEGIN;
 use crate::rng::seed_of;
 
-/// Change ids of a transaction.
+/// Change IDs of a transaction.
 const WRITES: u32 = 10;
 
-/// What stands around the transactions that are measured.
+/// The conditions under which throughput is measured.
 #[derive(Clone, Copy)]
 struct Situation {
     name: &'static str,
@@ -27,7 +28,7 @@ struct Situation {
     idle_long: u32,
     /// SHORT transactions that are open; the oldest commits, a new one begins.
     queued: u32,
-    /// A SHORT one stays open, and so many have committed since it began.
+    /// If not 0, one SHORT transaction stays open, and this many commit after it before the measurement.
     behind_old: u64,
 }
 
@@ -42,10 +43,10 @@ const SITUATIONS: [Situation; 6] = [
     Situation { name: "behind one old SHORT, after 20 000 commits", behind_old: 20_000, ..ALONE },
 ];
 
-/// How many transactions a second there were in one situation.
+/// The throughput in one scenario, in transactions per second.
 #[derive(Clone, Debug, Serialize)]
 pub struct Measured {
-    /// The situation.
+    /// The scenario's name.
     pub situation: &'static str,
     /// With turns of one: each waits until it is published.
     pub one_by_one: f64,
@@ -53,10 +54,10 @@ pub struct Measured {
     pub turns_of_64: f64,
 }
 
-/// Measures every situation for about so long.
+/// Measures every scenario, for about `side` per turn size.
 ///
 /// # Errors
-/// If a sequencer refuses what it should not.
+/// If the sequencer fails or refuses an operation.
 pub fn measure_situations(side: Duration, seed: u64) -> Result<Vec<Measured>, Error> {
     let measured = SITUATIONS.iter().map(|situation| {
         let one_by_one = situation.measure(1, side, seed)?;
@@ -82,7 +83,7 @@ impl Situation {
                 driver.turn(50, true)?;
             }
         }
-        // A process that has run for a while: its tables have their memory.
+        // Warm up, so that the tables' memory is already mapped.
         rate(side / 2, 50, || driver.turn(50, true))?;
         let mut queue = VecDeque::new();
         for _ in 0..self.queued {
@@ -111,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_situation_comes_about() {
+    fn every_scenario_reports_throughput() {
         let measured = measure_situations(Duration::from_millis(1), 7).unwrap();
         assert_eq!(measured.len(), SITUATIONS.len());
         assert!(

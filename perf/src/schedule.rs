@@ -1,4 +1,4 @@
-//! When a run begins transactions, and when it measures.
+//! The phases of a run: warm-up, measurement and drain.
 
 use std::time::{Duration, Instant};
 
@@ -31,13 +31,12 @@ impl Schedule {
         (self.phase != Phase::Draining).then_some(self.ends_at)
     }
 
-    /// Moves on to the phase of this moment, one step at most; true if that is another than before. `in_flight` counts
-    /// the transactions that have begun and not ended.
+    /// Advances by at most one phase, and returns whether it did. `in_flight` is the number of unfinished transactions.
     pub fn advance(&mut self, now: Instant, in_flight: u64) -> bool {
         let is_done = self.left == 0 && in_flight == 0;
         let next = match self.phase {
             Phase::WarmUp if now >= self.ends_at => {
-                // Counted from here, so that a late look does not measure less than was asked.
+                // Counted from now, so that a late call does not shorten the measurement.
                 self.ends_at = now + self.measured;
                 Phase::Measured
             }

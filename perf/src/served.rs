@@ -1,4 +1,4 @@
-//! A server in this process, on a thread of its own, as it has a process of its own elsewhere.
+//! A server on a thread of this process, for benchmarks.
 
 use std::path::PathBuf;
 use std::thread::JoinHandle;
@@ -31,7 +31,7 @@ impl Served {
         Ok(Served::run(server, directory))
     }
 
-    /// A server that writes its log to this storage, which is made for a directory that is not there yet.
+    /// Starts a server over custom storage. `storage` receives the path of a directory that does not exist yet.
     pub fn over<S, F>(storage: F) -> Result<Served, Error>
     where
         S: Storage + 'static,
@@ -44,9 +44,9 @@ impl Served {
 
     fn run(server: Server, directory: TempDir) -> Served {
         let (address, stop) = (Address::from(server.address()), server.stop_handle());
-        // A name of its own tells it from its clients in a profile.
+        // The name identifies the server in profiles.
         let thread = std::thread::Builder::new().name("server".to_owned()).spawn(move || server.run());
-        Served { address, directory, stop, thread: Some(thread.expect("the system gives a thread")) }
+        Served { address, directory, stop, thread: Some(thread.expect("a thread can be spawned")) }
     }
 
     pub fn drive(&self, load: &Load) -> Result<Report, Error> {
@@ -78,7 +78,7 @@ fn data(directory: &TempDir) -> PathBuf {
     directory.path().join("data")
 }
 
-/// A directory on the disk of the working directory: one for temporary files may be in memory.
+/// A temporary directory in the working directory, since the system's temporary directory may be in memory.
 pub(crate) fn scratch() -> Result<TempDir, Error> {
     let made = tempfile::Builder::new().prefix("seriatim-perf-").tempdir_in(".");
     made.map_err(|source| Error::Io { what: "make a directory for the log", source })

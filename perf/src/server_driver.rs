@@ -1,4 +1,4 @@
-//! The load over connections to a server: one thread, one poll.
+//! The load driver for a server: one thread polls all connections.
 
 use std::cmp::Reverse;
 use std::collections::BinaryHeap;
@@ -28,18 +28,17 @@ use crate::watch::{MOMENT_EVERY, Moment, Phase};
 const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Events taken from the poll at once.
 const EVENTS: usize = 1024;
-/// How often an open loop looks for what is due: what comes within it goes out together, and waits that long at most.
+/// Minimum timer interval of an open loop. Arrivals within it are sent together, delayed by at most this much.
 const LOOK_EVERY: Duration = Duration::from_micros(50);
 /// The event of the timer.
 const ALARM: Token = Token(usize::MAX);
 
-/// Makes a load on a server and measures it. `watch` is called about once a second.
+/// Runs and measures a load on a server. Calls `watch` about once a second.
 ///
 /// Runs on the calling thread alone.
 ///
 /// # Errors
-/// If the load cannot be made, nobody listens, a connection breaks, or the server does not go on; with what was measured
-/// until then.
+/// If the load is invalid, a connection fails or the server stalls. The error includes any partial report.
 pub fn drive_server(load: &Load, target: impl Into<Target>, watch: &mut dyn FnMut(&Moment)) -> Result<Report, Failed> {
     load.check()?;
     let target = &target.into();
@@ -78,17 +77,16 @@ struct Run {
     alarm: Alarm,
     connections: Vec<Connection>,
     schedule: Schedule,
-    /// What is due when, in an open loop.
+    /// `None` in a closed loop.
     arrivals: Option<Arrivals>,
-    /// Connections that have something to say at a moment, whatever they hear until then. One that has said it meanwhile
-    /// has nothing to say.
+    /// Times at which connections have requests to send even without input. Stale entries are harmless.
     wakes: BinaryHeap<Reverse<(Instant, usize)>>,
     tally: Tally,
     started: Instant,
     planned: Duration,
     drain_timeout: Duration,
     server_pid: Option<u32>,
-    /// When measuring began, and what the processors had done by then.
+    /// The start of the measurement, and the CPU times at that point.
     mark: Option<(Instant, Measured)>,
     measured: Measured,
 }
@@ -122,7 +120,7 @@ impl Run {
         })
     }
 
-    /// Runs until the schedule has ended and everything that was asked is answered.
+    /// Runs until the schedule has ended and every request has its reply.
     fn until_quiet(&mut self, watch: &mut dyn FnMut(&Moment)) -> Result<(), Error> {
         let mut now = self.started;
         let mut show_at = self.started + MOMENT_EVERY;
@@ -155,12 +153,12 @@ impl Run {
         }
     }
 
-    /// Waits until there is something to read, and until `wake` at most; one turn of every connection that has.
+    /// Polls until `wake` at the latest, then gives each ready connection one turn.
     fn turn(&mut self, now: Instant, wake: Instant) -> Result<(), Error> {
         let io = |source| Error::Io { what: "poll the connections", source };
         let is_open = self.schedule.phase() != Phase::Draining;
         let timeout = match &self.arrivals {
-            // A poll waits in whole milliseconds, which is fine for pauses, and not for what is due.
+            // The poll's millisecond resolution is enough for backoffs, but not for arrivals.
             Some(arrivals) if is_open => {
                 self.alarm.set(now, wake.min(arrivals.next_at().max(now + LOOK_EVERY))).map_err(io)?;
                 None
@@ -184,7 +182,7 @@ impl Run {
         Ok(())
     }
 
-    /// Connections whose pause is over, or that have something due, say what there is to say.
+    /// Sends the requests of connections that have new arrivals or whose pause has ended.
     fn speak_due(&mut self, now: Instant) -> Result<(), Error> {
         let is_open = self.schedule.phase() != Phase::Draining;
         let mut speakers = Vec::new();

@@ -1,7 +1,7 @@
-//! Which process of this machine is at the other end of a socket.
+//! Finds the local process at the other end of a socket.
 //!
-//! Asked once, so that a report can say what a transaction costs the server. The answer is a guess of good will: another
-//! machine, another user's process and another namespace are all `None`.
+//! Used once per run, to report the server's CPU time per transaction. Best effort: a server on another machine, of
+//! another user or in another namespace gives `None`.
 
 use std::fs;
 use std::net::{IpAddr, SocketAddr, TcpStream};
@@ -9,7 +9,7 @@ use std::os::unix::net::UnixStream;
 
 use crate::socket::Blocking;
 
-/// The process that serves this connection, if it is another one than this and can be told.
+/// The server's process ID, if it can be found and is not this process.
 pub(crate) fn of(socket: &Blocking) -> Option<u32> {
     let pid = match socket {
         Blocking::Tcp(stream) => of_tcp(stream),
@@ -87,7 +87,7 @@ mod tests {
         let ours = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let _theirs = listener.accept().unwrap();
         assert_eq!(of_tcp(&ours), Some(std::process::id()));
-        // This process itself is no server to report about.
+        // A server in this process is not reported.
         assert_eq!(of(&Blocking::Tcp(ours)), None);
     }
     #[test]

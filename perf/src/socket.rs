@@ -1,4 +1,4 @@
-//! A connected socket, over TCP or in the file system: blocking while it is made, polled afterwards.
+//! TCP, TLS and Unix sockets: blocking during setup, non-blocking under load.
 
 use std::io::{self, Read, Write};
 use std::net::{self, ToSocketAddrs};
@@ -27,7 +27,7 @@ impl Blocking {
             Address::Tcp(address) => {
                 let stream = connect_tcp(address, timeout)?;
                 match &target.tls {
-                    // Hands are shaken with the first words.
+                    // The TLS handshake happens at the first write.
                     Some(tls) => Ok(Blocking::Tls(Box::new(StreamOwned::new(tls.session(address)?, stream)))),
                     None => Ok(Blocking::Tcp(stream)),
                 }
@@ -37,7 +37,6 @@ impl Blocking {
         }
     }
 
-    /// A read that takes longer fails.
     pub fn set_read_timeout(&self, timeout: Option<Duration>) -> io::Result<()> {
         match self {
             Blocking::Tcp(stream) => stream.set_read_timeout(timeout),
@@ -141,12 +140,12 @@ impl Write for Socket {
 }
 
 impl Socket {
-    /// True if a read that did not fill its room has read all there was. TLS hands out one record at a time.
+    /// Whether a short read means that no input is left. Not so with TLS, which returns one record at a time.
     pub fn is_emptied_by_a_short_read(&self) -> bool {
         !matches!(self, Socket::Tls(_))
     }
 
-    /// Has the poll tell, once for each change, when this can be read or written.
+    /// Registers for edge-triggered read and write events.
     pub fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
         let source: &mut dyn Source = match self {
             Socket::Tcp(stream) => stream,

@@ -1,13 +1,13 @@
-//! What a run counts while it runs.
+//! The counters and latency histograms of a run.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use hdrhistogram::Histogram;
 
-/// The longest latency that is told apart: one minute. Longer ones count as that.
+/// Latencies are capped at one minute.
 const LATENCY_NS_MAX: u64 = 60_000_000_000;
-/// Digits that a latency keeps.
+/// Significant digits of a latency.
 const DIGITS: u8 = 3;
 
 /// How transactions ended.
@@ -15,7 +15,7 @@ const DIGITS: u8 = 3;
 pub(crate) struct Ends {
     pub commits: u64,
     pub conflicts: u64,
-    /// Transactions that were to begin and no more.
+    /// Completed operations of a load of begins or timestamps.
     pub begins: u64,
     /// By kind.
     pub errors: BTreeMap<&'static str, u64>,
@@ -39,12 +39,12 @@ impl Ends {
 /// A second of the measured time.
 #[derive(Clone, Debug)]
 pub(crate) struct Second {
-    /// When it was over, in the measured time, and how long it was.
+    /// The end of the interval, relative to the start of the measurement.
     pub ended_after: Duration,
     pub length: Duration,
-    /// Transactions that ended well.
+    /// Successful operations.
     pub done: u64,
-    /// Latencies of operations that were due within it.
+    /// Latencies of the operations that ended in the interval.
     pub tx_ns: Option<Percentiles>,
 }
 
@@ -58,17 +58,17 @@ pub(crate) struct Percentiles {
 
 /// Counts of the whole run and of its measured time, and the latencies of the latter.
 ///
-/// Counts are measured by when something ended, and latencies by when it was due: what was due in the measured time has its
-/// latency counted even if it ended later, for the slowest are not the ones to leave out.
+/// An operation is counted if it ends in the measured time. Its latency is recorded if it was due in that time, even if
+/// it ends later; otherwise the slowest operations would be omitted.
 #[derive(Clone, Debug)]
 pub(crate) struct Tally {
-    /// The measured time; `None` before, and without an end while it goes on.
+    /// Start and end of the measured time, once each is known.
     window: Option<(Instant, Option<Instant>)>,
     /// Transactions whose begin was asked for, the whole run.
     pub begun: u64,
     pub whole: Ends,
     pub measured: Ends,
-    /// Begins answered with a pointer, and bytes of the frames' bodies that brought them, measured.
+    /// Successful begins in the measured time, and the body bytes of their replies.
     pub begins_answered: u64,
     pub begin_bytes: u64,
     /// Bytes on the wire, measured.
@@ -84,7 +84,7 @@ pub(crate) struct Tally {
     pub service_ns: Histogram<u64>,
     /// From when a transaction was due to when the generator found it due.
     pub late_ns: Histogram<u64>,
-    /// `tx_ns` of the second that has not been cut off yet.
+    /// The current second's part of `tx_ns`.
     second_ns: Histogram<u64>,
     second_from: Option<(Instant, u64)>,
     pub seconds: Vec<Second>,
@@ -92,7 +92,7 @@ pub(crate) struct Tally {
 
 impl Tally {
     pub fn new() -> Tally {
-        let histogram = || Histogram::new_with_max(LATENCY_NS_MAX, DIGITS).expect("bounds that histograms take");
+        let histogram = || Histogram::new_with_max(LATENCY_NS_MAX, DIGITS).expect("valid histogram bounds");
         Tally {
             window: None,
             begun: 0,
@@ -125,12 +125,12 @@ impl Tally {
         }
     }
 
-    /// Whether what ends now counts.
+    /// Whether an operation that ends now is counted.
     fn is_measuring(&self) -> bool {
         matches!(self.window, Some((_, None)))
     }
 
-    /// Whether the latency of what was due then counts.
+    /// Whether to record the latency of an operation with this due time.
     fn counts(&self, due: Instant) -> bool {
         self.window.is_some_and(|(from, until)| from <= due && until.is_none_or(|until| due < until))
     }
@@ -140,14 +140,14 @@ impl Tally {
         self.begun - self.whole.commits - self.whole.conflicts - self.whole.begins - self.whole.errors_len()
     }
 
-    /// The generator found transactions due at this moment, and has them asked for as soon as their connection has room.
+    /// Records the generator's lag for transactions that it has just found due.
     pub fn found_due(&mut self, count: u32, due: Instant, now: Instant) {
         if self.counts(due) {
             record(&mut self.late_ns, now - due, u64::from(count));
         }
     }
 
-    /// Transactions that were due have not begun and will not; what they have waited by now is their latency.
+    /// Records transactions that will never begin; their waiting time is their latency.
     pub fn not_started(&mut self, count: u32, due: Instant, now: Instant) {
         if self.counts(due) {
             self.not_started += u64::from(count);
@@ -162,21 +162,19 @@ impl Tally {
         }
     }
 
-    /// A begin that was due then has its answer.
     pub fn begin_latency(&mut self, count: u32, due: Instant, now: Instant) {
         if self.counts(due) {
             record(&mut self.begin_ns, now - due, u64::from(count));
         }
     }
 
-    /// A commit that was sent then has its answer.
     pub fn commit_latency(&mut self, count: u64, sent_at: Instant, now: Instant) {
         if count > 0 && self.counts(sent_at) {
             record(&mut self.commit_ns, now - sent_at, count);
         }
     }
 
-    /// Operations ended that were due, and whose begin was sent, then.
+    /// Records operations that ended now. `sent_at` is the time of their begin request.
     pub fn tx_latency(&mut self, count: u64, due: Instant, sent_at: Instant, now: Instant) {
         if count > 0 && self.counts(due) {
             record(&mut self.second_ns, now - due, count);
@@ -184,7 +182,7 @@ impl Tally {
         }
     }
 
-    /// Ends a second of the series; also before anybody looks at the latencies of whole operations.
+    /// Closes the current second of the series. Must also be called before `tx_ns` is read.
     pub fn cut_second(&mut self, now: Instant) {
         let done = self.measured.commits + self.measured.begins;
         if let (Some((from, before)), Some((start, _))) = (self.second_from.take(), self.window)
@@ -209,7 +207,7 @@ impl Tally {
         }
     }
 
-    /// Operations ended that were to begin and no more.
+    /// Counts completed operations of a load of begins or timestamps.
     pub fn begins(&mut self, count: u32) {
         self.whole.begins += u64::from(count);
         if self.is_measuring() {
@@ -272,7 +270,7 @@ impl Tally {
             (&mut self.tx_ns, &other.tx_ns),
             (&mut self.service_ns, &other.service_ns),
             (&mut self.late_ns, &other.late_ns),
-            // Cut off or not.
+            // Includes the unfinished second.
             (&mut self.second_ns, &other.second_ns),
         ];
         for (sum, other) in histograms {
@@ -293,7 +291,7 @@ mod tests {
     const US: Duration = Duration::from_micros(1);
 
     #[test]
-    fn what_is_not_measured_counts_for_the_whole_alone() {
+    fn warm_up_counts_only_towards_the_whole_run() {
         let (mut tally, start) = (Tally::new(), Instant::now());
         tally.begun = 10;
         tally.commits(3);
@@ -312,7 +310,7 @@ mod tests {
     }
 
     #[test]
-    fn what_was_due_in_the_measured_time_has_its_latency_counted_though_it_ends_later() {
+    fn latency_is_recorded_by_due_time_not_end_time() {
         let (mut tally, start) = (Tally::new(), Instant::now());
         tally.start_measuring(start);
         tally.tx_latency(1, start, start, start + US);

@@ -1,20 +1,20 @@
-//! The server that a load is made on.
+//! The server that a load runs against.
 
 use seriatim_client::{Address, Tls, Token};
 
-/// Where a server is, and what it asks of those who come.
+/// A server's address and connection security.
 #[derive(Clone, Debug)]
 pub struct Target {
-    /// Where it listens.
+    /// The server's address.
     pub address: Address,
-    /// Shown with every hello.
+    /// The authentication token, sent in every hello.
     pub token: Option<Token>,
-    /// Whom to take for it; without that it is spoken to in the clear.
+    /// The TLS configuration; `None` for plaintext.
     pub tls: Option<Tls>,
 }
 
 impl From<Address> for Target {
-    /// A server that asks for nothing.
+    /// A server without authentication or TLS.
     fn from(address: Address) -> Target {
         Target { address, token: None, tls: None }
     }

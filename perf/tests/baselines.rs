@@ -1,4 +1,4 @@
-//! Yardsticks do the work that they claim.
+//! Verifies that the baselines do the work they claim.
 
 use std::os::unix::fs::MetadataExt;
 use std::time::Duration;
@@ -8,17 +8,17 @@ use seriatim_perf::baseline::echo::{EchoLoad, EchoServer, FRAME_BYTES_MIN, echo}
 use seriatim_perf::baseline::sync_write::{BLOCK_BYTES, Engine, SyncFile, SyncPath};
 
 #[test]
-fn every_byte_is_echoed_and_every_operation_goes_all_its_steps() {
+fn echo_transfers_all_bytes_of_all_steps() {
     let server = EchoServer::start().expect("starts");
     let time = Duration::from_millis(50);
     let load = EchoLoad { connections: 3, depth: 16, steps: vec![(2.5, 20.0), (45.0, 3.0)], draw: (1000, 4), time };
     let echoed = echo(server.address(), &load).expect("echoes");
     assert!(echoed.operations > 0 && echoed.elapsed >= time, "{echoed:?}");
-    // One operation of each step was measured for each that went all the way, and some are on their way.
+    // Each completed operation has two samples; one in flight has at most one.
     let answered = echoed.latency_ns.len();
     let in_flight = 3 * 16;
     assert!((2 * echoed.operations..=2 * echoed.operations + in_flight).contains(&answered), "{echoed:?}");
-    // Of what was sent, one frame of each operation in flight at most has no answer yet.
+    // Each operation in flight has at most one frame without a reply.
     let (sent, received) = (45.0 * echoed.operations as f64, 20.0 * echoed.operations as f64);
     assert!(echoed.sent as f64 >= sent && echoed.received as f64 >= received, "{echoed:?}");
     let frames = echoed.frames + in_flight;
@@ -38,7 +38,7 @@ fn at_depth_one_a_round_trip_carries_exactly_its_bytes() {
 
 #[test]
 fn every_write_is_synced_and_is_in_the_file() {
-    // Beside the test's own files: a file system in memory may take no direct writes.
+    // Under the target directory: an in-memory file system may not support direct I/O.
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     for (engine, path) in ways() {
         let name = directory.path().join(format!("{engine:?}-{path:?}"));
@@ -59,10 +59,10 @@ fn every_write_is_synced_and_is_in_the_file() {
     }
 }
 
-/// Others may flush as well, so this says that it is not too few. It can be seen where the file lies on one disk with a
-/// cache of its own, and where the kernel counts flushes.
+/// Checks only a lower bound, since other processes flush too. Needs a single disk with a write-back cache, and a
+/// kernel that counts flushes.
 #[test]
-fn the_disk_is_told_to_keep_every_write() {
+fn synced_writes_flush_the_disk_cache() {
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("a directory");
     for (engine, path) in ways() {
         let Ok(mut file) = SyncFile::create(&directory.path().join("file"), 1 << 20, path, engine) else { continue };
@@ -73,18 +73,18 @@ fn the_disk_is_told_to_keep_every_write() {
         };
         file.write(BLOCK_BYTES, 64).expect("written");
         let after = flushes(device).expect("counted before");
-        // One flush may serve two who wait for it at the same time.
+        // Concurrent syncs can share one flush.
         assert!(after - before >= 32, "{engine:?} {path:?}: {} flushes for 64 writes", after - before);
     }
 }
 
-/// How often a disk was told to write its cache away; `None` if it has none, or nobody counts.
+/// The disk's number of cache flushes; `None` without a write-back cache or a counter.
 fn flushes(device: u64) -> Option<u64> {
     let (major, minor) = (rustix::fs::major(device), rustix::fs::minor(device));
     let of_device = format!("/sys/dev/block/{major}:{minor}");
     let cache = std::fs::read_to_string(format!("{of_device}/queue/write_cache")).ok()?;
     let counts = std::fs::read_to_string(format!("{of_device}/stat")).ok()?;
-    // The sixteenth number: flushes that are over.
+    // Field 16: completed flushes.
     let flushes = counts.split_whitespace().nth(15)?.parse().ok()?;
     (cache.trim() == "write back").then_some(flushes)
 }
@@ -103,7 +103,7 @@ fn every_byte_is_read_and_counts_for_the_checksum() {
         std::fs::write(directory.path().join(name), part).expect("written");
     }
     let files = files_of(directory.path()).expect("listed");
-    make_cold(&files).expect("let go of");
+    make_cold(&files).expect("evicted");
     let seen = read(&files, u64::MAX).expect("read");
     assert_eq!((seen.bytes, seen.crc), (all.len() as u64, crc32c::crc32c(&all)));
     let seen = read(&files, 2_000_000).expect("read");

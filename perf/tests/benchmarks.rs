@@ -1,4 +1,4 @@
-//! The command that measures bars: which it takes, what it prints, how it ends.
+//! `seriatim-perf benchmarks` and `scenarios`: arguments, output and exit codes.
 
 use std::process::{Command, Output};
 
@@ -9,17 +9,17 @@ fn bars(arguments: &[&str]) -> (i32, Output) {
 }
 
 #[test]
-fn a_bar_is_measured() {
+fn json_report_has_the_ratio_and_target() {
     let (code, output) = bars(&["--only", "P7", "--rounds", "1", "--strict", "-o", "json"]);
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
     let [p7] = report["bars"].as_array().expect("bars").as_slice() else { panic!("{report}") };
     assert_eq!((code, &p7["id"], &p7["met"], &p7["rounds"]), (0, &"P7".into(), &true.into(), &1.into()));
     let ratio = p7["ratio"]["median"].as_f64().expect("a ratio");
-    assert!(ratio > 0.5 && ratio <= p7["bar"].as_f64().expect("a bar"), "{p7}");
+    assert!(ratio > 0.5 && ratio <= p7["bar"].as_f64().expect("a target"), "{p7}");
 }
 
 #[test]
-fn what_is_shown_for_people_names_the_bar_and_says_whether_it_is_met() {
+fn table_shows_whether_the_target_is_met() {
     let (code, output) = bars(&["--only", "P7", "--rounds", "1"]);
     let text = String::from_utf8_lossy(&output.stdout);
     let row = text.lines().find(|line| line.starts_with("P7 ")).expect("a row");
@@ -27,7 +27,7 @@ fn what_is_shown_for_people_names_the_bar_and_says_whether_it_is_met() {
 }
 
 #[test]
-fn what_is_asked_wrongly_is_a_usage_error() {
+fn invalid_arguments_are_usage_errors() {
     for wrong in [&["--only", "P99"][..], &["--rounds", "0"], &["--only", "P1,x"], &["--what"]] {
         assert_eq!(bars(wrong).0, 2, "{wrong:?}");
     }

@@ -1,7 +1,7 @@
-//! A server that pauses is charged for everything that was due meanwhile.
+//! In an open loop, a server pause adds to the latency of every transaction due during it.
 //!
-//! A closed loop cannot see it: while the server pauses it asks for nothing, so one slow answer for each transaction in
-//! flight is all that it measures. ("Coordinated omission", Gil Tene.)
+//! A closed loop sends nothing during the pause, so it records only one slow reply per transaction in flight. Gil Tene
+//! calls this coordinated omission.
 
 use std::io::{self, Read, Write};
 use std::net::{SocketAddr, TcpListener, TcpStream};
@@ -32,7 +32,7 @@ impl Gate {
     }
 }
 
-/// A server behind somebody who holds back what it is asked while the gate is closed.
+/// A server behind a proxy that holds back requests while the gate is closed.
 struct Pausing {
     address: SocketAddr,
     gate: Gate,
@@ -60,7 +60,7 @@ impl Pausing {
         Pausing { address, gate, stop, thread }
     }
 
-    /// A run that is paused for once, when it is shown for the first time, after its first second.
+    /// Runs the load with one pause, which starts at the first progress report, after a second.
     fn drive(&self, load: &Load) -> Report {
         let mut moments = 0;
         let report = drive_server(load, Address::from(self.address), &mut |_| {
@@ -68,7 +68,7 @@ impl Pausing {
             if moments == 1 {
                 self.gate.set(true);
                 let gate = self.gate.clone();
-                // The pause is what is tested, and has to be one of the clock.
+                // This sleep is the fault under test, so it needs real time.
                 std::thread::spawn(move || {
                     std::thread::sleep(PAUSE);
                     gate.set(false);
@@ -106,7 +106,7 @@ fn forward(mut from: TcpStream, mut to: TcpStream, gate: Option<Gate>) {
 }
 
 #[test]
-fn an_open_loop_reports_the_stall_of_a_server_that_pauses_for_a_second() {
+fn only_an_open_loop_shows_a_server_pause_in_p99() {
     let server = Pausing::start();
     let load = Load {
         connections: 2,
@@ -125,7 +125,7 @@ fn an_open_loop_reports_the_stall_of_a_server_that_pauses_for_a_second() {
     assert!((1_400..1_600).contains(&latency.count), "{latency:?}");
     assert!(latency.max > 0.95 * due_us && latency.p99 > 0.9 * due_us, "{latency:?}");
     assert!(latency.p90 > 0.5 * due_us, "a tenth of all waited for 0.7 s and more: {latency:?}");
-    // Bounds from above leave room for a machine that has other work as well.
+    // Upper bounds are loose, for busy machines.
     assert!(latency.p50 < 0.5 * due_us, "two thirds of all did not wait: {latency:?}");
     let slowest = open.series.iter().filter_map(|second| second.max_us).fold(0.0, f64::max);
     assert!(slowest > 0.95 * due_us, "the series shows when it was: {:?}", open.series);

@@ -14,7 +14,7 @@ fn run(peer: &str, arguments: &[&str], path: Option<&str>) -> (i32, String, Stri
 }
 
 #[test]
-fn what_is_not_installed_is_skipped_in_a_line() {
+fn missing_system_is_skipped_with_a_message() {
     for (peer, line) in [
         ("redis", "redis-benchmark is not installed (Debian package redis-tools)"),
         ("etcd", "etcd is not installed (Debian package etcd-server)"),
@@ -28,7 +28,7 @@ fn what_is_not_installed_is_skipped_in_a_line() {
 }
 
 #[test]
-fn what_is_installed_is_compared() {
+fn installed_system_is_compared() {
     for (peer, comparisons) in [("redis", 3), ("etcd", 1)] {
         let small = ["--rounds", "1", "--side-ms", "30", "--shapes", "2x3", "-o", "json"];
         let (code, out, error) = run(peer, &small, None);
@@ -50,7 +50,7 @@ fn what_is_installed_is_compared() {
 }
 
 #[test]
-fn a_shape_that_is_none_is_a_usage_error() {
+fn invalid_shape_is_a_usage_error() {
     let (code, _, error) = run("redis", &["--shapes", "16"], None);
     assert!(code == 2 && error.contains("16x64"), "{code}: {error}");
 }

@@ -1,4 +1,4 @@
-//! The load against a real server and against an embedded sequencer: its sums add up, and it ends as it should.
+//! Loads against a real server and an embedded sequencer: consistent counts, cleanup and errors.
 
 use std::net::{SocketAddr, TcpListener};
 use std::num::NonZero;
@@ -31,7 +31,7 @@ fn small() -> Options {
     options
 }
 
-/// A server on a thread of its own; stopped when it goes.
+/// A server on its own thread; stops on drop.
 struct Running {
     address: SocketAddr,
     stop: Stop,
@@ -66,7 +66,7 @@ impl Drop for Running {
 
 fn silent(_: &Moment) {}
 
-/// What holds for every run, broken off or not.
+/// Asserts the invariants of every report, complete or not.
 fn assert_adds_up(report: &Report) {
     let whole = report.whole;
     assert_eq!(whole.begun, whole.commits + whole.conflicts + whole.begins + whole.errors, "{report:?}");
@@ -99,7 +99,7 @@ fn a_load_of_few_keys_conflicts_and_rolls_back() {
     assert_adds_up(&report);
     assert!(report.conflicts > 0 && report.commits > 0, "{report:?}");
     assert_eq!(report.whole.errors, 0, "{report:?}");
-    // Nothing stays open behind it: another load finds room for more transactions than what would be left.
+    // Refused transactions were aborted.
     assert_eq!(open_and_invalid(&server), (0, 0));
 }
 
@@ -117,7 +117,7 @@ fn begins_alone_leave_nothing_open() {
     assert!(matches!(failed.expect_err("refused").error, Error::Load(LoadError::ServerOnly { name: "kind" })));
 }
 
-/// What is open and what is invalid on a server.
+/// The numbers of open and invalid transactions on a server.
 fn open_and_invalid(server: &Running) -> (u64, u64) {
     let options = seriatim_client::ClientOptions::default();
     let state = seriatim_client::Client::connect(server.address, options).expect("connects").state().expect("answers");
@@ -135,7 +135,7 @@ fn blocks_of_timestamps_are_counted_one_by_one() {
 }
 
 #[test]
-fn an_open_loop_asks_at_its_rate_and_measures_from_what_was_due() {
+fn open_loop_keeps_its_rate_and_measures_from_due_time() {
     let server = Running::in_memory();
     for (arrival, burst) in [(Arrival::Constant, 1), (Arrival::Poisson, 1), (Arrival::Constant, 8)] {
         let count = 400;
@@ -144,7 +144,7 @@ fn an_open_loop_asks_at_its_rate_and_measures_from_what_was_due() {
         let report = drive_server(&load, server.address(), &mut silent).expect("runs");
         assert_adds_up(&report);
         assert_eq!((report.whole.begun, report.whole.commits, report.not_started), (count, count, 0), "{report:?}");
-        // The last is due a tenth of a second after the first, give or take the dice.
+        // The last transaction is due about 100 ms after the first.
         assert!(started.elapsed() >= Duration::from_millis(60), "{report:?}");
         let (whole, service) = (report.tx_us.expect("some"), report.service_us.expect("some"));
         assert_eq!((whole.count, service.count, report.late_us.expect("some").count), (count, count, count));
@@ -153,7 +153,7 @@ fn an_open_loop_asks_at_its_rate_and_measures_from_what_was_due() {
 }
 
 #[test]
-fn what_an_overloaded_server_does_not_begin_is_counted_with_the_time_it_waited() {
+fn unstarted_transactions_count_with_their_waiting_time() {
     let server = Running::in_memory();
     // One at a time, and far more due than that.
     let load = Load {
@@ -173,7 +173,7 @@ fn what_an_overloaded_server_does_not_begin_is_counted_with_the_time_it_waited()
 }
 
 #[test]
-fn what_is_held_rolling_and_invalid_is_there_while_it_runs_and_gone_afterwards() {
+fn preload_exists_during_the_run_and_is_removed_after() {
     let server = Running::in_memory();
     let load = Load {
         held: 30,
@@ -191,7 +191,7 @@ fn what_is_held_rolling_and_invalid_is_there_while_it_runs_and_gone_afterwards()
     assert_adds_up(&report);
     assert_eq!(report.whole.errors, 0, "{report:?}");
     assert!(report.commits > 0 && !report.series.is_empty(), "{report:?}");
-    // Aborts that nobody waits for are written with what comes next; until then others have begun in their place.
+    // Deferred aborts are written with the next group, so their replacements are open at the same time.
     let at_most = 131 + 3 * u64::from(load.connections * load.depth);
     assert!(!seen.is_empty());
     assert!(seen.iter().all(|(open, invalid)| (131..=at_most).contains(open) && *invalid == 1_500), "{seen:?}");
@@ -199,7 +199,7 @@ fn what_is_held_rolling_and_invalid_is_there_while_it_runs_and_gone_afterwards()
 }
 
 #[test]
-fn a_report_can_be_read_again() {
+fn report_round_trips_through_json() {
     let server = Running::in_memory();
     let report = drive_server(&counted(1, 4, 50), server.address(), &mut silent).expect("runs");
     let text = serde_json::to_string(&report).expect("written");
@@ -210,7 +210,7 @@ fn a_report_can_be_read_again() {
 }
 
 #[test]
-fn a_timed_load_measures_what_lies_behind_its_warm_up() {
+fn timed_load_excludes_its_warm_up() {
     let server = Running::in_memory();
     let load = Load {
         connections: 2,
@@ -238,7 +238,7 @@ fn a_unix_socket_takes_the_same_load() {
 }
 
 #[test]
-fn a_server_without_room_is_asked_again_after_a_pause() {
+fn begins_are_retried_at_the_open_transaction_limit() {
     let mut pipeline = small();
     pipeline.limits.open_max = 64;
     let server = Running::start(ServerOptions { pipeline, ..ServerOptions::new(StorageKind::Memory) });
@@ -256,13 +256,13 @@ fn a_closed_port_is_an_error_without_a_report() {
     let listener = TcpListener::bind("127.0.0.1:0").expect("a free port");
     let address = listener.local_addr().expect("bound");
     drop(listener);
-    let failed = drive_server(&Load::default(), Address::from(address), &mut silent).expect_err("nobody listens");
+    let failed = drive_server(&Load::default(), Address::from(address), &mut silent).expect_err("the port is closed");
     assert!(matches!(failed.error, Error::Connect { .. }), "{failed:?}");
     assert!(failed.partial.is_none());
 }
 
 #[test]
-fn a_server_that_stops_ends_the_run_with_what_was_measured() {
+fn server_stop_ends_the_run_with_a_partial_report() {
     let server = Running::in_memory();
     let load = Load { count: None, ..counted(4, 16, 1) };
     let mut stopped = false;
@@ -281,7 +281,7 @@ fn a_server_that_stops_ends_the_run_with_what_was_measured() {
 }
 
 #[test]
-fn a_load_that_cannot_be_made_asks_nobody() {
+fn invalid_load_fails_before_connecting() {
     let load = Load { depth: 0, ..Load::default() };
     let failed = drive_server(&load, Address::from("127.0.0.1:1"), &mut silent).expect_err("refused");
     assert!(matches!(failed.error, Error::Load(_)), "{failed:?}");

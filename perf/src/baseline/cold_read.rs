@@ -1,4 +1,4 @@
-//! The work of reading a log again: every byte of its files, from the disk, checked.
+//! The baseline for recovery: reads and checksums log files with a cold page cache.
 
 use std::fs::File;
 use std::io::{self, Read};
@@ -10,33 +10,32 @@ use rustix::fs::{Advice, fadvise};
 /// Bytes that are read at once.
 const READ_BYTES: usize = 1 << 20;
 
-/// What was read.
+/// The result of [`read`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ColdRead {
     /// Bytes of all files.
     pub bytes: u64,
-    /// CRC32C of all of them, one after the other.
+    /// CRC32C of their concatenation.
     pub crc: u32,
     /// How long it took.
     pub elapsed: Duration,
 }
 
-/// Has the system forget what it holds of these files, so that they are read from the disk.
+/// Evicts the files from the page cache.
 ///
 /// # Errors
 /// If one cannot be opened, or synced.
 pub fn make_cold(files: &[PathBuf]) -> io::Result<()> {
     for file in files {
         let file = File::open(file)?;
-        // Only what is on disk is let go of.
+        // Only clean pages are evicted.
         file.sync_all()?;
         fadvise(&file, 0, None, Advice::DontNeed)?;
     }
     Ok(())
 }
 
-/// Reads files from their beginning to their end, one after the other, and at most so many bytes of all of them: files
-/// that are made ahead are longer than what is in them.
+/// Reads the files sequentially, at most `bytes_max` in total: preallocated files are longer than their contents.
 ///
 /// # Errors
 /// If one cannot be read.
@@ -58,7 +57,7 @@ pub fn read(files: &[PathBuf], bytes_max: u64) -> io::Result<ColdRead> {
     Ok(ColdRead { bytes, crc, elapsed: started.elapsed() })
 }
 
-/// The files of a directory, by name.
+/// The files of a directory, sorted by name.
 ///
 /// # Errors
 /// If it cannot be listed.

@@ -1,8 +1,7 @@
-//! The socket work of a request: a server that answers so many bytes with so many, and a client that keeps it busy.
+//! The network baseline: an echo server with configurable request and reply sizes, and its load generator.
 //!
-//! Both are shaped like the real ones: one thread, one poll; whatever has arrived on a socket is read, all of it is
-//! answered, and one write takes the answers away. A frame says how long its answer is to be, and that is all that anybody
-//! finds in it.
+//! Both are structured like the real ones: one thread and one poll, which reads all input of a socket and sends all
+//! replies in one write. A frame carries only its own length and that of the reply it wants.
 
 use std::collections::VecDeque;
 use std::hint::black_box;
@@ -18,40 +17,40 @@ use mio::{Events, Interest, Poll, Token, Waker};
 
 use crate::keys::Keys;
 
-/// The least that a frame takes: its own length and that of its answer, 4 bytes each.
+/// Minimum frame size: the two lengths, 4 bytes each.
 pub const FRAME_BYTES_MIN: u32 = 8;
 /// Bytes that are read at once.
 const READ_BYTES: usize = 256 << 10;
 const LISTENER: Token = Token(usize::MAX);
 const STOP: Token = Token(usize::MAX - 1);
 
-/// What is sent back and forth.
+/// Parameters of an echo load.
 #[derive(Clone, PartialEq, Debug)]
 pub struct EchoLoad {
     /// Connections, at least 1.
     pub connections: usize,
     /// Operations that each connection keeps in flight, at least 1.
     pub depth: u32,
-    /// The round trips of one operation: bytes that it sends and bytes that come back, for each. Operations that are due
-    /// together share a frame, as they do with the sequencer, and a frame takes [`FRAME_BYTES_MIN`] at least.
+    /// Bytes sent and received in each round trip of an operation. Operations that are due together share a frame, as
+    /// they do with the sequencer. A frame has at least [`FRAME_BYTES_MIN`] bytes.
     pub steps: Vec<(f64, f64)>,
-    /// What the client does beside: of so many keys it draws so many for each operation, and hashes them, as the sequencer's
-    /// client does before it asks for the last step. That is no work of a sequencer.
+    /// Size of the key space, and keys per operation. The client draws and hashes them before the last step, like the
+    /// real load generator, so that this cost is not attributed to the sequencer.
     pub draw: (u64, u32),
     /// How long it runs.
     pub time: Duration,
 }
 
-/// What was done.
+/// The result of [`echo`].
 #[derive(Clone, Debug)]
 pub struct Echoed {
     /// Operations that went through all of their steps.
     pub operations: u64,
     /// Frames that were answered.
     pub frames: u64,
-    /// Bytes that the client sent, and the ones that it received.
+    /// Bytes that the client sent.
     pub sent: u64,
-    /// See `sent`.
+    /// Bytes that the client received.
     pub received: u64,
     /// How long it took.
     pub elapsed: Duration,
@@ -59,7 +58,7 @@ pub struct Echoed {
     pub latency_ns: Histogram<u64>,
 }
 
-/// An echo server on a thread of its own, on a free port of the loopback; it ends when this is dropped.
+/// An echo server on its own thread and a free loopback port. Stops on drop.
 pub struct EchoServer {
     address: SocketAddr,
     stop: Waker,
@@ -67,10 +66,10 @@ pub struct EchoServer {
 }
 
 impl EchoServer {
-    /// Starts one.
+    /// Starts the server.
     ///
     /// # Errors
-    /// If the system gives no socket, no poll or no thread.
+    /// If the socket, the poll or the thread cannot be created.
     pub fn start() -> io::Result<EchoServer> {
         let poll = Poll::new()?;
         let mut listener = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0)))?;
@@ -89,7 +88,7 @@ impl EchoServer {
 
 impl Drop for EchoServer {
     fn drop(&mut self) {
-        // Without a wake-up it would be waited for in vain; it is left to the end of the process then.
+        // If the wake-up fails, a join would hang; the thread then ends with the process.
         if self.stop.wake().is_ok()
             && let Some(thread) = self.thread.take()
         {
@@ -117,7 +116,7 @@ fn serve(mut poll: Poll, listener: &TcpListener) -> io::Result<()> {
                 }
                 Token(index) => {
                     let Some(end) = &mut ends[index] else { continue };
-                    // Who goes away has been served.
+                    // The client has disconnected.
                     if end.answer().is_err() {
                         ends[index] = None;
                     }
@@ -130,7 +129,7 @@ fn serve(mut poll: Poll, listener: &TcpListener) -> io::Result<()> {
 /// One end of a connection.
 struct End {
     stream: TcpStream,
-    /// What has arrived and was not taken.
+    /// Received bytes that are not processed yet.
     input: Vec<u8>,
     output: Vec<u8>,
     sent: usize,
@@ -163,7 +162,7 @@ impl End {
         }
     }
 
-    /// Takes every whole frame: tells the length of the answer that it wants.
+    /// Consumes every complete frame, calling `each` with the requested reply length.
     fn frames(&mut self, mut each: impl FnMut(&mut Vec<u8>, u32)) {
         let mut taken = 0;
         while let Some((length, wanted)) = head(&self.input[taken..])
@@ -199,7 +198,7 @@ impl End {
     }
 }
 
-/// The lengths at the start of a frame, if they are there: of itself, and of its answer.
+/// Parses a frame header, if complete: the frame's length and the reply's.
 fn head(bytes: &[u8]) -> Option<(u32, u32)> {
     let (head, _) = bytes.split_first_chunk::<8>()?;
     let [a, b, c, d, e, f, g, h] = *head;
@@ -221,14 +220,14 @@ fn unless_blocked<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     }
 }
 
-/// A frame on its way.
+/// A frame in flight.
 struct Asked {
     operations: u32,
     step: usize,
     sent_at: Instant,
 }
 
-/// Makes this load on an echo server.
+/// Runs `load` against an echo server.
 ///
 /// # Errors
 /// If a connection cannot be made, or breaks.
@@ -241,7 +240,7 @@ pub fn echo(address: SocketAddr, load: &EchoLoad) -> io::Result<Echoed> {
         stream.set_nonblocking(true)?;
         ends.push((End::new(TcpStream::from_std(stream), &poll, index)?, VecDeque::new()));
     }
-    let latency_ns = Histogram::new_with_max(60_000_000_000, 3).expect("bounds that histograms take");
+    let latency_ns = Histogram::new_with_max(60_000_000_000, 3).expect("valid histogram bounds");
     let mut echoed = Echoed { operations: 0, frames: 0, sent: 0, received: 0, elapsed: Duration::ZERO, latency_ns };
     let (of, writes) = load.draw;
     let mut keys = Keys::new(0, of, writes);

@@ -1,4 +1,4 @@
-//! Writes and syncs by io_uring, one at a time: the way that a server on one thread has to take.
+//! Synced writes through io_uring, one at a time, as a single-threaded server must issue them.
 #![allow(unsafe_code)] // requests name memory by its address
 
 use std::fs::File;
@@ -15,7 +15,7 @@ const REQUESTS: u32 = 2;
 /// A ring that writes the same bytes again and again.
 pub(super) struct Ring {
     ring: IoUring,
-    /// Never freed: the kernel may still read it when a wait for its answer has failed.
+    /// Never freed: the kernel may still read it after a failed wait for the completion.
     bytes: &'static [u8],
 }
 
@@ -43,8 +43,8 @@ impl Ring {
             ],
         };
         for request in &requests {
-            // SAFETY: the bytes are never freed nor changed, so they are there however long the kernel reads them; the file
-            // is open until this returns, and a request takes its own hold of it when it is submitted.
+            // SAFETY: the bytes are never freed or modified, so they stay valid for as long as the kernel reads them.
+            // The file is open until this returns, and a submitted request holds its own reference to it.
             unsafe { self.ring.submission().push(request) }.map_err(|_| io::ErrorKind::WouldBlock)?;
         }
         let mut answers = Vec::new();
@@ -57,7 +57,7 @@ impl Ring {
         }
         match answers.iter().find(|answer| **answer < 0) {
             Some(error) => Err(io::Error::from_raw_os_error(-error)),
-            // The sync's answer is 0.
+            // The sync's result is 0.
             None => Ok(answers.iter().sum::<i32>() as usize),
         }
     }

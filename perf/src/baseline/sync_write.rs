@@ -1,4 +1,4 @@
-//! The disk work of a commit: write some blocks, and wait until they will survive a power cut.
+//! The disk baseline for a commit: writes a few blocks and waits until they are durable.
 
 use std::fs::{File, OpenOptions};
 use std::io::{self, IoSlice};
@@ -13,42 +13,42 @@ use rustix::io::{ReadWriteFlags, pwritev2};
 
 use super::ring::Ring;
 
-/// Bytes of a block: what is written is a whole number of them.
+/// Block size; every write is a multiple of it.
 pub const BLOCK_BYTES: usize = 4096;
 
-/// The most bytes of one write: those of a large group.
+/// Maximum size of a write, that of a large group.
 pub const WRITE_BYTES_MAX: usize = 1 << 20;
 
 /// How a write is made durable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SyncPath {
-    /// Past the page cache, synced by the write itself (`O_DIRECT`, `RWF_DSYNC`).
+    /// Bypasses the page cache; the write itself syncs (`O_DIRECT`, `RWF_DSYNC`).
     Direct,
     /// Into the page cache, then `fdatasync`.
     Buffered,
 }
 
-/// Who is asked to write.
+/// The kernel interface for writes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Engine {
-    /// System calls that return when it is done.
+    /// Blocking system calls.
     Calls,
-    /// io_uring, waited for.
+    /// io_uring, waiting for each completion.
     Ring,
 }
 
-/// What was done.
+/// The result of [`SyncFile::write`].
 #[derive(Clone, Debug)]
 pub struct Synced {
     /// Writes, each of them synced.
     pub writes: u64,
     /// Bytes that were written.
     pub bytes: u64,
-    /// Nanoseconds of each.
+    /// Latency of each write.
     pub latency_ns: Histogram<u64>,
 }
 
-/// A file of zeroes that was written once before, as a log makes its segments ahead.
+/// A file filled with zeroes in advance, like a preallocated log segment.
 pub struct SyncFile {
     file: File,
     blocks: u64,
@@ -60,10 +60,10 @@ pub struct SyncFile {
 }
 
 impl SyncFile {
-    /// Makes the file, of so many bytes in whole blocks, and syncs it. The most that one write takes is [`WRITE_BYTES_MAX`].
+    /// Creates and syncs a file of `bytes`, rounded down to whole blocks.
     ///
     /// # Errors
-    /// If it cannot be made, its file system takes no direct writes, or the kernel denies io_uring.
+    /// If the file cannot be created, its file system does not support direct I/O, or the kernel denies io_uring.
     pub fn create(file: &Path, bytes: u64, path: SyncPath, engine: Engine) -> io::Result<SyncFile> {
         let blocks = (bytes / BLOCK_BYTES as u64).max(1);
         let zeroes = File::create(file)?;
@@ -78,15 +78,16 @@ impl SyncFile {
         Ok(SyncFile { file, blocks, next: 0, path, ring, bytes })
     }
 
-    /// Writes so many bytes, in whole blocks, `writes` times, each where the one before ended, and syncs each.
+    /// Makes `writes` sequential synced writes of `bytes` each, rounded up to whole blocks and at most
+    /// [`WRITE_BYTES_MAX`].
     ///
     /// # Errors
-    /// If a write or a sync fails, or is not whole.
+    /// If a write or a sync fails, or a write is short.
     pub fn write(&mut self, bytes: usize, writes: u64) -> io::Result<Synced> {
         let most = WRITE_BYTES_MAX / BLOCK_BYTES;
         let count = bytes.div_ceil(BLOCK_BYTES).clamp(1, most.min(self.blocks as usize));
         let length = count * BLOCK_BYTES;
-        let latency_ns = Histogram::new_with_max(60_000_000_000, 3).expect("bounds that histograms take");
+        let latency_ns = Histogram::new_with_max(60_000_000_000, 3).expect("valid histogram bounds");
         let mut synced = Synced { writes: 0, bytes: 0, latency_ns };
         for _ in 0..writes {
             if self.next + count as u64 > self.blocks {
@@ -120,7 +121,7 @@ impl SyncFile {
     }
 }
 
-/// What every write takes its bytes from, where direct writes take them from. It is made once and stays.
+/// The static source buffer of all writes, aligned for direct I/O.
 fn aligned_bytes() -> &'static [u8] {
     static BYTES: OnceLock<Vec<u8>> = OnceLock::new();
     let bytes = BYTES.get_or_init(|| vec![0xa5; WRITE_BYTES_MAX + BLOCK_BYTES]);

@@ -1,9 +1,8 @@
-//! The memory work of deciding a transaction: look every id up in a table, then store it there.
+//! The memory baseline for deciding a transaction: looks up every change ID in a hash table, then stores it.
 //!
-//! The table has the layout and the size of the sequencer's conflict index: 64-byte buckets on lines of their own, four
-//! ids each with the distance of its commit from the bucket's base, and the commit up to which the bucket has forgotten.
-//! It lies in large pages as the index does, belongs to one thread, claims nothing and fetches nothing early but what the
-//! processor finds out by itself.
+//! The table has the size and layout of the sequencer's conflict index. Each bucket is one 64-byte cache line with four
+//! IDs, their commit numbers as offsets from a base, and the highest commit number evicted. Like the index it uses huge
+//! pages, but it is single-threaded and does no locking or software prefetching.
 
 use bytemuck::{Pod, Zeroable};
 use memmap2::MmapMut;
@@ -12,7 +11,7 @@ use seriatim_core::ChangeId;
 use crate::keys::Keys;
 
 const SLOTS: usize = 4;
-/// Ids of a transaction that only fills the table.
+/// Change IDs per transaction while the table is prefilled.
 const FILL_WRITES: u32 = 64;
 
 #[derive(Clone, Copy, Pod, Zeroable)]
@@ -25,9 +24,9 @@ struct Bucket {
     ids: [u64; SLOTS],
 }
 
-/// See the head of this file.
+/// A single-threaded equivalent of the conflict index.
 pub struct Table {
-    /// Buckets, and nothing else.
+    /// The array of buckets.
     memory: MmapMut,
     commits: u64,
     probes: u64,
@@ -35,10 +34,10 @@ pub struct Table {
 }
 
 impl Table {
-    /// A table of at most this many bytes, half full at least with ids drawn from `seed`.
+    /// Creates a table of at most `bytes`, at least half filled with random IDs.
     ///
     /// # Panics
-    /// If there is no such memory.
+    /// If the memory cannot be allocated.
     pub fn half_full(bytes: usize, seed: u64) -> Table {
         let buckets = 1 << (bytes / size_of::<Bucket>()).max(1).ilog2();
         let memory = MmapMut::map_anon(buckets * size_of::<Bucket>()).expect("there is memory for the table");
@@ -46,7 +45,7 @@ impl Table {
         let _ = memory.advise(memmap2::Advice::HugePage);
         let mut table = Table { memory, commits: 0, probes: 0, conflicts: 0 };
         let mut keys = Keys::new(seed, u64::MAX, FILL_WRITES);
-        // Three quarters of the places; some buckets are full by then and forget, so a little less is filled.
+        // Insert IDs for three quarters of the slots. Full buckets evict, so fewer remain.
         for _ in 0..(buckets * SLOTS * 3 / 4).div_ceil(FILL_WRITES as usize) {
             table.transaction(&keys.next().writes);
         }
@@ -54,7 +53,7 @@ impl Table {
         table
     }
 
-    /// Looks every id up, then stores all of them under the next commit. Says how many were there already.
+    /// Looks up all IDs, then stores them under the next commit number. Returns how many were present.
     pub fn transaction(&mut self, ids: &[ChangeId]) -> u64 {
         let mut found = 0;
         let buckets: &mut [Bucket] = bytemuck::cast_slice_mut(&mut self.memory);
@@ -73,12 +72,12 @@ impl Table {
         found
     }
 
-    /// Ids that were looked up and stored since the table was filled.
+    /// IDs that were looked up and stored since the table was filled.
     pub fn probes(&self) -> u64 {
         self.probes
     }
 
-    /// Share of the places that hold an id.
+    /// Share of the slots that hold an ID.
     pub fn fill(&self) -> f64 {
         let filled = |bucket: &Bucket| bucket.distances.iter().filter(|distance| **distance != 0).count();
         let buckets: &[Bucket] = bytemuck::cast_slice(&self.memory);
@@ -119,21 +118,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_id_is_probed_and_stored_and_the_table_is_half_full() {
+    fn half_full_table_probes_and_stores_every_id() {
         let mut table = Table::half_full(1 << 20, 7);
         assert_eq!((table.bytes(), table.probes(), size_of::<Bucket>()), (1 << 20, 0, 64));
         assert!(table.fill() >= 0.5, "{}", table.fill());
         let mut keys = Keys::new(8, u64::MAX, 4);
         for _ in 0..100 {
             let ids = keys.next().writes.clone();
-            assert_eq!(table.transaction(&ids), 0, "nobody has drawn these before");
-            assert_eq!(table.transaction(&ids), 4, "now somebody has");
+            assert_eq!(table.transaction(&ids), 0, "the IDs are new");
+            assert_eq!(table.transaction(&ids), 4, "the IDs were stored");
         }
         assert_eq!(table.probes(), 800);
     }
 
     #[test]
-    fn a_full_bucket_forgets_its_oldest() {
+    fn full_bucket_evicts_its_oldest_id() {
         let mut bucket = Bucket::zeroed();
         (1..=5).for_each(|csn| bucket.store(ChangeId(100 + csn), csn));
         assert_eq!((bucket.find(ChangeId(101)), bucket.mark), (None, 1));

@@ -1,4 +1,4 @@
-//! The bars that need no socket and no disk: P1, P2, P3, P7, P11, P12.
+//! The benchmarks without sockets or disks: P1, P2, P3, P7, P11, P12.
 //!
 //! The sequencer is the embedded one over memory storage: its records are encoded, grouped, digested, written and
 //! published as on a disk, without the wait.
@@ -19,22 +19,22 @@ use crate::keys::Keys;
 use crate::preload::BEGIN;
 use crate::rng::seed_of;
 
-/// Keys to draw from: so many that hardly any two transactions meet.
+/// Size of the key space: large enough that conflicts are negligible.
 const KEYS: u64 = 1 << 48;
-/// Ids of a transaction.
+/// Change IDs per transaction.
 pub(super) const WRITES: u32 = 4;
 /// Transactions of a turn.
 const TURN: usize = 64;
-/// Ids of a transaction that only fills the index.
+/// Change IDs per transaction while the index is prefilled.
 const FILL_WRITES: u32 = 64;
 
-/// A sequencer over memory, and what drives it.
+/// An embedded sequencer over memory storage.
 struct Harness {
     sequencer: Embedded,
     options: Options,
 }
 
-/// The conflict index lies in large pages, as that of `seriatim serve` does.
+/// Options that put the conflict index in huge pages, as `seriatim serve` does.
 pub(crate) fn as_served() -> Options {
     let mut options = Options::default();
     options.limits.large_pages = true;
@@ -42,7 +42,7 @@ pub(crate) fn as_served() -> Options {
 }
 
 impl Harness {
-    /// With so many ids in the conflict index, of 16 million places by default.
+    /// Prefills the conflict index, which has 16 million slots by default, with `ids` change IDs.
     fn filled(storage: MemoryStorage, seed: u64, ids: u64) -> Result<Harness, Error> {
         let options = as_served();
         let (sequencer, _) = Embedded::over(Box::new(storage), &options)?;
@@ -54,7 +54,7 @@ impl Harness {
         Ok(harness)
     }
 
-    /// With an index that is half full and more.
+    /// Prefills the index to more than half.
     fn usual(sizes: &Sizes) -> Result<Harness, Error> {
         Harness::filled(MemoryStorage::new(), sizes.seed, 12_000_000)
     }
@@ -75,14 +75,14 @@ impl<'s> Driver<'s> {
         Driver { sequencer, keys, transactions: Vec::new(), changes: Vec::new(), scratch: Scratch::default() }
     }
 
-    /// Begins `count` transactions in one block; what is to be committed next, these last.
+    /// Begins `count` transactions in one block. Appends them to the list to commit next, and returns that list.
     pub(crate) fn begin(&mut self, count: usize) -> Result<&mut Vec<WritePointer>, Error> {
         let begun = self.sequencer.begin_many(&BEGIN, count as u32).map_err(refused)?;
         self.transactions.extend((0..count as u64).map(|index| WritePointer(begun.first.0 + index)));
         Ok(&mut self.transactions)
     }
 
-    /// Commits everything that was begun; the refusals.
+    /// Commits the pending transactions and returns the errors of those refused.
     pub(crate) fn commit(&mut self, as_turn: bool) -> Result<Vec<CommitError>, Error> {
         while self.changes.len() < self.transactions.len() {
             self.changes.push(ChangeSet::default());
@@ -120,7 +120,7 @@ impl<'s> Driver<'s> {
     }
 }
 
-/// Runs turns of `count` transactions for about so long: transactions a second.
+/// Repeats `turn`, of `count` transactions, for about `side`. Returns transactions per second.
 pub(crate) fn rate(side: Duration, count: usize, mut turn: impl FnMut() -> Result<(), Error>) -> Result<f64, Error> {
     let (started, mut turns) = (Instant::now(), 0u64);
     loop {
@@ -133,7 +133,7 @@ pub(crate) fn rate(side: Duration, count: usize, mut turn: impl FnMut() -> Resul
     }
 }
 
-/// The sum of what so many threads reach, each of which learns its number.
+/// Calls `share` with each thread's index on `threads` threads, and sums the rates.
 pub(crate) fn rate_on(threads: u64, share: impl Fn(u64) -> Result<f64, Error> + Sync) -> Result<f64, Error> {
     std::thread::scope(|scope| {
         let share = &share;
@@ -187,13 +187,13 @@ impl Pair for AgainstTable {
     }
 }
 
-/// P2 and P3: a sequencer against one that has less on its mind.
+/// P2 and P3: a sequencer with open or invalid transactions against one without.
 struct AgainstUsual {
     usual: Harness,
     burdened: Harness,
-    /// What stays open.
+    /// Transactions held open.
     open: Vec<WritePointer>,
-    /// Those that are open end in random order, and as many new ones take their place.
+    /// Whether open transactions commit in random order and are replaced by new ones.
     rolling: bool,
     side: Duration,
     dice: fastrand::Rng,
@@ -341,14 +341,15 @@ struct TooOld {
     note: Option<String>,
 }
 
-/// Ids that fill the buckets of the default index: six for each, which holds four.
+/// IDs that fill the buckets of the default index: six for each, which holds four.
 const FULL_INDEX_IDS: u64 = 24_000_000;
 /// Commits of five seconds at 100 000 a second.
 const AGE: u64 = 500_000;
 /// The share that the design allows.
 const TOO_OLD_MAX: f64 = 0.001;
 
-/// P11: how many transactions that are so old are refused for it. Time has no part in it, so it runs as fast as it can.
+/// P11: the share of transactions refused as too old after [`AGE`] commits. Age is counted in commits, so the load is
+/// not paced.
 pub(super) fn too_old(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
     let harness = Harness::filled(MemoryStorage::new(), sizes.seed, FULL_INDEX_IDS)?;
     Ok(Box::new(TooOld { harness, seed: sizes.seed, note: None }))
@@ -360,7 +361,7 @@ impl Pair for TooOld {
     }
 
     fn product(&mut self) -> Result<f64, Error> {
-        /// Of a turn, these wait until they are old.
+        /// Transactions per turn that are held until they reach the age.
         const WAITING: usize = 4;
         self.seed += 1;
         let mut driver = Driver::new(&self.harness.sequencer, seed_of(self.seed, 6), WRITES);

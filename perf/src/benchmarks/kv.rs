@@ -15,7 +15,7 @@ use crate::served::scratch;
 
 /// Threads, each with a transaction at a time.
 const THREADS: u64 = 8;
-/// Rows there are, of which each transaction reads and writes two.
+/// Number of rows; each transaction reads and writes two.
 const ROWS: u64 = 100_000;
 const VALUE: [u8; 100] = [7; 100];
 
@@ -27,7 +27,7 @@ struct Kv {
     version: AtomicU64,
     side: Duration,
     seed: u64,
-    /// With both stores in it.
+    /// Holds both stores.
     _directory: TempDir,
 }
 
@@ -45,7 +45,7 @@ pub(super) fn kv(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
 }
 
 impl Kv {
-    /// How often a second all threads together do this with two keys.
+    /// Repeats `step` with two random keys on all threads. Returns the total steps per second.
     fn rate(&mut self, step: impl Fn(&Kv, [[u8; 8]; 2]) -> Result<(), Error> + Sync) -> Result<f64, Error> {
         self.seed += 1;
         let (is_over, this, step) = (&AtomicBool::new(false), &*self, &step);

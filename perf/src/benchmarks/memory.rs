@@ -1,6 +1,6 @@
-//! P9: what a server holds in memory under full load for a long time, with one transaction that stays open.
+//! P9: the resident memory of a server under sustained full load, with one transaction held open.
 //!
-//! The generator is in the same process, and what it holds does not grow either.
+//! The load generator shares the process; its memory is constant too.
 
 use std::time::Duration;
 
@@ -10,9 +10,8 @@ use crate::load::Load;
 use crate::machine::resident_bytes;
 use crate::served::Served;
 
-/// Transactions that fill every table, and the keys of each: first the conflict index, whose 256 MiB hold 16 million ids,
-/// then the outcomes, of which 2^20 are kept. So many that images are made as well, which keep for a while what the server
-/// has forgotten meanwhile.
+/// Prefill loads as (transactions, keys each). The first fills the conflict index (16 million IDs in 256 MiB), the
+/// second the 2^20 retained outcomes. They are long enough to trigger images, which temporarily keep old state alive.
 const FILL: [(u64, u32); 2] = [(400_000, 64), (6_000_000, 4)];
 /// How long filling may take.
 const FILL_TIME_MAX: Duration = Duration::from_secs(3600);
@@ -24,15 +23,15 @@ struct Memory {
     note: Option<String>,
 }
 
-/// P9: a minute, or the ten of the design.
+/// P9: up to a minute, or ten with [`Sizes::full`].
 pub(super) fn resident(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
-    // So many keys that a transaction of 64 meets no other.
+    // A key space so large that even transactions of 64 keys do not conflict.
     let all = Load { keys: u64::MAX, seed: sizes.seed, warmup: Duration::ZERO, ..Load::default() };
     let served = Served::start()?;
     for (count, writes) in FILL {
         served.drive(&Load { writes, count: Some(count), measured: FILL_TIME_MAX, ..all.clone() })?;
     }
-    // Short where everything is short: a trial run of the command.
+    // Scales with `side`, so that trial runs are short.
     let minutes = if sizes.full { 10 } else { 1 };
     let measured = (sizes.side * 60).min(Duration::from_secs(60)) * minutes;
     let load = Load { held: 1, measured, ..all };
@@ -41,7 +40,7 @@ pub(super) fn resident(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
 
 fn resident_mib() -> Result<f64, Error> {
     let bytes =
-        resident_bytes().ok_or_else(|| Error::Refused("this kernel does not say what is resident".to_owned()))?;
+        resident_bytes().ok_or_else(|| Error::Refused("this kernel does not report resident memory".to_owned()))?;
     Ok(bytes as f64 / f64::from(1 << 20))
 }
 
@@ -56,7 +55,7 @@ impl Pair for Memory {
             greatest = greatest.max(resident_mib().unwrap_or(f64::INFINITY));
         })?;
         let seconds = self.load.measured.as_secs();
-        self.note = Some(format!("{:.0} tx/s for {seconds} s, one open for all of it", report.tx_per_s));
+        self.note = Some(format!("{:.0} tx/s for {seconds} s, one transaction open throughout", report.tx_per_s));
         Ok(greatest)
     }
 

@@ -1,4 +1,4 @@
-//! P8: how long a start takes that has only the log to go by, against reading its bytes.
+//! P8: recovery time from the log alone, against the time to read the log.
 
 use std::path::PathBuf;
 use std::time::Instant;
@@ -13,7 +13,7 @@ use crate::baseline::cold_read::{files_of, make_cold, read};
 use crate::error::Error;
 use crate::served::scratch;
 
-/// Commits that one run writes: a longer one would make an image, and forget what it covers.
+/// Commits between restarts. More would trigger an image, which truncates the log.
 const RUN_COMMITS: u64 = 2_000_000;
 /// Transactions of a turn.
 const TURN: usize = 1_000;
@@ -25,7 +25,7 @@ struct Recovery {
     bytes: u64,
 }
 
-/// P8: a million commits, or the ten of the design.
+/// P8: a million commits, or ten million with [`Sizes::full`].
 pub(super) fn recovery(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
     let commits = if sizes.full { 10_000_000 } else { 1_000_000 };
     let (directory, options) = (scratch()?, Options::default());
@@ -66,7 +66,7 @@ impl Recovery {
     }
 
     fn cool(&self) -> Result<Vec<PathBuf>, Error> {
-        let io = |source| Error::Io { what: "have the log forgotten by the page cache", source };
+        let io = |source| Error::Io { what: "evict the log from the page cache", source };
         let mut files = files_of(&self.data()).map_err(io)?;
         files.retain(|file| file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("segment-")));
         make_cold(&files).map_err(io)?;

@@ -1,4 +1,4 @@
-//! P14 and P15: what it costs to record writes with a commit, and what others feel when thousands of batches that were left are applied.
+//! P14 and P15: the cost of atomic batches, and commit latency while thousands of abandoned batches are applied.
 
 use std::thread;
 use std::time::{Duration, Instant};
@@ -18,13 +18,13 @@ use crate::served::Served;
 
 /// Bytes that a batch writes.
 const BYTES: u32 = 1_000;
-/// Batches that were left. They are handed out at 4 MiB a second.
+/// Number of abandoned batches. The server leases them to appliers at 4 MiB per second.
 const STALE: usize = 10_000;
-/// Transactions a second that others ask for meanwhile, which the server keeps up with easily.
+/// Rate of the foreground load, well below the server's capacity.
 const RATE: f64 = 20_000.0;
-/// How long those are measured: shorter than the batches take.
+/// Duration of the foreground load: less than it takes to apply the batches.
 const MEASURED: Duration = Duration::from_secs(3);
-/// Before an applier that was given nothing asks again.
+/// Pause after a lease request that returned nothing.
 const PAUSE: Duration = Duration::from_millis(20);
 
 struct Recorded {
@@ -87,7 +87,7 @@ impl Pair for Replay {
 
     fn product(&mut self) -> Result<f64, Error> {
         leave_batches(&self.served.address)?;
-        // They are their clients' for a while.
+        // Wait out the grace period, during which batches are left to their own clients.
         thread::sleep(Duration::from_millis(BATCH_GRACE_MS));
         let address = self.served.address.clone();
         let applier = thread::spawn(move || apply_all(&address));
@@ -107,13 +107,13 @@ impl Pair for Replay {
     }
 }
 
-/// Records batches and leaves them.
+/// Logs atomic batches without applying them.
 fn leave_batches(address: &Address) -> Result<(), Error> {
     let (mut conversation, writes) = (Conversation::connect(&address.into())?, vec![0; BYTES as usize]);
     let begun = conversation.begin(BEGIN, STALE as u32)?;
     for some in begun.chunks(256) {
         for tx in some {
-            // Keys of their own, so that none is in the way of another or of the load.
+            // Distinct keys, so that batches block neither each other nor the load.
             let changes = ChangeSet { writes: [ChangeId(tx.0)].into_iter().collect(), ..ChangeSet::default() };
             let parts = vec![(STORE, &writes[..])];
             let record = RecordRequest { tx: *tx, blind: false, checkpoints: 0, changes, parts };
@@ -127,7 +127,7 @@ fn leave_batches(address: &Address) -> Result<(), Error> {
     Ok(())
 }
 
-/// Applies them, as far as that takes no store; how long that was.
+/// Leases all batches and marks them applied, without a store. Returns the time taken.
 fn apply_all(address: &Address) -> Result<Duration, Error> {
     let (mut conversation, from, mut applied) = (Conversation::connect(&address.into())?, Instant::now(), 0);
     while applied < STALE {

@@ -1,6 +1,6 @@
-//! P10: bytes of the reply to a begin, where many are open or invalid.
+//! P10: the size of a begin reply when many transactions are open or invalid.
 //!
-//! What they are compared with is a number: what a reply may take.
+//! The baseline is a fixed byte budget.
 
 use super::{Pair, Sizes};
 use crate::error::Error;
@@ -8,13 +8,13 @@ use crate::load::{Kind, Load};
 use crate::report::Report;
 use crate::served::Served;
 
-/// What is invalid.
+/// Number of invalid transactions.
 const INVALID: u32 = 100_000;
 
 struct Replies {
     served: Served,
     load: Load,
-    /// Bytes that a begin's reply may take, its frame's header apart.
+    /// Byte budget of a begin reply, excluding the frame header.
     may_take: f64,
     last: Option<Report>,
 }
@@ -26,13 +26,13 @@ impl Replies {
     }
 }
 
-/// P10 where nothing ends but what is asked for: one at a time, so that a frame serves one begin.
+/// P10 without other traffic: one begin at a time, each in its own frame.
 pub(super) fn quiet(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
     let load = Load { kind: Kind::Begin, connections: 1, depth: 1, ..load(sizes) };
     Replies::prepare(load, 32.0)
 }
 
-/// P10 at full traffic: frames of 64, and what is open ends in random order.
+/// P10 under load: frames of 64 begins, and open transactions end in random order.
 pub(super) fn busy(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
     let load = Load { rate: Some(100_000.0), burst: 64, rolling: 1_000, depth: 1 << 14, ..load(sizes) };
     Replies::prepare(load, 64.0)

@@ -1,6 +1,7 @@
-//! The bars over a loopback, with a log on a disk: P4, P5, P6.
+//! The benchmarks over loopback with a log on disk: P4, P5, P6.
 //!
-//! The load generator is the one behind `seriatim bench`. The echo carries as many bytes each way, in as many round trips, at the same depth.
+//! The load generator is that of `seriatim bench`. The echo baseline uses the same bytes, round trips and pipeline
+//! depth.
 
 use std::time::Duration;
 
@@ -13,28 +14,27 @@ use crate::error::Error;
 use crate::load::{Kind, Load};
 use crate::served::Served;
 
-/// Time before a run of the product is measured.
 const WARM_UP: Duration = Duration::from_millis(200);
-/// A disk may stall for as long as a short run lasts, and then there is none to be measured.
+/// A short run is retried, because a disk stall can leave it without any commit.
 const ATTEMPTS: u32 = 3;
 /// Bytes of the file that is written and synced again and again.
 const SYNC_FILE_BYTES: u64 = 16 << 20;
-/// Every way of a synced write; the first is there on every machine.
+/// All methods of making a synced write; the first works on every machine.
 const WAYS: [(Engine, SyncPath); 4] = [
     (Engine::Calls, SyncPath::Buffered),
     (Engine::Calls, SyncPath::Direct),
     (Engine::Ring, SyncPath::Buffered),
     (Engine::Ring, SyncPath::Direct),
 ];
-/// Rounds in which the quickest of them is found, and writes of each.
+/// Rounds, and writes per round, for finding the fastest method.
 const PROBE_ROUNDS: u32 = 3;
 const PROBE_WRITES: u64 = 100;
 
 fn io(source: std::io::Error) -> Error {
-    Error::Io { what: "run a yardstick", source }
+    Error::Io { what: "run a baseline", source }
 }
 
-/// P4 and P5: as many operations a second as an echo of their bytes.
+/// P4 and P5: throughput against an echo of the same bytes.
 struct AgainstEcho {
     served: Served,
     echo: EchoServer,
@@ -45,7 +45,7 @@ struct AgainstEcho {
 impl AgainstEcho {
     fn prepare(load: Load, round_trips: usize) -> Result<Box<dyn Pair>, Error> {
         let (served, echo) = (Served::start()?, EchoServer::start().map_err(io)?);
-        // The bytes are those of a run at full speed: how many share a frame decides how many they are.
+        // Measure the sizes at full speed, since they depend on how many operations share a frame.
         let report = served.drive(&load)?;
         let each = |bytes: Option<f64>| bytes.unwrap_or_default() / round_trips as f64;
         let step = (each(report.sent_bytes_per_tx), each(report.received_bytes_per_tx));
@@ -109,7 +109,7 @@ struct OneCommit {
     file: SyncFile,
     load: Load,
     same: EchoLoad,
-    /// How the yardstick writes.
+    /// The baseline's write method.
     way: String,
     note: Option<String>,
 }
@@ -127,12 +127,12 @@ pub(super) fn one_commit(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
     Ok(Box::new(OneCommit { served, echo, file, load, same, way, note: None }))
 }
 
-/// The way of writing that is quickest here, as a server looks for one: three rounds, in turn.
+/// Finds the fastest write method as a server does, in three interleaved rounds.
 fn quickest(directory: &TempDir) -> Result<(SyncFile, String), Error> {
     let mut ways = Vec::new();
     for (engine, path) in WAYS {
-        let file = directory.path().join(format!("yardstick-{engine:?}-{path:?}"));
-        // A file system may take no direct writes, and a kernel may deny io_uring; the first way is always there.
+        let file = directory.path().join(format!("baseline-{engine:?}-{path:?}"));
+        // Direct I/O or io_uring may be unavailable; only the first method is required.
         match SyncFile::create(&file, SYNC_FILE_BYTES, path, engine) {
             Ok(file) => ways.push((file, Vec::new(), (engine, path))),
             Err(source) if ways.is_empty() => return Err(io(source)),
@@ -146,7 +146,7 @@ fn quickest(directory: &TempDir) -> Result<(SyncFile, String), Error> {
         }
     }
     let quickest = ways.into_iter().min_by_key(|(_, medians, _)| medians.iter().min().copied());
-    let (file, _, (engine, path)) = quickest.expect("the first way is there");
+    let (file, _, (engine, path)) = quickest.expect("the first method is always available");
     Ok((file, format!("{engine:?}, {path:?}").to_lowercase()))
 }
 
@@ -157,8 +157,7 @@ impl Pair for OneCommit {
         let synced = us(self.file.write(BLOCK_BYTES, writes).map_err(io)?.latency_ns.value_at_quantile(0.5));
         let echoed = us(echo(self.echo.address(), &self.same).map_err(io)?.latency_ns.value_at_quantile(0.5));
         let way = &self.way;
-        self.note =
-            Some(format!("the yardstick's last round: {synced:.0} us the write ({way}), {echoed:.0} us the echo"));
+        self.note = Some(format!("last baseline round: write {synced:.0} us ({way}), echo {echoed:.0} us"));
         Ok(synced + echoed)
     }
 

@@ -1,4 +1,4 @@
-//! P13: what a begin takes while a sync stalls.
+//! P13: begin latency while a sync stalls.
 
 use std::io;
 use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
@@ -20,21 +20,21 @@ use crate::load::Load;
 use crate::served::Served;
 use crate::watch::Phase;
 
-/// How long a sync takes that stalls.
+/// Duration of the stall.
 const STALL: Duration = Duration::from_millis(900);
 /// Transactions a second: few enough that nothing else makes a begin wait.
 const RATE: f64 = 20_000.0;
-/// The least that is measured: the stall, and the time in which what it held back comes home.
+/// Minimum measured time: the stall, plus time to drain its backlog.
 const MEASURED_MIN: Duration = Duration::from_secs(2);
 
-/// Files whose next sync can be told to take long.
+/// Disk storage whose next sync can be delayed.
 struct StallingStorage {
     files: DiskStorage,
     /// The next write is to stall.
     is_asked: Arc<AtomicBool>,
-    /// The write under way is reported at this moment at the earliest.
+    /// The earliest time at which the current write is reported complete.
     until: Option<Instant>,
-    /// Readable when the files have news, or a stall is over.
+    /// Readable when the storage has a completion or a stall ends.
     wake: OwnedFd,
     alarm: Alarm,
 }
@@ -49,7 +49,7 @@ impl StallingStorage {
     }
 }
 
-/// Edge by edge, so that what has been seen need not be cleared.
+/// Registers edge-triggered, so that events need not be cleared.
 fn watch(wake: &OwnedFd, what: impl AsFd) -> io::Result<()> {
     let flags = epoll::EventFlags::IN | epoll::EventFlags::ET;
     Ok(epoll::add(wake, what, epoll::EventData::new_u64(0), flags)?)
@@ -113,7 +113,7 @@ impl Storage for StallingStorage {
     fn write(&mut self, write: SegmentWrite) {
         if self.is_asked.swap(false, Ordering::Relaxed) {
             let now = Instant::now();
-            // Without its alarm a stall might never end.
+            // Without the timer a stall might never end.
             self.until = self.alarm.set(now, now + STALL).is_ok().then_some(now + STALL);
         }
         self.files.write(write);
@@ -156,7 +156,7 @@ struct Stall {
     served: Served,
     is_asked: Arc<AtomicBool>,
     load: Load,
-    /// Longest commits of the last round, with the stall and without: the first shows that it was there.
+    /// Maximum commit latency in the last round, with and without the stall. The first proves that the stall happened.
     commit_ms: [f64; 2],
 }
 
@@ -185,7 +185,7 @@ impl Stall {
         self.load.seed += 1;
         let mut ask = with_stall;
         let report = self.served.drive_watched(&self.load, &mut |moment| {
-            // The first moment of the measured time: nothing of the stall is left out.
+            // Stall at the first progress report of the measured phase, so that the whole stall is measured.
             if ask && moment.phase == Phase::Measured {
                 self.is_asked.store(true, Ordering::Relaxed);
                 ask = false;
@@ -220,8 +220,8 @@ impl Pair for Stall {
 mod tests {
     use super::*;
 
-    /// The bar refuses a round in which nothing stalled, so a round that is measured shows that the sync did. Whether
-    /// begins wait for a disk is not a matter of time, and is tested where a disk stands still until it is told to go on.
+    /// The benchmark rejects a round without a stall, so success shows that the sync stalled. That begins do not wait
+    /// for the disk is tested elsewhere, without timing, on a disk that the test pauses.
     #[test]
     fn commits_wait_for_a_sync_that_stalls() {
         let mut pair = stall(&Sizes::default()).expect("prepared");

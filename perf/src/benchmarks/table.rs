@@ -1,18 +1,18 @@
-//! The bars as one table for people.
+//! Benchmark results as a text table.
 
 use std::io::{self, Write};
 
 use super::{Outcome, Spread};
 
-/// Writes outcomes as a table, with their notes behind it.
+/// Writes the outcomes as a table, followed by their notes.
 ///
 /// # Errors
-/// If that cannot be written.
+/// If writing fails.
 pub fn write_table(outcomes: &[Outcome], out: &mut dyn Write) -> io::Result<()> {
     writeln!(
         out,
         "{:<10} {:<48} {:>12} {:>12} {:<9} {:>6} {:>6} {:>6}  {:>7}",
-        "bar", "what", "product", "yardstick", "", "min", "ratio", "max", "wanted"
+        "benchmark", "description", "product", "baseline", "", "min", "ratio", "max", "target"
     )?;
     for outcome in outcomes {
         let side = |spread: Option<Spread>| spread.map_or("-".to_owned(), |spread| number(spread.median));
@@ -45,7 +45,7 @@ pub fn write_table(outcomes: &[Outcome], out: &mut dyn Write) -> io::Result<()> 
     Ok(())
 }
 
-/// Four digits or so, whatever the size.
+/// Formats a number with about four significant digits.
 fn number(value: f64) -> String {
     match value.abs() {
         size if size >= 1e6 => format!("{:.2} M", value / 1e6),

@@ -1,4 +1,4 @@
-//! Transactions whose writes are recorded with their commit: two questions more than a commit, and no store between them.
+//! Atomic batches in a load: one request logs the batch and a second marks it applied. No store is involved.
 
 use std::time::Instant;
 
@@ -9,10 +9,10 @@ use super::{Connection, Open, PAUSE};
 use crate::error_kind;
 use crate::tally::Tally;
 
-/// The store that the writes are for. There is none of this name.
+/// The name of the fictitious store.
 pub(crate) const STORE: &str = "bench";
 
-/// A transaction that is being recorded, or was and is being called applied.
+/// A batch that awaits the reply to either request.
 #[derive(Debug)]
 pub(super) struct Recording {
     pub request: u64,
@@ -21,7 +21,7 @@ pub(super) struct Recording {
 }
 
 impl Connection {
-    /// Records what has begun. Each goes in a frame of its own.
+    /// Queues a batch for each begun transaction, each in its own frame.
     pub(super) fn ask_records(&mut self, now: Instant) {
         for open in self.begun.drain(..) {
             let (changes, parts) = (self.keys.next().clone(), vec![(STORE, &self.writes[..])]);
@@ -31,7 +31,7 @@ impl Connection {
         }
     }
 
-    /// An answer about one of them.
+    /// Handles the reply to either request.
     pub(super) fn take_recorded(&mut self, request: u64, reply: BatchReply, now: Instant, tally: &mut Tally) {
         let Some(Recording { open, sent_at, .. }) =
             super::remove(&mut self.records, |record| record.request == request)

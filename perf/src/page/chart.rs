@@ -24,18 +24,18 @@ const COLORS: [RGBColor; 12] = [
     RGBColor(0, 51, 153),
 ];
 
-/// How the x axis runs.
+/// The scale of the x axis.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Across {
     /// From 0.
     Linear,
-    /// None stands at one.
+    /// Logarithmic, with 0 plotted at 1.
     Counts,
-    /// Logarithmic in how many of how many were faster: 2 is the median, 100 is p99.
+    /// Logarithmic in 1 / (1 - quantile): 2 is the median, 100 is p99.
     Percentiles,
 }
 
-/// How the y axis runs.
+/// The scale of the y axis.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Up {
     /// From 0.
@@ -49,7 +49,6 @@ pub struct Line {
     pub points: Vec<(f64, f64)>,
 }
 
-/// A chart.
 pub struct Chart {
     pub title: String,
     pub x: String,
@@ -60,12 +59,12 @@ pub struct Chart {
 }
 
 impl Chart {
-    /// With no more lines than that, evenly chosen.
+    /// Keeps at most `most` lines, evenly spaced.
     pub fn few(mut self, most: usize) -> Chart {
         let count = self.lines.len();
         if count > most {
             let mut index = 0;
-            // Of `count` lines those at which another of `most` parts begins.
+            // Keep the last line of each of `most` equal parts.
             self.lines.retain(|_| {
                 index += 1;
                 (index - 1) * most / count != index * most / count
@@ -74,13 +73,12 @@ impl Chart {
         self
     }
 
-    /// The colour of each line as CSS has it, and its name.
+    /// The CSS colour and the name of each line.
     pub fn legend(&self) -> impl Iterator<Item = (String, &str)> {
         let css = |RGBColor(red, green, blue): RGBColor| format!("#{red:02x}{green:02x}{blue:02x}");
         self.lines.iter().enumerate().map(move |(index, line)| (css(color(index)), line.name.as_str()))
     }
 
-    /// The picture.
     pub fn svg(&self) -> Result<String, PageError> {
         let mut svg = String::new();
         let points = || self.lines.iter().flat_map(|line| &line.points);
@@ -158,7 +156,7 @@ fn power_above(value: f64) -> f64 {
     10f64.powf((value.max(1e-3) * 1.001).log10().ceil())
 }
 
-/// Least and greatest; 1 and 2 of none.
+/// Minimum and maximum; (1, 2) if there are no values.
 fn ends(values: impl Iterator<Item = f64> + Clone) -> (f64, f64) {
     let least = values.clone().reduce(f64::min).unwrap_or(1.0);
     (least, values.reduce(f64::max).unwrap_or(2.0).max(least * 1.001).max(1e-3))
@@ -178,7 +176,7 @@ fn round(value: f64) -> String {
     text.trim_end_matches('0').trim_end_matches('.').to_owned()
 }
 
-/// The percentile above which one of `of` lies.
+/// The label of the percentile that one in `of` samples exceeds.
 fn percentile(of: f64) -> String {
     let percent = format!("{:.4}", 100.0 - 100.0 / of.max(1.0));
     format!("{} %", percent.trim_end_matches('0').trim_end_matches('.'))
@@ -194,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn every_kind_of_axis_is_drawn_whatever_the_points_are() {
+    fn every_scale_renders_degenerate_points() {
         let points = [vec![], vec![(0.0, 0.0)], vec![(1.0, 5.0), (1.0, 5.0)], vec![(10.0, 1.0), (1e6, 1e7)]];
         let axes = [Across::Linear, Across::Counts, Across::Percentiles];
         for (across, up) in axes.iter().flat_map(|across| [(*across, Up::Linear), (*across, Up::Logarithmic)]) {
@@ -209,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn few_of_many_lines_are_spread_over_them() {
+    fn excess_lines_are_thinned_evenly() {
         let lines = |count: usize| {
             (0..count).map(|number| Line { name: number.to_string(), points: Vec::new() }).collect::<Vec<_>>()
         };

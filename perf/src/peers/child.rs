@@ -1,4 +1,4 @@
-//! Another system's process: on a free port, in a directory of its own, gone when this one is.
+//! Runs another system on a free port in a temporary directory. The child dies with this process.
 
 use std::io::{self, Read};
 use std::net::{TcpListener, TcpStream};
@@ -13,12 +13,11 @@ use crate::served::scratch;
 
 /// How long a start may take.
 const START_MAX: Duration = Duration::from_secs(20);
-/// How often it is looked whether it is ready.
 const LOOK_EVERY: Duration = Duration::from_millis(10);
-/// How often a start is tried: somebody may take the port that was free.
+/// Start attempts: another process may take a port after it was found free.
 const TRIES: u32 = 3;
 
-/// What a program says of its version, in the first line; [`Error::NotInstalled`] if there is no such program.
+/// The first line of `program --version`; [`Error::NotInstalled`] if there is no such program.
 pub fn version(program: &'static str, package: &'static str) -> Result<String, Error> {
     let output = match Command::new(program).arg("--version").stdin(Stdio::null()).output() {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Err(Error::NotInstalled { program, package }),
@@ -37,8 +36,8 @@ pub struct Running {
 }
 
 impl Running {
-    /// Starts a program with the arguments that it needs for a directory and so many free ports, and waits until the first
-    /// of them takes connections.
+    /// Starts a program, with `arguments` built from a directory and `PORTS` free ports. Waits until the first port
+    /// accepts connections.
     pub fn start<const PORTS: usize>(
         program: &'static str,
         arguments: impl Fn(&Path, [u16; PORTS]) -> Vec<String>,
@@ -49,7 +48,7 @@ impl Running {
             let directory = scratch()?;
             let path = directory.path().canonicalize().map_err(failed)?;
             let ports = free_ports::<PORTS>().map_err(failed)?;
-            // Before it becomes the program it asks the kernel for a SIGKILL when this process dies.
+            // `setpriv` requests SIGKILL on this process's death, then execs the program.
             let mut command = Command::new("setpriv");
             command.args(["--pdeathsig", "KILL", "--", program]).args(arguments(&path, ports));
             command.current_dir(&path).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
@@ -89,7 +88,7 @@ impl Drop for Running {
     }
 }
 
-/// Ports that nobody listens on at the moment.
+/// Ports that are currently unused.
 fn free_ports<const PORTS: usize>() -> io::Result<[u16; PORTS]> {
     let mut held = Vec::new();
     for _ in 0..PORTS {
@@ -107,13 +106,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_program_that_is_not_there_is_not_installed() {
+    fn missing_program_is_reported_as_not_installed() {
         let said = version("no-such-program-as-this", "none").unwrap_err();
         assert!(matches!(said, Error::NotInstalled { .. }), "{said}");
     }
 
     #[test]
-    fn a_program_that_ends_at_once_is_an_error_with_its_words() {
+    fn early_exit_is_an_error_with_the_programs_output() {
         let started = Running::start("cat", |_, [_]: [u16; 1]| vec!["/no/such/file".to_owned()]);
         let Err(Error::Program { program: "cat", source }) = started else { panic!("it should not have started") };
         assert!(source.to_string().contains("/no/such/file"), "{source}");

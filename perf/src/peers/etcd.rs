@@ -19,7 +19,7 @@ use super::{Measured, Pair, Running, Shape, one_write};
 use crate::error::Error;
 
 const SERVER: &str = "etcd";
-/// How long it may take until the first put is taken: a member elects itself first.
+/// Timeout for the first put: the member must first elect itself.
 const READY_MAX: Duration = Duration::from_secs(20);
 const LOOK_EVERY: Duration = Duration::from_millis(50);
 /// Keys that puts are spread over.
@@ -42,7 +42,7 @@ struct PutRequest {
     value: Vec<u8>,
 }
 
-/// `etcdserverpb.PutResponse`: that it came is all that is asked.
+/// `etcdserverpb.PutResponse`; its fields are not needed.
 #[derive(Clone, PartialEq, Message)]
 struct PutResponse {}
 
@@ -65,7 +65,7 @@ impl Etcd {
                 ("--initial-advertise-peer-urls", &peer),
                 ("--initial-cluster", &cluster),
                 ("--log-level", &"error".to_owned()),
-                // Room for every version of a run: nothing is compacted.
+                // Enough for every version of a run, since nothing is compacted.
                 ("--quota-backend-bytes", &(8u64 << 30).to_string()),
             ];
             settings.iter().flat_map(|(name, value)| [(*name).to_owned(), (*value).clone()]).collect()
@@ -110,7 +110,7 @@ async fn put(grpc: &mut Grpc<Channel>, key: u64) -> Result<(), Status> {
 
 impl Running for Etcd {
     fn measure(&mut self, shape: Shape, side: Duration) -> Result<Measured, Error> {
-        let latency = Histogram::<u64>::new_with_max(60_000_000_000, 3).expect("bounds that histograms take");
+        let latency = Histogram::<u64>::new_with_max(60_000_000_000, 3).expect("valid histogram bounds");
         let latency = Rc::new(RefCell::new(latency));
         let tasks = LocalSet::new();
         let elapsed = tasks.block_on(&self.runtime, async {
@@ -154,7 +154,7 @@ mod tests {
     fn a_put_is_encoded_as_etcd_reads_it() {
         let put = PutRequest { key: b"k".to_vec(), value: b"vw".to_vec() };
         assert_eq!(put.encode_to_vec(), [0x0a, 1, b'k', 0x12, 2, b'v', b'w']);
-        // Whatever stands in an answer, its header among it.
+        // Unknown fields, such as the header, are ignored.
         assert_eq!(PutResponse::decode(&[0x0a, 2, 0x18, 7][..]), Ok(PutResponse {}));
     }
 }

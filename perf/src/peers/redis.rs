@@ -1,4 +1,4 @@
-//! Redis: `INCR` of one key, by the benchmark that Redis brings.
+//! Redis: `INCR` of one key, driven by `redis-benchmark`.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -11,7 +11,7 @@ use crate::error::Error;
 const SERVER: &str = "redis-server";
 const BENCHMARK: &str = "redis-benchmark";
 const PACKAGE: &str = "redis-server";
-/// Operations of the first run, from which the length of the next is found, in flight at once so many times.
+/// Length of the calibration run, as a multiple of the operations in flight.
 const PROBE_TURNS: u64 = 50;
 
 pub(super) fn version() -> Result<String, Error> {
@@ -30,7 +30,7 @@ pub(super) fn pairs() -> Vec<Pair> {
 
 struct Redis {
     child: Child,
-    /// What the last run at this shape came to.
+    /// The shape and throughput of the last run.
     last: Option<(Shape, f64)>,
 }
 
@@ -39,7 +39,7 @@ impl Redis {
         let child = Child::start(SERVER, |directory: &Path, [port]: [u16; 1]| {
             let directory = directory.to_string_lossy();
             let port = port.to_string();
-            // No snapshots beside the log; the log, if there is one, synced before any answer.
+            // No RDB snapshots. The append-only file, if enabled, is synced before each reply.
             let settings = ["--port", &port, "--bind", "127.0.0.1", "--dir", &directory, "--save", ""];
             let log = if durable { ["--appendonly", "yes"] } else { ["--appendonly", "no"] };
             settings.into_iter().chain(log).chain(["--appendfsync", "always"]).map(str::to_owned).collect()
@@ -65,7 +65,7 @@ impl Redis {
 }
 
 impl Running for Redis {
-    /// The benchmark takes a number of operations, not a time: the run before says how many fill it.
+    /// `redis-benchmark` takes a count, not a duration, so the count is estimated from the previous run.
     fn measure(&mut self, shape: Shape, side: Duration) -> Result<Measured, Error> {
         let in_flight = u64::from(shape.connections) * u64::from(shape.depth);
         let per_s = match self.last {
@@ -79,7 +79,7 @@ impl Running for Redis {
     }
 }
 
-/// A report of `redis-benchmark --csv`: a line of names, and one of what they are, quoted all.
+/// Parses `redis-benchmark --csv`: a header line and a line of values, all quoted.
 fn measured(csv: &str) -> Option<Measured> {
     let cells = |line: &str| line.split(',').map(|cell| cell.trim_matches('"').to_owned()).collect::<Vec<_>>();
     let mut lines = csv.lines().skip_while(|line| !line.starts_with("\"test\"")).map(cells);
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_report_is_read_by_its_names() {
+    fn csv_report_is_parsed_by_column_name() {
         let names = r#""test","rps","avg_latency_ms","min_latency_ms","p50_latency_ms","p95_latency_ms","p99_latency_ms","max_latency_ms""#;
         let values = r#""INCR","75757.58","0.203","0.040","0.207","0.271","0.303","0.655""#;
         let report = measured(&format!("WARNING: something\n{names}\n{values}\n")).unwrap();
