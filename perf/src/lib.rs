@@ -14,7 +14,6 @@
 //! commits per turn, draws a key in a nanosecond, and records one latency per frame rather than per transaction.
 #![deny(unsafe_code)]
 
-mod alarm;
 mod arrivals;
 pub mod baseline;
 pub mod benchmarks;
@@ -26,6 +25,7 @@ mod error;
 mod error_kind;
 mod keys;
 mod load;
+mod local_server;
 mod machine;
 #[cfg(feature = "page")]
 pub mod page;
@@ -36,12 +36,12 @@ mod report;
 mod rng;
 pub mod scenarios;
 mod schedule;
-mod served;
 mod server_driver;
 mod server_process;
 mod socket;
 mod tally;
 mod target;
+mod timer;
 mod watch;
 
 pub use embedded_driver::{EmbeddedTarget, drive_embedded};

@@ -19,9 +19,9 @@ use serde::Serialize;
 use crate::benchmarks::Spread;
 use crate::error::Error;
 use crate::load::{Kind, Load};
+use crate::local_server::Served;
 use crate::machine::RunInfo;
 use crate::report::Report;
-use crate::served::Served;
 
 /// Warm-up of each Seriatim run.
 const WARM_UP: Duration = Duration::from_millis(200);

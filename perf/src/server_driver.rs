@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use mio::{Events, Poll, Token};
 use seriatim_client::Address;
 
-use crate::alarm::Alarm;
 use crate::arrivals::Arrivals;
 use crate::blocking_connection::Conversation;
 use crate::connection::{Connection, Shared};
@@ -22,6 +21,7 @@ use crate::server_process;
 use crate::socket::Socket;
 use crate::tally::Tally;
 use crate::target::Target;
+use crate::timer::Alarm;
 use crate::watch::{MOMENT_EVERY, Moment, Phase};
 
 /// How long the last transactions may take to end.

@@ -10,8 +10,8 @@ use tempfile::TempDir;
 
 use super::{Pair, Sizes};
 use crate::error::Error;
+use crate::local_server::scratch;
 use crate::rng::seed_of;
-use crate::served::scratch;
 
 /// Threads, each with a transaction at a time.
 const THREADS: u64 = 8;

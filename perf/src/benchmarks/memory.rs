@@ -7,8 +7,8 @@ use std::time::Duration;
 use super::{Pair, Sizes};
 use crate::error::Error;
 use crate::load::Load;
+use crate::local_server::Served;
 use crate::machine::resident_bytes;
-use crate::served::Served;
 
 /// Prefill loads as (transactions, keys each). The first fills the conflict index (16 million IDs in 256 MiB), the
 /// second the 2^20 retained outcomes. They are long enough to trigger images, which temporarily keep old state alive.

@@ -11,7 +11,7 @@ use super::in_process::{Driver, WRITES};
 use super::{Pair, Sizes};
 use crate::baseline::cold_read::{files_of, make_cold, read};
 use crate::error::Error;
-use crate::served::scratch;
+use crate::local_server::scratch;
 
 /// Commits between restarts. More would trigger an image, which truncates the log.
 const RUN_COMMITS: u64 = 2_000_000;

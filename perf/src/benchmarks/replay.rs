@@ -13,8 +13,8 @@ use crate::blocking_connection::Conversation;
 use crate::connection::recorded::STORE;
 use crate::error::Error;
 use crate::load::Load;
+use crate::local_server::Served;
 use crate::preload::BEGIN;
-use crate::served::Served;
 
 /// Bytes that a batch writes.
 const BYTES: u32 = 1_000;

@@ -5,8 +5,8 @@
 use super::{Pair, Sizes};
 use crate::error::Error;
 use crate::load::{Kind, Load};
+use crate::local_server::Served;
 use crate::report::Report;
-use crate::served::Served;
 
 /// Number of invalid transactions.
 const INVALID: u32 = 100_000;

@@ -12,7 +12,7 @@ use crate::baseline::echo::{EchoLoad, EchoServer, echo};
 use crate::baseline::sync_write::{BLOCK_BYTES, Engine, SyncFile, SyncPath};
 use crate::error::Error;
 use crate::load::{Kind, Load};
-use crate::served::Served;
+use crate::local_server::Served;
 
 const WARM_UP: Duration = Duration::from_millis(200);
 /// A short run is retried, because a disk stall can leave it without any commit.

@@ -14,10 +14,10 @@ use seriatim_wal::{
 };
 
 use super::{Pair, Sizes};
-use crate::alarm::Alarm;
 use crate::error::Error;
 use crate::load::Load;
-use crate::served::Served;
+use crate::local_server::Served;
+use crate::timer::Alarm;
 use crate::watch::Phase;
 
 /// Duration of the stall.

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 use crate::error::Error;
-use crate::served::scratch;
+use crate::local_server::scratch;
 
 /// How long a start may take.
 const START_MAX: Duration = Duration::from_secs(20);
