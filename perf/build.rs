@@ -12,8 +12,8 @@ fn git(arguments: &[&str]) -> Option<String> {
 }
 
 fn main() {
-    for room in MEASURED {
-        println!("cargo:rerun-if-changed=../{room}/src");
+    for name in MEASURED {
+        println!("cargo:rerun-if-changed=../{name}/src");
     }
     // Building outside a repository is fine; the commit is then empty.
     if let Some(log) = git(&["rev-parse", "--git-path", "logs/HEAD"]).filter(|log| Path::new(log).exists()) {

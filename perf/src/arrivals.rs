@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use rand_distr::{Distribution, Exp1};
 
 use crate::load::{Arrival, Load};
-use crate::rng::{Dice, seed_of};
+use crate::rng::{Rng, seed_of};
 
 /// Keeps the random stream of arrivals distinct from every connection's keys.
 const SEED_INDEX: u64 = u64::MAX;
@@ -13,8 +13,8 @@ const SEED_INDEX: u64 = u64::MAX;
 /// A generator of arrivals.
 #[derive(Clone, Debug)]
 pub(crate) struct Arrivals {
-    dice: Dice,
-    law: Arrival,
+    rng: Rng,
+    process: Arrival,
     /// Mean interval between arrivals.
     interval_ns: f64,
     start: Instant,
@@ -39,8 +39,8 @@ impl Arrivals {
     pub fn of(load: &Load, start: Instant) -> Option<Arrivals> {
         let rate = load.rate?;
         Some(Arrivals {
-            dice: Dice(fastrand::Rng::with_seed(seed_of(load.seed, SEED_INDEX))),
-            law: load.arrival,
+            rng: Rng(fastrand::Rng::with_seed(seed_of(load.seed, SEED_INDEX))),
+            process: load.arrival,
             interval_ns: 1e9 * f64::from(load.burst) / rate,
             start,
             next_ns: 0.0,
@@ -63,10 +63,10 @@ impl Arrivals {
         }
         let connection = (self.index % u64::from(self.connections)) as usize;
         self.index += 1;
-        self.next_ns += match self.law {
+        self.next_ns += match self.process {
             Arrival::Constant => self.interval_ns,
             Arrival::Poisson => {
-                let wait: f64 = Exp1.sample(&mut self.dice);
+                let wait: f64 = Exp1.sample(&mut self.rng);
                 self.interval_ns * wait
             }
         };

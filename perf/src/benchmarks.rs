@@ -73,7 +73,7 @@ impl Bound {
 /// The two sides of a benchmark, set up for repeated measurement.
 trait Pair {
     /// Measures the baseline, in the benchmark's unit.
-    fn yardstick(&mut self) -> Result<f64, Error>;
+    fn baseline(&mut self) -> Result<f64, Error>;
     /// Measures the sequencer, in the same unit.
     fn product(&mut self) -> Result<f64, Error>;
     /// A remark for the report.
@@ -85,7 +85,7 @@ trait Pair {
 type Prepare = fn(&Sizes) -> Result<Box<dyn Pair>, Error>;
 
 /// A benchmark and its target.
-pub struct Bar {
+pub struct Benchmark {
     /// An ID such as `P1`, or `P1/one` for a variant.
     pub id: &'static str,
     /// A short description.
@@ -125,11 +125,11 @@ impl Spread {
 /// The result of a benchmark. Field names are stable JSON keys.
 #[derive(Clone, PartialEq, Debug, Serialize)]
 pub struct Outcome {
-    /// See [`Bar::id`].
+    /// See [`Benchmark::id`].
     pub id: &'static str,
-    /// See [`Bar::what`].
+    /// See [`Benchmark::what`].
     pub what: &'static str,
-    /// See [`Bar::unit`].
+    /// See [`Benchmark::unit`].
     pub unit: &'static str,
     /// The sequencer's result; `None` if the benchmark is not implemented.
     pub product: Option<Spread>,
@@ -137,7 +137,7 @@ pub struct Outcome {
     pub yardstick: Option<Spread>,
     /// Product divided by baseline, per round.
     pub ratio: Option<Spread>,
-    /// The target: the value of [`Bar::bound`].
+    /// The target: the value of [`Benchmark::bound`].
     pub bar: f64,
     /// The required relation of the ratio to the target: `>=` or `<=`.
     pub bound: &'static str,
@@ -150,32 +150,48 @@ pub struct Outcome {
 }
 
 /// All benchmarks, in order.
-pub fn bars() -> Vec<Bar> {
+pub fn benchmarks() -> Vec<Benchmark> {
     use Bound::{AtLeast, AtMost};
-    let bar =
-        |id, what, unit, bound, prepare: Prepare| Bar { id, what, unit, bound, rounds: ANY, prepare: Some(prepare) };
+    let new = |id, what, unit, bound, prepare: Prepare| Benchmark {
+        id,
+        what,
+        unit,
+        bound,
+        rounds: ANY,
+        prepare: Some(prepare),
+    };
     vec![
-        bar("P1", "begin+commit in process, turns of 64", "tx/s", AtLeast(0.4), in_process::turns),
-        bar("P1/one", "the same, one by one", "tx/s", AtLeast(0.25), in_process::one_by_one),
-        bar("P2", "P1 with 10 000 open and 1 000 000 invalid", "tx/s", AtLeast(0.9), in_process::many_open),
-        bar("P3", "P1 with one open for 1 000 000 commits", "tx/s", AtLeast(0.9), in_process::one_open),
-        bar("P4/1", "durable server: begins at depth 1", "begins/s", AtLeast(0.85), served::begins_1),
-        bar("P4/16", "durable server: begins at depth 16", "begins/s", AtLeast(0.85), served::begins_16),
-        bar("P4/128", "durable server: begins at depth 128", "begins/s", AtLeast(0.85), served::begins_128),
-        bar("P5", "durable begin+commit over loopback, 16 x 64", "tx/s", AtLeast(0.5), served::transactions),
-        bar("P6", "durable commit, one client, one at a time: p50", "us", AtMost(1.15), served::one_commit).of(TAIL),
-        bar("P7", "log bytes of a transaction of 4 ids", "bytes", AtMost(1.0), in_process::log_bytes).of(BYTES),
-        bar("P8", "recovery from cold files", "s", AtMost(2.0), recovery::recovery),
-        bar("P9", "resident memory under full load", "MiB", AtMost(1.05), memory::resident).of(ONCE),
-        bar("P10/quiet", "reply bytes of a begin, 100 000 invalid", "bytes", AtMost(1.0), replies::quiet).of(BYTES),
-        bar("P10/busy", "the same at 100 000 tx/s, 1 000 open", "bytes", AtMost(1.0), replies::busy).of(BYTES),
-        bar("P11", "share of TooOld at an age of 500 000 commits", "share", AtMost(1.0), in_process::too_old),
-        bar("P12", "P1 on two threads, turns of 16, sum", "tx/s", AtLeast(0.8), in_process::two_threads).of(BOTH_CORES),
-        bar("P13", "p99 of a begin while a sync stalls", "us", AtMost(2.0), stall::stall).of(BOTH_CORES),
-        bar("P14", "P5 as atomic batches of 1 000 bytes", "tx/s", AtLeast(0.2), replay::recorded),
-        bar("P15", "p99 of a commit with 10 000 stale batches", "us", AtMost(1.5), replay::replay).of(LONG),
-        bar("P16", "transactions over fjall, against fjall alone", "tx/s", AtLeast(0.4), kv::kv),
+        new("P1", "begin+commit in process, turns of 64", "tx/s", AtLeast(0.4), in_process::turns),
+        new("P1/one", "the same, one by one", "tx/s", AtLeast(0.25), in_process::one_by_one),
+        new("P2", "P1 with 10 000 open and 1 000 000 invalid", "tx/s", AtLeast(0.9), in_process::many_open),
+        new("P3", "P1 with one open for 1 000 000 commits", "tx/s", AtLeast(0.9), in_process::one_open),
+        new("P4/1", "durable server: begins at depth 1", "begins/s", AtLeast(0.85), served::begins_1),
+        new("P4/16", "durable server: begins at depth 16", "begins/s", AtLeast(0.85), served::begins_16),
+        new("P4/128", "durable server: begins at depth 128", "begins/s", AtLeast(0.85), served::begins_128),
+        new("P5", "durable begin+commit over loopback, 16 x 64", "tx/s", AtLeast(0.5), served::transactions),
+        new("P6", "durable commit, one client, one at a time: p50", "us", AtMost(1.15), served::one_commit).of(TAIL),
+        new("P7", "log bytes of a transaction of 4 ids", "bytes", AtMost(1.0), in_process::log_bytes).of(BYTES),
+        new("P8", "recovery from cold files", "s", AtMost(2.0), recovery::recovery),
+        new("P9", "resident memory under full load", "MiB", AtMost(1.05), memory::resident).of(ONCE),
+        new("P10/quiet", "reply bytes of a begin, 100 000 invalid", "bytes", AtMost(1.0), replies::quiet).of(BYTES),
+        new("P10/busy", "the same at 100 000 tx/s, 1 000 open", "bytes", AtMost(1.0), replies::busy).of(BYTES),
+        new("P11", "share of TooOld at an age of 500 000 commits", "share", AtMost(1.0), in_process::too_old),
+        new("P12", "P1 on two threads, turns of 16, sum", "tx/s", AtLeast(0.8), in_process::two_threads).of(BOTH_CORES),
+        new("P13", "p99 of a begin while a sync stalls", "us", AtMost(2.0), stall::stall).of(BOTH_CORES),
+        new("P14", "P5 as atomic batches of 1 000 bytes", "tx/s", AtLeast(0.2), replay::recorded),
+        new("P15", "p99 of a commit with 10 000 stale batches", "us", AtMost(1.5), replay::replay).of(LONG),
+        new("P16", "transactions over fjall, against fjall alone", "tx/s", AtLeast(0.4), kv::kv),
     ]
+}
+
+/// Former name of [`Benchmark`].
+#[deprecated(note = "renamed to `Benchmark`")]
+pub type Bar = Benchmark;
+
+/// Former name of [`benchmarks()`].
+#[deprecated(note = "renamed to `benchmarks`")]
+pub fn bars() -> Vec<Benchmark> {
+    benchmarks()
 }
 
 /// Adjusts the requested number of rounds: multiplied by `times`, then clamped to `least..=most`.
@@ -203,19 +219,23 @@ const ONCE: Rounds = Rounds { most: 1, ..ANY };
 ///
 /// # Errors
 /// If one of their sides could not be run.
-pub fn measure(bars: &[Bar], sizes: &Sizes, tell: &mut dyn FnMut(&Bar, u32, f64)) -> Result<Vec<Outcome>, Error> {
-    let mut measured: Vec<Measured> = bars.iter().map(|_| Measured::default()).collect();
+pub fn measure(
+    benchmarks: &[Benchmark],
+    sizes: &Sizes,
+    progress: &mut dyn FnMut(&Benchmark, u32, f64),
+) -> Result<Vec<Outcome>, Error> {
+    let mut measured: Vec<Measured> = benchmarks.iter().map(|_| Measured::default()).collect();
     let passes = sizes.passes.max(1);
     for pass in 1..=passes {
         // Each pass has a different, reproducible seed.
         let seed = sizes.seed.wrapping_add(u64::from(pass - 1) << 32);
-        for (bar, measured) in zip(bars, &mut measured) {
-            let until = bar.rounds_of(sizes.rounds) * pass / passes;
-            let failed = |source| Error::Bar { id: bar.id, source: Box::new(source) };
-            bar.visit(&Sizes { seed, ..*sizes }, until, measured, tell).map_err(failed)?;
+        for (benchmark, measured) in zip(benchmarks, &mut measured) {
+            let until = benchmark.rounds_of(sizes.rounds) * pass / passes;
+            let failed = |source| Error::Bar { id: benchmark.id, source: Box::new(source) };
+            benchmark.visit(&Sizes { seed, ..*sizes }, until, measured, progress).map_err(failed)?;
         }
     }
-    Ok(zip(bars, measured).map(|(bar, measured)| bar.outcome(measured)).collect())
+    Ok(zip(benchmarks, measured).map(|(benchmark, measured)| benchmark.outcome(measured)).collect())
 }
 
 /// The measurements of one benchmark so far.
@@ -226,9 +246,9 @@ struct Measured {
     note: Option<String>,
 }
 
-impl Bar {
-    fn of(self, rounds: Rounds) -> Bar {
-        Bar { rounds, ..self }
+impl Benchmark {
+    fn of(self, rounds: Rounds) -> Benchmark {
+        Benchmark { rounds, ..self }
     }
 
     /// Whether `name` selects this benchmark: it is the ID, or the part of the ID before `/`.
@@ -249,28 +269,28 @@ impl Bar {
         sizes: &Sizes,
         until: u32,
         measured: &mut Measured,
-        tell: &mut dyn FnMut(&Bar, u32, f64),
+        progress: &mut dyn FnMut(&Benchmark, u32, f64),
     ) -> Result<(), Error> {
         let Some(prepare) = self.prepare.filter(|_| measured.rounds.len() < until as usize) else { return Ok(()) };
         let mut pair = prepare(sizes)?;
         while measured.rounds.len() < until as usize {
-            let yardstick = pair.yardstick()?;
+            let baseline = pair.baseline()?;
             let product = pair.product()?;
-            measured.rounds.push((product, yardstick));
-            tell(self, measured.rounds.len() as u32, product / yardstick);
+            measured.rounds.push((product, baseline));
+            progress(self, measured.rounds.len() as u32, product / baseline);
         }
         measured.note = pair.note();
         Ok(())
     }
 
     fn outcome(&self, Measured { rounds, note }: Measured) -> Outcome {
-        let ratio = Spread::of(rounds.iter().map(|(product, yardstick)| product / yardstick));
+        let ratio = Spread::of(rounds.iter().map(|(product, baseline)| product / baseline));
         Outcome {
             id: self.id,
             what: self.what,
             unit: self.unit,
             product: Spread::of(rounds.iter().map(|(product, _)| *product)),
-            yardstick: Spread::of(rounds.iter().map(|(_, yardstick)| *yardstick)),
+            yardstick: Spread::of(rounds.iter().map(|(_, baseline)| *baseline)),
             ratio,
             bar: self.bound.value(),
             bound: match self.bound {
@@ -296,14 +316,14 @@ mod tests {
 
     #[test]
     fn name_selects_a_benchmark_and_its_variants() {
-        let called = |name: &str| bars().iter().filter(|bar| bar.is_called(name)).count();
+        let called = |name: &str| benchmarks().iter().filter(|benchmark| benchmark.is_called(name)).count();
         assert_eq!([called("P1"), called("P1/one"), called("P10"), called("P"), called("P17")], [2, 1, 2, 0, 0]);
     }
 
     struct Slow;
 
     impl Pair for Slow {
-        fn yardstick(&mut self) -> Result<f64, Error> {
+        fn baseline(&mut self) -> Result<f64, Error> {
             Ok(2.0)
         }
         fn product(&mut self) -> Result<f64, Error> {
@@ -311,15 +331,18 @@ mod tests {
         }
     }
 
-    fn slow(bound: Bound) -> Bar {
-        Bar { id: "P", what: "", unit: "", bound, rounds: ANY, prepare: Some(|_| Ok(Box::new(Slow))) }
+    fn slow(bound: Bound) -> Benchmark {
+        Benchmark { id: "P", what: "", unit: "", bound, rounds: ANY, prepare: Some(|_| Ok(Box::new(Slow))) }
     }
 
     #[test]
     fn unimplemented_or_missed_benchmark_is_no_error() {
-        let bars =
-            [Bar { prepare: None, ..slow(Bound::AtLeast(0.4)) }, slow(Bound::AtLeast(0.6)), slow(Bound::AtMost(0.5))];
-        let outcomes = measure(&bars, &Sizes::default(), &mut |_, _, _| {}).expect("measured");
+        let benchmarks = [
+            Benchmark { prepare: None, ..slow(Bound::AtLeast(0.4)) },
+            slow(Bound::AtLeast(0.6)),
+            slow(Bound::AtMost(0.5)),
+        ];
+        let outcomes = measure(&benchmarks, &Sizes::default(), &mut |_, _, _| {}).expect("measured");
         let met: Vec<_> = outcomes.iter().map(|outcome| outcome.met).collect();
         assert_eq!(met, [None, Some(false), Some(true)]);
         assert_eq!((outcomes[2].rounds, outcomes[2].ratio.map(|ratio| ratio.max)), (21, Some(0.5)));
@@ -328,14 +351,15 @@ mod tests {
     #[test]
     fn rounds_are_spread_over_the_passes() {
         let at_most = || slow(Bound::AtMost(1.0));
-        let bars = [
-            Bar { id: "A", ..at_most() },
-            Bar { id: "B", ..at_most() }.of(BYTES),
-            Bar { id: "C", ..at_most() }.of(ONCE),
+        let benchmarks = [
+            Benchmark { id: "A", ..at_most() },
+            Benchmark { id: "B", ..at_most() }.of(BYTES),
+            Benchmark { id: "C", ..at_most() }.of(ONCE),
         ];
-        let mut heard = String::new();
+        let mut calls = String::new();
         let sizes = Sizes { rounds: 5, passes: 3, ..Sizes::default() };
-        measure(&bars, &sizes, &mut |bar, round, _| heard += &format!("{}{round} ", bar.id)).expect("measured");
-        assert_eq!(heard, "A1 B1 A2 A3 B2 A4 A5 B3 C1 ");
+        measure(&benchmarks, &sizes, &mut |benchmark, round, _| calls += &format!("{}{round} ", benchmark.id))
+            .expect("measured");
+        assert_eq!(calls, "A1 B1 A2 A3 B2 A4 A5 B3 C1 ");
     }
 }

@@ -21,35 +21,35 @@ type Ask = fn(&mut Session, WritePointer) -> AnswerPlace;
 
 /// A connection and its session.
 #[derive(Debug)]
-pub(crate) struct Conversation {
+pub(crate) struct BlockingConnection {
     pub socket: Blocking,
     pub session: Session,
 }
 
-impl Conversation {
+impl BlockingConnection {
     /// Connects and completes the handshake, which provides the server's limits.
-    pub fn connect(target: &Target) -> Result<Conversation, Error> {
+    pub fn connect(target: &Target) -> Result<BlockingConnection, Error> {
         let socket = Blocking::connect(target, TIMEOUT)
             .map_err(|source| Error::Connect { address: target.address.clone(), source })?;
-        socket.set_read_timeout(Some(TIMEOUT)).map_err(talk)?;
+        socket.set_read_timeout(Some(TIMEOUT)).map_err(io_error)?;
         let credentials = target.token.as_ref().map_or(&[][..], Token::bytes);
         let session = Session::new(&Hello { label: "bench", credentials, ..Hello::new(0) });
-        let mut conversation = Conversation { socket, session };
-        conversation.settle(&mut |_| Ok(()))?;
-        Ok(conversation)
+        let mut connection = BlockingConnection { socket, session };
+        connection.round_trip(&mut |_| Ok(()))?;
+        Ok(connection)
     }
 
     /// Sends the queued requests and calls `each` with every reply.
-    pub fn settle(&mut self, each: &mut dyn FnMut(&Answer<'_>) -> Result<(), Error>) -> Result<(), Error> {
+    pub fn round_trip(&mut self, each: &mut dyn FnMut(&Answer<'_>) -> Result<(), Error>) -> Result<(), Error> {
         let mut output = Vec::new();
         self.session.take_output(&mut output);
-        self.socket.write_all(&output).map_err(talk)?;
+        self.socket.write_all(&output).map_err(io_error)?;
         while self.session.in_flight() > 0 {
             match self.session.next_answer()? {
                 Some((_, Answer::Error(reply))) => return Err(server_error(&reply)),
                 Some((_, answer)) => each(&answer)?,
                 None => {
-                    if self.session.incoming().read_from(&mut self.socket).map_err(talk)? == 0 {
+                    if self.session.incoming().read_from(&mut self.socket).map_err(io_error)? == 0 {
                         return Err(Error::Closed);
                     }
                 }
@@ -62,7 +62,7 @@ impl Conversation {
     pub fn state(&mut self) -> Result<State, Error> {
         self.session.state();
         let mut state = None;
-        self.settle(&mut |answer| {
+        self.round_trip(&mut |answer| {
             if let Answer::State(answer) = answer {
                 state = Some(answer.clone());
             }
@@ -79,7 +79,7 @@ impl Conversation {
             let block = left.min(self.session.limits().block.max(1)).min(AT_ONCE as u32);
             left -= block;
             self.session.begin(options, block);
-            self.settle(&mut |answer| match answer {
+            self.round_trip(&mut |answer| match answer {
                 Answer::Begun(Ok(answer)) => {
                     begun.extend(answer.block.iter());
                     Ok(())
@@ -97,13 +97,13 @@ impl Conversation {
             for tx in some {
                 ask(&mut self.session, *tx);
             }
-            self.settle(&mut |_| Ok(()))?;
+            self.round_trip(&mut |_| Ok(()))?;
         }
         Ok(())
     }
 }
 
-fn talk(source: std::io::Error) -> Error {
+fn io_error(source: std::io::Error) -> Error {
     Error::Io { what: "talk to the server", source }
 }
 

@@ -12,7 +12,7 @@ use seriatim_client::Session;
 use seriatim_core::{BeginOptions, CommitError, WritePointer};
 use seriatim_wire::{FLAG_MORE, FrameBuffer, Op};
 
-use crate::blocking_connection::{Conversation, server_error};
+use crate::blocking_connection::{BlockingConnection, server_error};
 use crate::error::Error;
 use crate::error_kind;
 use crate::keys::Keys;
@@ -66,7 +66,7 @@ pub(crate) struct Shared<'s> {
 
 /// The parts of a [`Load`] that a connection needs.
 #[derive(Clone, Copy, Debug)]
-struct Asks {
+struct Settings {
     kind: Kind,
     options: BeginOptions,
     /// Timestamps of a block.
@@ -81,7 +81,7 @@ pub(crate) struct Connection {
     socket: Socket,
     session: Session,
     keys: Keys,
-    asks: Asks,
+    settings: Settings,
     /// Encoded requests, of which `sent` bytes are written.
     output: Vec<u8>,
     sent: usize,
@@ -111,21 +111,26 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Turns an established connection into connection `index` of the load, and begins its share of [`Load::rolling`].
-    pub fn new(mut conversation: Conversation, load: &Load, index: u32) -> Result<Connection, Error> {
+    pub fn new(mut connection: BlockingConnection, load: &Load, index: u32) -> Result<Connection, Error> {
         let rolling = load.rolling / load.connections + u32::from(index < load.rolling % load.connections);
         let lives_long = rolling > 0 || !load.think.is_zero();
         let options = if lives_long { begin_for(load) } else { BEGIN };
-        let rolling = conversation.begin(options, rolling)?;
-        let polled = conversation.socket.into_polled();
+        let rolling = connection.begin(options, rolling)?;
+        let polled = connection.socket.into_polled();
         let socket = polled.map_err(|source| Error::Io { what: "make a socket non-blocking", source })?;
         let seed = seed_of(load.seed, u64::from(index));
-        let asks =
-            Asks { kind: load.kind, options, block: load.block, think: load.think, is_open_loop: load.rate.is_some() };
+        let settings = Settings {
+            kind: load.kind,
+            options,
+            block: load.block,
+            think: load.think,
+            is_open_loop: load.rate.is_some(),
+        };
         Ok(Connection {
             socket,
-            session: conversation.session,
+            session: connection.session,
             keys: Keys::of(load, seed),
-            asks,
+            settings,
             output: Vec::new(),
             sent: 0,
             begins: VecDeque::new(),
@@ -159,7 +164,7 @@ impl Connection {
     }
 
     /// True if no request is pending or in flight.
-    pub fn is_quiet(&self) -> bool {
+    pub fn is_idle(&self) -> bool {
         self.session.in_flight() == 0
             && self.begun.is_empty()
             && self.thinking.is_empty()
@@ -181,8 +186,8 @@ impl Connection {
     }
 
     /// Sends pending requests without reading.
-    pub fn speak(&mut self, now: Instant, shared: &mut Shared<'_>) -> Result<(), Error> {
-        self.ask(now, shared);
+    pub fn send(&mut self, now: Instant, shared: &mut Shared<'_>) -> Result<(), Error> {
+        self.queue_requests(now, shared);
         self.write(shared.tally)
     }
 
@@ -191,7 +196,7 @@ impl Connection {
         self.read(shared.tally)?;
         let now = Instant::now();
         while let Some(()) = self.take_answer(now, shared)? {}
-        self.ask(now, shared);
+        self.queue_requests(now, shared);
         self.write(shared.tally)
     }
 
@@ -199,10 +204,10 @@ impl Connection {
     fn read(&mut self, tally: &mut Tally) -> Result<(), Error> {
         let read = |source| Error::Io { what: "read from the server", source };
         loop {
-            let room = self.session.incoming().room();
-            let wanted = room.len();
-            match io::Read::read(&mut self.socket, room) {
-                Ok(0) => return self.last_words(),
+            let buffer = self.session.incoming().room();
+            let wanted = buffer.len();
+            match io::Read::read(&mut self.socket, buffer) {
+                Ok(0) => return self.close_error(),
                 Ok(count) => {
                     self.session.incoming().filled(count);
                     tally.received(count as u64);
@@ -219,7 +224,7 @@ impl Connection {
     }
 
     /// Returns the error for a closed connection, with the server's reason if it sent one.
-    fn last_words(&mut self) -> Result<(), Error> {
+    fn close_error(&mut self) -> Result<(), Error> {
         while let Some((_, answer)) = self.session.next_answer()? {
             if let Answer::Error(reply) = answer
                 && reply.closes
@@ -308,7 +313,7 @@ impl Connection {
         let tally = &mut *shared.tally;
         tally.begins_answered(count);
         runs.iter().for_each(|(due, count)| tally.begin_latency(*count, *due, now));
-        match self.asks.kind {
+        match self.settings.kind {
             Kind::Tx => {
                 let due = runs.iter().flat_map(|(due, count)| std::iter::repeat_n(*due, *count as usize));
                 for (tx, due) in pointers.zip(due) {
@@ -317,9 +322,9 @@ impl Connection {
                         let place = self.rng.usize(..self.rolling.len());
                         std::mem::swap(&mut self.rolling[place], &mut open.tx);
                     }
-                    match self.asks.think.is_zero() {
+                    match self.settings.think.is_zero() {
                         true => self.begun.push(open),
-                        false => self.thinking.push_back((now + self.asks.think, open)),
+                        false => self.thinking.push_back((now + self.settings.think, open)),
                     }
                 }
             }
@@ -364,7 +369,7 @@ impl Connection {
     }
 
     /// Queues all pending requests, except during a backoff.
-    fn ask(&mut self, now: Instant, shared: &mut Shared<'_>) {
+    fn queue_requests(&mut self, now: Instant, shared: &mut Shared<'_>) {
         if self.paused_until.is_some_and(|until| now < until) {
             return;
         }
@@ -376,15 +381,15 @@ impl Connection {
             self.begun.push(open);
         }
         match self.writes.is_empty() {
-            true => self.ask_commits(now, shared.tally),
-            false => self.ask_records(now),
+            true => self.queue_commits(now, shared.tally),
+            false => self.queue_batches(now),
         }
-        self.ask_begins(now, shared);
+        self.queue_begins(now, shared);
     }
 
     /// Queues the begins that are due, up to the pipeline depth.
-    fn ask_begins(&mut self, now: Instant, shared: &mut Shared<'_>) {
-        let block_max = match self.asks.kind {
+    fn queue_begins(&mut self, now: Instant, shared: &mut Shared<'_>) {
+        let block_max = match self.settings.kind {
             Kind::Tx | Kind::Begin => self.session.limits().block.max(1),
             // The session counts the timestamps.
             Kind::Tso => 1,
@@ -402,9 +407,9 @@ impl Connection {
                 return;
             }
             shared.tally.begun += u64::from(count);
-            let request = match self.asks.kind {
-                Kind::Tx | Kind::Begin => self.session.begin(self.asks.options, count).request,
-                Kind::Tso => self.session.timestamps(u64::from(self.asks.block)).request,
+            let request = match self.settings.kind {
+                Kind::Tx | Kind::Begin => self.session.begin(self.settings.options, count).request,
+                Kind::Tso => self.session.timestamps(u64::from(self.settings.block)).request,
             };
             match self.begins.back_mut() {
                 // The session joins calls in one request.
@@ -421,7 +426,7 @@ impl Connection {
     /// Takes at most `most` due operations, within the pipeline depth.
     fn take_due(&mut self, now: Instant, most: u32, schedule: &mut Schedule) -> Option<Run> {
         let most = most.min(self.vacant);
-        let run = if self.asks.is_open_loop {
+        let run = if self.settings.is_open_loop {
             let (due, count) = self.due.front_mut()?;
             let taken = most.min(*count);
             *count -= taken;
@@ -435,7 +440,7 @@ impl Connection {
         Some(run).filter(|(_, count)| *count > 0)
     }
 
-    fn ask_commits(&mut self, now: Instant, tally: &mut Tally) {
+    fn queue_commits(&mut self, now: Instant, tally: &mut Tally) {
         let mut frame: Option<CommitFrame> = None;
         for open in self.begun.drain(..) {
             match self.session.commit(open.tx, self.keys.next()) {

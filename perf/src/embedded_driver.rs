@@ -76,7 +76,7 @@ pub fn drive_embedded(
             })
             .collect();
         drop(done);
-        watch_over(load, started, &progress, &ended, watch);
+        report_progress(load, started, &progress, &ended, watch);
         let joined = workers.into_iter().map(|worker| worker.join());
         joined.map(|share| share.unwrap_or_else(|panic| std::panic::resume_unwind(panic))).collect::<Vec<_>>()
     });
@@ -105,7 +105,7 @@ pub fn drive_embedded(
 }
 
 /// Reports progress until every worker has finished or panicked.
-fn watch_over(
+fn report_progress(
     load: &Load,
     started: Instant,
     progress: &Progress,

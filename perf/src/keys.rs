@@ -4,7 +4,7 @@ use rand_distr::{Distribution, Zipf};
 use seriatim_core::{ChangeId, ChangeSet};
 
 use crate::load::Load;
-use crate::rng::Dice;
+use crate::rng::Rng;
 
 /// The key distribution.
 #[derive(Clone, Copy, Debug)]
@@ -17,7 +17,7 @@ enum Draw {
 /// A generator of change sets with `writes` keys each, or none for read-only transactions.
 #[derive(Clone, Debug)]
 pub(crate) struct Keys {
-    dice: Dice,
+    rng: Rng,
     keys: u64,
     writes: u32,
     draw: Draw,
@@ -29,8 +29,8 @@ pub(crate) struct Keys {
 impl Keys {
     /// Uniformly distributed keys, without read-only transactions.
     pub fn new(seed: u64, keys: u64, writes: u32) -> Keys {
-        let dice = Dice(fastrand::Rng::with_seed(seed));
-        Keys { dice, keys, writes, draw: Draw::Uniform, read_only: 0.0, changes: ChangeSet::default() }
+        let rng = Rng(fastrand::Rng::with_seed(seed));
+        Keys { rng, keys, writes, draw: Draw::Uniform, read_only: 0.0, changes: ChangeSet::default() }
     }
 
     /// The distribution that `load` specifies.
@@ -54,16 +54,16 @@ impl Keys {
     pub fn fill(&mut self, changes: &mut ChangeSet) {
         changes.writes.clear();
         // A share of 0 consumes no random number, so that it does not change the keys of a seed.
-        if self.read_only > 0.0 && self.dice.0.f64() < self.read_only {
+        if self.read_only > 0.0 && self.rng.0.f64() < self.read_only {
             return;
         }
-        let (dice, keys) = (&mut self.dice, self.keys);
+        let (rng, keys) = (&mut self.rng, self.keys);
         // Hash keys as a client would, so that adjacent and hot keys are scattered.
         let id = |key: u64| ChangeId::of(&key.to_le_bytes());
         match self.draw {
-            Draw::Uniform => changes.writes.extend((0..self.writes).map(|_| id(dice.0.u64(0..keys)))),
+            Draw::Uniform => changes.writes.extend((0..self.writes).map(|_| id(rng.0.u64(0..keys)))),
             // Zipf ranks start at 1.
-            Draw::Zipf(zipf) => changes.writes.extend((0..self.writes).map(|_| id(zipf.sample(dice) as u64 - 1))),
+            Draw::Zipf(zipf) => changes.writes.extend((0..self.writes).map(|_| id(zipf.sample(rng) as u64 - 1))),
         }
     }
 }

@@ -8,7 +8,7 @@ use seriatim_net::{Failure, Server, ServerOptions, Stop, StorageKind};
 use seriatim_wal::Storage;
 use tempfile::TempDir;
 
-use crate::benchmarks::in_process::as_served;
+use crate::benchmarks::in_process::server_options;
 use crate::error::Error;
 use crate::load::Load;
 use crate::report::Report;
@@ -16,37 +16,37 @@ use crate::server_driver::drive_server;
 use crate::watch::Moment;
 
 /// A durable server on a free port, in a temporary directory. It ends when this is dropped.
-pub(crate) struct Served {
+pub(crate) struct LocalServer {
     pub address: Address,
     pub directory: TempDir,
     stop: Stop,
     thread: Option<JoinHandle<Result<(), Failure>>>,
 }
 
-impl Served {
+impl LocalServer {
     /// A server that writes its log to files.
-    pub fn start() -> Result<Served, Error> {
+    pub fn start() -> Result<LocalServer, Error> {
         let directory = scratch()?;
         let server = Server::start(options(&directory))?;
-        Ok(Served::run(server, directory))
+        Ok(LocalServer::run(server, directory))
     }
 
     /// Starts a server over custom storage. `storage` receives the path of a directory that does not exist yet.
-    pub fn over<S, F>(storage: F) -> Result<Served, Error>
+    pub fn over<S, F>(storage: F) -> Result<LocalServer, Error>
     where
         S: Storage + 'static,
         F: FnOnce(PathBuf) -> Result<S, Error>,
     {
         let directory = scratch()?;
         let server = Server::start_over(Box::new(storage(data(&directory))?), options(&directory))?;
-        Ok(Served::run(server, directory))
+        Ok(LocalServer::run(server, directory))
     }
 
-    fn run(server: Server, directory: TempDir) -> Served {
+    fn run(server: Server, directory: TempDir) -> LocalServer {
         let (address, stop) = (Address::from(server.address()), server.stop_handle());
         // The name identifies the server in profiles.
         let thread = std::thread::Builder::new().name("server".to_owned()).spawn(move || server.run());
-        Served { address, directory, stop, thread: Some(thread.expect("a thread can be spawned")) }
+        LocalServer { address, directory, stop, thread: Some(thread.expect("a thread can be spawned")) }
     }
 
     pub fn drive(&self, load: &Load) -> Result<Report, Error> {
@@ -58,7 +58,7 @@ impl Served {
     }
 }
 
-impl Drop for Served {
+impl Drop for LocalServer {
     fn drop(&mut self) {
         self.stop.stop();
         if let Some(thread) = self.thread.take() {
@@ -70,7 +70,7 @@ impl Drop for Served {
 /// On a free port of the loopback.
 fn options(directory: &TempDir) -> ServerOptions {
     let mut options = ServerOptions::new(StorageKind::Disk(data(directory)));
-    options.pipeline = as_served();
+    options.pipeline = server_options();
     options
 }
 

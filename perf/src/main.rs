@@ -8,9 +8,9 @@ use clap::{Parser, Subcommand, ValueEnum};
 use serde::Serialize;
 use seriatim_core::text::escape;
 use seriatim_perf::Error;
-use seriatim_perf::benchmarks::{Bar, Outcome, Sizes, bars, measure, write_table};
+use seriatim_perf::benchmarks::{Benchmark, Outcome, Sizes, benchmarks, measure, write_table};
 use seriatim_perf::peers::{Peer, PeerSizes, Shape, compare, write_comparisons};
-use seriatim_perf::scenarios::{Measured, measure_situations};
+use seriatim_perf::scenarios::{Measured, measure_scenarios};
 
 /// Exit code if a target is missed under `--strict`.
 const EXIT_MISSED: u8 = 3;
@@ -26,15 +26,27 @@ struct Arguments {
 #[derive(Subcommand)]
 enum Command {
     /// Measure the sequencer against baselines, and show which targets are met
-    Bars(BarsArgs),
+    #[command(alias = "bars")]
+    Benchmarks(BenchmarksArgs),
     /// Compare Seriatim with another system, if it is installed
     Peers(PeersArgs),
     /// Measure an embedded sequencer with idle, queued and old transactions open
-    Situations(SituationsArgs),
+    #[command(alias = "situations")]
+    Scenarios(ScenariosArgs),
 }
 
 #[derive(clap::Args)]
-struct BarsArgs {
+struct CommonArgs {
+    /// Random seed
+    #[arg(long, value_name = "N", default_value_t = 1)]
+    seed: u64,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Format::Table)]
+    output: Format,
+}
+
+#[derive(clap::Args)]
+struct BenchmarksArgs {
     /// Run only these benchmarks and their variants
     #[arg(long, value_name = "ID,...", value_delimiter = ',')]
     only: Vec<String>,
@@ -53,12 +65,8 @@ struct BarsArgs {
     /// Duration of each side of a round in ms, where the benchmark allows a choice
     #[arg(long, value_name = "MS", default_value_t = 400, value_parser = clap::value_parser!(u64).range(1..=600_000))]
     side_ms: u64,
-    /// Random seed
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    seed: u64,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Format::Table)]
-    output: Format,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 #[derive(clap::Args)]
@@ -75,25 +83,17 @@ struct PeersArgs {
     /// Loads to run, each as connections x pipeline depth
     #[arg(long, value_name = "CxD,...", value_delimiter = ',', default_value = "1x1,16x1,16x64")]
     shapes: Vec<Shape>,
-    /// Random seed
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    seed: u64,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Format::Table)]
-    output: Format,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 #[derive(clap::Args)]
-struct SituationsArgs {
+struct ScenariosArgs {
     /// Milliseconds for each measurement
     #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=600_000))]
     side_ms: u64,
-    /// Random seed
-    #[arg(long, value_name = "N", default_value_t = 1)]
-    seed: u64,
-    /// Output format
-    #[arg(short, long, value_enum, default_value_t = Format::Table)]
-    output: Format,
+    #[command(flatten)]
+    common: CommonArgs,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -114,7 +114,8 @@ enum Format {
 
 #[derive(Serialize)]
 struct Report<'r> {
-    bars: &'r [Outcome],
+    #[serde(rename = "bars")]
+    benchmarks: &'r [Outcome],
     seed: u64,
     seed_str: String,
     full: bool,
@@ -123,9 +124,9 @@ struct Report<'r> {
 
 fn main() -> ExitCode {
     let done = match Arguments::parse().command {
-        Command::Bars(args) => run_bars(&args),
+        Command::Benchmarks(args) => run_benchmarks(&args),
         Command::Peers(args) => run_peers(&args),
-        Command::Situations(args) => run_situations(&args),
+        Command::Scenarios(args) => run_scenarios(&args),
     };
     match done {
         Ok(code) => code,
@@ -138,21 +139,22 @@ fn main() -> ExitCode {
     }
 }
 
-fn run_bars(args: &BarsArgs) -> io::Result<ExitCode> {
-    let all = bars();
-    if let Some(unknown) = args.only.iter().find(|name| !all.iter().any(|bar| bar.is_called(name))) {
-        let ids = all.iter().map(|bar| bar.id).collect::<Vec<_>>().join(", ");
+fn run_benchmarks(args: &BenchmarksArgs) -> io::Result<ExitCode> {
+    let all = benchmarks();
+    if let Some(unknown) = args.only.iter().find(|name| !all.iter().any(|benchmark| benchmark.is_called(name))) {
+        let ids = all.iter().map(|benchmark| benchmark.id).collect::<Vec<_>>().join(", ");
         let _ = writeln!(io::stderr(), "error: unknown benchmark {unknown}; choose from {ids}");
         return Ok(ExitCode::from(2));
     }
     let started = Instant::now();
     let side = Duration::from_millis(args.side_ms);
-    let sizes = Sizes { full: args.full, rounds: args.rounds, passes: args.passes, side, seed: args.seed };
-    let is_chosen = |bar: &Bar| args.only.is_empty() || args.only.iter().any(|name| bar.is_called(name));
-    let chosen: Vec<Bar> = all.into_iter().filter(is_chosen).collect();
-    let measured = measure(&chosen, &sizes, &mut |bar, round, ratio| {
+    let sizes = Sizes { full: args.full, rounds: args.rounds, passes: args.passes, side, seed: args.common.seed };
+    let is_chosen =
+        |benchmark: &Benchmark| args.only.is_empty() || args.only.iter().any(|name| benchmark.is_called(name));
+    let chosen: Vec<Benchmark> = all.into_iter().filter(is_chosen).collect();
+    let measured = measure(&chosen, &sizes, &mut |benchmark, round, ratio| {
         if io::stderr().is_terminal() {
-            let _ = write!(io::stderr(), "\r\x1b[K{} round {round}: {ratio:.3}", bar.id);
+            let _ = write!(io::stderr(), "\r\x1b[K{} round {round}: {ratio:.3}", benchmark.id);
         }
     });
     if io::stderr().is_terminal() {
@@ -160,12 +162,17 @@ fn run_bars(args: &BarsArgs) -> io::Result<ExitCode> {
     }
     let outcomes = measured.map_err(|error| io::Error::other(chain(&error)))?;
     let mut out = io::stdout().lock();
-    match args.output {
+    match args.common.output {
         Format::Table => write_table(&outcomes, &mut out)?,
         Format::Json => {
             let seconds = started.elapsed().as_secs_f64();
-            let report =
-                Report { bars: &outcomes, seed: args.seed, seed_str: args.seed.to_string(), full: args.full, seconds };
+            let report = Report {
+                benchmarks: &outcomes,
+                seed: args.common.seed,
+                seed_str: args.common.seed.to_string(),
+                full: args.full,
+                seconds,
+            };
             serde_json::to_writer_pretty(&mut out, &report)?;
             writeln!(out)?;
         }
@@ -181,16 +188,17 @@ fn run_peers(args: &PeersArgs) -> io::Result<ExitCode> {
         PeerName::Etcd => Peer::Etcd,
     };
     let (rounds, side, shapes) = (args.rounds, Duration::from_millis(args.side_ms), args.shapes.clone());
-    let compared = compare(peer, &PeerSizes { rounds, side, shapes, seed: args.seed }, &mut |what, round, ratio| {
-        if io::stderr().is_terminal() {
-            let _ = write!(io::stderr(), "\r\x1b[K{what} round {round} of {rounds}: {ratio:.3}");
-        }
-    });
+    let compared =
+        compare(peer, &PeerSizes { rounds, side, shapes, seed: args.common.seed }, &mut |what, round, ratio| {
+            if io::stderr().is_terminal() {
+                let _ = write!(io::stderr(), "\r\x1b[K{what} round {round} of {rounds}: {ratio:.3}");
+            }
+        });
     if io::stderr().is_terminal() {
         let _ = write!(io::stderr(), "\r\x1b[K");
     }
     let mut out = io::stdout().lock();
-    match (compared, args.output) {
+    match (compared, args.common.output) {
         (Ok(report), Format::Table) => write_comparisons(&report, &mut out)?,
         (Ok(report), Format::Json) => {
             serde_json::to_writer_pretty(&mut out, &report)?;
@@ -206,11 +214,11 @@ fn run_peers(args: &PeersArgs) -> io::Result<ExitCode> {
     Ok(ExitCode::SUCCESS)
 }
 
-fn run_situations(args: &SituationsArgs) -> io::Result<ExitCode> {
-    let measured = measure_situations(Duration::from_millis(args.side_ms), args.seed);
+fn run_scenarios(args: &ScenariosArgs) -> io::Result<ExitCode> {
+    let measured = measure_scenarios(Duration::from_millis(args.side_ms), args.common.seed);
     let measured = measured.map_err(|error| io::Error::other(chain(&error)))?;
     let mut out = io::stdout().lock();
-    match args.output {
+    match args.common.output {
         Format::Table => {
             writeln!(
                 out,

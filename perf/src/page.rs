@@ -10,7 +10,7 @@ use seriatim_core::text::escape;
 
 use crate::load::Kind;
 use crate::report::{Latency, Report};
-use chart::{Across, Chart, Line, Up};
+use chart::{Chart, Line, XScale, YScale};
 
 /// A chart has no more lines than this, so that they can be told apart.
 const LINES_MAX: usize = 12;
@@ -105,9 +105,9 @@ impl<'r> Named<'r> {
         let settings: Vec<_> = runs.iter().map(settings).collect();
         let differs = |place: usize| settings.iter().any(|other| other[place] != settings[0][place]);
         let name = |index: usize, own: &[(&str, String)]| {
-            let told = own.iter().enumerate().filter(|(place, _)| differs(*place)).map(|(_, setting)| setting);
-            let told: Vec<String> = told.map(|(name, value)| format!("{name} {value}")).collect();
-            if told.is_empty() { format!("run {}", index + 1) } else { told.join(", ") }
+            let distinct = own.iter().enumerate().filter(|(place, _)| differs(*place)).map(|(_, setting)| setting);
+            let distinct: Vec<String> = distinct.map(|(name, value)| format!("{name} {value}")).collect();
+            if distinct.is_empty() { format!("run {}", index + 1) } else { distinct.join(", ") }
         };
         let names: Vec<String> = settings.iter().enumerate().map(|(index, own)| name(index, own)).collect();
         let parts = runs.iter().zip(settings).zip(names);
@@ -161,8 +161,8 @@ fn charts(runs: &[Named<'_>]) -> Vec<Chart> {
         title: title.to_owned(),
         x: "operations per second".to_owned(),
         y: "latency, us".to_owned(),
-        across: Across::Linear,
-        up: Up::Logarithmic,
+        x_scale: XScale::Linear,
+        y_scale: YScale::Logarithmic,
         lines: lines(runs, along, latency(of)),
     };
     let mut charts =
@@ -171,8 +171,8 @@ fn charts(runs: &[Named<'_>]) -> Vec<Chart> {
         title: "Percentiles".to_owned(),
         x: "percentile".to_owned(),
         y: "latency, us".to_owned(),
-        across: Across::Percentiles,
-        up: Up::Logarithmic,
+        x_scale: XScale::Percentiles,
+        y_scale: YScale::Logarithmic,
         lines: runs.iter().map(percentiles).collect(),
     });
     let counts: [(&str, CountOf); 2] =
@@ -183,26 +183,26 @@ fn charts(runs: &[Named<'_>]) -> Vec<Chart> {
         }
         // A logarithmic axis has no zero, so 0 is plotted at 1.
         let at = move |report: &Report| f64::from(count(report).max(1));
-        let chart = |title: String, y: &str, up, lines| {
+        let chart = |title: String, y: &str, y_scale, lines| {
             let x = format!("transactions {what} beforehand");
-            Chart { title, x, y: y.to_owned(), across: Across::Counts, up, lines }
+            Chart { title, x, y: y.to_owned(), x_scale: XScale::Counts, y_scale, lines }
         };
         let rates = lines(runs, what, move |report| Some((at(report), report.tx_per_s)));
         charts.push(chart(
             format!("Throughput by number of {what} transactions"),
             "operations per second",
-            Up::Linear,
+            YScale::Linear,
             rates,
         ));
         let tails = lines(runs, what, move |report| report.tx_us.map(|latency| (at(report), latency.p99)));
-        charts.push(chart(format!("p99 by number of {what} transactions"), "latency, us", Up::Logarithmic, tails));
+        charts.push(chart(format!("p99 by number of {what} transactions"), "latency, us", YScale::Logarithmic, tails));
     }
     charts.push(Chart {
         title: "p99 of each second".to_owned(),
         x: "seconds of the measured time".to_owned(),
         y: "latency, us".to_owned(),
-        across: Across::Linear,
-        up: Up::Logarithmic,
+        x_scale: XScale::Linear,
+        y_scale: YScale::Logarithmic,
         lines: runs.iter().map(seconds).collect(),
     });
     // A chart needs at least two points.

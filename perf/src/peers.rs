@@ -19,7 +19,7 @@ use serde::Serialize;
 use crate::benchmarks::Spread;
 use crate::error::Error;
 use crate::load::{Kind, Load};
-use crate::local_server::Served;
+use crate::local_server::LocalServer;
 use crate::machine::RunInfo;
 use crate::report::Report;
 
@@ -170,14 +170,14 @@ pub struct PeerReport {
 ///
 /// # Errors
 /// [`Error::NotInstalled`] if there is no such peer on this machine; whatever else stops a run.
-pub fn compare(peer: Peer, sizes: &PeerSizes, tell: &mut dyn FnMut(&str, u32, f64)) -> Result<PeerReport, Error> {
+pub fn compare(peer: Peer, sizes: &PeerSizes, progress: &mut dyn FnMut(&str, u32, f64)) -> Result<PeerReport, Error> {
     let (version, pairs) = match peer {
         Peer::Redis => (redis::version()?, redis::pairs()),
         Peer::Etcd => (etcd::version()?, etcd::pairs()),
     };
     let mut comparisons = Vec::new();
     for pair in pairs {
-        let (mut running, served) = ((pair.start)()?, Served::start()?);
+        let (mut running, server) = ((pair.start)()?, LocalServer::start()?);
         for shape in &sizes.shapes {
             let mut load = Load {
                 connections: shape.connections,
@@ -191,9 +191,9 @@ pub fn compare(peer: Peer, sizes: &PeerSizes, tell: &mut dyn FnMut(&str, u32, f6
             for round in 1..=sizes.rounds.max(1) {
                 theirs.push(running.measure(*shape, sizes.side)?);
                 load.seed += 1;
-                ours.push(Measured::of(&served.drive(&load)?)?);
+                ours.push(Measured::of(&server.drive(&load)?)?);
                 let ratio = ours[ours.len() - 1].per_s / theirs[theirs.len() - 1].per_s;
-                tell(&format!("{} {shape}", pair.theirs), round, ratio);
+                progress(&format!("{} {shape}", pair.theirs), round, ratio);
             }
             let ratios = ours.iter().zip(&theirs).map(|(ours, theirs)| ours.per_s / theirs.per_s);
             comparisons.push(Comparison {

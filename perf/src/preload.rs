@@ -4,7 +4,7 @@ use seriatim_client::Session;
 use seriatim_core::{BeginOptions, Status, WritePointer};
 use seriatim_net::Embedded;
 
-use crate::blocking_connection::Conversation;
+use crate::blocking_connection::BlockingConnection;
 use crate::embedded_driver::refused;
 use crate::error::Error;
 use crate::load::Load;
@@ -49,38 +49,38 @@ impl Choice {
 
 /// The preloaded transactions on a server, and the connection that owns them.
 #[derive(Debug, Default)]
-pub(crate) struct Backdrop {
-    conversation: Option<Conversation>,
+pub(crate) struct Preload {
+    connection: Option<BlockingConnection>,
     held: Vec<WritePointer>,
     invalid: Vec<WritePointer>,
 }
 
-impl Backdrop {
+impl Preload {
     /// Creates the transactions that `load` asks for, if any.
-    pub fn make(load: &Load, target: &Target) -> Result<Backdrop, Error> {
-        let mut backdrop = Backdrop::default();
+    pub fn make(load: &Load, target: &Target) -> Result<Preload, Error> {
+        let mut preload = Preload::default();
         if load.held == 0 && load.invalidated == 0 {
-            return Ok(backdrop);
+            return Ok(preload);
         }
-        let conversation = backdrop.conversation.insert(Conversation::connect(target)?);
+        let connection = preload.connection.insert(BlockingConnection::connect(target)?);
         // Invalidate first, so that the held transactions are not open during this phase.
         let mut choice = Choice::of(load);
-        while backdrop.invalid.len() < choice.wanted {
-            let block = conversation.begin(BEGIN, BLOCK)?;
-            let (chosen, others) = choice.split(block, backdrop.invalid.len());
-            conversation.each(&others, Session::abort)?;
-            conversation.each(&chosen, Session::invalidate)?;
-            backdrop.invalid.extend(chosen);
+        while preload.invalid.len() < choice.wanted {
+            let block = connection.begin(BEGIN, BLOCK)?;
+            let (chosen, others) = choice.split(block, preload.invalid.len());
+            connection.each(&others, Session::abort)?;
+            connection.each(&chosen, Session::invalidate)?;
+            preload.invalid.extend(chosen);
         }
-        backdrop.held = conversation.begin(begin_for(load), load.held)?;
-        Ok(backdrop)
+        preload.held = connection.begin(begin_for(load), load.held)?;
+        Ok(preload)
     }
 
     /// Removes the preloaded transactions from the server.
     pub fn clear(&mut self) -> Result<(), Error> {
-        let Some(conversation) = &mut self.conversation else { return Ok(()) };
-        conversation.each(&self.held, Session::abort)?;
-        conversation.each(&self.invalid, Session::truncate)
+        let Some(connection) = &mut self.connection else { return Ok(()) };
+        connection.each(&self.held, Session::abort)?;
+        connection.each(&self.invalid, Session::truncate)
     }
 }
 

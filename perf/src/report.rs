@@ -235,7 +235,7 @@ impl Report {
         let invalid_because = match load.rate {
             // A closed loop measures generator and server together, so it is always valid.
             None => Vec::new(),
-            Some(_) => what_held_back(cpu_share, late_us, tx_us),
+            Some(_) => generator_bottlenecks(cpu_share, late_us, tx_us),
         };
         Report {
             valid: invalid_because.is_empty(),
@@ -298,7 +298,7 @@ impl Report {
 }
 
 /// The signs that an open loop's generator was the bottleneck.
-fn what_held_back(cpu_share: Option<f64>, late_us: Option<Latency>, tx_us: Option<Latency>) -> Vec<String> {
+fn generator_bottlenecks(cpu_share: Option<f64>, late_us: Option<Latency>, tx_us: Option<Latency>) -> Vec<String> {
     let mut reasons = Vec::new();
     if let Some(share) = cpu_share.filter(|share| *share > GENERATOR_CPU_MAX) {
         reasons.push(format!("the generator's thread was busy for {:.0} % of the measured time", share * 100.0));
@@ -358,7 +358,7 @@ mod tests {
 
     #[test]
     fn generator_bottleneck_is_reported() {
-        let reasons = |share, late, tx| what_held_back(share, latency(late), latency(tx)).len();
+        let reasons = |share, late, tx| generator_bottlenecks(share, latency(late), latency(tx)).len();
         assert_eq!(reasons(Some(0.5), 90.0, 200.0), 0, "a short lag is tolerated");
         assert_eq!(reasons(Some(0.5), 900.0, 10_000.0), 0, "a small share of the latency is tolerated");
         assert_eq!(reasons(Some(0.5), 1100.0, 10_000.0), 1);

@@ -6,9 +6,9 @@ use rand::TryRng;
 
 /// A seeded generator that takes about a nanosecond per number.
 #[derive(Clone, Debug)]
-pub(crate) struct Dice(pub fastrand::Rng);
+pub(crate) struct Rng(pub fastrand::Rng);
 
-impl TryRng for Dice {
+impl TryRng for Rng {
     type Error = Infallible;
 
     fn try_next_u32(&mut self) -> Result<u32, Infallible> {

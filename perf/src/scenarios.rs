@@ -10,7 +10,7 @@ use serde::Serialize;
 use seriatim_core::{BeginOptions, Kind, WritePointer};
 use seriatim_net::Embedded;
 
-use crate::benchmarks::in_process::{Driver, as_served, rate, rate_on};
+use crate::benchmarks::in_process::{Driver, rate, rate_on, server_options};
 use crate::embedded_driver::refused;
 use crate::error::Error;
 use crate::preload::BEGIN;
@@ -21,7 +21,7 @@ const WRITES: u32 = 10;
 
 /// The conditions under which throughput is measured.
 #[derive(Clone, Copy)]
-struct Situation {
+struct Scenario {
     name: &'static str,
     threads: u64,
     /// LONG transactions that are open and idle.
@@ -32,15 +32,15 @@ struct Situation {
     behind_old: u64,
 }
 
-const ALONE: Situation = Situation { name: "one thread", threads: 1, idle_long: 0, queued: 0, behind_old: 0 };
+const ALONE: Scenario = Scenario { name: "one thread", threads: 1, idle_long: 0, queued: 0, behind_old: 0 };
 
-const SITUATIONS: [Situation; 6] = [
+const SCENARIOS: [Scenario; 6] = [
     ALONE,
-    Situation { name: "eight threads", threads: 8, ..ALONE },
-    Situation { name: "10 000 idle LONG open", idle_long: 10_000, ..ALONE },
-    Situation { name: "1 000 SHORT open, first in first out", queued: 1_000, ..ALONE },
-    Situation { name: "10 000 SHORT open, first in first out", queued: 10_000, ..ALONE },
-    Situation { name: "behind one old SHORT, after 20 000 commits", behind_old: 20_000, ..ALONE },
+    Scenario { name: "eight threads", threads: 8, ..ALONE },
+    Scenario { name: "10 000 idle LONG open", idle_long: 10_000, ..ALONE },
+    Scenario { name: "1 000 SHORT open, first in first out", queued: 1_000, ..ALONE },
+    Scenario { name: "10 000 SHORT open, first in first out", queued: 10_000, ..ALONE },
+    Scenario { name: "behind one old SHORT, after 20 000 commits", behind_old: 20_000, ..ALONE },
 ];
 
 /// The throughput in one scenario, in transactions per second.
@@ -58,17 +58,26 @@ pub struct Measured {
 ///
 /// # Errors
 /// If the sequencer fails or refuses an operation.
-pub fn measure_situations(side: Duration, seed: u64) -> Result<Vec<Measured>, Error> {
-    let measured = SITUATIONS.iter().map(|situation| {
-        let one_by_one = situation.measure(1, side, seed)?;
-        Ok(Measured { situation: situation.name, one_by_one, turns_of_64: situation.measure(64, side, seed)? })
+pub fn measure_scenarios(side: Duration, seed: u64) -> Result<Vec<Measured>, Error> {
+    let measured = SCENARIOS.iter().map(|scenario| {
+        let one_by_one = scenario.measure(1, side, seed)?;
+        Ok(Measured { situation: scenario.name, one_by_one, turns_of_64: scenario.measure(64, side, seed)? })
     });
     measured.collect()
 }
 
-impl Situation {
+/// Former name of [`measure_scenarios`].
+///
+/// # Errors
+/// As for [`measure_scenarios`].
+#[deprecated(note = "renamed to `measure_scenarios`")]
+pub fn measure_situations(side: Duration, seed: u64) -> Result<Vec<Measured>, Error> {
+    measure_scenarios(side, seed)
+}
+
+impl Scenario {
     fn measure(&self, turn: usize, side: Duration, seed: u64) -> Result<f64, Error> {
-        let sequencer = Embedded::in_memory(&as_served())?;
+        let sequencer = Embedded::in_memory(&server_options())?;
         if self.idle_long > 0 {
             let long = BeginOptions { kind: Kind::Long, ..BEGIN };
             for _ in 0..self.idle_long.div_ceil(1_000) {
@@ -113,8 +122,8 @@ mod tests {
 
     #[test]
     fn every_scenario_reports_throughput() {
-        let measured = measure_situations(Duration::from_millis(1), 7).unwrap();
-        assert_eq!(measured.len(), SITUATIONS.len());
+        let measured = measure_scenarios(Duration::from_millis(1), 7).unwrap();
+        assert_eq!(measured.len(), SCENARIOS.len());
         assert!(
             measured.iter().all(|measured| measured.one_by_one > 0.0 && measured.turns_of_64 > 0.0),
             "{measured:?}"

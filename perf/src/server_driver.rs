@@ -8,20 +8,20 @@ use mio::{Events, Poll, Token};
 use seriatim_client::Address;
 
 use crate::arrivals::Arrivals;
-use crate::blocking_connection::Conversation;
+use crate::blocking_connection::BlockingConnection;
 use crate::connection::{Connection, Shared};
 use crate::cpu;
 use crate::error::{Error, Failed};
 use crate::error_kind::UNANSWERED;
 use crate::load::Load;
-use crate::preload::Backdrop;
+use crate::preload::Preload;
 use crate::report::{Measured, Report, ServerInfo, Setting, Transport};
 use crate::schedule::Schedule;
 use crate::server_process;
 use crate::socket::Socket;
 use crate::tally::Tally;
 use crate::target::Target;
-use crate::timer::Alarm;
+use crate::timer::Timer;
 use crate::watch::{MOMENT_EVERY, Moment, Phase};
 
 /// How long the last transactions may take to end.
@@ -29,9 +29,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Events taken from the poll at once.
 const EVENTS: usize = 1024;
 /// Minimum timer interval of an open loop. Arrivals within it are sent together, delayed by at most this much.
-const LOOK_EVERY: Duration = Duration::from_micros(50);
+const POLL_INTERVAL: Duration = Duration::from_micros(50);
 /// The event of the timer.
-const ALARM: Token = Token(usize::MAX);
+const TIMER: Token = Token(usize::MAX);
 
 /// Runs and measures a load on a server. Calls `watch` about once a second.
 ///
@@ -42,13 +42,13 @@ const ALARM: Token = Token(usize::MAX);
 pub fn drive_server(load: &Load, target: impl Into<Target>, watch: &mut dyn FnMut(&Moment)) -> Result<Report, Failed> {
     load.check()?;
     let target = &target.into();
-    let mut first = Conversation::connect(target)?;
+    let mut first = BlockingConnection::connect(target)?;
     let state = first.state()?;
     let pid = server_process::of(&first.socket);
-    let mut backdrop = Backdrop::make(load, target)?;
+    let mut preload = Preload::make(load, target)?;
     let mut connections = vec![Connection::new(first, load, 0)?];
     for index in 1..load.connections {
-        connections.push(Connection::new(Conversation::connect(target)?, load, index)?);
+        connections.push(Connection::new(BlockingConnection::connect(target)?, load, index)?);
     }
     let server = ServerInfo { version: state.version, storage: state.storage, durable: state.durable };
     let transport = match target.address {
@@ -57,11 +57,11 @@ pub fn drive_server(load: &Load, target: impl Into<Target>, watch: &mut dyn FnMu
     };
 
     let mut run = Run::new(load, connections, pid)?;
-    let ended = run.until_quiet(watch);
+    let ended = run.until_drained(watch);
     run.stop_measuring(Instant::now());
     run.tally.cut_second(Instant::now());
     run.tally.errors(UNANSWERED, run.tally.in_flight());
-    let ended = ended.and_then(|()| backdrop.clear());
+    let ended = ended.and_then(|()| preload.clear());
     let setting = Setting { transport, threads: 1, complete: ended.is_ok() };
     let report = Report::new(load, &run.tally, run.measured, server, setting);
     match ended {
@@ -74,7 +74,7 @@ pub fn drive_server(load: &Load, target: impl Into<Target>, watch: &mut dyn FnMu
 struct Run {
     poll: Poll,
     events: Events,
-    alarm: Alarm,
+    timer: Timer,
     connections: Vec<Connection>,
     schedule: Schedule,
     /// `None` in a closed loop.
@@ -99,13 +99,13 @@ impl Run {
             let socket: &mut Socket = connection.socket();
             socket.register(poll.registry(), Token(index)).map_err(io)?;
         }
-        let alarm = Alarm::new().map_err(io)?;
-        alarm.register(poll.registry(), ALARM).map_err(io)?;
+        let timer = Timer::new().map_err(io)?;
+        timer.register(poll.registry(), TIMER).map_err(io)?;
         let started = Instant::now();
         Ok(Run {
             poll,
             events: Events::with_capacity(EVENTS),
-            alarm,
+            timer,
             connections,
             schedule: Schedule::new(load, started, load.count.unwrap_or(u64::MAX)),
             arrivals: Arrivals::of(load, started),
@@ -121,7 +121,7 @@ impl Run {
     }
 
     /// Runs until the schedule has ended and every request has its reply.
-    fn until_quiet(&mut self, watch: &mut dyn FnMut(&Moment)) -> Result<(), Error> {
+    fn until_drained(&mut self, watch: &mut dyn FnMut(&Moment)) -> Result<(), Error> {
         let mut now = self.started;
         let mut show_at = self.started + MOMENT_EVERY;
         let mut drain_until = None;
@@ -133,7 +133,7 @@ impl Run {
                 }
             }
             if self.schedule.phase() == Phase::Draining {
-                if self.connections.iter().all(Connection::is_quiet) {
+                if self.connections.iter().all(Connection::is_idle) {
                     return Ok(());
                 }
                 if now >= *drain_until.get_or_insert(now + self.drain_timeout) {
@@ -149,7 +149,7 @@ impl Run {
             let wake = bounds.into_iter().flatten().fold(show_at, Instant::min);
             self.turn(now, wake)?;
             now = Instant::now();
-            self.speak_due(now)?;
+            self.send_due(now)?;
         }
     }
 
@@ -160,7 +160,7 @@ impl Run {
         let timeout = match &self.arrivals {
             // The poll's millisecond resolution is enough for backoffs, but not for arrivals.
             Some(arrivals) if is_open => {
-                self.alarm.set(now, wake.min(arrivals.next_at().max(now + LOOK_EVERY))).map_err(io)?;
+                self.timer.set(now, wake.min(arrivals.next_at().max(now + POLL_INTERVAL))).map_err(io)?;
                 None
             }
             _ => Some(wake.saturating_duration_since(now)),
@@ -171,7 +171,7 @@ impl Run {
             Err(source) => return Err(io(source)),
         }
         let mut shared = Shared { schedule: &mut self.schedule, tally: &mut self.tally };
-        for event in self.events.iter().filter(|event| event.token() != ALARM) {
+        for event in self.events.iter().filter(|event| event.token() != TIMER) {
             let index = event.token().0;
             let connection = &mut self.connections[index];
             let before = connection.wakes_at();
@@ -183,9 +183,9 @@ impl Run {
     }
 
     /// Sends the requests of connections that have new arrivals or whose pause has ended.
-    fn speak_due(&mut self, now: Instant) -> Result<(), Error> {
+    fn send_due(&mut self, now: Instant) -> Result<(), Error> {
         let is_open = self.schedule.phase() != Phase::Draining;
-        let mut speakers = Vec::new();
+        let mut senders = Vec::new();
         if let Some(arrivals) = self.arrivals.as_mut().filter(|_| is_open) {
             while let Some(due) = arrivals.take(now) {
                 let count = self.schedule.take(due.count);
@@ -194,25 +194,25 @@ impl Run {
                 }
                 self.tally.found_due(count, due.at, now);
                 self.connections[due.connection].found_due(due.at, count);
-                speakers.push(due.connection);
+                senders.push(due.connection);
             }
         }
         while let Some(Reverse((at, index))) = self.wakes.peek().copied()
             && at <= now
         {
             self.wakes.pop();
-            speakers.push(index);
+            senders.push(index);
         }
-        speakers.sort_unstable();
-        speakers.dedup();
-        self.speak(now, speakers)
+        senders.sort_unstable();
+        senders.dedup();
+        self.send(now, senders)
     }
 
-    fn speak(&mut self, now: Instant, speakers: impl IntoIterator<Item = usize>) -> Result<(), Error> {
+    fn send(&mut self, now: Instant, senders: impl IntoIterator<Item = usize>) -> Result<(), Error> {
         let mut shared = Shared { schedule: &mut self.schedule, tally: &mut self.tally };
-        for index in speakers {
+        for index in senders {
             let connection = &mut self.connections[index];
-            connection.speak(now, &mut shared)?;
+            connection.send(now, &mut shared)?;
             self.wakes.extend(connection.wakes_at().map(|at| Reverse((at, index))));
         }
         Ok(())
@@ -228,7 +228,7 @@ impl Run {
         for connection in &mut self.connections {
             connection.stop_beginning(now, &mut self.tally);
         }
-        self.speak(now, 0..self.connections.len())
+        self.send(now, 0..self.connections.len())
     }
 
     fn stop_measuring(&mut self, now: Instant) {

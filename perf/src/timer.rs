@@ -13,12 +13,12 @@ use rustix::time::{
 
 /// A timerfd. It is registered edge-triggered, so it never needs to be read.
 #[derive(Debug)]
-pub(crate) struct Alarm(OwnedFd);
+pub(crate) struct Timer(OwnedFd);
 
-impl Alarm {
+impl Timer {
     /// Creates a disarmed timer.
-    pub fn new() -> io::Result<Alarm> {
-        Ok(Alarm(timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?))
+    pub fn new() -> io::Result<Timer> {
+        Ok(Timer(timerfd_create(TimerfdClockId::Monotonic, TimerfdFlags::NONBLOCK | TimerfdFlags::CLOEXEC)?))
     }
 
     pub fn register(&self, registry: &Registry, token: Token) -> io::Result<()> {
@@ -37,7 +37,7 @@ impl Alarm {
     }
 }
 
-impl AsFd for Alarm {
+impl AsFd for Timer {
     fn as_fd(&self) -> BorrowedFd<'_> {
         self.0.as_fd()
     }

@@ -2,15 +2,15 @@
 
 use std::process::{Command, Output};
 
-fn bars(arguments: &[&str]) -> (i32, Output) {
+fn run(subcommand: &str, arguments: &[&str]) -> (i32, Output) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim-perf"));
-    let output = command.arg("bars").args(arguments).output().expect("runs");
+    let output = command.arg(subcommand).args(arguments).output().expect("runs");
     (output.status.code().expect("ended by itself"), output)
 }
 
 #[test]
 fn json_report_has_the_ratio_and_target() {
-    let (code, output) = bars(&["--only", "P7", "--rounds", "1", "--strict", "-o", "json"]);
+    let (code, output) = run("benchmarks", &["--only", "P7", "--rounds", "1", "--strict", "-o", "json"]);
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).expect("JSON");
     let [p7] = report["bars"].as_array().expect("bars").as_slice() else { panic!("{report}") };
     assert_eq!((code, &p7["id"], &p7["met"], &p7["rounds"]), (0, &"P7".into(), &true.into(), &1.into()));
@@ -20,7 +20,7 @@ fn json_report_has_the_ratio_and_target() {
 
 #[test]
 fn table_shows_whether_the_target_is_met() {
-    let (code, output) = bars(&["--only", "P7", "--rounds", "1"]);
+    let (code, output) = run("benchmarks", &["--only", "P7", "--rounds", "1"]);
     let text = String::from_utf8_lossy(&output.stdout);
     let row = text.lines().find(|line| line.starts_with("P7 ")).expect("a row");
     assert_eq!((code, row.ends_with(" met")), (0, true), "{text}");
@@ -29,6 +29,24 @@ fn table_shows_whether_the_target_is_met() {
 #[test]
 fn invalid_arguments_are_usage_errors() {
     for wrong in [&["--only", "P99"][..], &["--rounds", "0"], &["--only", "P1,x"], &["--what"]] {
-        assert_eq!(bars(wrong).0, 2, "{wrong:?}");
+        assert_eq!(run("benchmarks", wrong).0, 2, "{wrong:?}");
     }
+}
+
+#[test]
+fn former_subcommand_names_are_aliases() {
+    for (name, alias) in [("benchmarks", "bars"), ("scenarios", "situations")] {
+        let (code, output) = run(alias, &["--help"]);
+        assert_eq!((code, output.stdout), (0, run(name, &["--help"]).1.stdout), "{alias}");
+    }
+}
+
+#[test]
+#[allow(deprecated)]
+fn former_library_names_still_compile() {
+    use seriatim_perf::{bars, benchmarks, situations, yardstick};
+
+    let all: Vec<bars::Bar> = bars::bars();
+    assert_eq!(all.len(), benchmarks::benchmarks().len());
+    let _ = (situations::measure_situations, yardstick::echo::echo);
 }

@@ -291,8 +291,8 @@ fn invalid_load_fails_before_connecting() {
 fn an_embedded_load_adds_up_on_one_thread_and_on_two() {
     for threads in [1, 2] {
         let threads = NonZero::new(threads).expect("not zero");
-        let backdrop = Load { held: 100, invalidated: 300, read_only: 0.1, zipf: Some(0.5), ..counted(3, 16, 5_001) };
-        let load = Load { keys: 20_000, ..backdrop };
+        let preload = Load { held: 100, invalidated: 300, read_only: 0.1, zipf: Some(0.5), ..counted(3, 16, 5_001) };
+        let load = Load { keys: 20_000, ..preload };
         let report = drive_embedded(&load, &EmbeddedTarget::Memory, &small(), threads, &mut silent).expect("runs");
         assert_adds_up(&report);
         assert_eq!((report.whole.begun, report.whole.errors, report.complete), (5_001, 0, true));

@@ -35,7 +35,7 @@ struct Harness {
 }
 
 /// Options that put the conflict index in huge pages, as `seriatim serve` does.
-pub(crate) fn as_served() -> Options {
+pub(crate) fn server_options() -> Options {
     let mut options = Options::default();
     options.limits.large_pages = true;
     options
@@ -44,7 +44,7 @@ pub(crate) fn as_served() -> Options {
 impl Harness {
     /// Prefills the conflict index, which has 16 million slots by default, with `ids` change IDs.
     fn filled(storage: MemoryStorage, seed: u64, ids: u64) -> Result<Harness, Error> {
-        let options = as_served();
+        let options = server_options();
         let (sequencer, _) = Embedded::over(Box::new(storage), &options)?;
         let harness = Harness { sequencer, options };
         let mut driver = Driver::new(&harness.sequencer, seed_of(seed, 1), FILL_WRITES);
@@ -169,7 +169,7 @@ pub(super) fn one_by_one(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
 }
 
 impl Pair for AgainstTable {
-    fn yardstick(&mut self) -> Result<f64, Error> {
+    fn baseline(&mut self) -> Result<f64, Error> {
         self.seed += 1;
         let mut keys = Keys::new(seed_of(self.seed, 2), KEYS, WRITES);
         rate(self.side, TURN, || {
@@ -196,7 +196,7 @@ struct AgainstUsual {
     /// Whether open transactions commit in random order and are replaced by new ones.
     rolling: bool,
     side: Duration,
-    dice: fastrand::Rng,
+    rng: fastrand::Rng,
 }
 
 /// P2.
@@ -213,8 +213,8 @@ pub(super) fn many_open(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
     }
     driver.begin(OPEN)?;
     let open = driver.transactions;
-    let dice = fastrand::Rng::with_seed(sizes.seed);
-    Ok(Box::new(AgainstUsual { usual, burdened, open, rolling: true, side: sizes.side, dice }))
+    let rng = fastrand::Rng::with_seed(sizes.seed);
+    Ok(Box::new(AgainstUsual { usual, burdened, open, rolling: true, side: sizes.side, rng }))
 }
 
 /// P3.
@@ -229,24 +229,24 @@ pub(super) fn one_open(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
             driver.turn(TURN, true)?;
         }
     }
-    let dice = fastrand::Rng::with_seed(sizes.seed);
-    Ok(Box::new(AgainstUsual { usual, burdened, open, rolling: false, side: sizes.side, dice }))
+    let rng = fastrand::Rng::with_seed(sizes.seed);
+    Ok(Box::new(AgainstUsual { usual, burdened, open, rolling: false, side: sizes.side, rng }))
 }
 
 impl Pair for AgainstUsual {
-    fn yardstick(&mut self) -> Result<f64, Error> {
-        let mut driver = Driver::new(&self.usual.sequencer, self.dice.u64(..), WRITES);
+    fn baseline(&mut self) -> Result<f64, Error> {
+        let mut driver = Driver::new(&self.usual.sequencer, self.rng.u64(..), WRITES);
         rate(self.side, TURN, || driver.turn(TURN, true))
     }
 
     fn product(&mut self) -> Result<f64, Error> {
-        let mut driver = Driver::new(&self.burdened.sequencer, self.dice.u64(..), WRITES);
-        let (open, dice, rolling) = (&mut self.open, &mut self.dice, self.rolling);
+        let mut driver = Driver::new(&self.burdened.sequencer, self.rng.u64(..), WRITES);
+        let (open, rng, rolling) = (&mut self.open, &mut self.rng, self.rolling);
         rate(self.side, TURN, || {
             driver.begin(TURN)?;
             if rolling {
                 for tx in &mut driver.transactions {
-                    let place = dice.usize(..open.len());
+                    let place = rng.usize(..open.len());
                     std::mem::swap(tx, &mut open[place]);
                 }
             }
@@ -282,7 +282,7 @@ impl TwoThreads {
 }
 
 impl Pair for TwoThreads {
-    fn yardstick(&mut self) -> Result<f64, Error> {
+    fn baseline(&mut self) -> Result<f64, Error> {
         self.on(1)
     }
 
@@ -303,7 +303,7 @@ pub(super) fn log_bytes(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
 }
 
 impl Pair for LogBytes {
-    fn yardstick(&mut self) -> Result<f64, Error> {
+    fn baseline(&mut self) -> Result<f64, Error> {
         Ok(f64::from(8 * WRITES + 16))
     }
 
@@ -356,7 +356,7 @@ pub(super) fn too_old(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
 }
 
 impl Pair for TooOld {
-    fn yardstick(&mut self) -> Result<f64, Error> {
+    fn baseline(&mut self) -> Result<f64, Error> {
         Ok(TOO_OLD_MAX)
     }
 

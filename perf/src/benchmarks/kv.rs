@@ -74,7 +74,7 @@ impl Kv {
 }
 
 impl Pair for Kv {
-    fn yardstick(&mut self) -> Result<f64, Error> {
+    fn baseline(&mut self) -> Result<f64, Error> {
         self.rate(|this, keys| {
             let version = WritePointer(this.version.fetch_add(1, Ordering::Relaxed) + 1);
             for key in &keys {

@@ -7,7 +7,7 @@ use std::time::Duration;
 use super::{Pair, Sizes};
 use crate::error::Error;
 use crate::load::Load;
-use crate::local_server::Served;
+use crate::local_server::LocalServer;
 use crate::machine::resident_bytes;
 
 /// Prefill loads as (transactions, keys each). The first fills the conflict index (16 million IDs in 256 MiB), the
@@ -17,7 +17,7 @@ const FILL: [(u64, u32); 2] = [(400_000, 64), (6_000_000, 4)];
 const FILL_TIME_MAX: Duration = Duration::from_secs(3600);
 
 struct Memory {
-    served: Served,
+    server: LocalServer,
     load: Load,
     at_start: f64,
     note: Option<String>,
@@ -27,15 +27,15 @@ struct Memory {
 pub(super) fn resident(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
     // A key space so large that even transactions of 64 keys do not conflict.
     let all = Load { keys: u64::MAX, seed: sizes.seed, warmup: Duration::ZERO, ..Load::default() };
-    let served = Served::start()?;
+    let server = LocalServer::start()?;
     for (count, writes) in FILL {
-        served.drive(&Load { writes, count: Some(count), measured: FILL_TIME_MAX, ..all.clone() })?;
+        server.drive(&Load { writes, count: Some(count), measured: FILL_TIME_MAX, ..all.clone() })?;
     }
     // Scales with `side`, so that trial runs are short.
     let minutes = if sizes.full { 10 } else { 1 };
     let measured = (sizes.side * 60).min(Duration::from_secs(60)) * minutes;
     let load = Load { held: 1, measured, ..all };
-    Ok(Box::new(Memory { served, load, at_start: resident_mib()?, note: None }))
+    Ok(Box::new(Memory { server, load, at_start: resident_mib()?, note: None }))
 }
 
 fn resident_mib() -> Result<f64, Error> {
@@ -45,13 +45,13 @@ fn resident_mib() -> Result<f64, Error> {
 }
 
 impl Pair for Memory {
-    fn yardstick(&mut self) -> Result<f64, Error> {
+    fn baseline(&mut self) -> Result<f64, Error> {
         Ok(self.at_start)
     }
 
     fn product(&mut self) -> Result<f64, Error> {
         let mut greatest = self.at_start;
-        let report = self.served.drive_watched(&self.load, &mut |_| {
+        let report = self.server.drive_watched(&self.load, &mut |_| {
             greatest = greatest.max(resident_mib().unwrap_or(f64::INFINITY));
         })?;
         let seconds = self.load.measured.as_secs();

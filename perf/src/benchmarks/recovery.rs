@@ -65,7 +65,7 @@ impl Recovery {
         Ok(bytes)
     }
 
-    fn cool(&self) -> Result<Vec<PathBuf>, Error> {
+    fn evict(&self) -> Result<Vec<PathBuf>, Error> {
         let io = |source| Error::Io { what: "evict the log from the page cache", source };
         let mut files = files_of(&self.data()).map_err(io)?;
         files.retain(|file| file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("segment-")));
@@ -75,14 +75,14 @@ impl Recovery {
 }
 
 impl Pair for Recovery {
-    fn yardstick(&mut self) -> Result<f64, Error> {
-        let files = self.cool()?;
+    fn baseline(&mut self) -> Result<f64, Error> {
+        let files = self.evict()?;
         let done = read(&files, self.bytes).map_err(|source| Error::Io { what: "read the log", source })?;
         Ok(done.elapsed.as_secs_f64())
     }
 
     fn product(&mut self) -> Result<f64, Error> {
-        self.cool()?;
+        self.evict()?;
         let started = Instant::now();
         let sequencer = Embedded::open(self.data(), &self.options)?;
         let elapsed = started.elapsed().as_secs_f64();

@@ -9,11 +9,11 @@ use seriatim_net::BATCH_GRACE_MS;
 use seriatim_wire::{BatchReply, BatchRequest, RecordRequest};
 
 use super::{Pair, Sizes};
-use crate::blocking_connection::Conversation;
+use crate::blocking_connection::BlockingConnection;
 use crate::connection::recorded::STORE;
 use crate::error::Error;
 use crate::load::Load;
-use crate::local_server::Served;
+use crate::local_server::LocalServer;
 use crate::preload::BEGIN;
 
 /// Bytes that a batch writes.
@@ -28,7 +28,7 @@ const MEASURED: Duration = Duration::from_secs(3);
 const PAUSE: Duration = Duration::from_millis(20);
 
 struct Recorded {
-    served: Served,
+    server: LocalServer,
     load: Load,
 }
 
@@ -36,22 +36,22 @@ struct Recorded {
 pub(super) fn recorded(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
     let warmup = Duration::from_millis(200);
     let load = Load { warmup, measured: sizes.side, seed: sizes.seed, ..Load::default() };
-    Ok(Box::new(Recorded { served: Served::start()?, load }))
+    Ok(Box::new(Recorded { server: LocalServer::start()?, load }))
 }
 
 impl Pair for Recorded {
-    fn yardstick(&mut self) -> Result<f64, Error> {
+    fn baseline(&mut self) -> Result<f64, Error> {
         self.load.seed += 1;
-        Ok(self.served.drive(&self.load)?.tx_per_s)
+        Ok(self.server.drive(&self.load)?.tx_per_s)
     }
 
     fn product(&mut self) -> Result<f64, Error> {
-        Ok(self.served.drive(&Load { recorded: BYTES, ..self.load.clone() })?.tx_per_s)
+        Ok(self.server.drive(&Load { recorded: BYTES, ..self.load.clone() })?.tx_per_s)
     }
 }
 
 struct Replay {
-    served: Served,
+    server: LocalServer,
     load: Load,
     /// How long the last batches took.
     took: Duration,
@@ -68,28 +68,28 @@ pub(super) fn replay(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
         seed: sizes.seed,
         ..Load::default()
     };
-    Ok(Box::new(Replay { served: Served::start()?, load, took: Duration::ZERO }))
+    Ok(Box::new(Replay { server: LocalServer::start()?, load, took: Duration::ZERO }))
 }
 
 impl Replay {
     /// The p99 of commits, in µs.
     fn commits(&mut self) -> Result<f64, Error> {
         self.load.seed += 1;
-        let report = self.served.drive(&self.load)?;
+        let report = self.server.drive(&self.load)?;
         report.commit_us.map(|latency| latency.p99).ok_or_else(|| Error::Refused("nothing was committed".to_owned()))
     }
 }
 
 impl Pair for Replay {
-    fn yardstick(&mut self) -> Result<f64, Error> {
+    fn baseline(&mut self) -> Result<f64, Error> {
         self.commits()
     }
 
     fn product(&mut self) -> Result<f64, Error> {
-        leave_batches(&self.served.address)?;
+        leave_batches(&self.server.address)?;
         // Wait out the grace period, during which batches are left to their own clients.
         thread::sleep(Duration::from_millis(BATCH_GRACE_MS));
-        let address = self.served.address.clone();
+        let address = self.server.address.clone();
         let applier = thread::spawn(move || apply_all(&address));
         let p99 = self.commits();
         self.took = applier.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
@@ -109,17 +109,17 @@ impl Pair for Replay {
 
 /// Logs atomic batches without applying them.
 fn leave_batches(address: &Address) -> Result<(), Error> {
-    let (mut conversation, writes) = (Conversation::connect(&address.into())?, vec![0; BYTES as usize]);
-    let begun = conversation.begin(BEGIN, STALE as u32)?;
+    let (mut connection, writes) = (BlockingConnection::connect(&address.into())?, vec![0; BYTES as usize]);
+    let begun = connection.begin(BEGIN, STALE as u32)?;
     for some in begun.chunks(256) {
         for tx in some {
             // Distinct keys, so that batches block neither each other nor the load.
             let changes = ChangeSet { writes: [ChangeId(tx.0)].into_iter().collect(), ..ChangeSet::default() };
             let parts = vec![(STORE, &writes[..])];
             let record = RecordRequest { tx: *tx, blind: false, checkpoints: 0, changes, parts };
-            conversation.session.batch(&BatchRequest::Record(Box::new(record)));
+            connection.session.batch(&BatchRequest::Record(Box::new(record)));
         }
-        conversation.settle(&mut |answer| match answer {
+        connection.round_trip(&mut |answer| match answer {
             Answer::Batch(BatchReply::Recorded(Err(error))) => Err(Error::Refused(error.to_string())),
             _ => Ok(()),
         })?;
@@ -129,11 +129,11 @@ fn leave_batches(address: &Address) -> Result<(), Error> {
 
 /// Leases all batches and marks them applied, without a store. Returns the time taken.
 fn apply_all(address: &Address) -> Result<Duration, Error> {
-    let (mut conversation, from, mut applied) = (Conversation::connect(&address.into())?, Instant::now(), 0);
+    let (mut connection, from, mut applied) = (BlockingConnection::connect(&address.into())?, Instant::now(), 0);
     while applied < STALE {
         let mut leased: Vec<WritePointer> = Vec::new();
-        conversation.session.batch(&BatchRequest::Lease { stores: vec![STORE], max: 1_000, lease_ms: 30_000 });
-        conversation.settle(&mut |answer| {
+        connection.session.batch(&BatchRequest::Lease { stores: vec![STORE], max: 1_000, lease_ms: 30_000 });
+        connection.round_trip(&mut |answer| {
             if let Answer::Batch(BatchReply::Leased(lines)) = answer {
                 leased.extend(lines.iter().map(|line| line.tx));
             }
@@ -145,9 +145,9 @@ fn apply_all(address: &Address) -> Result<Duration, Error> {
         }
         applied += leased.len();
         for tx in leased {
-            conversation.session.batch(&BatchRequest::Applied { tx, parts: 1 });
+            connection.session.batch(&BatchRequest::Applied { tx, parts: 1 });
         }
-        conversation.settle(&mut |_| Ok(()))?;
+        connection.round_trip(&mut |_| Ok(()))?;
     }
     Ok(from.elapsed())
 }

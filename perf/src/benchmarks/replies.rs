@@ -5,24 +5,24 @@
 use super::{Pair, Sizes};
 use crate::error::Error;
 use crate::load::{Kind, Load};
-use crate::local_server::Served;
+use crate::local_server::LocalServer;
 use crate::report::Report;
 
 /// Number of invalid transactions.
 const INVALID: u32 = 100_000;
 
 struct Replies {
-    served: Served,
+    server: LocalServer,
     load: Load,
     /// Byte budget of a begin reply, excluding the frame header.
-    may_take: f64,
+    budget: f64,
     last: Option<Report>,
 }
 
 impl Replies {
-    fn prepare(load: Load, may_take: f64) -> Result<Box<dyn Pair>, Error> {
+    fn prepare(load: Load, budget: f64) -> Result<Box<dyn Pair>, Error> {
         load.check()?;
-        Ok(Box::new(Replies { served: Served::start()?, load, may_take, last: None }))
+        Ok(Box::new(Replies { server: LocalServer::start()?, load, budget, last: None }))
     }
 }
 
@@ -43,13 +43,13 @@ fn load(sizes: &Sizes) -> Load {
 }
 
 impl Pair for Replies {
-    fn yardstick(&mut self) -> Result<f64, Error> {
-        Ok(self.may_take)
+    fn baseline(&mut self) -> Result<f64, Error> {
+        Ok(self.budget)
     }
 
     fn product(&mut self) -> Result<f64, Error> {
         self.load.seed += 1;
-        let report = self.last.insert(self.served.drive(&self.load)?);
+        let report = self.last.insert(self.server.drive(&self.load)?);
         report.bytes_per_begin.ok_or_else(|| Error::Refused("nothing was begun".to_owned()))
     }
 

@@ -12,7 +12,7 @@ use crate::baseline::echo::{EchoLoad, EchoServer, echo};
 use crate::baseline::sync_write::{BLOCK_BYTES, Engine, SyncFile, SyncPath};
 use crate::error::Error;
 use crate::load::{Kind, Load};
-use crate::local_server::Served;
+use crate::local_server::LocalServer;
 
 const WARM_UP: Duration = Duration::from_millis(200);
 /// A short run is retried, because a disk stall can leave it without any commit.
@@ -36,7 +36,7 @@ fn io(source: std::io::Error) -> Error {
 
 /// P4 and P5: throughput against an echo of the same bytes.
 struct AgainstEcho {
-    served: Served,
+    server: LocalServer,
     echo: EchoServer,
     load: Load,
     same: EchoLoad,
@@ -44,27 +44,27 @@ struct AgainstEcho {
 
 impl AgainstEcho {
     fn prepare(load: Load, round_trips: usize) -> Result<Box<dyn Pair>, Error> {
-        let (served, echo) = (Served::start()?, EchoServer::start().map_err(io)?);
+        let (server, echo) = (LocalServer::start()?, EchoServer::start().map_err(io)?);
         // Measure the sizes at full speed, since they depend on how many operations share a frame.
-        let report = served.drive(&load)?;
+        let report = server.drive(&load)?;
         let each = |bytes: Option<f64>| bytes.unwrap_or_default() / round_trips as f64;
         let step = (each(report.sent_bytes_per_tx), each(report.received_bytes_per_tx));
         let (connections, time) = (load.connections as usize, load.measured);
         let draw = if load.kind == Kind::Tx { (load.keys, load.writes) } else { (1, 0) };
         let same = EchoLoad { connections, depth: load.depth, steps: vec![step; round_trips], draw, time };
-        Ok(Box::new(AgainstEcho { served, echo, load, same }))
+        Ok(Box::new(AgainstEcho { server, echo, load, same }))
     }
 }
 
 impl Pair for AgainstEcho {
-    fn yardstick(&mut self) -> Result<f64, Error> {
+    fn baseline(&mut self) -> Result<f64, Error> {
         let echoed = echo(self.echo.address(), &self.same).map_err(io)?;
         Ok(echoed.operations as f64 / echoed.elapsed.as_secs_f64())
     }
 
     fn product(&mut self) -> Result<f64, Error> {
         self.load.seed += 1;
-        Ok(self.served.drive(&self.load)?.tx_per_s)
+        Ok(self.server.drive(&self.load)?.tx_per_s)
     }
 
     fn note(&self) -> Option<String> {
@@ -104,7 +104,7 @@ pub(super) fn transactions(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
 
 /// P6: one commit at a time against one synced write and one round trip.
 struct OneCommit {
-    served: Served,
+    server: LocalServer,
     echo: EchoServer,
     file: SyncFile,
     load: Load,
@@ -116,15 +116,15 @@ struct OneCommit {
 
 /// P6.
 pub(super) fn one_commit(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
-    let (served, echo) = (Served::start()?, EchoServer::start().map_err(io)?);
-    let (file, way) = quickest(&served.directory)?;
+    let (server, echo) = (LocalServer::start()?, EchoServer::start().map_err(io)?);
+    let (file, way) = quickest(&server.directory)?;
     let load = Load { connections: 1, depth: 1, ..load(sizes) };
-    let report = served.drive(&load)?;
+    let report = server.drive(&load)?;
     let each = |bytes: Option<f64>| bytes.unwrap_or_default() / 2.0;
     let step = (each(report.sent_bytes_per_tx), each(report.received_bytes_per_tx));
     let same =
         EchoLoad { connections: 1, depth: 1, steps: vec![step], draw: (load.keys, load.writes), time: sizes.side / 2 };
-    Ok(Box::new(OneCommit { served, echo, file, load, same, way, note: None }))
+    Ok(Box::new(OneCommit { server, echo, file, load, same, way, note: None }))
 }
 
 /// Finds the fastest write method as a server does, in three interleaved rounds.
@@ -151,7 +151,7 @@ fn quickest(directory: &TempDir) -> Result<(SyncFile, String), Error> {
 }
 
 impl Pair for OneCommit {
-    fn yardstick(&mut self) -> Result<f64, Error> {
+    fn baseline(&mut self) -> Result<f64, Error> {
         let us = |ns: u64| ns as f64 / 1e3;
         let writes = (self.same.time.as_micros() / 150).max(100) as u64;
         let synced = us(self.file.write(BLOCK_BYTES, writes).map_err(io)?.latency_ns.value_at_quantile(0.5));
@@ -164,7 +164,7 @@ impl Pair for OneCommit {
     fn product(&mut self) -> Result<f64, Error> {
         for _ in 0..ATTEMPTS {
             self.load.seed += 1;
-            if let Some(latency) = self.served.drive(&self.load)?.commit_us {
+            if let Some(latency) = self.server.drive(&self.load)?.commit_us {
                 return Ok(latency.p50);
             }
         }

@@ -16,8 +16,8 @@ use seriatim_wal::{
 use super::{Pair, Sizes};
 use crate::error::Error;
 use crate::load::Load;
-use crate::local_server::Served;
-use crate::timer::Alarm;
+use crate::local_server::LocalServer;
+use crate::timer::Timer;
 use crate::watch::Phase;
 
 /// Duration of the stall.
@@ -31,21 +31,21 @@ const MEASURED_MIN: Duration = Duration::from_secs(2);
 struct StallingStorage {
     files: DiskStorage,
     /// The next write is to stall.
-    is_asked: Arc<AtomicBool>,
+    stall_next: Arc<AtomicBool>,
     /// The earliest time at which the current write is reported complete.
     until: Option<Instant>,
     /// Readable when the storage has a completion or a stall ends.
     wake: OwnedFd,
-    alarm: Alarm,
+    timer: Timer,
 }
 
 impl StallingStorage {
-    fn new(directory: PathBuf, is_asked: Arc<AtomicBool>) -> io::Result<StallingStorage> {
+    fn new(directory: PathBuf, stall_next: Arc<AtomicBool>) -> io::Result<StallingStorage> {
         let wake = epoll::create(epoll::CreateFlags::CLOEXEC)?;
-        let alarm = Alarm::new()?;
-        watch(&wake, &alarm)?;
+        let timer = Timer::new()?;
+        watch(&wake, &timer)?;
         let files = DiskStorage::new(directory, DiskOptions::default());
-        Ok(StallingStorage { files, is_asked, until: None, wake, alarm })
+        Ok(StallingStorage { files, stall_next, until: None, wake, timer })
     }
 }
 
@@ -111,10 +111,10 @@ impl Storage for StallingStorage {
     }
 
     fn write(&mut self, write: SegmentWrite) {
-        if self.is_asked.swap(false, Ordering::Relaxed) {
+        if self.stall_next.swap(false, Ordering::Relaxed) {
             let now = Instant::now();
             // Without the timer a stall might never end.
-            self.until = self.alarm.set(now, now + STALL).is_ok().then_some(now + STALL);
+            self.until = self.timer.set(now, now + STALL).is_ok().then_some(now + STALL);
         }
         self.files.write(write);
     }
@@ -153,8 +153,8 @@ impl Storage for StallingStorage {
 }
 
 struct Stall {
-    served: Served,
-    is_asked: Arc<AtomicBool>,
+    server: LocalServer,
+    stall_next: Arc<AtomicBool>,
     load: Load,
     /// Maximum commit latency in the last round, with and without the stall. The first proves that the stall happened.
     commit_ms: [f64; 2],
@@ -162,9 +162,10 @@ struct Stall {
 
 /// P13.
 pub(super) fn stall(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
-    let is_asked = Arc::new(AtomicBool::new(false));
+    let stall_next = Arc::new(AtomicBool::new(false));
     let making = |source| Error::Io { what: "make storage that stalls", source };
-    let served = Served::over(|directory| StallingStorage::new(directory, Arc::clone(&is_asked)).map_err(making))?;
+    let server =
+        LocalServer::over(|directory| StallingStorage::new(directory, Arc::clone(&stall_next)).map_err(making))?;
     let measured = sizes.side.max(MEASURED_MIN);
     let warmup = Duration::from_millis(200);
     let load = Load {
@@ -176,7 +177,7 @@ pub(super) fn stall(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
         seed: sizes.seed,
         ..Load::default()
     };
-    Ok(Box::new(Stall { served, is_asked, load, commit_ms: [0.0; 2] }))
+    Ok(Box::new(Stall { server, stall_next, load, commit_ms: [0.0; 2] }))
 }
 
 impl Stall {
@@ -184,10 +185,10 @@ impl Stall {
     fn begins(&mut self, with_stall: bool) -> Result<f64, Error> {
         self.load.seed += 1;
         let mut ask = with_stall;
-        let report = self.served.drive_watched(&self.load, &mut |moment| {
+        let report = self.server.drive_watched(&self.load, &mut |moment| {
             // Stall at the first progress report of the measured phase, so that the whole stall is measured.
             if ask && moment.phase == Phase::Measured {
-                self.is_asked.store(true, Ordering::Relaxed);
+                self.stall_next.store(true, Ordering::Relaxed);
                 ask = false;
             }
         })?;
@@ -198,7 +199,7 @@ impl Stall {
 }
 
 impl Pair for Stall {
-    fn yardstick(&mut self) -> Result<f64, Error> {
+    fn baseline(&mut self) -> Result<f64, Error> {
         self.begins(false)
     }
 

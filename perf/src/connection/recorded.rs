@@ -22,7 +22,7 @@ pub(super) struct Recording {
 
 impl Connection {
     /// Queues a batch for each begun transaction, each in its own frame.
-    pub(super) fn ask_records(&mut self, now: Instant) {
+    pub(super) fn queue_batches(&mut self, now: Instant) {
         for open in self.begun.drain(..) {
             let (changes, parts) = (self.keys.next().clone(), vec![(STORE, &self.writes[..])]);
             let record = RecordRequest { tx: open.tx, blind: false, checkpoints: 0, changes, parts };

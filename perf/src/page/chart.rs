@@ -26,7 +26,7 @@ const COLORS: [RGBColor; 12] = [
 
 /// The scale of the x axis.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Across {
+pub enum XScale {
     /// From 0.
     Linear,
     /// Logarithmic, with 0 plotted at 1.
@@ -37,7 +37,7 @@ pub enum Across {
 
 /// The scale of the y axis.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Up {
+pub enum YScale {
     /// From 0.
     Linear,
     /// Over whole powers of ten.
@@ -53,8 +53,8 @@ pub struct Chart {
     pub title: String,
     pub x: String,
     pub y: String,
-    pub across: Across,
-    pub up: Up,
+    pub x_scale: XScale,
+    pub y_scale: YScale,
     pub lines: Vec<Line>,
 }
 
@@ -88,11 +88,11 @@ impl Chart {
         let (linear, logarithmic) = (0.0..right * 1.05, (left.max(1e-3)..right * 1.2).log_scale());
         {
             let area = SVGBackend::with_string(&mut svg, SIZE).into_drawing_area();
-            match (self.across == Across::Linear, self.up) {
-                (true, Up::Linear) => self.draw(&area, linear, from_none),
-                (true, Up::Logarithmic) => self.draw(&area, linear, powers.log_scale()),
-                (false, Up::Linear) => self.draw(&area, logarithmic, from_none),
-                (false, Up::Logarithmic) => self.draw(&area, logarithmic, powers.log_scale()),
+            match (self.x_scale == XScale::Linear, self.y_scale) {
+                (true, YScale::Linear) => self.draw(&area, linear, from_none),
+                (true, YScale::Logarithmic) => self.draw(&area, linear, powers.log_scale()),
+                (false, YScale::Linear) => self.draw(&area, logarithmic, from_none),
+                (false, YScale::Logarithmic) => self.draw(&area, logarithmic, powers.log_scale()),
             }
             .map_err(|error| PageError::Drawing(error.to_string()))?;
         }
@@ -118,10 +118,10 @@ impl Chart {
             .x_label_area_size(44)
             .y_label_area_size(72)
             .build_cartesian_2d(x, y)?;
-        let x_label = |value: &f64| match self.across {
-            Across::Percentiles => percentile(*value),
-            Across::Counts if *value == 1.0 => "none".to_owned(),
-            Across::Counts | Across::Linear => short(*value),
+        let x_label = |value: &f64| match self.x_scale {
+            XScale::Percentiles => percentile(*value),
+            XScale::Counts if *value == 1.0 => "none".to_owned(),
+            XScale::Counts | XScale::Linear => short(*value),
         };
         chart
             .configure_mesh()
@@ -135,7 +135,7 @@ impl Chart {
         for (index, line) in self.lines.iter().enumerate() {
             let (stroke, fill) = (color(index).stroke_width(2), color(index).filled());
             chart.draw_series(LineSeries::new(line.points.iter().copied(), stroke))?;
-            if self.across != Across::Percentiles {
+            if self.x_scale != XScale::Percentiles {
                 chart.draw_series(line.points.iter().map(|point| Circle::new(*point, 3, fill)))?;
             }
         }
@@ -186,19 +186,21 @@ fn percentile(of: f64) -> String {
 mod tests {
     use super::*;
 
-    fn chart(across: Across, lines: Vec<Line>) -> Chart {
+    fn chart(x_scale: XScale, lines: Vec<Line>) -> Chart {
         let text = |text: &str| text.to_owned();
-        Chart { title: text("a < b"), x: text("x"), y: text("y"), across, up: Up::Logarithmic, lines }
+        Chart { title: text("a < b"), x: text("x"), y: text("y"), x_scale, y_scale: YScale::Logarithmic, lines }
     }
 
     #[test]
     fn every_scale_renders_degenerate_points() {
         let points = [vec![], vec![(0.0, 0.0)], vec![(1.0, 5.0), (1.0, 5.0)], vec![(10.0, 1.0), (1e6, 1e7)]];
-        let axes = [Across::Linear, Across::Counts, Across::Percentiles];
-        for (across, up) in axes.iter().flat_map(|across| [(*across, Up::Linear), (*across, Up::Logarithmic)]) {
+        let axes = [XScale::Linear, XScale::Counts, XScale::Percentiles];
+        for (x_scale, y_scale) in
+            axes.iter().flat_map(|x_scale| [(*x_scale, YScale::Linear), (*x_scale, YScale::Logarithmic)])
+        {
             for points in &points {
                 let line = Line { name: "a".to_owned(), points: points.clone() };
-                let svg = Chart { up, ..chart(across, vec![line]) }.svg().unwrap();
+                let svg = Chart { y_scale, ..chart(x_scale, vec![line]) }.svg().unwrap();
                 assert!(svg.starts_with("<svg") && svg.trim_end().ends_with("</svg>"), "{svg}");
                 assert!(svg.contains("a &lt; b") && !svg.contains("a < b"), "{svg}");
                 assert!(!svg.contains("NaN") && !svg.contains("inf"), "{svg}");
@@ -212,10 +214,10 @@ mod tests {
             (0..count).map(|number| Line { name: number.to_string(), points: Vec::new() }).collect::<Vec<_>>()
         };
         for (count, most) in [(0, 3), (3, 3), (4, 3), (100, 7)] {
-            let few = chart(Across::Linear, lines(count)).few(most).lines;
+            let few = chart(XScale::Linear, lines(count)).few(most).lines;
             assert_eq!(few.len(), count.min(most));
         }
-        let names: Vec<String> = chart(Across::Linear, lines(10)).few(2).lines.into_iter().map(|l| l.name).collect();
+        let names: Vec<String> = chart(XScale::Linear, lines(10)).few(2).lines.into_iter().map(|l| l.name).collect();
         assert_eq!(names, ["4", "9"]);
     }
 

@@ -13,7 +13,7 @@ use crate::local_server::scratch;
 
 /// How long a start may take.
 const START_MAX: Duration = Duration::from_secs(20);
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Start attempts: another process may take a port after it was found free.
 const TRIES: u32 = 3;
 
@@ -75,7 +75,7 @@ impl Running {
             if started.elapsed() > START_MAX {
                 return Err(io::Error::other(format!("it did not listen within {START_MAX:?}")));
             }
-            std::thread::sleep(LOOK_EVERY);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }

@@ -21,7 +21,7 @@ use crate::error::Error;
 const SERVER: &str = "etcd";
 /// Timeout for the first put: the member must first elect itself.
 const READY_MAX: Duration = Duration::from_secs(20);
-const LOOK_EVERY: Duration = Duration::from_millis(50);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Keys that puts are spread over.
 const KEYS: u64 = 10_000;
 
@@ -88,7 +88,7 @@ impl Etcd {
                 match put(&mut grpc, 0).await {
                     Ok(()) => return Ok(()),
                     Err(status) if started.elapsed() > READY_MAX => return Err(failed(status)),
-                    Err(_) => tokio::time::sleep(LOOK_EVERY).await,
+                    Err(_) => tokio::time::sleep(POLL_INTERVAL).await,
                 }
             }
         })
