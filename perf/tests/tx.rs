@@ -139,7 +139,8 @@ fn open_loop_keeps_its_rate_and_measures_from_due_time() {
     let server = Running::in_memory();
     for (arrival, burst) in [(Arrival::Constant, 1), (Arrival::Poisson, 1), (Arrival::Constant, 8)] {
         let count = 400;
-        let load = Load { rate: Some(4_000.0), arrival, burst, ..counted(3, 1 << 10, count) };
+        // With fewer keys, two transactions share one and conflict if a slow machine makes them overlap.
+        let load = Load { rate: Some(4_000.0), arrival, burst, keys: u64::MAX, ..counted(3, 1 << 10, count) };
         let started = std::time::Instant::now();
         let report = drive_server(&load, server.address(), &mut silent).expect("runs");
         assert_adds_up(&report);
