@@ -1,4 +1,4 @@
-//! Says which commit this is built from, where there is one: `seriatim --version` and the metrics tell it.
+//! Records the Git commit of the build, if there is one, for `seriatim --version` and the metrics.
 
 use std::process::Command;
 
@@ -9,11 +9,11 @@ fn git(arguments: &[&str]) -> Option<String> {
 
 fn main() {
     println!("cargo::rerun-if-env-changed=SERIATIM_REVISION");
-    // Packages are built from an archive, and say it themselves.
+    // Packages are built from a source archive and set the variable.
     let given = std::env::var("SERIATIM_REVISION").ok();
     let revision = given.or_else(|| git(&["rev-parse", "--short=12", "HEAD"])).unwrap_or_else(|| "unknown".to_owned());
     println!("cargo::rustc-env=SERIATIM_REVISION={revision}");
-    // What changes with each commit.
+    // The reflog changes with each commit.
     match git(&["rev-parse", "--path-format=absolute", "--git-path", "logs/HEAD"]) {
         Some(log) if std::path::Path::new(&log).exists() => println!("cargo::rerun-if-changed={log}"),
         _ => println!("cargo::rerun-if-changed=build.rs"),

@@ -1,5 +1,4 @@
-//! `seriatim backup`: copies of a data directory that are made while its server runs, and new directories from them, as of any
-//! moment that the archive reaches.
+//! `seriatim backup`: online incremental backup of a data directory, and point-in-time restore.
 
 mod restore;
 
@@ -15,44 +14,41 @@ use seriatim_net::SavedState;
 use seriatim_wal::{Inspection, Lsn, OpenError, Stretch, archive};
 
 use crate::time_arg::utc;
-use crate::wal::be_there;
+use crate::wal::require_directory;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape};
 
-/// Copies of a data directory, also while its server runs, and new directories from them
 #[derive(Subcommand)]
 pub enum BackupCommand {
-    /// Copy to an archive what it lacks of a data directory, whether a server has that or not
+    /// Copy new log segments and images to an archive; the server may be running
     #[command(after_help = "Example, every minute: seriatim backup create --data seriatim-data --to /backup/seriatim")]
     Create(CreateArgs),
-    /// Show from when to when an archive can be restored, and what it holds
+    /// Show the contents of an archive and the time range that it can restore
     Ls(ArchiveArgs),
-    /// Read everything in an archive; exit code 3 if something is damaged
+    /// Verify all checksums of an archive; exit code 3 if it is damaged or empty
     Verify(ArchiveArgs),
-    /// Make a new data directory from an archive, as of its end or an earlier moment
+    /// Restore an archive into a new data directory, up to its end or an earlier point
     #[command(
-        after_help = "The server that the archive is of has to be stopped for good before the new directory is served.\n\n\
+        after_help = "Stop the original server permanently before you start a server on the restored directory.\n\n\
         Example: seriatim backup restore /backup/seriatim --to restored --until 2026-12-18T21:00:00Z"
     )]
     Restore(restore::RestoreArgs),
 }
 
-/// From where, and where to.
 #[derive(Args)]
 pub struct CreateArgs {
-    /// The data directory
+    /// Data directory to back up
     #[arg(long, value_name = "DIR", default_value = "seriatim-data")]
     data: PathBuf,
-    /// The archive: a directory of its own for each data directory. It is made if it is not there
+    /// Archive directory, created if missing. Each data directory needs its own archive
     #[arg(long, value_name = "ARCHIVE")]
     to: PathBuf,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// Which archive.
 #[derive(Args)]
 pub struct ArchiveArgs {
-    /// The archive
+    /// Archive directory
     #[arg(value_name = "ARCHIVE")]
     archive: PathBuf,
     #[command(flatten)]
@@ -69,29 +65,27 @@ pub fn run(command: &BackupCommand) -> Outcome {
     }
 }
 
-/// Opens an archive for looking.
-fn look(archive: &Path) -> Result<Inspection, Box<dyn Error>> {
-    be_there(archive)?;
+/// Opens an archive read-only.
+fn open_archive(archive: &Path) -> Result<Inspection, Box<dyn Error>> {
+    require_directory(archive)?;
     let mut inspection = Inspection::open(archive).map_err(|error| -> Box<dyn Error> {
         match error {
             OpenError::Locked { directory } => {
-                format!("a backup is being written to {directory}, or a server has it: try again when that has ended")
-                    .into()
+                format!("{directory} is locked by a running backup or server: try again when it has finished").into()
             }
             error => error.into(),
         }
     })?;
     if inspection.was_served()? {
         let directory = archive.display();
-        let why = format!(
-            "{directory} is a server's data directory, and no archive: `seriatim wal verify` reads it, `backup create` copies it"
-        );
+        let why =
+            format!("{directory} is a data directory, not an archive: use `seriatim wal verify` or `backup create`");
         return Err(why.into());
     }
     Ok(inspection)
 }
 
-/// A moment that an archive reaches, for people and programs.
+/// A restore point.
 #[derive(Clone, Copy, Serialize)]
 struct Point {
     time_ms: u64,
@@ -101,25 +95,25 @@ struct Point {
 impl fmt::Display for Point {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            // The log of a cluster's member begins without a time.
-            Point { time_ms: 0, .. } => write!(f, "its beginning"),
+            // The first record of a cluster member's log has no timestamp.
+            Point { time_ms: 0, .. } => write!(f, "the start of the log"),
             Point { time_ms, commit } => write!(f, "{} (commit {commit})", utc(*time_ms)),
         }
     }
 }
 
-/// What an archive holds.
+/// The contents of an archive.
 #[derive(Serialize)]
 struct Contents {
     store: String,
-    /// One, unless the server recycled something before it was copied.
+    /// A single part, unless the server recycled segments before they were copied.
     parts: Vec<Part>,
 }
 
 /// A part of the log without a gap.
 #[derive(Serialize)]
 struct Part {
-    /// Everything from here on can be restored; nothing, if there is neither an image nor the store's beginning.
+    /// The earliest restore point. `None` if the part has neither an image nor the start of the log.
     from: Option<Point>,
     to: Point,
     first_record: u64,
@@ -134,8 +128,8 @@ impl Contents {
         let stretches = inspection.stretches()?;
         let mut parts: Vec<Part> =
             stretches.iter().map(|stretch| Part::of(inspection, stretch)).collect::<Result<_, _>>()?;
-        // What a server recycled while it was first copied may leave some that nothing can begin with. Behind others they are a
-        // loss, and told of.
+        // Recycling during the first backup may leave leading parts without a starting point; they are omitted. After a
+        // restorable part, such a part means lost data and is reported.
         let first = parts.iter().position(|part| part.from.is_some()).unwrap_or(0);
         parts.drain(..first);
         Ok(Contents { store: inspection.store().to_string(), parts })
@@ -143,21 +137,21 @@ impl Contents {
 
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         if self.parts.is_empty() {
-            return writeln!(out, "the archive of store {} is empty", self.store);
+            return writeln!(out, "the archive of sequencer ID {} is empty", self.store);
         }
-        writeln!(out, "archive of store {}", self.store)?;
+        writeln!(out, "archive of sequencer ID {}", self.store)?;
         let mut before: Option<&Part> = None;
         for part in &self.parts {
             if let Some(before) = before {
                 let (first, last) = (before.last_record + 1, part.first_record.saturating_sub(1));
                 writeln!(
                     out,
-                    "GAP: records {first} to {last} are not there: they were recycled before they were copied, or do not read"
+                    "GAP: records {first} to {last} are missing: they were recycled before the backup, or are unreadable"
                 )?;
             }
             match part.from {
                 Some(from) => writeln!(out, "can be restored from {from}\n                 to   {}", part.to)?,
-                None => writeln!(out, "cannot be restored up to {}: no image is there to begin with", part.to)?,
+                None => writeln!(out, "cannot be restored up to {}: there is no image to start from", part.to)?,
             }
             let Part { first_record, last_record, segments, images, bytes, .. } = part;
             writeln!(
@@ -210,8 +204,8 @@ fn create(args: &CreateArgs) -> Outcome {
         copied_segments: copied.segments,
         copied_images: copied.images,
         copied_bytes: copied.bytes,
-        notes: copied.bad_images.iter().map(|image| format!("{image} is damaged and was left out")).collect(),
-        contents: Contents::of(&mut look(&args.to)?)?,
+        notes: copied.bad_images.iter().map(|image| format!("{image} is damaged and was skipped")).collect(),
+        contents: Contents::of(&mut open_archive(&args.to)?)?,
     };
     args.output.print(&created, |created, out| {
         let Created { copied_segments, copied_images, copied_bytes, notes, contents } = created;
@@ -224,7 +218,7 @@ fn create(args: &CreateArgs) -> Outcome {
 }
 
 fn list(args: &ArchiveArgs) -> Outcome {
-    let contents = Contents::of(&mut look(&args.archive)?)?;
+    let contents = Contents::of(&mut open_archive(&args.archive)?)?;
     args.output.print(&contents, Contents::text)?;
     Ok(ExitCode::SUCCESS)
 }
@@ -240,13 +234,13 @@ struct Verified {
 #[derive(Serialize)]
 struct Damage {
     file: String,
-    /// Where in it, in bytes, if that is known: an image is checked as a whole.
+    /// Byte offset of the damage. `None` for an image, which has one checksum.
     offset: Option<u64>,
     what: String,
 }
 
 fn verify(args: &ArchiveArgs) -> Outcome {
-    let mut inspection = look(&args.archive)?;
+    let mut inspection = open_archive(&args.archive)?;
     let stretches = inspection.stretches()?;
     let faults = inspection.faults(&stretches)?.into_iter();
     let mut damaged: Vec<Damage> =
@@ -256,14 +250,14 @@ fn verify(args: &ArchiveArgs) -> Outcome {
             damaged.push(Damage { file: image.path, offset: None, what: error.to_string() });
         }
     }
-    // What is whole has to make sense as well.
+    // Valid checksums are not enough: the log must also replay.
     if damaged.is_empty()
         && !stretches.is_empty()
         && let Err(error) = restore::newest(&mut inspection, &stretches)
     {
         damaged.push(Damage { file: args.archive.display().to_string(), offset: None, what: chain(error.as_ref()) });
     }
-    // An archive of which nothing can be restored is no backup, though every byte of it is right.
+    // An archive without a restore point fails, even if it is undamaged.
     let verified =
         Verified { ok: damaged.is_empty() && !stretches.is_empty(), damaged, contents: Contents::of(&mut inspection)? };
     args.output.print(&verified, |verified, out| {
@@ -273,15 +267,12 @@ fn verify(args: &ArchiveArgs) -> Outcome {
             writeln!(out, "DAMAGED: {}{at}: {}", escape(file), escape(what))?;
         }
         if verified.ok {
-            return writeln!(out, "every byte is what was written");
+            return writeln!(out, "no damage found");
         }
         if verified.damaged.is_empty() {
             return writeln!(out, "next:  fill it with `seriatim backup create`");
         }
-        writeln!(
-            out,
-            "next:  remove what is damaged; the next `backup create` copies it again if the server still has it"
-        )
+        writeln!(out, "next:  remove the damaged files; `backup create` copies them again if the server still has them")
     })?;
     Ok(if verified.ok { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
 }

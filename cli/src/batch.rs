@@ -1,4 +1,4 @@
-//! `seriatim batch`: writes that are recorded and not applied everywhere, and what to do about them.
+//! `seriatim batch`: inspects and manages atomic batches that are not yet applied to all their stores.
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -9,39 +9,37 @@ use seriatim_client::Client;
 use seriatim_core::{Status, WritePointer};
 use seriatim_wire::{BatchAction, BatchInfo, Writes};
 
-use crate::confirm::ConsentArgs;
+use crate::confirm::ConfirmArgs;
 use crate::status::duration;
-use crate::tx::{OneArgs, StatusReport, pointer};
+use crate::tx::{StatusReport, TxArgs, pointer};
 use seriatim_console::output::{Outcome, OutputArgs, escape};
 use seriatim_console::target::TargetArgs;
 
-/// Batches that one request lists.
+/// Batches per list request.
 const PAGE: u32 = 1_000;
-/// Keys and values are shown up to so many bytes.
+/// At most 60 bytes of a key or value are shown.
 const SHOWN_BYTES: usize = 60;
 
-/// Look at recorded batches, and decide about those that nobody could apply
 #[derive(Subcommand)]
 pub enum BatchCommand {
-    /// List the batches that are recorded and not committed
+    /// List the batches that are recorded but not yet committed
     Ls(ListArgs),
-    /// Show what a batch writes
-    Show(OneArgs),
-    /// Have batches applied again that wait for an operator, or any one at once
+    /// Show the writes of a batch
+    Show(TxArgs),
+    /// Release quarantined batches to the appliers, or retry one batch now
     Retry(RetryArgs),
-    /// Set a batch aside: nobody applies it until it is taken up again
-    Quarantine(OneArgs),
-    /// Give a batch up: what stands of it in stores is excluded for good
+    /// Quarantine a batch: appliers skip it until `batch retry`
+    Quarantine(TxArgs),
+    /// Discard a batch: writes that it has already applied stay invisible permanently
     Discard(DiscardArgs),
 }
 
-/// Which of them.
 #[derive(Args)]
 pub struct ListArgs {
-    /// Those alone that wait for an operator
+    /// List only quarantined batches
     #[arg(long)]
     quarantined: bool,
-    /// List no more than this many
+    /// List at most N batches
     #[arg(long, value_name = "N", default_value_t = 1000)]
     max: usize,
     #[command(flatten)]
@@ -50,17 +48,16 @@ pub struct ListArgs {
     output: OutputArgs,
 }
 
-/// Which ones to take up again.
 #[derive(Args)]
 #[command(group = clap::ArgGroup::new("which").required(true))]
 pub struct RetryArgs {
-    /// The transaction: its write pointer, `tx_str` in JSON output
+    /// Write pointer of the transaction (`tx_str` in JSON output)
     #[arg(value_name = "TX", value_parser = pointer, group = "which")]
     tx: Option<u64>,
-    /// All that wait for an operator
+    /// Retry all quarantined batches
     #[arg(long, group = "which")]
     all: bool,
-    /// Those that wait for an operator and are not applied to this store
+    /// Retry the quarantined batches that are not applied to this store
     #[arg(long, value_name = "NAME", group = "which")]
     store: Option<String>,
     #[command(flatten)]
@@ -73,15 +70,15 @@ pub struct RetryArgs {
 #[derive(Args)]
 pub struct DiscardArgs {
     #[command(flatten)]
-    one: OneArgs,
+    one: TxArgs,
     #[command(flatten)]
-    consent: ConsentArgs,
+    confirm: ConfirmArgs,
 }
 
 #[derive(Serialize)]
 struct List {
     batches: Vec<Row>,
-    /// True if there are more than were asked for.
+    /// True if `--max` cut the list short.
     more: bool,
 }
 
@@ -115,7 +112,7 @@ struct Written {
     key: String,
     /// `None` if the key is deleted.
     value: Option<String>,
-    /// The line for people, in which UTF-8 stays readable.
+    /// The line of the text output, in which UTF-8 stays readable.
     #[serde(skip)]
     line: String,
 }
@@ -129,9 +126,9 @@ pub fn run(command: &BatchCommand) -> Outcome {
         BatchCommand::Quarantine(args) => manage(args.tx, &args.target, args.output, BatchAction::SetAside),
         BatchCommand::Discard(args) => {
             let what =
-                format!("batch {} is never applied, though whoever recorded it was told that it would be", args.one.tx);
+                format!("batch {} would never be applied, although it was acknowledged to its client", args.one.tx);
             let discard = || manage(args.one.tx, &args.one.target, args.one.output, BatchAction::Discard);
-            args.consent.withheld(&what, args.one.output).unwrap_or_else(discard)
+            args.confirm.unless_confirmed(&what, args.one.output).unwrap_or_else(discard)
         }
     }
 }
@@ -154,8 +151,8 @@ fn list(args: &ListArgs) -> Outcome {
     let now_ms = client.state()?.server_time_ms;
     args.output.print(&list, |list, out| match (list.batches.is_empty(), args.quarantined) {
         (false, _) => list_text(list, now_ms, out),
-        (true, false) => writeln!(out, "none: everything that was recorded is applied"),
-        (true, true) => writeln!(out, "none waits for an operator"),
+        (true, false) => writeln!(out, "no batch is pending"),
+        (true, true) => writeln!(out, "no batch is quarantined"),
     })?;
     Ok(ExitCode::SUCCESS)
 }
@@ -168,15 +165,15 @@ fn list_text(list: &List, now_ms: u64, out: &mut dyn Write) -> io::Result<()> {
         let aside = if batch.quarantined { "  quarantined" } else { "" };
         writeln!(out, "{:<20} {age:>12} {:>7}  {}{aside}", batch.tx, batch.failed, stores.join(", "))?;
     }
-    if list.more { writeln!(out, "and more: see --max") } else { Ok(()) }
+    if list.more { writeln!(out, "… and more; raise --max") } else { Ok(()) }
 }
 
-fn show(args: &OneArgs) -> Outcome {
+fn show(args: &TxArgs) -> Outcome {
     let client = args.target.connect()?;
     let found = find(&client, WritePointer(args.tx), true)?;
     args.output.print(&row(&found), |row, out| {
         let state = if row.quarantined { "quarantined" } else { "recorded" };
-        writeln!(out, "{} is {state}; its writes are put under {}", row.tx, row.version)?;
+        writeln!(out, "{} is {state}; its writes have version {}", row.tx, row.version)?;
         for part in &row.parts {
             writeln!(out, "{}", part.brief())?;
             for written in part.writes.iter().flatten() {
@@ -192,15 +189,14 @@ fn find(client: &Client, tx: WritePointer, with_writes: bool) -> Result<BatchInf
     let found = client.list_batches(WritePointer(tx.0 - 1), 1, with_writes)?.pop().filter(|line| line.tx == tx);
     match found {
         Some(line) => Ok(line),
-        None => Err(format!(
-            "no batch {tx} waits to be applied: the transaction is {}",
-            StatusReport::from(client.status(tx)?)
-        )
-        .into()),
+        None => {
+            Err(format!("batch {tx} is not pending: the transaction is {}", StatusReport::from(client.status(tx)?))
+                .into())
+        }
     }
 }
 
-/// After an outage there may be thousands: they are taken up one after the other, the oldest first.
+/// Retries batches one by one, oldest first. An outage may leave thousands.
 fn retry(args: &RetryArgs) -> Outcome {
     if let Some(tx) = args.tx {
         return manage(tx, &args.target, args.output, BatchAction::Retry);
@@ -217,14 +213,14 @@ fn retry(args: &RetryArgs) -> Outcome {
         after = last.tx;
         let is_meant = |line: &&BatchInfo| line.is_aside && args.store.as_ref().is_none_or(|store| is_for(line, store));
         for line in page.iter().filter(is_meant) {
-            // It may have been given up since.
+            // The batch may have been discarded since it was listed.
             retried += u64::from(client.manage_batch(line.tx, BatchAction::Retry)? == Status::Recorded);
         }
     }
     args.output.print(&Retried { retried }, |_, out| match (retried, &args.store) {
-        (0, None) => writeln!(out, "none waits for an operator"),
-        (0, Some(store)) => writeln!(out, "none that writes to {} waits for an operator", escape(store)),
-        _ => writeln!(out, "{retried} batches are handed out again from now on"),
+        (0, None) => writeln!(out, "no batch is quarantined"),
+        (0, Some(store)) => writeln!(out, "no quarantined batch writes to {}", escape(store)),
+        _ => writeln!(out, "{retried} batches were released to the appliers"),
     })?;
     Ok(ExitCode::SUCCESS)
 }
@@ -236,9 +232,9 @@ fn manage(tx: u64, target: &TargetArgs, output: OutputArgs, act: BatchAction) ->
     let status = StatusReport::from(client.manage_batch(tx, act)?);
     output.print(&status, |status, out| match act {
         BatchAction::SetAside => {
-            writeln!(out, "{tx} is {status} and waits for you: `seriatim batch retry {tx}` goes on")
+            writeln!(out, "{tx} is {status} and quarantined: release it with `seriatim batch retry {tx}`")
         }
-        BatchAction::Retry => writeln!(out, "{tx} is {status}, and handed out again from now on"),
+        BatchAction::Retry => writeln!(out, "{tx} is {status} and was released to the appliers"),
         BatchAction::Discard => writeln!(out, "{tx} is {status}"),
     })?;
     Ok(ExitCode::SUCCESS)

@@ -18,26 +18,20 @@ use seriatim_check::workload::{self, WorkloadCommand};
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, note, print_error};
 use text::{Progress, write_text};
 
-/// In flight on each connection of a closed loop, and the most of an open one, if nothing else is asked for.
+/// Default of `--depth` in a closed loop and in an open loop.
 const DEPTH_CLOSED: u32 = 64;
 const DEPTH_OPEN: u32 = 16_384;
-/// The size of the key space is no id, but may be above 2^53 too.
+/// The size of the key space is not an ID, but may also exceed 2^53.
 const WIDE_KEYS: &[&str] = &["keys"];
 
-/// Measure a server, or the sequencer in this process
 #[derive(Subcommand)]
 pub enum BenchCommand {
-    /// Begin and commit transactions with random keys, as many as come back, or at a rate; exit code 3 if the run is NOT VALID
     Tx(TxArgs),
-    /// Begin transactions; the aborts that empty the table are not waited for
     Begin(BeginArgs),
-    /// Take timestamps, one by one or in blocks
     Tso(TsoArgs),
     #[command(flatten)]
     Workload(WorkloadCommand),
-    /// Run a load at every combination of connections, depths and more
     Sweep(sweep::SweepArgs),
-    /// Draw runs as one page for a browser
     Report(report::ReportArgs),
 }
 
@@ -78,7 +72,7 @@ fn over_network(load: &Load, args: &LoadArgs) -> Outcome {
     }
 }
 
-/// What every kind of load has.
+/// The settings that all kinds of load share.
 fn load_of(kind: Kind, args: &LoadArgs) -> Load {
     let depth = if args.rate.is_some() { DEPTH_OPEN } else { DEPTH_CLOSED };
     Load {
@@ -147,7 +141,7 @@ fn embedded(args: &TxArgs, load: &Load, watch: &mut dyn FnMut(&Moment)) -> io::R
     })
 }
 
-/// A seed that is another one every time, and short enough to be typed again.
+/// A seed that differs for each run and is short enough to retype.
 fn seed() -> u64 {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     (since.as_nanos() as u64 ^ u64::from(std::process::id()) << 20) & 0xffff_ffff

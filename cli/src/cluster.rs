@@ -1,4 +1,4 @@
-//! `seriatim cluster`: who the members of a cluster are, and who leads them.
+//! `seriatim cluster`: cluster status, membership changes and leadership transfer.
 
 mod recover;
 
@@ -11,35 +11,34 @@ use serde::Serialize;
 use seriatim_client::Client;
 use seriatim_wire::{MemberInfo, MemberRole, Members, MembersChange};
 
-use crate::confirm::ConsentArgs;
+use crate::confirm::ConfirmArgs;
 use crate::status::duration;
 use seriatim_console::output::{Outcome, OutputArgs, escape, parse_id};
 use seriatim_console::target::TargetArgs;
 
-/// A member that its leader has not heard for so long is silent: they speak many times a second.
+/// A member counts as silent after 2 s without a message to the leader. Heartbeats come many times a second.
 const SILENT_MS: u64 = 2000;
-/// Members under load are a few entries behind; with more than this one does not keep up.
+/// A member counts as lagging if it is more than 1000 entries behind. A few entries are normal under load.
 const BEHIND: u64 = 1000;
 
-/// The members of a cluster: who they are, who leads, and who lags behind
 #[derive(Subcommand)]
 pub enum ClusterCommand {
-    /// Show the members. Exit 1 while nobody leads them
+    /// Show the members, the leader and replication lag; exit code 1 if there is no leader
     #[command(after_help = "Example: seriatim cluster status --addr a:7600,b:7600,c:7600")]
     Status(PlainArgs),
-    /// Take in a member, which learns the log first and has no vote
+    /// Add a member as a learner, which replicates the log but does not vote
     #[command(after_help = "Example: seriatim cluster add 4 --peer d:7602 --client d:7600 --addr a:7600")]
     Add(AddArgs),
-    /// Give a member that has caught up its vote
+    /// Promote a learner that has caught up to a voter
     #[command(after_help = "Example: seriatim cluster promote 4 --addr a:7600")]
     Promote(MemberArgs),
-    /// Take a member out, for good: its id is not used again
+    /// Remove a member permanently; its ID is never reused
     #[command(after_help = "Example: seriatim cluster remove 2 --yes --addr a:7600")]
     Remove(RemoveArgs),
-    /// Hand leadership over, as before the leader's machine is stopped
+    /// Transfer leadership to a member, for example before stopping the leader's machine
     #[command(after_help = "Example: seriatim cluster transfer 3 --addr a:7600")]
     Transfer(MemberArgs),
-    /// Let one member go on alone, when the others are lost for good. Works on the directory of a server that is stopped
+    /// Make a stopped member a one-member cluster, after the others are lost permanently
     #[command(after_help = "Example: seriatim cluster recover --data n1 --force-new --yes")]
     Recover(recover::RecoverArgs),
 }
@@ -53,45 +52,42 @@ pub struct PlainArgs {
     output: OutputArgs,
 }
 
-/// Which member.
 #[derive(Args)]
 pub struct MemberArgs {
-    /// The member's id, `id_str` in JSON output
+    /// Member ID (`id_str` in JSON output)
     #[arg(value_parser = parse_id)]
     id: u64,
     #[command(flatten)]
     plain: PlainArgs,
 }
 
-/// A member to take in.
 #[derive(Args)]
 pub struct AddArgs {
     #[command(flatten)]
     member: MemberArgs,
-    /// Where the other members reach it: HOST:PORT
+    /// The member's address for other members: HOST:PORT
     #[arg(long, value_name = "ADDR")]
     peer: String,
-    /// Where clients reach it: HOST:PORT
+    /// The member's address for clients: HOST:PORT
     #[arg(long, value_name = "ADDR")]
     client: String,
-    /// What it shares with members that fail together with it
+    /// Failure domain of the member, such as a rack or zone
     #[arg(long, default_value = "")]
     rack: String,
 }
 
-/// Which member to take out.
 #[derive(Args)]
 pub struct RemoveArgs {
     #[command(flatten)]
     member: MemberArgs,
     #[command(flatten)]
-    consent: ConsentArgs,
+    confirm: ConfirmArgs,
 }
 
-/// What is known of a cluster, for people and programs.
+/// The status of a cluster.
 #[derive(Serialize)]
 pub struct Report {
-    /// 0 if the server is no member of a cluster.
+    /// The member that reported it; 0 for a standalone server.
     told_by: u64,
     leader: Option<u64>,
     token: u64,
@@ -108,7 +104,7 @@ struct Row {
     client: String,
     peer: String,
     rack: String,
-    /// How far its log is the leader's, if the leader told.
+    /// The last entry known to match the leader's log. Only the leader reports it.
     matched: Option<u64>,
     heard_ms: Option<u64>,
 }
@@ -144,21 +140,21 @@ pub fn run(command: &ClusterCommand) -> Outcome {
         ClusterCommand::Recover(args) => recover::run(args),
         ClusterCommand::Add(AddArgs { member, peer, client, rack }) => {
             let MemberArgs { id, plain } = member;
-            let next = format!("it has no vote yet: `seriatim cluster promote {id}` when it has caught up");
+            let next = format!("it is a learner: run `seriatim cluster promote {id}` when it has caught up");
             change(plain, MembersChange::Add { id: *id, peer, client, rack }, "added", &next)
         }
         ClusterCommand::Promote(MemberArgs { id, plain }) => {
-            change(plain, MembersChange::Promote { id: *id }, "promoted", "it has a vote")
+            change(plain, MembersChange::Promote { id: *id }, "promoted", "it is a voter now")
         }
-        ClusterCommand::Remove(RemoveArgs { member: MemberArgs { id, plain }, consent }) => {
-            let what = format!("member {id} is out for good, and the others are a majority without it");
-            if let Some(outcome) = consent.withheld(&what, plain.output) {
+        ClusterCommand::Remove(RemoveArgs { member: MemberArgs { id, plain }, confirm }) => {
+            let what = format!("member {id} would be removed permanently, and no longer count towards a majority");
+            if let Some(outcome) = confirm.unless_confirmed(&what, plain.output) {
                 return outcome;
             }
-            change(plain, MembersChange::Remove { id: *id }, "removed", "stop its server, if it runs")
+            change(plain, MembersChange::Remove { id: *id }, "removed", "stop its server if it is running")
         }
         ClusterCommand::Transfer(MemberArgs { id, plain }) => {
-            change(plain, MembersChange::Transfer { id: *id }, "made leader", "clients follow by themselves")
+            change(plain, MembersChange::Transfer { id: *id }, "made leader", "clients switch automatically")
         }
     }
 }
@@ -170,8 +166,8 @@ fn change(args: &PlainArgs, change: MembersChange<'_>, done: &'static str, next:
     Ok(ExitCode::SUCCESS)
 }
 
-/// What the members are, as their leader tells it if it can be asked.
-pub fn look(target: &TargetArgs, client: &Client) -> Result<Report, Box<dyn Error>> {
+/// Fetches the cluster status, from the leader if it is reachable.
+pub fn fetch_status(target: &TargetArgs, client: &Client) -> Result<Report, Box<dyn Error>> {
     let (first, asked) = (client.members()?, client.address().to_string());
     let others: Vec<&str> = target.server.addr.split(',').map(str::trim).filter(|address| *address != asked).collect();
     Ok(best_view(first, &others, &mut |address| target.connect_to(address).ok()?.members().ok()).into())
@@ -199,29 +195,29 @@ fn best_view(first: Members, others: &[&str], ask: &mut dyn FnMut(&str) -> Optio
 }
 
 impl Report {
-    /// Whether the server is a member of a cluster, and not one of its own.
-    pub fn is_one(&self) -> bool {
+    /// False for a standalone server.
+    pub fn is_cluster(&self) -> bool {
         self.told_by != 0
     }
 
-    /// Whether somebody decides.
-    pub fn is_led(&self) -> bool {
-        self.leader.is_some() || !self.is_one()
+    /// True if the cluster has a leader, or the server is standalone.
+    pub fn has_leader(&self) -> bool {
+        self.leader.is_some() || !self.is_cluster()
     }
 
-    /// Who leads and who does not keep up, in one line.
+    /// The leader and the lagging members, in one line.
     pub fn summary(&self) -> String {
         let count = self.members.len();
-        let Some(leader) = self.leader else { return format!("{count} members, NOBODY LEADS") };
-        let mut summary = format!("{count} members, {leader} leads");
+        let Some(leader) = self.leader else { return format!("{count} members, NO LEADER") };
+        let mut summary = format!("{count} members, leader {leader}");
         if self.told_by != leader {
-            return summary + ", and cannot be asked who lags";
+            return summary + "; the leader is unreachable, so the lag is unknown";
         }
         for row in self.members.iter().filter(|row| !row.leads) {
             let behind = self.committed.saturating_sub(row.matched.unwrap_or(0));
             let lag = match row.heard_ms {
-                None => "was never heard".to_owned(),
-                Some(ms) if ms > SILENT_MS => format!("is silent for {}", duration(ms)),
+                None => "has never responded".to_owned(),
+                Some(ms) if ms > SILENT_MS => format!("has been silent for {}", duration(ms)),
                 Some(_) if behind > BEHIND => format!("is {behind} entries behind"),
                 Some(_) => continue,
             };
@@ -232,27 +228,27 @@ impl Report {
 }
 
 fn status(args: &PlainArgs) -> Outcome {
-    let report = look(&args.target, &args.target.connect()?)?;
+    let report = fetch_status(&args.target, &args.target.connect()?)?;
     args.output.print(&report, text)?;
-    Ok(if report.is_led() { ExitCode::SUCCESS } else { ExitCode::from(1) })
+    Ok(if report.has_leader() { ExitCode::SUCCESS } else { ExitCode::from(1) })
 }
 
 fn text(report: &Report, out: &mut dyn Write) -> io::Result<()> {
     if report.told_by == 0 {
-        return writeln!(out, "a server of its own, no member of a cluster");
+        return writeln!(out, "standalone server, not a cluster member");
     }
     match report.leader {
-        Some(leader) => writeln!(out, "member {leader} leads, under token {}", report.token)?,
-        None => writeln!(out, "NOBODY LEADS: it takes a majority of the voters to be up")?,
+        Some(leader) => writeln!(out, "member {leader} is the leader in term {}", report.token)?,
+        None => writeln!(out, "NO LEADER: a majority of the voters must be running")?,
     }
-    writeln!(out, "{} entries are agreed on, as member {} tells\n", report.committed, report.told_by)?;
+    writeln!(out, "{} log entries are committed, as reported by member {}\n", report.committed, report.told_by)?;
     writeln!(
         out,
-        "{:>10} {:<8} {:<24} {:<24} {:<12} {:>10} heard",
-        "id", "role", "clients", "members", "rack", "behind"
+        "{:>10} {:<8} {:<24} {:<24} {:<12} {:>10} last contact",
+        "id", "role", "client address", "peer address", "rack", "behind"
     )?;
     for row in &report.members {
-        // Names are anybody's choice, and must not act on the operator's terminal.
+        // Names are untrusted and must not control the operator's terminal.
         let [client, peer, rack] = [&row.client, &row.peer, &row.rack].map(|text| escape(text));
         let role = if row.leads { "leader" } else { row.role };
         let behind = row.matched.map_or("?".to_owned(), |matched| report.committed.saturating_sub(matched).to_string());
@@ -266,7 +262,7 @@ fn text(report: &Report, out: &mut dyn Write) -> io::Result<()> {
     }
     let learners = report.members.iter().filter(|row| row.role == MemberRole::Learner.name()).count();
     if learners > 0 {
-        writeln!(out, "\nlearners have no vote; `seriatim cluster promote ID` gives them one")?;
+        writeln!(out, "\nlearners do not vote; promote one with `seriatim cluster promote ID`")?;
     }
     Ok(())
 }
@@ -301,7 +297,7 @@ mod tests {
     }
 
     #[test]
-    fn a_table_tells_who_leads_who_lags_and_who_is_silent() {
+    fn table_shows_leader_lag_and_silent_members() {
         let lines = vec![
             line(1, MemberRole::Voter, 900, None),
             line(2, MemberRole::Voter, 880, Some(2_500)),
@@ -310,15 +306,15 @@ mod tests {
         let members = Members { me: 1, leader: 1, token: 7, committed: 900, applied: 900, lines };
         let table = shown(members.clone());
         let words: Vec<Vec<&str>> = table.lines().map(|line| line.split_whitespace().collect()).collect();
-        assert_eq!(words[0], ["member", "1", "leads,", "under", "token", "7"]);
+        assert_eq!(words[0], ["member", "1", "is", "the", "leader", "in", "term", "7"]);
         assert_eq!(words[4], ["1", "leader", "host1:7600", "host1:7602", "r\\u{1b}", "0", "itself"]);
         assert_eq!(words[5][5..], ["20", "2.5", "s", "ago"]);
         assert_eq!((words[6][1], &words[6][5..]), ("learner", &["900", "never"][..]));
         let summary = Report::from(members.clone()).summary();
-        assert_eq!(summary, "3 members, 1 leads; 2 is silent for 2.5 s; 3 was never heard");
-        // Another member knows less.
+        assert_eq!(summary, "3 members, leader 1; 2 has been silent for 2.5 s; 3 has never responded");
+        // A follower does not know the lag.
         let table = shown(Members { me: 2, leader: 0, ..members });
-        assert!(table.starts_with("NOBODY LEADS") && table.lines().nth(4).unwrap().ends_with("? ?"), "{table}");
-        assert!(shown(Members::default()).contains("no member of a cluster"));
+        assert!(table.starts_with("NO LEADER") && table.lines().nth(4).unwrap().ends_with("? ?"), "{table}");
+        assert!(shown(Members::default()).contains("not a cluster member"));
     }
 }

@@ -1,4 +1,5 @@
-//! `seriatim completions` and `seriatim man`: what shells and `man` know of the commands. And `parse`, for who writes about them.
+//! `seriatim completions`, `seriatim man`, and the hidden `parse`, which validates the command lines in the
+//! documentation.
 
 use std::ffi::OsString;
 use std::fs;
@@ -11,35 +12,32 @@ use clap_complete::Shell;
 
 use seriatim_console::output::{Outcome, stdout_result};
 
-/// Print what a shell needs to complete the commands
 #[derive(Args)]
 pub struct CompletionsArgs {
-    /// For bash: put it into /etc/bash_completion.d/seriatim
+    /// Shell to generate the script for. For bash, save it as /etc/bash_completion.d/seriatim
     #[arg(value_enum)]
     shell: Shell,
 }
 
-/// Write the manual pages
 #[derive(Args)]
 pub struct ManArgs {
-    /// The directory, made if it is not there; /usr/local/share/man/man1 is where `man` looks
+    /// Output directory, created if missing, such as /usr/local/share/man/man1
     #[arg(value_name = "DIR")]
     to: PathBuf,
 }
 
-/// Which arguments.
 #[derive(Args)]
 pub struct ParseArgs {
-    /// As they would stand behind `seriatim`
+    /// The arguments that would follow `seriatim`
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     words: Vec<OsString>,
 }
 
 /// Runs `completions`.
 pub fn completions(args: &CompletionsArgs, mut command: Command) -> Outcome {
-    // In memory first: nobody cares when a reader has seen enough.
+    // Generate into memory, so that a closed pipe is not an error.
     let mut script = Vec::new();
-    // What is hidden is for tests: no values are offered for it.
+    // Hidden flags are for tests: offer no values for them.
     let hide = |arg: clap::Arg| if arg.is_hide_set() { arg.value_parser(clap::value_parser!(String)) } else { arg };
     command = command.mut_subcommand("serve", |serve| serve.mut_args(hide));
     clap_complete::generate(args.shell, &mut command, "seriatim", &mut script);
@@ -70,19 +68,19 @@ mod tests {
 
     use super::*;
 
-    /// A command and all below it.
+    /// A command and its subcommands, recursively.
     fn all(command: &Command) -> Vec<&Command> {
         std::iter::once(command).chain(command.get_subcommands().flat_map(all)).collect()
     }
 
     #[test]
-    fn every_example_of_the_help_is_understood() {
+    fn every_help_example_parses() {
         let command = crate::Arguments::command();
         let helps = all(&command).into_iter().filter_map(Command::get_after_help).map(ToString::to_string);
         let mut examples = 0;
         for line in helps.flat_map(|help| help.lines().map(str::to_owned).collect::<Vec<_>>()) {
             let Some(example) = line.trim_start_matches("Example:").trim().strip_prefix("seriatim ") else { continue };
-            // What it does stands behind a gap, and where its output goes behind a sign.
+            // Cut off the description, which follows two spaces, and any redirection.
             let typed = example.split("  ").next().unwrap_or_default().split(" > ").next().unwrap_or_default();
             let words = std::iter::once("seriatim").chain(typed.split_whitespace());
             if let Err(error) = command.clone().try_get_matches_from(words) {

@@ -1,4 +1,4 @@
-//! `seriatim config`: a server's settings, before one is started.
+//! `seriatim config`: prints and validates server settings without starting a server.
 
 use std::error::Error;
 use std::ffi::OsString;
@@ -17,32 +17,29 @@ use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, print_error};
 /// Settings whose value may be, by mistake, the secret instead of the name of its file.
 const SECRET_FILES: [&str; 4] = ["tls-key", "tokens", "cluster-secret", "join-token-file"];
 
-/// The settings of a server
 #[derive(Subcommand)]
 pub enum ConfigCommand {
-    /// Print a file with every setting, what it is for, and its default
+    /// Print a settings file with every setting, its description and its default
     Default,
-    /// Read a file of settings, and the files that it names, as a start would; exit code 3 if it would be refused
+    /// Validate a settings file and the files that it names; exit code 3 if a server would refuse it
     Check(CheckArgs),
-    /// Print what a server would go by that was started with the same flags, environment and file
+    /// Print the effective settings for the given flags, environment and file
     Show(Box<ShowArgs>),
-    /// Print the page of the book that lists the settings
+    /// Print the handbook page that lists the settings
     #[command(hide = true)]
     Page,
 }
 
-/// Which file.
 #[derive(Args)]
 pub struct CheckArgs {
-    /// The file
+    /// Settings file (TOML)
     #[arg(value_name = "FILE")]
     file: PathBuf,
 }
 
-/// What to show.
 #[derive(Args)]
 pub struct ShowArgs {
-    /// Say where each setting comes from
+    /// Show the source of each setting
     #[arg(long)]
     origin: bool,
     #[command(flatten)]
@@ -64,7 +61,7 @@ fn print(text: &str) -> Outcome {
     Ok(ExitCode::SUCCESS)
 }
 
-/// What a setting says about itself, in one line.
+/// The help text of a setting, on one line.
 fn description(arg: &Arg) -> String {
     let help = arg.get_long_help().or_else(|| arg.get_help()).map(ToString::to_string).unwrap_or_default();
     help.split_whitespace().collect::<Vec<_>>().join(" ")
@@ -77,7 +74,7 @@ fn default_of(arg: &Arg) -> Option<String> {
     }
 }
 
-/// As TOML writes it.
+/// A value in TOML syntax.
 fn quoted(arg: &Arg, value: &str) -> String {
     match is_switch(arg) || value.parse::<f64>().is_ok() {
         true => value.to_owned(),
@@ -93,14 +90,14 @@ fn choices(arg: &Arg) -> Vec<String> {
 }
 
 fn default_file() -> String {
-    let mut file = "# The settings of `seriatim serve -c FILE`, with their defaults. A flag wins over a variable of the environment,\n\
-                    # and that over this file. Relative paths are those of whoever starts the server.\n"
+    let mut file = "# The settings of `seriatim serve -c FILE`, with their defaults. Flags and environment variables override this file.\n\
+                    # Relative paths are resolved against the server's working directory.\n"
         .to_owned();
     for arg in all(&settings::command()) {
-        write!(file, "\n# {}", description(arg)).expect("text takes all that is written");
+        write!(file, "\n# {}", description(arg)).expect("writing to a String cannot fail");
         let choices = choices(arg);
         if !choices.is_empty() {
-            write!(file, " ({})", choices.join(", ")).expect("text takes all that is written");
+            write!(file, " ({})", choices.join(", ")).expect("writing to a String cannot fail");
         }
         let value = match default_of(arg) {
             Some(value) => quoted(arg, &value),
@@ -109,21 +106,21 @@ fn default_file() -> String {
                 arg.get_value_names().and_then(|names| names.first()).map_or("", |name| name.as_str())
             ),
         };
-        writeln!(file, "\n#{} = {value}", name(arg)).expect("text takes all that is written");
+        writeln!(file, "\n#{} = {value}", name(arg)).expect("writing to a String cannot fail");
     }
     file
 }
 
 fn page() -> String {
     let mut page = "# Settings of a server\n\n\
-                    Every setting of `seriatim serve` is a flag (`--listen ADDR`), a variable of the environment\n\
+                    Every setting of `seriatim serve` is a flag (`--listen ADDR`), an environment variable\n\
                     (`SERIATIM_LISTEN=ADDR`) and a key of the file that `-c FILE` or `SERIATIM_CONFIG` names (`listen = \"ADDR\"`). A flag\n\
-                    wins over a variable, that over the file, and that over the default. What the file calls a setting and is none ends\n\
-                    the start. `seriatim config default` prints a file to begin with, `seriatim config check FILE` reads one as a start\n\
-                    would, and `seriatim config show --origin` tells what is in force and where it comes from. Switches are `true` or\n\
+                    has the highest priority, then the variable, the file and the default. An unknown key in the file prevents\n\
+                    the start. `seriatim config default` prints a template, `seriatim config check FILE` validates a file,\n\
+                    and `seriatim config show --origin` prints the effective settings and their sources. Switches are `true` or\n\
                     `false`.\n\n\
-                    This page is written by `seriatim config page`.\n\n\
-                    | setting | default | what |\n|---|---|---|\n"
+                    This page is generated by `seriatim config page`.\n\n\
+                    | setting | default | description |\n|---|---|---|\n"
         .to_owned();
     for arg in all(&settings::command()) {
         let default =
@@ -131,36 +128,36 @@ fn page() -> String {
         let choices: Vec<_> = choices(arg).iter().map(|choice| format!("`{choice}`")).collect();
         let choices = if choices.is_empty() { String::new() } else { format!(": {}", choices.join(", ")) };
         let what = description(arg).replace('|', "\\|").replace('<', "&lt;");
-        writeln!(page, "| `{}` | {default} | {what}{choices} |", name(arg)).expect("text takes all that is written");
+        writeln!(page, "| `{}` | {default} | {what}{choices} |", name(arg)).expect("writing to a String cannot fail");
     }
     page + "\n" + include_str!("settings/inputs.md")
 }
 
-/// What `show` was given for the server alone.
+/// The flags of `config show` that are server settings.
 pub fn without_origin(flags: &[OsString]) -> Vec<OsString> {
     flags.iter().filter(|flag| *flag != "--origin").cloned().collect()
 }
 
-/// Reads flags as a start would.
+/// Parses flags as `serve` does.
 fn read(flags: &[OsString], layers: &Layers) -> Result<clap::ArgMatches, Box<dyn Error>> {
     let flags = std::iter::once(OsString::from("serve")).chain(layers.flags()).chain(flags.iter().cloned());
     settings::command().try_get_matches_from(flags).map_err(|error| {
-        // What is wrong, without how `serve` is called.
+        // Keep the error and drop the usage text of `serve`.
         let text = error.render().to_string();
         let parts = text.split("\n\n").take_while(|part| !part.starts_with("Usage:") && !part.starts_with("For more"));
         let what = parts.collect::<Vec<_>>().join("\n");
-        format!("{}\n{}", what.trim_start_matches("error: "), layers.blamed(&text)).trim_end().into()
+        format!("{}\n{}", what.trim_start_matches("error: "), layers.origin_notes(&text)).trim_end().into()
     })
 }
 
 fn check(args: &CheckArgs) -> Outcome {
     let flags = [OsString::from("--config"), args.file.clone().into()];
-    let accepted = Layers::beside(&flags).and_then(|layers| {
+    let accepted = Layers::load(&flags).and_then(|layers| {
         let matches = read(&flags, &layers)?;
         ServeArgs::from_arg_matches(&matches)?.check()
     });
     match accepted {
-        Ok(()) => print(&format!("{}: a server would start with it\n", args.file.display())),
+        Ok(()) => print(&format!("{}: the settings are valid\n", args.file.display())),
         Err(error) => {
             print_error(error.as_ref());
             Ok(ExitCode::from(EXIT_FAILED))
@@ -176,9 +173,9 @@ struct Setting {
 }
 
 fn show(args: &ShowArgs) -> Outcome {
-    // What follows `config show` was read with the layers already; this tells them apart.
+    // `args` has the layers already merged. Parse again to find the source of each setting.
     let given = without_origin(&std::env::args_os().skip(3).collect::<Vec<_>>());
-    let layers = Layers::beside(&given)?;
+    let layers = Layers::load(&given)?;
     let matches = read(&given, &layers)?;
     let command = settings::command();
     let settings: Vec<_> = all(&command)
@@ -218,7 +215,7 @@ mod tests {
     use crate::settings::variable;
 
     #[test]
-    fn the_default_file_is_accepted_with_everything_in_it_that_has_a_default() {
+    fn default_file_is_valid_toml_when_uncommented() {
         let file = default_file();
         let spoken: String = file
             .lines()

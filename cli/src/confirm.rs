@@ -1,4 +1,4 @@
-//! What cannot be taken back is done on an operator's word, and told before.
+//! Confirmation of irreversible commands: `--yes` and `--dry-run`.
 
 use std::process::ExitCode;
 
@@ -7,28 +7,27 @@ use serde_json::json;
 
 use seriatim_console::output::{Outcome, OutputArgs};
 
-/// An operator's word.
 #[derive(Clone, Copy, Args)]
-pub struct ConsentArgs {
-    /// Do it: it cannot be taken back
+pub struct ConfirmArgs {
+    /// Confirm the operation; it cannot be undone
     #[arg(long)]
     pub yes: bool,
-    /// Only say what would be done
+    /// Show the effect without changing anything
     #[arg(long, conflicts_with = "yes")]
     pub dry_run: bool,
 }
 
-impl ConsentArgs {
-    /// What the command ends with where the word was not given; `None` where it was.
-    pub fn withheld(self, what: &str, output: OutputArgs) -> Option<Outcome> {
+impl ConfirmArgs {
+    /// Returns `None` with `--yes`. Otherwise reports the effect `what` and returns the outcome of the command.
+    pub fn unless_confirmed(self, what: &str, output: OutputArgs) -> Option<Outcome> {
         match self {
-            ConsentArgs { yes: true, .. } => None,
-            ConsentArgs { dry_run: true, .. } => {
-                let told = json!({ "done": false, "would": what });
-                let told = output.print(&told, |_, out| writeln!(out, "with --yes: {what}"));
-                Some(told.map(|()| ExitCode::SUCCESS))
+            ConfirmArgs { yes: true, .. } => None,
+            ConfirmArgs { dry_run: true, .. } => {
+                let report = json!({ "done": false, "would": what });
+                let report = output.print(&report, |_, out| writeln!(out, "with --yes: {what}"));
+                Some(report.map(|()| ExitCode::SUCCESS))
             }
-            _ => Some(Err(format!("nothing was done: {what}. Say so with --yes").into())),
+            _ => Some(Err(format!("nothing was done: {what}. Confirm with --yes").into())),
         }
     }
 }

@@ -1,6 +1,7 @@
-//! `seriatim tx conflicts`: which keys transactions lose each other's races for.
+//! `seriatim tx conflicts`: the change IDs that cause the most conflicts.
 //!
-//! A server knows hashes of keys and no keys. Whoever suspects some names them, and sees which hash is whose.
+//! The server sees only hashes of keys. The operator passes candidate keys, and this command matches them with the
+//! hashes.
 
 use std::error::Error;
 use std::io::{self, Write};
@@ -14,16 +15,15 @@ use seriatim_kv::{TABLE_BYTES_MAX, Table};
 use seriatim_console::output::{Outcome, OutputArgs, quoted};
 use seriatim_console::target::TargetArgs;
 
-/// Which keys to recognise.
 #[derive(Args)]
 pub struct ConflictsArgs {
-    /// A key that may be among them: it is shown beside its change id
+    /// Candidate key, shown beside its change ID if that is in the list; may be repeated
     #[arg(long = "key", value_name = "KEY")]
     keys: Vec<String>,
-    /// The keys are of this table of a seriatim-kv database
+    /// Table of a seriatim-kv database that the keys belong to
     #[arg(long, value_name = "TABLE", requires = "keys", value_parser = table)]
     table: Option<Table>,
-    /// List no more than this many, and those of the keys
+    /// List at most N change IDs, plus those that match a --key
     #[arg(long, value_name = "N", default_value_t = 20)]
     max: usize,
     #[command(flatten)]
@@ -32,7 +32,7 @@ pub struct ConflictsArgs {
     output: OutputArgs,
 }
 
-/// As the admin port tells it, and the keys.
+/// The format of the admin port's `/conflicts`, plus the matched keys.
 #[derive(Serialize)]
 struct Report {
     change_ids: Vec<Row>,
@@ -51,7 +51,7 @@ struct Row {
 fn table(name: &str) -> Result<Table, String> {
     match name.len() {
         ..=TABLE_BYTES_MAX => Ok(Table::new(name)),
-        _ => Err(format!("a table's name has {TABLE_BYTES_MAX} bytes at most")),
+        _ => Err(format!("a table name has at most {TABLE_BYTES_MAX} bytes")),
     }
 }
 
@@ -78,16 +78,16 @@ pub fn run(args: &ConflictsArgs) -> Outcome {
 
 fn text(report: &Report, out: &mut dyn Write) -> io::Result<()> {
     if report.change_ids.is_empty() {
-        return writeln!(out, "no transaction has lost a conflict lately");
+        return writeln!(out, "no recent conflicts");
     }
-    writeln!(out, "{:<18} {:>10} {:>12}  last won by", "change id", "conflicts", "too many by")?;
+    writeln!(out, "{:<18} {:>10} {:>12}  last winner", "change ID", "conflicts", "overestimate")?;
     for row in &report.change_ids {
         let winner = row.label.as_ref().map_or("-".to_owned(), |label| quoted(label));
         let key = row.key.as_ref().map_or(String::new(), |key| format!("  key {}", quoted(key)));
         writeln!(out, "{:<18} {:>10} {:>12}  {winner}{key}", row.change_id, row.conflicts, row.overestimate)?;
     }
     if report.change_ids.iter().all(|row| row.key.is_none()) {
-        writeln!(out, "a change id is the XXH3-64 of a key: name keys with --key to find theirs")?;
+        writeln!(out, "a change ID is the XXH3-64 of a key: pass candidate keys with --key to identify them")?;
     }
     Ok(())
 }

@@ -15,17 +15,17 @@ pub const ID_KEYS: &[&str] = &["end", "floor", "for", "new_start", "next", "old_
 /// Text shows lists of at most 8 items, and the length of longer ones.
 const ITEMS_SHOWN: usize = 8;
 
-/// A record of the log, for people and programs.
+/// A decoded log record.
 pub struct Row {
-    /// Its number in the log.
+    /// Log sequence number.
     pub lsn: u64,
-    /// What happened.
+    /// Name of the event.
     what: String,
     fields: Vec<(&'static str, Value)>,
 }
 
 impl Row {
-    /// The records of a group in order. A kind that this version does not know is told as such.
+    /// The records of a group, in order. A kind that this version does not know appears as `unreadable`.
     pub fn of(group: &Group<'_>) -> Vec<Row> {
         let mut context = PointerContext::default();
         let row = |record: seriatim_wal::Record<'_>| {
@@ -74,7 +74,7 @@ impl fmt::Display for Row {
 /// A value as text, with long lists counted at every depth: the entries of members hold whole events.
 fn abridged(value: &Value) -> String {
     match value {
-        Value::Array(items) if items.len() > ITEMS_SHOWN => format!("[{} of them]", items.len()),
+        Value::Array(items) if items.len() > ITEMS_SHOWN => format!("[{} items]", items.len()),
         Value::Array(items) => format!("[{}]", items.iter().map(abridged).collect::<Vec<_>>().join(",")),
         Value::Object(fields) => {
             let fields: Vec<_> = fields.iter().map(|(name, value)| format!("{name:?}:{}", abridged(value))).collect();
@@ -84,7 +84,7 @@ fn abridged(value: &Value) -> String {
     }
 }
 
-/// A member's own records: epoch and vote, and entries with the events of their group.
+/// Raft records: term and vote, and entries with the events of their group.
 fn describe_member(record: &MemberRecord<'_>) -> (&'static str, Fields) {
     match record {
         MemberRecord::Vote { term, vote, commit, .. } => {

@@ -1,4 +1,4 @@
-//! `seriatim fence`: wait until nobody is left who may not have seen a change.
+//! `seriatim fence`: waits for all transactions that may have begun before a change.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -10,10 +10,9 @@ use seriatim_wire::Fenced;
 use seriatim_console::output::{Outcome, OutputArgs};
 use seriatim_console::target::TargetArgs;
 
-/// Wait until every transaction that is open now has ended
 #[derive(Args)]
 pub struct FenceArgs {
-    /// Seconds to wait for them; 0 asks who is there
+    /// Seconds to wait; 0 only counts the open transactions
     #[arg(long, value_name = "S", default_value_t = 60, value_parser = clap::value_parser!(u64).range(..=86_400))]
     wait_secs: u64,
     #[command(flatten)]
@@ -25,11 +24,11 @@ pub struct FenceArgs {
 #[derive(Serialize)]
 struct Report {
     passed: bool,
-    /// Transactions that were waited for and are open yet.
+    /// Awaited transactions that are still open.
     open: u64,
 }
 
-/// Runs the command: exit 1 if some are left.
+/// Runs the command; exit code 1 on timeout.
 pub fn run(args: &FenceArgs) -> Outcome {
     let fenced = args.target.connect()?.fence(Duration::from_secs(args.wait_secs))?;
     let report = match fenced {
@@ -37,7 +36,7 @@ pub fn run(args: &FenceArgs) -> Outcome {
         Fenced::TimedOut(open) => Report { passed: false, open },
     };
     args.output.print(&report, |report, out| match report.passed {
-        true => writeln!(out, "everybody who was open has ended"),
+        true => writeln!(out, "all transactions that were open have ended"),
         false => writeln!(out, "{} still open after {} s; see `seriatim tx ls`", report.open, args.wait_secs),
     })?;
     Ok(if report.passed { ExitCode::SUCCESS } else { ExitCode::from(1) })

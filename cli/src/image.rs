@@ -1,4 +1,4 @@
-//! `seriatim image`: images of the published state, from a server or from a data directory that nobody serves.
+//! `seriatim image`: images of the published state, from a running server or an offline data directory.
 
 use std::error::Error;
 use std::fmt;
@@ -16,24 +16,22 @@ use seriatim_net::SavedState;
 use seriatim_wal::{FoundImage, ImageFile};
 
 use crate::status::duration;
-use crate::wal::{DirectoryArgs, look};
+use crate::wal::{DirectoryArgs, open_directory};
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, escape, restrict_output_file};
 use seriatim_console::target::TargetArgs;
 
-/// Images of the published state
 #[derive(Subcommand)]
 pub enum ImageCommand {
     /// List the images of a data directory
     Ls(DirectoryArgs),
-    /// Write an image of a server's published state, or of a data directory's, to a file or to standard output
+    /// Save an image of a running server or of an offline data directory
     Dump(DumpArgs),
-    /// Show what an image file holds
+    /// Show a summary of an image file
     Show(ShowArgs),
-    /// Check that every byte of image files is what was written; exit code 3 if not
+    /// Verify the checksums of image files; exit code 3 if one is damaged
     Verify(VerifyArgs),
 }
 
-/// Which files.
 #[derive(Args)]
 pub struct VerifyArgs {
     /// Image files
@@ -43,23 +41,21 @@ pub struct VerifyArgs {
     output: OutputArgs,
 }
 
-/// Where to.
 #[derive(Args)]
 pub struct DumpArgs {
-    /// The file; `-` is standard output. It appears whole or not at all
+    /// Output file, replaced atomically; `-` is standard output
     #[arg(value_name = "FILE")]
     to: PathBuf,
-    /// Of this data directory, which nobody serves, or of a copy: its image and all of the log after it
+    /// Read this offline data directory instead of a server: its image plus the log after it
     #[arg(long, value_name = "DIR", conflicts_with = "addr")]
     data: Option<PathBuf>,
     #[command(flatten)]
     target: TargetArgs,
 }
 
-/// Which file.
 #[derive(Args)]
 pub struct ShowArgs {
-    /// The file; `-` is standard input. An image of a data directory will do
+    /// Image file, dumped or from a data directory; `-` is standard input
     #[arg(value_name = "FILE")]
     from: PathBuf,
     #[command(flatten)]
@@ -77,7 +73,7 @@ struct Shown {
     window_end: u64,
     sequencer_time_ms: u64,
     open: u64,
-    /// Pointers of transactions that took checkpoints are counted with them.
+    /// Includes the checkpoint pointers of invalid transactions.
     invalid: u64,
     outcomes: u64,
     stores: u64,
@@ -93,14 +89,14 @@ pub fn run(command: &ImageCommand) -> Outcome {
     }
 }
 
-/// An image, for people and programs.
+/// An image file in a report.
 #[derive(Serialize)]
 pub struct ImageRow {
     file: String,
     /// The last record whose effect it holds.
     record: u64,
     bytes: u64,
-    /// Every byte is what was written.
+    /// True if the image is intact.
     whole: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<String>,
@@ -124,14 +120,14 @@ impl fmt::Display for ImageRow {
         let ImageRow { file, record, bytes, .. } = self;
         let file = escape(file);
         match &self.error {
-            None => write!(f, "{file}: whole, up to record {record}, {bytes} bytes"),
+            None => write!(f, "{file}: intact, up to record {record}, {bytes} bytes"),
             Some(error) => write!(f, "{file}: DAMAGED, {bytes} bytes: {error}"),
         }
     }
 }
 
 fn list(args: &DirectoryArgs) -> Outcome {
-    let rows: Vec<ImageRow> = look(&args.data)?.images()?.iter().map(ImageRow::of).collect();
+    let rows: Vec<ImageRow> = open_directory(&args.data)?.images()?.iter().map(ImageRow::of).collect();
     args.output.print(&rows, |rows, out| {
         if rows.is_empty() {
             return writeln!(out, "no images");
@@ -169,7 +165,9 @@ impl Origin {
     fn of(args: &DumpArgs) -> Result<Origin, Box<dyn Error>> {
         Ok(match &args.data {
             None => Origin::Server(Box::new(args.target.connect()?)),
-            Some(directory) => Origin::Directory(Box::new(SavedState::replay(&look(directory)?.recover()?, |_| {})?)),
+            Some(directory) => {
+                Origin::Directory(Box::new(SavedState::replay(&open_directory(directory)?.recover()?, |_| {})?))
+            }
         })
     }
 
@@ -194,7 +192,7 @@ fn dump(args: &DumpArgs) -> Outcome {
     }
     let origin = Origin::of(args)?;
     let named = |error: io::Error| format!("write {}: {error}", args.to.display());
-    // A link stands for what it points to, and what is no file (a device, a pipe) is written to, not replaced.
+    // Follow symbolic links. Write to a device or pipe instead of replacing it.
     let to = fs::canonicalize(&args.to).unwrap_or_else(|_| args.to.clone());
     if fs::metadata(&to).is_ok_and(|there| !there.is_file()) {
         let mut out = BufWriter::new(OpenOptions::new().write(true).open(&to).map_err(named)?);
@@ -203,7 +201,7 @@ fn dump(args: &DumpArgs) -> Outcome {
         return Ok(ExitCode::SUCCESS);
     }
     let directory = to.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    // Removed again if anything fails on the way.
+    // The temporary file is removed on any error.
     let part = tempfile::Builder::new().prefix(".image-").suffix(".part").tempfile_in(directory);
     let mut out = BufWriter::new(part.map_err(named)?);
     origin.dump(&mut out)?;
@@ -242,14 +240,19 @@ fn show(args: &ShowArgs) -> Outcome {
     };
     args.output.print(&shown, |shown, out| {
         let stop = if shown.stopped_cleanly { ", after a clean stop" } else { "" };
-        writeln!(out, "store {}, up to record {}{stop}", shown.store, shown.record)?;
+        writeln!(out, "sequencer ID {}, up to record {}{stop}", shown.store, shown.record)?;
         writeln!(out, "{} commits, read pointer {}", shown.commits, shown.read_pointer)?;
         writeln!(
             out,
             "{} open, {} invalid, {} outcomes, {} stores",
             shown.open, shown.invalid, shown.outcomes, shown.stores
         )?;
-        writeln!(out, "window up to {}, {} of sequencer time", shown.window_end, duration(shown.sequencer_time_ms))
+        writeln!(
+            out,
+            "pointer window up to {}, {} of sequencer time",
+            shown.window_end,
+            duration(shown.sequencer_time_ms)
+        )
     })?;
     Ok(ExitCode::SUCCESS)
 }

@@ -1,4 +1,4 @@
-//! `seriatim invalid`: the invalid transactions, who keeps them, and how to forget them by hand.
+//! `seriatim invalid`: lists invalid transactions, shows what blocks their removal, and forgets them manually.
 
 pub mod guard;
 
@@ -11,24 +11,23 @@ use seriatim_client::Client;
 use seriatim_core::{InvalidCause, Status, WritePointer};
 use seriatim_wire::{CleanHolder, ListKind, ListRequest, PruneReport, Truncated};
 
-use crate::confirm::ConsentArgs;
+use crate::confirm::ConfirmArgs;
 use crate::status::duration;
 use crate::store::{Bounds, StoreRow, bounds_text, stores_text};
-use crate::time_arg::{Moment, utc};
+use crate::time_arg::{TimeArg, utc};
 use crate::tx::{self, PageArgs, cause_name, kind_name, pointer};
 use seriatim_console::output::{Outcome, OutputArgs, quoted};
 use seriatim_console::target::TargetArgs;
 
-/// Look at the invalid transactions, and forget them
 #[derive(Subcommand)]
 pub enum InvalidCommand {
     /// List the invalid transactions
     Ls(PageArgs),
     /// Count the invalid transactions
     Size(PlainArgs),
-    /// Show who keeps the invalid transactions from being forgotten
+    /// Show the transaction or store that keeps invalid transactions from being forgotten
     Blocked(PlainArgs),
-    /// Forget invalid transactions of which nothing stands in any store
+    /// Forget invalid transactions; safe only if none of their writes remains in any store
     Truncate(TruncateArgs),
 }
 
@@ -41,21 +40,21 @@ pub struct PlainArgs {
     output: OutputArgs,
 }
 
-/// What to forget.
 #[derive(Args)]
 #[command(group = clap::ArgGroup::new("which").required(true))]
 pub struct TruncateArgs {
-    /// The transactions: their write pointers, `tx_str` in JSON output
+    /// Write pointers of the transactions (`tx_str` in JSON output)
     #[arg(value_name = "TX", value_parser = pointer, group = "which")]
     transactions: Vec<u64>,
-    /// All that began before this moment: now-7d, now-1h30m (d, h, m, s), 2026-12-18T21:00:00Z, or milliseconds since 1970
+    /// Forget all that began before this time: now-7d, now-1h30m (d, h, m, s), 2026-12-18T21:00:00Z, or milliseconds
+    /// since 1970
     #[arg(long, value_name = "TIME", group = "which")]
-    before: Option<Moment>,
+    before: Option<TimeArg>,
     /// Forget them although a registered store has not cleaned them: writes that remain there become visible
     #[arg(long)]
     force: bool,
     #[command(flatten)]
-    consent: ConsentArgs,
+    confirm: ConfirmArgs,
     #[command(flatten)]
     plain: PlainArgs,
 }
@@ -80,7 +79,7 @@ struct Blocked {
     server_time_ms: u64,
 }
 
-/// What holds the clean bound back.
+/// The transaction or batch that limits the clean bound.
 #[derive(Serialize)]
 #[serde(tag = "what", rename_all = "snake_case")]
 enum Holder {
@@ -94,13 +93,13 @@ enum Holder {
 
 #[derive(Serialize)]
 struct Forgotten {
-    /// False if it was only asked what would be forgotten.
+    /// False without `--yes`.
     done: bool,
     /// Transactions and intervals.
     forgotten: u64,
-    /// Those named that are not invalid, or were lost in a crash.
+    /// Named transactions that are not invalid, or were lost in a crash.
     left: Vec<u64>,
-    /// Where everything before a moment was asked for: its first pointer.
+    /// The first pointer of the time given with `--before`.
     before: Option<u64>,
     /// Registered stores that have not cleaned all of them.
     uncleaned_stores: Vec<String>,
@@ -169,30 +168,31 @@ fn blocked_text(blocked: &Blocked, out: &mut dyn Write) -> io::Result<()> {
             let expires = remaining_ms.map_or("never expires".to_owned(), |ms| format!("expires in {}", duration(ms)));
             writeln!(
                 out,
-                "stores may clean no further: {kind} {tx}{label} of session {session:016x} is open, {expires}"
+                "the clean bound is blocked: {kind} {tx}{label} of session {session:016x} is open, {expires}"
             )?;
         }
-        Holder::Deciding { tx } => writeln!(out, "stores may clean no further: {tx} is being decided")?,
+        Holder::Deciding { tx } => writeln!(out, "the clean bound is blocked: {tx} is being decided")?,
         Holder::Recorded { tx } => {
-            writeln!(
-                out,
-                "stores may clean no further: batch {tx} is not applied yet, see `seriatim batch show {tx}`"
-            )?;
+            writeln!(out, "the clean bound is blocked: batch {tx} is not applied yet, see `seriatim batch show {tx}`")?;
         }
         Holder::Applying { tx, remaining_ms } => writeln!(
             out,
-            "stores may clean no further for {}: somebody may still apply batch {tx}, which is committed, once more",
+            "the clean bound is blocked for {}: an applier may still be writing the committed batch {tx}",
             duration(*remaining_ms)
         )?,
         Holder::Writing { tx, kind, cause, remaining_ms } => writeln!(
             out,
-            "stores may clean no further for {}: {kind} {tx} ({cause}) may still write, or a write of it arrive",
+            "the clean bound is blocked for {}: {kind} {tx} ({cause}) may still write, or have a write in transit",
             duration(*remaining_ms)
         )?,
     }
     stores_text(&blocked.stores, blocked.server_time_ms, out)?;
     match &blocked.slowest {
-        Some(slowest) => writeln!(out, "what {} has not cleaned is kept", quoted(slowest)),
+        Some(slowest) => writeln!(
+            out,
+            "the slowest store is {}: transactions stay invalid until it has cleaned them",
+            quoted(slowest)
+        ),
         None => Ok(()),
     }
 }
@@ -211,13 +211,13 @@ fn truncate(args: &TruncateArgs) -> Outcome {
     let is_guarded = !stores.is_empty() && !args.force;
     let refusal = (is_guarded && selected.count > 0).then(|| guard::refusal(&stores, &selected.to_string()));
     let mut report = Forgotten {
-        done: args.consent.yes,
+        done: args.confirm.yes,
         forgotten: selected.count,
         left,
         before: before.map(|bound| bound.0),
         uncleaned_stores: if selected.count > 0 { stores } else { Vec::new() },
     };
-    if args.consent.yes {
+    if args.confirm.yes {
         if let Some(refusal) = refusal {
             return Err(format!("nothing was done: {refusal}").into());
         }
@@ -233,7 +233,7 @@ fn truncate(args: &TruncateArgs) -> Outcome {
     args.plain
         .output
         .print_with_ids(&report, &["left"], |report, out| forgotten_text(report, refusal.as_deref(), out))?;
-    Ok(if is_whole || args.consent.dry_run { ExitCode::SUCCESS } else { ExitCode::from(1) })
+    Ok(if is_whole || args.confirm.dry_run { ExitCode::SUCCESS } else { ExitCode::from(1) })
 }
 
 /// Truncates. Returns how many transactions were forgotten, and the named ones that were not.
@@ -258,14 +258,14 @@ fn forget(
 }
 
 fn still_open(tx: WritePointer) -> String {
-    format!("nothing was done: {tx} began before, is open, and may still become invalid")
+    format!("nothing was done: {tx} began before that time, is open, and may still become invalid")
 }
 
 fn forgotten_text(report: &Forgotten, refusal: Option<&str>, out: &mut dyn Write) -> io::Result<()> {
     for tx in &report.left {
-        writeln!(out, "{tx} is not invalid, or was lost in a crash and goes by --before")?;
+        writeln!(out, "{tx} is not invalid, or was lost in a crash and needs --before")?;
     }
-    // A moment may be meant otherwise than it was read.
+    // Echo the time, in case it was not parsed as the operator meant it.
     let before = report
         .before
         .map_or(String::new(), |bound| format!(" from before {}", utc(WritePointer(bound).ms_since_epoch())));
@@ -283,7 +283,7 @@ fn forgotten_text(report: &Forgotten, refusal: Option<&str>, out: &mut dyn Write
         Some(refusal) => writeln!(out, "with --yes: refused: {refusal}"),
         None => writeln!(
             out,
-            "if nothing of them stands in any store, say so with --yes: what does would be read as if it had committed"
+            "confirm with --yes only if none of their writes remains in any store: such writes would become visible"
         ),
     }
 }

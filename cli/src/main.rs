@@ -1,4 +1,4 @@
-//! Operates: the one binary `seriatim`.
+//! The `seriatim` binary: the server and the operator commands.
 //!
 //! Exit codes: 0 done, 1 error, 2 wrong usage, 3 a check failed, 101 a panic, 130 a check was interrupted.
 #![forbid(unsafe_code)]
@@ -38,16 +38,16 @@ use seriatim_console::logs::{self, LogFormat};
 use seriatim_console::output;
 use settings::Layers;
 
-/// The commit that this was built from, if it is known.
+/// The Git commit of the build, or `unknown`.
 pub const REVISION: &str = env!("SERIATIM_REVISION");
-/// What `--version` says.
+/// The output of `--version`.
 pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("SERIATIM_REVISION"), ")");
 
-/// What stands below the commands.
+/// The end of the top-level help.
 const GUIDE: &str = "Examples:
-  seriatim serve --dev                in memory, to try something out
-  seriatim status                     how it is
-  seriatim bench tx                   how fast it is
+  seriatim serve --dev                run an in-memory server for experiments
+  seriatim status                     show its status
+  seriatim bench tx                   measure its throughput and latency
 
 Exit codes: 0 done, 1 error, 2 wrong usage, 3 a check failed, 101 a panic, 130 a check was interrupted";
 
@@ -63,58 +63,57 @@ struct Arguments {
 enum Command {
     /// Run a server
     #[command(
-        after_help = "Examples:\n  seriatim serve --dev                              in memory, to try something out\n  seriatim serve --data /var/lib/seriatim --listen 10.0.0.5:7600 --tokens tokens --tls-cert cert.pem --tls-key key.pem\n  seriatim serve -c /etc/seriatim/seriatim.toml"
+        after_help = "Examples:\n  seriatim serve --dev                              run an in-memory server for experiments\n  seriatim serve --data /var/lib/seriatim --listen 10.0.0.5:7600 --tokens tokens --tls-cert cert.pem --tls-key key.pem\n  seriatim serve -c /etc/seriatim/seriatim.toml"
     )]
     Serve(serve::ServeArgs),
-    /// Ask a server how it is
+    /// Show the status of a server
     #[command(
         after_help = "Examples:\n  seriatim status\n  seriatim status --addr db.example:7600 --tls-ca ca.pem -o json"
     )]
     Status(status::StatusArgs),
-    /// Watch a server, live
     #[command(
-        after_help = "Examples:\n  seriatim top\n  seriatim top --addr db.example:7600 --tls-ca ca.pem\n  seriatim top --admin 127.0.0.1:7601 --looks 10 > readings"
+        after_help = "Examples:\n  seriatim top\n  seriatim top --addr db.example:7600 --tls-ca ca.pem\n  seriatim top --admin 127.0.0.1:7601 --samples 10 > readings"
     )]
     Top(top::TopArgs),
-    /// Measure a server, or the sequencer in this process
+    /// Benchmark a server or an embedded sequencer
     #[command(
         subcommand,
         after_help = "Examples:\n  seriatim bench tx\n  seriatim bench tx --rate 100000 --secs 30 -o json\n  seriatim bench tx --embedded"
     )]
     Bench(bench::BenchCommand),
-    /// Look at transactions, and end them
+    /// List, inspect, abort and invalidate transactions
     #[command(
         subcommand,
         after_help = "Examples:\n  seriatim tx ls\n  seriatim tx ls -o json  | jq -r '.transactions[].tx_str'\n  seriatim tx show 1797628749706000000\n  seriatim tx invalidate 1797628749706000000 --dry-run\n  seriatim tx conflicts --key alice"
     )]
     Tx(tx::TxCommand),
-    /// Timestamps: take some, and say when one was handed out
+    /// Get, decode and encode timestamps
     #[command(
         subcommand,
         after_help = "Examples:\n  seriatim ts get -n 10\n  seriatim ts decode 1797628749706000000\n  seriatim ts encode now-1h"
     )]
     Ts(ts::TsCommand),
-    /// Look at the invalid transactions, and forget them
+    /// List and forget invalid transactions, whose writes snapshots exclude
     #[command(
         subcommand,
         after_help = "Examples:\n  seriatim invalid blocked\n  seriatim invalid truncate --before now-7d --dry-run"
     )]
     Invalid(invalid::InvalidCommand),
-    /// The registered stores: what they have cleaned, and how far they may
+    /// Register stores (the clients' databases) and track their cleanup
     #[command(subcommand, after_help = "Examples:\n  seriatim store ls\n  seriatim store remove old-cache --dry-run")]
     Store(store::StoreCommand),
-    /// Recorded batches: those that are not applied everywhere, and those that nobody could apply
+    /// Inspect, retry and discard pending atomic batches
     #[command(
         subcommand,
         after_help = "Examples:\n  seriatim batch ls --quarantined\n  seriatim batch show 1797628749706000000\n  seriatim batch retry --store bern"
     )]
     Batch(batch::BatchCommand),
-    /// Apply recorded batches to their stores, for those who left them
+    /// Apply atomic batches that their clients left unfinished
     #[command(
         after_help = "Examples:\n  seriatim replay --stores stores.toml\n  seriatim replay --store bern=redis://127.0.0.1:6379 --once"
     )]
     Replay(replay::ReplayArgs),
-    /// The members of a cluster: who they are, who leads, and who lags behind
+    /// Show and change the members and the leader of a cluster
     #[command(
         subcommand,
         after_help = "Examples:\n  seriatim cluster status --addr a:7600,b:7600,c:7600\n  seriatim cluster transfer 3 --addr a:7600"
@@ -122,47 +121,47 @@ enum Command {
     Cluster(cluster::ClusterCommand),
     /// Wait until every transaction that is open now has ended
     #[command(
-        after_help = "Examples:\n  seriatim fence                    exit code 1 if one is still open after the time\n  seriatim fence --wait-secs 0      how many are open, without waiting"
+        after_help = "Examples:\n  seriatim fence                    exit code 1 if a transaction is still open after 60 s\n  seriatim fence --wait-secs 0      count the open transactions without waiting"
     )]
     Fence(fence::FenceArgs),
-    /// Images of the published state
+    /// List, save and verify images (checkpoints of the sequencer's state)
     #[command(
         subcommand,
         after_help = "Examples:\n  seriatim image ls seriatim-data\n  seriatim image dump state.img\n  seriatim image show state.img"
     )]
     Image(image::ImageCommand),
-    /// Tokens, by which a server knows its clients
+    /// Create authentication tokens
     #[command(subcommand, after_help = "Examples:\n  seriatim token new --role client --name orders")]
     Token(token::TokenCommand),
-    /// The log of a data directory that nobody serves, or of a copy
+    /// Inspect and verify the log of an offline data directory
     #[command(
         subcommand,
         after_help = "Examples:\n  seriatim wal verify seriatim-data\n  seriatim wal tail seriatim-data -n 5\n  seriatim wal inspect seriatim-data --records --limit 3"
     )]
     Wal(wal::WalCommand),
-    /// The settings of a server: a file to begin with, a check, and what is in force
+    /// Print and validate server settings
     #[command(
         subcommand,
         after_help = "Examples:\n  seriatim config default > seriatim.toml\n  seriatim config check seriatim.toml\n  seriatim config show -c seriatim.toml --origin"
     )]
     Config(config::ConfigCommand),
-    /// Copies of a data directory, also while its server runs, and new directories from them
+    /// Back up and restore a data directory
     #[command(
         subcommand,
         after_help = "Examples:\n  seriatim backup create --data seriatim-data --to /backup/seriatim\n  seriatim backup restore /backup/seriatim --to restored --until now-2h --dry-run"
     )]
     Backup(backup::BackupCommand),
-    /// Run a check: the house under load while everything is killed, or a recorded history
+    /// Run a fault-injection test, or check a machine or a recorded history
     #[command(
         subcommand,
         after_help = "Examples:\n  seriatim check perf --data seriatim-data\n  seriatim check bank --kill-every 3\n  seriatim check history h.jsonl"
     )]
     Check(seriatim_check::CheckCommand),
-    /// Print what a shell needs to complete the commands
+    /// Print a shell completion script
     Completions(completions::CompletionsArgs),
     /// Write the manual pages
     Man(completions::ManArgs),
-    /// Read what stands behind it as arguments, and do nothing; exit code 2 if they are none
+    /// Parse a command line without running it; exit code 2 if it is invalid
     #[command(hide = true)]
     Parse(completions::ParseArgs),
 }
@@ -175,7 +174,7 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
-    // Others wait for these two, so they must not wait for a log collector.
+    // Clients depend on these two commands, so they must not block on a log collector.
     if matches!(command, Command::Serve(_) | Command::Replay(_))
         && let Err(error) = logs::write_in_background()
     {
@@ -183,12 +182,12 @@ fn main() -> ExitCode {
         return ExitCode::from(1);
     }
     match &command {
-        // A server says how it is, to whoever collects that; others what went wrong, to whoever has called them.
+        // A server logs its activity; other commands log only problems.
         Command::Serve(args) => logs::start("info", args.log_format()),
         _ => logs::start("warn", LogFormat::Text),
     }
     if matches!(command, Command::Serve(_) | Command::Config(_)) {
-        settings::doubt_variables();
+        settings::warn_misspelt_variables();
     }
     let outcome = match command {
         Command::Serve(args) => serve::run(&args),
@@ -221,7 +220,8 @@ fn main() -> ExitCode {
     code
 }
 
-/// The arguments; those of a server with what the environment and its file say before them. Usage errors end the process.
+/// Parses the command line. For a server, settings from the environment and the file are inserted before the flags. A
+/// usage error exits the process.
 fn read_arguments(mut given: Vec<OsString>) -> Result<Arguments, Box<dyn std::error::Error>> {
     settings::arguments::refuse_keys(&given)?;
     let word = |place: usize| given.get(place).and_then(|word| word.to_str());
@@ -230,12 +230,12 @@ fn read_arguments(mut given: Vec<OsString>) -> Result<Arguments, Box<dyn std::er
         (Some("config"), Some("show")) => 3,
         _ => return Ok(settings::arguments::parse(given).unwrap_or_else(|error| error.exit())),
     };
-    let layers = Layers::beside(&config::without_origin(&given[settings_from..]))?;
+    let layers = Layers::load(&config::without_origin(&given[settings_from..]))?;
     given.splice(settings_from..settings_from, layers.flags());
     settings::arguments::parse(given).or_else(|error| {
-        let blamed = layers.blamed(&error.render().to_string());
+        let origin_notes = layers.origin_notes(&error.render().to_string());
         let _ = error.print();
-        output::write_stderr(&blamed);
+        output::write_stderr(&origin_notes);
         std::process::exit(error.exit_code())
     })
 }

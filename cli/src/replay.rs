@@ -1,4 +1,4 @@
-//! `seriatim replay`: applies writes that were recorded with their commit and left by those who recorded them.
+//! `seriatim replay`: an applier for atomic batches that their clients left unfinished.
 
 use std::collections::BTreeSet;
 use std::error::Error;
@@ -21,30 +21,30 @@ use seriatim_console::output::{Outcome, OutputArgs, chain, escape};
 use seriatim_console::small_file;
 use seriatim_console::target::TargetArgs;
 
-/// How long it waits when there is nothing to do, or nobody to ask.
+/// Pause when there is no work, or the server is unreachable.
 const PAUSE: Duration = Duration::from_millis(500);
-/// Longer than what was recorded last is left to whoever did.
-const QUIET: Duration = Duration::from_secs(10);
-/// Between two attempts to reach a store that was down.
-const REACH_AGAIN: Duration = Duration::from_secs(10);
-/// Batches that are looked through in the end.
+/// Idle time that ends `--once`. It exceeds the time for which a new batch is reserved for its own client.
+const IDLE_EXIT: Duration = Duration::from_secs(10);
+/// Interval between attempts to reconnect to a store.
+const RECONNECT_INTERVAL: Duration = Duration::from_secs(10);
+/// At most 1000 batches are examined for the final count of unapplied ones.
 const LIST_MAX: u32 = 1_000;
 
-/// Which stores, and for how long.
 #[derive(Args)]
 #[command(group = clap::ArgGroup::new("which").required(true).multiple(true))]
 pub struct ReplayArgs {
-    /// A store and the name under which batches write to it: NAME=redis://HOST:PORT or NAME=postgres://USER@HOST/DATABASE. Name those
-    /// that are to be written to. Whoever may list processes sees it: an address with a password belongs into a file (--stores)
+    /// Store to apply batches to, with the name that batches use: NAME=redis://HOST:PORT or
+    /// NAME=postgres://USER@HOST/DATABASE; may be repeated. Arguments show in the process list, so use --stores for a
+    /// URL with a password
     #[arg(long = "store", value_name = "NAME=URL", group = "which")]
     given: Vec<String>,
-    /// A TOML file that names stores, each in a line like bern = "redis://127.0.0.1:6379"
+    /// TOML file with one store per line, such as bern = "redis://127.0.0.1:6379"
     #[arg(long = "stores", value_name = "FILE", group = "which")]
     file: Option<PathBuf>,
-    /// End when nothing was handed out for 10 s, in place of waiting for more
+    /// Exit after 10 s without a batch to apply, instead of waiting for more
     #[arg(long)]
     once: bool,
-    /// Take stores that may forget in a power cut what they have acknowledged
+    /// Accept stores that may lose acknowledged writes in a power failure
     #[arg(long)]
     accept_volatile: bool,
     #[command(flatten)]
@@ -56,11 +56,11 @@ pub struct ReplayArgs {
 #[derive(Default, Serialize)]
 struct Report {
     committed: u64,
-    /// Attempts that a store did not take.
+    /// Attempts that failed at a store.
     failed: u64,
 }
 
-/// A store as it is named on the command line.
+/// Parses a value of `--store`.
 pub fn store(text: &str) -> Result<(StoreName, String), String> {
     let (name, address) = text
         .split_once('=')
@@ -69,7 +69,7 @@ pub fn store(text: &str) -> Result<(StoreName, String), String> {
     Ok((StoreName::new(name).map_err(|error| error.to_string())?, address.to_owned()))
 }
 
-/// The stores that a file names. What is wrong with it is said without its text: that may hold a password.
+/// Reads the file of `--stores`. Errors do not quote it, because it may contain a password.
 fn stores_in(file: &Path) -> Result<Vec<(StoreName, String)>, Box<dyn Error>> {
     let text =
         small_file::read_text(file).map_err(|error| format!("read the stores in {}: {error}", file.display()))?;
@@ -91,7 +91,7 @@ fn stores_in(file: &Path) -> Result<Vec<(StoreName, String)>, Box<dyn Error>> {
     table.into_iter().map(store).collect()
 }
 
-/// Applies what there is, until it is told to end.
+/// Applies batches until a signal arrives or, with `--once`, until none is left.
 pub fn run(args: &ReplayArgs) -> Outcome {
     // Not a value parser: clap would quote the value, and with it a password.
     let given: Result<Vec<_>, _> = args.given.iter().map(|text| store(text)).collect();
@@ -103,7 +103,7 @@ pub fn run(args: &ReplayArgs) -> Outcome {
     }
     let names: BTreeSet<&StoreName> = stores.iter().map(|(name, _)| name).collect();
     if names.len() < stores.len() {
-        let why = "two stores have the same name, and a batch is for one of them\n";
+        let why = "two stores have the same name: store names must be unique\n";
         clap::Error::raw(clap::error::ErrorKind::ArgumentConflict, why).exit();
     }
     let ended = Arc::new(AtomicBool::new(false));
@@ -111,11 +111,11 @@ pub fn run(args: &ReplayArgs) -> Outcome {
         signal_hook::flag::register(signal, ended.clone())?;
     }
     let client = args.target.connect()?;
-    let mut db = reach(&stores, args, &client)?;
+    let mut db = connect_stores(&stores, args, &client)?;
     let (mut report, mut busy_at, mut reached_at) = (Report::default(), Instant::now(), Instant::now());
     while !ended.load(Ordering::Relaxed) {
-        if db.1 < stores.len() && reached_at.elapsed() >= REACH_AGAIN {
-            (db, reached_at) = (reach(&stores, args, &client).unwrap_or(db), Instant::now());
+        if db.1 < stores.len() && reached_at.elapsed() >= RECONNECT_INTERVAL {
+            (db, reached_at) = (connect_stores(&stores, args, &client).unwrap_or(db), Instant::now());
         }
         let replayed = match db.0.replay() {
             Ok(replayed) => replayed,
@@ -131,7 +131,7 @@ pub fn run(args: &ReplayArgs) -> Outcome {
             busy_at = Instant::now();
             continue;
         }
-        if args.once && busy_at.elapsed() >= QUIET {
+        if args.once && busy_at.elapsed() >= IDLE_EXIT {
             break;
         }
         thread::sleep(PAUSE);
@@ -149,15 +149,19 @@ pub fn run(args: &ReplayArgs) -> Outcome {
     Ok(ExitCode::SUCCESS)
 }
 
-/// A database over the stores that answer, and how many do. Batches for the others wait, and for no others.
-fn reach(stores: &[(StoreName, String)], args: &ReplayArgs, client: &Client) -> Result<(Db, usize), Box<dyn Error>> {
+/// A database over the reachable stores, and their number. Only batches for the other stores have to wait.
+fn connect_stores(
+    stores: &[(StoreName, String)],
+    args: &ReplayArgs,
+    client: &Client,
+) -> Result<(Db, usize), Box<dyn Error>> {
     let durability = if args.accept_volatile { Durability::Process } else { Durability::Sync };
     let (mut reached, mut failed) = (Vec::new(), None);
     for (name, address) in stores {
         match AnyStore::connect(address, durability) {
             Ok(store) => reached.push((name.clone(), store)),
             Err(error) => {
-                // Its address may hold a password.
+                // Omit the address: it may contain a password.
                 let why = escape(&format!("store {name}: {}", chain(&error))).into_owned();
                 tracing::warn!("{why}");
                 failed = Some(why);

@@ -37,8 +37,8 @@ use seriatim_console::open_files::{OTHER_FILES, raise_limit};
 use seriatim_console::output::{Outcome, OutputArgs, chain};
 use warnings::{DISK_ONLY, Given, MEMBER_ONLY};
 
-/// Name of the file that marks a directory whose log was written by a planted server.
-const PLANTED_MARK: &str = "planted";
+/// The file that marks a data directory written by a server with an injected bug.
+const INJECTED_BUG_MARK: &str = "planted";
 
 /// Run a server in the foreground
 #[derive(Args)]
@@ -47,82 +47,85 @@ pub struct ServeArgs {
     // First, because each later field removes its argument from the matches.
     #[command(flatten)]
     given: Given,
-    /// A file of settings, TOML: each flag without its dashes. `seriatim config default` prints one
+    /// Settings file (TOML); its keys are these flags without the leading dashes. `seriatim config default` prints a
+    /// template
     #[arg(short = 'c', long, value_name = "FILE")]
     config: Option<PathBuf>,
-    /// Directory of the log and its images; made if it is not there
+    /// Data directory for the log and images, created if missing
     #[arg(long, value_name = "DIR", default_value = "seriatim-data")]
     data: PathBuf,
-    /// Where clients connect; port 0 takes a free one
+    /// Address to listen on for clients; port 0 picks a free port
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7600")]
     listen: ListenAddress,
-    /// A Unix socket to listen on as well
+    /// Also listen on this Unix socket
     #[arg(long, value_name = "PATH")]
     unix: Option<PathBuf>,
-    /// Where the live page, metrics and health are told over HTTP, or "off". Without it: on loopback, at the port after that
-    /// of --listen
+    /// HTTP address for the live page, metrics and health probes, or "off". Default: 127.0.0.1, at the port of --listen
+    /// plus 1
     #[arg(long, value_name = "ADDR", value_parser = admin_from)]
     admin: Option<AdminAt>,
-    /// Write the addresses to this file as JSON, by rename, once they are listened on
+    /// Write the bound addresses to this file as JSON, atomically, once the server listens
     #[arg(long, value_name = "FILE")]
     ports_file: Option<PathBuf>,
-    /// Where the log is kept
+    /// Storage for the log
     #[arg(long, value_enum, default_value_t = Storage::Disk)]
     storage: Storage,
-    /// For development: nothing outlives the process (the same as --storage memory)
+    /// Keep all state in memory, for development (same as --storage memory)
     #[arg(long, conflicts_with = "storage")]
     dev: bool,
-    /// Listen beyond loopback without TLS and tokens: whoever reaches the port may do everything
+    /// Allow non-loopback addresses without TLS and tokens. Without tokens, every client that reaches the port has full
+    /// access
     #[arg(long)]
     trust_network: bool,
-    /// Ask every client for a token: lines of `role name sha256`, as `seriatim token new` prints them. Read again on SIGHUP
+    /// Require a token from every client. The file has lines of `role name sha256` from `seriatim token new`. Reloaded
+    /// on SIGHUP
     #[arg(long, value_name = "FILE")]
     tokens: Option<PathBuf>,
-    /// Encrypt TCP connections: the server's certificate and those that vouch for it, PEM or DER. Read again on SIGHUP
+    /// Enable TLS on TCP connections with this certificate chain, PEM or DER. Reloaded on SIGHUP
     #[arg(long, value_name = "FILE", requires = "tls_key")]
     tls_cert: Option<PathBuf>,
     /// The certificate's private key, PEM or DER, without a passphrase
     #[arg(long, value_name = "FILE", requires = "tls_cert")]
     tls_key: Option<PathBuf>,
-    /// Follow the wall clock though it is more than 7 days past the last durable time
+    /// Accept the wall clock even if it is more than 7 days ahead of the last time in the log
     #[arg(long)]
     accept_clock: bool,
-    /// Transactions that may be open at once
+    /// Maximum number of open transactions
     #[arg(long, value_name = "N", default_value_t = 1 << 20, value_parser = clap::value_parser!(u32).range(1..=1 << 28))]
     open_max: u32,
-    /// Megabytes of the conflict index
+    /// Size of the conflict index in megabytes
     #[arg(long, value_name = "MB", default_value_t = 256, value_parser = clap::value_parser!(u32).range(1..=256 << 10))]
     conflict_index_mb: u32,
-    /// Seconds for which somebody may read through a snapshot without a transaction
+    /// Seconds for which a client may read from a snapshot outside a transaction
     #[arg(long, value_name = "S", default_value_t = 60, value_parser = clap::value_parser!(u32).range(..=86_400))]
     snapshot_age_secs: u32,
-    /// Seconds after its deadline in which a write of an invalid transaction may still reach a store
+    /// Seconds after an invalid transaction's deadline during which its writes may still reach a store
     #[arg(long, value_name = "S", default_value_t = 300, value_parser = clap::value_parser!(u32).range(..=86_400))]
     write_delay_secs: u32,
-    /// Microseconds for which the server looks for requests and syncs before it sleeps: quicker answers for a busy processor
+    /// Microseconds to busy-poll for requests and syncs before sleeping; trades CPU time for lower latency
     #[arg(long, value_name = "US", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=100_000))]
     spin_us: u32,
-    /// Threads of their own for sockets and TLS, where there are processors to spare; 0: the one that decides does it itself
+    /// Dedicated threads for sockets and TLS, for machines with spare cores; with 0 the event loop does this work
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=64))]
     io_threads: u8,
-    /// How long labels of transactions are kept
+    /// Retention of transaction labels
     #[arg(long, value_enum, default_value_t = Labels::Committed)]
     labels: Labels,
-    /// How the log of what happens is written to stderr. SERIATIM_LOG says what: `debug`, or `info,seriatim_net=debug`
+    /// Format of log messages on stderr. SERIATIM_LOG sets the filter, such as `debug` or `info,seriatim_net=debug`
     #[arg(long, value_enum, default_value_t)]
     log_format: LogFormat,
     #[command(flatten)]
     member: MemberArgs,
     #[command(flatten)]
     output: OutputArgs,
-    /// A bug to plant, so that a check can show that it fails
+    /// Inject a bug, to show that a check detects it
     #[arg(long, value_enum, hide = true)]
     plant: Option<Plant>,
     #[command(flatten)]
     disk_faults: DiskFaultArgs,
 }
 
-/// What `--admin` says.
+/// The value of `--admin`.
 #[derive(Clone)]
 enum AdminAt {
     Off,
@@ -132,22 +135,19 @@ enum AdminAt {
 fn admin_from(text: &str) -> Result<AdminAt, String> {
     match text {
         "off" => Ok(AdminAt::Off),
-        address => address.parse().map(AdminAt::Address).map_err(|error| format!("{error}; or say \"off\"")),
+        address => address.parse().map(AdminAt::Address).map_err(|error| format!("{error}; or use \"off\"")),
     }
 }
 
 impl ServeArgs {
-    /// How it writes what happens.
     pub fn log_format(&self) -> LogFormat {
         self.log_format
     }
 
-    /// How it prints what it says.
     pub fn output(&self) -> OutputArgs {
         self.output
     }
 
-    /// Where it keeps its log.
     fn storage(&self) -> StorageKind {
         match (self.dev, self.storage) {
             (true, _) | (_, Storage::Memory) => StorageKind::Memory,
@@ -156,10 +156,10 @@ impl ServeArgs {
         }
     }
 
-    /// What a server is started with, every file read and every limit checked. Nothing has happened yet.
+    /// Builds the server options: reads all files and checks all limits, but starts nothing.
     ///
     /// # Errors
-    /// If a server would not start with it.
+    /// If a server would refuse the settings.
     pub fn options(&self, reload: &mut Reload) -> Result<ServerOptions, Box<dyn Error>> {
         let mut options = ServerOptions::new(self.storage());
         if options.storage == StorageKind::Memory {
@@ -176,7 +176,7 @@ impl ServeArgs {
         options.io_threads = self.io_threads.into();
         options.pipeline.limits.open_max = self.open_max;
         options.pipeline.limits.conflict_index_bytes = (self.conflict_index_mb as usize) << 20;
-        // Who serves from memory is trying something out, and starts often.
+        // In-memory servers are for experiments and start often, so they skip huge pages.
         options.pipeline.limits.large_pages = matches!(options.storage, StorageKind::Disk(_));
         options.pipeline.limits.labels = match self.labels {
             Labels::Off => LabelRetention::Off,
@@ -202,7 +202,7 @@ impl ServeArgs {
             Some(Plant::ClockTimestamps) => InjectedBug::ClockTimestamps,
             Some(Plant::StuckDisk) => InjectedBug::StopHangs,
         };
-        (options.gate, options.identity) = self.guards(reload)?;
+        (options.gate, options.identity) = self.load_credentials(reload)?;
         self.member.describe(&mut options)?;
         options.check()?;
         self.admin()?.map_or(Ok(()), |admin| Admin::check(admin, self.trust_network))?;
@@ -219,8 +219,11 @@ impl ServeArgs {
         self.member.check_join_files()
     }
 
-    /// Who is let in, and what is shown to them.
-    fn guards(&self, reload: &mut Reload) -> Result<(Option<Authenticator>, Option<Identity>), Box<dyn Error>> {
+    /// Loads the tokens and the TLS identity.
+    fn load_credentials(
+        &self,
+        reload: &mut Reload,
+    ) -> Result<(Option<Authenticator>, Option<Identity>), Box<dyn Error>> {
         let gate = self.tokens.as_deref().map(|file| reload.tokens(file)).transpose()?;
         let identity = match (&self.tls_cert, &self.tls_key) {
             (Some(certificate), Some(key)) => Some(reload.identity(certificate, key)?),
@@ -229,7 +232,7 @@ impl ServeArgs {
         Ok((gate, identity))
     }
 
-    /// Where the admin port is, if anywhere.
+    /// The address of the admin port, unless it is off.
     fn admin(&self) -> Result<Option<SocketAddr>, String> {
         Ok(match &self.admin {
             Some(AdminAt::Off) => None,
@@ -247,21 +250,21 @@ impl ServeArgs {
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Storage {
-    /// Files, synced before anything is acknowledged
+    /// Files, synced before each acknowledgement
     Disk,
-    /// Nothing outlives the process
+    /// Memory only; all state is lost at exit
     Memory,
-    /// Files, but what is not synced dies with the process: a killed server loses what a power cut would take
+    /// Files, for crash tests: killing the server loses unsynced writes, as a power failure would
     Lossy,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum Labels {
-    /// Not at all
+    /// Keep no labels
     Off,
-    /// While the transaction is open
+    /// Keep a label while its transaction is open
     Active,
-    /// And among the last commits, so that a conflict names its winner's
+    /// Also keep the labels of recent commits, so that a conflict names its winner
     Committed,
 }
 
@@ -309,18 +312,17 @@ impl Plant {
     }
 }
 
-/// How long a stop may take. What was acknowledged is on disk by then, and whoever stops a server has its own patience: 10 s
-/// with many.
+/// Time limit for a shutdown. Acknowledged commits are already on disk, and many supervisors kill a process after 10 s.
 const STOP_WITHIN: Duration = Duration::from_secs(8);
 /// How long a start waits for standard output to take the start message.
 const PRINT_WITHIN: Duration = Duration::from_millis(250);
-/// What a process ends with whose disk did not let it stop cleanly.
+/// Exit code if a hung disk prevents a clean shutdown.
 const NOT_STOPPED: i32 = 1;
 
 /// Runs the command.
 pub fn run(args: &ServeArgs) -> Outcome {
     let directory = (args.storage() != StorageKind::Memory).then_some(args.data.as_path());
-    panics::end_on_panic(directory.map(Path::to_owned));
+    panics::exit_on_panic(directory.map(Path::to_owned));
     let mut reload = Reload::default();
     let mut options = args.options(&mut reload)?;
     options.pipeline.panicked_ms = directory.map_or(0, panics::last_panic_ms);
@@ -334,19 +336,19 @@ pub fn run(args: &ServeArgs) -> Outcome {
     let listen = |address| Admin::listen(address, args.trust_network);
     let admin = args.admin()?.map(listen).transpose().map_err(|error| {
         format!(
-            "{}: does another server run here? --admin ADDR names another address, --admin off does without",
+            "{}: is another server running? Choose another address with --admin ADDR, or use --admin off",
             chain(&error)
         )
     })?;
     let admin_address = admin.as_ref().map(Admin::address);
-    // One connection more than there are files for would take them from the log.
+    // Connections must not use up the file descriptors that the log needs.
     let connections_max = usize::try_from(raise_limit().saturating_sub(OTHER_FILES)).unwrap_or(usize::MAX);
     options.limits.connections_max = options.limits.connections_max.min(connections_max).max(1);
     let wrap = |storage| args.disk_faults.wrap(storage);
     let server = Server::start_wrapped(options, &wrap).map_err(not_started)?;
     if let Some(directory) = directory.filter(|_| args.plant.is_some()) {
-        seriatim_wal::create_private_file(&directory.join(PLANTED_MARK))?
-            .write_all(b"The log in this directory was written by a server with a planted bug.\n")?;
+        seriatim_wal::create_private_file(&directory.join(INJECTED_BUG_MARK))?
+            .write_all(b"The log in this directory was written by a server with an injected bug.\n")?;
     }
     if let Some(directory) = directory {
         warnings::check_directory(directory);
@@ -354,11 +356,11 @@ pub fn run(args: &ServeArgs) -> Outcome {
     if server.member().is_none() {
         args.given.warn_ignored(&MEMBER_ONLY, "this is a standalone server; add --cluster-init or --join");
     }
-    hear_signals(server.stop_handle(), reload)?;
+    handle_signals(server.stop_handle(), reload)?;
     let admin = match announce(args, &server, admin) {
         Ok(admin) => admin,
         Err(error) => {
-            // Nobody was served, but the log was opened: leave it as a stop leaves it.
+            // No client was served, but the log is open: shut it down cleanly.
             server.stop_handle().stop();
             server.run()?;
             return Err(error);
@@ -368,11 +370,11 @@ pub fn run(args: &ServeArgs) -> Outcome {
     joining.map_or(Ok(()), |joining| joining.start(&server))?;
     supervisor::start(server.counts())?;
     if matches!(args.plant, Some(Plant::PanicInAThread)) {
-        std::thread::spawn(|| panic!("planted"));
+        std::thread::spawn(|| panic!("injected bug"));
     }
     server.run()?;
     drop(admin);
-    tracing::info!("stopped; everything acknowledged is {}", if directory.is_some() { "on disk" } else { "forgotten" });
+    tracing::info!("stopped; everything acknowledged is {}", if directory.is_some() { "on disk" } else { "discarded" });
     Ok(ExitCode::SUCCESS)
 }
 
@@ -380,7 +382,7 @@ pub fn run(args: &ServeArgs) -> Outcome {
 fn print_started(output: OutputArgs, started: Started) -> io::Result<()> {
     let (done, printed) = mpsc::channel::<()>();
     std::thread::Builder::new().name("stdout".to_owned()).spawn(move || {
-        if let Err(error) = output.print(&started, say_hello) {
+        if let Err(error) = output.print(&started, write_started) {
             tracing::warn!(
                 "cannot print the start message to standard output: {error}; listening on {}",
                 started.address
@@ -392,40 +394,39 @@ fn print_started(output: OutputArgs, started: Started) -> io::Result<()> {
     Ok(())
 }
 
-/// Why a server did not start, with what to do where the system's words do not say it.
+/// Adds the next step to start errors whose system message lacks one.
 fn not_started(error: StartError) -> Box<dyn Error> {
     match &error {
         StartError::Listen { address, source } if source.kind() == io::ErrorKind::AddrInUse => {
             let flag = if address.starts_with("unix:") { "--unix" } else { "--listen, or --peers" };
-            format!("listen on {address}: address in use: stop the server that has it, or name another one with {flag}")
+            format!("listen on {address}: address in use: stop the process that uses it, or choose another with {flag}")
                 .into()
         }
         StartError::Listen { address, source } if source.kind() == io::ErrorKind::AddrNotAvailable => {
-            format!("listen on {address}: this machine does not have that address; 0.0.0.0 stands for all that it has")
+            format!("listen on {address}: this machine does not have that address; use 0.0.0.0 for all interfaces")
                 .into()
         }
         _ => error.into(),
     }
 }
 
-/// A planted server works in directories that planted servers made, and no other server does.
+/// Keeps servers with an injected bug and normal servers out of each other's data directories.
 fn check_mark(directory: &Path, planted: bool) -> Result<(), Box<dyn Error>> {
-    let is_marked = directory.join(PLANTED_MARK).exists();
+    let is_marked = directory.join(INJECTED_BUG_MARK).exists();
     let is_new = fs::read_dir(directory).map_or(true, |mut entries| entries.next().is_none());
     let directory = directory.display();
     match (planted, is_marked) {
         (true, false) if !is_new => {
-            Err(format!("{directory} was not made by a planted server: name a new directory for the planted bug")
-                .into())
+            Err(format!("{directory} was not created with --inject-bug: choose a new directory").into())
         }
         (false, true) => {
-            Err(format!("{directory} was written by a server with a planted bug: name another directory").into())
+            Err(format!("{directory} was written by a server with an injected bug: choose another directory").into())
         }
         _ => Ok(()),
     }
 }
 
-fn hear_signals(stop: Stop, reload: Reload) -> io::Result<()> {
+fn handle_signals(stop: Stop, reload: Reload) -> io::Result<()> {
     let mut signals = Signals::new([SIGTERM, SIGINT, SIGHUP])?;
     // Reading may block, on a pipe or a network mount, and must not delay SIGTERM. One queued request covers all later ones.
     let (request_reload, requests) = mpsc::sync_channel(1);
@@ -438,19 +439,19 @@ fn hear_signals(stop: Stop, reload: Reload) -> io::Result<()> {
         for signal in signals.forever() {
             match signal {
                 SIGHUP if has_files => _ = request_reload.try_send(()),
-                // Of a terminal that closes it means the end; of a service manager, that files are to be read again.
+                // SIGHUP from a closing terminal means stop; from a service manager it means reload.
                 SIGHUP if !io::stderr().is_terminal() => {
                     supervisor::reloading(|| {
-                        tracing::info!("SIGHUP: there are no tokens and no certificate to read again")
+                        tracing::info!("SIGHUP: there are no tokens and no certificate to reload")
                     });
                 }
                 _ => {
                     supervisor::stopping();
                     stop.stop();
-                    // The process ends meanwhile, if the disk answers.
+                    // The process exits during this sleep, unless the disk hangs.
                     std::thread::sleep(STOP_WITHIN);
                     tracing::error!(
-                        "the server did not stop within {STOP_WITHIN:?}, and ends; what was acknowledged stands"
+                        "the server did not stop within {STOP_WITHIN:?} and exits now; acknowledged commits are safe"
                     );
                     seriatim_console::logs::drain();
                     std::process::exit(NOT_STOPPED);
@@ -461,7 +462,7 @@ fn hear_signals(stop: Stop, reload: Reload) -> io::Result<()> {
     Ok(())
 }
 
-/// Starts the admin port and writes the addresses down.
+/// Starts the admin port and writes the ports file.
 fn announce(args: &ServeArgs, server: &Server, admin: Option<Admin>) -> Result<Option<AdminThread>, Box<dyn Error>> {
     let address = admin.as_ref().map(Admin::address);
     let admin = admin.map(|admin| admin.with_dropped_log_lines(seriatim_console::logs::dropped_lines));
@@ -473,7 +474,7 @@ fn announce(args: &ServeArgs, server: &Server, admin: Option<Admin>) -> Result<O
     Ok(admin)
 }
 
-/// Writes the addresses where other programs look for them: whole, or not at all.
+/// Writes the ports file atomically.
 fn write_ports(file: &Path, server: &Server, admin: Option<SocketAddr>) -> io::Result<()> {
     let mut ports = serde_json::json!({ "client": server.address().to_string() });
     if let Some((_, peers)) = server.member() {
@@ -489,16 +490,16 @@ fn write_ports(file: &Path, server: &Server, admin: Option<SocketAddr>) -> io::R
     fs::rename(&temporary, file)
 }
 
-/// What a server says when it starts.
+/// The start message.
 #[derive(Serialize)]
 struct Started {
     version: &'static str,
     address: String,
     unix: Option<PathBuf>,
-    /// Where metrics and health are told, if anywhere.
+    /// Address of the admin port.
     admin: Option<String>,
     data: Option<PathBuf>,
-    /// Its name in the cluster and where the other members reach it, if it is a member.
+    /// Member ID and peer address, in a cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     member: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -537,13 +538,13 @@ impl Started {
     }
 }
 
-fn say_hello(started: &Started, out: &mut dyn Write) -> io::Result<()> {
+fn write_started(started: &Started, out: &mut dyn Write) -> io::Result<()> {
     let Started { version, address, storage, .. } = started;
     match &started.data {
         Some(directory) => {
             writeln!(out, "seriatim {version} serves {}, {storage}", directory.display())?;
             match started.new_store {
-                true => writeln!(out, "a new store")?,
+                true => writeln!(out, "initialized a new data directory")?,
                 false => writeln!(
                     out,
                     "recovered after a {}: {} commits replayed, {} transactions open",
@@ -553,23 +554,23 @@ fn say_hello(started: &Started, out: &mut dyn Write) -> io::Result<()> {
                 )?,
             }
         }
-        None => writeln!(out, "seriatim {version} serves from memory: nothing outlives this process")?,
+        None => writeln!(out, "seriatim {version} serves from memory: all state is lost at exit")?,
     }
     for note in &started.notes {
         writeln!(out, "note: {note}")?;
     }
     if let Some(plant) = &started.planted {
-        writeln!(out, "PLANTED: this server is broken on purpose ({plant})")?;
+        writeln!(out, "INJECTED BUG: this server is broken on purpose ({plant})")?;
     }
     writeln!(out, "listening on {address}")?;
     if let (Some(member), Some(peers)) = (&started.member, &started.peers) {
-        writeln!(out, "member {member} of a cluster, reached by the others at {peers}")?;
+        writeln!(out, "member {member} of a cluster, peer address {peers}")?;
     }
     if let Some(path) = &started.unix {
         writeln!(out, "         and unix:{}", path.display())?;
     }
     if let Some(admin) = &started.admin {
-        writeln!(out, "live at http://{admin}/, metrics at /metrics")?;
+        writeln!(out, "live page at http://{admin}/, metrics at /metrics")?;
     }
     writeln!(out, "next:  seriatim status --addr {address}")?;
     writeln!(out, "       seriatim bench tx --addr {address}")

@@ -1,7 +1,7 @@
-//! A server's settings: flags win over the environment, that over a file, and that over the defaults.
+//! Server settings from four sources, highest priority first: flag, environment, file, default.
 //!
-//! The settings are the flags of `seriatim serve` and nothing else: whatever the environment and the file say is put before the
-//! flags that were given, and read by the same code. So each has one name, one check and one description:
+//! The flags of `seriatim serve` define the settings. Values from the environment and the file are converted to flags
+//! and parsed with the command line, so each setting has one name, one validation and one description:
 //!
 //! | | |
 //! |---|---|
@@ -26,25 +26,22 @@ use crate::serve::ServeArgs;
 use arguments::{expand_home, expanding_paths, refuse_key};
 use seriatim_console::small_file;
 
-/// The flag that names the file; it is no setting itself.
+/// The flag that names the settings file; it is not a setting itself.
 const FILE_FLAG: &str = "config";
-/// What other variables of ours are for: the log, a client's token, builds and tests.
+/// `SERIATIM_*` variables that are not settings: for logging, a client's token, builds and tests.
 const OTHER_VARIABLES: [&str; 8] = [FILE_FLAG, "log", "token", "bin", "revision", "seed", "commit", "bless"];
-/// An unknown key that is longer than this is no misspelt setting. It may be a secret, and is not printed.
+/// An unknown key of more than 30 bytes is not printed: it is no misspelt setting, and may be a secret.
 const KEY_BYTES_MAX: usize = 30;
-/// How alike two names are, from 0 to 1, for one to be suggested for the other.
-const ALIKE: f64 = 0.75;
+/// Similarity, from 0 to 1, above which a setting is suggested for an unknown name.
+const SIMILARITY_MIN: f64 = 0.75;
 
-/// Where a setting comes from.
+/// The source of a setting.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Origin {
-    /// It was given as a flag.
     Flag,
-    /// This variable has it.
+    /// With the name of the variable.
     Environment(String),
-    /// This file has it.
     File(PathBuf),
-    /// Nobody has said anything.
     Default,
 }
 
@@ -59,46 +56,47 @@ impl fmt::Display for Origin {
     }
 }
 
-/// What the environment and the file say.
+/// The settings from the environment and the file.
 #[derive(Default, Debug)]
-pub struct Layers(Vec<Said>);
+pub struct Layers(Vec<Entry>);
 
-/// What the layers above have settled.
+/// The settings that layers of higher priority have set.
 #[derive(Clone, Default)]
-struct Above {
-    /// Settings that they name,
+struct Overrides {
+    /// Settings with a value, and switches set to true.
     on: BTreeSet<String>,
-    /// and switches that they leave off, which keeps nothing else out.
+    /// Switches set to false. They do not override the settings that they conflict with.
     off: BTreeSet<String>,
 }
 
-impl Above {
-    /// True if a setting, or one that it cannot stand beside, is named there.
-    fn settles(&self, command: &Command, arg: &Arg) -> bool {
+impl Overrides {
+    /// True if `arg`, or a setting that conflicts with it, is already set.
+    fn overrides(&self, command: &Command, arg: &Arg) -> bool {
         let excludes = |one: &Arg, other: &Arg| {
             command.get_arg_conflicts_with(one).iter().any(|excluded| excluded.get_id() == other.get_id())
         };
-        let is_settled = |other: &Arg| other.get_id() == arg.get_id() || excludes(arg, other) || excludes(other, arg);
-        self.off.contains(name(arg)) || all(command).any(|other| self.on.contains(name(other)) && is_settled(other))
+        let is_overridden =
+            |other: &Arg| other.get_id() == arg.get_id() || excludes(arg, other) || excludes(other, arg);
+        self.off.contains(name(arg)) || all(command).any(|other| self.on.contains(name(other)) && is_overridden(other))
     }
 }
 
 #[derive(Debug)]
-struct Said {
+struct Entry {
     setting: String,
-    /// As a flag that is given: `--listen=127.0.0.1:7600`, or `--dev`. None for a switch that is left off.
+    /// The equivalent flag: `--listen=127.0.0.1:7600` or `--dev`. `None` for a switch set to false.
     flag: Option<String>,
     origin: Origin,
 }
 
-/// The settings as a command of their own.
+/// A parser for the flags of `serve` only.
 pub fn command() -> Command {
     let mut command = expanding_paths(ServeArgs::augment_args(Command::new("serve")));
     command.build();
     command
 }
 
-/// Every setting: the flags that are no help, no secret and not the file itself.
+/// Every setting: all flags except hidden ones, `--config`, `--help`, `--version` and `--output`.
 pub fn all(command: &Command) -> impl Iterator<Item = &Arg> {
     command.get_arguments().filter(|arg| {
         let name = arg.get_long().unwrap_or("help");
@@ -122,13 +120,13 @@ pub fn is_switch(arg: &Arg) -> bool {
 }
 
 impl Layers {
-    /// What they say beside these flags, which are all that follows `serve`.
+    /// Loads the settings that are not overridden by `given`, the arguments after `serve`.
     ///
     /// # Errors
-    /// If the file cannot be read, or has a key that is no setting.
-    pub fn beside(given: &[OsString]) -> Result<Layers, Box<dyn Error>> {
+    /// If the file cannot be read or has an unknown key.
+    pub fn load(given: &[OsString]) -> Result<Layers, Box<dyn Error>> {
         let command = command();
-        // What is wrong with the flags is said when all of them are read.
+        // Errors in the flags are reported later, when all layers are parsed together.
         let flags = std::iter::once(OsString::from("serve")).chain(given.iter().cloned());
         let Ok(given) = command.clone().ignore_errors(true).try_get_matches_from(flags) else {
             return Ok(Layers::default());
@@ -138,7 +136,7 @@ impl Layers {
             None => file_from_environment()?,
         };
         let mut layers = Layers::default();
-        let mut above = Above::default();
+        let mut above = Overrides::default();
         for arg in all(&command) {
             if given.value_source(arg.get_id().as_str()) == Some(ValueSource::CommandLine) {
                 above.on.insert(name(arg).to_owned());
@@ -148,36 +146,36 @@ impl Layers {
         for arg in all(&command) {
             let variable = variable(name(arg));
             let Some(value) = std::env::var_os(&variable).filter(|value| !value.is_empty()) else { continue };
-            let value = value.into_string().map_err(|_| format!("{variable} is no text"))?;
+            let value = value.into_string().map_err(|_| format!("{variable} is not valid UTF-8"))?;
             environment.push((arg, value, Origin::Environment(variable)));
         }
         layers.add(&command, &mut above, environment)?;
         let Some(file) = file else { return Ok(layers) };
-        let mut said = Vec::new();
+        let mut entries = Vec::new();
         for (key, value) in read(&file)? {
             let arg = setting(&command, &key).map_err(|error| format!("{}: {error}", file.display()))?;
             let value = text(&value).ok_or_else(|| format!("{}: {key} takes one value", file.display()))?;
             if value.contains(char::REPLACEMENT_CHARACTER) {
                 return Err(format!("{}: the value of {key} is {NOT_UTF8}", file.display()).into());
             }
-            said.push((arg, value, Origin::File(file.clone())));
+            entries.push((arg, value, Origin::File(file.clone())));
         }
-        layers.add(&command, &mut above, said)?;
+        layers.add(&command, &mut above, entries)?;
         Ok(layers)
     }
 
-    /// Takes what one layer says, but for what is settled further up. Where it contradicts itself, that is for whoever reads the
-    /// flags to refuse.
+    /// Adds one layer, except for overridden settings. Conflicts within the layer are left for the flag parser to
+    /// report.
     fn add(
         &mut self,
         command: &Command,
-        above: &mut Above,
-        said: Vec<(&Arg, String, Origin)>,
+        above: &mut Overrides,
+        entries: Vec<(&Arg, String, Origin)>,
     ) -> Result<(), Box<dyn Error>> {
         let mut here = above.clone();
-        for (arg, value, origin) in said {
+        for (arg, value, origin) in entries {
             let setting = name(arg).to_owned();
-            if above.settles(command, arg) {
+            if above.overrides(command, arg) {
                 continue;
             }
             refuse_key(&format!("{origin}: {setting}"), &value)?;
@@ -185,11 +183,11 @@ impl Layers {
                 (false, _) => Some(format!("--{setting}={value}")),
                 (true, "true") => Some(format!("--{setting}")),
                 (true, "false") => None,
-                (true, _) => return Err(format!("{origin}: {setting} is true or false, not {value:?}").into()),
+                (true, _) => return Err(format!("{origin}: {setting} must be true or false, not {value:?}").into()),
             };
             let place = if flag.is_some() { &mut here.on } else { &mut here.off };
             place.insert(setting.clone());
-            self.0.push(Said { setting, flag, origin });
+            self.0.push(Entry { setting, flag, origin });
         }
         *above = here;
         Ok(())
@@ -197,27 +195,28 @@ impl Layers {
 
     /// As flags.
     pub fn flags(&self) -> impl Iterator<Item = OsString> {
-        self.0.iter().filter_map(|said| said.flag.clone().map(Into::into))
+        self.0.iter().filter_map(|entry| entry.flag.clone().map(Into::into))
     }
 
-    /// Where the settings come from that an error is about, for whoever looks for them among his flags.
-    pub fn blamed(&self, error: &str) -> String {
-        let mut blamed = String::new();
-        for Said { setting, origin, .. } in &self.0 {
+    /// Notes with the source of each setting that `error` mentions; the operator would not find them on the command
+    /// line.
+    pub fn origin_notes(&self, error: &str) -> String {
+        let mut origin_notes = String::new();
+        for Entry { setting, origin, .. } in &self.0 {
             let flag = format!("--{setting}");
             let is_named = error.split(|c: char| !c.is_ascii_alphanumeric() && c != '-').any(|word| word == flag);
             if is_named {
-                writeln!(blamed, "note: {setting} is from {origin}").expect("text takes all that is written");
+                writeln!(origin_notes, "note: {setting} is from {origin}").expect("writing to a String cannot fail");
             }
         }
-        blamed
+        origin_notes
     }
 
     /// Where a setting comes from.
     pub fn origin(&self, setting: &str, id: &str, matches: &ArgMatches) -> Origin {
-        let said = self.0.iter().find(|said| said.setting == setting);
-        match (said, matches.value_source(id)) {
-            (Some(said), _) => said.origin.clone(),
+        let entry = self.0.iter().find(|entry| entry.setting == setting);
+        match (entry, matches.value_source(id)) {
+            (Some(entry), _) => entry.origin.clone(),
             (None, Some(ValueSource::CommandLine)) => Origin::Flag,
             _ => Origin::Default,
         }
@@ -232,7 +231,7 @@ fn file_from_environment() -> Result<Option<PathBuf>, String> {
     expand_home(file.into()).map(Some).map_err(|why| format!("{variable}: {why}"))
 }
 
-/// The keys of a file and what it says of them.
+/// Parses a settings file.
 fn read(file: &Path) -> Result<toml::Table, Box<dyn Error>> {
     // `config show` asks twice, and a pipe can be read only once.
     static FIRST: OnceLock<(PathBuf, toml::Table)> = OnceLock::new();
@@ -268,24 +267,25 @@ fn setting<'c>(command: &'c Command, key: &str) -> Result<&'c Arg, String> {
 fn nearest<'c>(command: &'c Command, key: &str) -> Option<&'c str> {
     let alike = all(command).map(|arg| (strsim::jaro_winkler(key, name(arg)), name(arg)));
     let nearest = alike.max_by(|one, other| one.0.total_cmp(&other.0));
-    nearest.filter(|(alike, _)| *alike > ALIKE).map(|(_, nearest)| nearest)
+    nearest.filter(|(alike, _)| *alike > SIMILARITY_MIN).map(|(_, nearest)| nearest)
 }
 
-/// Says so where a variable has nearly the name of a setting. That is no reason to refuse: others may name theirs like ours.
-pub fn doubt_variables() {
+/// Warns about variables that resemble a setting. They are not errors, because other software may use the same prefix.
+pub fn warn_misspelt_variables() {
     let command = command();
     for (variable, value) in std::env::vars_os() {
-        let Some(suggested) = variable.to_str().and_then(|variable| meant(&command, variable)) else { continue };
+        let Some(suggested) = variable.to_str().and_then(|variable| suggestion(&command, variable)) else { continue };
         if !value.is_empty() {
-            tracing::warn!("{} is no setting, and not used; did you mean {suggested}?", variable.display());
+            tracing::warn!("{} is not a setting and is ignored; did you mean {suggested}?", variable.display());
         }
     }
 }
 
-/// The variable that whoever wrote this one may have meant.
-fn meant(command: &Command, given: &str) -> Option<String> {
+/// The variable of which `given` may be a misspelling.
+fn suggestion(command: &Command, given: &str) -> Option<String> {
     let key = given.strip_prefix("SERIATIM_")?.to_lowercase().replace('_', "-");
-    // Kubernetes tells every container of each service: SERIATIM_SERVICE_HOST, SERIATIM_PORT_7600_TCP and others.
+    // Kubernetes sets variables for each service in every container: SERIATIM_SERVICE_HOST, SERIATIM_PORT_7600_TCP and
+    // others.
     let is_of_a_service = key.contains("service-") || format!("-{key}-").contains("-port-");
     let is_known = OTHER_VARIABLES.contains(&key.as_str()) || all(command).any(|arg| name(arg) == key);
     if is_known || is_of_a_service { None } else { nearest(command, &key).map(variable) }
@@ -306,7 +306,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_misspelt_variable_is_doubted_and_those_of_others_are_not() {
+    fn only_misspelt_variables_get_a_suggestion() {
         let command = command();
         for (given, suggested) in [
             ("SERIATIM_LISETN", Some("SERIATIM_LISTEN")),
@@ -320,7 +320,7 @@ mod tests {
             ("SERIATIM_PEERS_PORT_7602_TCP", None),
             ("HOME", None),
         ] {
-            assert_eq!(meant(&command, given).as_deref(), suggested, "{given}");
+            assert_eq!(suggestion(&command, given).as_deref(), suggested, "{given}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `seriatim status`: how a server is.
+//! `seriatim status`: the state and alarms of a server.
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -45,14 +45,14 @@ struct Report {
     connections: u64,
     durable_lsn: u64,
     sequencer_time_ms: u64,
-    alarms: Vec<Raised>,
-    /// As `seriatim cluster status` tells it; none for a server of its own.
+    alarms: Vec<AlarmRow>,
+    /// The report of `seriatim cluster status`; `None` for a standalone server.
     cluster: Option<cluster::Report>,
-    /// None if nothing is open, if nobody leads, or if the client may not know of others.
+    /// `None` if no transaction is open, there is no leader, or the token lacks the role admin.
     oldest: Option<Oldest>,
 }
 
-/// The open transaction that began first, and whose it is.
+/// The oldest open transaction and its owner.
 #[derive(Serialize)]
 struct Oldest {
     tx: u64,
@@ -62,9 +62,9 @@ struct Oldest {
     label: Option<String>,
 }
 
-/// What somebody has to look after.
+/// An active alarm.
 #[derive(Serialize)]
-struct Raised {
+struct AlarmRow {
     name: &'static str,
     what: &'static str,
     next: &'static str,
@@ -75,8 +75,8 @@ pub fn run(args: &StatusArgs) -> Outcome {
     let client = args.target.connect()?;
     let address = client.address().to_string();
     let state = client.state()?;
-    let cluster = cluster::look(&args.target, &client)?;
-    let oldest = if cluster.is_led() { oldest(&client, state.server_time_ms) } else { None };
+    let cluster = cluster::fetch_status(&args.target, &client)?;
+    let oldest = if cluster.has_leader() { oldest(&client, state.server_time_ms) } else { None };
     let report = Report {
         address,
         version: state.version,
@@ -101,9 +101,9 @@ pub fn run(args: &StatusArgs) -> Outcome {
         alarms: state
             .alarms
             .active()
-            .map(|alarm| Raised { name: alarm.name(), what: alarm.what(), next: alarm.next_step() })
+            .map(|alarm| AlarmRow { name: alarm.name(), what: alarm.what(), next: alarm.next_step() })
             .collect(),
-        cluster: Some(cluster).filter(cluster::Report::is_one),
+        cluster: Some(cluster).filter(cluster::Report::is_cluster),
         oldest,
     };
     args.output.print(&report, text)?;
@@ -131,7 +131,7 @@ fn text(report: &Report, out: &mut dyn Write) -> io::Result<()> {
         escape(&report.address),
         duration(report.uptime_ms)
     )?;
-    writeln!(out, "store          {}", report.store)?;
+    writeln!(out, "sequencer ID   {}", report.store)?;
     writeln!(out, "log            {durable}: {}", escape(&report.storage))?;
     if let Some(cluster) = &report.cluster {
         writeln!(out, "cluster        {}", cluster.summary())?;
@@ -153,7 +153,7 @@ fn text(report: &Report, out: &mut dyn Write) -> io::Result<()> {
         .try_for_each(|alarm| writeln!(out, "ALARM          {}\n        next:  {}", alarm.what, alarm.next))
 }
 
-/// Milliseconds as people say them.
+/// Formats a duration, such as `1 min 5 s`.
 pub fn duration(ms: u64) -> String {
     let seconds = ms / 1000;
     match (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60) {

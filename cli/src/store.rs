@@ -1,4 +1,4 @@
-//! `seriatim store`: the registered stores, which say what they have cleaned.
+//! `seriatim store`: registered stores, and how far each has removed the writes of invalid transactions.
 
 use std::error::Error;
 use std::io::{self, Write};
@@ -9,23 +9,22 @@ use serde::Serialize;
 use seriatim_core::{RegisteredStore, StoreName, WritePointer};
 use seriatim_wire::CleanBound;
 
-use crate::confirm::ConsentArgs;
+use crate::confirm::ConfirmArgs;
 use crate::status::duration;
 use seriatim_console::output::{Outcome, OutputArgs, escape, parse_id, quoted};
 use seriatim_console::target::TargetArgs;
 
-/// The registered stores: what they have cleaned, and how far they may
 #[derive(Subcommand)]
 pub enum StoreCommand {
     /// List the registered stores
     Ls(PlainArgs),
-    /// Register a store: until it acknowledges, no invalid transaction is forgotten
+    /// Register a store: invalid transactions are then kept until it has cleaned them
     Register(NameArgs),
-    /// Take a store out, whose data is gone
+    /// Unregister a store whose data no longer exists
     Remove(RemoveArgs),
-    /// Show how far stores may clean now
+    /// Show the write pointer up to which stores may clean now
     CleanBound(PlainArgs),
-    /// Say that a store holds nothing of invalid transactions up to a bound, durably
+    /// Acknowledge that a store has durably removed all writes of invalid transactions up to a bound
     Ack(AckArgs),
 }
 
@@ -38,29 +37,26 @@ pub struct PlainArgs {
     output: OutputArgs,
 }
 
-/// Which store.
 #[derive(Args)]
 pub struct NameArgs {
-    /// The store's name, 1 to 64 bytes
+    /// Store name, 1 to 64 bytes
     #[arg(value_parser = name)]
     name: StoreName,
     #[command(flatten)]
     plain: PlainArgs,
 }
 
-/// Which store to take out.
 #[derive(Args)]
 pub struct RemoveArgs {
     #[command(flatten)]
     store: NameArgs,
     #[command(flatten)]
-    consent: ConsentArgs,
+    confirm: ConfirmArgs,
 }
 
-/// What was cleaned.
 #[derive(Args)]
 pub struct AckArgs {
-    /// The store's name
+    /// Store name
     #[arg(value_parser = name)]
     name: StoreName,
     /// The bound that `clean-bound` showed before the store was cleaned: a write pointer, `clean_bound_str` in JSON output
@@ -69,21 +65,20 @@ pub struct AckArgs {
     #[command(flatten)]
     plain: PlainArgs,
     #[command(flatten)]
-    consent: ConsentArgs,
+    confirm: ConfirmArgs,
 }
 
-/// A store, for people and programs.
+/// A registered store in a report.
 #[derive(Serialize)]
 pub struct StoreRow {
     name: String,
     bound: u64,
     registered_ms: u64,
-    /// `None` if it never has.
+    /// `None` if the store has never acknowledged a bound.
     acknowledged_ms: Option<u64>,
 }
 
 impl StoreRow {
-    /// The row of a store.
     pub fn of(name: &StoreName, store: &RegisteredStore) -> StoreRow {
         let RegisteredStore { bound, registered_ms, acknowledged_ms } = *store;
         let acknowledged_ms = (acknowledged_ms > 0).then_some(acknowledged_ms);
@@ -91,7 +86,7 @@ impl StoreRow {
     }
 }
 
-/// How far stores may clean, for people and programs.
+/// The bounds up to which stores may clean.
 #[derive(Clone, Copy, Serialize)]
 pub struct Bounds {
     clean_bound: u64,
@@ -136,9 +131,13 @@ pub fn run(command: &StoreCommand) -> Outcome {
             let report = Changed { name: args.name.to_string(), changed };
             args.plain.output.print(&report, |report, out| match report.changed {
                 true => {
-                    writeln!(out, "registered {}; nothing is forgotten until it acknowledges", quoted(&report.name))
+                    writeln!(
+                        out,
+                        "registered {}; invalid transactions are kept until it has cleaned them",
+                        quoted(&report.name)
+                    )
                 }
-                false => writeln!(out, "{} was registered before", quoted(&report.name)),
+                false => writeln!(out, "{} is already registered", quoted(&report.name)),
             })?;
             Ok(ExitCode::SUCCESS)
         }
@@ -164,16 +163,16 @@ fn list(args: &PlainArgs) -> Outcome {
 fn remove(args: &RemoveArgs) -> Outcome {
     let (name, plain) = (&args.store.name, &args.store.plain);
     let what = format!(
-        "what {} has not cleaned may be forgotten, and would be read there as if it had committed: right if its data is gone",
+        "uncleaned writes of invalid transactions in {} could become visible; this is safe if its data is gone",
         quoted(name.as_str())
     );
-    if let Some(outcome) = args.consent.withheld(&what, plain.output) {
+    if let Some(outcome) = args.confirm.unless_confirmed(&what, plain.output) {
         return outcome;
     }
     let changed = plain.target.connect()?.remove_store(name)?;
     let report = Changed { name: name.to_string(), changed };
     plain.output.print(&report, |report, out| match report.changed {
-        true => writeln!(out, "took {} out", quoted(&report.name)),
+        true => writeln!(out, "removed {}", quoted(&report.name)),
         false => writeln!(out, "nothing was done: {} was not registered", quoted(&report.name)),
     })?;
     Ok(ExitCode::SUCCESS)
@@ -181,11 +180,11 @@ fn remove(args: &RemoveArgs) -> Outcome {
 
 fn acknowledge(args: &AckArgs) -> Outcome {
     let what = format!(
-        "what {} still holds of invalid transactions up to {} would be read as if it had committed: right if it was cleaned",
+        "writes that remain in {} from invalid transactions up to {} would become visible; this is safe if it was cleaned",
         quoted(args.name.as_str()),
         args.bound
     );
-    if let Some(outcome) = args.consent.withheld(&what, args.plain.output) {
+    if let Some(outcome) = args.confirm.unless_confirmed(&what, args.plain.output) {
         return outcome;
     }
     let client = args.plain.target.connect()?;
@@ -195,7 +194,13 @@ fn acknowledge(args: &AckArgs) -> Outcome {
     let bound = report.stores.iter().find(|(name, _)| *name == args.name).map_or(0, |(_, store)| store.bound.0);
     let report = Acknowledged { name: args.name.to_string(), bound, invalid: report.invalid };
     args.plain.output.print(&report, |report, out| {
-        writeln!(out, "{} is clean up to {}; {} left invalid", quoted(&report.name), report.bound, report.invalid)
+        writeln!(
+            out,
+            "{} is clean up to {}; {} invalid transactions remain",
+            quoted(&report.name),
+            report.bound,
+            report.invalid
+        )
     })?;
     Ok(ExitCode::SUCCESS)
 }
@@ -209,13 +214,13 @@ pub fn bounds_text(bounds: &Bounds, out: &mut dyn Write) -> io::Result<()> {
 /// Writes stores as a table.
 pub fn stores_text(stores: &[StoreRow], now_ms: u64, out: &mut dyn Write) -> io::Result<()> {
     if stores.is_empty() {
-        return writeln!(out, "no store is registered: no invalid transaction is forgotten by itself");
+        return writeln!(out, "no store is registered: invalid transactions are not forgotten automatically");
     }
     let ago = |ms: u64| format!("{} ago", duration(now_ms.saturating_sub(ms)));
     writeln!(out, "{:<24} {:<20} {:<18} acknowledged", "store", "clean up to", "registered")?;
     for row in stores {
         let acknowledged = row.acknowledged_ms.map_or("never".to_owned(), ago);
-        // A name is anybody's choice, and must not act on the operator's terminal.
+        // Names are untrusted and must not control the operator's terminal.
         let name = escape(&row.name);
         writeln!(out, "{name:<24} {:<20} {:<18} {acknowledged}", row.bound, ago(row.registered_ms))?;
     }

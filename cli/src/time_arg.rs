@@ -1,5 +1,5 @@
-//! Moments as operators write them: `2026-12-18T21:00:00Z`, `2026-12-18 21:00` where the machine is, `10 min ago`, `now-1h30m`,
-//! or milliseconds since the Unix epoch.
+//! Times as arguments: `2026-12-18T21:00:00Z`, `2026-12-18 21:00` in local time, `10 min ago`, `now-1h30m`, or
+//! milliseconds since the Unix epoch.
 
 use std::str::FromStr;
 
@@ -11,28 +11,28 @@ use seriatim_core::WritePointer;
 /// Smallest number, other than 0, that is taken as milliseconds: September 2001. Smaller ones are seconds or dates by mistake.
 const MS_MIN: u64 = 1_000_000_000_000;
 
-/// Why a text is no moment.
+/// An invalid time argument.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum MomentError {
-    /// It is written in none of the ways that are known.
+pub enum TimeArgError {
+    /// The text matches no supported format.
     #[error(
-        "{0:?} is no moment: write 2026-12-18T21:00:00Z, \"2026-12-18 21:00\" for local time, \"10 min ago\", now, now-1h30m, or \
+        "{0:?} is not a time: write 2026-12-18T21:00:00Z, \"2026-12-18 21:00\" for local time, \"10 min ago\", now, now-1h30m, or \
          milliseconds since 1970"
     )]
-    NotAMoment(String),
-    /// After `now`, and after each unit, comes a sign, a number or the end.
-    #[error("{0:?} stands where + or - and a number should")]
+    UnknownFormat(String),
+    /// `now` is followed by something other than a sign.
+    #[error("expected + or - and a number, found {0:?}")]
     NoSign(String),
-    /// A sign is followed by a number, and a number by its unit.
-    #[error("{0:?} is no span of time: write numbers with their units, like 1h30m")]
+    /// A sign lacks its number, or a number its unit.
+    #[error("{0:?} is not a duration: write numbers with their units, like 1h30m")]
     NoNumber(String),
     /// The unit is not known.
-    #[error("{0:?} is no unit of time: d, h, m and s are")]
+    #[error("{0:?} is not a time unit: use d, h, m or s")]
     UnknownUnit(char),
-    /// Past the last write pointer, or more than can be counted.
+    /// The time is past the last write pointer, or overflows.
     #[error(
-        "{0:?} is no time that a transaction can begin at; a number counts milliseconds (13 digits), not microseconds \
-         or nanoseconds, and is no write pointer"
+        "{0:?} is out of range; a number counts milliseconds (13 digits), not microseconds \
+         or nanoseconds, and is not a write pointer"
     )]
     OutOfRange(String),
     /// A number with too few digits for milliseconds.
@@ -42,52 +42,52 @@ pub enum MomentError {
     TooSmall(u64),
 }
 
-/// A moment, which may depend on what time it is.
+/// An absolute or relative time.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum Moment {
+pub enum TimeArg {
     /// In ms since the Unix epoch.
     At(u64),
-    /// So many ms after now, or before.
-    AroundNow(i128),
+    /// Signed offset from now, in ms.
+    Relative(i128),
 }
 
-impl FromStr for Moment {
-    type Err = MomentError;
+impl FromStr for TimeArg {
+    type Err = TimeArgError;
 
-    fn from_str(text: &str) -> Result<Moment, MomentError> {
+    fn from_str(text: &str) -> Result<TimeArg, TimeArgError> {
         if !text.is_empty() && text.bytes().all(|byte| byte.is_ascii_digit()) {
             let ms = text.parse().ok().filter(|ms| *ms <= WritePointer::MAX.ms_since_epoch());
             return match ms {
-                Some(number @ 1..MS_MIN) => Err(MomentError::TooSmall(number)),
-                Some(ms) => Ok(Moment::At(ms)),
-                None => Err(MomentError::OutOfRange(text.to_owned())),
+                Some(number @ 1..MS_MIN) => Err(TimeArgError::TooSmall(number)),
+                Some(ms) => Ok(TimeArg::At(ms)),
+                None => Err(TimeArgError::OutOfRange(text.to_owned())),
             };
         }
         let Some(mut rest) = text.strip_prefix("now") else {
-            return date(text).or_else(|| ago(text)).ok_or_else(|| MomentError::NotAMoment(text.to_owned()));
+            return date(text).or_else(|| ago(text)).ok_or_else(|| TimeArgError::UnknownFormat(text.to_owned()));
         };
         let mut distance = 0;
         while !rest.is_empty() {
             let sign = match rest.as_bytes()[0] {
                 b'+' => 1,
                 b'-' => -1,
-                _ => return Err(MomentError::NoSign(rest.to_owned())),
+                _ => return Err(TimeArgError::NoSign(rest.to_owned())),
             };
             let end = rest[1..].find(['+', '-']).map_or(rest.len(), |end| end + 1);
             distance += sign * i128::from(span_ms(&rest[1..end])?);
             rest = &rest[end..];
         }
-        Ok(Moment::AroundNow(distance))
+        Ok(TimeArg::Relative(distance))
     }
 }
 
-impl Moment {
-    /// The first pointer of this moment, given what time it is in ms since the Unix epoch. A moment before 1970 counts as
-    /// its start, and one past the last pointer as that.
+impl TimeArg {
+    /// The first pointer of this time, clamped to the range from 1970 to the last pointer. `now_ms` counts from the
+    /// Unix epoch.
     pub fn pointer(self, now_ms: u64) -> WritePointer {
         WritePointer::at_ms(match self {
-            Moment::At(ms) => ms,
-            Moment::AroundNow(distance) => {
+            TimeArg::At(ms) => ms,
+            TimeArg::Relative(distance) => {
                 let last = i128::from(WritePointer::MAX.ms_since_epoch());
                 u64::try_from((i128::from(now_ms) + distance).clamp(0, last)).expect("it was clamped")
             }
@@ -95,23 +95,23 @@ impl Moment {
     }
 }
 
-/// Reads a date and time, which is that of this machine if it does not say otherwise.
-fn date(text: &str) -> Option<Moment> {
+/// Parses a date and time; the default zone is the system's.
+fn date(text: &str) -> Option<TimeArg> {
     let local = || TimeZone::system().to_timestamp(text.parse::<DateTime>().ok()?).ok();
     let timestamp = text.parse::<Timestamp>().ok().or_else(local)?;
-    u64::try_from(timestamp.as_millisecond()).ok().map(Moment::At)
+    u64::try_from(timestamp.as_millisecond()).ok().map(TimeArg::At)
 }
 
-/// Reads how long ago something was, like `10 min ago`.
-fn ago(text: &str) -> Option<Moment> {
+/// Parses a time such as `10 min ago`.
+fn ago(text: &str) -> Option<TimeArg> {
     let span: Span = text.ends_with("ago").then(|| text.parse().ok())??;
     let distance = span.to_duration(SpanRelativeTo::days_are_24_hours()).ok()?;
-    Some(Moment::AroundNow(distance.as_millis()))
+    Some(TimeArg::Relative(distance.as_millis()))
 }
 
-/// Reads a span of time, like `1h30m`, in ms.
-fn span_ms(text: &str) -> Result<u64, MomentError> {
-    let no_number = || MomentError::NoNumber(text.to_owned());
+/// Parses a duration such as `1h30m` into ms.
+fn span_ms(text: &str) -> Result<u64, TimeArgError> {
+    let no_number = || TimeArgError::NoNumber(text.to_owned());
     let (mut rest, mut sum) = (text, 0u64);
     while !rest.is_empty() || text.is_empty() {
         let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
@@ -122,16 +122,16 @@ fn span_ms(text: &str) -> Result<u64, MomentError> {
             'm' => 60_000,
             'h' => 3_600_000,
             'd' => 86_400_000,
-            other => return Err(MomentError::UnknownUnit(other)),
+            other => return Err(TimeArgError::UnknownUnit(other)),
         };
-        let out_of_range = || MomentError::OutOfRange(text.to_owned());
+        let out_of_range = || TimeArgError::OutOfRange(text.to_owned());
         sum = number.checked_mul(unit_ms).and_then(|ms| sum.checked_add(ms)).ok_or_else(out_of_range)?;
         rest = &rest[digits + unit.len_utf8()..];
     }
     Ok(sum)
 }
 
-/// A moment in ms since the Unix epoch, as people read it.
+/// Formats ms since the Unix epoch as RFC 3339, in UTC.
 pub fn utc(ms: u64) -> String {
     let timestamp = i64::try_from(ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
     timestamp.map_or_else(|| format!("{ms} ms"), |timestamp| timestamp.to_string())
@@ -148,7 +148,7 @@ mod tests {
     const D: u64 = 24 * H;
 
     #[test]
-    fn moments_are_numbers_or_lie_around_now() {
+    fn absolute_and_relative_times_parse() {
         let moments = [
             ("1234567890000", 1_234_567_890_000),
             ("0", 0),
@@ -170,31 +170,31 @@ mod tests {
             ("2026-09-21 16:13:20+02", NOW),
         ];
         for (text, expected) in moments {
-            let moment: Moment = text.parse().unwrap();
+            let moment: TimeArg = text.parse().unwrap();
             assert_eq!(moment.pointer(NOW), WritePointer::at_ms(expected), "{text}");
         }
-        assert_eq!("now-30000d".parse::<Moment>().unwrap().pointer(NOW), WritePointer(0), "before 1970");
+        assert_eq!("now-30000d".parse::<TimeArg>().unwrap().pointer(NOW), WritePointer(0), "before 1970");
         assert_eq!(span_ms("1h3m"), Ok(3_780 * S));
     }
 
     #[test]
-    fn a_date_without_a_zone_is_that_of_this_machine() {
+    fn date_without_a_zone_is_local_time() {
         let local = Timestamp::from_millisecond(NOW as i64).unwrap().to_zoned_datetime(TimeZone::system());
         let text = local.datetime().to_string();
-        assert_eq!(text.parse(), Ok(Moment::At(NOW)));
-        assert_eq!(text.replace('T', " ").parse(), Ok(Moment::At(NOW)));
+        assert_eq!(text.parse(), Ok(TimeArg::At(NOW)));
+        assert_eq!(text.replace('T', " ").parse(), Ok(TimeArg::At(NOW)));
     }
 
     #[test]
-    fn what_is_no_moment_says_why() {
-        use MomentError::*;
+    fn invalid_time_reports_the_cause() {
+        use TimeArgError::*;
         let text = str::to_owned;
         let refused = [
-            ("", NotAMoment(text(""))),
-            ("yesterday", NotAMoment(text("yesterday"))),
-            ("-5", NotAMoment(text("-5"))),
-            ("1h3m", NotAMoment(text("1h3m"))),
-            ("NOW", NotAMoment(text("NOW"))),
+            ("", UnknownFormat(text(""))),
+            ("yesterday", UnknownFormat(text("yesterday"))),
+            ("-5", UnknownFormat(text("-5"))),
+            ("1h3m", UnknownFormat(text("1h3m"))),
+            ("NOW", UnknownFormat(text("NOW"))),
             ("now 6h", NoSign(text(" 6h"))),
             ("now/1d", NoSign(text("/1d"))),
             ("now6h", NoSign(text("6h"))),
@@ -211,11 +211,11 @@ mod tests {
             ("1790000000", TooSmall(1_790_000_000)),
             ("202612182100", TooSmall(202_612_182_100)),
             ("1790000000000000", OutOfRange(text("1790000000000000"))),
-            // A write pointer where a time is meant would forget everything.
+            // A write pointer taken for a time would truncate all invalid transactions.
             ("1790000000000000001", OutOfRange(text("1790000000000000001"))),
         ];
         for (text, expected) in refused {
-            assert_eq!(text.parse::<Moment>(), Err(expected), "{text:?}");
+            assert_eq!(text.parse::<TimeArg>(), Err(expected), "{text:?}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! `seriatim token`: what clients show to a server that asks who they are.
+//! `seriatim token`: creates authentication tokens.
 
 use std::process::ExitCode;
 
@@ -10,20 +10,18 @@ use seriatim_wire::Role;
 
 use seriatim_console::output::{Outcome, OutputArgs, restrict_output_file};
 
-/// Tokens, by which a server knows its clients
 #[derive(Subcommand)]
 pub enum TokenCommand {
-    /// Make a random token, and the line by which a server knows it
+    /// Generate a random token, and its line for the server's tokens file
     New(NewArgs),
 }
 
-/// What it is for.
 #[derive(Args)]
 pub struct NewArgs {
-    /// What it allows
+    /// Role that the token grants
     #[arg(long, value_enum, default_value_t = RoleName::Client)]
     role: RoleName,
-    /// Whose it is, for people
+    /// Name of the token's owner, for operators
     #[arg(long, value_parser = name)]
     name: String,
     #[command(flatten)]
@@ -32,15 +30,15 @@ pub struct NewArgs {
 
 #[derive(Clone, Copy, ValueEnum)]
 enum RoleName {
-    /// To run transactions
+    /// May run transactions
     Client,
-    /// And to see and end those of others, to forget and to reset
+    /// May also list and end other clients' transactions, and run admin operations such as truncate and reset
     Admin,
 }
 
-/// The two halves of a token.
+/// A token, and the line with its hash.
 #[derive(Serialize)]
-struct Made {
+struct NewToken {
     token: String,
     line: String,
 }
@@ -53,20 +51,22 @@ pub fn run(command: &TokenCommand) -> Outcome {
         RoleName::Admin => Role::Admin,
     };
     let mut bytes = [0; 32];
-    // So few come at once, or not at all.
+    // `getrandom` never returns a short count for 32 bytes.
     let count = getrandom(&mut bytes, GetRandomFlags::empty())?;
     assert_eq!(count, bytes.len(), "the system gave {count} random bytes");
     let token: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
-    let made = Made { line: Tokens::line(role, &args.name, &token), token };
+    let made = NewToken { line: Tokens::line(role, &args.name, &token), token };
     restrict_output_file();
     args.output.print(&made, |made, out| {
         writeln!(out, "for the client, in SERIATIM_TOKEN or a file for --token-file:\n{}", made.token)?;
-        writeln!(out, "for the server, in the file of `serve --tokens`, which it reads again on SIGHUP:\n{}", made.line)
+        writeln!(out, "for the server, in the file of `serve --tokens`, which it reloads on SIGHUP:\n{}", made.line)
     })?;
     Ok(ExitCode::SUCCESS)
 }
 
 fn name(text: &str) -> Result<String, String> {
     let is_word = !text.is_empty() && text.len() <= 64 && text.chars().all(|c| c.is_ascii_graphic() && c != '#');
-    is_word.then(|| text.to_owned()).ok_or_else(|| "one word of up to 64 letters, digits and signs".to_owned())
+    is_word
+        .then(|| text.to_owned())
+        .ok_or_else(|| "expected 1 to 64 printable ASCII characters, without spaces or #".to_owned())
 }

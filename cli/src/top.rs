@@ -1,4 +1,4 @@
-//! `seriatim top`: a server, live in a terminal. It shows what the page at the admin port shows, from the same numbers.
+//! `seriatim top`: a terminal dashboard with the same data as the admin port's live page.
 
 mod reading;
 mod screen;
@@ -22,10 +22,10 @@ use source::Source;
 const ADMIN_DEFAULT: &str = "127.0.0.1:7601";
 const ADDR_DEFAULT: &str = "127.0.0.1:7600";
 
-/// Watch a server, live
+/// Monitor a server in the terminal
 ///
-/// Shows rates, latencies, syncs, what is open and for how long, and what somebody has to look after. `q` ends it. Where the output
-/// is no terminal, a line is printed for each look.
+/// Shows rates, latencies, syncs, the oldest open transactions and alarms. Press `q` to quit. If the output is not a
+/// terminal, it prints one line per sample.
 ///
 /// Latencies, syncs and conflicts come from the admin port only. Without --addr and --admin it tries 127.0.0.1:7601, then
 /// 127.0.0.1:7600.
@@ -37,25 +37,25 @@ pub struct TopArgs {
     /// The server's admin port, HOST:PORT, in place of --addr: adds latencies, syncs and conflicts. `seriatim serve` prints it
     #[arg(long, value_name = "ADDR")]
     admin: Option<String>,
-    /// Seconds between two looks
+    /// Seconds between samples
     #[arg(long, value_name = "S", default_value_t = 1.0, value_parser = seconds)]
     every_secs: f64,
-    /// End after so many looks
-    #[arg(long, value_name = "N")]
-    looks: Option<u64>,
+    /// Exit after N samples [default: run until interrupted]
+    #[arg(long, alias = "looks", value_name = "N")]
+    samples: Option<u64>,
 }
 
 fn seconds(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(seconds) if (0.1..=3600.0).contains(&seconds) => Ok(seconds),
-        _ => Err("a number of seconds from 0.1 to 3600".to_owned()),
+        _ => Err("expected a number of seconds from 0.1 to 3600".to_owned()),
     }
 }
 
 /// The source that the arguments name, and its first sample.
 fn open(args: &TopArgs) -> Result<(Source<'_>, Status), String> {
     fn sampled(mut source: Source<'_>) -> Result<(Source<'_>, Status), String> {
-        source.look().map(|(status, _)| (source, status))
+        source.sample().map(|(status, _)| (source, status))
     }
     match (&args.admin, args.target.server.addr.as_str()) {
         (Some(admin), _) => sampled(Source::admin(admin)).map_err(|error| {
@@ -86,12 +86,12 @@ fn watch(
     every: Duration,
     terminal: &mut ratatui::DefaultTerminal,
 ) -> io::Result<()> {
-    let (mut screen, mut before, mut looks) = (Screen::new(source.address), (first, Instant::now()), 0);
-    // The first one has nothing to be compared with: the next comes soon.
+    let (mut screen, mut before, mut samples) = (Screen::new(source.address), (first, Instant::now()), 0);
+    // Rates need two samples, so take the second one early.
     let mut due = Instant::now() + every.min(Duration::from_millis(300));
     loop {
         terminal.draw(|frame| screen.draw(frame))?;
-        if args.looks.is_some_and(|max| looks >= max) {
+        if args.samples.is_some_and(|max| samples >= max) {
             return Ok(());
         }
         if event::poll(due.saturating_duration_since(Instant::now()))? {
@@ -104,12 +104,12 @@ fn watch(
             }
         }
         due = Instant::now() + every;
-        looks += 1;
-        match source.look() {
-            Ok((told, oldest)) => {
+        samples += 1;
+        match source.sample() {
+            Ok((status, oldest)) => {
                 let at = Instant::now();
-                screen.show(Reading::between(&before.0, &told, at - before.1), &told, oldest);
-                before = (told, at);
+                screen.show(Reading::between(&before.0, &status, at - before.1), &status, oldest);
+                before = (status, at);
             }
             Err(error) => screen.miss(error),
         }
@@ -118,11 +118,11 @@ fn watch(
 
 fn print_lines(args: &TopArgs, source: &mut Source<'_>, first: Status, every: Duration) -> Result<(), Box<dyn Error>> {
     let (mut before, mut at) = (first, Instant::now());
-    for _ in 0..args.looks.unwrap_or(u64::MAX) {
+    for _ in 0..args.samples.unwrap_or(u64::MAX) {
         std::thread::sleep(every);
-        let (told, _) = source.look()?;
-        let reading = Reading::between(&before, &told, at.elapsed());
-        (before, at) = (told, Instant::now());
+        let (status, _) = source.sample()?;
+        let reading = Reading::between(&before, &status, at.elapsed());
+        (before, at) = (status, Instant::now());
         if let Err(error) = writeln!(io::stdout(), "{}", escape(&reading.line(&before))) {
             return stdout_result(Err(error));
         }

@@ -1,4 +1,4 @@
-//! `seriatim ts`: timestamps and write pointers, which are numbers of the same kind.
+//! `seriatim ts`: timestamps and write pointers, which share one number space.
 
 use std::process::ExitCode;
 
@@ -8,25 +8,23 @@ use serde::Serialize;
 use seriatim_core::{POINTERS_PER_MS, WritePointer};
 use seriatim_net::{Clock, SystemClock};
 
-use crate::time_arg::Moment;
+use crate::time_arg::TimeArg;
 use seriatim_console::output::{Outcome, OutputArgs, parse_id};
 use seriatim_console::target::TargetArgs;
 
-/// Timestamps: numbers that are unique, grow, and tell when they were taken
 #[derive(Subcommand)]
 pub enum TsCommand {
-    /// Take some from a server
+    /// Get unique, increasing timestamps from a server
     Get(GetArgs),
-    /// Say when a timestamp or a write pointer was handed out
+    /// Show the time at which a timestamp or write pointer was issued
     Decode(DecodeArgs),
-    /// Say which one is the first of a moment
+    /// Show the first timestamp of a given time
     Encode(EncodeArgs),
 }
 
-/// How many.
 #[derive(Args)]
 pub struct GetArgs {
-    /// How many; they are neighbours
+    /// Number of consecutive timestamps
     #[arg(short = 'n', long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=1 << 20))]
     count: u64,
     #[command(flatten)]
@@ -35,22 +33,20 @@ pub struct GetArgs {
     output: OutputArgs,
 }
 
-/// Which one.
 #[derive(Args)]
 pub struct DecodeArgs {
-    /// The number
+    /// Timestamp or write pointer
     #[arg(value_name = "TS", value_parser = timestamp)]
     timestamp: u64,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// Which moment.
 #[derive(Args)]
 pub struct EncodeArgs {
     /// now, now-7d, 2026-12-18T21:00:00Z, or milliseconds since 1970
     #[arg(value_name = "TIME", allow_hyphen_values = true)]
-    moment: Moment,
+    moment: TimeArg,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -66,7 +62,7 @@ struct Decoded {
     timestamp: u64,
     time: String,
     ms_since_epoch: u64,
-    /// Which one of its millisecond, from 0.
+    /// Index within the millisecond, from 0.
     place: u64,
 }
 

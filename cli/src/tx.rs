@@ -1,4 +1,4 @@
-//! `seriatim tx`: look at transactions, and end them.
+//! `seriatim tx`: lists, inspects, aborts and invalidates transactions.
 
 use std::error::Error;
 use std::io::{self, Write};
@@ -10,29 +10,27 @@ use seriatim_client::Client;
 use seriatim_core::{InvalidCause, Kind, Status, WritePointer};
 use seriatim_wire::{ListKind, ListRequest, TransactionInfo};
 
-use crate::confirm::ConsentArgs;
+use crate::confirm::ConfirmArgs;
 use crate::conflicts::{self, ConflictsArgs};
 use crate::invalid::guard;
 use crate::status::duration;
 use seriatim_console::output::{Outcome, OutputArgs, note, parse_id, quoted};
 use seriatim_console::target::TargetArgs;
 
-/// Look at transactions, and end them
 #[derive(Subcommand)]
 pub enum TxCommand {
     /// List the open transactions, or the invalid ones
     Ls(LsArgs),
-    /// Show where one transaction stands
-    Show(OneArgs),
-    /// Show which change ids most conflicts are about
+    /// Show the status of a transaction
+    Show(TxArgs),
+    /// Show the change IDs (key hashes) with the most conflicts
     Conflicts(ConflictsArgs),
     /// Abort a transaction whose writes were rolled back, or that wrote nothing: writes that remain become visible. If in doubt, invalidate
     Abort(AbortArgs),
-    /// Invalidate a transaction whose writes may stand: they stay excluded
+    /// Invalidate a transaction whose writes may remain in a store: they stay invisible
     Invalidate(EndArgs),
 }
 
-/// Which to list.
 #[derive(Args)]
 pub struct LsArgs {
     #[command(flatten)]
@@ -42,25 +40,23 @@ pub struct LsArgs {
     invalid: bool,
 }
 
-/// Which part of a list.
 #[derive(Args)]
 pub struct PageArgs {
     #[command(flatten)]
     target: TargetArgs,
-    /// Start behind this transaction
+    /// Start the list after this transaction
     #[arg(long, value_name = "TX", default_value_t = 0, value_parser = parse_id)]
     after: u64,
-    /// List no more than this many
+    /// List at most N transactions
     #[arg(long, value_name = "N", default_value_t = 1000)]
     max: usize,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// Which transaction.
 #[derive(Args)]
-pub struct OneArgs {
-    /// The transaction: its write pointer, `tx_str` in JSON output
+pub struct TxArgs {
+    /// Write pointer of the transaction (`tx_str` in JSON output)
     #[arg(value_parser = pointer)]
     pub tx: u64,
     #[command(flatten)]
@@ -69,16 +65,14 @@ pub struct OneArgs {
     pub output: OutputArgs,
 }
 
-/// Which transaction to end.
 #[derive(Args)]
 pub struct EndArgs {
     #[command(flatten)]
-    one: OneArgs,
+    one: TxArgs,
     #[command(flatten)]
-    consent: ConsentArgs,
+    confirm: ConfirmArgs,
 }
 
-/// Which transaction to abort.
 #[derive(Args)]
 pub struct AbortArgs {
     #[command(flatten)]
@@ -103,7 +97,7 @@ struct Row {
 #[derive(Serialize)]
 struct List {
     transactions: Vec<Row>,
-    /// There are more behind the last one.
+    /// True if more transactions follow the last one.
     more: bool,
 }
 
@@ -127,7 +121,7 @@ struct Shown {
     open: Option<OpenReport>,
 }
 
-/// What is known of a transaction only while it is open.
+/// The details that are known only while a transaction is open.
 #[derive(Serialize)]
 struct OpenReport {
     kind: &'static str,
@@ -166,7 +160,7 @@ impl From<Status> for StatusReport {
     }
 }
 
-/// Why a transaction is invalid, for people.
+/// The name of a cause, in text and JSON output.
 pub fn cause_name(cause: InvalidCause) -> &'static str {
     match cause {
         InvalidCause::Asked => "asked for",
@@ -193,7 +187,7 @@ pub fn kind_name(kind: Kind) -> &'static str {
     if kind == Kind::Long { "LONG" } else { "SHORT" }
 }
 
-/// Reads a write pointer.
+/// Parses a write pointer.
 pub fn pointer(text: &str) -> Result<u64, String> {
     match parse_id(text)? {
         pointer @ 1.. => Ok(pointer),
@@ -208,13 +202,12 @@ pub fn run(command: &TxCommand) -> Outcome {
         TxCommand::Show(args) => show(args),
         TxCommand::Conflicts(args) => conflicts::run(args),
         TxCommand::Abort(args) => {
-            let what =
-                "what it wrote would be read as if it had committed: right if that was rolled back, or is nothing";
+            let what = "its remaining writes would become visible; this is safe if it rolled back or wrote nothing";
             end(&args.end, what, !args.force, |client, tx| client.abort(tx))
         }
         TxCommand::Invalidate(args) => {
             let what =
-                "it could not commit any more, and what it wrote would stay excluded until all stores have cleaned";
+                "it could no longer commit, and its writes would stay excluded until all stores have cleaned them";
             end(args, what, false, |client, tx| {
                 client.invalidate(tx)?;
                 client.status(tx)
@@ -239,11 +232,11 @@ pub fn list(args: &PageArgs, kind: ListKind) -> Outcome {
     Ok(ExitCode::SUCCESS)
 }
 
-fn show(args: &OneArgs) -> Outcome {
+fn show(args: &TxArgs) -> Outcome {
     let client = args.target.connect()?;
     let tx = WritePointer(args.tx);
     let status = client.status(tx)?;
-    be_handed_out(&client, tx, status)?;
+    require_issued(&client, tx, status)?;
     let mut shown = Shown { tx: tx.0, status: status.into(), born_ms: tx.ms_since_epoch(), open: None };
     if matches!(status, Status::Open | Status::Refused) {
         shown.open = find(&client, ListKind::Open, tx)?.map(|entry| row(&entry).open);
@@ -296,16 +289,16 @@ fn list_text(list: &List, invalid: bool, out: &mut dyn Write) -> io::Result<()> 
         writeln!(out, "{:<20} {:<6} {:<12} {}{more}{label}", row.tx, row.open.kind, expires, row.status)?;
     }
     if list.more {
-        writeln!(out, "… and more; go on with --after {}", list.transactions.last().map_or(0, |row| row.tx))?;
+        writeln!(out, "… and more; continue with --after {}", list.transactions.last().map_or(0, |row| row.tx))?;
     }
     Ok(())
 }
 
-/// Says so where a number was never given to anybody.
-fn be_handed_out(client: &Client, tx: WritePointer, status: Status) -> Result<(), Box<dyn Error>> {
+/// Fails if the pointer has not been issued yet.
+fn require_issued(client: &Client, tx: WritePointer, status: Status) -> Result<(), Box<dyn Error>> {
     match status != Status::Forgotten || tx < client.state()?.next_pointer {
         true => Ok(()),
-        false => Err(format!("{tx} was never handed out: `seriatim tx ls` names who is open").into()),
+        false => Err(format!("{tx} was never issued: `seriatim tx ls` lists the open transactions").into()),
     }
 }
 
@@ -347,32 +340,32 @@ pub fn find(
     Ok(page.entries.into_iter().find(|entry| entry.tx == tx))
 }
 
-/// Ends a transaction on an operator's word. Exit code 1 if it had committed: then there is nothing to end.
+/// Ends a transaction, after confirmation. Exit code 1 if it has already committed.
 fn end(
     args: &EndArgs,
     what: &str,
     checks_stores: bool,
     ask: impl FnOnce(&Client, WritePointer) -> Result<Status, seriatim_client::Error>,
 ) -> Outcome {
-    let OneArgs { tx, target, output } = &args.one;
+    let TxArgs { tx, target, output } = &args.one;
     let tx = WritePointer(*tx);
     let client = target.connect()?;
     let has_committed = |status| matches!(status, Status::Committed(_) | Status::Recorded);
     let mut status = client.status(tx)?;
-    be_handed_out(&client, tx, status)?;
+    require_issued(&client, tx, status)?;
     let before = status;
     if !has_committed(status) {
         let mut what = format!("{tx} is {}; {what}", StatusReport::from(status));
         if checks_stores && let Some(refusal) = abort_refusal(&client, tx, status)? {
-            if !args.consent.dry_run {
+            if !args.confirm.dry_run {
                 return Err(format!("nothing was done: {refusal}").into());
             }
             what = format!("refused: {refusal}");
         }
-        if let Some(outcome) = args.consent.withheld(&what, *output) {
+        if let Some(outcome) = args.confirm.unless_confirmed(&what, *output) {
             return outcome;
         }
-        // It may commit before this arrives.
+        // The transaction may commit before this request arrives.
         status = ask(&client, tx)?;
     }
     let is_late = has_committed(status);

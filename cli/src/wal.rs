@@ -1,4 +1,4 @@
-//! `seriatim wal`: the log of a data directory that nobody serves, or of a copy.
+//! `seriatim wal`: read-only inspection of the log in an offline data directory.
 
 use std::error::Error;
 use std::io::{self, BufWriter, Write};
@@ -16,42 +16,39 @@ use crate::image::ImageRow;
 use seriatim_console::output::json::write_line;
 use seriatim_console::output::{EXIT_FAILED, Format, Outcome, OutputArgs, chain, escape, stdout_result};
 
-/// The log of a data directory that nobody serves, or of a copy
 #[derive(Subcommand)]
 pub enum WalCommand {
     /// List the segments
     Ls(DirectoryArgs),
-    /// Show the groups of the log, and their records
+    /// Show the groups of the log (records synced together), and optionally their records
     Inspect(InspectArgs),
-    /// Read everything as a start would, change nothing, and say what it would find; exit code 3 if it would be refused
+    /// Run recovery read-only and report the result; exit code 3 if a server would refuse the directory
     Verify(DirectoryArgs),
     /// Show the last records
     Tail(TailArgs),
 }
 
-/// Where.
 #[derive(Args)]
 pub struct DirectoryArgs {
-    /// The data directory, which nobody serves, or a copy
+    /// Data directory of a stopped server, or a copy
     #[arg(value_name = "DIR")]
     pub data: PathBuf,
     #[command(flatten)]
     pub output: OutputArgs,
 }
 
-/// Which groups.
 #[derive(Args)]
 pub struct InspectArgs {
     /// The data directory
     #[arg(value_name = "DIR")]
     data: PathBuf,
-    /// Only this segment
+    /// Show only this segment
     #[arg(long, value_name = "N")]
     segment: Option<u64>,
-    /// Only groups that end at this record or later
+    /// Show only groups that end at this record or later
     #[arg(long, value_name = "RECORD", default_value_t = 0)]
     from: u64,
-    /// At most so many groups
+    /// Show at most N groups
     #[arg(long, value_name = "N", default_value_t = u64::MAX, hide_default_value = true)]
     limit: u64,
     /// Show the records of each group as well
@@ -62,13 +59,12 @@ pub struct InspectArgs {
     output: OutputArgs,
 }
 
-/// How many.
 #[derive(Args)]
 pub struct TailArgs {
     /// The data directory
     #[arg(value_name = "DIR")]
     data: PathBuf,
-    /// How many records
+    /// Number of records
     #[arg(short = 'n', long, value_name = "N", default_value_t = 20)]
     records: usize,
     /// How to print; JSON is one value for each record, on a line of its own
@@ -86,31 +82,31 @@ pub fn run(command: &WalCommand) -> Outcome {
     }
 }
 
-/// Says so where there is no directory.
-pub fn be_there(directory: &Path) -> Result<(), Box<dyn Error>> {
+/// Fails if the directory does not exist.
+pub fn require_directory(directory: &Path) -> Result<(), Box<dyn Error>> {
     match directory.is_dir() {
         true => Ok(()),
         false => Err(format!("there is no directory {}", directory.display()).into()),
     }
 }
 
-/// Opens a directory for looking.
-pub fn look(directory: &Path) -> Result<Inspection, Box<dyn Error>> {
-    be_there(directory)?;
+/// Opens a data directory read-only.
+pub fn open_directory(directory: &Path) -> Result<Inspection, Box<dyn Error>> {
+    require_directory(directory)?;
     Inspection::open(directory).map_err(|error| match error {
         OpenError::Locked { directory } => {
-            format!("a server has {directory}: stop it, or look at a copy of the directory").into()
+            format!("{directory} is in use by a server: stop it, or inspect a copy of the directory").into()
         }
         error => error.into(),
     })
 }
 
-/// Writes lines until nobody wants any more.
+/// Streams lines to stdout. A closed pipe ends the output without an error.
 fn lines(write: impl FnOnce(&mut dyn Write) -> Result<(), Box<dyn Error>>) -> Outcome {
     let mut out = BufWriter::new(io::stdout().lock());
     let written = write(&mut out).and_then(|()| Ok(out.flush()?));
     if let Err(error) = written {
-        // Errors of the log have a type of their own.
+        // Log errors have another type, so an `io::Error` comes from stdout.
         stdout_result(Err(*error.downcast::<io::Error>()?))?;
     }
     Ok(ExitCode::SUCCESS)
@@ -127,18 +123,18 @@ struct SegmentRow {
     segment: u64,
     bytes: u64,
     state: &'static str,
-    /// Of the records in whole groups.
+    /// First and last record of the intact groups.
     first: Option<u64>,
     last: Option<u64>,
     groups: u64,
-    /// Where the groups end, in bytes.
+    /// Byte offset of the end of the last group.
     end: Option<u64>,
     token: Option<u64>,
     begun_ms: Option<u64>,
 }
 
 fn list(args: &DirectoryArgs) -> Outcome {
-    let mut inspection = look(&args.data)?;
+    let mut inspection = open_directory(&args.data)?;
     let mut segments = Vec::new();
     for SegmentFile { segment, bytes, state } in inspection.segments()? {
         let state_name = match state {
@@ -171,7 +167,7 @@ fn list(args: &DirectoryArgs) -> Outcome {
     }
     let listed = Listed { store: inspection.store().to_string(), segments };
     args.output.print(&listed, |listed, out| {
-        writeln!(out, "store {}", listed.store)?;
+        writeln!(out, "sequencer ID {}", listed.store)?;
         writeln!(
             out,
             "{:>10} {:<10} {:>12} {:>12} {:>8} {:>14} {:>14}",
@@ -197,7 +193,7 @@ fn list(args: &DirectoryArgs) -> Outcome {
 }
 
 fn inspect(args: &InspectArgs) -> Outcome {
-    let mut inspection = look(&args.data)?;
+    let mut inspection = open_directory(&args.data)?;
     let known = inspection.segments()?;
     if let Some(asked) = args.segment.filter(|asked| known.iter().all(|file| file.segment != *asked)) {
         return Err(
@@ -220,7 +216,7 @@ fn inspect(args: &InspectArgs) -> Outcome {
             }
             let (end, fault) = groups.end;
             if args.output.format == Format::Text {
-                let why = fault.map_or("its end".to_owned(), |fault| fault.to_string());
+                let why = fault.map_or("end of the segment".to_owned(), |fault| fault.to_string());
                 writeln!(out, "segment {segment} byte {end}: no further group ({why})")?;
             }
         }
@@ -262,7 +258,7 @@ fn write_group(
             let kind = if header.records == 0 { "closing group" } else { "group" };
             writeln!(
                 out,
-                "segment {segment} byte {offset}: {kind} of {} records from {}, {} bytes, commits up to {}, token {}, time {} \
+                "segment {segment} byte {offset}: {kind} of {} records from {}, {} bytes, commits up to {}, term {}, time {} \
                  ms, digest {}",
                 header.records,
                 header.first.0,
@@ -279,7 +275,7 @@ fn write_group(
 }
 
 fn tail(args: &TailArgs) -> Outcome {
-    let recovered = look(&args.data)?.recover()?;
+    let recovered = open_directory(&args.data)?.recover()?;
     // Groups hold records or are empty: the last `records` groups with any hold enough.
     let mut last = std::collections::VecDeque::new();
     for group in recovered.groups().filter(|group| group.header().records > 0) {
@@ -301,21 +297,21 @@ fn tail(args: &TailArgs) -> Outcome {
     })
 }
 
-/// What a start would find.
+/// The result of a read-only recovery.
 #[derive(Serialize)]
 struct Verified {
     store: String,
-    /// Whether a start would be served.
+    /// True if a server would start.
     ok: bool,
     /// True for a backup archive, which is restored and not served.
     archive: bool,
-    /// Why not: file, offset, reason, next step.
+    /// The errors that prevent a start: file, offset, reason, next step.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     refusals: Vec<String>,
-    /// Unfinished groups, damaged images: a start goes on without them.
+    /// Unfinished groups and damaged images, which recovery skips.
     notes: Vec<String>,
     images: Vec<ImageRow>,
-    /// Whole groups, and records in them, from the first segment on.
+    /// Intact groups and their records, in all segments.
     groups: u64,
     records: u64,
     /// The last durable record.
@@ -325,7 +321,7 @@ struct Verified {
 
 #[derive(Serialize)]
 struct StateRow {
-    /// Commits in the image that a start begins with.
+    /// Commits in the image that recovery starts from.
     image_commits: Option<u64>,
     commits: u64,
     open: u64,
@@ -335,7 +331,7 @@ struct StateRow {
 }
 
 fn verify(args: &DirectoryArgs) -> Outcome {
-    let mut inspection = look(&args.data)?;
+    let mut inspection = open_directory(&args.data)?;
     let mut verified = Verified {
         store: inspection.store().to_string(),
         ok: true,
@@ -385,11 +381,11 @@ impl Verified {
     }
 
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        writeln!(out, "store {}", self.store)?;
+        writeln!(out, "sequencer ID {}", self.store)?;
         for image in &self.images {
             writeln!(out, "{image}")?;
         }
-        writeln!(out, "{} records in {} whole groups", self.records, self.groups)?;
+        writeln!(out, "{} records in {} intact groups", self.records, self.groups)?;
         self.notes.iter().try_for_each(|note| writeln!(out, "note: {}", escape(note)))?;
         self.refusals.iter().try_for_each(|refusal| writeln!(out, "REFUSED: {}", escape(refusal)))?;
         if let Some(state) = &self.state {

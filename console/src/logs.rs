@@ -1,4 +1,4 @@
-//! Where what happens is written: to stderr, as text on a terminal and as JSON for whoever collects it.
+//! Logging to stderr: text on a terminal, JSON for log collectors.
 
 mod queue;
 
@@ -17,7 +17,7 @@ use tracing_subscriber::{Layer, fmt};
 
 use queue::LogQueue;
 
-/// What is written, from which level on: `warn`, or `info,seriatim_net=debug`.
+/// The variable with the log filter, such as `warn` or `info,seriatim_net=debug`.
 const FILTER_VARIABLE: &str = "SERIATIM_LOG";
 
 static AS_JSON: AtomicBool = AtomicBool::new(false);
@@ -26,9 +26,10 @@ static QUEUE: OnceLock<&LogQueue> = OnceLock::new();
 /// How long a process that exits waits for stderr to take its last lines.
 const DRAIN_WITHIN: Duration = Duration::from_secs(1);
 
-/// From here on a thread of its own writes to stderr, and logging never blocks. Call [`drain`] before the process exits.
+/// Moves writes to stderr to a background thread, so that logging never blocks. Call [`drain`] before the process
+/// exits.
 pub fn write_in_background() -> io::Result<()> {
-    // A descriptor of its own, so that a blocked write does not hold the lock of `io::stderr`.
+    // Duplicate the descriptor, so that a blocked write does not hold the lock of `io::stderr`.
     let out = File::from(io::stderr().as_fd().try_clone_to_owned()?);
     let queue: &LogQueue = Box::leak(Box::default());
     let report = |dropped| tracing::warn!(dropped, "log lines were dropped because stderr did not take them");
@@ -59,32 +60,32 @@ pub fn dropped_lines() -> u64 {
     QUEUE.get().map_or(0, |queue| queue.dropped())
 }
 
-/// True if whoever reads stderr expects one JSON object on each line.
+/// True if log lines are JSON objects.
 pub fn as_json() -> bool {
     AS_JSON.load(Ordering::Relaxed)
 }
 
-/// How lines are written.
+/// The format of log lines.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
 pub enum LogFormat {
     /// Text on a terminal, JSON elsewhere
     #[default]
     Auto,
-    /// For people
+    /// Human-readable text
     Text,
     /// One JSON object on each line
     Json,
 }
 
-/// From here on writes what happens, at this level and above, unless the environment says otherwise.
+/// Starts logging at `level` and above, unless `SERIATIM_LOG` sets another filter.
 pub fn start(level: &str, format: LogFormat) {
     let asked = std::env::var(FILTER_VARIABLE).ok();
-    // A word alone is a level. Where it is none the parser takes it for a module, and nothing would be written.
+    // A bare word must be a level. The parser would take any other word for a module and silence the log.
     let is_clear =
         |asked: &&str| asked.split(',').all(|part| part.contains('=') || part.parse::<LevelFilter>().is_ok());
     let filter = asked.as_deref().filter(is_clear).and_then(|asked| asked.parse::<Targets>().ok());
     let is_unread = asked.is_some() && filter.is_none();
-    let filter = filter.unwrap_or_else(|| level.parse().expect("a level of ours"));
+    let filter = filter.unwrap_or_else(|| level.parse().expect("a valid default level"));
     let is_terminal = io::stderr().is_terminal();
     let as_json = format == LogFormat::Json || (format == LogFormat::Auto && !is_terminal);
     AS_JSON.store(as_json, Ordering::Relaxed);
@@ -92,11 +93,13 @@ pub fn start(level: &str, format: LogFormat) {
     let lines = fmt::layer().log_internal_errors(false).with_writer(stderr);
     let layer = match as_json {
         true => lines.json().flatten_event(true).with_span_list(false).with_current_span(false).boxed(),
-        // By convention no colours for who has NO_COLOR.
+        // Honour the NO_COLOR convention.
         false => lines.with_ansi(is_terminal && std::env::var_os("NO_COLOR").is_none_or(|no| no.is_empty())).boxed(),
     };
     tracing_subscriber::registry().with(layer.with_filter(filter)).init();
     if is_unread {
-        tracing::warn!("{FILTER_VARIABLE} is no filter such as `debug` or `info,seriatim_net=debug`, and not used");
+        tracing::warn!(
+            "{FILTER_VARIABLE} is invalid and ignored: use a filter such as `debug` or `info,seriatim_net=debug`"
+        );
     }
 }

@@ -1,12 +1,11 @@
-//! How many files this process may have open, sockets included.
+//! The process's limit of file descriptors.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Open files that are no connections of clients: the log's, the sockets that listen, and the
-/// admin port's.
+/// Descriptors reserved for the log, the listening sockets and the admin port.
 pub const OTHER_FILES: u64 = 32;
 
-/// Raises the limit as far as it may be, and says how far that is. The usual 1024 is less than a server takes connections.
+/// Raises the soft limit to the hard limit and returns it. The usual 1024 is below a server's connection limit.
 pub fn raise_limit() -> u64 {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {

@@ -1,4 +1,4 @@
-//! How commands speak: tables for people, JSON for programs, errors with their causes.
+//! Command output: text tables, JSON, and errors with their causes.
 
 mod id;
 pub mod json;
@@ -21,27 +21,27 @@ macro_rules! note {
 }
 pub use note;
 
-/// What a command comes to: an exit code, or an error that is printed with its causes.
+/// The result of a command: an exit code, or an error that is printed with its causes.
 pub type Outcome = Result<ExitCode, Box<dyn Error>>;
 
 /// Exit code of a check that was carried out and failed.
 pub const EXIT_FAILED: u8 = 3;
 
-/// How results are printed.
+/// The output format.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, ValueEnum)]
 pub enum Format {
-    /// For people.
+    /// Human-readable text.
     #[default]
     #[value(name = "table", alias = "text")]
     Text,
-    /// One JSON value on one line. Read ids from the keys that end in _str: jq and JavaScript round large numbers.
+    /// One JSON value per line. Read IDs from the keys that end in _str: jq and JavaScript round large numbers.
     Json,
 }
 
 /// The option that every command with a result has.
 #[derive(Clone, Copy, Debug, Default, clap::Args)]
 pub struct OutputArgs {
-    /// How to print the result
+    /// Output format
     #[arg(short = 'o', long = "output", value_enum, default_value_t)]
     pub format: Format,
 }
@@ -136,7 +136,7 @@ pub fn chain(error: &dyn Error) -> String {
     let mut cause = error.source();
     while let Some(error) = cause {
         let text = error.to_string();
-        // Transparent errors repeat what stands already.
+        // A transparent error repeats the text of its source.
         if !line.ends_with(&text) {
             line.push_str(": ");
             line.push_str(&text);

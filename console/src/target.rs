@@ -1,4 +1,4 @@
-//! Which server a command talks to.
+//! The flags that select a server, and advice for connection errors.
 
 use std::error::Error;
 use std::io::{self, ErrorKind};
@@ -15,22 +15,23 @@ use seriatim_perf::Target;
 use crate::output::chain;
 use crate::small_file;
 
-/// No argument holds a token, for everybody on a machine sees everybody's arguments.
+/// A token is never an argument, because all users of a machine can read the process list.
 const TOKEN_VARIABLE: &str = "SERIATIM_TOKEN";
 
-/// How long a load waits for a cluster to have a leader.
+/// Time that a load generator waits for a cluster to elect a leader.
 const LEADER_WITHIN: Duration = Duration::from_secs(5);
 
-/// A server, and what it asks of those who come.
+/// A server's address, and the credentials for it.
 #[derive(Args, Debug)]
 pub struct ServerArgs {
-    /// The server: HOST:PORT, or unix:PATH. The members of a cluster with commas between them: whoever leads is found
+    /// Server address: HOST:PORT or unix:PATH. For a cluster, list the members separated by commas; the leader is found
+    /// automatically
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7600")]
     pub addr: String,
-    /// The file that holds the token for a server that asks for one. Without it: what SERIATIM_TOKEN holds
+    /// File with the authentication token [default: the value of SERIATIM_TOKEN]
     #[arg(long, value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// Connect under TLS, to a server whose certificate is signed by one in this file (PEM). For those that browsers trust:
+    /// Connect over TLS, and verify the server's certificate against this CA file (PEM). For public CAs:
     /// /etc/ssl/certs/ca-certificates.crt
     #[arg(long, value_name = "FILE")]
     tls_ca: Option<PathBuf>,
@@ -44,6 +45,7 @@ type Credentials = (Option<Token>, Option<Tls>);
 /// The server to talk to.
 #[derive(Args, Debug)]
 pub struct TargetArgs {
+    /// The address and the credentials.
     #[command(flatten)]
     pub server: ServerArgs,
     /// Seconds to wait for an answer
@@ -60,7 +62,7 @@ impl TargetArgs {
     /// Connects to another server in the same way.
     pub fn connect_to(&self, addresses: &str) -> Result<Client, Box<dyn Error>> {
         let options = ClientOptions {
-            // Somebody waits at a terminal: say at once that nobody answers.
+            // Interactive use: report a failure at once instead of retrying.
             attempts_max: 1,
             ..self.server.options(Duration::from_secs_f64(self.timeout_secs))?
         };
@@ -84,27 +86,28 @@ impl ServerArgs {
         ServerArgs { addr: addr.to_owned(), token_file, tls_ca, credentials: OnceLock::new() }
     }
 
-    /// How to connect there, with so much time for each step.
+    /// The client options, with `timeout` for connecting and for each request.
     pub fn options(&self, timeout: Duration) -> Result<ClientOptions, Box<dyn Error>> {
         let (token, tls) = self.credentials()?;
         Ok(ClientOptions { connect_timeout: timeout, request_timeout: timeout, token, tls, ..ClientOptions::default() })
     }
 
-    /// What to do where nobody answers, for this reason, or where the connection was closed at once.
-    pub fn advice(&self, unheard: Option<&io::Error>) -> Option<String> {
+    /// A message with the next step for a failed connection. The argument is `None` if the server closed it
+    /// immediately.
+    pub fn advice(&self, failure: Option<&io::Error>) -> Option<String> {
         let ServerArgs { addr, tls_ca, .. } = self;
-        let why = unheard.map(|error| chain(error)).unwrap_or_default();
-        match (unheard.map(io::Error::kind), tls_ca) {
+        let why = failure.map(|error| chain(error)).unwrap_or_default();
+        match (failure.map(io::Error::kind), tls_ca) {
             (Some(ErrorKind::ConnectionRefused), _) => {
-                Some(format!("nobody listens at {addr}: start a server with `seriatim serve`"))
+                Some(format!("no server is listening at {addr}: start a server with `seriatim serve`"))
             }
             (Some(ErrorKind::InvalidData), Some(_)) => {
-                Some(format!("TLS connection to {addr} failed: {}", unheard.and_then(explain_io).unwrap_or(why)))
+                Some(format!("TLS connection to {addr} failed: {}", failure.and_then(explain_io).unwrap_or(why)))
             }
             (Some(ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset), Some(_)) => Some(format!(
                 "TLS connection to {addr} failed: the server closed it; it may have no TLS, or too many connections"
             )),
-            (Some(ErrorKind::InvalidInput), _) => Some(format!("{addr} is no address of a server: give HOST:PORT")),
+            (Some(ErrorKind::InvalidInput), _) => Some(format!("{addr} is not a valid address: give HOST:PORT")),
             (Some(ErrorKind::TimedOut | ErrorKind::WouldBlock), _) => {
                 Some(format!("{addr} did not answer in time: is that machine up, and does a firewall let you through?"))
             }
@@ -115,31 +118,32 @@ impl ServerArgs {
                 "you may not use the socket at {addr}: join the group that it belongs to, `seriatim` for the packaged service, \
                  and log in again"
             )),
-            // The system has no kind for it.
+            // A failed lookup has no `ErrorKind`.
             (Some(_), _) if why.contains("lookup address") => {
-                Some(format!("no machine has the name in {addr}: look for a slip, or give its IP address ({why})"))
+                Some(format!("cannot resolve {addr}: check the host name, or give its IP address ({why})"))
             }
             (None, None) => {
-                Some(format!("{addr} closed the connection at once: if it speaks TLS, say whom to trust with --tls-ca"))
+                Some(format!("{addr} closed the connection immediately: if the server uses TLS, pass --tls-ca"))
             }
             _ => None,
         }
     }
 
-    /// The server, for a load: of a cluster the member that leads.
+    /// The target for a load generator: in a cluster, the leader.
     pub fn target(&self) -> Result<Target, Box<dyn Error>> {
         let (token, tls) = self.credentials()?;
         let address = self.leader().unwrap_or_else(|| self.addr.clone());
         Ok(Target { address: address.as_str().into(), token, tls })
     }
 
-    /// Where the member listens that leads, if this is a cluster that has one within some seconds; else the server that answers.
+    /// The address of the standalone server that answers, or of the leader if the cluster has one within
+    /// [`LEADER_WITHIN`].
     fn leader(&self) -> Option<String> {
         let client = Client::connect(self.addr.as_str(), self.options(LEADER_WITHIN).ok()?).ok()?;
         if client.members().ok()?.me == 0 {
             return Some(client.address().to_string());
         }
-        // Only who leads answers this, and the client goes on until somebody does.
+        // Only the leader answers this request, and the client retries until there is one.
         client.snapshot().ok()?;
         client.members().ok()?.leading().map(|leader| leader.client.clone())
     }
@@ -191,7 +195,7 @@ pub fn describe(error: &seriatim_client::Error) -> String {
 fn seconds(text: &str) -> Result<f64, String> {
     match text.parse::<f64>() {
         Ok(seconds) if seconds > 0.0 && seconds <= 86_400.0 => Ok(seconds),
-        _ => Err("a number of seconds above 0 and up to 86400".to_owned()),
+        _ => Err("expected a number of seconds above 0 and up to 86400".to_owned()),
     }
 }
 
@@ -200,17 +204,17 @@ mod tests {
     use super::*;
 
     #[test]
-    fn whoever_is_not_answered_is_told_what_to_do() {
-        let advice = |addr: &str, unheard: io::Error| ServerArgs::new(addr, None, None).advice(Some(&unheard));
+    fn connection_errors_name_the_next_step() {
+        let advice = |addr: &str, failure: io::Error| ServerArgs::new(addr, None, None).advice(Some(&failure));
         let lookup = io::Error::other("failed to lookup address information: Name or service not known");
-        for (addr, unheard, says) in [
+        for (addr, failure, says) in [
             ("db:7600", ErrorKind::ConnectionRefused.into(), "seriatim serve"),
             ("db:7600", ErrorKind::TimedOut.into(), "firewall"),
             ("db:7600", lookup, "IP address"),
             ("unix:/run/seriatim/socket", ErrorKind::NotFound.into(), "--unix PATH"),
             ("unix:/run/seriatim/socket", ErrorKind::PermissionDenied.into(), "join the group"),
         ] {
-            let advice = advice(addr, unheard).unwrap_or_default();
+            let advice = advice(addr, failure).unwrap_or_default();
             assert!(advice.contains(addr) && advice.contains(says), "{advice}");
         }
         assert_eq!(advice("db:7600", ErrorKind::BrokenPipe.into()), None);

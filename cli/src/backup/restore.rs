@@ -1,5 +1,5 @@
-//! `seriatim backup restore`: a new data directory from an archive. `net/src/recovery/restoration.rs` says why nothing that happened after
-//! the moment can come back to life in it.
+//! `seriatim backup restore`: creates a data directory from an archive. `net/src/recovery/restoration.rs` explains why
+//! writes made after the restore point never become visible.
 
 use std::error::Error;
 use std::fs::{self, File};
@@ -15,61 +15,59 @@ use seriatim_core::WritePointer;
 use seriatim_net::{Clock, SavedState, SystemClock, Until};
 use seriatim_wal::{DiskOptions, DiskStorage, FileName, Inspection, Lsn, OpenError, Stretch};
 
-use super::{Part, look, utc};
-use crate::time_arg::{Moment, MomentError};
+use super::{Part, open_archive, utc};
+use crate::time_arg::{TimeArg, TimeArgError};
 use seriatim_console::output::{Outcome, OutputArgs, chain, escape, parse_id};
 
-/// From where, where to, and as of when.
 #[derive(Args)]
 pub struct RestoreArgs {
-    /// The archive
+    /// Archive directory
     #[arg(value_name = "ARCHIVE")]
     archive: PathBuf,
-    /// The new data directory: not there yet, or empty
+    /// Data directory to create; it must be missing or empty
     #[arg(long, value_name = "DIR")]
     to: PathBuf,
-    /// As of when: 2026-12-18T21:00:00Z, "2026-12-18 21:00" for local time, "10 min ago", or commit:N for the state right after
-    /// that commit. Default: the end of the archive
+    /// Restore point: 2026-12-18T21:00:00Z, "2026-12-18 21:00" for local time, "10 min ago", or commit:N for the state
+    /// right after that commit [default: the end of the archive]
     #[arg(long, value_name = "TIME|commit:N")]
-    until: Option<Goal>,
-    /// Read everything, say what would come of it, and write nothing
+    until: Option<RestorePoint>,
+    /// Read the archive and report the result, without writing anything
     #[arg(long)]
     dry_run: bool,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// As of when.
+/// The value of `--until`.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-enum Goal {
+enum RestorePoint {
     Commit(u64),
-    Moment(Moment),
+    Time(TimeArg),
 }
 
-/// Why a text is no goal.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-enum GoalError {
-    #[error("{0:?} is no number of a commit: they count from 1")]
+enum RestorePointError {
+    #[error("{0:?} is not a commit number: commit numbers start at 1")]
     Commit(String),
     #[error(transparent)]
-    Moment(#[from] MomentError),
+    Time(#[from] TimeArgError),
 }
 
-impl FromStr for Goal {
-    type Err = GoalError;
+impl FromStr for RestorePoint {
+    type Err = RestorePointError;
 
-    fn from_str(text: &str) -> Result<Goal, GoalError> {
-        let Some(number) = text.strip_prefix("commit:") else { return Ok(Goal::Moment(text.parse()?)) };
+    fn from_str(text: &str) -> Result<RestorePoint, RestorePointError> {
+        let Some(number) = text.strip_prefix("commit:") else { return Ok(RestorePoint::Time(text.parse()?)) };
         let commit = parse_id(number).ok().filter(|number| *number > 0);
-        commit.map(Goal::Commit).ok_or_else(|| GoalError::Commit(number.to_owned()))
+        commit.map(RestorePoint::Commit).ok_or_else(|| RestorePointError::Commit(number.to_owned()))
     }
 }
 
-impl Goal {
+impl RestorePoint {
     fn until(self, now_ms: u64) -> Until {
         match self {
-            Goal::Commit(number) => Until::Commit(number),
-            Goal::Moment(moment) => Until::Time(moment.pointer(now_ms).ms_since_epoch()),
+            RestorePoint::Commit(number) => Until::Commit(number),
+            RestorePoint::Time(moment) => Until::Time(moment.pointer(now_ms).ms_since_epoch()),
         }
     }
 }
@@ -77,14 +75,15 @@ impl Goal {
 #[derive(Serialize)]
 struct Report {
     store: String,
-    /// When the last group in it was written.
+    /// Write time of the last restored group.
     as_of_ms: u64,
     commits: u64,
-    /// Transactions that were open. They are invalid.
+    /// Transactions that were open at the restore point and are now invalid.
     were_open: usize,
-    /// Recorded batches, which are to be applied again.
+    /// Atomic batches that must be applied again.
     batches: usize,
-    /// Pointers from the first up to the second were handed out later, or may have been: they are excluded, and never come again.
+    /// The range of write pointers that may have been issued after the restore point. They are excluded and never
+    /// reused.
     excluded: Option<(u64, u64)>,
     written: bool,
     notes: Vec<String>,
@@ -94,18 +93,18 @@ struct Report {
 pub fn run(args: &RestoreArgs) -> Outcome {
     check_empty(&args.to)?;
     let now_ms = SystemClock::default().wall_ms();
-    let mut inspection = look(&args.archive)?;
+    let mut inspection = open_archive(&args.archive)?;
     let stretches = inspection.stretches()?;
-    let until = args.until.map_or(Until::End, |goal| goal.until(now_ms));
+    let until = args.until.map_or(Until::End, |point| point.until(now_ms));
     let mut notes = Vec::new();
     let state = state_at(&mut inspection, &stretches, until, &mut notes)?;
-    // A clock may have been ahead of this one when the archive was written. It is the end of the archive that tells, whatever the
-    // moment.
+    // The original server's clock may have been ahead of this one. So the highest pointer comes from the end of the
+    // archive, whatever the restore point.
     let reach = |state: &SavedState| state.published.first_free().max(state.published.window_end());
     let known = match until {
         Until::End => reach(&state),
         _ => newest(&mut inspection, &stretches).map(|newest| reach(&newest)).unwrap_or_else(|error| {
-            notes.push(format!("the end of the archive does not read: {}", chain(error.as_ref())));
+            notes.push(format!("the end of the archive is unreadable: {}", chain(error.as_ref())));
             let last_ms = stretches.iter().map(|stretch| stretch.last_stamp.commit_time_ms).max();
             reach(&state).max(WritePointer::at_ms(last_ms.unwrap_or(0)))
         }),
@@ -131,19 +130,19 @@ pub fn run(args: &RestoreArgs) -> Outcome {
 fn text(report: &Report, args: &RestoreArgs, out: &mut dyn Write) -> io::Result<()> {
     let Report { store, as_of_ms, commits, were_open, batches, written, notes, .. } = report;
     let done = if *written { "restored" } else { "would restore" };
-    writeln!(out, "{done} store {store} as of {}, with {commits} commits", utc(*as_of_ms))?;
+    writeln!(out, "{done} sequencer ID {store} as of {}, with {commits} commits", utc(*as_of_ms))?;
     if *were_open > 0 {
         let become_invalid = if *written { "are invalid now" } else { "would be invalid" };
         writeln!(out, "{were_open} transactions were open then and {become_invalid}")?;
     }
     if *batches > 0 {
-        writeln!(out, "{batches} recorded batches wait to be applied again")?;
+        writeln!(out, "{batches} atomic batches must be applied again")?;
     }
     notes.iter().try_for_each(|note| writeln!(out, "note: {}", escape(note)))?;
     if !written {
         return writeln!(out, "nothing was written");
     }
-    writeln!(out, "next:  see that the server before it is stopped for good")?;
+    writeln!(out, "next:  make sure that the original server is stopped permanently")?;
     writeln!(out, "       seriatim serve --data {}", args.to.display())
 }
 
@@ -152,7 +151,7 @@ pub fn newest(inspection: &mut Inspection, stretches: &[Stretch]) -> Result<Save
     state_at(inspection, stretches, Until::End, &mut Vec::new())
 }
 
-/// The state as of a moment: the newest whole image from before it, and the log after that.
+/// The state at a restore point: the newest intact image before it, plus the log after that image.
 fn state_at(
     inspection: &mut Inspection,
     stretches: &[Stretch],
@@ -161,9 +160,9 @@ fn state_at(
 ) -> Result<SavedState, Box<dyn Error>> {
     for (place, stretch) in stretches.iter().enumerate().rev() {
         let Some((image, created_ms)) = image_before(inspection, stretch, until, notes)? else {
-            // What lies behind a gap is not left out without a word.
+            // Never drop the data after a gap silently.
             if until == Until::End {
-                return Err(out_of_reach(inspection, stretches)?);
+                return Err(not_covered(inspection, stretches)?);
             }
             continue;
         };
@@ -171,35 +170,35 @@ fn state_at(
         let is_beyond = until != Until::End && until.goes_on(last.commit_time_ms, last.commits);
         if is_beyond {
             if place + 1 < stretches.len() || matches!(until, Until::Commit(_)) {
-                return Err(out_of_reach(inspection, &stretches[place..])?);
+                return Err(not_covered(inspection, &stretches[place..])?);
             }
-            notes.push("the archive ends before that moment".to_owned());
+            notes.push("the archive ends before that restore point".to_owned());
         }
         let covers = image.as_ref().map(|image| image.covers);
         let recovered = inspection.read_stretch(stretch, image, |time_ms, commits| until.goes_on(time_ms, commits));
         let mut recovered = recovered.map_err(damaged)?;
         if SavedState::is_of_member(&recovered)? {
-            // What a member wrote later tells which of its last entries were agreed on.
+            // A member's later records show which of its last entries were committed.
             let image = covers.map(|covers| inspection.image(covers)).transpose()?.flatten();
             recovered = inspection.read_stretch(stretch, image, |_, _| true).map_err(damaged)?;
         }
         let mut state = SavedState::replay_until(&recovered, until)?;
         state.written_ms = state.written_ms.max(created_ms);
         if state.published.boot() == 0 {
-            // Nobody had served it yet. A member's log begins before its first server does.
-            return Err(out_of_reach(inspection, stretches)?);
+            // No sequencer had started yet: a member's log begins before the first start record.
+            return Err(not_covered(inspection, stretches)?);
         }
         return Ok(state);
     }
     match stretches {
         [] => Err("the archive holds no log yet: `seriatim backup create` fills it".into()),
-        stretches => Err(out_of_reach(inspection, stretches)?),
+        stretches => Err(not_covered(inspection, stretches)?),
     }
 }
 
-/// The image of a stretch to begin with, and when it was made. No image if the log can be read from its beginning; `None` if the
-/// stretch does not reach so far back.
-#[expect(clippy::type_complexity, reason = "it is taken apart at once")]
+/// The image from which to replay a log range, and its creation time. The image is absent if the log can be replayed
+/// from its start. Returns `None` if the range does not reach back to `until`.
+#[expect(clippy::type_complexity, reason = "the only caller destructures it")]
 fn image_before(
     inspection: &mut Inspection,
     stretch: &Stretch,
@@ -209,7 +208,7 @@ fn image_before(
     let is_early = |time_ms| !matches!(until, Until::Time(ms) if time_ms > ms);
     for found in stretch.images.iter().rev().filter(|image| is_early(image.created_ms)) {
         let Some(image) = inspection.image(found.covers)? else {
-            notes.push(format!("{} is damaged and was passed over", FileName::Image(found.covers.0)));
+            notes.push(format!("{} is damaged and was skipped", FileName::Image(found.covers.0)));
             continue;
         };
         if let Until::Commit(last) = until
@@ -222,39 +221,39 @@ fn image_before(
     Ok((stretch.first == Lsn(1) && is_early(stretch.begun_ms)).then_some((None, 0)))
 }
 
-/// Says what can be restored instead.
-fn out_of_reach(inspection: &mut Inspection, stretches: &[Stretch]) -> Result<Box<dyn Error>, Box<dyn Error>> {
+/// An error that lists the ranges that can be restored.
+fn not_covered(inspection: &mut Inspection, stretches: &[Stretch]) -> Result<Box<dyn Error>, Box<dyn Error>> {
     let mut reach = Vec::new();
     for stretch in stretches {
         let Part { from, to, .. } = Part::of(inspection, stretch)?;
         reach.extend(from.map(|from| format!("from {from} to {to}")));
     }
     if reach.is_empty() {
-        return Ok("the archive has no image to begin with: run `seriatim backup create` again".into());
+        return Ok("the archive has no image to start from: run `seriatim backup create` again".into());
     }
-    Ok(format!("the archive does not hold that moment: name one {}", reach.join(", or ")).into())
+    Ok(format!("the archive does not cover that restore point: choose one {}", reach.join(", or ")).into())
 }
 
 fn damaged(error: OpenError) -> Box<dyn Error> {
     match error {
         OpenError::Corrupt { file, offset, fault, .. } => format!(
-            "{file} is damaged at byte {offset}: {fault}: name an earlier moment with --until, or take another archive"
+            "{file} is damaged at byte {offset}: {fault}: choose an earlier point with --until, or use another archive"
         )
         .into(),
         error => error.into(),
     }
 }
 
-/// How long ago something came to the archive. Whoever restores from it again, since it was the wrong moment, must not meet the
-/// pointers of the first attempt, which may have been served: so each begins later than the one before, even if the clock of the
-/// archived server was far ahead.
+/// Time since the archive last changed. A second restore, say after a wrong restore point, must not reuse the pointers
+/// of the first, which may have served clients. Adding this age makes each restore start at higher pointers, even if
+/// the original server's clock was far ahead.
 fn age_ms(archive: &Path, now_ms: u64) -> u64 {
     let changed = fs::metadata(archive).and_then(|archive| archive.modified()).ok();
     let changed_ms = changed.and_then(|at| at.duration_since(UNIX_EPOCH).ok()).map(|at| at.as_millis() as u64);
     changed_ms.map_or(0, |changed_ms| now_ms.saturating_sub(changed_ms))
 }
 
-/// Nothing is ever written over.
+/// Refuses a directory with content: a restore never overwrites.
 fn check_empty(directory: &Path) -> Result<(), Box<dyn Error>> {
     let named = |error: io::Error| format!("read {}: {error}", directory.display());
     let entries = match fs::read_dir(directory) {
@@ -262,25 +261,23 @@ fn check_empty(directory: &Path) -> Result<(), Box<dyn Error>> {
         entries => entries.map_err(named)?,
     };
     for entry in entries {
-        // A mount point brings its own.
+        // A mount point contains `lost+found`.
         let name = entry.map_err(named)?.file_name();
         let name = name.to_string_lossy();
         if name.starts_with("restore-") && name.ends_with(".part") {
-            let why = format!(
-                "{} holds {name}, which an interrupted restore left: remove it and try again",
-                directory.display()
-            );
+            let why =
+                format!("{} contains {name} from an interrupted restore: remove it and try again", directory.display());
             return Err(why.into());
         }
         if name != "lost+found" && name != seriatim_wal::NETWORK_MARKER {
-            return Err(format!("{} is not empty: name a new directory", directory.display()).into());
+            return Err(format!("{} is not empty: choose a new directory", directory.display()).into());
         }
     }
     Ok(())
 }
 
-/// Writes the directory under a name of its own and moves it in place, its identity last: one that is not whole has none, and no
-/// server takes it.
+/// Writes to a temporary directory and moves the files into place. The identity file goes last, so that a server
+/// refuses an incomplete restore.
 fn write_directory(
     to: &Path,
     state: &SavedState,
@@ -293,10 +290,10 @@ fn write_directory(
     // No other host knows this directory.
     File::create(part.path().join(seriatim_wal::NETWORK_MARKER)).map_err(named)?;
     let excluded = state.restore(DiskStorage::new(part.path(), DiskOptions::default()), known, now_ms)?;
-    // What was written is read as the server will read it.
+    // Verify the result by recovering it as a server would.
     let replayed = SavedState::replay(&Inspection::open(part.path())?.recover()?, |_| {})?.published;
     if replayed.csn() != state.published.csn() || replayed.open_len() > 0 {
-        return Err("what was written does not read back as it should: report this".into());
+        return Err("the restored directory failed verification: report this as a bug".into());
     }
     let sync = || File::open(to).and_then(|directory| directory.sync_all());
     let mut identity = None;
@@ -309,7 +306,7 @@ fn write_directory(
         }
     }
     sync().map_err(named)?;
-    let identity = identity.ok_or("the new directory got no identity: report this")?;
+    let identity = identity.ok_or("the restored directory has no identity file: report this as a bug")?;
     fs::rename(identity, to.join(FileName::Identity.to_string())).map_err(named)?;
     part.close().map_err(named)?;
     sync().map_err(named)?;
@@ -321,11 +318,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_goal_is_a_commit_or_a_moment() {
-        assert_eq!("commit:7".parse(), Ok(Goal::Commit(7)));
-        assert_eq!("commit:0".parse::<Goal>(), Err(GoalError::Commit("0".into())));
-        assert_eq!("commit:x".parse::<Goal>(), Err(GoalError::Commit("x".into())));
-        assert_eq!("1700000000000".parse::<Goal>().unwrap().until(0), Until::Time(1_700_000_000_000));
-        assert!(matches!("tomorrow".parse::<Goal>(), Err(GoalError::Moment(_))));
+    fn restore_point_is_a_commit_or_a_time() {
+        assert_eq!("commit:7".parse(), Ok(RestorePoint::Commit(7)));
+        assert_eq!("commit:0".parse::<RestorePoint>(), Err(RestorePointError::Commit("0".into())));
+        assert_eq!("commit:x".parse::<RestorePoint>(), Err(RestorePointError::Commit("x".into())));
+        assert_eq!("1700000000000".parse::<RestorePoint>().unwrap().until(0), Until::Time(1_700_000_000_000));
+        assert!(matches!("tomorrow".parse::<RestorePoint>(), Err(RestorePointError::Time(_))));
     }
 }

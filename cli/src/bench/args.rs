@@ -1,4 +1,4 @@
-//! What a load is asked to be.
+//! Arguments of the load generators.
 
 use std::num::NonZero;
 use std::path::PathBuf;
@@ -10,128 +10,127 @@ use seriatim_perf::Arrival;
 use seriatim_console::output::{OutputArgs, parse_id};
 use seriatim_console::target::ServerArgs;
 
-/// What every load has
 #[derive(Args)]
 pub struct LoadArgs {
     #[command(flatten)]
     pub server: ServerArgs,
-    /// Connections
+    /// Number of connections
     #[arg(long, value_name = "N", default_value_t = 16)]
     pub connections: u32,
-    /// In flight on each connection; with --rate, at most [default: 64, with --rate 16384]
+    /// Operations in flight per connection; an upper limit with --rate [default: 64, with --rate 16384]
     #[arg(long, value_name = "N")]
     pub depth: Option<u32>,
-    /// So many a second, whatever the server does, with latencies from when each was due
+    /// Start operations at this fixed rate (open loop); latency counts from the scheduled start [default: closed loop]
     #[arg(long, value_name = "PER_S")]
     pub rate: Option<f64>,
-    /// How they follow one another
+    /// Distribution of the start times, with --rate
     #[arg(long, value_enum, default_value_t = Arrivals::Constant, requires = "rate")]
     pub arrivals: Arrivals,
-    /// So many are due together, on one connection
+    /// Operations that start together on one connection, with --rate
     #[arg(long, value_name = "N", default_value_t = 1, requires = "rate")]
     pub burst: u32,
-    /// Transactions that are begun beforehand and held open
+    /// Begin N transactions before the run and keep them open
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub held: u32,
-    /// Transactions that are invalidated beforehand; they are forgotten again afterwards
+    /// Invalidate N transactions before the run; they are forgotten afterwards
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub invalidated: u32,
     /// Seconds to measure
     #[arg(long, value_name = "S", default_value = "10", value_parser = seconds)]
     pub secs: Duration,
-    /// Seconds before that which are not measured [default: 1, with --count 0]
+    /// Seconds of unmeasured warm-up [default: 1, with --count 0]
     #[arg(long, value_name = "S", value_parser = seconds)]
     pub warmup_secs: Option<Duration>,
-    /// End after this many, or when the time is over
+    /// Stop after N operations, or after --secs if that is earlier
     #[arg(long, value_name = "N")]
     pub count: Option<u64>,
-    /// Start of the random numbers [default: another one every time]
+    /// Seed of the random number generator [default: random]
     #[arg(long, value_name = "N", value_parser = parse_id)]
     pub seed: Option<u64>,
     #[command(flatten)]
     pub output: OutputArgs,
 }
 
-/// Begin transactions
+/// Measure begins only
 ///
-/// As many as come back, or at a rate. The aborts that empty the server's table again are sent and not waited for.
+/// Each transaction is then aborted to free its table entry; the generator does not wait for the abort.
 #[derive(Args)]
 pub struct BeginArgs {
     #[command(flatten)]
     pub load: LoadArgs,
 }
 
-/// Take timestamps
+/// Measure timestamp allocation, singly or in blocks
 ///
-/// As many as come back, or at a rate. What is in flight on a connection shares its requests.
+/// The operations in flight on a connection are combined into shared requests.
 #[derive(Args)]
 pub struct TsoArgs {
     #[command(flatten)]
     pub load: LoadArgs,
-    /// Timestamps that are taken at once
+    /// Timestamps per operation
     #[arg(long, value_name = "N", default_value_t = 1)]
     pub block: u32,
 }
 
-/// Begin and commit transactions with random keys
+/// Measure transactions with random keys; exit code 3 if the run is NOT VALID
 ///
-/// Without --rate each connection keeps so many transactions in flight, and latencies say how long a caller waits at this
-/// depth. With --rate transactions are due at moments that are fixed beforehand, and a server that pauses is charged for
-/// what was due meanwhile. A conflict is rolled back and counted, not retried.
+/// Without --rate, each connection keeps --depth transactions in flight, and latency is a caller's wait at that depth.
+/// With --rate, start times are scheduled in advance, so a server pause counts against every transaction scheduled
+/// during it. A transaction that conflicts is rolled back and counted, not retried.
 #[derive(Args)]
 pub struct TxArgs {
     #[command(flatten)]
     pub load: LoadArgs,
-    /// Keys that a transaction writes
+    /// Keys written per transaction
     #[arg(long, value_name = "N", default_value_t = 4)]
     pub writes: u32,
-    /// Keys to draw from
+    /// Size of the key space
     #[arg(long, value_name = "N", default_value_t = 10_000_000)]
     pub keys: u64,
-    /// Draw hot keys: by Zipf's law with this exponent [default: each key as likely as the other]
+    /// Draw keys from a Zipf distribution with this exponent [default: uniform]
     #[arg(long, value_name = "S")]
     pub zipf: Option<f64>,
-    /// Share of transactions that write nothing, 0 to 1
+    /// Fraction of read-only transactions, 0 to 1
     #[arg(long, value_name = "SHARE", default_value_t = 0.0)]
     pub read_only: f64,
-    /// Bytes of writes to record with each commit. They are in no store, and called applied at once
+    /// Record an atomic batch of this size with each commit. It goes to no store and is reported as applied at once
     #[arg(long, value_name = "BYTES", default_value_t = 0)]
     pub recorded: u32,
     /// Milliseconds between a transaction's begin and its commit
     #[arg(long, value_name = "MS", default_value = "0", value_parser = milliseconds)]
     pub think_ms: Duration,
-    /// Transactions that are begun beforehand; each that begins takes the place of one of them, which commits
+    /// Keep a pool of N open transactions; each new one replaces one of them, which commits
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub rolling: u32,
-    /// Measure the sequencer in this process, without a server
+    /// Measure an embedded sequencer in this process instead of a server
     #[arg(long, conflicts_with_all = ["addr", "token_file", "tls_ca"])]
     pub embedded: bool,
-    /// Where the embedded sequencer keeps its log
+    /// Storage for the embedded sequencer's log
     #[arg(long, value_enum, default_value_t = Storage::Disk, requires = "embedded")]
     pub storage: Storage,
-    /// Directory of the embedded sequencer's log [default: a temporary one]
+    /// Data directory of the embedded sequencer [default: a temporary directory]
     #[arg(long, value_name = "DIR", requires = "embedded")]
     pub data: Option<PathBuf>,
-    /// Threads that share the load of the embedded sequencer
+    /// Threads that call the embedded sequencer
     #[arg(long, value_name = "N", default_value = "1", requires = "embedded")]
     pub threads: NonZero<u32>,
 }
 
-/// Where an embedded sequencer keeps its log
+/// Storage for an embedded sequencer's log
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Storage {
-    /// Files, synced before anything is acknowledged
+    /// Files, synced before each acknowledgement
     Disk,
-    /// Nothing outlives the process
+    /// Memory only; all state is lost at exit
     Memory,
 }
 
-/// How the transactions of an open loop follow one another
+/// Distribution of start times in an open loop
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum Arrivals {
-    /// At equal distances
+    /// Equal intervals
     Constant,
-    /// As the calls of many who do not know of each other
+    /// Random intervals, as from many independent clients
     Poisson,
 }
 
@@ -147,14 +146,14 @@ impl From<Arrivals> for Arrival {
 pub(super) fn seconds(text: &str) -> Result<Duration, String> {
     match text.parse::<f64>().map(Duration::try_from_secs_f64) {
         Ok(Ok(duration)) => Ok(duration),
-        _ => Err("a number of seconds".to_owned()),
+        _ => Err("expected a number of seconds".to_owned()),
     }
 }
 
 fn milliseconds(text: &str) -> Result<Duration, String> {
     match text.parse::<f64>().map(|ms| Duration::try_from_secs_f64(ms / 1e3)) {
         Ok(Ok(duration)) => Ok(duration),
-        _ => Err("a number of milliseconds".to_owned()),
+        _ => Err("expected a number of milliseconds".to_owned()),
     }
 }
 
@@ -163,7 +162,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn times_may_be_broken_but_not_negative() {
+    fn durations_may_be_fractional_but_not_negative() {
         assert_eq!(seconds("0.5"), Ok(Duration::from_millis(500)));
         assert_eq!(milliseconds("0.5"), Ok(Duration::from_micros(500)));
         assert!(["-1", "x", "inf", "nan"].iter().all(|text| seconds(text).is_err() && milliseconds(text).is_err()));

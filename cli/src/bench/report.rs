@@ -1,4 +1,4 @@
-//! `seriatim bench report`: runs as one page for a browser.
+//! `seriatim bench report`: renders benchmark results as an HTML page.
 
 use std::fs::{self, File};
 use std::io;
@@ -17,13 +17,15 @@ use seriatim_console::output::{Outcome, note};
 /// Size limit for a file of runs: 64 MiB.
 const BYTES_MAX: u64 = 64 << 20;
 
-/// Draw runs as one self-contained page: throughput against latency, percentiles, what is open and invalid
+/// Render results as a self-contained HTML page
+///
+/// The charts show latency against throughput, percentiles, and the effect of open and invalid transactions.
 #[derive(Args)]
 pub struct ReportArgs {
-    /// What `bench tx`, `begin`, `tso` or `sweep` printed with -o json; "-" reads it from stdin
+    /// Output of `bench tx`, `begin`, `tso` or `sweep` with -o json; "-" is standard input
     #[arg(value_name = "RUN.json", required = true)]
     runs: Vec<PathBuf>,
-    /// Where the page is written
+    /// HTML file to write
     #[arg(long, value_name = "FILE")]
     html: PathBuf,
 }
@@ -50,7 +52,7 @@ fn read(file: &Path) -> io::Result<String> {
     text::decode(&bytes)
 }
 
-/// The runs in a text: values one after another, each one run or a sweep of them.
+/// Parses a sequence of JSON values, each a run or a sweep.
 fn reports(text: &str) -> Result<Vec<Report>, serde_json::Error> {
     let mut runs = Vec::new();
     for value in serde_json::Deserializer::from_str(text).into_iter::<serde_json::Value>() {

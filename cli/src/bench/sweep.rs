@@ -1,4 +1,4 @@
-//! `seriatim bench sweep`: a run at every combination of some settings.
+//! `seriatim bench sweep`: one run for each combination of settings.
 
 use std::io::{self, Write};
 use std::process::ExitCode;
@@ -13,38 +13,38 @@ use super::{DEPTH_OPEN, WIDE_KEYS, exit_code, seed};
 use seriatim_console::output::{Outcome, OutputArgs, parse_id, print_error};
 use seriatim_console::target::ServerArgs;
 
-/// Runs that one sweep makes at most.
+/// A sweep of more than 10 000 runs is refused.
 const RUNS_MAX: usize = 10_000;
 
-/// Run a load at every combination of connections, depths and more
+/// Measure every combination of connections, depths and other settings
 ///
-/// Each list is taken with each value of the others. `bench report` draws what `-o json` prints.
+/// Pass the output of `-o json` to `bench report` for charts.
 #[derive(Args)]
 pub struct SweepArgs {
     #[command(flatten)]
     server: ServerArgs,
-    /// What is asked for
-    #[arg(long, value_enum, default_value_t = What::Tx)]
-    load: What,
-    /// Connections
+    /// Operation to measure
+    #[arg(long, value_enum, default_value_t = Operation::Tx)]
+    load: Operation,
+    /// Number of connections
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1,4,16")]
     connections: Vec<u32>,
-    /// In flight on each connection
+    /// Operations in flight per connection
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "1,8,64", conflicts_with = "rate")]
     depth: Vec<u32>,
-    /// So many a second, whatever the server does [default: as many as come back]
+    /// Start operations at this fixed rate (open loop) [default: closed loop]
     #[arg(long, value_name = "PER_S,...", value_delimiter = ',')]
     rate: Vec<f64>,
-    /// Transactions that are begun beforehand and held open
+    /// Begin N transactions before the run and keep them open
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "0")]
     held: Vec<u32>,
-    /// Transactions that are open and end in random order, as others take their places
+    /// Keep a pool of N open transactions; each new one replaces a random one, which commits
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "0")]
     rolling: Vec<u32>,
-    /// Transactions that are invalidated beforehand; they are forgotten again after each run
+    /// Invalidate N transactions before the run; they are forgotten afterwards
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "0")]
     invalidated: Vec<u32>,
-    /// Keys that a transaction writes
+    /// Keys written per transaction
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "4")]
     writes: Vec<u32>,
     /// Keys to draw from
@@ -53,25 +53,24 @@ pub struct SweepArgs {
     /// Draw hot keys: by Zipf's law with this exponent [default: each key as likely as the other]
     #[arg(long, value_name = "S")]
     zipf: Option<f64>,
-    /// Timestamps that are taken at once
+    /// Timestamps per operation
     #[arg(long, value_name = "N", default_value_t = 1)]
     block: u32,
     /// Seconds to measure in each run
     #[arg(long, value_name = "S", default_value = "5", value_parser = seconds)]
     secs: Duration,
-    /// Seconds before that which are not measured
+    /// Seconds of unmeasured warm-up in each run
     #[arg(long, value_name = "S", default_value = "1", value_parser = seconds)]
     warmup_secs: Duration,
-    /// Start of the random numbers, the same for every run [default: another one every time]
+    /// Seed of the random number generator, the same for every run [default: random]
     #[arg(long, value_name = "N", value_parser = parse_id)]
     seed: Option<u64>,
     #[command(flatten)]
     output: OutputArgs,
 }
 
-/// What is asked for
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
-enum What {
+enum Operation {
     /// Begins and commits
     Tx,
     /// Begins
@@ -81,12 +80,12 @@ enum What {
 }
 
 impl SweepArgs {
-    /// Every combination, the connections slowest.
+    /// Every combination; the number of connections varies slowest.
     fn loads(&self) -> Vec<Load> {
         let kind = match self.load {
-            What::Tx => Kind::Tx,
-            What::Begin => Kind::Begin,
-            What::Tso => Kind::Tso,
+            Operation::Tx => Kind::Tx,
+            Operation::Begin => Kind::Begin,
+            Operation::Tso => Kind::Tso,
         };
         let plain = Load {
             kind,
@@ -117,7 +116,7 @@ fn each<V: Copy>(loads: &[Load], values: &[V], set: impl Fn(&mut Load, V)) -> Ve
     for load in loads {
         for value in values {
             all.push(load.clone());
-            set(all.last_mut().expect("it was just put there"), *value);
+            set(all.last_mut().expect("just pushed"), *value);
         }
     }
     all
@@ -127,9 +126,9 @@ fn each<V: Copy>(loads: &[Load], values: &[V], set: impl Fn(&mut Load, V)) -> Ve
 pub fn run(args: &SweepArgs) -> Outcome {
     let loads = args.loads();
     if loads.len() > RUNS_MAX {
-        return Err(format!("{} runs are asked for; a sweep makes at most {RUNS_MAX}", loads.len()).into());
+        return Err(format!("the sweep has {} runs; the limit is {RUNS_MAX}", loads.len()).into());
     }
-    // A mistake in the last load should not show after an hour.
+    // Validate all loads first, so that a mistake in the last one does not cost an hour.
     loads.iter().try_for_each(Load::check)?;
     let address = args.server.target()?;
     let (mut sweep, mut failed) = (Sweep { runs: Vec::new(), complete: true }, None);
@@ -199,11 +198,11 @@ mod tests {
     }
 
     fn loads(words: &str) -> Vec<Load> {
-        Words::try_parse_from(format!("sweep {words}").split_whitespace()).expect("they parse").sweep.loads()
+        Words::try_parse_from(format!("sweep {words}").split_whitespace()).expect("valid arguments").sweep.loads()
     }
 
     #[test]
-    fn every_value_meets_every_other() {
+    fn sweep_covers_every_combination() {
         let swept = loads("--connections 1,2 --depth 3,4,5 --held 0,7 --seed 9");
         let shapes: Vec<_> = swept.iter().map(|load| (load.connections, load.held, load.depth)).collect();
         assert_eq!(shapes[..4], [(1, 0, 3), (1, 0, 4), (1, 0, 5), (1, 7, 3)]);

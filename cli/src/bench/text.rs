@@ -1,4 +1,4 @@
-//! A run for people: its progress, and its table.
+//! Text output of a run: the progress line and the result table.
 
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
@@ -7,10 +7,10 @@ use seriatim_perf::{Kind, Latency, Moment, Phase, Report};
 
 use seriatim_console::output::{escape, write_stderr};
 
-/// One line on the terminal that is written again every second.
+/// A progress line on the terminal, redrawn every second.
 pub struct Progress {
     is_shown: bool,
-    /// Which of how many runs it is, if there are several.
+    /// Number of this run and the total, in a sweep.
     run: Option<(usize, usize)>,
     last: (Duration, u64),
 }
@@ -20,7 +20,7 @@ impl Progress {
         Progress { is_shown: io::stderr().is_terminal(), run: None, last: (Duration::ZERO, 0) }
     }
 
-    /// Of one run of several.
+    /// Progress of one run of a sweep.
     pub fn of(run: usize, runs: usize) -> Progress {
         Progress { run: Some((run, runs)), ..Progress::new() }
     }
@@ -36,7 +36,7 @@ impl Progress {
         let phase = match moment.phase {
             Phase::WarmUp => "  warming up",
             Phase::Measured => "",
-            Phase::Draining => "  ending",
+            Phase::Draining => "  draining",
         };
         let elapsed = moment.elapsed.as_secs();
         let rate = thousands(rate as u64);
@@ -55,12 +55,12 @@ impl Progress {
     }
 }
 
-/// A run for people.
+/// Writes the result table.
 pub fn write_text(report: &Report, out: &mut dyn Write) -> io::Result<()> {
     let Report { measured_secs, server, .. } = report;
     let durable = if report.durable { "durable" } else { "NOT durable" };
-    let broken_off = if report.complete { "" } else { ", broken off" };
-    writeln!(out, "{}", what_was_asked(report))?;
+    let broken_off = if report.complete { "" } else { ", ended early" };
+    writeln!(out, "{}", describe_load(report))?;
     writeln!(
         out,
         "seriatim {}, {}, {durable}; {measured_secs:.2} s measured{broken_off}",
@@ -99,7 +99,7 @@ pub fn write_text(report: &Report, out: &mut dyn Write) -> io::Result<()> {
     writeln!(out)?;
     let names = ["p50", "p90", "p99", "p99.9", "p99.99", "max"].map(|name| format!(" {name:>9}")).concat();
     writeln!(out, "  latency, us   {names}")?;
-    // In a closed loop nothing is due before it is asked for.
+    // A closed loop has no schedule, so service time equals total time.
     let (service, late) = (report.service_us.filter(|_| report.rate.is_some()), report.late_us);
     let (commit, begin) = (report.commit_us, report.begin_us);
     for (name, latency) in
@@ -112,20 +112,20 @@ pub fn write_text(report: &Report, out: &mut dyn Write) -> io::Result<()> {
     }
     writeln!(out)?;
     let costs = [
-        ("reply bytes", report.bytes_per_begin, "a begin"),
-        ("client CPU, us", report.client_cpu_us_per_tx, "an operation"),
-        ("server CPU, us", report.server_cpu_us_per_tx, "an operation"),
+        ("reply bytes", report.bytes_per_begin, "begin"),
+        ("client CPU, us", report.client_cpu_us_per_tx, "operation"),
+        ("server CPU, us", report.server_cpu_us_per_tx, "operation"),
     ];
     for (name, cost, of) in costs {
         if let Some(cost) = cost {
-            writeln!(out, "  {name:<14} {cost:>13.2}  for {of}")?;
+            writeln!(out, "  {name:<14} {cost:>13.2}  per {of}")?;
         }
     }
     Ok(())
 }
 
 /// The load in one line.
-fn what_was_asked(report: &Report) -> String {
+fn describe_load(report: &Report) -> String {
     let Report { connections, depth, writes, keys, seed, .. } = report;
     let mut asked = match report.rate {
         None => format!("{connections} connections x {depth} in flight"),
@@ -133,7 +133,7 @@ fn what_was_asked(report: &Report) -> String {
     };
     match report.kind {
         Kind::Tx => asked.push_str(&format!(", {writes} of {keys} keys each")),
-        Kind::Begin => asked.push_str(", begins alone"),
+        Kind::Begin => asked.push_str(", begins only"),
         Kind::Tso => asked.push_str(&format!(", blocks of {} timestamps", report.block)),
     }
     let extras = [("held open", report.held), ("rolling", report.rolling), ("invalid", report.invalidated)];
@@ -141,7 +141,7 @@ fn what_was_asked(report: &Report) -> String {
         asked.push_str(&format!(", {count} {name}"));
     }
     if report.recorded > 0 {
-        asked.push_str(&format!(", {} bytes recorded with each", report.recorded));
+        asked.push_str(&format!(", atomic batches of {} bytes", report.recorded));
     }
     asked.push_str(&format!(", seed {seed}"));
     asked
@@ -151,7 +151,7 @@ fn percent(part: u64, of: u64) -> f64 {
     100.0 * part as f64 / of.max(1) as f64
 }
 
-/// A number with its thousands apart.
+/// Formats a number with spaces as thousands separators.
 pub(super) fn thousands(number: u64) -> String {
     let digits = number.to_string();
     let mut out = String::with_capacity(digits.len() * 4 / 3);
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn thousands_stand_apart() {
+    fn thousands_are_separated() {
         assert_eq!([0, 999, 1_000, 1_234_567].map(thousands), ["0", "999", "1 000", "1 234 567"]);
     }
 }

@@ -1,4 +1,4 @@
-//! `seriatim cluster recover`: what is left of a cluster goes on, on an operator's word.
+//! `seriatim cluster recover`: forces a new cluster from the last surviving member.
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -8,20 +8,19 @@ use serde::Serialize;
 use seriatim_net::{Options, RecoveredMember, force_new};
 use seriatim_wal::{DiskOptions, DiskStorage};
 
-use crate::confirm::ConsentArgs;
+use crate::confirm::ConfirmArgs;
 use seriatim_console::output::{Outcome, OutputArgs};
 
-/// Which directory.
 #[derive(Args)]
 pub struct RecoverArgs {
-    /// The data directory of the member that is left; its server is stopped
+    /// Data directory of the surviving member; its server must be stopped
     #[arg(long, value_name = "DIR")]
     data: PathBuf,
-    /// Make it the only member of a new cluster, with all that it has
+    /// Make it the only member of a new cluster, keeping its whole log
     #[arg(long, required = true)]
     force_new: bool,
     #[command(flatten)]
-    consent: ConsentArgs,
+    confirm: ConfirmArgs,
     #[command(flatten)]
     output: OutputArgs,
 }
@@ -31,7 +30,7 @@ struct Report {
     member: u64,
     left_members: usize,
     commits: u64,
-    /// How many of them it did not know to be agreed.
+    /// Commits that the member did not know to be replicated to a majority.
     doubtful_commits: u64,
 }
 
@@ -40,25 +39,31 @@ pub fn run(args: &RecoverArgs) -> Outcome {
     let mut found = None;
     let recovered = force_new(storage, &Options::default(), |survivor| {
         found = Some(*survivor);
-        args.consent.yes
+        args.confirm.yes
     })?;
     let Some(RecoveredMember { member, members, commits, doubtful }) = recovered else {
         let commits = found.map_or(0, |survivor| survivor.commits);
         let what = format!(
-            "the member here goes on alone with its {commits} commits, what only others had is lost, and none of them may ever be \
-             started again"
+            "this member would form a new cluster with its {commits} commits; commits that only other members have would be \
+             lost, and those members must never be restarted"
         );
-        return args.consent.withheld(&what, args.output).expect("it would have been done");
+        return args.confirm.unless_confirmed(&what, args.output).expect("with --yes the recovery has run");
     };
     let report = Report { member, left_members: members.saturating_sub(1), commits, doubtful_commits: doubtful };
     args.output.print(&report, |report, out| {
         let Report { member, left_members, commits, doubtful_commits } = report;
-        writeln!(out, "member {member} goes on alone, without {left_members} others, with {commits} commits")?;
+        writeln!(
+            out,
+            "member {member} is now the only member, with {commits} commits; {left_members} others were removed"
+        )?;
         if *doubtful_commits > 0 {
-            writeln!(out, "{doubtful_commits} of them it did not know to be agreed; they count from now on")?;
+            writeln!(
+                out,
+                "{doubtful_commits} commits were not known to have reached a majority; they now count as committed"
+            )?;
         }
         writeln!(out, "next:  seriatim serve --data {}", args.data.display())?;
-        writeln!(out, "       empty the directories of the others before any of them is started again")
+        writeln!(out, "       empty the other members' data directories before you restart them")
     })?;
     Ok(ExitCode::SUCCESS)
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use seriatim_wal::{Stallable, Storage, Wait};
 
 /// How often a blocking call checks whether the hang is over.
-const LOOK_EVERY: Duration = Duration::from_millis(10);
+const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 #[derive(clap::Args)]
 pub struct DiskFaultArgs {
@@ -28,7 +28,7 @@ impl DiskFaultArgs {
         let storage = Stallable::new(storage, move |_, wait| {
             let hangs = file.as_ref().is_some_and(|file| file.exists());
             if hangs && wait == Wait::Yes {
-                std::thread::sleep(LOOK_EVERY);
+                std::thread::sleep(POLL_INTERVAL);
             }
             hangs
         });

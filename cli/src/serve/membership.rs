@@ -1,4 +1,4 @@
-//! How a served directory becomes a member of a cluster, and gets its vote.
+//! Cluster settings of a server, and the steps by which it joins a cluster and becomes a voter.
 
 use std::error::Error;
 use std::net::SocketAddr;
@@ -15,56 +15,56 @@ use super::listen_address::ListenAddress;
 use super::reload::describe_identity;
 use seriatim_console::target::{ServerArgs, describe};
 
-/// How long a server that joins asks at first who is there.
-const ASK_WITHIN: Duration = Duration::from_secs(5);
-/// Pauses between two attempts to be taken in.
+/// Timeout of requests to the cluster while joining.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
+/// Range of the backoff between attempts to join.
 const FIRST_PAUSE: Duration = Duration::from_millis(50);
 const LONGEST_PAUSE: Duration = Duration::from_secs(2);
 
-/// Members of a cluster
 #[derive(Args)]
 pub struct MemberArgs {
-    /// Begin a cluster: this server is its first member, with the store that its directory holds. For the first start alone;
-    /// --join takes its place when others have joined
+    /// Create a cluster with this server and its existing data as the first member. Use it for the first start only;
+    /// replace it with --join once other members have joined
     #[arg(long, conflicts_with = "join", help_heading = "Cluster")]
     cluster_init: bool,
-    /// Join a cluster, some of whose servers are reached here. Stays when the server is started again
+    /// Join the cluster at these client addresses. Keep the flag for restarts
     #[arg(long, value_name = "ADDR,ADDR", help_heading = "Cluster")]
     join: Option<String>,
-    /// Where the other members reach this one; port 0 takes a free one
+    /// Address to listen on for other members; port 0 picks a free port
     #[arg(long, value_name = "ADDR", default_value = "127.0.0.1:7602", help_heading = "Cluster")]
     peers: ListenAddress,
-    /// The name or address of this machine as members and clients know it, where that is not the one it listens on
+    /// Host name or IP address to announce to members and clients, if it differs from the listen address
     #[arg(long, value_name = "HOST", value_parser = host, help_heading = "Cluster")]
     advertise: Option<String>,
-    /// What this member shares its fate with: a rack, a room, a zone
+    /// Failure domain of this member, such as a rack or zone
     #[arg(long, value_name = "NAME", default_value = "", help_heading = "Cluster")]
     rack: String,
-    /// Decide only what members in two racks have on disk. While all the others are away, nothing is decided
+    /// Commit only after members in two racks have synced. Commits stop while only one rack is reachable
     #[arg(long, help_heading = "Cluster")]
     two_racks: bool,
-    /// Ask a majority before each begin who leads, and rely on no clock: a round trip more
+    /// Confirm leadership with a majority before each begin instead of relying on a clock-based lease; adds a round
+    /// trip
     #[arg(long, help_heading = "Cluster")]
     strict_begins: bool,
-    /// Listen and never vote
+    /// Stay a learner: replicate the log but never vote
     #[arg(long, requires = "join", help_heading = "Cluster")]
     learner: bool,
-    /// A secret that all members know, in a file: who does not know it is none
+    /// File with the secret that authenticates cluster members to each other
     #[arg(long, value_name = "FILE", help_heading = "Cluster")]
     cluster_secret: Option<PathBuf>,
-    /// Encrypt what members say to each other, with --tls-cert, and call only those whose certificate is signed by one in this
-    /// file (PEM)
+    /// Enable TLS between members, with --tls-cert, and verify the certificates of the members it connects to against
+    /// this CA file (PEM)
     #[arg(long, value_name = "FILE", requires = "tls_cert", help_heading = "Cluster")]
     cluster_ca: Option<PathBuf>,
-    /// The file that holds a token with the role admin, for a cluster that asks for one. Without it: what SERIATIM_TOKEN holds
+    /// File with an admin token, to join a cluster that requires tokens. Default: the value of SERIATIM_TOKEN
     #[arg(long, value_name = "FILE", requires = "join", help_heading = "Cluster")]
     join_token_file: Option<PathBuf>,
-    /// Join under TLS, to servers whose certificates are signed by one in this file (PEM)
+    /// Join over TLS, and verify the servers' certificates against this CA file (PEM)
     #[arg(long, value_name = "FILE", requires = "join", help_heading = "Cluster")]
     join_tls_ca: Option<PathBuf>,
 }
 
-/// Asks to be taken in, once the server runs.
+/// A pending join, which proceeds once the server runs.
 pub struct Joining {
     servers: ServerArgs,
     options: ClientOptions,
@@ -75,7 +75,7 @@ pub struct Joining {
 
 fn host(text: &str) -> Result<String, &'static str> {
     match text.matches(':').count() == 1 || text.contains("]:") || text.contains('/') {
-        true => Err("write the host alone: the ports are those of --listen and --peers"),
+        true => Err("give only the host: the ports are those of --listen and --peers"),
         false => Ok(text.to_owned()),
     }
 }
@@ -88,14 +88,14 @@ impl MemberArgs {
 
     /// Reads the files that joining needs, without connecting.
     pub fn check_join_files(&self) -> Result<(), Box<dyn Error>> {
-        self.servers_to_join().map_or(Ok(()), |servers| servers.options(ASK_WITHIN).map(drop))
+        self.servers_to_join().map_or(Ok(()), |servers| servers.options(JOIN_TIMEOUT).map(drop))
     }
 
     fn servers_to_join(&self) -> Option<ServerArgs> {
         Some(ServerArgs::new(self.join.as_ref()?, self.join_token_file.clone(), self.join_tls_ca.clone()))
     }
 
-    /// Tells the server how it takes part, if it does.
+    /// Copies the cluster settings into the server options.
     pub fn describe(&self, options: &mut ServerOptions) -> Result<(), Box<dyn Error>> {
         let birth = match (self.cluster_init, &self.join) {
             (true, _) => ClusterStart::Founder,
@@ -126,7 +126,7 @@ impl MemberArgs {
         Ok(())
     }
 
-    /// Whoever joins asks first whose store it is.
+    /// With `--join`, fetches the cluster's sequencer ID and peer addresses before the server starts.
     pub fn join(
         &self,
         options: &mut ServerOptions,
@@ -134,15 +134,15 @@ impl MemberArgs {
     ) -> Result<Option<Joining>, Box<dyn Error>> {
         let Some(servers) = self.servers_to_join() else { return Ok(None) };
         let join = &servers.addr;
-        let client = servers.options(ASK_WITHIN)?;
-        match whom_to_join(&servers, &client) {
+        let client = servers.options(JOIN_TIMEOUT)?;
+        match discover_cluster(&servers, &client) {
             Ok((store, contacts)) => {
                 options.pipeline.log.store = Some(seriatim_wal::SequencerId(store.0));
                 options.peers.contacts = contacts;
             }
-            // A member that comes back knows the others.
+            // A restarting member already knows its peers.
             Err(error) if directory.is_some_and(|directory| directory.join("identity").exists()) => {
-                tracing::warn!("nobody at {join} answers yet: {error}");
+                tracing::warn!("cannot reach the cluster at {join} yet: {error}");
             }
             Err(error) => return Err(format!("join the cluster at {join}: {error}").into()),
         }
@@ -163,18 +163,18 @@ fn read_secret(file: &Path) -> Result<PeerSecret, Box<dyn Error>> {
 
 type Contacts = Vec<(u64, String)>;
 
-fn whom_to_join(servers: &ServerArgs, options: &ClientOptions) -> Result<(SequencerId, Contacts), Box<dyn Error>> {
+fn discover_cluster(servers: &ServerArgs, options: &ClientOptions) -> Result<(SequencerId, Contacts), Box<dyn Error>> {
     let client = Client::connect(servers.addr.as_str(), options.clone()).map_err(|error| describe(&error))?;
     let members = client.members()?;
     if members.me == 0 {
-        return Err("the server there is no member of a cluster: start it with --cluster-init".into());
+        return Err("that server is not a cluster member: start it with --cluster-init".into());
     }
     let contacts = members.lines.into_iter().map(|line| (line.id, line.peer)).collect();
     Ok((client.hello().store, contacts))
 }
 
 impl Joining {
-    /// Asks until this server is a member and, unless it is to listen only, votes.
+    /// Starts a thread that retries until this server is a member and, without `--learner`, a voter.
     pub fn start(self, server: &Server) -> std::io::Result<()> {
         let Some((id, peers)) = server.member() else { return Ok(()) };
         let reached = |address: SocketAddr| match &self.advertise {
@@ -199,7 +199,7 @@ impl Joining {
         Ok(())
     }
 
-    /// One step on the way; true if there is none left.
+    /// Takes the next step of the join. Returns true if the join is complete.
     fn try_to_join(&self, id: u64, peer: &str, client: &str) -> Result<bool, ClientError> {
         let connection = Client::connect(self.servers.addr.as_str(), self.options.clone())?;
         let members = connection.members()?;
@@ -211,7 +211,7 @@ impl Joining {
                     tracing::warn!("--learner is ignored: this member votes already");
                 }
                 if line.role == MemberRole::Voter || self.learner {
-                    tracing::info!("a member of the cluster, as a {}", line.role);
+                    tracing::info!("joined the cluster as a {}", line.role);
                     return Ok(true);
                 }
                 MembersChange::Promote { id }

@@ -1,4 +1,4 @@
-//! What a server reads again when it is told to, by SIGHUP. What is broken is refused, and what there was stays.
+//! Reloads tokens and the TLS certificate on SIGHUP. If a file is invalid, the previous contents stay in effect.
 
 use std::error::Error;
 use std::path::{Path, PathBuf};
@@ -10,7 +10,7 @@ use seriatim_net::{Authenticator, Identity, IdentityError, Tokens};
 use seriatim_console::output::chain;
 use seriatim_console::small_file;
 
-/// The files that are read again, and what goes by them.
+/// The reloadable files, each with the handle that it updates.
 #[derive(Default)]
 pub struct Reload {
     tokens: Option<(PathBuf, Authenticator)>,
@@ -18,40 +18,40 @@ pub struct Reload {
 }
 
 impl Reload {
-    /// Reads the tokens that a server asks for.
+    /// Loads the tokens and registers their file for reloading.
     pub fn tokens(&mut self, file: &Path) -> Result<Authenticator, Box<dyn Error>> {
-        let gate = Authenticator::new(read_tokens(file)?);
-        self.tokens = Some((file.to_owned(), gate.clone()));
-        Ok(gate)
+        let authenticator = Authenticator::new(read_tokens(file)?);
+        self.tokens = Some((file.to_owned(), authenticator.clone()));
+        Ok(authenticator)
     }
 
-    /// Reads the certificate that a server shows, and its key.
+    /// Loads the certificate and key and registers their files for reloading.
     pub fn identity(&mut self, certificate: &Path, key: &Path) -> Result<Identity, String> {
         let identity = Identity::read(certificate, key).map_err(describe_identity)?;
         self.identity = Some((certificate.to_owned(), key.to_owned(), identity.clone()));
         Ok(identity)
     }
 
-    /// False if there is nothing to read again: then the signal is that of a terminal that closes.
+    /// False if there is nothing to reload; SIGHUP may then come from a closing terminal.
     pub fn has_files(&self) -> bool {
         self.tokens.is_some() || self.identity.is_some()
     }
 
-    /// Reads everything again.
+    /// Reloads all files.
     pub fn run(&self) {
-        if let Some((file, gate)) = &self.tokens {
+        if let Some((file, authenticator)) = &self.tokens {
             match read_tokens(file) {
                 Ok(tokens) => {
-                    tracing::info!("{}: {} tokens from now on", file.display(), tokens.len());
-                    gate.replace(tokens);
+                    tracing::info!("{}: reloaded {} tokens", file.display(), tokens.len());
+                    authenticator.replace(tokens);
                 }
-                Err(error) => tracing::error!("{}; the tokens stay as they were", chain(error.as_ref())),
+                Err(error) => tracing::error!("{}; keeping the previous tokens", chain(error.as_ref())),
             }
         }
         if let Some((certificate, key, identity)) = &self.identity {
             match identity.read_again(certificate, key) {
-                Ok(()) => tracing::info!("{}: shown from now on", certificate.display()),
-                Err(error) => tracing::error!("{}; the certificate stays as it was", describe_identity(error)),
+                Ok(()) => tracing::info!("{}: reloaded the certificate", certificate.display()),
+                Err(error) => tracing::error!("{}; keeping the previous certificate", describe_identity(error)),
             }
         }
     }

@@ -1,4 +1,4 @@
-//! What is told to the service manager that started a server, if one did: that it is ready, how it is, that it lives.
+//! Notifications to a service manager such as systemd: readiness, status and watchdog.
 
 use std::os::linux::net::SocketAddrExt;
 use std::os::unix::ffi::OsStrExt;
@@ -10,21 +10,21 @@ use std::{io, thread};
 use sd_notify::NotifyState;
 use seriatim_net::Counts;
 
-/// How often it is told how the server is.
-const TELL_EVERY: Duration = Duration::from_secs(5);
+/// Interval between status notifications.
+const NOTIFY_INTERVAL: Duration = Duration::from_secs(5);
 
-/// Tells that the server is ready, and from then on how it is. While its pipeline stands still the manager hears nothing, and
-/// starts it again if it was told to watch.
+/// Reports readiness and starts periodic notifications. They cease while the event loop is stuck, so that a configured
+/// watchdog restarts the server.
 pub fn start(counts: Arc<Counts>) -> io::Result<()> {
     if std::env::var_os("NOTIFY_SOCKET").is_none() {
         return Ok(());
     }
     if let Err(error) = notify(&[NotifyState::Ready]) {
-        tracing::warn!("NOTIFY_SOCKET leads to nobody, who would be told that the server is ready: {error}");
+        tracing::warn!("cannot report readiness to NOTIFY_SOCKET: {error}");
         return Ok(());
     }
-    // Twice in the time that it has.
-    let pause = sd_notify::watchdog_enabled().map_or(TELL_EVERY, |within| TELL_EVERY.min(within / 2));
+    // At least twice per watchdog timeout.
+    let pause = sd_notify::watchdog_enabled().map_or(NOTIFY_INTERVAL, |within| NOTIFY_INTERVAL.min(within / 2));
     thread::Builder::new().name("supervisor".to_owned()).spawn(move || {
         let (mut turned, mut commits, mut looked) = (0, counts.commits.get(), Instant::now());
         loop {
@@ -34,9 +34,9 @@ pub fn start(counts: Arc<Counts>) -> io::Result<()> {
                 continue;
             }
             let rate = now_commits.saturating_sub(commits) as f64 / looked.elapsed().as_secs_f64();
-            let role = if counts.leads.get() == 1 { "decides" } else { "follows another member" };
+            let role = if counts.leads.get() == 1 { "serving" } else { "follower" };
             let status = format!("{role}, {rate:.0} commits/s, {} open", counts.open.get());
-            // Nobody there any more: nothing to be done about it here.
+            // The server keeps running if the service manager is gone.
             let _ = notify(&[NotifyState::Watchdog, NotifyState::Status(&status)]);
             (turned, commits, looked) = (now_turned, now_commits, Instant::now());
         }
@@ -44,12 +44,12 @@ pub fn start(counts: Arc<Counts>) -> io::Result<()> {
     Ok(())
 }
 
-/// Tells that the server ends because it was asked to.
+/// Reports a requested shutdown.
 pub fn stopping() {
     let _ = notify(&[NotifyState::Stopping]);
 }
 
-/// Tells that it reads its files again, and that it has.
+/// Reports the start and the end of a reload.
 pub fn reloading(read: impl FnOnce()) {
     let started = NotifyState::monotonic_usec_now().map(|now| [NotifyState::Reloading, now]);
     let _ = started.and_then(|started| notify(&started));

@@ -1,11 +1,11 @@
-//! What two looks at a server's counters say about the time between them.
+//! Rates and percentiles, computed from two samples of a server's counters.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use serde::Deserialize;
 
-/// What the admin port tells under `/status`, as far as it is shown.
+/// The displayed fields of the admin port's `/status`.
 #[derive(Clone, Deserialize, Debug)]
 pub struct Status {
     pub version: String,
@@ -40,7 +40,7 @@ pub struct Counters {
     pub refused: BTreeMap<String, u64>,
 }
 
-/// Greatest value of each bucket (the last has none), and how many were in it.
+/// Upper bound and count of each bucket; the last bucket is unbounded.
 #[derive(Clone, Deserialize, Default, Debug)]
 pub struct Histogram {
     pub buckets: Vec<(Option<u64>, u64)>,
@@ -62,7 +62,7 @@ pub struct Member {
     pub behind: Option<u64>,
 }
 
-/// What `/transactions` tells.
+/// The reply of `/transactions`.
 #[derive(Deserialize, Default)]
 pub struct Transactions {
     pub transactions: Vec<Oldest>,
@@ -77,17 +77,17 @@ pub struct Oldest {
     pub age_ms: u64,
 }
 
-/// One number that most of the time were not above, in the unit of its histogram; `None` if nothing was measured.
+/// A percentile in the unit of its histogram; `None` if the histogram is empty.
 type Percentile = Option<u64>;
 
-/// What happened between two looks.
+/// The activity between two samples.
 #[derive(Clone, Default, Debug)]
 pub struct Reading {
     /// Per second.
     pub commits: f64,
     pub begins: f64,
     pub conflicts: f64,
-    /// In µs: half of the commits took no longer, 99 and 999 of 1000.
+    /// p50, p99 and p99.9, in µs.
     pub commit_us: [Percentile; 3],
     pub sync_us: [Percentile; 3],
     /// Transactions that share a sync, on average.
@@ -95,12 +95,12 @@ pub struct Reading {
 }
 
 impl Reading {
-    /// From the counters before and after so much time. A server that was started anew between them has done nothing yet.
+    /// The difference of two samples taken `passed` apart. Counters that a restart has lowered count as zero.
     pub fn between(before: &Status, after: &Status, passed: Duration) -> Reading {
         let per_second = |from: u64, to: u64| to.saturating_sub(from) as f64 / passed.as_secs_f64().max(1e-3);
-        let conflicts = |told: &Status| told.counters.refused.get("conflict").copied().unwrap_or_default();
+        let conflicts = |status: &Status| status.counters.refused.get("conflict").copied().unwrap_or_default();
         let between = |name: &str| {
-            let histogram = |told: &Status| told.histograms.get(name).cloned().unwrap_or_default();
+            let histogram = |status: &Status| status.histograms.get(name).cloned().unwrap_or_default();
             difference(&histogram(before), &histogram(after))
         };
         let three = |name: &str| [0.5, 0.99, 0.999].map(|part| percentile(&between(name), part));
@@ -117,11 +117,11 @@ impl Reading {
     }
 
     /// In one line.
-    pub fn line(&self, told: &Status) -> String {
-        let [half, most, _] = self.commit_us.map(time);
-        let gauge = |name: &str| told.gauges.get(name).copied().unwrap_or_default();
-        let alarms: String = told.alarms.iter().map(|alarm| format!("  ALARM {}", alarm.what)).collect();
-        if !told.has_metrics() {
+    pub fn line(&self, status: &Status) -> String {
+        let [p50, p99, _] = self.commit_us.map(time);
+        let gauge = |name: &str| status.gauges.get(name).copied().unwrap_or_default();
+        let alarms: String = status.alarms.iter().map(|alarm| format!("  ALARM {}", alarm.what)).collect();
+        if !status.has_metrics() {
             let [open, invalid, connections] = ["open", "invalid", "connections"].map(gauge);
             let commits = rate(self.commits);
             return format!(
@@ -129,7 +129,7 @@ impl Reading {
             );
         }
         format!(
-            "{:>9} commits/s  p50 {half:>7}  p99 {most:>7}  sync p99 {:>7}  {:>7} conflicts/s  open {}  invalid {}{alarms}",
+            "{:>9} commits/s  p50 {p50:>7}  p99 {p99:>7}  sync p99 {:>7}  {:>7} conflicts/s  open {}  invalid {}{alarms}",
             rate(self.commits),
             time(self.sync_us[1]),
             rate(self.conflicts),
@@ -144,7 +144,7 @@ fn difference(before: &Histogram, after: &Histogram) -> Vec<(Option<u64>, u64)> 
     after.buckets.iter().zip(earlier).map(|((end, count), earlier)| (*end, count.saturating_sub(earlier))).collect()
 }
 
-/// The end of the bucket in which this part of all is reached; of the last bucket, its beginning.
+/// The upper bound of the bucket that contains the quantile `part`; for the last bucket, its lower bound.
 fn percentile(buckets: &[(Option<u64>, u64)], part: f64) -> Percentile {
     let total: u64 = buckets.iter().map(|(_, count)| count).sum();
     let wanted = ((total as f64 * part).ceil() as u64).max(1);
@@ -158,7 +158,7 @@ fn percentile(buckets: &[(Option<u64>, u64)], part: f64) -> Percentile {
     None
 }
 
-/// µs as people say them.
+/// Formats a latency in a suitable unit.
 pub fn time(us: Percentile) -> String {
     match us {
         None => "-".to_owned(),
@@ -169,7 +169,7 @@ pub fn time(us: Percentile) -> String {
     }
 }
 
-/// A number for each second, with no more digits than mean something.
+/// Formats a rate with few significant digits.
 pub fn rate(per_second: f64) -> String {
     match per_second {
         ..0.05 => "0".to_owned(),
@@ -184,7 +184,7 @@ pub fn rate(per_second: f64) -> String {
 pub mod tests {
     use super::*;
 
-    /// A status with so many commits, each of which took so many µs.
+    /// A status with a commit count and a histogram of commit latencies in µs.
     pub fn status(commits: u64, took: &[(Option<u64>, u64)]) -> Status {
         let buckets = Histogram { buckets: took.to_vec() };
         Status {
@@ -202,7 +202,7 @@ pub mod tests {
     }
 
     #[test]
-    fn a_reading_is_of_the_time_between_two_looks() {
+    fn reading_covers_the_interval_between_two_samples() {
         let before = status(1_000, &[(Some(1), 900), (Some(2), 0), (None, 0)]);
         let after = status(3_000, &[(Some(1), 900), (Some(2), 1_990), (None, 10)]);
         let reading = Reading::between(&before, &after, Duration::from_secs(2));
@@ -213,7 +213,7 @@ pub mod tests {
     }
 
     #[test]
-    fn numbers_have_the_digits_that_mean_something() {
+    fn latencies_and_rates_are_rounded() {
         assert_eq!(
             [Some(999), Some(1_500), Some(25_400), Some(2_000_000), None].map(time),
             ["999 µs", "1.5 ms", "25 ms", "2.0 s", "-"]

@@ -1,4 +1,4 @@
-//! How readings are drawn: what needs looking after first, then rates and latencies over time, then who has been open longest.
+//! The screen layout: alarms, then charts of rates and latencies, then the oldest open transactions.
 
 use std::collections::VecDeque;
 
@@ -15,16 +15,16 @@ use seriatim_console::output::escape;
 /// Readings that are kept: as many as a wide terminal has columns.
 const KEPT: usize = 400;
 
-/// What stands above a chart, its colour, and what is drawn of each reading.
+/// A chart's title, its colour, and the value to plot for each reading.
 type Chart = (String, Color, fn(&Reading) -> u64);
 
-/// What is drawn.
+/// The displayed state.
 pub struct Screen {
     admin: String,
     readings: VecDeque<Reading>,
-    told: Option<Status>,
+    status: Option<Status>,
     oldest: Vec<Oldest>,
-    /// Why the last look failed, if it did.
+    /// The error of the last sample, if it failed.
     missed: Option<String>,
     colours: bool,
 }
@@ -33,30 +33,30 @@ impl Screen {
     pub fn new(admin: &str) -> Screen {
         let colours = std::env::var_os("NO_COLOR").is_none_or(|no| no.is_empty());
         let (admin, readings, oldest) = (admin.to_owned(), VecDeque::new(), Vec::new());
-        Screen { admin, readings, told: None, oldest, missed: None, colours }
+        Screen { admin, readings, status: None, oldest, missed: None, colours }
     }
 
-    pub fn show(&mut self, reading: Reading, told: &Status, oldest: Vec<Oldest>) {
+    pub fn show(&mut self, reading: Reading, status: &Status, oldest: Vec<Oldest>) {
         if self.readings.len() == KEPT {
             self.readings.pop_front();
         }
         self.readings.push_back(reading);
-        (self.told, self.oldest, self.missed) = (Some(told.clone()), oldest, None);
+        (self.status, self.oldest, self.missed) = (Some(status.clone()), oldest, None);
     }
 
-    /// The server did not answer; what it said last stays.
+    /// Records a failed sample; the previous data stays on screen.
     pub fn miss(&mut self, why: String) {
         self.missed = Some(why);
     }
 
     pub fn draw(&self, frame: &mut Frame<'_>) {
-        let Some(told) = &self.told else {
-            return frame.render_widget(Paragraph::new(format!("looking at {} …", self.admin)), frame.area());
+        let Some(status) = &self.status else {
+            return frame.render_widget(Paragraph::new(format!("sampling {} …", self.admin)), frame.area());
         };
-        let warnings = self.warnings(told);
+        let warnings = self.warnings(status);
         let width = usize::from(frame.area().width).max(1);
         let warned: usize = warnings.iter().map(|line| line.width().div_ceil(width)).sum();
-        let members = told.cluster.as_ref().map_or(0, |cluster| cluster.members.len() as u16 + 2);
+        let members = status.cluster.as_ref().map_or(0, |cluster| cluster.members.len() as u16 + 2);
         let [head, alarms, charts, cluster, oldest, foot] = Layout::vertical([
             Constraint::Length(2),
             Constraint::Length(warned as u16),
@@ -66,26 +66,26 @@ impl Screen {
             Constraint::Length(1),
         ])
         .areas(frame.area());
-        frame.render_widget(Paragraph::new(heading(told)), head);
+        frame.render_widget(Paragraph::new(heading(status)), head);
         frame.render_widget(Paragraph::new(warnings).wrap(Wrap { trim: true }), alarms);
-        self.draw_charts(frame, charts, told);
-        draw_members(frame, cluster, told);
-        self.draw_oldest(frame, oldest, told);
-        let hint = if told.has_metrics() {
+        self.draw_charts(frame, charts, status);
+        draw_members(frame, cluster, status);
+        self.draw_oldest(frame, oldest, status);
+        let hint = if status.has_metrics() {
             "times are p50, p99 and p99.9"
         } else {
             "--admin adds latencies, syncs and conflicts"
         };
-        frame.render_widget(Paragraph::new(format!("{hint}; q ends this")).dim(), foot);
+        frame.render_widget(Paragraph::new(format!("{hint}; press q to quit")).dim(), foot);
     }
 
     fn colour(&self, colour: Color) -> Style {
         if self.colours { Style::new().fg(colour) } else { Style::new() }
     }
 
-    fn warnings(&self, told: &Status) -> Vec<Line<'_>> {
-        let missed = self.missed.iter().map(|why| (why.clone(), "what follows is older".to_owned()));
-        let alarms = told.alarms.iter().map(|alarm| (alarm.what.clone(), alarm.next.clone()));
+    fn warnings(&self, status: &Status) -> Vec<Line<'_>> {
+        let missed = self.missed.iter().map(|why| (why.clone(), "the data below is stale".to_owned()));
+        let alarms = status.alarms.iter().map(|alarm| (alarm.what.clone(), alarm.next.clone()));
         let line = |(what, next): (String, String)| {
             Line::from(vec![
                 Span::styled(escape(&what).into_owned(), self.colour(Color::Red).bold()),
@@ -95,27 +95,25 @@ impl Screen {
         missed.chain(alarms).map(line).collect()
     }
 
-    fn draw_charts(&self, frame: &mut Frame<'_>, area: Rect, told: &Status) {
+    fn draw_charts(&self, frame: &mut Frame<'_>, area: Rect, status: &Status) {
         let latest = self.readings.back().cloned().unwrap_or_default();
-        let [half, most, nearly_all] = latest.commit_us.map(time);
-        let [sync_half, sync_most, _] = latest.sync_us.map(time);
+        let [p50, p99, p999] = latest.commit_us.map(time);
+        let [sync_p50, sync_p99, _] = latest.sync_us.map(time);
         let mut charts: Vec<Chart> = vec![
             (
                 format!("{} commits/s, {} begins/s", rate(latest.commits), rate(latest.begins)),
                 Color::Green,
                 |reading| reading.commits as u64,
             ),
-            (format!("commit {half}, {most}, {nearly_all}"), Color::Cyan, |reading| {
-                reading.commit_us[1].unwrap_or_default()
-            }),
+            (format!("commit {p50}, {p99}, {p999}"), Color::Cyan, |reading| reading.commit_us[1].unwrap_or_default()),
             (
-                format!("sync {sync_half}, {sync_most}; {:.0} commits each", latest.commits_per_sync),
+                format!("sync {sync_p50}, {sync_p99}; {:.0} commits each", latest.commits_per_sync),
                 Color::Blue,
                 |reading| reading.sync_us[1].unwrap_or_default(),
             ),
             (format!("{} conflicts/s", rate(latest.conflicts)), Color::Yellow, |reading| reading.conflicts as u64),
         ];
-        if !told.has_metrics() {
+        if !status.has_metrics() {
             charts.truncate(1);
             charts[0].0 = format!("{} commits/s", rate(latest.commits));
         }
@@ -123,7 +121,7 @@ impl Screen {
         for (row, pair) in rows.iter().zip(charts.chunks(2)) {
             let places = Layout::horizontal(vec![Constraint::Fill(1); pair.len()]).spacing(2).split(*row);
             for (place, (title, colour, value)) in places.iter().zip(pair) {
-                // The latest stands at the right.
+                // The newest value is on the right.
                 let width = usize::from(place.width);
                 let values = self.readings.iter().skip(self.readings.len().saturating_sub(width)).map(value);
                 let values: Vec<u64> =
@@ -134,16 +132,16 @@ impl Screen {
         }
     }
 
-    fn draw_oldest(&self, frame: &mut Frame<'_>, area: Rect, told: &Status) {
+    fn draw_oldest(&self, frame: &mut Frame<'_>, area: Rect, status: &Status) {
         let row = |open: &Oldest| {
             let label = open.label.clone().unwrap_or_else(|| "-".to_owned());
             escaped_row([open.tx.clone(), duration(open.age_ms), open.kind.clone(), label])
         };
         let widths = [Constraint::Length(20), Constraint::Length(12), Constraint::Length(6), Constraint::Min(10)];
-        let title = match (self.oldest.is_empty(), told.gauges.get("open")) {
-            (false, _) => "open for longest",
-            (true, Some(1..)) => "none listed: the list takes the leader and the role admin",
-            (true, _) => "nothing is open",
+        let title = match (self.oldest.is_empty(), status.gauges.get("open")) {
+            (false, _) => "oldest open transactions",
+            (true, Some(1..)) => "none listed: listing requires the leader and the role admin",
+            (true, _) => "no open transactions",
         };
         let table = Table::new(self.oldest.iter().map(row), widths)
             .header(Row::new(["transaction", "age", "kind", "label"]).dim())
@@ -156,16 +154,16 @@ fn escaped_row<const N: usize>(cells: [String; N]) -> Row<'static> {
     Row::new(cells.map(|cell| escape(&cell).into_owned()))
 }
 
-fn heading(told: &Status) -> Vec<Line<'static>> {
-    let gauge = |name: &str| told.gauges.get(name).copied().unwrap_or_default();
-    let role = match &told.cluster {
+fn heading(status: &Status) -> Vec<Line<'static>> {
+    let gauge = |name: &str| status.gauges.get(name).copied().unwrap_or_default();
+    let role = match &status.cluster {
         None => String::new(),
-        Some(cluster) if cluster.leads => format!(", member {} leads", cluster.me),
-        Some(cluster) => format!(", member {} follows", cluster.me),
+        Some(cluster) if cluster.leads => format!(", member {} (leader)", cluster.me),
+        Some(cluster) => format!(", member {} (follower)", cluster.me),
     };
-    let durable = if told.durable { "" } else { "NOT DURABLE, " };
-    let (version, address, up) = (escape(&told.version), escape(&told.address), duration(told.uptime_ms));
-    let segments = told.gauges.get("log_segments").map_or(String::new(), |count| format!("segments {count}  "));
+    let durable = if status.durable { "" } else { "NOT DURABLE, " };
+    let (version, address, up) = (escape(&status.version), escape(&status.address), duration(status.uptime_ms));
+    let segments = status.gauges.get("log_segments").map_or(String::new(), |count| format!("segments {count}  "));
     vec![
         Line::from(format!("seriatim {version} at {address}, up {up}{role}")).bold(),
         Line::from(format!(
@@ -173,21 +171,21 @@ fn heading(told: &Status) -> Vec<Line<'static>> {
             gauge("open"),
             gauge("invalid"),
             gauge("connections"),
-            escape(&told.storage)
+            escape(&status.storage)
         )),
     ]
 }
 
-fn draw_members(frame: &mut Frame<'_>, area: Rect, told: &Status) {
-    let Some(cluster) = &told.cluster else { return };
+fn draw_members(frame: &mut Frame<'_>, area: Rect, status: &Status) {
+    let Some(cluster) = &status.cluster else { return };
     let row = |member: &super::reading::Member| {
         let behind = member.behind.map_or("-".to_owned(), |records| records.to_string());
-        let leads = if member.leads { "leads" } else { "" };
+        let leads = if member.leads { "leader" } else { "" };
         escaped_row([member.id.to_string(), member.client.clone(), member.role.clone(), leads.to_owned(), behind])
     };
     let widths = [20, 24, 8, 6, 10].map(Constraint::Length);
     let table = Table::new(cluster.members.iter().map(row), widths)
-        .header(Row::new(["member", "clients", "role", "", "behind"]).dim());
+        .header(Row::new(["member", "client address", "role", "", "behind"]).dim());
     frame.render_widget(table, area);
 }
 
@@ -202,7 +200,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_small_terminal_shows_what_matters() {
+    fn small_terminal_shows_alarms_rates_and_transactions() {
         let before = status(0, &[(Some(400), 0), (None, 0)]);
         let mut after = status(50_000, &[(Some(400), 50_000), (None, 0)]);
         after.alarms.push(Alarm { what: "the disk has no room".to_owned(), next: "free space".to_owned() });

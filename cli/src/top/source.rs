@@ -46,13 +46,13 @@ impl<'a> Source<'a> {
         Source { address, port: Port::Client { target, connected: None, may_list: true } }
     }
 
-    pub fn look(&mut self) -> Result<Sample, String> {
+    pub fn sample(&mut self) -> Result<Sample, String> {
         let address = self.address;
         let failed = |error: &dyn Error| format!("{address}: {}", chain(error));
         match &mut self.port {
             Port::Admin(agent) => {
                 let status = get(agent, address, "/status").map_err(|error| failed(error.as_ref()))?;
-                // A follower knows of none.
+                // A follower cannot list transactions.
                 let oldest: Transactions = get(agent, address, "/transactions").unwrap_or_default();
                 Ok((status, oldest.transactions))
             }
