@@ -13,8 +13,8 @@ use serde::Serialize;
 use seriatim_net::SavedState;
 use seriatim_wal::{Inspection, Lsn, OpenError, Stretch, archive};
 
-use crate::time_arg::utc;
-use crate::wal::require_directory;
+use crate::directory::require_directory;
+use crate::format::utc;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape};
 
 #[derive(Subcommand)]

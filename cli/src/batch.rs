@@ -9,11 +9,10 @@ use seriatim_client::Client;
 use seriatim_core::{Status, WritePointer};
 use seriatim_wire::{BatchAction, BatchInfo, Writes};
 
-use crate::confirm::ConfirmArgs;
-use crate::status::duration;
-use crate::tx::{StatusReport, TxArgs, pointer};
-use seriatim_console::output::{Outcome, OutputArgs, escape};
-use seriatim_console::target::TargetArgs;
+use crate::args::CommonArgs;
+use crate::format::duration;
+use crate::tx::{EndArgs, StatusReport, TxArgs, pointer};
+use seriatim_console::output::{Outcome, escape};
 
 /// Batches per list request.
 const PAGE: u32 = 1_000;
@@ -31,7 +30,7 @@ pub enum BatchCommand {
     /// Quarantine a batch: appliers skip it until `batch retry`
     Quarantine(TxArgs),
     /// Discard a batch: writes that it has already applied stay invisible permanently
-    Discard(DiscardArgs),
+    Discard(EndArgs),
 }
 
 #[derive(Args)]
@@ -43,9 +42,7 @@ pub struct ListArgs {
     #[arg(long, value_name = "N", default_value_t = 1000)]
     max: usize,
     #[command(flatten)]
-    target: TargetArgs,
-    #[command(flatten)]
-    output: OutputArgs,
+    common: CommonArgs,
 }
 
 #[derive(Args)]
@@ -61,18 +58,7 @@ pub struct RetryArgs {
     #[arg(long, value_name = "NAME", group = "which")]
     store: Option<String>,
     #[command(flatten)]
-    target: TargetArgs,
-    #[command(flatten)]
-    output: OutputArgs,
-}
-
-/// Which one to give up.
-#[derive(Args)]
-pub struct DiscardArgs {
-    #[command(flatten)]
-    one: TxArgs,
-    #[command(flatten)]
-    confirm: ConfirmArgs,
+    common: CommonArgs,
 }
 
 #[derive(Serialize)]
@@ -123,18 +109,18 @@ pub fn run(command: &BatchCommand) -> Outcome {
         BatchCommand::Ls(args) => list(args),
         BatchCommand::Show(args) => show(args),
         BatchCommand::Retry(args) => retry(args),
-        BatchCommand::Quarantine(args) => manage(args.tx, &args.target, args.output, BatchAction::SetAside),
+        BatchCommand::Quarantine(args) => manage(args.tx, &args.common, BatchAction::SetAside),
         BatchCommand::Discard(args) => {
             let what =
                 format!("batch {} would never be applied, although it was acknowledged to its client", args.one.tx);
-            let discard = || manage(args.one.tx, &args.one.target, args.one.output, BatchAction::Discard);
-            args.confirm.unless_confirmed(&what, args.one.output).unwrap_or_else(discard)
+            let discard = || manage(args.one.tx, &args.one.common, BatchAction::Discard);
+            args.confirm.unless_confirmed(&what, args.one.common.output).unwrap_or_else(discard)
         }
     }
 }
 
 fn list(args: &ListArgs) -> Outcome {
-    let client = args.target.connect()?;
+    let client = args.common.target.connect()?;
     let mut list = List { batches: Vec::new(), more: false };
     let mut after = WritePointer(0);
     loop {
@@ -149,7 +135,7 @@ fn list(args: &ListArgs) -> Outcome {
         }
     }
     let now_ms = client.state()?.server_time_ms;
-    args.output.print(&list, |list, out| match (list.batches.is_empty(), args.quarantined) {
+    args.common.output.print(&list, |list, out| match (list.batches.is_empty(), args.quarantined) {
         (false, _) => list_text(list, now_ms, out),
         (true, false) => writeln!(out, "no batch is pending"),
         (true, true) => writeln!(out, "no batch is quarantined"),
@@ -169,9 +155,9 @@ fn list_text(list: &List, now_ms: u64, out: &mut dyn Write) -> io::Result<()> {
 }
 
 fn show(args: &TxArgs) -> Outcome {
-    let client = args.target.connect()?;
+    let client = args.common.target.connect()?;
     let found = find(&client, WritePointer(args.tx), true)?;
-    args.output.print(&row(&found), |row, out| {
+    args.common.output.print(&row(&found), |row, out| {
         let state = if row.quarantined { "quarantined" } else { "recorded" };
         writeln!(out, "{} is {state}; its writes have version {}", row.tx, row.version)?;
         for part in &row.parts {
@@ -199,9 +185,9 @@ fn find(client: &Client, tx: WritePointer, with_writes: bool) -> Result<BatchInf
 /// Retries batches one by one, oldest first. An outage may leave thousands.
 fn retry(args: &RetryArgs) -> Outcome {
     if let Some(tx) = args.tx {
-        return manage(tx, &args.target, args.output, BatchAction::Retry);
+        return manage(tx, &args.common, BatchAction::Retry);
     }
-    let client = args.target.connect()?;
+    let client = args.common.target.connect()?;
     let is_for = |line: &BatchInfo, store: &str| {
         let mut parts = line.parts.iter().enumerate();
         parts.any(|(number, part)| part.store.as_str() == store && line.applied >> number & 1 == 0)
@@ -217,7 +203,7 @@ fn retry(args: &RetryArgs) -> Outcome {
             retried += u64::from(client.manage_batch(line.tx, BatchAction::Retry)? == Status::Recorded);
         }
     }
-    args.output.print(&Retried { retried }, |_, out| match (retried, &args.store) {
+    args.common.output.print(&Retried { retried }, |_, out| match (retried, &args.store) {
         (0, None) => writeln!(out, "no batch is quarantined"),
         (0, Some(store)) => writeln!(out, "no quarantined batch writes to {}", escape(store)),
         _ => writeln!(out, "{retried} batches were released to the appliers"),
@@ -225,7 +211,7 @@ fn retry(args: &RetryArgs) -> Outcome {
     Ok(ExitCode::SUCCESS)
 }
 
-fn manage(tx: u64, target: &TargetArgs, output: OutputArgs, act: BatchAction) -> Outcome {
+fn manage(tx: u64, CommonArgs { target, output }: &CommonArgs, act: BatchAction) -> Outcome {
     let client = target.connect()?;
     let tx = WritePointer(tx);
     find(&client, tx, false)?;

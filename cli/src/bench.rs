@@ -95,8 +95,8 @@ fn load_of(kind: Kind, args: &LoadArgs) -> Load {
 fn tx_load(args: &TxArgs) -> Load {
     Load {
         writes: args.writes,
-        keys: args.keys,
-        zipf: args.zipf,
+        keys: args.key_space.keys,
+        zipf: args.key_space.zipf,
         read_only: args.read_only,
         recorded: args.recorded,
         think: args.think_ms,

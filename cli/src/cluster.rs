@@ -11,9 +11,10 @@ use serde::Serialize;
 use seriatim_client::Client;
 use seriatim_wire::{MemberInfo, MemberRole, Members, MembersChange};
 
+use crate::args::CommonArgs;
 use crate::confirm::ConfirmArgs;
-use crate::status::duration;
-use seriatim_console::output::{Outcome, OutputArgs, escape, parse_id};
+use crate::format::duration;
+use seriatim_console::output::{Outcome, escape, parse_id};
 use seriatim_console::target::TargetArgs;
 
 /// A member counts as silent after 2 s without a message to the leader. Heartbeats come many times a second.
@@ -25,7 +26,7 @@ const BEHIND: u64 = 1000;
 pub enum ClusterCommand {
     /// Show the members, the leader and replication lag; exit code 1 if there is no leader
     #[command(after_help = "Example: seriatim cluster status --addr a:7600,b:7600,c:7600")]
-    Status(PlainArgs),
+    Status(CommonArgs),
     /// Add a member as a learner, which replicates the log but does not vote
     #[command(after_help = "Example: seriatim cluster add 4 --peer d:7602 --client d:7600 --addr a:7600")]
     Add(AddArgs),
@@ -43,22 +44,13 @@ pub enum ClusterCommand {
     Recover(recover::RecoverArgs),
 }
 
-/// Of whom.
-#[derive(Args)]
-pub struct PlainArgs {
-    #[command(flatten)]
-    target: TargetArgs,
-    #[command(flatten)]
-    output: OutputArgs,
-}
-
 #[derive(Args)]
 pub struct MemberArgs {
     /// Member ID (`id_str` in JSON output)
     #[arg(value_parser = parse_id)]
     id: u64,
     #[command(flatten)]
-    plain: PlainArgs,
+    common: CommonArgs,
 }
 
 #[derive(Args)]
@@ -139,27 +131,27 @@ pub fn run(command: &ClusterCommand) -> Outcome {
         ClusterCommand::Status(args) => status(args),
         ClusterCommand::Recover(args) => recover::run(args),
         ClusterCommand::Add(AddArgs { member, peer, client, rack }) => {
-            let MemberArgs { id, plain } = member;
+            let MemberArgs { id, common } = member;
             let next = format!("it is a learner: run `seriatim cluster promote {id}` when it has caught up");
-            change(plain, MembersChange::Add { id: *id, peer, client, rack }, "added", &next)
+            change(common, MembersChange::Add { id: *id, peer, client, rack }, "added", &next)
         }
-        ClusterCommand::Promote(MemberArgs { id, plain }) => {
-            change(plain, MembersChange::Promote { id: *id }, "promoted", "it is a voter now")
+        ClusterCommand::Promote(MemberArgs { id, common }) => {
+            change(common, MembersChange::Promote { id: *id }, "promoted", "it is a voter now")
         }
-        ClusterCommand::Remove(RemoveArgs { member: MemberArgs { id, plain }, confirm }) => {
+        ClusterCommand::Remove(RemoveArgs { member: MemberArgs { id, common }, confirm }) => {
             let what = format!("member {id} would be removed permanently, and no longer count towards a majority");
-            if let Some(outcome) = confirm.unless_confirmed(&what, plain.output) {
+            if let Some(outcome) = confirm.unless_confirmed(&what, common.output) {
                 return outcome;
             }
-            change(plain, MembersChange::Remove { id: *id }, "removed", "stop its server if it is running")
+            change(common, MembersChange::Remove { id: *id }, "removed", "stop its server if it is running")
         }
-        ClusterCommand::Transfer(MemberArgs { id, plain }) => {
-            change(plain, MembersChange::Transfer { id: *id }, "made leader", "clients switch automatically")
+        ClusterCommand::Transfer(MemberArgs { id, common }) => {
+            change(common, MembersChange::Transfer { id: *id }, "made leader", "clients switch automatically")
         }
     }
 }
 
-fn change(args: &PlainArgs, change: MembersChange<'_>, done: &'static str, next: &str) -> Outcome {
+fn change(args: &CommonArgs, change: MembersChange<'_>, done: &'static str, next: &str) -> Outcome {
     args.target.connect()?.change_members(change)?;
     let report = Changed { id: change.id(), change: done };
     args.output.print(&report, |report, out| writeln!(out, "member {} was {}; {next}", report.id, report.change))?;
@@ -227,7 +219,7 @@ impl Report {
     }
 }
 
-fn status(args: &PlainArgs) -> Outcome {
+fn status(args: &CommonArgs) -> Outcome {
     let report = fetch_status(&args.target, &args.target.connect()?)?;
     args.output.print(&report, text)?;
     Ok(if report.has_leader() { ExitCode::SUCCESS } else { ExitCode::from(1) })

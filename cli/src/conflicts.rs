@@ -12,8 +12,8 @@ use serde::Serialize;
 use seriatim_core::{ChangeId, HotId};
 use seriatim_kv::{TABLE_BYTES_MAX, Table};
 
-use seriatim_console::output::{Outcome, OutputArgs, quoted};
-use seriatim_console::target::TargetArgs;
+use crate::args::CommonArgs;
+use seriatim_console::output::{Outcome, quoted};
 
 #[derive(Args)]
 pub struct ConflictsArgs {
@@ -27,9 +27,7 @@ pub struct ConflictsArgs {
     #[arg(long, value_name = "N", default_value_t = 20)]
     max: usize,
     #[command(flatten)]
-    target: TargetArgs,
-    #[command(flatten)]
-    output: OutputArgs,
+    common: CommonArgs,
 }
 
 /// The format of the admin port's `/conflicts`, plus the matched keys.
@@ -69,10 +67,10 @@ pub fn run(args: &ConflictsArgs) -> Outcome {
         label: hot.label.as_deref().map(str::to_owned),
         key: known.iter().find(|(id, _)| *id == hot.id).map(|(_, key)| (*key).clone()),
     };
-    let rows = args.target.connect()?.hot_ids()?.into_iter().map(row).enumerate();
+    let rows = args.common.target.connect()?.hot_ids()?.into_iter().map(row).enumerate();
     let shown = rows.filter(|(place, row)| *place < args.max || row.key.is_some()).map(|(_, row)| row);
     let report = Report { change_ids: shown.collect() };
-    args.output.print(&report, text)?;
+    args.common.output.print(&report, text)?;
     Ok(ExitCode::SUCCESS)
 }
 

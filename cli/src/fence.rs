@@ -7,8 +7,8 @@ use clap::Args;
 use serde::Serialize;
 use seriatim_wire::Fenced;
 
-use seriatim_console::output::{Outcome, OutputArgs};
-use seriatim_console::target::TargetArgs;
+use crate::args::CommonArgs;
+use seriatim_console::output::Outcome;
 
 #[derive(Args)]
 pub struct FenceArgs {
@@ -16,9 +16,7 @@ pub struct FenceArgs {
     #[arg(long, value_name = "S", default_value_t = 60, value_parser = clap::value_parser!(u64).range(..=86_400))]
     wait_secs: u64,
     #[command(flatten)]
-    target: TargetArgs,
-    #[command(flatten)]
-    output: OutputArgs,
+    common: CommonArgs,
 }
 
 #[derive(Serialize)]
@@ -30,12 +28,12 @@ struct Report {
 
 /// Runs the command; exit code 1 on timeout.
 pub fn run(args: &FenceArgs) -> Outcome {
-    let fenced = args.target.connect()?.fence(Duration::from_secs(args.wait_secs))?;
+    let fenced = args.common.target.connect()?.fence(Duration::from_secs(args.wait_secs))?;
     let report = match fenced {
         Fenced::Passed => Report { passed: true, open: 0 },
         Fenced::TimedOut(open) => Report { passed: false, open },
     };
-    args.output.print(&report, |report, out| match report.passed {
+    args.common.output.print(&report, |report, out| match report.passed {
         true => writeln!(out, "all transactions that were open have ended"),
         false => writeln!(out, "{} still open after {} s; see `seriatim tx ls`", report.open, args.wait_secs),
     })?;

@@ -15,8 +15,8 @@ use seriatim_client::Client;
 use seriatim_net::SavedState;
 use seriatim_wal::{FoundImage, ImageFile};
 
-use crate::status::duration;
-use crate::wal::{DirectoryArgs, open_directory};
+use crate::directory::{DirectoryArgs, open_directory};
+use crate::format::duration;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, escape, restrict_output_file};
 use seriatim_console::target::TargetArgs;
 

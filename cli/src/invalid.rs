@@ -1,7 +1,5 @@
 //! `seriatim invalid`: lists invalid transactions, shows what blocks their removal, and forgets them manually.
 
-pub mod guard;
-
 use std::io::{self, Write};
 use std::process::ExitCode;
 
@@ -11,33 +9,25 @@ use seriatim_client::Client;
 use seriatim_core::{InvalidCause, Status, WritePointer};
 use seriatim_wire::{CleanHolder, ListKind, ListRequest, PruneReport, Truncated};
 
+use crate::args::CommonArgs;
 use crate::confirm::ConfirmArgs;
-use crate::status::duration;
+use crate::format::{cause_name, duration, kind_name, utc};
 use crate::store::{Bounds, StoreRow, bounds_text, stores_text};
-use crate::time_arg::{TimeArg, utc};
-use crate::tx::{self, PageArgs, cause_name, kind_name, pointer};
-use seriatim_console::output::{Outcome, OutputArgs, quoted};
-use seriatim_console::target::TargetArgs;
+use crate::time_arg::TimeArg;
+use crate::tx::{self, PageArgs, pointer};
+use crate::uncleaned;
+use seriatim_console::output::{Outcome, quoted};
 
 #[derive(Subcommand)]
 pub enum InvalidCommand {
     /// List the invalid transactions
     Ls(PageArgs),
     /// Count the invalid transactions
-    Size(PlainArgs),
+    Size(CommonArgs),
     /// Show the transaction or store that keeps invalid transactions from being forgotten
-    Blocked(PlainArgs),
+    Blocked(CommonArgs),
     /// Forget invalid transactions; safe only if none of their writes remains in any store
     Truncate(TruncateArgs),
-}
-
-/// Of whom.
-#[derive(Args)]
-pub struct PlainArgs {
-    #[command(flatten)]
-    target: TargetArgs,
-    #[command(flatten)]
-    output: OutputArgs,
 }
 
 #[derive(Args)]
@@ -56,7 +46,7 @@ pub struct TruncateArgs {
     #[command(flatten)]
     confirm: ConfirmArgs,
     #[command(flatten)]
-    plain: PlainArgs,
+    common: CommonArgs,
 }
 
 #[derive(Serialize)]
@@ -115,7 +105,7 @@ pub fn run(command: &InvalidCommand) -> Outcome {
     }
 }
 
-fn size(args: &PlainArgs) -> Outcome {
+fn size(args: &CommonArgs) -> Outcome {
     let client = args.target.connect()?;
     let size = Size { invalid: client.pruning()?.invalid, excluded: client.state()?.invalid };
     args.output.print(&size, |size, out| {
@@ -124,7 +114,7 @@ fn size(args: &PlainArgs) -> Outcome {
     Ok(ExitCode::SUCCESS)
 }
 
-fn blocked(args: &PlainArgs) -> Outcome {
+fn blocked(args: &CommonArgs) -> Outcome {
     let client = args.target.connect()?;
     let report = client.pruning()?;
     let blocked = Blocked {
@@ -198,7 +188,7 @@ fn blocked_text(blocked: &Blocked, out: &mut dyn Write) -> io::Result<()> {
 }
 
 fn truncate(args: &TruncateArgs) -> Outcome {
-    let client = args.plain.target.connect()?;
+    let client = args.common.target.connect()?;
     let before = match args.before {
         Some(moment) => Some(moment.pointer(client.state()?.server_time_ms)),
         None => None,
@@ -207,9 +197,9 @@ fn truncate(args: &TruncateArgs) -> Outcome {
         Some(bound) => (select_before(&client, bound)?, Vec::new()),
         None => select_named(&client, &args.transactions)?,
     };
-    let stores = guard::uncleaned_stores(&client, selected.last)?;
+    let stores = uncleaned::uncleaned_stores(&client, selected.last)?;
     let is_guarded = !stores.is_empty() && !args.force;
-    let refusal = (is_guarded && selected.count > 0).then(|| guard::refusal(&stores, &selected.to_string()));
+    let refusal = (is_guarded && selected.count > 0).then(|| uncleaned::refusal(&stores, &selected.to_string()));
     let mut report = Forgotten {
         done: args.confirm.yes,
         forgotten: selected.count,
@@ -230,7 +220,7 @@ fn truncate(args: &TruncateArgs) -> Outcome {
         }
     }
     let is_whole = report.done && report.left.is_empty();
-    args.plain
+    args.common
         .output
         .print_with_ids(&report, &["left"], |report, out| forgotten_text(report, refusal.as_deref(), out))?;
     Ok(if is_whole || args.confirm.dry_run { ExitCode::SUCCESS } else { ExitCode::from(1) })

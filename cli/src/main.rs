@@ -5,6 +5,7 @@
 // These macros panic on a closed or full stream; `output` has the replacements.
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
+mod args;
 mod backup;
 mod batch;
 mod bench;
@@ -13,8 +14,10 @@ mod completions;
 mod config;
 mod confirm;
 mod conflicts;
+mod directory;
 mod event;
 mod fence;
+mod format;
 mod image;
 mod invalid;
 mod replay;
@@ -27,6 +30,7 @@ mod token;
 mod top;
 mod ts;
 mod tx;
+mod uncleaned;
 mod wal;
 
 use std::process::ExitCode;
@@ -70,7 +74,7 @@ enum Command {
     #[command(
         after_help = "Examples:\n  seriatim status\n  seriatim status --addr db.example:7600 --tls-ca ca.pem -o json"
     )]
-    Status(status::StatusArgs),
+    Status(args::CommonArgs),
     #[command(
         after_help = "Examples:\n  seriatim top\n  seriatim top --addr db.example:7600 --tls-ca ca.pem\n  seriatim top --admin 127.0.0.1:7601 --samples 10 > readings"
     )]

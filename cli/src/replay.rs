@@ -17,9 +17,9 @@ use seriatim_kv::{AnyStore, Db, Durability, Replayed, StoreName};
 use seriatim_wire::BatchInfo;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-use seriatim_console::output::{Outcome, OutputArgs, chain, escape};
+use crate::args::CommonArgs;
+use seriatim_console::output::{Outcome, chain, escape};
 use seriatim_console::small_file;
-use seriatim_console::target::TargetArgs;
 
 /// Pause when there is no work, or the server is unreachable.
 const PAUSE: Duration = Duration::from_millis(500);
@@ -48,9 +48,7 @@ pub struct ReplayArgs {
     #[arg(long)]
     accept_volatile: bool,
     #[command(flatten)]
-    target: TargetArgs,
-    #[command(flatten)]
-    output: OutputArgs,
+    common: CommonArgs,
 }
 
 #[derive(Default, Serialize)]
@@ -110,7 +108,7 @@ pub fn run(args: &ReplayArgs) -> Outcome {
     for signal in [SIGINT, SIGTERM] {
         signal_hook::flag::register(signal, ended.clone())?;
     }
-    let client = args.target.connect()?;
+    let client = args.common.target.connect()?;
     let mut db = connect_stores(&stores, args, &client)?;
     let (mut report, mut busy_at, mut reached_at) = (Report::default(), Instant::now(), Instant::now());
     while !ended.load(Ordering::Relaxed) {
@@ -136,7 +134,7 @@ pub fn run(args: &ReplayArgs) -> Outcome {
         }
         thread::sleep(PAUSE);
     }
-    args.output.print(&report, |report, out| {
+    args.common.output.print(&report, |report, out| {
         writeln!(out, "{} batches applied, {} attempts failed", report.committed, report.failed)
     })?;
     if args.once && (report.failed > 0 || db.1 < stores.len()) {

@@ -1,6 +1,7 @@
 //! `seriatim serve`: a server in the foreground.
 
 mod disk_faults;
+mod injected_bugs;
 mod listen_address;
 mod membership;
 mod panics;
@@ -20,15 +21,12 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 use seriatim_core::LabelRetention;
-use seriatim_net::{
-    Admin, AdminThread, Authenticator, BatchBug, Identity, InjectedBug, Server, ServerOptions, StartError, Stop,
-    StorageKind,
-};
-use seriatim_quorum::raft::RaftBug;
+use seriatim_net::{Admin, AdminThread, Authenticator, Identity, Server, ServerOptions, StartError, Stop, StorageKind};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
 
 use disk_faults::DiskFaultArgs;
+use injected_bugs::Bug;
 use listen_address::ListenAddress;
 use membership::MemberArgs;
 use reload::Reload;
@@ -36,9 +34,6 @@ use seriatim_console::logs::LogFormat;
 use seriatim_console::open_files::{OTHER_FILES, raise_limit};
 use seriatim_console::output::{Outcome, OutputArgs, chain};
 use warnings::{DISK_ONLY, Given, MEMBER_ONLY};
-
-/// The file that marks a data directory written by a server with an injected bug.
-const INJECTED_BUG_MARK: &str = "planted";
 
 /// Run a server in the foreground
 #[derive(Args)]
@@ -119,8 +114,8 @@ pub struct ServeArgs {
     #[command(flatten)]
     output: OutputArgs,
     /// Inject a bug, to show that a check detects it
-    #[arg(long, value_enum, hide = true)]
-    plant: Option<Plant>,
+    #[arg(long, alias = "plant", value_enum, hide = true)]
+    inject_bug: Option<Bug>,
     #[command(flatten)]
     disk_faults: DiskFaultArgs,
 }
@@ -183,27 +178,9 @@ impl ServeArgs {
             Labels::Active => LabelRetention::Active,
             Labels::Committed => LabelRetention::Committed,
         };
-        options.pipeline.batch_plant = self.plant.and_then(Plant::of_batches);
-        options.plant = match self.plant {
-            None
-            | Some(
-                Plant::PanicInAThread
-                | Plant::AnswerBeforeSync
-                | Plant::LastEntryForgotten
-                | Plant::HalfBatch
-                | Plant::ReplayOlder
-                | Plant::LateApplier,
-            ) => InjectedBug::Nothing,
-            Some(Plant::LostUpdate) => InjectedBug::LostUpdate,
-            Some(Plant::EarlyVisible) => InjectedBug::EarlyVisible,
-            Some(Plant::AbortOnDisconnect) => InjectedBug::AbortOnDisconnect,
-            Some(Plant::AckBeforeSync) => InjectedBug::AckBeforeSync,
-            Some(Plant::RepeatDenied) => InjectedBug::RepeatDenied,
-            Some(Plant::ClockTimestamps) => InjectedBug::ClockTimestamps,
-            Some(Plant::StuckDisk) => InjectedBug::StopHangs,
-        };
         (options.gate, options.identity) = self.load_credentials(reload)?;
         self.member.describe(&mut options)?;
+        self.inject_bug.inspect(|bug| bug.configure(&mut options));
         options.check()?;
         self.admin()?.map_or(Ok(()), |admin| Admin::check(admin, self.trust_network))?;
         Ok(options)
@@ -268,50 +245,6 @@ enum Labels {
     Committed,
 }
 
-#[derive(Clone, Copy, ValueEnum)]
-enum Plant {
-    LostUpdate,
-    EarlyVisible,
-    AbortOnDisconnect,
-    AckBeforeSync,
-    RepeatDenied,
-    ClockTimestamps,
-    PanicInAThread,
-    /// The disk does not answer any more when the server is to stop.
-    StuckDisk,
-    /// A member of a cluster says that it has what is not on its disk yet.
-    AnswerBeforeSync,
-    /// A member that was started again has forgotten the last thing that it had said to have.
-    LastEntryForgotten,
-    /// A recorded batch is seen before all of it is applied.
-    HalfBatch,
-    /// Batches that are applied for others are put above what was written since.
-    ReplayOlder,
-    /// Stores clean away what hides a batch while somebody may still put its writes.
-    LateApplier,
-}
-
-impl Plant {
-    /// What a member of a cluster does wrong in agreeing with the others.
-    fn of_member(self) -> Option<RaftBug> {
-        match self {
-            Plant::AnswerBeforeSync => Some(RaftBug::AnswerBeforeSync),
-            Plant::LastEntryForgotten => Some(RaftBug::LastEntryForgotten),
-            _ => None,
-        }
-    }
-
-    /// What is done wrong with batches.
-    fn of_batches(self) -> Option<BatchBug> {
-        match self {
-            Plant::HalfBatch => Some(BatchBug::HalfBatch),
-            Plant::ReplayOlder => Some(BatchBug::ReplayOlder),
-            Plant::LateApplier => Some(BatchBug::LateApplier),
-            _ => None,
-        }
-    }
-}
-
 /// Time limit for a shutdown. Acknowledged commits are already on disk, and many supervisors kill a process after 10 s.
 const STOP_WITHIN: Duration = Duration::from_secs(8);
 /// How long a start waits for standard output to take the start message.
@@ -327,12 +260,9 @@ pub fn run(args: &ServeArgs) -> Outcome {
     let mut options = args.options(&mut reload)?;
     options.pipeline.panicked_ms = directory.map_or(0, panics::last_panic_ms);
     if let Some(directory) = directory {
-        check_mark(directory, args.plant.is_some())?;
+        injected_bugs::check_mark(directory, args.inject_bug.is_some())?;
     }
     let joining = args.member.join(&mut options, directory)?;
-    if let Some(cluster) = &mut options.pipeline.cluster {
-        cluster.plant = args.plant.and_then(Plant::of_member);
-    }
     let listen = |address| Admin::listen(address, args.trust_network);
     let admin = args.admin()?.map(listen).transpose().map_err(|error| {
         format!(
@@ -346,9 +276,8 @@ pub fn run(args: &ServeArgs) -> Outcome {
     options.limits.connections_max = options.limits.connections_max.min(connections_max).max(1);
     let wrap = |storage| args.disk_faults.wrap(storage);
     let server = Server::start_wrapped(options, &wrap).map_err(not_started)?;
-    if let Some(directory) = directory.filter(|_| args.plant.is_some()) {
-        seriatim_wal::create_private_file(&directory.join(INJECTED_BUG_MARK))?
-            .write_all(b"The log in this directory was written by a server with an injected bug.\n")?;
+    if let Some(directory) = directory.filter(|_| args.inject_bug.is_some()) {
+        injected_bugs::write_mark(directory)?;
     }
     if let Some(directory) = directory {
         warnings::check_directory(directory);
@@ -369,9 +298,7 @@ pub fn run(args: &ServeArgs) -> Outcome {
     print_started(args.output, Started::of(&server, args, directory, admin_address))?;
     joining.map_or(Ok(()), |joining| joining.start(&server))?;
     supervisor::start(server.counts())?;
-    if matches!(args.plant, Some(Plant::PanicInAThread)) {
-        std::thread::spawn(|| panic!("injected bug"));
-    }
+    args.inject_bug.inspect(|bug| bug.after_start());
     server.run()?;
     drop(admin);
     tracing::info!("stopped; everything acknowledged is {}", if directory.is_some() { "on disk" } else { "discarded" });
@@ -407,22 +334,6 @@ fn not_started(error: StartError) -> Box<dyn Error> {
                 .into()
         }
         _ => error.into(),
-    }
-}
-
-/// Keeps servers with an injected bug and normal servers out of each other's data directories.
-fn check_mark(directory: &Path, planted: bool) -> Result<(), Box<dyn Error>> {
-    let is_marked = directory.join(INJECTED_BUG_MARK).exists();
-    let is_new = fs::read_dir(directory).map_or(true, |mut entries| entries.next().is_none());
-    let directory = directory.display();
-    match (planted, is_marked) {
-        (true, false) if !is_new => {
-            Err(format!("{directory} was not created with --inject-bug: choose a new directory").into())
-        }
-        (false, true) => {
-            Err(format!("{directory} was written by a server with an injected bug: choose another directory").into())
-        }
-        _ => Ok(()),
     }
 }
 
@@ -533,7 +444,7 @@ impl Started {
             replayed_commits: report.commits,
             open: report.open,
             notes: report.notes.clone(),
-            planted: args.plant.and_then(|plant| Some(plant.to_possible_value()?.get_name().to_owned())),
+            planted: args.inject_bug.map(|bug| bug.name().to_owned()),
         }
     }
 }
@@ -559,8 +470,8 @@ fn write_started(started: &Started, out: &mut dyn Write) -> io::Result<()> {
     for note in &started.notes {
         writeln!(out, "note: {note}")?;
     }
-    if let Some(plant) = &started.planted {
-        writeln!(out, "INJECTED BUG: this server is broken on purpose ({plant})")?;
+    if let Some(bug) = &started.planted {
+        writeln!(out, "INJECTED BUG: this server is broken on purpose ({bug})")?;
     }
     writeln!(out, "listening on {address}")?;
     if let (Some(member), Some(peers)) = (&started.member, &started.peers) {

@@ -3,25 +3,15 @@
 use std::io::{self, Write};
 use std::process::ExitCode;
 
-use clap::Args;
 use serde::Serialize;
 use seriatim_client::Client;
 use seriatim_core::WritePointer;
 use seriatim_wire::{ListKind, ListRequest};
 
+use crate::args::CommonArgs;
 use crate::cluster;
-use crate::tx::kind_name;
-use seriatim_console::output::{Outcome, OutputArgs, escape, quoted};
-use seriatim_console::target::TargetArgs;
-
-/// Ask a server how it is
-#[derive(Args)]
-pub struct StatusArgs {
-    #[command(flatten)]
-    target: TargetArgs,
-    #[command(flatten)]
-    output: OutputArgs,
-}
+use crate::format::{duration, kind_name};
+use seriatim_console::output::{Outcome, escape, quoted};
 
 #[derive(Serialize)]
 struct Report {
@@ -71,7 +61,7 @@ struct AlarmRow {
 }
 
 /// Runs the command.
-pub fn run(args: &StatusArgs) -> Outcome {
+pub fn run(args: &CommonArgs) -> Outcome {
     let client = args.target.connect()?;
     let address = client.address().to_string();
     let state = client.state()?;
@@ -151,15 +141,4 @@ fn text(report: &Report, out: &mut dyn Write) -> io::Result<()> {
         .alarms
         .iter()
         .try_for_each(|alarm| writeln!(out, "ALARM          {}\n        next:  {}", alarm.what, alarm.next))
-}
-
-/// Formats a duration, such as `1 min 5 s`.
-pub fn duration(ms: u64) -> String {
-    let seconds = ms / 1000;
-    match (seconds / 86_400, seconds / 3_600 % 24, seconds / 60 % 60, seconds % 60) {
-        (0, 0, 0, _) => format!("{:.1} s", ms as f64 / 1000.0),
-        (0, 0, minutes, seconds) => format!("{minutes} min {seconds} s"),
-        (0, hours, minutes, _) => format!("{hours} h {minutes} min"),
-        (days, hours, ..) => format!("{days} d {hours} h"),
-    }
 }

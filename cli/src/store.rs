@@ -9,32 +9,23 @@ use serde::Serialize;
 use seriatim_core::{RegisteredStore, StoreName, WritePointer};
 use seriatim_wire::CleanBound;
 
+use crate::args::CommonArgs;
 use crate::confirm::ConfirmArgs;
-use crate::status::duration;
-use seriatim_console::output::{Outcome, OutputArgs, escape, parse_id, quoted};
-use seriatim_console::target::TargetArgs;
+use crate::format::duration;
+use seriatim_console::output::{Outcome, escape, parse_id, quoted};
 
 #[derive(Subcommand)]
 pub enum StoreCommand {
     /// List the registered stores
-    Ls(PlainArgs),
+    Ls(CommonArgs),
     /// Register a store: invalid transactions are then kept until it has cleaned them
     Register(NameArgs),
     /// Unregister a store whose data no longer exists
     Remove(RemoveArgs),
     /// Show the write pointer up to which stores may clean now
-    CleanBound(PlainArgs),
+    CleanBound(CommonArgs),
     /// Acknowledge that a store has durably removed all writes of invalid transactions up to a bound
     Ack(AckArgs),
-}
-
-/// Of whom.
-#[derive(Args)]
-pub struct PlainArgs {
-    #[command(flatten)]
-    target: TargetArgs,
-    #[command(flatten)]
-    output: OutputArgs,
 }
 
 #[derive(Args)]
@@ -43,7 +34,7 @@ pub struct NameArgs {
     #[arg(value_parser = name)]
     name: StoreName,
     #[command(flatten)]
-    plain: PlainArgs,
+    common: CommonArgs,
 }
 
 #[derive(Args)]
@@ -63,7 +54,7 @@ pub struct AckArgs {
     #[arg(value_parser = parse_id)]
     bound: u64,
     #[command(flatten)]
-    plain: PlainArgs,
+    common: CommonArgs,
     #[command(flatten)]
     confirm: ConfirmArgs,
 }
@@ -127,9 +118,9 @@ pub fn run(command: &StoreCommand) -> Outcome {
     match command {
         StoreCommand::Ls(args) => list(args),
         StoreCommand::Register(args) => {
-            let changed = args.plain.target.connect()?.register_store(&args.name)?;
+            let changed = args.common.target.connect()?.register_store(&args.name)?;
             let report = Changed { name: args.name.to_string(), changed };
-            args.plain.output.print(&report, |report, out| match report.changed {
+            args.common.output.print(&report, |report, out| match report.changed {
                 true => {
                     writeln!(
                         out,
@@ -151,7 +142,7 @@ pub fn run(command: &StoreCommand) -> Outcome {
     }
 }
 
-fn list(args: &PlainArgs) -> Outcome {
+fn list(args: &CommonArgs) -> Outcome {
     let client = args.target.connect()?;
     let report = client.pruning()?;
     let stores = report.stores.iter().map(|(name, store)| StoreRow::of(name, store)).collect();
@@ -161,17 +152,17 @@ fn list(args: &PlainArgs) -> Outcome {
 }
 
 fn remove(args: &RemoveArgs) -> Outcome {
-    let (name, plain) = (&args.store.name, &args.store.plain);
+    let (name, common) = (&args.store.name, &args.store.common);
     let what = format!(
         "uncleaned writes of invalid transactions in {} could become visible; this is safe if its data is gone",
         quoted(name.as_str())
     );
-    if let Some(outcome) = args.confirm.unless_confirmed(&what, plain.output) {
+    if let Some(outcome) = args.confirm.unless_confirmed(&what, common.output) {
         return outcome;
     }
-    let changed = plain.target.connect()?.remove_store(name)?;
+    let changed = common.target.connect()?.remove_store(name)?;
     let report = Changed { name: name.to_string(), changed };
-    plain.output.print(&report, |report, out| match report.changed {
+    common.output.print(&report, |report, out| match report.changed {
         true => writeln!(out, "removed {}", quoted(&report.name)),
         false => writeln!(out, "nothing was done: {} was not registered", quoted(&report.name)),
     })?;
@@ -184,16 +175,16 @@ fn acknowledge(args: &AckArgs) -> Outcome {
         quoted(args.name.as_str()),
         args.bound
     );
-    if let Some(outcome) = args.confirm.unless_confirmed(&what, args.plain.output) {
+    if let Some(outcome) = args.confirm.unless_confirmed(&what, args.common.output) {
         return outcome;
     }
-    let client = args.plain.target.connect()?;
+    let client = args.common.target.connect()?;
     let acknowledged = client.store_cleaned(&args.name, WritePointer(args.bound));
     acknowledged.map_err(|error| -> Box<dyn Error> { format!("{}: {error}", quoted(args.name.as_str())).into() })?;
     let report = client.pruning()?;
     let bound = report.stores.iter().find(|(name, _)| *name == args.name).map_or(0, |(_, store)| store.bound.0);
     let report = Acknowledged { name: args.name.to_string(), bound, invalid: report.invalid };
-    args.plain.output.print(&report, |report, out| {
+    args.common.output.print(&report, |report, out| {
         writeln!(
             out,
             "{} is clean up to {}; {} invalid transactions remain",

@@ -131,12 +131,6 @@ fn span_ms(text: &str) -> Result<u64, TimeArgError> {
     Ok(sum)
 }
 
-/// Formats ms since the Unix epoch as RFC 3339, in UTC.
-pub fn utc(ms: u64) -> String {
-    let timestamp = i64::try_from(ms).ok().and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
-    timestamp.map_or_else(|| format!("{ms} ms"), |timestamp| timestamp.to_string())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -8,9 +8,9 @@ use serde::Serialize;
 use seriatim_core::{POINTERS_PER_MS, WritePointer};
 use seriatim_net::{Clock, SystemClock};
 
+use crate::args::CommonArgs;
 use crate::time_arg::TimeArg;
 use seriatim_console::output::{Outcome, OutputArgs, parse_id};
-use seriatim_console::target::TargetArgs;
 
 #[derive(Subcommand)]
 pub enum TsCommand {
@@ -28,9 +28,7 @@ pub struct GetArgs {
     #[arg(short = 'n', long, value_name = "N", default_value_t = 1, value_parser = clap::value_parser!(u64).range(1..=1 << 20))]
     count: u64,
     #[command(flatten)]
-    target: TargetArgs,
-    #[command(flatten)]
-    output: OutputArgs,
+    common: CommonArgs,
 }
 
 #[derive(Args)]
@@ -94,9 +92,10 @@ fn timestamp(text: &str) -> Result<u64, String> {
 pub fn run(command: &TsCommand) -> Outcome {
     match command {
         TsCommand::Get(args) => {
-            let block = args.target.connect()?.timestamps(args.count)?;
+            let block = args.common.target.connect()?.timestamps(args.count)?;
             let taken = Taken { first: block.first.0, count: block.count };
-            args.output
+            args.common
+                .output
                 .print(&taken, |_, out| block.iter().try_for_each(|timestamp| writeln!(out, "{}", timestamp.0)))?;
             Ok(ExitCode::SUCCESS)
         }

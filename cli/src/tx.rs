@@ -7,15 +7,15 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use seriatim_client::Client;
-use seriatim_core::{InvalidCause, Kind, Status, WritePointer};
+use seriatim_core::{Kind, Status, WritePointer};
 use seriatim_wire::{ListKind, ListRequest, TransactionInfo};
 
+use crate::args::CommonArgs;
 use crate::confirm::ConfirmArgs;
 use crate::conflicts::{self, ConflictsArgs};
-use crate::invalid::guard;
-use crate::status::duration;
-use seriatim_console::output::{Outcome, OutputArgs, note, parse_id, quoted};
-use seriatim_console::target::TargetArgs;
+use crate::format::{cause_name, duration, kind_name};
+use crate::uncleaned;
+use seriatim_console::output::{Outcome, note, parse_id, quoted};
 
 #[derive(Subcommand)]
 pub enum TxCommand {
@@ -42,8 +42,6 @@ pub struct LsArgs {
 
 #[derive(Args)]
 pub struct PageArgs {
-    #[command(flatten)]
-    target: TargetArgs,
     /// Start the list after this transaction
     #[arg(long, value_name = "TX", default_value_t = 0, value_parser = parse_id)]
     after: u64,
@@ -51,7 +49,7 @@ pub struct PageArgs {
     #[arg(long, value_name = "N", default_value_t = 1000)]
     max: usize,
     #[command(flatten)]
-    output: OutputArgs,
+    common: CommonArgs,
 }
 
 #[derive(Args)]
@@ -60,17 +58,15 @@ pub struct TxArgs {
     #[arg(value_parser = pointer)]
     pub tx: u64,
     #[command(flatten)]
-    pub target: TargetArgs,
-    #[command(flatten)]
-    pub output: OutputArgs,
+    pub common: CommonArgs,
 }
 
 #[derive(Args)]
 pub struct EndArgs {
     #[command(flatten)]
-    one: TxArgs,
+    pub one: TxArgs,
     #[command(flatten)]
-    confirm: ConfirmArgs,
+    pub confirm: ConfirmArgs,
 }
 
 #[derive(Args)]
@@ -160,18 +156,6 @@ impl From<Status> for StatusReport {
     }
 }
 
-/// The name of a cause, in text and JSON output.
-pub fn cause_name(cause: InvalidCause) -> &'static str {
-    match cause {
-        InvalidCause::Asked => "asked for",
-        InvalidCause::Expired => "deadline passed",
-        InvalidCause::Disconnected => "client went away",
-        InvalidCause::Settled => "settled while open",
-        InvalidCause::LongAborted => "LONG, aborted",
-        InvalidCause::Unaccounted => "lost in a crash",
-    }
-}
-
 impl std::fmt::Display for StatusReport {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match (self.commit_number, self.cause) {
@@ -180,11 +164,6 @@ impl std::fmt::Display for StatusReport {
             _ => f.write_str(self.status),
         }
     }
-}
-
-/// SHORT or LONG.
-pub fn kind_name(kind: Kind) -> &'static str {
-    if kind == Kind::Long { "LONG" } else { "SHORT" }
 }
 
 /// Parses a write pointer.
@@ -218,7 +197,7 @@ pub fn run(command: &TxCommand) -> Outcome {
 
 /// Lists transactions, page by page.
 pub fn list(args: &PageArgs, kind: ListKind) -> Outcome {
-    let client = args.target.connect()?;
+    let client = args.common.target.connect()?;
     let mut list = List { transactions: Vec::new(), more: true };
     let mut after = WritePointer(args.after);
     while list.more && list.transactions.len() < args.max {
@@ -228,12 +207,12 @@ pub fn list(args: &PageArgs, kind: ListKind) -> Outcome {
         list.more = page.more;
         list.transactions.extend(page.entries.iter().map(row));
     }
-    args.output.print(&list, |list, out| list_text(list, kind == ListKind::Invalid, out))?;
+    args.common.output.print(&list, |list, out| list_text(list, kind == ListKind::Invalid, out))?;
     Ok(ExitCode::SUCCESS)
 }
 
 fn show(args: &TxArgs) -> Outcome {
-    let client = args.target.connect()?;
+    let client = args.common.target.connect()?;
     let tx = WritePointer(args.tx);
     let status = client.status(tx)?;
     require_issued(&client, tx, status)?;
@@ -241,7 +220,7 @@ fn show(args: &TxArgs) -> Outcome {
     if matches!(status, Status::Open | Status::Refused) {
         shown.open = find(&client, ListKind::Open, tx)?.map(|entry| row(&entry).open);
     }
-    args.output.print(&shown, |shown, out| {
+    args.common.output.print(&shown, |shown, out| {
         writeln!(out, "{} is {}", shown.tx, shown.status)?;
         let Some(open) = &shown.open else { return Ok(()) };
         let expires = open.remaining_ms.map_or("never".to_owned(), |ms| format!("in {}", duration(ms)));
@@ -308,7 +287,7 @@ fn abort_refusal(client: &Client, tx: WritePointer, status: Status) -> Result<Op
     if matches!(status, Status::Aborted | Status::Forgotten) {
         return Ok(None);
     }
-    let stores = match guard::uncleaned_stores(client, tx) {
+    let stores = match uncleaned::uncleaned_stores(client, tx) {
         // The role client may abort, but not list the stores.
         Err(seriatim_client::Error::Server(error)) if error.missing_role().is_some() => {
             let why = "this token cannot check whether all stores have cleaned it: add --force if its writes are gone";
@@ -321,11 +300,11 @@ fn abort_refusal(client: &Client, tx: WritePointer, status: Status) -> Result<Op
     }
     let Some(open) = find(client, ListKind::Open, tx)? else {
         let forgotten = find(client, ListKind::Invalid, tx)?.filter(|invalid| invalid.kind == Kind::Short);
-        return Ok(forgotten.map(|_| guard::refusal(&stores, &format!("transaction {tx}"))));
+        return Ok(forgotten.map(|_| uncleaned::refusal(&stores, &format!("transaction {tx}"))));
     };
     // A deferred transaction has written nothing, and an aborted LONG one stays excluded.
     if !open.deferred && open.kind == Kind::Short {
-        note!("warning: an abort makes writes of {tx} visible if any remain in {}", guard::names(&stores));
+        note!("warning: an abort makes writes of {tx} visible if any remain in {}", uncleaned::names(&stores));
     }
     Ok(None)
 }
@@ -347,7 +326,7 @@ fn end(
     checks_stores: bool,
     ask: impl FnOnce(&Client, WritePointer) -> Result<Status, seriatim_client::Error>,
 ) -> Outcome {
-    let TxArgs { tx, target, output } = &args.one;
+    let TxArgs { tx, common: CommonArgs { target, output } } = &args.one;
     let tx = WritePointer(*tx);
     let client = target.connect()?;
     let has_committed = |status| matches!(status, Status::Committed(_) | Status::Recorded);

@@ -2,46 +2,34 @@
 
 use std::error::Error;
 use std::io::{self, BufWriter, Write};
-use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use serde_json::json;
 use seriatim_net::SavedState;
-use seriatim_wal::{Group, Inspection, OpenError, Recovered, SegmentFile, SegmentState};
+use seriatim_wal::{Group, Recovered, SegmentFile, SegmentState};
 
+use crate::directory::{DirectoryArgs, open_directory};
 use crate::event::{ID_KEYS, Row};
 use crate::image::ImageRow;
 use seriatim_console::output::json::write_line;
-use seriatim_console::output::{EXIT_FAILED, Format, Outcome, OutputArgs, chain, escape, stdout_result};
+use seriatim_console::output::{EXIT_FAILED, Format, Outcome, chain, escape, stdout_result};
 
 #[derive(Subcommand)]
 pub enum WalCommand {
     /// List the segments
     Ls(DirectoryArgs),
-    /// Show the groups of the log (records synced together), and optionally their records
+    /// Show the groups of the log (records synced together); JSON has one line per group
     Inspect(InspectArgs),
     /// Run recovery read-only and report the result; exit code 3 if a server would refuse the directory
     Verify(DirectoryArgs),
-    /// Show the last records
+    /// Show the last records; JSON has one line per record
     Tail(TailArgs),
 }
 
 #[derive(Args)]
-pub struct DirectoryArgs {
-    /// Data directory of a stopped server, or a copy
-    #[arg(value_name = "DIR")]
-    pub data: PathBuf,
-    #[command(flatten)]
-    pub output: OutputArgs,
-}
-
-#[derive(Args)]
 pub struct InspectArgs {
-    /// The data directory
-    #[arg(value_name = "DIR")]
-    data: PathBuf,
     /// Show only this segment
     #[arg(long, value_name = "N")]
     segment: Option<u64>,
@@ -54,22 +42,17 @@ pub struct InspectArgs {
     /// Show the records of each group as well
     #[arg(long)]
     records: bool,
-    /// How to print; JSON is one value for each group, on a line of its own
     #[command(flatten)]
-    output: OutputArgs,
+    directory: DirectoryArgs,
 }
 
 #[derive(Args)]
 pub struct TailArgs {
-    /// The data directory
-    #[arg(value_name = "DIR")]
-    data: PathBuf,
     /// Number of records
     #[arg(short = 'n', long, value_name = "N", default_value_t = 20)]
     records: usize,
-    /// How to print; JSON is one value for each record, on a line of its own
     #[command(flatten)]
-    output: OutputArgs,
+    directory: DirectoryArgs,
 }
 
 /// Runs a command.
@@ -80,25 +63,6 @@ pub fn run(command: &WalCommand) -> Outcome {
         WalCommand::Verify(args) => verify(args),
         WalCommand::Tail(args) => tail(args),
     }
-}
-
-/// Fails if the directory does not exist.
-pub fn require_directory(directory: &Path) -> Result<(), Box<dyn Error>> {
-    match directory.is_dir() {
-        true => Ok(()),
-        false => Err(format!("there is no directory {}", directory.display()).into()),
-    }
-}
-
-/// Opens a data directory read-only.
-pub fn open_directory(directory: &Path) -> Result<Inspection, Box<dyn Error>> {
-    require_directory(directory)?;
-    Inspection::open(directory).map_err(|error| match error {
-        OpenError::Locked { directory } => {
-            format!("{directory} is in use by a server: stop it, or inspect a copy of the directory").into()
-        }
-        error => error.into(),
-    })
 }
 
 /// Streams lines to stdout. A closed pipe ends the output without an error.
@@ -193,12 +157,14 @@ fn list(args: &DirectoryArgs) -> Outcome {
 }
 
 fn inspect(args: &InspectArgs) -> Outcome {
-    let mut inspection = open_directory(&args.data)?;
+    let mut inspection = open_directory(&args.directory.data)?;
     let known = inspection.segments()?;
     if let Some(asked) = args.segment.filter(|asked| known.iter().all(|file| file.segment != *asked)) {
-        return Err(
-            format!("there is no segment {asked} in {}: seriatim wal ls lists them", args.data.display()).into()
-        );
+        return Err(format!(
+            "there is no segment {asked} in {}: seriatim wal ls lists them",
+            args.directory.data.display()
+        )
+        .into());
     }
     let is_asked = |file: &&SegmentFile| args.segment.is_none_or(|asked| asked == file.segment);
     let segments: Vec<u64> = known.iter().filter(is_asked).map(|file| file.segment).collect();
@@ -215,7 +181,7 @@ fn inspect(args: &InspectArgs) -> Outcome {
                 write_group(args, segment, offset, &group, out)?;
             }
             let (end, fault) = groups.end;
-            if args.output.format == Format::Text {
+            if args.directory.output.format == Format::Text {
                 let why = fault.map_or("end of the segment".to_owned(), |fault| fault.to_string());
                 writeln!(out, "segment {segment} byte {end}: no further group ({why})")?;
             }
@@ -233,7 +199,7 @@ fn write_group(
 ) -> Result<(), Box<dyn Error>> {
     let (header, stamp) = (group.header(), group.stamp());
     let rows = if args.records { Row::of(group) } else { Vec::new() };
-    match args.output.format {
+    match args.directory.output.format {
         Format::Json => {
             let mut value = json!({
                 "segment": segment,
@@ -275,7 +241,7 @@ fn write_group(
 }
 
 fn tail(args: &TailArgs) -> Outcome {
-    let recovered = open_directory(&args.data)?.recover()?;
+    let recovered = open_directory(&args.directory.data)?.recover()?;
     // Groups hold records or are empty: the last `records` groups with any hold enough.
     let mut last = std::collections::VecDeque::new();
     for group in recovered.groups().filter(|group| group.header().records > 0) {
@@ -288,7 +254,7 @@ fn tail(args: &TailArgs) -> Outcome {
     let rows = &rows[rows.len().saturating_sub(args.records)..];
     lines(|out| {
         for row in rows {
-            match args.output.format {
+            match args.directory.output.format {
                 Format::Json => write_line(out, &row.json(), ID_KEYS)?,
                 Format::Text => writeln!(out, "{row}")?,
             }

@@ -84,12 +84,8 @@ pub struct TxArgs {
     /// Keys written per transaction
     #[arg(long, value_name = "N", default_value_t = 4)]
     pub writes: u32,
-    /// Size of the key space
-    #[arg(long, value_name = "N", default_value_t = 10_000_000)]
-    pub keys: u64,
-    /// Draw keys from a Zipf distribution with this exponent [default: uniform]
-    #[arg(long, value_name = "S")]
-    pub zipf: Option<f64>,
+    #[command(flatten)]
+    pub key_space: KeySpaceArgs,
     /// Fraction of read-only transactions, 0 to 1
     #[arg(long, value_name = "SHARE", default_value_t = 0.0)]
     pub read_only: f64,
@@ -114,6 +110,16 @@ pub struct TxArgs {
     /// Threads that call the embedded sequencer
     #[arg(long, value_name = "N", default_value = "1", requires = "embedded")]
     pub threads: NonZero<u32>,
+}
+
+#[derive(Args)]
+pub struct KeySpaceArgs {
+    /// Size of the key space
+    #[arg(long, value_name = "N", default_value_t = 10_000_000)]
+    pub keys: u64,
+    /// Draw keys from a Zipf distribution with this exponent [default: uniform]
+    #[arg(long, value_name = "S")]
+    pub zipf: Option<f64>,
 }
 
 /// Storage for an embedded sequencer's log

@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use seriatim_perf::{Failed, Kind, Latency, Load, Report, Sweep, drive_server};
 
-use super::args::seconds;
+use super::args::{KeySpaceArgs, seconds};
 use super::text::{Progress, thousands};
 use super::{DEPTH_OPEN, WIDE_KEYS, exit_code, seed};
 use seriatim_console::output::{Outcome, OutputArgs, parse_id, print_error};
@@ -47,12 +47,8 @@ pub struct SweepArgs {
     /// Keys written per transaction
     #[arg(long, value_name = "N,...", value_delimiter = ',', default_value = "4")]
     writes: Vec<u32>,
-    /// Keys to draw from
-    #[arg(long, value_name = "N", default_value_t = 10_000_000)]
-    keys: u64,
-    /// Draw hot keys: by Zipf's law with this exponent [default: each key as likely as the other]
-    #[arg(long, value_name = "S")]
-    zipf: Option<f64>,
+    #[command(flatten)]
+    key_space: KeySpaceArgs,
     /// Timestamps per operation
     #[arg(long, value_name = "N", default_value_t = 1)]
     block: u32,
@@ -89,8 +85,8 @@ impl SweepArgs {
         };
         let plain = Load {
             kind,
-            keys: self.keys,
-            zipf: self.zipf,
+            keys: self.key_space.keys,
+            zipf: self.key_space.zipf,
             block: self.block,
             seed: self.seed.unwrap_or_else(seed),
             warmup: self.warmup_secs,

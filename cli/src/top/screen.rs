@@ -9,7 +9,7 @@ use ratatui::text::{Line, Span};
 use ratatui::widgets::{Block, Paragraph, Row, Sparkline, Table, Wrap};
 
 use super::reading::{Oldest, Reading, Status, rate, time};
-use crate::status::duration;
+use crate::format::duration;
 use seriatim_console::output::escape;
 
 /// Readings that are kept: as many as a wide terminal has columns.

@@ -10,7 +10,7 @@ use seriatim_core::WritePointer;
 use seriatim_wire::{ErrorCode, ListKind, ListRequest, MemberInfo, Members, State, TransactionInfo};
 
 use super::reading::{Alarm, Cluster, Counters, Member, Oldest, Status, Transactions};
-use crate::tx::kind_name;
+use crate::format::kind_name;
 use seriatim_console::output::chain;
 use seriatim_console::target::TargetArgs;
 
