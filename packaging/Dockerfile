@@ -12,15 +12,15 @@ RUN --mount=type=cache,target=/usr/local/cargo/registry --mount=type=cache,targe
     && cp target/release/seriatim /usr/bin/seriatim
 
 FROM debian:bookworm-slim
-# By number, so that an orchestrator can tell that it is not root.
+# A numeric ID lets an orchestrator verify that the user is not root.
 RUN groupadd --gid 7600 seriatim \
     && useradd --uid 7600 --gid 7600 --no-create-home --home-dir /var/lib/seriatim --shell /usr/sbin/nologin seriatim \
     && install --directory --owner seriatim --group seriatim --mode 0700 /var/lib/seriatim
 COPY --from=build /usr/bin/seriatim /usr/bin/seriatim
 
-# Loopback of a container is reached by nobody else, so it listens on all addresses. There the server starts only if it asks for
-# tokens and has a certificate, or if it is told SERIATIM_TRUST_NETWORK=true: that whoever reaches the port may do everything.
-# These stand in a file and not in variables, which would win over a file that is put in its place.
+# A container's loopback is unreachable from outside, so the server listens on all addresses. It then requires tokens
+# and TLS, or SERIATIM_TRUST_NETWORK=true, which gives full access to every client that reaches the port. These settings
+# are in a file because variables would override a mounted settings file.
 RUN install --directory /etc/seriatim \
     && printf '%s\n' 'data = "/var/lib/seriatim"' 'listen = "0.0.0.0:7600"' >/etc/seriatim/seriatim.toml
 ENV SERIATIM_CONFIG=/etc/seriatim/seriatim.toml
@@ -31,9 +31,9 @@ VOLUME /var/lib/seriatim
 # Clients, metrics (on loopback unless `admin` says otherwise), other members of a cluster.
 EXPOSE 7600 7601 7602
 
-# It stops within 8 s, and hands over the lead of a cluster first.
+# The server stops within 8 s; a cluster leader transfers leadership first.
 STOPSIGNAL SIGTERM
-# Replaying a long log takes a while, in which it does not answer.
+# The server does not answer while it replays its log.
 HEALTHCHECK --interval=10s --timeout=3s --start-period=2m --retries=3 CMD ["bash", "-c", \
     "exec 3<>/dev/tcp/127.0.0.1/7601 && printf 'GET /healthz HTTP/1.0\\r\\n\\r\\n' >&3 && grep -q '^HTTP/1.. 200 ' <&3"]
 
