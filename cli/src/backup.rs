@@ -14,7 +14,7 @@ use seriatim_net::SavedState;
 use seriatim_wal::{Inspection, Lsn, OpenError, Stretch, archive};
 
 use crate::directory::require_directory;
-use crate::format::utc;
+use crate::format::{SequencerIdKeys, utc};
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain, escape};
 
 #[derive(Subcommand)]
@@ -105,7 +105,8 @@ impl fmt::Display for Point {
 /// The contents of an archive.
 #[derive(Serialize)]
 struct Contents {
-    store: String,
+    #[serde(flatten)]
+    sequencer: SequencerIdKeys,
     /// A single part, unless the server recycled segments before they were copied.
     parts: Vec<Part>,
 }
@@ -132,14 +133,14 @@ impl Contents {
         // restorable part, such a part means lost data and is reported.
         let first = parts.iter().position(|part| part.from.is_some()).unwrap_or(0);
         parts.drain(..first);
-        Ok(Contents { store: inspection.store().to_string(), parts })
+        Ok(Contents { sequencer: SequencerIdKeys::of(inspection.store()), parts })
     }
 
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
         if self.parts.is_empty() {
-            return writeln!(out, "the archive of sequencer ID {} is empty", self.store);
+            return writeln!(out, "the archive of sequencer ID {} is empty", self.sequencer);
         }
-        writeln!(out, "archive of sequencer ID {}", self.store)?;
+        writeln!(out, "archive of sequencer ID {}", self.sequencer)?;
         let mut before: Option<&Part> = None;
         for part in &self.parts {
             if let Some(before) = before {

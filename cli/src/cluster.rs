@@ -82,6 +82,8 @@ pub struct Report {
     /// The member that reported it; 0 for a standalone server.
     told_by: u64,
     leader: Option<u64>,
+    term: u64,
+    /// The older key for `term`.
     token: u64,
     committed: u64,
     applied: u64,
@@ -115,7 +117,15 @@ impl From<Members> for Report {
             heard_ms: line.heard_ms,
         };
         let leader = Some(leader).filter(|id| *id != 0);
-        Report { told_by: me, leader, token, committed, applied, members: lines.into_iter().map(row).collect() }
+        Report {
+            told_by: me,
+            leader,
+            term: token,
+            token,
+            committed,
+            applied,
+            members: lines.into_iter().map(row).collect(),
+        }
     }
 }
 
@@ -230,7 +240,7 @@ fn text(report: &Report, out: &mut dyn Write) -> io::Result<()> {
         return writeln!(out, "standalone server, not a cluster member");
     }
     match report.leader {
-        Some(leader) => writeln!(out, "member {leader} is the leader in term {}", report.token)?,
+        Some(leader) => writeln!(out, "member {leader} is the leader in term {}", report.term)?,
         None => writeln!(out, "NO LEADER: a majority of the voters must be running")?,
     }
     writeln!(out, "{} log entries are committed, as reported by member {}\n", report.committed, report.told_by)?;

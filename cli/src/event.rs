@@ -53,10 +53,11 @@ impl Row {
         group.records().map(row).collect()
     }
 
-    /// As one JSON object.
+    /// As one JSON object. A term is repeated under the older key `token`.
     pub fn json(&self) -> Value {
         let head = [("record", self.lsn.into()), ("event", self.what.as_str().into())];
-        let fields = head.into_iter().chain(self.fields.iter().cloned());
+        let token = self.fields.iter().find(|(name, _)| *name == "term").map(|(_, term)| ("token", term.clone()));
+        let fields = head.into_iter().chain(self.fields.iter().cloned()).chain(token);
         Value::Object(fields.map(|(name, value)| (name.to_owned(), value)).collect::<Map<_, _>>())
     }
 }
@@ -88,10 +89,10 @@ fn abridged(value: &Value) -> String {
 fn describe_member(record: &MemberRecord<'_>) -> (&'static str, Fields) {
     match record {
         MemberRecord::Vote { term, vote, commit, .. } => {
-            ("vote", vec![("token", (*term).into()), ("for", (*vote).into()), ("agreed", (*commit).into())])
+            ("vote", vec![("term", (*term).into()), ("for", (*vote).into()), ("agreed", (*commit).into())])
         }
         MemberRecord::Entry { index, term, change, group } => {
-            let mut fields = vec![("entry", (*index).into()), ("token", (*term).into())];
+            let mut fields = vec![("entry", (*index).into()), ("term", (*term).into())];
             if let Some(change) = change {
                 fields.push(("change", format!("{change:?}").into()));
             } else if !group.is_empty() {

@@ -16,7 +16,7 @@ use seriatim_net::SavedState;
 use seriatim_wal::{FoundImage, ImageFile};
 
 use crate::directory::{DirectoryArgs, open_directory};
-use crate::format::duration;
+use crate::format::{SequencerIdKeys, duration};
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, escape, restrict_output_file};
 use seriatim_console::target::TargetArgs;
 
@@ -64,7 +64,8 @@ pub struct ShowArgs {
 
 #[derive(Serialize)]
 struct Shown {
-    store: String,
+    #[serde(flatten)]
+    sequencer: SequencerIdKeys,
     record: u64,
     written_ms: u64,
     stopped_cleanly: bool,
@@ -225,7 +226,7 @@ fn show(args: &ShowArgs) -> Outcome {
     let SavedState { store, lsn, written_ms, published, .. } =
         SavedState::read(&file).map_err(|error| named(&error))?;
     let shown = Shown {
-        store: store.to_string(),
+        sequencer: SequencerIdKeys::of(store),
         record: lsn,
         written_ms,
         stopped_cleanly: published.stopped_cleanly(),
@@ -240,7 +241,7 @@ fn show(args: &ShowArgs) -> Outcome {
     };
     args.output.print(&shown, |shown, out| {
         let stop = if shown.stopped_cleanly { ", after a clean stop" } else { "" };
-        writeln!(out, "sequencer ID {}, up to record {}{stop}", shown.store, shown.record)?;
+        writeln!(out, "sequencer ID {}, up to record {}{stop}", shown.sequencer, shown.record)?;
         writeln!(out, "{} commits, read pointer {}", shown.commits, shown.read_pointer)?;
         writeln!(
             out,

@@ -10,14 +10,15 @@ use seriatim_wire::{ListKind, ListRequest};
 
 use crate::args::CommonArgs;
 use crate::cluster;
-use crate::format::{duration, kind_name};
+use crate::format::{SequencerIdKeys, duration, kind_name};
 use seriatim_console::output::{Outcome, escape, quoted};
 
 #[derive(Serialize)]
 struct Report {
     address: String,
     version: String,
-    store: String,
+    #[serde(flatten)]
+    sequencer: SequencerIdKeys,
     durable: bool,
     storage: String,
     uptime_ms: u64,
@@ -70,7 +71,7 @@ pub fn run(args: &CommonArgs) -> Outcome {
     let report = Report {
         address,
         version: state.version,
-        store: state.store.to_string(),
+        sequencer: SequencerIdKeys::of(state.store),
         durable: state.durable,
         storage: state.storage,
         uptime_ms: state.uptime_ms,
@@ -121,7 +122,7 @@ fn text(report: &Report, out: &mut dyn Write) -> io::Result<()> {
         escape(&report.address),
         duration(report.uptime_ms)
     )?;
-    writeln!(out, "sequencer ID   {}", report.store)?;
+    writeln!(out, "sequencer ID   {}", report.sequencer)?;
     writeln!(out, "log            {durable}: {}", escape(&report.storage))?;
     if let Some(cluster) = &report.cluster {
         writeln!(out, "cluster        {}", cluster.summary())?;

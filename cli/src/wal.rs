@@ -12,6 +12,7 @@ use seriatim_wal::{Group, Recovered, SegmentFile, SegmentState};
 
 use crate::directory::{DirectoryArgs, open_directory};
 use crate::event::{ID_KEYS, Row};
+use crate::format::SequencerIdKeys;
 use crate::image::ImageRow;
 use seriatim_console::output::json::write_line;
 use seriatim_console::output::{EXIT_FAILED, Format, Outcome, chain, escape, stdout_result};
@@ -78,7 +79,8 @@ fn lines(write: impl FnOnce(&mut dyn Write) -> Result<(), Box<dyn Error>>) -> Ou
 
 #[derive(Serialize)]
 struct Listed {
-    store: String,
+    #[serde(flatten)]
+    sequencer: SequencerIdKeys,
     segments: Vec<SegmentRow>,
 }
 
@@ -93,6 +95,8 @@ struct SegmentRow {
     groups: u64,
     /// Byte offset of the end of the last group.
     end: Option<u64>,
+    term: Option<u64>,
+    /// The older key for `term`.
     token: Option<u64>,
     begun_ms: Option<u64>,
 }
@@ -115,6 +119,7 @@ fn list(args: &DirectoryArgs) -> Outcome {
             last: None,
             groups: 0,
             end: None,
+            term: None,
             token: None,
             begun_ms: None,
         };
@@ -125,13 +130,13 @@ fn list(args: &DirectoryArgs) -> Outcome {
             row.first = Some(first.0);
             row.last = last.filter(|last| *last >= first.0);
             (row.groups, row.end) = (groups.iter().count() as u64, Some(groups.end.0));
-            (row.token, row.begun_ms) = (Some(token), Some(created_ms));
+            (row.term, row.token, row.begun_ms) = (Some(token), Some(token), Some(created_ms));
         }
         segments.push(row);
     }
-    let listed = Listed { store: inspection.store().to_string(), segments };
+    let listed = Listed { sequencer: SequencerIdKeys::of(inspection.store()), segments };
     args.output.print(&listed, |listed, out| {
-        writeln!(out, "sequencer ID {}", listed.store)?;
+        writeln!(out, "sequencer ID {}", listed.sequencer)?;
         writeln!(
             out,
             "{:>10} {:<10} {:>12} {:>12} {:>8} {:>14} {:>14}",
@@ -208,6 +213,7 @@ fn write_group(
                 "first": header.first.0,
                 "records": header.records,
                 "payload_bytes": header.payload_bytes,
+                "term": stamp.token,
                 "token": stamp.token,
                 "first_csn": stamp.first_csn,
                 "commits": stamp.commits,
@@ -266,7 +272,8 @@ fn tail(args: &TailArgs) -> Outcome {
 /// The result of a read-only recovery.
 #[derive(Serialize)]
 struct Verified {
-    store: String,
+    #[serde(flatten)]
+    sequencer: SequencerIdKeys,
     /// True if a server would start.
     ok: bool,
     /// True for a backup archive, which is restored and not served.
@@ -299,7 +306,7 @@ struct StateRow {
 fn verify(args: &DirectoryArgs) -> Outcome {
     let mut inspection = open_directory(&args.data)?;
     let mut verified = Verified {
-        store: inspection.store().to_string(),
+        sequencer: SequencerIdKeys::of(inspection.store()),
         ok: true,
         archive: false,
         refusals: Vec::new(),
@@ -347,7 +354,7 @@ impl Verified {
     }
 
     fn text(&self, out: &mut dyn Write) -> io::Result<()> {
-        writeln!(out, "sequencer ID {}", self.store)?;
+        writeln!(out, "sequencer ID {}", self.sequencer)?;
         for image in &self.images {
             writeln!(out, "{image}")?;
         }

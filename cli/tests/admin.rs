@@ -1,4 +1,4 @@
-//! The admin port of a real server: what it tells, to whom, and what it refuses.
+//! The admin port of a real server: metrics, health probes and access control.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -11,7 +11,7 @@ use serde_json::Value;
 use seriatim_core::{BeginOptions, ChangeId, ChangeSet};
 use seriatim_kv::Table;
 
-/// Sends bytes to the admin port and reads until its end: the head and the body of the reply.
+/// Sends a raw request to the admin port. Returns the head and the body of the reply.
 fn send(served: &Served, request: &str) -> (String, String) {
     let mut stream = TcpStream::connect(served.admin.as_ref().unwrap()).unwrap();
     stream.write_all(request.as_bytes()).unwrap();
@@ -33,7 +33,7 @@ fn samples(page: &str) -> BTreeMap<&str, f64> {
 }
 
 #[test]
-fn metrics_tell_what_happened() {
+fn metrics_count_transactions_and_groups() {
     let served = Served::start(&[]);
     let client = served.connect();
     let begin = || client.begin(BeginOptions::default()).unwrap();
@@ -58,13 +58,13 @@ fn metrics_tell_what_happened() {
         assert_eq!(of("seriatim_refused_commits_total{reason=\"conflict\"}"), 1.0);
         assert_eq!(of("seriatim_refused_commits_total{reason=\"too_old\"}"), 0.0);
         assert_eq!(of("seriatim_aborted_transactions_total"), 1.0);
-        // What was acknowledged was in groups that were synced.
+        // The acknowledged requests were in synced groups.
         let groups = of("seriatim_group_records_count");
         assert!(groups >= 2.0 && groups <= of("seriatim_group_records_sum"), "{page}");
         assert_eq!(of("seriatim_group_sync_seconds_count"), of("seriatim_group_sync_seconds_bucket{le=\"+Inf\"}"));
         assert!(of("seriatim_group_sync_seconds_sum") > 0.0 && of("seriatim_group_sync_seconds_sum") < 60.0);
         assert!(of("seriatim_group_payload_bytes_sum") >= of("seriatim_group_records_sum"));
-        // Looked up in housekeeping, a moment later. Who was refused is open until it has rolled back.
+        // Periodic maintenance updates these metrics. The refused transaction stays open until it has rolled back.
         let looked_up = ["committed_transactions_total", "open_transactions", "invalid_transactions", "connections"];
         if looked_up.map(|name| of(&format!("seriatim_{name}"))) == [1.0, 2.0, 1.0, 1.0] {
             assert!(of("seriatim_log_written_bytes_total") >= 4096.0);
@@ -77,7 +77,7 @@ fn metrics_tell_what_happened() {
 }
 
 #[test]
-fn the_ids_that_conflict_most_are_told_and_found_by_their_keys() {
+fn hot_change_ids_are_listed_and_matched_to_keys() {
     let served = Served::start(&[]);
     let none = serde_json::json!({ "change_ids": [] });
     assert_eq!(served.json(&["tx", "conflicts"]), (0, none));
@@ -111,7 +111,7 @@ fn the_ids_that_conflict_most_are_told_and_found_by_their_keys() {
 }
 
 #[test]
-fn the_page_about_metrics_lists_what_is_told() {
+fn metrics_page_lists_exactly_the_exported_metrics() {
     let page = std::fs::read_to_string(concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/metrics.md")).unwrap();
     let rows = page.lines().filter_map(|line| line.strip_prefix("| `seriatim_"));
     let mut listed: Vec<(String, String)> = rows
@@ -132,7 +132,7 @@ fn the_page_about_metrics_lists_what_is_told() {
 }
 
 #[test]
-fn only_what_is_there_is_answered_and_nobody_waits_for_who_says_nothing() {
+fn bad_or_stalled_http_requests_block_no_others() {
     let served = Served::start(&[]);
     let mut silent: Vec<TcpStream> = Vec::new();
     for _ in 0..8 {
@@ -159,7 +159,7 @@ fn only_what_is_there_is_answered_and_nobody_waits_for_who_says_nothing() {
     client.begin(BeginOptions::default()).unwrap().abort().unwrap();
 }
 
-/// Starts a server that has to give up: its exit code and what it says.
+/// Starts a server that must fail. Returns its exit code and stderr.
 fn fails(arguments: &[&str]) -> (i32, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
     let output = command.args(["serve", "--dev", "--listen", "127.0.0.1:0"]).args(arguments).output().unwrap();
@@ -167,7 +167,7 @@ fn fails(arguments: &[&str]) -> (i32, String) {
 }
 
 #[test]
-fn a_server_does_without_an_admin_port_or_says_why_it_has_none() {
+fn admin_port_can_be_off_and_bad_addresses_fail() {
     assert_eq!(Served::start(&["--admin", "off"]).admin, None);
 
     let taken = TcpListener::bind("127.0.0.1:0").unwrap();
@@ -186,14 +186,14 @@ fn json(served: &Served, path: &str) -> Value {
     serde_json::from_str(&body).unwrap()
 }
 
-/// Asks for the end of a transaction, with these headers.
+/// Requests the abort of a transaction, with these headers.
 fn end(served: &Served, tx: &str, headers: &[&str]) -> (String, String) {
     let headers: String = headers.iter().map(|header| format!("{header}\r\n")).collect();
     send(served, &format!("POST /transactions/{tx}/abort HTTP/1.1\r\n{headers}Content-Length: 0\r\n\r\n"))
 }
 
 #[test]
-fn the_oldest_transaction_is_shown_and_ended_by_who_may() {
+fn admin_port_lists_and_ends_transactions_if_permitted() {
     for io_threads in ["0", "1"] {
         let served = Served::start(&["--io-threads", io_threads]);
         let client = served.connect();
@@ -201,13 +201,13 @@ fn the_oldest_transaction_is_shown_and_ended_by_who_may() {
         let told = json(&served, "/transactions");
         let (row, tx) = (&told["transactions"][0], open.write_pointer().0.to_string());
         assert_eq!((row["tx"].as_str(), row["label"].as_str()), (Some(tx.as_str()), Some("billing")), "{told}");
-        assert!(row.get("session").is_none(), "whoever names a session owns its transactions: {told}");
+        assert!(row.get("session").is_none(), "a session ID gives access to its transactions: {told}");
 
         let refused = |headers: &[&str], status: &str| {
             let (head, body) = end(&served, &tx, headers);
             assert!(head.starts_with(&format!("HTTP/1.1 {status} ")), "{headers:?}: {head} {body}");
         };
-        // A page of somebody else can send the first, and with a name of its own for this address the second.
+        // A foreign web page can send the first request, and with DNS rebinding the second.
         refused(&["Host: 127.0.0.1:7601"], "403");
         refused(&["Host: evil.example", "x-seriatim: 1"], "421");
         let (head, body) = end(&served, &tx, &["Host: 127.0.0.1:7601", "x-seriatim: 1"]);
@@ -224,7 +224,7 @@ fn the_oldest_transaction_is_shown_and_ended_by_who_may() {
 }
 
 #[test]
-fn a_token_is_asked_for_where_clients_need_one() {
+fn abort_over_http_requires_an_admin_token() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("tokens");
     let line = |role, name, token| seriatim_net::Tokens::line(role, name, token);
@@ -248,7 +248,7 @@ fn a_token_is_asked_for_where_clients_need_one() {
 }
 
 #[test]
-fn a_server_is_ready_when_a_transaction_goes_through_and_tells_how_long_that_takes() {
+fn readyz_write_probe_commits_and_is_measured() {
     let served = Served::start(&[]);
     for path in ["/readyz", "/readyz?write=1", "/readyz?write=1"] {
         assert_eq!(get(&served, path).1, "ok\n");
@@ -264,7 +264,7 @@ fn a_server_is_ready_when_a_transaction_goes_through_and_tells_how_long_that_tak
 }
 
 #[test]
-fn who_does_not_ask_for_openmetrics_gets_the_older_text() {
+fn metrics_default_to_the_prometheus_text_format() {
     let served = Served::start(&[]);
     let (head, page) = send(&served, "GET /metrics HTTP/1.1\r\nHost: localhost\r\n\r\n");
     assert!(head.contains("text/plain; version=0.0.4"), "{head}");
@@ -272,7 +272,7 @@ fn who_does_not_ask_for_openmetrics_gets_the_older_text() {
 }
 
 #[test]
-fn beyond_loopback_everybody_may_read_and_nobody_ends_anything() {
+fn non_loopback_admin_port_is_read_only() {
     let mut served = Served::start(&["--admin", "0.0.0.0:0", "--trust-network"]);
     let open = served.connect().begin(BeginOptions::default()).unwrap().leave_open();
     served.admin = served.admin.take().map(|admin| admin.replace("0.0.0.0", "127.0.0.1"));
@@ -306,7 +306,7 @@ fn readyz_is_503_while_the_disk_hangs() {
     let directory = tempfile::tempdir().unwrap();
     let (hang, log) = (directory.path().join("hang"), directory.path().join("log"));
     let stderr = std::fs::File::create(&log).unwrap().into();
-    let served = Served::start_telling(directory, &["--dev", "--hang-file", hang.to_str().unwrap()], stderr);
+    let served = Served::start_with_stderr(directory, &["--dev", "--hang-file", hang.to_str().unwrap()], stderr);
     expect_stall(&served, &hang, &[(&served, "disk_stalled", "the disk hangs")]);
     for words in ["the disk hangs", "the stall is over"] {
         until(words, || std::fs::read_to_string(&log).unwrap().contains(words).then_some(()));

@@ -1,4 +1,4 @@
-//! `seriatim check anomalies` on real processes: it passes on the server that ships, and finds what planted ones do.
+//! `seriatim check anomalies` on real processes: it passes on a correct server and detects injected bugs.
 
 use std::process::{Command, Output};
 
@@ -12,28 +12,28 @@ fn anomalies(arguments: &[&str]) -> (i32, serde_json::Value) {
 }
 
 #[test]
-fn it_passes_while_everything_fails() {
+fn check_passes_under_faults() {
     let (code, report) = anomalies(&["--secs", "4", "--seed", "1"]);
     assert_eq!((code, &report["failed"], &report["counts"]), (0, &false.into(), &serde_json::json!({})));
-    // Which of them come first is the seed's choice, and how many the machine's.
-    let blows = ["restarts", "stops", "client_kills", "cuts"].map(|blow| report[blow].as_u64().unwrap());
-    assert!(report["committed"].as_u64() > Some(0) && blows.iter().sum::<u64>() > 1, "{blows:?}");
+    // The seed determines the order of the faults, and the machine's speed their number.
+    let faults = ["restarts", "stops", "client_kills", "cuts"].map(|fault| report[fault].as_u64().unwrap());
+    assert!(report["committed"].as_u64() > Some(0) && faults.iter().sum::<u64>() > 1, "{faults:?}");
 }
 
 #[test]
-fn it_fails_where_updates_get_lost() {
+fn check_detects_lost_updates() {
     let (code, report) = anomalies(&["--secs", "2", "--plant", "lost-update"]);
     assert_eq!((code, &report["failed"]), (3, &true.into()));
     assert!(report["counts"]["lost-update"].as_u64() > Some(0));
 }
 
 #[test]
-fn it_fails_where_answers_leave_before_the_sync() {
+fn check_detects_ack_before_sync() {
     let (code, report) = anomalies(&["--secs", "5", "--storage", "lossy", "--plant", "ack-before-sync"]);
     assert_eq!((code, &report["failed"]), (3, &true.into()));
 }
 
 #[test]
-fn a_server_that_forgets_everything_is_wrong_usage() {
+fn memory_storage_is_a_usage_error() {
     assert_eq!(anomalies(&["--storage", "memory"]).0, 2);
 }

@@ -1,5 +1,5 @@
-//! Backups of a server that works meanwhile, and what is restored from them: all that was acknowledged before the moment, nothing
-//! from after it, and no pointer twice.
+//! Online backup and restore. A restored directory has every commit acknowledged before the restore point and no later
+//! one, and never reuses a write pointer.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,7 +14,7 @@ use seriatim_core::{
 };
 use seriatim_wal::{DiskOptions, DiskStorage, Log, Options, Stamp};
 
-/// Runs `seriatim backup …` and reads its one JSON value, or gives what it said on stderr.
+/// Runs `seriatim backup …`. Returns the exit code, and the JSON output or else stderr.
 fn backup(arguments: &[&str]) -> (i32, Result<Value, String>) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
     let output = command.arg("backup").args(arguments).args(["-o", "json"]).output().unwrap();
@@ -34,7 +34,7 @@ fn refused(arguments: &[&str]) -> String {
     said.unwrap_err()
 }
 
-/// Places for a restored directory, where a server finds it, and for an archive.
+/// Temporary paths for a restored data directory and for an archive.
 fn places() -> (tempfile::TempDir, String, tempfile::TempDir, String) {
     let [restored, archive] = [(); 2].map(|()| tempfile::tempdir().unwrap());
     let (data, to) = (restored.path().join("data"), archive.path().join("archive"));
@@ -46,7 +46,7 @@ fn changes(key: u64) -> ChangeSet {
 }
 
 #[test]
-fn what_was_acknowledged_before_a_backup_under_load_is_restored_and_no_pointer_comes_again() {
+fn backup_under_load_keeps_commits_and_reuses_no_pointer() {
     let (restored, data, _archive, archive) = places();
     let served = Served::start(&[]);
     let source = served.data();
@@ -76,7 +76,7 @@ fn what_was_acknowledged_before_a_backup_under_load_is_restored_and_no_pointer_c
             before = committed.lock().unwrap().len();
             done(&["create", "--data", source, "--to", &archive]);
         }
-        // The world goes on after the last backup.
+        // Commit more after the last backup.
         let further = committed.lock().unwrap().len() + 50;
         while committed.lock().unwrap().len() < further {
             std::thread::yield_now();
@@ -106,16 +106,16 @@ fn what_was_acknowledged_before_a_backup_under_load_is_restored_and_no_pointer_c
     tx.commit(&changes(0)).unwrap();
     let later = client.begin(BeginOptions::default()).unwrap();
     let is_seen = |pointer: &&WritePointer| later.is_visible(**pointer);
-    assert_eq!(committed.iter().filter(is_seen).count(), committed.len() - lost, "nothing comes to light later");
+    assert_eq!(committed.iter().filter(is_seen).count(), committed.len() - lost, "lost commits stay invisible");
     assert!(!later.is_visible(open));
 
-    // Its history is another one than that of the archive.
+    // The restored directory has diverged from the archive.
     let error = refused(&["create", "--data", served.data().to_str().unwrap(), "--to", &archive]);
     assert!(error.contains("another data directory of this store"), "{error}");
 }
 
 #[test]
-fn a_store_is_restored_as_of_a_commit_and_what_came_later_stays_out() {
+fn restore_to_a_commit_excludes_later_commits() {
     let (restored, data, _archive, archive) = places();
     let served = Served::start(&[]);
     let client = served.connect();
@@ -127,12 +127,12 @@ fn a_store_is_restored_as_of_a_commit_and_what_came_later_stays_out() {
         pointer
     };
     let mut committed: Vec<WritePointer> = (0..10).map(commit).collect();
-    // Open at the moment, committed after it.
+    // Open at the restore point, committed after it.
     committed.push(early.write_pointer());
     early.commit(&changes(99)).unwrap();
     committed.extend((20..25).map(commit));
     drop(client);
-    // A clean stop, so that the log says that nothing is unaccounted for.
+    // Stop cleanly, so that the log accounts for every pointer.
     let source = served.data();
     served.signal("TERM");
     while Command::new(env!("CARGO_BIN_EXE_seriatim")).args(["wal", "ls"]).arg(&source).output().unwrap().status.code()
@@ -148,12 +148,12 @@ fn a_store_is_restored_as_of_a_commit_and_what_came_later_stays_out() {
     let error = refused(&["restore", &archive, "--to", &data, "--until", "commit:17"]);
     assert!(error.contains("(commit 16)"), "{error}");
     let error = refused(&["restore", &archive, "--to", &data, "--until", "2 days ago"]);
-    assert!(error.contains("does not hold that moment"), "{error}");
+    assert!(error.contains("does not cover that restore point"), "{error}");
     let early = done(&["restore", &archive, "--to", &data, "--until", "commit:10"]);
     let error = refused(&["restore", &archive, "--to", &data]);
     assert!(error.contains("is not empty"), "{error}");
 
-    // The end of the log, behind the clean stop, is no less careful.
+    // A restore to the end of the log excludes later pointers too, despite the clean stop.
     let (whole, whole_data, _, _) = places();
     let late = done(&["restore", &archive, "--to", &whole_data, "--until", "now"]);
     let end_of = |report: &Value| report["excluded"][1].as_u64().unwrap();
@@ -168,7 +168,7 @@ fn a_store_is_restored_as_of_a_commit_and_what_came_later_stays_out() {
             assert_eq!(matches!(status, Status::Committed(_)), place < commits, "{place}: {status:?}");
             assert_eq!(tx.is_visible(*pointer), place < commits, "{place}");
         }
-        // Nobody knows who had the pointers after the moment.
+        // The pointers after the restore point are unaccounted for.
         let [first, end] = [0, 1].map(|place| report["excluded"][place].as_u64().unwrap());
         for pointer in [first, end - 1] {
             assert_eq!(client.status(WritePointer(pointer)).unwrap(), Status::Invalid(InvalidCause::Unaccounted));
@@ -178,7 +178,7 @@ fn a_store_is_restored_as_of_a_commit_and_what_came_later_stays_out() {
 }
 
 #[test]
-fn what_a_member_of_a_cluster_had_becomes_a_server_of_its_own() {
+fn member_backup_restores_as_a_standalone_server() {
     let (restored, data, _archive, archive) = places();
     let served = Served::start(&["--cluster-init", "--peers", "127.0.0.1:0", "--admin", "off"]);
     let client = served.connect();
@@ -194,7 +194,7 @@ fn what_a_member_of_a_cluster_had_becomes_a_server_of_its_own() {
     let _lost = served.kill();
     assert_eq!(done(&["verify", &archive])["ok"], true);
     let error = refused(&["restore", &archive, "--to", &data, "--until", "1 day ago"]);
-    assert!(error.contains("does not hold that moment"), "{error}");
+    assert!(error.contains("does not cover that restore point"), "{error}");
     done(&["restore", &archive, "--to", &data, "--until", "commit:12"]);
     let served = Served::start_in(restored, &[]);
     for (place, pointer) in committed.iter().enumerate() {
@@ -206,7 +206,7 @@ fn what_a_member_of_a_cluster_had_becomes_a_server_of_its_own() {
 }
 
 /// A log of one commit each second, with small segments, written without a server.
-struct Ledger {
+struct TestLog {
     log: Log<DiskStorage>,
     published: Published,
     next: u64,
@@ -214,15 +214,15 @@ struct Ledger {
 
 const BEGUN_MS: u64 = 1_797_000_000_000;
 
-impl Ledger {
-    fn new(directory: &Path) -> Ledger {
+impl TestLog {
+    fn new(directory: &Path) -> TestLog {
         let options = Options { segment_bytes: 64 << 10, ..Options::default() };
         let (log, _) = Log::open(DiskStorage::new(directory, DiskOptions::default()), options).unwrap();
         let first = WritePointer::at_ms(BEGUN_MS);
-        let mut ledger = Ledger { log, published: Published::new(1_000), next: first.0 };
+        let mut test_log = TestLog { log, published: Published::new(1_000), next: first.0 };
         let end = WritePointer::at_ms(BEGUN_MS + 60_000);
-        ledger.write(&[Event::Start { boot: 1, first, time: SequencerTime(1) }, Event::Window { end }]);
-        ledger
+        test_log.write(&[Event::Start { boot: 1, first, time: SequencerTime(1) }, Event::Window { end }]);
+        test_log
     }
 
     fn write(&mut self, events: &[Event]) {
@@ -274,20 +274,20 @@ fn first_segment(directory: impl Into<PathBuf>) -> PathBuf {
 }
 
 #[test]
-fn an_archive_reaches_back_beyond_what_the_server_recycled_and_says_what_it_lacks() {
+fn archive_keeps_recycled_segments_and_reports_gaps() {
     let (restored, data, directory, archive) = places();
     let source = directory.path().join("source");
-    let mut ledger = Ledger::new(&source);
+    let mut test_log = TestLog::new(&source);
     let create = || done(&["create", "--data", source.to_str().unwrap(), "--to", &archive]);
     for _ in 0..5 {
-        ledger.work();
+        test_log.work();
         create();
     }
     while first_segment(&source).exists() {
-        ledger.work();
+        test_log.work();
         create();
     }
-    let commits = ledger.published.csn().0;
+    let commits = test_log.published.csn().0;
     let listed = done(&["ls", &archive]);
     let part = &listed["parts"][0];
     assert_eq!((listed["parts"].as_array().unwrap().len(), &part["from"]["commit"]), (1, &0.into()), "{listed}");
@@ -306,13 +306,13 @@ fn an_archive_reaches_back_beyond_what_the_server_recycled_and_says_what_it_lack
     assert_eq!(second, Status::Committed(CommitNumber(33)));
     assert!(matches!(client_status(&served, WritePointer::at_ms(BEGUN_MS).0 + 33), Status::Invalid(_)));
 
-    // Nobody makes a backup for too long.
+    // Backups pause until the server has recycled uncopied segments.
     let last = std::fs::read_dir(&source).unwrap().map(|entry| entry.unwrap().path());
     let last = last.filter(|path| path.to_str().unwrap().contains("segment-")).max().unwrap();
     while last.exists() {
-        ledger.work();
+        test_log.work();
     }
-    ledger.work();
+    test_log.work();
     let parts = create()["parts"].clone();
     assert_eq!(parts.as_array().unwrap().len(), 2, "{parts}");
     let (gap, after) = (parts[0]["to"]["commit"].as_u64().unwrap() + 1, parts[1]["from"]["commit"].as_u64().unwrap());
@@ -332,11 +332,11 @@ fn client_status(served: &Served, pointer: u64) -> Status {
 }
 
 #[test]
-fn damage_in_an_archive_is_named_and_another_stores_archive_is_refused() {
+fn damaged_or_foreign_archive_is_reported() {
     let (_restored, data, directory, archive) = places();
     let [source, other] = ["source", "other"].map(|name| directory.path().join(name));
     for directory in [&source, &other] {
-        Ledger::new(directory).work();
+        TestLog::new(directory).work();
     }
     done(&["create", "--data", source.to_str().unwrap(), "--to", &archive]);
     assert_eq!(done(&["verify", &archive])["ok"], true);
@@ -345,7 +345,7 @@ fn damage_in_an_archive_is_named_and_another_stores_archive_is_refused() {
 
     let segment = first_segment(&archive);
     let mut bytes = std::fs::read(&segment).unwrap();
-    // In the third group: one of a block comes first, then two of two.
+    // Damage the third group. The first takes one block, the next ones two each.
     bytes[4096 * 5 + 300] ^= 1;
     std::fs::write(&segment, bytes).unwrap();
     let (code, verified) = backup(&["verify", &archive]);
@@ -353,7 +353,7 @@ fn damage_in_an_archive_is_named_and_another_stores_archive_is_refused() {
     let damage = &verified["damaged"][0];
     assert_eq!((code, &damage["offset"]), (3, &(4096 * 4).into()), "{verified}");
     assert_eq!(damage["file"], segment.to_str().unwrap());
-    // An image from behind it will do, and so will the log before it.
+    // A restore works from an image after the damage, or from the log before it.
     for (until, commits) in [("now", 20), ("commit:1", 1)] {
         let dry = done(&["restore", &archive, "--to", &data, "--until", until, "--dry-run"]);
         assert_eq!(dry["commits"], commits);
@@ -365,9 +365,9 @@ fn damage_in_an_archive_is_named_and_another_stores_archive_is_refused() {
 }
 
 #[test]
-fn a_gap_is_told_of_and_what_lies_behind_it_is_not_left_out_without_a_word() {
+fn restore_across_a_gap_is_refused() {
     let (_restored, data, _archive, archive) = places();
-    // Each run begins a segment of its own.
+    // Each start begins a new segment.
     let mut directory = None;
     for key in 0..3 {
         let served = match directory.take() {
@@ -376,7 +376,7 @@ fn a_gap_is_told_of_and_what_lies_behind_it_is_not_left_out_without_a_word() {
         };
         let client = served.connect();
         client.begin(BeginOptions::default()).unwrap().commit(&changes(key)).unwrap();
-        // The next start moves the last group to its own segment: that is not to be the commit.
+        // The next start moves the last group to its new segment, so the commit must not be in the last group.
         let last = client.begin(BeginOptions::default()).unwrap();
         client.settle(last.write_pointer()).unwrap();
         drop((last, client));
@@ -388,14 +388,14 @@ fn a_gap_is_told_of_and_what_lies_behind_it_is_not_left_out_without_a_word() {
     assert_eq!(done(&["restore", &archive, "--to", &data, "--dry-run"])["commits"], 3);
     std::fs::remove_file(Path::new(&archive).join("segment-00000000000000000002")).unwrap();
     let error = refused(&["restore", &archive, "--to", &data]);
-    assert!(error.contains("does not hold that moment") && !Path::new(&data).exists(), "{error}");
+    assert!(error.contains("does not cover that restore point") && !Path::new(&data).exists(), "{error}");
     assert_eq!(done(&["restore", &archive, "--to", &data, "--until", "commit:1", "--dry-run"])["commits"], 1);
     assert_eq!(done(&["ls", &archive])["parts"].as_array().unwrap().len(), 2);
     assert_eq!(backup(&["verify", &archive]).0, 3);
 }
 
 #[test]
-fn a_data_directory_is_no_archive_and_neither_is_one_that_was_served() {
+fn archive_that_a_server_has_used_is_refused() {
     let (_restored, data, archives, archive) = places();
     let served = Served::start(&[]);
     let client = served.connect();
@@ -403,7 +403,7 @@ fn a_data_directory_is_no_archive_and_neither_is_one_that_was_served() {
     let source = served.data();
     let source = source.to_str().unwrap();
     done(&["create", "--data", source, "--to", &archive]);
-    // Somebody takes the archive for a data directory.
+    // An operator starts a server on the archive by mistake.
     let mistaken = Served::start_in(archives, &["--data", &archive]);
     mistaken.connect().begin(BeginOptions::default()).unwrap().commit(&changes(2)).unwrap();
     let _kept = mistaken.kill();

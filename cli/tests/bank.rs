@@ -1,5 +1,5 @@
-//! `seriatim check bank` on real processes: it passes on the server that ships, fails on each planted one, and leaves
-//! nothing behind.
+//! `seriatim check bank` on real processes: it passes on a correct server, detects injected bugs, and leaves no process
+//! running.
 
 use std::io::{BufRead, BufReader};
 use std::path::Path;
@@ -14,7 +14,7 @@ fn bank(arguments: &[&str]) -> Command {
     command
 }
 
-/// Runs a check to its end. Answers its exit code and its report.
+/// Runs the check. Returns its exit code and report.
 fn run(arguments: &[&str]) -> (i32, serde_json::Value) {
     let Output { status, stdout, stderr } = bank(arguments).output().unwrap();
     let (out, err) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
@@ -35,17 +35,17 @@ fn assert_passes(arguments: &[&str]) -> serde_json::Value {
     report
 }
 
-/// Whether a bug bites may hang on the moment of a kill, so it has a few runs to show itself in.
+/// Tries at most five runs, because a bug's effect may depend on the timing of a kill.
 fn assert_fails(arguments: &[&str], count: &str) {
     let mut runs = (0..5).map(|_| run(arguments));
-    let (code, report) = runs.find(|(code, _)| *code != 0).expect("a planted bug is found");
+    let (code, report) = runs.find(|(code, _)| *code != 0).expect("the injected bug is detected");
     assert_eq!((code, &report["failed"]), (3, &true.into()));
-    // A client that is told of commits that are gone does not go on, and that is a finding as well.
+    // A client stops with an error when it sees that commits were lost, which also counts as detection.
     assert!(report[count].as_u64() > Some(0) || report["error"].is_string(), "{count}");
 }
 
 #[test]
-fn it_passes_while_everything_is_killed() {
+fn check_passes_while_servers_and_clients_are_killed() {
     for storage in ["disk", "lossy"] {
         let report = assert_passes(&["--secs", "5", "--kill-every", "2", "--storage", storage]);
         assert!(report["restarts"].as_u64() > Some(0));
@@ -53,23 +53,23 @@ fn it_passes_while_everything_is_killed() {
 }
 
 #[test]
-fn it_fails_where_updates_get_lost() {
+fn check_detects_lost_updates() {
     assert_fails(&["--secs", "2", "--kill-every", "0", "--plant", "lost-update"], "snapshot_sum_errors");
 }
 
 #[test]
-fn it_fails_where_commits_are_visible_before_they_are_durable() {
+fn check_detects_visibility_before_durability() {
     let arguments = ["--secs", "6", "--kill-every", "2", "--storage", "lossy", "--plant", "early-visible"];
     assert_fails(&arguments, "reads_taken_back");
 }
 
 #[test]
-fn it_fails_where_a_dead_clients_half_becomes_visible() {
+fn check_detects_abort_on_disconnect() {
     assert_fails(&["--secs", "3", "--kill-every", "0", "--plant", "abort-on-disconnect"], "snapshot_sum_errors");
 }
 
 #[test]
-fn usage_that_proves_nothing_is_refused() {
+fn unusable_arguments_are_refused() {
     assert_eq!(run(&["--storage", "memory"]).0, 2);
     assert_eq!(run(&["--accounts", "1"]).0, 2);
     let used = tempfile::tempdir().unwrap();
@@ -77,7 +77,7 @@ fn usage_that_proves_nothing_is_refused() {
     assert_eq!(run(&["--dir", used.path().to_str().unwrap()]).0, 1);
 }
 
-/// Starts a check that runs for long and waits until money moves.
+/// Starts a long check and waits for its first transfers.
 fn start(directory: &Path) -> Child {
     let directory = directory.join("run");
     let mut command = bank(&["--secs", "600", "--dir", directory.to_str().unwrap()]);
@@ -85,12 +85,12 @@ fn start(directory: &Path) -> Child {
     let mut progress = BufReader::new(check.stderr.take().unwrap()).lines();
     let moving = |line: &String| line.contains(" transfers") && !line.contains(" 0 transfers");
     progress.find(|line| line.as_ref().is_ok_and(moving)).unwrap().unwrap();
-    // Read on, or the check would stand still for want of somebody who listens.
+    // Keep reading, or the check would block on a full pipe.
     std::thread::spawn(move || progress.count());
     check
 }
 
-/// Waits until no process has `directory` among its arguments; not for ever.
+/// Waits at most 20 s until no process has `directory` among its arguments.
 fn wait_until_nothing_is_left(directory: &Path) {
     let directory = directory.to_str().unwrap().as_bytes();
     let uses = |process: std::io::Result<std::fs::DirEntry>| {
@@ -105,7 +105,7 @@ fn wait_until_nothing_is_left(directory: &Path) {
 }
 
 #[test]
-fn an_interrupted_check_ends_all_it_started() {
+fn interrupted_check_stops_its_child_processes() {
     let directory = tempfile::tempdir().unwrap();
     let mut check = start(directory.path());
     kill_process(Pid::from_child(&check), Signal::INT).unwrap();

@@ -1,4 +1,4 @@
-//! Recorded batches for operators, appliers that cannot work, and workloads whose tables have to add up.
+//! `seriatim batch`, errors of `seriatim replay`, and the consistency checks of the workloads.
 
 use crate::common::Served;
 use serde_json::{Value, json};
@@ -10,7 +10,7 @@ fn json(output: &std::process::Output) -> Value {
 }
 
 #[test]
-fn a_batch_is_listed_shown_set_aside_taken_up_and_given_up() {
+fn batch_can_be_shown_quarantined_retried_and_discarded() {
     let served = Served::start(&[]);
     let client = served.connect();
     let mut writes = Writes::new();
@@ -39,9 +39,9 @@ fn a_batch_is_listed_shown_set_aside_taken_up_and_given_up() {
     assert!(code == 1 && error.contains("the transaction is invalid"), "{error}");
 }
 
-/// A store that was down for an hour leaves as many as were recorded meanwhile.
+/// A long outage of a store leaves every batch recorded during it quarantined.
 #[test]
-fn all_that_wait_for_an_operator_are_taken_up_at_once_or_those_for_one_store() {
+fn retry_releases_all_batches_or_those_of_one_store() {
     let served = Served::start(&[]);
     let client = served.connect();
     let record = |store: &str, key: &str| {
@@ -60,14 +60,14 @@ fn all_that_wait_for_an_operator_are_taken_up_at_once_or_those_for_one_store() {
     let (code, output) = served.ask(&["batch", "retry", "--all"]);
     assert!(code == 0 && String::from_utf8_lossy(&output.stdout).starts_with("2 batches"), "{output:?}");
     assert_eq!(waiting(), 0);
-    assert_eq!(served.ask(&["batch", "retry"]).0, 2, "which ones has to be said");
+    assert_eq!(served.ask(&["batch", "retry"]).0, 2, "a selection is required");
 }
 
-/// It is in memory until it is applied.
+/// A batch occupies server memory until it is applied.
 #[test]
-fn a_large_batch_is_recorded_and_told_of() {
+fn large_batch_is_recorded_with_a_log_message() {
     let told = tempfile::NamedTempFile::new().unwrap();
-    let served = Served::start_telling(tempfile::tempdir().unwrap(), &[], told.reopen().unwrap().into());
+    let served = Served::start_with_stderr(tempfile::tempdir().unwrap(), &[], told.reopen().unwrap().into());
     let client = served.connect();
     let record = |bytes: usize| {
         let mut writes = Writes::new();
@@ -79,9 +79,9 @@ fn a_large_batch_is_recorded_and_told_of() {
     assert_eq!([60 << 10, 64 << 10].map(record), [false, true]);
 }
 
-/// Arguments are seen by whoever lists processes, and addresses may hold passwords.
+/// Arguments show in the process list, and addresses may contain passwords.
 #[test]
-fn an_applier_takes_its_stores_from_a_file_and_shows_nothing_of_it() {
+fn stores_file_errors_leak_no_password() {
     let served = Served::start(&[]);
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("stores.toml");
@@ -98,11 +98,11 @@ fn an_applier_takes_its_stores_from_a_file_and_shows_nothing_of_it() {
         let error = String::from_utf8_lossy(&output.stderr).into_owned();
         assert!(code == 1 && error.contains(expected) && !error.contains("secret"), "{text}: {error}");
     }
-    assert_eq!(served.ask(&["replay"]).0, 2, "which stores has to be said");
+    assert_eq!(served.ask(&["replay"]).0, 2, "stores are required");
 }
 
 #[test]
-fn an_applier_says_which_store_it_does_not_reach() {
+fn replay_names_the_unreachable_store() {
     let served = Served::start(&[]);
     let (code, output) = served.ask(&["replay", "--store", "bern=redis+unix:///nowhere"]);
     let error = String::from_utf8_lossy(&output.stderr).into_owned();
@@ -112,7 +112,7 @@ fn an_applier_says_which_store_it_does_not_reach() {
 }
 
 #[test]
-fn tables_hold_what_the_workloads_have_committed() {
+fn workloads_pass_their_consistency_checks() {
     let served = Served::start(&[]);
     for workload in [
         &["smallbank", "--customers", "50"][..],

@@ -1,4 +1,4 @@
-//! Three members as processes of their own: what a leader took along when it died, and how a member comes back.
+//! A cluster of three processes: leader failure and rejoining members.
 
 use std::thread;
 use std::time::Duration;
@@ -27,20 +27,20 @@ impl Member {
         self.directory = self.served.take().map(Served::kill);
     }
 
-    /// At the same addresses.
+    /// Restarts the member at the same addresses.
     fn start_again(&mut self, arguments: &[&str]) {
         let here = ["--admin", "off", "--peers", &self.peers, "--listen", &self.client];
         self.served = Some(Served::start_in(self.directory.take().unwrap(), &[&here, arguments].concat()));
     }
 
-    /// What it knows of all members.
+    /// This member's view of the cluster.
     fn members(&self) -> Option<Members> {
         let options = ClientOptions { request_timeout: Duration::from_secs(2), ..ClientOptions::default() };
         Client::connect(self.client.as_str(), options).ok()?.members().ok()
     }
 }
 
-/// The first founds a cluster and leads it, the others have joined and vote.
+/// Three voters; the first creates the cluster and is its leader.
 fn three() -> [Member; 3] {
     three_around(Member::start(&["--cluster-init"]))
 }
@@ -62,22 +62,22 @@ fn changes() -> ChangeSet {
 }
 
 #[test]
-fn what_a_leader_took_along_is_open_on_the_next_until_somebody_settles_it() {
+fn commit_lost_with_the_leader_stays_open_until_settled() {
     let [mut first, mut second, mut third] = three();
     let options = ClientOptions { request_timeout: Duration::from_secs(3), ..ClientOptions::default() };
     let client = Client::connect(first.client.as_str(), options).unwrap();
     let tx = client.begin(BeginOptions::default()).unwrap();
     let pointer = tx.write_pointer();
-    // The begin is agreed on with whatever is waited for after it.
+    // This commit also replicates the earlier begin.
     client.begin(BeginOptions::default()).unwrap().commit(&changes()).unwrap();
     second.kill();
     third.kill();
     let in_doubt = thread::scope(|scope| {
         let committed = scope.spawn(|| tx.commit(&changes()));
-        // Or it has noticed that it is alone, on a slow machine: then nobody hears of this either.
+        // On a slow machine the leader may step down first; the commit is not replicated in that case either.
         until("the leader has decided", || (!matches!(client.status(pointer), Ok(Status::Open))).then_some(()));
         first.kill();
-        // Nobody else has heard of it.
+        // The followers never received the commit.
         let others = [second.client.clone(), third.client.clone()].join(",");
         second.start_again(&["--join", &others]);
         third.start_again(&["--join", &others]);
@@ -87,7 +87,7 @@ fn what_a_leader_took_along_is_open_on_the_next_until_somebody_settles_it() {
         committed.join().unwrap()
     });
     assert!(in_doubt.is_err(), "{in_doubt:?}");
-    // Whoever had it forgets it, and says what the others say.
+    // The old leader discards the commit and agrees with the others.
     first.start_again(&["--join", &second.client]);
     let all = [&first, &second, &third].map(|member| member.client.as_str()).join(",");
     let client = Client::connect(all.as_str(), ClientOptions::default()).unwrap();
@@ -101,7 +101,7 @@ fn what_a_leader_took_along_is_open_on_the_next_until_somebody_settles_it() {
 }
 
 #[test]
-fn a_founder_that_is_started_to_join_says_its_rack_and_without_its_directory_founds_nothing() {
+fn founder_rejoins_with_a_new_rack_or_an_empty_directory() {
     let [mut first, second, third] = three();
     let others = [second.client.as_str(), &third.client].join(",");
     let client = Client::connect(others.as_str(), ClientOptions::default()).unwrap();
@@ -121,7 +121,7 @@ fn a_founder_that_is_started_to_join_says_its_rack_and_without_its_directory_fou
     std::fs::remove_dir_all(first.directory.as_ref().unwrap().path().join("data")).unwrap();
     first.start_again(&arguments);
     assert_ne!(first.members().unwrap().me, old);
-    // Its address is that of the old one until that is taken out.
+    // The new member cannot join until the old one with the same address is removed.
     until("the old one is out", || client.change_members(MembersChange::Remove { id: old }).ok());
     let is_new = |members: &Members| voters(members).count() == 3 && voters(members).all(|line| line.id != old);
     until("the new one votes", || second.members().filter(is_new));

@@ -1,4 +1,4 @@
-//! Settings in layers, and the pages that are written from them.
+//! Settings from flags, environment and file, and the generated documentation.
 
 use std::process::{Command, Output};
 
@@ -18,7 +18,7 @@ fn file(text: &str) -> tempfile::NamedTempFile {
 }
 
 #[test]
-fn a_flag_wins_over_the_environment_and_that_over_the_file() {
+fn flag_overrides_environment_overrides_file() {
     let file = file("open-max = 10\nspin-us = 10\nio-threads = 1\nlabels = \"off\"\n");
     let path = file.path().to_str().unwrap();
     let environment = [("SERIATIM_OPEN_MAX", "20"), ("SERIATIM_SPIN_US", "20"), ("SERIATIM_CONFIG", path)];
@@ -37,7 +37,7 @@ fn a_flag_wins_over_the_environment_and_that_over_the_file() {
 }
 
 #[test]
-fn what_cannot_stand_beside_a_flag_gives_way_to_it() {
+fn flag_overrides_conflicting_file_settings() {
     let file = file("storage = \"disk\"\ncluster-init = true\n");
     let path = file.path().to_str().unwrap();
     let (code, shown, error) = seriatim(&["config", "show", "-c", path, "--dev", "--join", "a:1"], &[]);
@@ -46,7 +46,7 @@ fn what_cannot_stand_beside_a_flag_gives_way_to_it() {
 }
 
 #[test]
-fn a_setting_that_is_none_is_refused_with_the_nearest_and_one_of_a_wrong_kind_with_its_file() {
+fn unknown_or_invalid_setting_is_refused_with_its_file() {
     let refused = |text: &str| {
         let file = file(text);
         let path = file.path().to_str().unwrap().to_owned();
@@ -65,14 +65,14 @@ fn a_setting_that_is_none_is_refused_with_the_nearest_and_one_of_a_wrong_kind_wi
 }
 
 #[test]
-fn the_files_that_a_file_names_are_checked_as_well() {
+fn config_check_reads_referenced_files() {
     let file = file("tokens = \"/nowhere\"\n");
     let (code, _, said) = seriatim(&["config", "check", file.path().to_str().unwrap()], &[]);
     assert!(code == 3 && said.contains("/nowhere"), "{code}: {said}");
 }
 
 #[test]
-fn a_switch_is_left_off_by_whoever_is_further_up_and_a_file_that_contradicts_itself_is_refused() {
+fn false_overrides_a_switch_and_conflicting_keys_fail() {
     let switched_on = file("trust-network = true\n");
     let path = switched_on.path().to_str().unwrap();
     let (_, shown, _) = seriatim(&["config", "show", "-c", path], &[("SERIATIM_TRUST_NETWORK", "false")]);
@@ -83,7 +83,7 @@ fn a_switch_is_left_off_by_whoever_is_further_up_and_a_file_that_contradicts_its
 }
 
 #[test]
-fn what_a_start_refuses_is_refused_by_a_check() {
+fn config_check_refuses_the_same_settings_as_serve() {
     for (text, why) in [
         ("listen = \"0.0.0.0:7600\"", "can be reached from other machines"),
         ("admin = \"0.0.0.0:7601\"", "can be reached from other machines"),
@@ -98,13 +98,13 @@ fn what_a_start_refuses_is_refused_by_a_check() {
 }
 
 #[test]
-fn a_word_that_is_no_level_does_not_silence_the_log() {
+fn invalid_log_filter_does_not_silence_the_log() {
     let (_, _, said) = seriatim(&["status", "--addr", "127.0.0.1:1"], &[("SERIATIM_LOG", "verbose")]);
-    assert!(said.contains("SERIATIM_LOG is no filter"), "{said}");
+    assert!(said.contains("SERIATIM_LOG is invalid"), "{said}");
 }
 
 #[test]
-fn a_service_manager_that_is_not_there_is_no_reason_to_end() {
+fn server_runs_with_an_unreachable_notify_socket() {
     let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
     command.args(["serve", "--dev", "--listen", "127.0.0.1:0", "--admin", "off", "--conflict-index-mb", "1"]);
     let mut child = command.env("NOTIFY_SOCKET", "/nowhere").stdout(std::process::Stdio::piped()).spawn().unwrap();
@@ -113,14 +113,14 @@ fn a_service_manager_that_is_not_there_is_no_reason_to_end() {
         .map_while(Result::ok)
         .find_map(|line| line.strip_prefix("listening on ").map(str::to_owned));
     let client = seriatim_client::Client::connect(listening.unwrap().as_str(), Default::default()).unwrap();
-    // It goes on to serve.
+    // The server still serves.
     client.begin(Default::default()).unwrap().abort().unwrap();
     child.kill().unwrap();
     child.wait().unwrap();
 }
 
 #[test]
-fn a_server_goes_by_its_file() {
+fn server_uses_its_settings_file() {
     let file = file("storage = \"memory\"\nadmin = \"off\"\n");
     let served = Served::start(&["-c", file.path().to_str().unwrap()]);
     assert_eq!(served.admin, None);
@@ -128,7 +128,7 @@ fn a_server_goes_by_its_file() {
 }
 
 #[test]
-fn an_address_that_somebody_has_is_named_with_the_way_out() {
+fn address_in_use_error_names_the_flag() {
     let served = Served::start(&["--dev"]);
     let (code, _, said) = seriatim(&["serve", "--dev", "--admin", "off", "--listen", &served.address], &[]);
     assert!(code == 1 && said.contains("address in use") && said.contains("--listen"), "{code}: {said}");
@@ -136,7 +136,7 @@ fn an_address_that_somebody_has_is_named_with_the_way_out() {
 
 /// The page is written by the program: `seriatim config page > docs/configuration.md`.
 #[test]
-fn the_page_of_settings_is_what_the_program_writes() {
+fn configuration_page_is_up_to_date() {
     let (_, page, _) = seriatim(&["config", "page"], &[]);
     let kept = concat!(env!("CARGO_MANIFEST_DIR"), "/../docs/configuration.md");
     assert!(
@@ -146,10 +146,35 @@ fn the_page_of_settings_is_what_the_program_writes() {
 }
 
 #[test]
-fn shells_and_man_are_told_of_every_command() {
+fn completions_and_manual_pages_are_generated() {
     let (code, script, _) = seriatim(&["completions", "bash"], &[]);
     assert!(code == 0 && script.contains("seriatim__subcmd__serve"), "{}", &script[..200]);
     let directory = tempfile::tempdir().unwrap();
     let (code, ..) = seriatim(&["man", directory.path().to_str().unwrap()], &[]);
     assert!(code == 0 && directory.path().join("seriatim-serve.1").exists());
+}
+
+#[test]
+fn inject_bug_and_its_old_spelling_inject_the_bug() {
+    for flag in ["--inject-bug", "--plant"] {
+        let served = Served::start(&[flag, "lost-update"]);
+        let client = served.connect();
+        for tx in [(); 2].map(|()| client.begin(Default::default()).unwrap()) {
+            tx.commit(&seriatim_core::ChangeSet::of_writes([&b"k"[..]])).expect("the conflict is missed");
+        }
+        let data = served.data();
+        let (code, _, error) = seriatim(&["serve", "--listen", "127.0.0.1:0", "--data", data.to_str().unwrap()], &[]);
+        assert!(code == 1 && error.contains("written by a server with an injected bug"), "{flag}: {error}");
+    }
+}
+
+#[test]
+fn file_and_environment_cannot_inject_a_bug() {
+    for (key, variable) in [("inject-bug", "SERIATIM_INJECT_BUG"), ("plant", "SERIATIM_PLANT")] {
+        let file = file(&format!("{key} = 'lost-update'"));
+        let (code, _, error) = seriatim(&["config", "check", file.path().to_str().unwrap()], &[]);
+        assert!(code == 3 && error.contains("there is no setting"), "{key}: {error}");
+        // If the variable were read, its value would be refused.
+        assert_eq!(seriatim(&["config", "show"], &[(variable, "unknown")]).0, 0, "{variable}");
+    }
 }

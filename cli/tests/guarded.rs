@@ -1,4 +1,4 @@
-//! A server that asks who comes, and that nobody can listen to: tokens and certificates, as an operator handles them.
+//! Authentication tokens and TLS, as an operator sets them up.
 
 mod inputs;
 
@@ -12,7 +12,7 @@ use seriatim_client::{Answer, BulkConnection, Cause, Client, ClientOptions, Erro
 use seriatim_core::{BeginOptions, ChangeSet};
 use seriatim_wire::{ErrorCode, Role};
 
-/// A token, and its line.
+/// A new token, and its line for the tokens file.
 fn token(role: &str) -> (String, String) {
     let (code, output) = run(&["token", "new", "--role", role, "--name", "test", "-o", "json"]);
     assert_eq!(code, 0, "{output:?}");
@@ -45,7 +45,7 @@ fn text(path: &Path) -> &str {
 }
 
 #[test]
-fn tokens_are_made_shown_and_taken_back() {
+fn tokens_grant_roles_and_are_revoked_on_reload() {
     let directory = tempfile::tempdir().unwrap();
     let (file, secret) = (directory.path().join("tokens"), directory.path().join("token"));
     let ((client, client_line), (admin, admin_line)) = (token("client"), token("admin"));
@@ -66,7 +66,7 @@ fn tokens_are_made_shown_and_taken_back() {
         assert!(token.is_empty() || !said.contains(token), "{said}");
     }
 
-    // What is broken changes nothing.
+    // Reloading an invalid file has no effect.
     std::fs::write(&file, format!("{admin_line}\nclient me {client}0\n")).unwrap();
     served.signal("HUP");
     std::fs::write(&file, &admin_line).unwrap();
@@ -82,7 +82,7 @@ fn tokens_are_made_shown_and_taken_back() {
 }
 
 #[test]
-fn a_broken_file_of_tokens_is_refused_by_its_line() {
+fn invalid_tokens_file_is_refused_with_the_line_number() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("tokens");
     std::fs::write(&file, "# role name hash\nclient me s3cret\n").unwrap();
@@ -92,7 +92,7 @@ fn a_broken_file_of_tokens_is_refused_by_its_line() {
 }
 
 #[test]
-fn failed_logins_leave_nothing_behind() {
+fn failed_logins_leak_no_memory() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("tokens");
     std::fs::write(&file, token("client").1).unwrap();
@@ -111,7 +111,7 @@ fn certificate(name: &str) -> String {
     format!("{}/tests/certificates/{name}.pem", env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Connects under TLS to a server that has to show this certificate.
+/// Connects over TLS, trusting only this certificate.
 fn connect_trusting(served: &Served, name: &str) -> Result<Client, Error> {
     let tls = Some(Tls::trusting(&std::fs::read(certificate(name)).unwrap()).unwrap());
     Client::connect(served.address.as_str(), ClientOptions { tls, attempts_max: 1, ..ClientOptions::default() })
@@ -124,10 +124,10 @@ fn is_refused_for(connected: Result<Client, Error>, reason: &str) {
 }
 
 #[test]
-fn what_is_asked_under_tls_is_answered_as_without() {
+fn concurrent_large_commits_work_over_tls() {
     let served = Served::start(&["--dev", "--tls-cert", &certificate("first"), "--tls-key", &certificate("key")]);
     let client = connect_trusting(&served, "first").unwrap();
-    // Commits of many callers at once, whose frames are longer than a record.
+    // Concurrent commits whose frames exceed one TLS record.
     std::thread::scope(|scope| {
         for caller in 0..8u64 {
             let client = client.clone();
@@ -146,7 +146,7 @@ fn what_is_asked_under_tls_is_answered_as_without() {
 }
 
 #[test]
-fn replies_that_the_socket_does_not_take_at_once_arrive_whole() {
+fn tls_replies_larger_than_the_socket_buffer_arrive_intact() {
     let served = Served::start(&[
         "--dev",
         "--io-threads",
@@ -160,7 +160,7 @@ fn replies_that_the_socket_does_not_take_at_once_arrive_whole() {
     let mut bulk =
         BulkConnection::connect(served.address.as_str(), &ClientOptions { tls, ..ClientOptions::default() }).unwrap();
     let bytes: Vec<u8> = (0..1 << 20).map(|n: u32| (n % 251) as u8).collect();
-    // Less than makes the server stop reading, and more than a socket holds.
+    // More than the socket buffers hold, but below the server's backpressure limit.
     for _ in 0..3 {
         bulk.session().ping(&bytes);
         bulk.send().unwrap();
@@ -172,7 +172,7 @@ fn replies_that_the_socket_does_not_take_at_once_arrive_whole() {
 }
 
 #[test]
-fn a_server_is_known_by_its_certificate_which_can_be_replaced_while_it_runs() {
+fn certificate_is_verified_and_reloaded_on_sighup() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("certificate");
     std::fs::copy(certificate("first"), &file).unwrap();
@@ -186,7 +186,7 @@ fn a_server_is_known_by_its_certificate_which_can_be_replaced_while_it_runs() {
     served.signal("HUP");
     until("the second one is trusted", || connect_trusting(&served, "second").ok());
     is_refused_for(connect_trusting(&served, "first"), "UnknownIssuer");
-    client.state().expect("who is connected stays so");
+    client.state().expect("existing connections survive the reload");
 
     std::fs::copy(certificate("expired"), &file).unwrap();
     served.signal("HUP");
@@ -195,7 +195,7 @@ fn a_server_is_known_by_its_certificate_which_can_be_replaced_while_it_runs() {
 }
 
 #[test]
-fn who_speaks_plainly_to_a_tls_port_or_tls_to_a_plain_one_is_sent_away() {
+fn mismatch_of_tls_and_plaintext_is_rejected() {
     let plain = Served::start(&["--dev"]);
     is_refused_for(connect_trusting(&plain, "first"), "InvalidMessage");
     plain.connect().state().unwrap();
@@ -211,7 +211,7 @@ fn who_speaks_plainly_to_a_tls_port_or_tls_to_a_plain_one_is_sent_away() {
 }
 
 #[test]
-fn beyond_loopback_a_server_wants_tls_and_tokens() {
+fn non_loopback_address_requires_tls_and_tokens() {
     let directory = tempfile::tempdir().unwrap();
     let file = directory.path().join("tokens");
     std::fs::write(&file, token("client").1).unwrap();
@@ -231,7 +231,7 @@ fn beyond_loopback_a_server_wants_tls_and_tokens() {
 }
 
 #[test]
-fn a_server_that_has_nothing_to_read_again_goes_on() {
+fn server_survives_sighup_with_nothing_to_reload() {
     let served = Served::start(&["--dev"]);
     served.signal("HUP");
     let client = served.connect();
@@ -240,14 +240,14 @@ fn a_server_that_has_nothing_to_read_again_goes_on() {
 
 #[test]
 fn a_panic_in_any_thread_ends_the_server() {
-    let arguments = ["serve", "--dev", "--listen", "127.0.0.1:0", "--plant", "panic-in-a-thread"];
+    let arguments = ["serve", "--dev", "--listen", "127.0.0.1:0", "--inject-bug", "panic-in-a-thread"];
     let (code, output) = run(&arguments);
     let said = String::from_utf8_lossy(&output.stderr).into_owned();
-    assert!(code == 101 && said.contains("planted") && said.contains("the server ends"), "{code}: {said}");
+    assert!(code == 101 && said.contains("injected bug") && said.contains("the server exits"), "{code}: {said}");
 }
 
 #[test]
-fn a_load_shows_its_token_and_speaks_tls() {
+fn bench_works_with_a_token_and_tls() {
     let directory = tempfile::tempdir().unwrap();
     let (tokens, secret) = (directory.path().join("tokens"), directory.path().join("token"));
     let (token, line) = token("client");
@@ -260,5 +260,5 @@ fn a_load_shows_its_token_and_speaks_tls() {
     assert_eq!(code, 0, "{output:?}");
     let report: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
     assert_eq!(report["commits"].as_u64().unwrap() + report["conflicts"].as_u64().unwrap(), 400, "{report}");
-    assert_eq!(served.ask(&[&load[..], &["--tls-ca", &first]].concat()).0, 1, "nobody comes in without a token");
+    assert_eq!(served.ask(&[&load[..], &["--tls-ca", &first]].concat()).0, 1, "a token is required");
 }

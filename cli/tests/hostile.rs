@@ -1,4 +1,4 @@
-//! `seriatim check hostile` passes on the server that ships.
+//! `seriatim check hostile` passes on a correct server.
 
 use std::process::{Command, Output};
 
@@ -13,7 +13,7 @@ fn hostile(arguments: &[&str]) -> (i32, serde_json::Value) {
 }
 
 #[test]
-fn frames_that_are_none_are_answered_and_disturb_nobody() {
+fn malformed_frames_do_not_disturb_other_clients() {
     let (code, report) = hostile(&["--only", "malformed", "--seed", "1"]);
     assert_eq!((code, &report["failed"], &report["seed"]), (0, &false.into(), &1.into()));
     assert_eq!(report["scenarios"][0]["scenario"], "malformed");
@@ -21,6 +21,6 @@ fn frames_that_are_none_are_answered_and_disturb_nobody() {
 }
 
 #[test]
-fn what_nobody_knows_is_wrong_usage() {
+fn unknown_scenario_is_a_usage_error() {
     assert_eq!(hostile(&["--only", "peace"]).0, 2);
 }

@@ -1,5 +1,5 @@
-//! `seriatim check kills` passes on the server that ships, also where the kernel denies io_uring, and fails on one that answers
-//! before it has synced.
+//! `seriatim check kills` passes on a correct server, also without io_uring, and detects acknowledgements before the
+//! sync.
 
 use std::process::{Command, Output};
 
@@ -13,7 +13,7 @@ fn kills(arguments: &[&str]) -> (i32, serde_json::Value) {
 }
 
 #[test]
-fn it_passes_on_every_way_of_writing() {
+fn check_passes_on_every_write_path() {
     let denied = [&["--deny", "eperm"][..], &["--deny", "enosys"], &["--deny", "memlock"], &["--storage", "lossy"]];
     for arguments in denied {
         let (code, report) = kills(arguments);
@@ -24,16 +24,16 @@ fn it_passes_on_every_way_of_writing() {
 }
 
 #[test]
-fn it_fails_where_answers_leave_before_the_sync() {
+fn check_detects_ack_before_sync() {
     let (code, report) = kills(&["--storage", "lossy", "--plant", "ack-before-sync"]);
     assert_eq!((code, &report["failed"]), (3, &true.into()));
-    // A client that is told of a commit before others see it notices that by itself.
+    // A client may detect the bug itself, when an acknowledged commit is not yet visible.
     assert!(report["acknowledged_lost"].as_u64() > Some(0) || report["error"].is_string());
 }
 
 #[test]
-fn what_would_prove_nothing_or_harm_somebody_is_wrong_usage() {
-    // A server that forgets everything, and the disk of the temporary directory, which is everybody's.
+fn memory_storage_or_fill_without_dir_is_a_usage_error() {
+    // Memory storage cannot survive a kill, and `--fill` would fill the shared temporary directory.
     assert_eq!(kills(&["--storage", "memory"]).0, 2);
     assert_eq!(kills(&["--fill"]).0, 2);
 }

@@ -26,7 +26,7 @@ fn show(image: &[u8], arguments: &[&str]) -> (i32, Output) {
 }
 
 #[test]
-fn an_image_is_dumped_and_shown_and_a_damaged_one_is_refused() {
+fn image_is_dumped_and_shown_unless_damaged() {
     let served = Served::start(&[]);
     let client = served.connect();
     let (committed, invalid) =
@@ -72,7 +72,7 @@ fn an_image_is_dumped_and_shown_and_a_damaged_one_is_refused() {
 }
 
 #[test]
-fn a_fence_tells_who_is_left() {
+fn fence_counts_open_transactions() {
     let served = Served::start(&["--dev"]);
     let client = served.connect();
     let tx = client.begin(BeginOptions::default()).unwrap();
@@ -84,7 +84,7 @@ fn a_fence_tells_who_is_left() {
 }
 
 #[test]
-fn labels_are_listed_and_named_and_can_be_kept_out() {
+fn labels_follow_the_retention_setting() {
     for (retention, listed, named) in [("committed", true, true), ("active", true, false), ("off", false, false)] {
         let served = Served::start(&["--dev", "--labels", retention]);
         let client = served.connect();
@@ -104,7 +104,7 @@ fn labels_are_listed_and_named_and_can_be_kept_out() {
 }
 
 #[test]
-fn stores_are_registered_acknowledge_and_are_taken_out() {
+fn store_can_be_registered_acknowledged_and_removed() {
     let served = Served::start(&["--write-delay-secs", "0"]);
     let client = served.connect();
     let (code, output) = served.ask(&["store", "ls"]);
@@ -129,7 +129,7 @@ fn stores_are_registered_acknowledge_and_are_taken_out() {
     assert_eq!(code, 1);
     assert!(String::from_utf8_lossy(&output.stderr).contains("nobody was told"), "{output:?}");
     let ack = ["store", "ack", "purses", &bound.to_string()];
-    assert_eq!(served.ask(&ack).0, 1, "nobody gave his word");
+    assert_eq!(served.ask(&ack).0, 1, "--yes is required");
     assert_eq!(served.json(&[&ack[..], &["--dry-run"]].concat()).1["done"], false);
     assert_eq!(client.state().unwrap().invalid, 1);
     let (code, report) = served.json(&[&ack[..], &["--yes"]].concat());
@@ -143,7 +143,7 @@ fn stores_are_registered_acknowledge_and_are_taken_out() {
 }
 
 #[test]
-fn invalid_transactions_are_counted_listed_and_forgotten_when_somebody_says_yes() {
+fn invalid_transactions_are_listed_and_truncated_with_yes() {
     let served = Served::start(&[]);
     let client = served.connect();
     let open = client.begin_as(BeginOptions::default(), "nightly").unwrap();
@@ -184,11 +184,11 @@ fn invalid_transactions_are_counted_listed_and_forgotten_when_somebody_says_yes(
     for wrong in ["now-1w", "1796079087692000000"] {
         assert_eq!(served.ask(&["invalid", "truncate", "--before", wrong, "--yes"]).0, 2);
     }
-    assert_eq!(served.ask(&["invalid", "truncate", "--yes"]).0, 2, "what?");
+    assert_eq!(served.ask(&["invalid", "truncate", "--yes"]).0, 2, "a selection is required");
 }
 
 #[test]
-fn transactions_are_ended_on_an_operators_word_and_not_after_they_committed() {
+fn abort_and_invalidate_need_yes_and_fail_after_commit() {
     let served = Served::start(&["--dev"]);
     let client = served.connect();
     let begin = || client.begin(BeginOptions::default()).unwrap();
@@ -220,7 +220,7 @@ fn transactions_are_ended_on_an_operators_word_and_not_after_they_committed() {
 }
 
 #[test]
-fn what_is_asked_wrongly_is_a_usage_error() {
+fn invalid_arguments_are_usage_errors() {
     let served = Served::start(&["--dev"]);
     for wrong in [
         &["invalid"][..],
@@ -244,7 +244,7 @@ fn what_is_asked_wrongly_is_a_usage_error() {
 }
 
 #[test]
-fn a_server_of_its_own_has_no_members_to_change_and_is_found_among_others() {
+fn standalone_server_is_found_but_refuses_member_changes() {
     let served = Served::start(&["--dev"]);
     let (code, members) = served.json(&["cluster", "status"]);
     assert_eq!((code, &members["told_by"], &members["leader"]), (0, &0.into(), &Value::Null));
@@ -260,7 +260,7 @@ fn a_server_of_its_own_has_no_members_to_change_and_is_found_among_others() {
         assert!(code == 1 && error.contains(says), "{arguments:?}: {error}");
     }
 
-    // Nobody listens at the first address.
+    // No server listens at the first address.
     let seriatim = |arguments: &[&str]| Command::new(env!("CARGO_BIN_EXE_seriatim")).args(arguments).output().unwrap();
     let among = format!("127.0.0.1:1,{}", served.address);
     let output = seriatim(&["status", "-o", "json", "--addr", &among]);
@@ -274,7 +274,7 @@ fn a_server_of_its_own_has_no_members_to_change_and_is_found_among_others() {
 }
 
 #[test]
-fn a_timestamp_says_when_it_was_taken_and_a_moment_which_is_its_first() {
+fn timestamps_are_issued_decoded_and_encoded() {
     let served = Served::start(&["--dev"]);
     let (code, taken) = served.json(&["ts", "get", "-n", "3"]);
     assert_eq!((code, taken["count"].as_u64()), (0, Some(3)));
@@ -288,7 +288,7 @@ fn a_timestamp_says_when_it_was_taken_and_a_moment_which_is_its_first() {
 }
 
 #[test]
-fn a_machine_is_judged_by_where_the_data_would_be_and_memory_is_no_disk() {
+fn check_perf_tests_the_data_disk_and_fails_on_tmpfs() {
     let check = |data: &std::path::Path, output: &str| {
         let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
         let output = command.args(["check", "perf", "--secs", "1", "-o", output, "--data"]).arg(data).output().unwrap();
@@ -299,7 +299,7 @@ fn a_machine_is_judged_by_where_the_data_would_be_and_memory_is_no_disk() {
     assert!(code == 3 && report.ends_with("FAIL\n"), "{report}");
     assert!(first.starts_with("FAILED  file system") && first.contains("put --data on a disk"), "{report}");
 
-    // How quick a disk is, is not for this test to say.
+    // The verdict depends on the disk's speed, so both are accepted.
     let directory = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let (code, report) = check(&directory.path().join("data"), "json");
     let report: Value = serde_json::from_str(&report).unwrap();

@@ -1,5 +1,4 @@
-//! `seriatim check once`, `pointers`, `storm` and `held` pass on the server that ships, and fail on one that gets wrong what they
-//! are about.
+//! `seriatim check once`, `pointers`, `storm` and `held` pass on a correct server and detect their injected bugs.
 
 use std::process::{Command, Output};
 
@@ -12,7 +11,7 @@ fn check(name: &str, arguments: &[&str]) -> (i32, serde_json::Value) {
     (status.code().unwrap(), serde_json::from_str(&out).unwrap_or_default())
 }
 
-/// It passes, and having found nothing it has seen all this.
+/// Asserts that the check passes, and that the counters `seen` are above zero.
 fn assert_passes(name: &str, arguments: &[&str], seen: &[&str]) {
     let (code, report) = check(name, arguments);
     assert_eq!((code, &report["failed"], &report["contradictions"]), (0, &false.into(), &0.into()));
@@ -21,7 +20,7 @@ fn assert_passes(name: &str, arguments: &[&str], seen: &[&str]) {
     }
 }
 
-/// It fails, and says why.
+/// Asserts that the check fails with an example.
 fn assert_fails(name: &str, arguments: &[&str]) {
     let (code, report) = check(name, arguments);
     assert_eq!((code, &report["failed"]), (3, &true.into()));
@@ -29,26 +28,26 @@ fn assert_fails(name: &str, arguments: &[&str]) {
 }
 
 #[test]
-fn a_commit_has_one_outcome_whatever_is_lost_repeated_or_killed() {
+fn commit_has_one_outcome_despite_retries_and_kills() {
     let seen = ["told_committed", "told_refused", "replies_lost", "requests_repeated", "kills"];
     assert_passes("once", &["--commits", "200", "--kills", "1"], &seen);
     assert_fails("once", &["--commits", "100", "--kills", "0", "--plant", "repeat-denied"]);
 }
 
 #[test]
-fn numbers_neither_come_again_nor_go_back() {
+fn pointers_never_repeat_or_decrease() {
     assert_passes("pointers", &["--restarts", "2"], &["numbers", "over_a_kill"]);
     assert_fails("pointers", &["--restarts", "1", "--plant", "clock-timestamps"]);
 }
 
 #[test]
-fn of_all_who_want_a_key_one_wins() {
+fn one_of_many_writers_of_a_key_commits() {
     assert_passes("storm", &["--rounds", "100"], &["committed", "conflicts"]);
     assert_fails("storm", &["--rounds", "2", "--plant", "lost-update"]);
 }
 
 #[test]
-fn who_was_held_open_undoes_nothing() {
+fn long_open_transaction_overwrites_no_newer_commit() {
     assert_passes("held", &["--thousands", "5"], &["touched_refused", "untouched_committed"]);
     assert_fails("held", &["--thousands", "1", "--plant", "lost-update"]);
 }

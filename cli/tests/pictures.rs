@@ -1,4 +1,4 @@
-//! Sweeps, and the page that is drawn of runs.
+//! `seriatim bench sweep` and the HTML page of `bench report`.
 
 use std::fs;
 use std::process::Command;
@@ -9,7 +9,7 @@ use serde_json::Value;
 const QUICK: [&str; 6] = ["--secs", "0.1", "--warmup-secs", "0", "--seed", "7"];
 
 #[test]
-fn a_sweep_runs_every_combination_and_its_page_needs_nothing_else() {
+fn sweep_runs_all_combinations_and_renders_as_one_page() {
     let served = Served::start(&["--dev"]);
     let sweep =
         ["bench", "sweep", "--connections", "1,2", "--depth", "1,8", "--held", "0,100", "--invalidated", "0,50"];
@@ -31,7 +31,7 @@ fn a_sweep_runs_every_combination_and_its_page_needs_nothing_else() {
     let directory = tempfile::tempdir().unwrap();
     let path = |name: &str| directory.path().join(name).to_str().unwrap().to_owned();
     fs::write(path("sweep.json"), swept.to_string()).unwrap();
-    // A command with anything in it is shown, not run.
+    // Markup in a recorded command line must be escaped.
     let mut evil = single.clone();
     evil["run"]["command"] = serde_json::json!(["seriatim", "<script>alert(1)</script>", "a & b\u{202e}"]);
     fs::write(path("two.json"), format!("{single}\n{evil}\n")).unwrap();
@@ -58,10 +58,10 @@ fn a_sweep_runs_every_combination_and_its_page_needs_nothing_else() {
         assert_eq!(page.matches(&format!(">\n{title}\n<")).count(), 1, "{title}");
     }
     assert_eq!(page.matches("<tr").count(), 19, "a line for each run, and one of names");
-    assert!(page.contains("&lt;script&gt;") && !page.contains("<script"), "what was read is text");
+    assert!(page.contains("&lt;script&gt;") && !page.contains("<script"), "input is escaped");
     assert!(page.contains(r"b\u{202e}"), "bidi overrides are escaped");
     let outside = ["src=", "href=", "@import", "url("];
-    assert!(outside.iter().all(|word| !page.contains(word)), "the page needs something that is not in it");
+    assert!(outside.iter().all(|word| !page.contains(word)), "the page is not self-contained");
 
     for (name, text) in [("empty", ""), ("garbage", "no json"), ("other", "{\"a\":1}"), ("half", "{\"runs\":[{}]}")] {
         fs::write(path(name), text).unwrap();
@@ -72,7 +72,7 @@ fn a_sweep_runs_every_combination_and_its_page_needs_nothing_else() {
 }
 
 #[test]
-fn a_sweep_that_cannot_go_on_says_so_and_keeps_what_it_has() {
+fn failed_sweep_reports_its_completed_runs() {
     let served = Served::start(&["--dev", "--open-max", "8"]);
     let (code, output) = served.ask(&[&["bench", "sweep", "--depth", "1,0"][..], &QUICK].concat());
     let error = String::from_utf8_lossy(&output.stderr).into_owned();

@@ -84,7 +84,7 @@ fn blocked_or_broken_stderr_stops_no_commit_and_no_shutdown() {
     let ((_unread, full), (_, closed)) = (full_pipe(), io::pipe().unwrap());
     for (stderr, fails) in [(full, false), (closed.into(), true), (File::create("/dev/full").unwrap().into(), true)] {
         let mut server = Process::start("exec 1>&2", "--dev", Some(stderr));
-        // The thread that decides logs this.
+        // The event loop's thread logs this rejection.
         server.send("client", "GET /", "localhost");
         server.connect().unwrap().begin(BeginOptions::default()).unwrap().commit(&ChangeSet::default()).unwrap();
         until("the metric", || (server.metrics().contains("dropped_log_lines_total 0") != fails).then_some(()));
@@ -94,7 +94,8 @@ fn blocked_or_broken_stderr_stops_no_commit_and_no_shutdown() {
 
 #[test]
 fn blocked_stderr_delays_no_exit_after_an_error_or_panic() {
-    for (arguments, code) in [("--dev --tokens missing", 1), ("--dev --log-format text --plant panic-in-a-thread", 101)]
+    for (arguments, code) in
+        [("--dev --tokens missing", 1), ("--dev --log-format text --inject-bug panic-in-a-thread", 101)]
     {
         let (_unread, full) = full_pipe();
         assert_eq!(Process::start(":", arguments, Some(full)).exit_code(), Some(code));

@@ -1,5 +1,5 @@
-//! A data directory that nobody serves is looked at: its segments, groups, records and images. A damaged one is refused by file
-//! and offset, and nothing of it is changed.
+//! Inspection of an offline data directory: segments, groups, records and images. Damage is reported with file and
+//! offset, and nothing is modified.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -9,7 +9,7 @@ use crate::common::Served;
 use serde_json::Value;
 use seriatim_core::{BeginOptions, ChangeSet};
 
-/// Commits of the directories of these tests.
+/// Commits in each test directory.
 const COMMITS: u64 = 20;
 
 fn seriatim(arguments: &[&str]) -> (i32, Output) {
@@ -43,14 +43,14 @@ fn content(directory: &Path) -> BTreeMap<String, Vec<u8>> {
 }
 
 #[test]
-fn a_directory_is_listed_shown_and_verified_and_left_as_it_is() {
+fn inspection_shows_the_log_and_changes_nothing() {
     let served = served();
     let path = served.data();
     let data = path.to_str().unwrap();
     let (code, output) = seriatim(&["wal", "ls", data]);
     let error = String::from_utf8(output.stderr).unwrap();
     assert_eq!(code, 1);
-    assert!(error.contains("a server has") && error.contains("copy"), "{error}");
+    assert!(error.contains("in use by a server") && error.contains("copy"), "{error}");
     let _directory = served.kill();
 
     let before = content(&path);
@@ -86,7 +86,7 @@ fn a_directory_is_listed_shown_and_verified_and_left_as_it_is() {
     assert_eq!((code, &shown[0]["commits"], &shown[0]["invalid"]), (0, &COMMITS.into(), &1.into()));
     assert_eq!(json(&["image", "verify", image]).0, 0);
     assert_eq!(json(&["image", "ls", data]).1[0], Value::Array(Vec::new()));
-    assert!(content(&path) == before, "looking changes nothing");
+    assert!(content(&path) == before, "inspection is read-only");
 }
 
 #[test]
@@ -106,14 +106,14 @@ fn damage_is_named_by_file_and_offset() {
     assert_eq!((code, &verified[0]["ok"]), (3, &false.into()));
     assert!(refusal.contains("segment-00000000000000000001"), "{refusal}");
     assert!(refusal.contains(&format!("byte {offset}")) && refusal.contains("restore"), "{refusal}");
-    // What is whole before it can still be seen.
+    // The intact groups before the damage can still be inspected.
     assert_eq!(json(&["wal", "inspect", &data]).1.len(), 3);
     let (code, output) = seriatim(&["wal", "tail", &data]);
     assert_eq!((code, String::from_utf8_lossy(&output.stderr).contains("is damaged at byte")), (1, true));
 }
 
 #[test]
-fn what_is_no_data_directory_is_said_to_be_none() {
+fn empty_directory_and_invalid_image_are_reported() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().to_str().unwrap();
     for command in ["ls", "verify", "tail", "inspect"] {

@@ -16,6 +16,7 @@ use seriatim_net::{Clock, SavedState, SystemClock, Until};
 use seriatim_wal::{DiskOptions, DiskStorage, FileName, Inspection, Lsn, OpenError, Stretch};
 
 use super::{Part, open_archive, utc};
+use crate::format::SequencerIdKeys;
 use crate::time_arg::{TimeArg, TimeArgError};
 use seriatim_console::output::{Outcome, OutputArgs, chain, escape, parse_id};
 
@@ -74,7 +75,8 @@ impl RestorePoint {
 
 #[derive(Serialize)]
 struct Report {
-    store: String,
+    #[serde(flatten)]
+    sequencer: SequencerIdKeys,
     /// Write time of the last restored group.
     as_of_ms: u64,
     commits: u64,
@@ -114,7 +116,7 @@ pub fn run(args: &RestoreArgs) -> Outcome {
     let excluded = if args.dry_run { None } else { Some(write_directory(&args.to, &state, known, now_ms)?) };
     let published = &state.published;
     let report = Report {
-        store: state.store.to_string(),
+        sequencer: SequencerIdKeys::of(state.store),
         as_of_ms: state.written_ms,
         commits: published.csn().0,
         were_open: published.open_len(),
@@ -128,9 +130,9 @@ pub fn run(args: &RestoreArgs) -> Outcome {
 }
 
 fn text(report: &Report, args: &RestoreArgs, out: &mut dyn Write) -> io::Result<()> {
-    let Report { store, as_of_ms, commits, were_open, batches, written, notes, .. } = report;
+    let Report { sequencer, as_of_ms, commits, were_open, batches, written, notes, .. } = report;
     let done = if *written { "restored" } else { "would restore" };
-    writeln!(out, "{done} sequencer ID {store} as of {}, with {commits} commits", utc(*as_of_ms))?;
+    writeln!(out, "{done} sequencer ID {sequencer} as of {}, with {commits} commits", utc(*as_of_ms))?;
     if *were_open > 0 {
         let become_invalid = if *written { "are invalid now" } else { "would be invalid" };
         writeln!(out, "{were_open} transactions were open then and {become_invalid}")?;

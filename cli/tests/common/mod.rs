@@ -1,5 +1,5 @@
 //! A real server for tests of the commands.
-// Not every test asks everything of it.
+// Not every test binary uses every helper.
 #![allow(dead_code)]
 
 use std::process::{Child, Command, Output, Stdio};
@@ -8,26 +8,26 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 use seriatim_client::{Client, ClientOptions};
 
-/// Looks until there is something; what is waited for happens in another process. Not for ever: that would say nothing.
-pub fn until<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
+/// Polls for an event in another process. Fails after 60 s with `what`.
+pub fn until<T>(what: &str, mut poll: impl FnMut() -> Option<T>) -> T {
     let give_up = Instant::now() + Duration::from_secs(60);
     loop {
-        if let Some(found) = look() {
+        if let Some(found) = poll() {
             return found;
         }
         assert!(Instant::now() < give_up, "not yet: {what}");
-        // Whoever looks all the time takes the processor from those who are waited for.
+        // Busy polling would take CPU time from that process.
         std::thread::sleep(Duration::from_millis(20));
     }
 }
 
-/// A server that is stopped when it goes.
+/// A server process, killed when dropped.
 pub struct Served {
     child: Child,
     pub address: String,
-    /// Where its admin port is, unless it has none.
+    /// Address of the admin port.
     pub admin: Option<String>,
-    /// Where other members reach it, if it is one.
+    /// Peer address, in a cluster.
     pub peers: Option<String>,
     directory: Option<tempfile::TempDir>,
 }
@@ -37,26 +37,26 @@ impl Served {
         Served::start_in(tempfile::tempdir().unwrap(), arguments)
     }
 
-    /// Serves what is in `data` there.
+    /// Starts a server on the subdirectory `data`.
     pub fn start_in(directory: tempfile::TempDir, arguments: &[&str]) -> Served {
-        Served::start_telling(directory, arguments, Stdio::inherit())
+        Served::start_with_stderr(directory, arguments, Stdio::inherit())
     }
 
-    /// The same; what it tells goes there.
-    pub fn start_telling(directory: tempfile::TempDir, arguments: &[&str], told: Stdio) -> Served {
+    /// Like [`Served::start_in`], with stderr redirected.
+    pub fn start_with_stderr(directory: tempfile::TempDir, arguments: &[&str], stderr: Stdio) -> Served {
         let ports = directory.path().join("ports");
         let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
         command.args(["serve", "-o", "json", "--ports-file"]).arg(&ports);
         if !arguments.contains(&"--listen") {
             command.args(["--listen", "127.0.0.1:0"]);
         }
-        command.arg("--data").arg(directory.path().join("data")).args(arguments).stdout(Stdio::piped()).stderr(told);
+        command.arg("--data").arg(directory.path().join("data")).args(arguments).stdout(Stdio::piped()).stderr(stderr);
         let mut child = command.spawn().unwrap();
-        // It says hello once it can be reached.
+        // The server prints its start message once it listens.
         let mut hello = String::new();
         std::io::BufRead::read_line(&mut std::io::BufReader::new(child.stdout.take().unwrap()), &mut hello).unwrap();
         let ports: Value = serde_json::from_slice(&std::fs::read(ports).unwrap()).unwrap();
-        let address_of = |who: &str| ports[who].as_str().map(str::to_owned);
+        let address_of = |key: &str| ports[key].as_str().map(str::to_owned);
         let (address, admin, peers) = (address_of("client").unwrap(), address_of("admin"), address_of("peers"));
         Served { child, address, admin, peers, directory: Some(directory) }
     }
@@ -76,7 +76,7 @@ impl Served {
         assert!(sent.success());
     }
 
-    /// Memory that it takes.
+    /// Resident memory of the process.
     pub fn resident_bytes(&self) -> u64 {
         let status = std::fs::read_to_string(format!("/proc/{}/status", self.child.id())).unwrap();
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();

@@ -216,7 +216,7 @@ fn top_works_on_the_client_port_with_tls_and_a_token() {
         "--tls-key",
         key,
     ]);
-    let top = "top --looks 2 --every-secs 0.1";
+    let top = "top --samples 2 --every-secs 0.1";
     let mut by_addr = command(&format!("{top} --addr {} --tls-ca {certificate}", served.address));
     let output = by_addr.env("SERIATIM_TOKEN", made["token"].as_str().unwrap()).output().unwrap();
     let text = String::from_utf8_lossy(&output.stdout);
@@ -234,5 +234,54 @@ fn bench_exits_with_3_exactly_if_a_run_is_not_valid() {
         let (code, out, error) = run(&line);
         println!("{load}: exit code {code}");
         assert_eq!(code, if out.contains("NOT VALID") { 3 } else { 0 }, "{out}{error}");
+    }
+}
+
+#[test]
+fn top_accepts_samples_and_its_old_spelling() {
+    let served = Served::start(&["--dev"]);
+    for flag in ["--samples", "--looks"] {
+        let (code, out, error) = run(&format!("top {flag} 2 --every-secs 0.1 --addr {}", served.address));
+        assert_eq!((code, out.lines().count()), (0, 2), "{flag}: {error}");
+    }
+}
+
+/// Asserts that both keys have the same value in every object, and counts the objects that have them.
+fn count_key_pairs(value: &Value, old: &str, new: &str) -> usize {
+    assert_eq!(value.get(old), value.get(new), "{value}");
+    let fields = value.as_object().into_iter().flat_map(|fields| fields.values());
+    let children = value.as_array().into_iter().flatten().chain(fields);
+    usize::from(value.get(old).is_some()) + children.map(|child| count_key_pairs(child, old, new)).sum::<usize>()
+}
+
+#[test]
+fn json_has_sequencer_id_and_term_beside_the_old_keys() {
+    let expect = |line: String, (old, new)| {
+        let (_, out, error) = run(&format!("{line} -o json"));
+        let values = out.lines().map(|value| value.parse::<Value>().unwrap()).collect();
+        assert!(count_key_pairs(&values, old, new) > 0, "{line}: {out}{error}");
+    };
+    let (id, term) = (("store", "sequencer_id"), ("token", "term"));
+    let served = Served::start(&["--cluster-init", "--peers", "127.0.0.1:0"]);
+    for _ in 0..2 {
+        served.connect().begin(BeginOptions::default()).unwrap().commit(&changes("k")).unwrap();
+    }
+    for (line, keys) in [("status", id), ("status", term), ("cluster status", term)] {
+        expect(format!("{line} --addr {}", served.address), keys);
+    }
+    let directory = served.kill();
+    let root = directory.path().to_str().unwrap();
+    assert_eq!(run(&format!("image dump {root}/image --data {root}/data")).0, 0);
+    for (line, keys) in [
+        ("wal ls ROOT/data", id),
+        ("wal ls ROOT/data", term),
+        ("wal inspect ROOT/data --records", term),
+        ("wal tail ROOT/data", term),
+        ("wal verify ROOT/data", id),
+        ("image show ROOT/image", id),
+        ("backup create --data ROOT/data --to ROOT/archive", id),
+        ("backup restore ROOT/archive --to ROOT/new --dry-run", id),
+    ] {
+        expect(line.replace("ROOT", root), keys);
     }
 }

@@ -29,7 +29,7 @@ fn half_cleaned(client: &Client) -> WritePointer {
 fn forgetting_an_uncleaned_transaction_takes_force() {
     let log = tempfile::NamedTempFile::new().unwrap();
     let arguments = ["--write-delay-secs", "0"];
-    let served = Served::start_telling(tempfile::tempdir().unwrap(), &arguments, log.reopen().unwrap().into());
+    let served = Served::start_with_stderr(tempfile::tempdir().unwrap(), &arguments, log.reopen().unwrap().into());
     let client = served.connect();
     for line in ["invalid truncate TX", "invalid truncate --before now+1h", "tx abort TX"] {
         let line = line.replace("TX", &half_cleaned(&client).to_string());
