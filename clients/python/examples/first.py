@@ -12,7 +12,7 @@ def pay(tx: seriatim.Transaction, payer: str, payee: str, amount: int) -> None:
         versions = accounts[name]
         newest = max(version for version in versions if tx.is_visible(version))
         versions[tx.write_pointer] = versions[newest] + change
-        tx.write(name)  # of two who change the same key at the same time one runs again
+        tx.write(name)  # if concurrent transactions write this key, the loser retries
 
 
 pay("alice", "bob", 3)

@@ -57,24 +57,26 @@ class Transaction(Changes):
             await self._roll_back()
 
     async def commit(self, timeout: Optional[float] = None) -> int:
-        """Commits now, and returns the commit number. What is refused can still be rolled back, and aborted."""
+        """Commits now and returns the commit number. A refused transaction can still be rolled back and aborted."""
         return await self._client._run(self._commit(), timeout)
 
     async def record(self, writes: Mapping[str, bytes], timeout: Optional[float] = None) -> None:
-        """Commits with writes that are in no store yet, by the store's name: when this returns they are going to be there.
+        """Commits as an atomic batch. `writes` maps store names to writes that are not applied yet.
 
-        Write them now, under `write_pointer`, and say `client.batch_applied(tx.write_pointer)`: then everybody sees all of them.
-        Leave to others what is not written 30 s after this was called: stores may have forgotten by then what stands above it.
-        If this process dies first, whoever asks `client.lease_batches` applies them. Begin the transaction `deferred`.
+        When this returns, the batch is durable and will be applied. Apply the writes with `write_pointer` as their
+        version, then call `client.batch_applied(tx.write_pointer)`, which makes them visible together. Stop writing
+        30 s after this call: by then the stores may have cleaned up the newer versions that would hide these
+        writes. If this process stops or dies first, an applier gets the batch from `client.lease_batches`. Begin
+        the transaction with `deferred=True`.
         """
         await self._client._run(self._record(writes), timeout)
 
     async def abort(self, timeout: Optional[float] = None) -> Status:
-        """Ends it, and says that nothing it wrote stands in any store. Tells how it ended."""
+        """Aborts the transaction and returns its final status. None of its writes may remain in any store."""
         return await self._client._run(self._abort(), timeout)
 
     async def invalidate(self, timeout: Optional[float] = None) -> bool:
-        """Ends it, whatever it wrote: nobody will see that. False if it had ended."""
+        """Ends the transaction and keeps its writes invisible. Returns False if it had already ended."""
         return await self._client._run(self._invalidate(), timeout)
 
     async def _roll_back(self) -> None:
@@ -128,7 +130,7 @@ class _Connection:
             self.connecting.cancel()
             self.connecting = None
         if self.link is not None:
-            self.link.close(ConnectionError("the client closed it"))
+            self.link.close(ConnectionError("the client closed the connection"))
 
 
 _Loops = dict[asyncio.AbstractEventLoop, _Connection]
@@ -179,7 +181,9 @@ class Client(BaseClient[_Loops]):
         await self.close()
 
     async def close(self) -> None:
-        """Ends the connections. What is still open ends when the server's grace for a lost client is over."""
+        """Closes the connections. The server ends open transactions after its grace period for disconnected
+        clients.
+        """
         self._closed = True
         for connection in self._local()[1].copy().values():
             connection.close()
@@ -210,9 +214,10 @@ class Client(BaseClient[_Loops]):
         deferred: bool = False,
         detached: bool = False,
     ) -> T:
-        """What `function` returns, once its transaction is committed. On a conflict it runs again, at most `retries` times.
+        """Runs `function` in a transaction, commits, and returns its result. Retries at most `retries` times on
+        conflicts.
 
-        The other arguments are those of `transaction`. Whatever `function` does besides may be done several times.
+        The other arguments are those of `transaction`. Side effects of `function` may happen several times.
         """
         arguments.function(function)
         arguments.retries(retries)
@@ -229,7 +234,7 @@ class Client(BaseClient[_Loops]):
                 if attempt >= retries or not tx._may_retry(error):
                     raise
             await asyncio.sleep(jitter(pause))
-        raise AssertionError("pauses do not end")
+        raise AssertionError("unreachable: pauses() is infinite")
 
     def transactional(
         self,
@@ -241,7 +246,7 @@ class Client(BaseClient[_Loops]):
         deferred: bool = False,
         detached: bool = False,
     ) -> Callable[[Callable[Concatenate[Transaction, P], Awaitable[T]]], Callable[P, Coroutine[Any, Any, T]]]:
-        """Decorates a function that takes a transaction first: its callers leave that out, and it runs as in `run`."""
+        """A decorator that calls the function through `run`, and supplies the transaction as its first argument."""
 
         def decorate(function: Callable[Concatenate[Transaction, P], Awaitable[T]]) -> Callable[P, Coroutine[Any, Any, T]]:
             @functools.wraps(function)
@@ -261,31 +266,35 @@ class Client(BaseClient[_Loops]):
         return decorate
 
     async def snapshot(self, *, timeout: Optional[float] = None) -> Snapshot:
-        """What is committed by now, to read without a transaction: for a minute, unless the server says otherwise."""
+        """A current snapshot for reads outside a transaction. It is valid for 60 s with the server's default
+        settings.
+        """
         return await self._run(self._session.snapshot(), timeout)
 
     async def timestamps(self, count: int, *, timeout: Optional[float] = None) -> range:
-        """So many numbers that nobody else has, and that grow."""
+        """Allocates `count` unique, increasing timestamps."""
         return await self._run(self._session.timestamps(count), timeout)
 
     async def status(self, pointer: int, *, timeout: Optional[float] = None) -> Status:
-        """How it stands with the transaction of this write pointer."""
+        """The status of the transaction with this write pointer."""
         return await self._run(self._session.status(pointer), timeout)
 
     async def settle(self, pointer: int, *, timeout: Optional[float] = None) -> Status:
-        """How the transaction ended. One that is open becomes invalid, so that no commit can come later."""
+        """Resolves an in-doubt commit and returns the status. An open transaction becomes invalid, so it cannot
+        commit.
+        """
         return await self._run(self._session.settle(pointer), timeout)
 
     async def abort(self, pointer: int, *, timeout: Optional[float] = None) -> Status:
-        """Ends a transaction of which nothing stands in any store, and tells how it ended."""
+        """Aborts a transaction and returns its final status. None of its writes may remain in any store."""
         return await self._run(self._session.abort(pointer), timeout)
 
     async def invalidate(self, pointer: int, *, timeout: Optional[float] = None) -> bool:
-        """Ends a transaction, whatever it wrote. False if it had ended."""
+        """Ends a transaction and keeps its writes invisible. Returns False if it had already ended."""
         return await self._run(self._session.invalidate(pointer), timeout)
 
     async def state(self, *, timeout: Optional[float] = None) -> ServerState:
-        """What the server says of itself."""
+        """The server's identity and counters."""
         return await self._run(self._session.state(), timeout)
 
     async def ping(self, *, timeout: Optional[float] = None) -> None:
@@ -293,39 +302,43 @@ class Client(BaseClient[_Loops]):
         await self._run(self._session.ping(), timeout)
 
     async def register_store(self, name: str, *, timeout: Optional[float] = None) -> bool:
-        """Keeps the server from forgetting invalid transactions that stand in this store's data. False if it did already."""
+        """Makes the server keep invalid transactions until this store has cleaned them. False if already
+        registered.
+        """
         return await self._run(self._session.register_store(name), timeout)
 
     async def remove_store(self, name: str, *, timeout: Optional[float] = None) -> bool:
-        """The store is gone, and nobody waits for it to clean. False if it was not registered."""
+        """Unregisters a store whose data is gone. Returns False if it was not registered."""
         return await self._run(self._session.remove_store(name), timeout)
 
     async def clean_bound(self, *, timeout: Optional[float] = None) -> CleanBound:
-        """How far a store may clean, by a snapshot that is taken after this answer."""
+        """The bounds up to which a store may clean, using a snapshot taken after this call."""
         return await self._run(self._session.clean_bound(), timeout)
 
     async def store_cleaned(self, name: str, bound: int, *, timeout: Optional[float] = None) -> None:
-        """Nothing invalid stands in this store any more up to `bound`, durably."""
+        """Reports that the store has durably removed all writes of invalid transactions up to `bound`."""
         await self._run(self._session.store_cleaned(name, bound), timeout)
 
     async def hot_ids(self, *, timeout: Optional[float] = None) -> list[HotId]:
-        """The change ids that most conflicts are about, the surest first."""
+        """The change IDs with the most conflicts, highest guaranteed count first."""
         return await self._run(self._session.hot_ids(), timeout)
 
     async def lease_batches(
         self, stores: Sequence[str], *, count: int = 1000, seconds: float = 30.0, timeout: Optional[float] = None
     ) -> list[Batch]:
-        """Recorded writes to these stores that nobody is about to apply, for so many seconds: 30 at most."""
+        """Leases pending batches for these stores that no other applier holds, for `seconds` (at most 30)."""
         return await self._run(self._session.lease_batches(stores, count, seconds), timeout)
 
     async def batch_applied(
         self, pointer: int, places: Optional[Iterable[int]] = None, *, timeout: Optional[float] = None
     ) -> Status:
-        """Parts of a batch are written, and on their stores' disks; all of them if no places are given. The last ones commit it."""
+        """Reports the parts with the indexes `places` (default: all) as durably applied. The last part commits the
+        batch.
+        """
         return await self._run(self._session.batch_applied(pointer, places), timeout)
 
     async def batch_failed(self, pointer: int, *, unreadable: bool = False, timeout: Optional[float] = None) -> Status:
-        """A batch could not be applied, and comes again. If its writes do not read, an operator has to look."""
+        """Reports a failure to apply a batch. It is offered again, or quarantined if its writes are `unreadable`."""
         return await self._run(self._session.batch_failed(pointer, unreadable), timeout)
 
     def _send_cleanups(self) -> None:
@@ -393,7 +406,7 @@ class Client(BaseClient[_Loops]):
             raise Lost(f"no reply in {self._reply_timeout} s", sent=True) from None
 
     async def _connected(self, session: Session, loops: _Loops, seconds: float) -> Link:
-        """The new connection, which all callers wait for, and which none of them takes along when it goes."""
+        """Connects in a task that all callers share, so that cancelling one caller does not cancel the attempt."""
         session.check_process()
         if self._closed:
             raise Unavailable("the client is closed")
@@ -412,7 +425,7 @@ class Client(BaseClient[_Loops]):
                 connecting.cancel()
             connection.connecting_until = loop.time() + 3 * self._reply_timeout
             connecting = connection.connecting = loop.create_task(self._connect(session, connection))
-            # Its callers may all have gone when it fails: then nobody need hear of it.
+            # Retrieve the exception, so that asyncio does not log it if all callers have left.
             connecting.add_done_callback(lambda task: task.cancelled() or task.exception())
         connection.waiters += 1
         try:

@@ -31,7 +31,7 @@ _CONSUMED = b"\xfe" + os.urandom(15)
 
 
 class Link(asyncio.BufferedProtocol):
-    """One connection. Replies find their callers by the id of the request."""
+    """One connection. Replies are matched to callers by request ID."""
 
     def __init__(
         self,
@@ -52,7 +52,7 @@ class Link(asyncio.BufferedProtocol):
         self._flushing = False
         self._silence = silence
         self._silent_since = 0.0
-        self._doubted = False
+        self._pinged = False
         self._reply_timeout = reply_timeout
         self._dead_at = math.inf
         """The reply timeout of the first request since the last received byte. It outlasts a caller that gives up."""
@@ -64,7 +64,7 @@ class Link(asyncio.BufferedProtocol):
         self._ids = itertools.count(1)
         self._callers: dict[int, asyncio.Future[Frame]] = {}
         self._deadlines: dict[asyncio.Future[Frame], float] = {}
-        self._gone: dict[int, Callable[[Reader], Optional[Ask]]] = {}
+        self._abandoned: dict[int, Callable[[Reader], Optional[Ask]]] = {}
         self._unsent: list[bytes] = []
         self._transport: Optional[asyncio.Transport] = None
         self.lost: Optional[BaseException] = None
@@ -134,17 +134,17 @@ class Link(asyncio.BufferedProtocol):
         deadlines = self._deadlines.copy()  # The garbage collector may end an abandoned call meanwhile.
         for caller, deadline in deadlines.items():
             if deadline <= now:
-                _be_late(caller)
+                _time_out(caller)
         waiting = [deadline for caller, deadline in deadlines.items() if not caller.done()]
-        # Without a caller nobody would reconnect, and a session without connections loses its transactions.
+        # Only a waiting caller would reconnect, and a session without connections loses its transactions.
         if self.lost is not None or not waiting:
             return
         silent = self._silence is not None and now >= self._silent_since + self._silence
-        if now >= self._dead_at or silent and self._doubted:
-            self.close(TimeoutError("the server fell silent"))
+        if now >= self._dead_at or silent and self._pinged:
+            self.close(TimeoutError("the server stopped responding"))
             return
         if silent:
-            self._silent_since, self._doubted = now, True
+            self._silent_since, self._pinged = now, True
             self._send(frame(Op.PING, next(self._ids), b""), now)
         self._set_timer(min(waiting), now)
 
@@ -157,7 +157,7 @@ class Link(asyncio.BufferedProtocol):
         if self.lost is not None:
             return
         try:
-            self._silent_since, self._doubted, self._dead_at = self._loop.time(), False, math.inf
+            self._silent_since, self._pinged, self._dead_at = self._loop.time(), False, math.inf
             data = bytes(self._buffer[:nbytes])
             for reply in self._frames.feed(data if self._cipher is None else self._cipher.decrypt(data)):
                 self._deliver(reply)
@@ -181,8 +181,8 @@ class Link(asyncio.BufferedProtocol):
                 self.close(error)
 
     def _follow_up(self, reply: Frame) -> None:
-        """Does what a reply asks for whose caller is gone."""
-        late = self._gone.pop(reply.id, None)
+        """Cleans up after a reply to an abandoned request."""
+        late = self._abandoned.pop(reply.id, None)
         if late is not None and reply.op != ERROR:
             self._session.clean_up(late(Reader(reply.body)))
             self.send_cleanups()
@@ -220,11 +220,11 @@ class Link(asyncio.BufferedProtocol):
         request_id, now = next(self._ids), self._loop.time()
         if self._dead_at == math.inf:
             if not self._callers:
-                self._silent_since, self._doubted = now, False
+                self._silent_since, self._pinged = now, False
             self._dead_at = now + self._reply_timeout
         caller = self._callers[request_id] = self._loop.create_future()
         if ask.late is not None:
-            self._gone[request_id] = ask.late
+            self._abandoned[request_id] = ask.late
         self._deadlines[caller] = now + seconds
         self._set_timer(now + seconds, now)
         self._send(frame(ask.op, request_id, ask.body), now)
@@ -235,7 +235,7 @@ class Link(asyncio.BufferedProtocol):
         finally:
             del self._callers[request_id], self._deadlines[caller]
             if answered:
-                self._gone.pop(request_id, None)
+                self._abandoned.pop(request_id, None)
             elif caller.done() and not caller.cancelled() and caller.exception() is None:
                 # The reply came in the very turn in which its task was cancelled.
                 self._follow_up(caller.result())
@@ -244,7 +244,7 @@ class Link(asyncio.BufferedProtocol):
         return Reader(reply.body)
 
 
-def _be_late(caller: asyncio.Future[Frame]) -> None:
+def _time_out(caller: asyncio.Future[Frame]) -> None:
     if not caller.done():
         caller.set_exception(Late(sent=True))
         caller.exception()

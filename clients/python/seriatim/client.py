@@ -58,24 +58,26 @@ class Transaction(Changes):
             self._roll_back()
 
     def commit(self, timeout: Optional[float] = None) -> int:
-        """Commits now, and returns the commit number. What is refused can still be rolled back, and aborted."""
+        """Commits now and returns the commit number. A refused transaction can still be rolled back and aborted."""
         return self._client._run(self._commit(), timeout)
 
     def record(self, writes: Mapping[str, bytes], timeout: Optional[float] = None) -> None:
-        """Commits with writes that are in no store yet, by the store's name: when this returns they are going to be there.
+        """Commits as an atomic batch. `writes` maps store names to writes that are not applied yet.
 
-        Write them now, under `write_pointer`, and say `client.batch_applied(tx.write_pointer)`: then everybody sees all of them.
-        Leave to others what is not written 30 s after this was called: stores may have forgotten by then what stands above it.
-        If this process dies first, whoever asks `client.lease_batches` applies them. Begin the transaction `deferred`.
+        When this returns, the batch is durable and will be applied. Apply the writes with `write_pointer` as their
+        version, then call `client.batch_applied(tx.write_pointer)`, which makes them visible together. Stop writing
+        30 s after this call: by then the stores may have cleaned up the newer versions that would hide these
+        writes. If this process stops or dies first, an applier gets the batch from `client.lease_batches`. Begin
+        the transaction with `deferred=True`.
         """
         self._client._run(self._record(writes), timeout)
 
     def abort(self, timeout: Optional[float] = None) -> Status:
-        """Ends it, and says that nothing it wrote stands in any store. Tells how it ended."""
+        """Aborts the transaction and returns its final status. None of its writes may remain in any store."""
         return self._client._run(self._abort(), timeout)
 
     def invalidate(self, timeout: Optional[float] = None) -> bool:
-        """Ends it, whatever it wrote: nobody will see that. False if it had ended."""
+        """Ends the transaction and keeps its writes invisible. Returns False if it had already ended."""
         return self._client._run(self._invalidate(), timeout)
 
     def _roll_back(self) -> None:
@@ -116,15 +118,15 @@ class _Connection:
 
 
 class Client(BaseClient[_Connection]):
-    """A connection to a server, made again whenever it is lost.
+    """A client that reconnects automatically.
 
-    Every call has a deadline: its own `timeout`, else the client's, else 10 s. Until then the client repeats requests after a
-    lost connection or an overload. Without any `timeout`, a client that has never reached a server gives up after 1 s if
-    nothing listens. `token` authenticates the client. `tls` is an `ssl.SSLContext`, the path of a CA file, or True for the
-    system's certificates.
+    Every call has a deadline: its own `timeout`, else the client's, else 10 s. Until then the client repeats
+    requests after a lost connection or an overload. Without any `timeout`, a client that has never reached a server
+    gives up after 1 s if nothing listens. `token` authenticates the client. `tls` is an `ssl.SSLContext`, the path
+    of a CA file, or True for the system's certificates. `store` is the expected sequencer ID.
 
-    A cluster is given by the addresses of its members, with commas or as a list: the client finds the one that leads, and the next
-    one when that fails. One that owes a reply and says nothing for `silence_timeout` seconds is asked whether it is there.
+    For a cluster, pass the members' addresses as a list or separated by commas. The client finds the leader and
+    follows failovers. It pings a member that sends nothing for `silence_timeout` seconds while a reply is pending.
     """
 
     def _new_connections(self) -> _Connection:
@@ -137,7 +139,7 @@ class Client(BaseClient[_Connection]):
         self.close()
 
     def close(self) -> None:
-        """Ends the connection. What is still open ends when the server's grace for a lost client is over."""
+        """Closes the connection. The server ends open transactions after its grace period for disconnected clients."""
         self._closed = True
         link = self._local()[1].link
         if link is not None:
@@ -170,9 +172,10 @@ class Client(BaseClient[_Connection]):
         deferred: bool = False,
         detached: bool = False,
     ) -> T:
-        """What `function` returns, once its transaction is committed. On a conflict it runs again, at most `retries` times.
+        """Runs `function` in a transaction, commits, and returns its result. Retries at most `retries` times on
+        conflicts.
 
-        The other arguments are those of `transaction`. Whatever `function` does besides may be done several times.
+        The other arguments are those of `transaction`. Side effects of `function` may happen several times.
         """
         arguments.function(function)
         arguments.retries(retries)
@@ -186,7 +189,7 @@ class Client(BaseClient[_Connection]):
                 if attempt >= retries or not tx._may_retry(error):
                     raise
             time.sleep(jitter(pause))
-        raise AssertionError("pauses do not end")
+        raise AssertionError("unreachable: pauses() is infinite")
 
     def transactional(
         self,
@@ -198,7 +201,7 @@ class Client(BaseClient[_Connection]):
         deferred: bool = False,
         detached: bool = False,
     ) -> Callable[[Callable[Concatenate[Transaction, P], T]], Callable[P, T]]:
-        """Decorates a function that takes a transaction first: its callers leave that out, and it runs as in `run`."""
+        """A decorator that calls the function through `run`, and supplies the transaction as its first argument."""
 
         def decorate(function: Callable[Concatenate[Transaction, P], T]) -> Callable[P, T]:
             @functools.wraps(function)
@@ -218,31 +221,35 @@ class Client(BaseClient[_Connection]):
         return decorate
 
     def snapshot(self, *, timeout: Optional[float] = None) -> Snapshot:
-        """What is committed by now, to read without a transaction: for a minute, unless the server says otherwise."""
+        """A current snapshot for reads outside a transaction. It is valid for 60 s with the server's default
+        settings.
+        """
         return self._run(self._session.snapshot(), timeout)
 
     def timestamps(self, count: int, *, timeout: Optional[float] = None) -> range:
-        """So many numbers that nobody else has, and that grow."""
+        """Allocates `count` unique, increasing timestamps."""
         return self._run(self._session.timestamps(count), timeout)
 
     def status(self, pointer: int, *, timeout: Optional[float] = None) -> Status:
-        """How it stands with the transaction of this write pointer."""
+        """The status of the transaction with this write pointer."""
         return self._run(self._session.status(pointer), timeout)
 
     def settle(self, pointer: int, *, timeout: Optional[float] = None) -> Status:
-        """How the transaction ended. One that is open becomes invalid, so that no commit can come later."""
+        """Resolves an in-doubt commit and returns the status. An open transaction becomes invalid, so it cannot
+        commit.
+        """
         return self._run(self._session.settle(pointer), timeout)
 
     def abort(self, pointer: int, *, timeout: Optional[float] = None) -> Status:
-        """Ends a transaction of which nothing stands in any store, and tells how it ended."""
+        """Aborts a transaction and returns its final status. None of its writes may remain in any store."""
         return self._run(self._session.abort(pointer), timeout)
 
     def invalidate(self, pointer: int, *, timeout: Optional[float] = None) -> bool:
-        """Ends a transaction, whatever it wrote. False if it had ended."""
+        """Ends a transaction and keeps its writes invisible. Returns False if it had already ended."""
         return self._run(self._session.invalidate(pointer), timeout)
 
     def state(self, *, timeout: Optional[float] = None) -> ServerState:
-        """What the server says of itself."""
+        """The server's identity and counters."""
         return self._run(self._session.state(), timeout)
 
     def ping(self, *, timeout: Optional[float] = None) -> None:
@@ -250,39 +257,43 @@ class Client(BaseClient[_Connection]):
         self._run(self._session.ping(), timeout)
 
     def register_store(self, name: str, *, timeout: Optional[float] = None) -> bool:
-        """Keeps the server from forgetting invalid transactions that stand in this store's data. False if it did already."""
+        """Makes the server keep invalid transactions until this store has cleaned them. False if already
+        registered.
+        """
         return self._run(self._session.register_store(name), timeout)
 
     def remove_store(self, name: str, *, timeout: Optional[float] = None) -> bool:
-        """The store is gone, and nobody waits for it to clean. False if it was not registered."""
+        """Unregisters a store whose data is gone. Returns False if it was not registered."""
         return self._run(self._session.remove_store(name), timeout)
 
     def clean_bound(self, *, timeout: Optional[float] = None) -> CleanBound:
-        """How far a store may clean, by a snapshot that is taken after this answer."""
+        """The bounds up to which a store may clean, using a snapshot taken after this call."""
         return self._run(self._session.clean_bound(), timeout)
 
     def store_cleaned(self, name: str, bound: int, *, timeout: Optional[float] = None) -> None:
-        """Nothing invalid stands in this store any more up to `bound`, durably."""
+        """Reports that the store has durably removed all writes of invalid transactions up to `bound`."""
         self._run(self._session.store_cleaned(name, bound), timeout)
 
     def hot_ids(self, *, timeout: Optional[float] = None) -> list[HotId]:
-        """The change ids that most conflicts are about, the surest first."""
+        """The change IDs with the most conflicts, highest guaranteed count first."""
         return self._run(self._session.hot_ids(), timeout)
 
     def lease_batches(
         self, stores: Sequence[str], *, count: int = 1000, seconds: float = 30.0, timeout: Optional[float] = None
     ) -> list[Batch]:
-        """Recorded writes to these stores that nobody is about to apply, for so many seconds: 30 at most."""
+        """Leases pending batches for these stores that no other applier holds, for `seconds` (at most 30)."""
         return self._run(self._session.lease_batches(stores, count, seconds), timeout)
 
     def batch_applied(
         self, pointer: int, places: Optional[Iterable[int]] = None, *, timeout: Optional[float] = None
     ) -> Status:
-        """Parts of a batch are written, and on their stores' disks; all of them if no places are given. The last ones commit it."""
+        """Reports the parts with the indexes `places` (default: all) as durably applied. The last part commits the
+        batch.
+        """
         return self._run(self._session.batch_applied(pointer, places), timeout)
 
     def batch_failed(self, pointer: int, *, unreadable: bool = False, timeout: Optional[float] = None) -> Status:
-        """A batch could not be applied, and comes again. If its writes do not read, an operator has to look."""
+        """Reports a failure to apply a batch. It is offered again, or quarantined if its writes are `unreadable`."""
         return self._run(self._session.batch_failed(pointer, unreadable), timeout)
 
     def _run(self, steps: Steps[T], timeout: Optional[float] = None) -> T:

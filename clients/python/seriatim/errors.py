@@ -1,7 +1,7 @@
-"""What can go wrong, and what the caller can do about it.
+"""The client's exceptions.
 
-Every error says whether running the transaction again from its beginning may help (`retryable`), and what became of the
-commit that raised it (`outcome`).
+Every error has `retryable`, whether rerunning the whole transaction may help, and `outcome`, the result of the
+commit that raised it.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ if TYPE_CHECKING:
 
 
 class Outcome(Enum):
-    """What became of a commit."""
+    """The result of a commit."""
 
     COMMITTED = "committed"
     NOT_COMMITTED = "not committed"
@@ -22,7 +22,7 @@ class Outcome(Enum):
 
 
 class SeriatimError(Exception):
-    """Whatever this client raises."""
+    """The base class of this client's errors."""
 
     retryable = False
     outcome = Outcome.NOT_COMMITTED
@@ -55,7 +55,7 @@ class Forked(SeriatimError, RuntimeError):
 
 
 class Conflict(SeriatimError):
-    """Somebody who committed after this transaction began wrote one of its keys. Roll back, begin again."""
+    """A transaction that committed after this one began wrote one of its keys. Roll back and retry."""
 
     retryable = True
 
@@ -63,34 +63,34 @@ class Conflict(SeriatimError):
         super().__init__(change_id, csn, winner, label)
         self.change_id, self.csn, self.winner, self.label = change_id, csn, winner, label
         self.key: Union[bytes, str, None] = None
-        """The key that both had changed, as the transaction named it."""
+        """The conflicting key, as it was passed to the transaction."""
 
     def __str__(self) -> str:
-        what = f"change id {self.change_id:016x}" if self.key is None else repr(self.key)
+        what = f"change ID {self.change_id:016x}" if self.key is None else repr(self.key)
         whose = f" of {self.label!r}" if self.label else ""
         return f"conflict over {what} with commit {self.csn}{whose}"
 
 
 class TooOld(SeriatimError):
-    """The transaction is too old to be checked. Roll back, begin again."""
+    """The transaction is too old for conflict detection. Roll back and retry."""
 
     retryable = True
 
 
 class Held(SeriatimError):
-    """A recorded batch writes one of its keys, or has read it, and is still being applied. Roll back, begin again in a moment."""
+    """An atomic batch that is still being applied writes or has read one of the keys. Roll back and retry shortly."""
 
     retryable = True
 
 
 class Expired(SeriatimError):
-    """The transaction was past its deadline, and is invalid now. Begin again, with a longer timeout if need be."""
+    """The transaction passed its deadline and is now invalid. Retry, with a longer timeout if necessary."""
 
     retryable = True
 
 
 class NotInProgress(SeriatimError):
-    """The transaction had ended before, as `status` says."""
+    """The transaction had already ended; see `status`."""
 
     def __init__(self, status: Status) -> None:
         super().__init__(f"the transaction is not in progress: {status}")
@@ -100,53 +100,53 @@ class NotInProgress(SeriatimError):
 
 
 class CommitRefused(SeriatimError):
-    """The change set cannot be taken as it is: too large, or brought by a LONG. The transaction stays open."""
+    """The change set is too large, or belongs to a LONG transaction. The transaction stays open."""
 
 
 class BeginRefused(SeriatimError):
-    """A transaction cannot have what was asked for, or not so many timestamps can be had at once."""
+    """The transaction's options, or the number of timestamps, are outside the server's limits."""
 
 
 class Unavailable(SeriatimError):
-    """The server could not be reached, or did not answer, until the deadline."""
+    """The server was unreachable or did not reply before the deadline."""
 
     retryable = True
 
 
 class Untrusted(SeriatimError):
-    """The server's certificate is signed by nobody who is trusted, names another host, or has expired."""
+    """The server's certificate has an untrusted issuer, names another host, or has expired."""
 
 
 class Overloaded(Unavailable):
-    """One of the server's bounds was reached, and stayed so until the deadline. Nothing was done."""
+    """The server stayed at one of its limits until the deadline. The request had no effect."""
 
 
 class UnknownOutcome(SeriatimError):
-    """A commit whose reply was lost could not be settled until the deadline. `client.settle(error.pointer)` tells."""
+    """An in-doubt commit could not be resolved before the deadline. Call `client.settle(error.pointer)`."""
 
     outcome = Outcome.UNKNOWN
 
     def __init__(self, pointer: int) -> None:
-        super().__init__(f"nobody could say whether transaction {pointer} was committed")
+        super().__init__(f"it is not known whether transaction {pointer} committed: call client.settle({pointer})")
         self.pointer = pointer
 
 
 class StoreRefused(SeriatimError):
-    """A store is not registered, or has cleaned what it was not told to. The message says what to do."""
+    """A store is unregistered, reported a bound that was never issued, or exceeds the limit of stores."""
 
 
 class SnapshotTooOld(SeriatimError):
-    """Nothing holds this snapshot any more: what it shows may have been removed. Take a new one."""
+    """The snapshot has expired, so its versions may have been removed. Take a new one."""
 
     retryable = True
 
 
 class WentBack(SeriatimError):
-    """The server forgot what it had acknowledged: its log lost its end, or its data was replaced. Nothing is safe: stop."""
+    """The server lost acknowledged state: its log was truncated or its data replaced. No guarantee holds: stop."""
 
 
 class ProtocolError(SeriatimError):
-    """The server sent what the protocol does not know."""
+    """The server's reply violates the protocol."""
 
 
 class Code(NamedTuple):
@@ -185,13 +185,13 @@ class ServerError(SeriatimError):
         self.retryable = self.passes or self.name == "DiskFull"
         self.text = text
         text = "".join(character if character.isprintable() else ascii(character)[1:-1] for character in text)
-        if self.name == "NotLeader":  # Its text is where to go.
-            text = f"{text} leads" if text else "no member of the cluster leads"
+        if self.name == "NotLeader":  # The text is the leader's address.
+            text = f"the leader is {text}" if text else "the cluster has no leader"
         super().__init__(f"{self.name}: {text}" if text else self.name)
 
 
 class Lost(Unavailable):
-    """A connection ended under a request. `sent`: it may have been done."""
+    """The connection was lost during a request. If `sent`, the request may have been executed."""
 
     def __init__(self, why: object, sent: bool) -> None:
         super().__init__(str(why) or type(why).__name__)
@@ -199,10 +199,10 @@ class Lost(Unavailable):
 
 
 class Late(Unavailable, TimeoutError):
-    """The deadline of a call passed. `sent`: its last request may have been done."""
+    """The deadline of a call passed. If `sent`, its last request may have been executed."""
 
     def __init__(self, sent: bool) -> None:
-        super().__init__("no answer until the deadline")
+        super().__init__("no reply before the deadline")
         self.sent = sent
 
 

@@ -84,12 +84,12 @@ class Link:
         self._queue: deque[bytes] = deque()
         self._unsent = memoryview(b"")
         self._frames = Frames()
-        # Of requests whose callers have gone: what to send when the reply comes.
-        self._gone: dict[int, Callable[[Reader], Optional[Ask]]] = {}
+        # For each abandoned request, the function that makes a cleanup request from its reply.
+        self._abandoned: dict[int, Callable[[Reader], Optional[Ask]]] = {}
         self._shut_down = False
         self._silence = silence
         self._silent_since = 0.0
-        self._doubted = False
+        self._pinged = False
         self._reply_timeout = reply_timeout
         self._dead_at = math.inf
         """The reply timeout of the first request since the last received byte. It outlasts a caller that gives up."""
@@ -112,12 +112,12 @@ class Link:
             call.wake()
 
     def close(self, why: Optional[BaseException] = None) -> None:
-        self._give_up(why or ConnectionError("the client closed it"))
+        self._give_up(why or ConnectionError("the client closed the connection"))
         call_id, call = next(self._ids), _Call()
         self._calls[call_id] = call
         try:
             if not self._shut_down and not self._session.inherited():
-                if self._gone and (self._cipher is None or not self._cipher.busy()):
+                if self._abandoned and (self._cipher is None or not self._cipher.busy()):
                     self._receive(call)  # For the replies to abandoned begins.
                 self._shut_down = True
                 self._socket.shutdown(socket.SHUT_RDWR)  # Wakes the poller.
@@ -141,7 +141,7 @@ class Link:
             self._leave(request_id, call)
         except BaseException:
             if ask.late is not None:
-                self._gone[request_id] = ask.late
+                self._abandoned[request_id] = ask.late
             self._leave(request_id, call)
             if call.reply is not None:
                 self._follow_up(call.reply)
@@ -153,13 +153,13 @@ class Link:
     def _expect_reply(self, call: _Call, idle: bool) -> None:
         """Starts the timeouts of the connection, unless they still run for an earlier request."""
         if idle and self._dead_at != math.inf and self.lost is None:
-            self._receive(call)  # Nobody has read since that request was abandoned.
+            self._receive(call)  # The socket has not been read since that request was abandoned.
         if self._dead_at == math.inf:
             if idle:
-                self._silent_since, self._doubted = call.active_at, False
+                self._silent_since, self._pinged = call.active_at, False
             self._dead_at = call.active_at + self._reply_timeout
         elif call.active_at >= self._dead_at:
-            self._give_up(TimeoutError("the server fell silent"))
+            self._give_up(TimeoutError("the server stopped responding"))
 
     def _leave(self, call_id: int, call: _Call) -> None:
         call.left = True
@@ -180,7 +180,7 @@ class Link:
             if now >= until:
                 raise Late(sent=True)
             if self._silence is not None and now - self._silent_since >= self._silence:
-                self._doubt()
+                self._ping_or_close()
             self._send(call)
             seconds = min(until - now, _WAIT_SECONDS_MAX)
             if self._unsent or self._may_poll(call):
@@ -200,12 +200,12 @@ class Link:
         poller = self._poller
         return poller is None or poller is call or poller.stalled(2 * _WAIT_SECONDS_MAX)
 
-    def _doubt(self) -> None:
-        """Asks a silent server whether it is there, and gives it up if it does not say so in time."""
-        if self._doubted:
-            self.close(TimeoutError("the server fell silent"))
+    def _ping_or_close(self) -> None:
+        """Pings a silent server, or closes the connection if the previous ping is still unanswered."""
+        if self._pinged:
+            self.close(TimeoutError("the server stopped responding"))
         else:
-            self._silent_since, self._doubted = time.monotonic(), True
+            self._silent_since, self._pinged = time.monotonic(), True
             self._queue.append(frame(Op.PING, next(self._ids), b""))
 
     def _send(self, call: _Call) -> None:
@@ -236,7 +236,7 @@ class Link:
             data = self._socket.recv(_READ_BYTES)
             if not data:
                 raise ConnectionError("the server closed the connection")
-            self._silent_since, self._doubted, self._dead_at = call.active_at, False, math.inf
+            self._silent_since, self._pinged, self._dead_at = call.active_at, False, math.inf
             for reply in self._frames.feed(data if self._cipher is None else self._cipher.decrypt(data)):
                 self._deliver(reply)
         except (OSError, SeriatimError) as error:
@@ -256,11 +256,11 @@ class Link:
                 self.close(error)
         if call is not None and call.alarm is not None:
             call.wake()
-        if self._gone:
+        if self._abandoned:
             self._follow_up(reply)
 
     def _follow_up(self, reply: Frame) -> None:
-        late = self._gone.pop(reply.id, None)
+        late = self._abandoned.pop(reply.id, None)
         if late is not None and reply.op != ERROR:
             self._session.clean_up(late(Reader(reply.body)))
 

@@ -1,4 +1,4 @@
-"""What is said: the bodies of requests, and what replies mean."""
+"""Encodes request bodies and decodes reply bodies."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .wire import Reader, text, u64, varint
 
 
 class Op(IntEnum):
-    """What a request asks for. Its reply has 0x80 more."""
+    """The opcode of a request. The reply's opcode is this plus 0x80."""
 
     HELLO = 1
     BEGIN = 2
@@ -66,7 +66,7 @@ def read_welcome(reader: Reader) -> Welcome:
 
 
 class State(IntEnum):
-    """How it stands with a transaction."""
+    """The state of a transaction."""
 
     OPEN = 0
     DECIDING = 1
@@ -90,7 +90,7 @@ class Cause(IntEnum):
 
 
 class Status(NamedTuple):
-    """How it stands with a transaction: `csn` if it is committed, `cause` if it is invalid."""
+    """The status of a transaction, with `csn` if it is committed and `cause` if it is invalid."""
 
     state: State
     csn: Optional[int] = None
@@ -117,22 +117,22 @@ def read_status(reader: Reader) -> Status:
         return Status(state, cause=Cause(reader.u8())) if state is State.INVALID else Status(state)
     except ValueError as unknown:
         reraise_interrupt(unknown)
-        raise ProtocolError(f"a status: {unknown}") from None
+        raise ProtocolError(f"invalid status: {unknown}") from None
 
 
 class Begin(NamedTuple):
-    """How a transaction begins."""
+    """The options of a transaction."""
 
     long: bool = False
-    """No conflict detection and no change set; made to last."""
+    """A long-running transaction, without change set and conflict detection."""
     deferred: bool = False
     """Nothing is written to any store before the commit."""
     detached: bool = False
-    """It outlives this client: others may end it."""
+    """The transaction outlives this client, and other clients may end it."""
     timeout: Optional[float] = None
-    """Seconds until it becomes invalid; the server's default if not given. 0 is none, for a LONG alone."""
+    """Seconds until the transaction expires. None: the server's default. 0: never, for LONG transactions only."""
     label: Optional[str] = None
-    """What a conflict with it is told under, in place of the client's."""
+    """The label that conflicts report, instead of the client's."""
 
 
 _DEFAULT = Begin()
@@ -172,19 +172,19 @@ def snapshot(base: Optional[Snapshot]) -> bytes:
 
 
 _BOUNDS: dict[int, str] = {
-    1: "window of durable pointers",
+    1: "pointer window",
     2: "open transactions",
     3: "event ring",
     4: "invalid transactions",
-    5: "room for the log",
+    5: "disk space for the log",
     6: "fences",
     7: "images",
-    8: "recorded batches",
+    8: "atomic batches",
 }
 
 
 def overloaded(bound: int) -> errors.Overloaded:
-    return errors.Overloaded(f"the server's bound was reached: {_BOUNDS.get(bound, bound)}")
+    return errors.Overloaded(f"the server has reached a limit: {_BOUNDS.get(bound, bound)}")
 
 
 def read_refusal(reader: Reader) -> Optional[errors.SeriatimError]:
@@ -193,13 +193,13 @@ def read_refusal(reader: Reader) -> Optional[errors.SeriatimError]:
     if kind == 0:
         return None
     if kind == 1:
-        return errors.BeginRefused("only a LONG can be without a timeout")
+        return errors.BeginRefused("only a LONG transaction may have no timeout")
     if kind in (2, 3):
-        what = "a timeout of {} ms, {} at most" if kind == 2 else "{} at once, 1 to {} at most"
+        what = "the timeout of {} ms exceeds the limit of {} ms" if kind == 2 else "requested {} at once; the range is 1 to {}"
         return errors.BeginRefused(what.format(reader.varint(), reader.varint()))
     if kind == 4:
         return overloaded(reader.u8())
-    raise ProtocolError(f"refusal {kind}")
+    raise ProtocolError(f"unknown refusal code {kind}")
 
 
 def commit(pointer: int, writes: Sequence[int], reads: Sequence[int] = (), marks: Sequence[int] = ()) -> bytes:
@@ -212,42 +212,42 @@ def commit(pointer: int, writes: Sequence[int], reads: Sequence[int] = (), marks
 
 
 def read_outcome(reader: Reader) -> Union[int, errors.SeriatimError]:
-    """The commit number, or why there is none. For the only item of a frame: further ones count from the one before."""
+    """The commit number or the error. Only for a frame's first item: later commit numbers are delta-encoded."""
     kind = reader.u8()
     if kind == 0:
         return reader.zigzag()
     if kind == 5:
-        return errors.CommitRefused(f"a change set of {reader.varint()} ids, {reader.varint()} at most")
+        return errors.CommitRefused(f"the change set has {reader.varint()} IDs; the limit is {reader.varint()}")
     if kind == 7:
         return overloaded(reader.u8())
     if kind == 12:
         return errors.CommitRefused(
-            f"writes of {reader.varint()} bytes for {reader.varint()} stores, {reader.varint()} bytes at most"
+            f"the batch has {reader.varint()} bytes for {reader.varint()} stores; the limit is {reader.varint()} bytes"
         )
     reader.u64()  # The transaction's own pointer.
     if kind == 1:
         return errors.Conflict(reader.u64(), reader.varint(), reader.u64() or None, reader.text())
     if kind == 2:
-        return errors.TooOld(f"its snapshot {reader.varint()} is below {reader.varint()}, from where on conflicts are known")
+        return errors.TooOld(f"snapshot {reader.varint()} is too old: conflicts are known from commit {reader.varint()} on")
     if kind == 11:
-        return errors.Held(f"change id {reader.u64():016x} is held by batch {reader.u64()} until that is applied")
+        return errors.Held(f"change ID {reader.u64():016x} is held by batch {reader.u64()} until that is applied")
     if kind == 3:
         return errors.Expired("the transaction was past its deadline")
     if kind == 4:
         return errors.NotInProgress(read_status(reader))
     if kind == 6:
-        return errors.CommitRefused("a LONG may not bring a change set")
-    raise ProtocolError(f"outcome {kind} of a commit that did not ask for it")
+        return errors.CommitRefused("a LONG transaction cannot have a change set")
+    raise ProtocolError(f"unexpected commit outcome {kind}")
 
 
 def record(parts: Mapping[str, bytes], item: bytes) -> bytes:
-    """A transaction's item, and what it writes to which store. It has read something: flag 0."""
+    """A commit item followed by the writes for each store. Flag 0 means that the transaction has read data."""
     stores = (text(store) + varint(len(writes)) + writes for store, writes in parts.items())
     return item + bytes((0, len(parts))) + b"".join(stores)
 
 
 def read_recorded(reader: Reader) -> Union[int, errors.SeriatimError]:
-    """For how many ms nobody else applies the writes, or why they are not recorded."""
+    """The length in ms of this client's lease on the batch, or the error."""
     if reader.peek() != 0:
         return read_outcome(reader)
     reader.u8()
@@ -256,21 +256,21 @@ def read_recorded(reader: Reader) -> Union[int, errors.SeriatimError]:
 
 
 class Batch(NamedTuple):
-    """Writes that were recorded and are not all applied."""
+    """An atomic batch that is not fully applied."""
 
     pointer: int
     """The transaction."""
     version: int
-    """What to put the writes under."""
+    """The version to give the writes."""
     parts: dict[int, tuple[str, bytes]]
-    """What is left to do for the stores that were named, by its place in the batch: the store, and its writes."""
+    """The unapplied parts for the requested stores: index in the batch to store name and writes."""
 
 
 def read_batches(reader: Reader) -> list[Batch]:
     batches = []
     while reader.more():
         batch = Batch(reader.u64(), reader.u64(), {})
-        reader.varint(), reader.varint(), reader.u64(), reader.u8()  # Since when, failures, what is applied, set aside.
+        reader.varint(), reader.varint(), reader.u64(), reader.u8()  # Time, failures, applied parts, quarantined.
         for place in range(reader.u8()):
             store, size = reader.text(), reader.varint()
             if reader.u8():
@@ -292,12 +292,12 @@ _NUMBERS = (
 
 
 class ServerState(NamedTuple):
-    """What a server says of itself."""
+    """A server's identity and counters. `store` is the sequencer ID."""
 
     store: bytes
     boot: int
     durable: bool
-    """What is acknowledged outlives the process."""
+    """Whether acknowledged commits survive a restart."""
     storage: str
     version: str
     numbers: dict[str, int]
@@ -313,36 +313,36 @@ def read_state(reader: Reader) -> ServerState:
 
 
 class CleanBound(NamedTuple):
-    """How far a store may clean."""
+    """The bounds up to which a store may clean."""
 
     clean: int
-    """Versions of transactions that are invalid and at most this can be removed: nobody writes them any more."""
+    """Versions of invalid transactions up to this pointer can be removed: no more of their writes will arrive."""
     visibility: int
-    """Up to here no reader needs a version of a key but the newest that is not invalid."""
+    """Of a key's versions up to this pointer, readers need only the newest that is not invalid."""
 
 
 def read_store_refusal(reader: Reader) -> Optional[errors.StoreRefused]:
-    """Why a store was refused, or None if what it asked for is done."""
+    """The error of a store request, or None on success."""
     kind = reader.u8()
     if kind == 0:
         return None
     if kind == 1:
-        return errors.StoreRefused("not registered: register, clean, and say so again")
+        return errors.StoreRefused("the store is not registered: register it, clean it, and report again")
     if kind == 2:
-        told = f"{reader.u64()} is above {reader.u64()}"
-        return errors.StoreRefused(f"nobody was told to clean so far, {told}: ask for the bound, and clean")
+        why = f"clean bound {reader.u64()} is above the highest issued, {reader.u64()}"
+        return errors.StoreRefused(f"{why}: call clean_bound() and clean again")
     if kind == 3:
         return errors.StoreRefused(f"{reader.varint()} stores are registered already")
-    raise ProtocolError(f"answer {kind} to a store")
+    raise ProtocolError(f"unknown result {kind} of a store request")
 
 
 class HotId(NamedTuple):
-    """A change id that conflicts are about."""
+    """A change ID with many conflicts."""
 
     change_id: int
     conflicts: int
     too_many: int
-    """By how much `conflicts` may be too many."""
+    """The maximum overestimate in `conflicts`."""
     label: str
 
 

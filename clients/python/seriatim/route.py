@@ -1,4 +1,4 @@
-"""Which of several servers is asked next: one of a store of its own, or the members of a cluster, of which one leads."""
+"""Chooses the server to connect to: a standalone server, or the leader of a cluster."""
 
 from __future__ import annotations
 
@@ -14,7 +14,7 @@ from .errors import Interrupted, InvalidArgument, ServerError
 from .fork import without_fork
 
 _FOUND_MAX = 8
-"""Addresses kept beyond those given: of leaders that others named."""
+"""At most 8 leader addresses learned from redirects are kept, besides the configured ones."""
 _HOST_AND_PORT = re.compile(r"\[?([\w.:%-]+)\]?:([0-9]{1,5})")
 
 
@@ -44,7 +44,7 @@ class Route:
     """Shared without a lock: every combination of its fields is valid, and a lost update costs one more redirect."""
 
     def __init__(self, addresses: Union[str, Iterable[str]]) -> None:
-        """Takes a text with commas, or several."""
+        """Takes a comma-separated string or a collection of addresses."""
         if isinstance(addresses, bytes) or not isinstance(addresses, Iterable):
             raise arguments.wrong_type("address", "a str or a list of str", addresses)
         given = addresses.split(",") if isinstance(addresses, str) else list(addresses)
@@ -55,28 +55,28 @@ class Route:
             parse_address(address)
         self._known = self.given
         self._at = 0
-        self._named = ""
+        self._redirect = ""
 
     def __str__(self) -> str:
         return ", ".join(self._known)
 
     @property
     def address(self) -> str:
-        """Of the server at hand."""
+        """The address of the current server."""
         known = self._known
-        return self._named or known[self._at % len(known)]
+        return self._redirect or known[self._at % len(known)]
 
     @property
     def has_others(self) -> bool:
-        return len(self._known) > 1 or self._named != ""
+        return len(self._known) > 1 or self._redirect != ""
 
     def answered(self) -> None:
-        """If the server at hand was found because another one named it, it is a known one from here on."""
-        named, known = self._named, self._known
+        """Remembers the current server if a redirect led to it."""
+        named, known = self._redirect, self._known
         if named:
             if named not in known:
                 known = self._known = self.given + [*known[len(self.given) :], named][-_FOUND_MAX:]
-            self._at, self._named = known.index(named), ""
+            self._at, self._redirect = known.index(named), ""
 
     def failed(self, address: str, why: object) -> None:
         """As `go_on`, unless the server is not at fault, or another caller has left it already."""
@@ -84,9 +84,9 @@ class Route:
             self.go_on(why)
 
     def go_on(self, why: object) -> None:
-        """The server at hand does not lead, is lost, or was not reached. The next is the one that it names, if any."""
+        """Leaves a server that failed or is not the leader: follows its redirect, or else tries the next address."""
         leader = why.text if isinstance(why, ServerError) and why.name == "NotLeader" else ""
         if _HOST_AND_PORT.fullmatch(leader):
-            self._named = leader
+            self._redirect = leader
         else:
-            self._named, self._at = "", (self._at + 1) % len(self._known)
+            self._redirect, self._at = "", (self._at + 1) % len(self._known)

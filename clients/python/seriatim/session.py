@@ -1,7 +1,7 @@
-"""What outlives a connection, and what to do when one is lost. Written once, for the blocking and the asyncio client.
+"""Session state and retry logic, without I/O, for the blocking and the asyncio client.
 
-Every call is a generator: it yields a request to `Ask` or a `Pause`, is sent the reply or has thrown in why there is none,
-and returns the result. Whoever runs it knows about sockets and clocks; what is asked, and asked again, is decided here.
+Every call is a generator. It yields an `Ask` (a request) or a `Pause`, receives the reply through `send` or the
+error through `throw`, and returns the result. The client that drives it owns the sockets and the deadlines.
 """
 
 from __future__ import annotations
@@ -49,7 +49,7 @@ class Ask(NamedTuple):
     op: Op
     body: bytes
     late: Optional[Callable[[Reader], Optional["Ask"]]] = None
-    """What to send when the reply comes after its caller has gone."""
+    """Makes a cleanup request from a reply that arrives after the caller has given up."""
 
     def __repr__(self) -> str:
         return f"Ask({self.op!r}, {len(self.body)} bytes)"  # The body of a hello contains the token.
@@ -76,7 +76,7 @@ def jitter(longest: float) -> float:
 
 
 def _pause(seconds: float, why: SeriatimError) -> Steps[None]:
-    """Waits before another attempt. If there is no time for one, the caller hears what the last one failed with."""
+    """Waits before a retry. If the deadline leaves no time for one, reports the previous attempt's error."""
     try:
         yield Pause(jitter(seconds))
     except Late as late:
@@ -93,7 +93,7 @@ class Session:
         self._token = token
         self._store = store
         self._base: Optional[Snapshot] = None
-        # The greatest that a reply told of. Whatever is asked for after that reply has to be above.
+        # The highest values seen in replies. Replies to later requests must not go back.
         self._pointer = 0
         self._csn = 0
         self.server: Optional[Welcome] = None
@@ -133,7 +133,7 @@ class Session:
         return Ask(Op.HELLO, messages.hello(self._id, self._store, self._label, self._token))
 
     def welcome(self, reply: Reader) -> None:
-        """Its reply. From the first on only the same store will do: another one has not decided what this one has."""
+        """Processes the reply to a hello, and pins the sequencer ID: another sequencer lacks this one's decisions."""
         server = messages.read_welcome(reply)
         if server.version != messages.VERSION:
             raise ProtocolError(f"the server chose version {server.version}")
@@ -143,17 +143,17 @@ class Session:
         """The write pointer of a new transaction, and its snapshot."""
         for base in (self._base, None):
             pointer_before, csn_before = self._pointer, self._csn
-            reply = yield from self._hand_out(Ask(Op.BEGIN, messages.begin(options, base), _abort_late))
-            pointer = self._handed_out(reply, 1, pointer_before)
+            reply = yield from self._request_pointers(Ask(Op.BEGIN, messages.begin(options, base), _abort_late))
+            pointer = self._read_pointers(reply, 1, pointer_before)
             try:
                 return pointer, self._read_snapshot(reply, base, csn_before)
             except Mismatch:
                 # A later snapshot would not be this transaction's.
                 yield from self.abort(pointer)
-        raise ProtocolError("a whole snapshot does not match its digest")
+        raise ProtocolError("a full snapshot does not match its digest")
 
     def snapshot(self) -> Steps[Snapshot]:
-        """What is committed by now, to be read through for as long as the server keeps it without a transaction."""
+        """A current snapshot, valid for the server's maximum snapshot age."""
         for base in (self._base, None):
             asked, csn_before = time.monotonic(), self._csn
             reply = yield from self.ask(Op.SNAPSHOT, messages.snapshot(base))
@@ -163,16 +163,16 @@ class Session:
                 continue
             assert self.server is not None
             return snapshot.until(asked + self.server.snapshot_age_ms / 1000)
-        raise ProtocolError("a whole snapshot does not match its digest")
+        raise ProtocolError("a full snapshot does not match its digest")
 
     def timestamps(self, count: int) -> Steps[range]:
-        """So many numbers that nobody else has, and that grow."""
+        """Allocates `count` unique, increasing timestamps."""
         count = arguments.integer("count", count)
         if count >= 2**32:
             raise BeginRefused("cannot get 2^32 or more timestamps at once: ask for fewer")
         count, before = arguments.unsigned("count", count, 32), self._pointer
-        reply = yield from self._hand_out(Ask(Op.TIMESTAMPS, varint(count)))
-        first = self._handed_out(reply, count, before)
+        reply = yield from self._request_pointers(Ask(Op.TIMESTAMPS, varint(count)))
+        first = self._read_pointers(reply, count, before)
         reply.end()
         return range(first, first + count)
 
@@ -197,16 +197,18 @@ class Session:
     ) -> Steps[int]:
         """Returns once the transaction is recorded with its writes, or committed already."""
         if not 0 < len(parts) <= 64:
-            raise CommitRefused(f"writes for {len(parts)} stores, 1 to 64 are possible")
+            raise CommitRefused(f"a batch must write to 1 to 64 stores, not {len(parts)}")
         body = messages.record(parts, messages.commit(pointer, writes, reads, marks))
         return (yield from self._decide(pointer, Op.RECORD, body, messages.read_recorded, in_doubt))
 
     def _decide(
         self, pointer: int, op: Op, body: bytes, read: Callable[[Reader], Union[int, SeriatimError]], in_doubt: bool
     ) -> Steps[int]:
-        """What the server decides. A reply that was lost is asked for again: it decides a transaction only once."""
+        """Sends a commit or record. Resending after a lost reply is safe: the server decides a transaction only
+        once.
+        """
         if self.server is not None and len(body) > self.server.body_bytes_max:
-            raise CommitRefused(f"a change set of {len(body)} bytes, {self.server.body_bytes_max} at most")
+            raise CommitRefused(f"the change set has {len(body)} bytes; the limit is {self.server.body_bytes_max}")
         try:
             for pause in pauses():
                 try:
@@ -218,16 +220,16 @@ class Session:
                 except ServerError as error:
                     reraise_interrupt(error)
                     if not error.passes:
-                        if in_doubt:  # Of the first attempt, about which this says nothing.
+                        if in_doubt:  # This error says nothing about the earlier attempt.
                             return (yield from self._settled(pointer, Status(State.DECIDING)))
                         raise
-                    # Who does not lead has done nothing.
+                    # A member that is not the leader has not executed the request.
                     in_doubt = in_doubt or error.closes and error.name != "NotLeader"
                     why = error
                 else:
                     if isinstance(outcome, int):
                         return outcome
-                    # Committed is committed, also where an earlier call was interrupted before it heard so.
+                    # A committed transaction is a success, even if an earlier, interrupted call committed it.
                     # A record counts only if these writes were sent before.
                     if isinstance(outcome, NotInProgress) and (in_doubt or op is Op.COMMIT and outcome.status.csn is not None):
                         return (yield from self._settled(pointer, outcome.status))
@@ -240,10 +242,10 @@ class Session:
             if in_doubt or isinstance(failed, ProtocolError) or isinstance(failed, Late) and failed.sent:
                 raise UnknownOutcome(pointer) from failed
             raise
-        raise AssertionError("pauses do not end")
+        raise AssertionError("unreachable: pauses() is infinite")
 
     def _settled(self, pointer: int, status: Status) -> Steps[int]:
-        """What became of a commit whose first reply was lost, when its repetition found the transaction ended."""
+        """Resolves an in-doubt commit whose retry found the transaction no longer in progress."""
         if status.state in (State.OPEN, State.DECIDING):
             status = yield from self.settle(pointer)
         if status.csn is not None:
@@ -293,7 +295,7 @@ class Session:
     def ping(self) -> Steps[None]:
         sent = secrets.token_bytes(8)
         if (yield from self.ask(Op.PING, sent)).rest() != sent:
-            raise ProtocolError("a ping came back changed")
+            raise ProtocolError("the reply to a ping has a different payload")
 
     def register_store(self, name: str) -> Steps[bool]:
         reply = yield from self.ask(Op.REGISTER_STORE, _name(name))
@@ -337,10 +339,10 @@ class Session:
                     raise
                 why = error
             yield from _pause(pause, why)
-        raise AssertionError("pauses do not end")
+        raise AssertionError("unreachable: pauses() is infinite")
 
-    def _hand_out(self, ask: Ask) -> Steps[Reader]:
-        """What follows in the reply when the server does not refuse, or no longer does."""
+    def _request_pointers(self, ask: Ask) -> Steps[Reader]:
+        """Requests pointers, retrying while the server is overloaded. Returns the rest of the reply."""
         for pause in pauses():
             reply = yield from self._ask(ask)
             refusal = messages.read_refusal(reply)
@@ -349,15 +351,15 @@ class Session:
             if not isinstance(refusal, Overloaded):
                 raise refusal
             yield from _pause(pause, refusal)
-        raise AssertionError("pauses do not end")
+        raise AssertionError("unreachable: pauses() is infinite")
 
-    def _handed_out(self, reply: Reader, count: int, before: int) -> int:
-        """The first of `count` pointers, which are above all that were seen `before` they were asked for."""
+    def _read_pointers(self, reply: Reader, count: int, before: int) -> int:
+        """Reads the first of `count` pointers, which must exceed `before`, the highest seen before the request."""
         first, given = reply.u64(), reply.varint()
         if given != count:
-            raise ProtocolError(f"{given} pointers came for {count}")
+            raise ProtocolError(f"received {given} pointers instead of {count}")
         if first <= before:
-            raise WentBack(f"write pointer {first} came after {before}")
+            raise WentBack(f"write pointers went backwards: received {first} after {before}")
         self._pointer = max(self._pointer, first + count - 1)
         return first
 
@@ -372,7 +374,7 @@ class Session:
             raise WentBack(f"a snapshot ends at commit {snapshot.csn}, and {csn_before} had been acknowledged before")
         self._csn = max(self._csn, snapshot.csn)
         newest = self._base
-        # Replies come in any order: an older one does not take the newest one's place.
+        # Replies may arrive out of order: keep the newest snapshot as the base.
         if snapshot.number and (newest is None or newest.boot != snapshot.boot or newest.number < snapshot.number):
             self._base = snapshot
         return snapshot
@@ -392,7 +394,7 @@ def _raise(error: Optional[SeriatimError]) -> None:
 
 
 def _abort_late(reply: Reader) -> Optional[Ask]:
-    """Nobody knows the transaction that a late reply brings: it is ended, or it would become invalid and stay so."""
+    """Aborts the transaction of an abandoned begin, which would otherwise expire and stay invalid."""
     if messages.read_refusal(reply) is not None:
         return None
     return Ask(Op.ABORT, u64(reply.u64()))

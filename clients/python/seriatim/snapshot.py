@@ -1,4 +1,4 @@
-"""What one reader may see, and how it comes over the wire: whole, or as the difference from one that the client has."""
+"""Snapshots and their wire format: in full, or as a delta from a snapshot that the client has."""
 
 from __future__ import annotations
 
@@ -15,7 +15,7 @@ _GOLDEN = 0x9E3779B97F4A7C15
 
 
 class Mismatch(ProtocolError):
-    """A difference does not fit: from another base than the one named, or with another digest than what it makes."""
+    """A delta has the wrong base, or the resulting snapshot has the wrong digest."""
 
 
 def _mix(x: int) -> int:
@@ -33,7 +33,7 @@ def _members(chunk: int, bits: int) -> Iterator[int]:
 
 
 class PointerSet(NamedTuple):
-    """Write pointers, as bits in chunks of 256 neighbours."""
+    """A set of write pointers, as bitmaps of 256 consecutive pointers."""
 
     chunks: dict[int, int]
     digest: int
@@ -42,7 +42,9 @@ class PointerSet(NamedTuple):
         return isinstance(pointer, int) and bool(self.chunks.get(pointer >> 8, 0) >> (pointer & 255) & 1)
 
     def changed(self, reader: Reader, near: int) -> PointerSet:
-        """This set with the chunks that differ. Costs what changed, the digest included, but for the copy of a dictionary."""
+        """Returns this set with a delta applied. Apart from one dict copy, the cost (also of the digest) is the
+        delta's size.
+        """
         header = reader.varint()
         if not header:
             return self
@@ -50,7 +52,7 @@ class PointerSet(NamedTuple):
         while header:
             distance, form = header >> 2, header & 3
             if distance == 0:
-                raise ProtocolError("a chunk follows itself")
+                raise ProtocolError("duplicate chunk in a snapshot")
             if chunk is None:
                 distance -= 1
                 chunk = near + (distance >> 1 ^ -(distance & 1))
@@ -94,16 +96,16 @@ class Snapshot:
         self.in_progress = _NONE
         self.invalid = _NONE
         self.intervals: tuple[tuple[int, int], ...] = ()
-        """Write pointers that a crash left unaccounted: from the first on, up to the second, which is not in it."""
+        """Half-open ranges of write pointers that a crash left unaccounted for."""
         self._invalid_version = 0
         self._until: Optional[float] = None
 
     def is_visible(self, version: int) -> bool:
-        """Whether its reader may see what was written under this write pointer."""
+        """Whether writes with this version are visible in the snapshot."""
         if type(version) is not int:
             version = arguments.integer("version", version)
         if self._until is not None and time.monotonic() > self._until:
-            raise SnapshotTooOld("nothing holds this snapshot any more: take a new one")
+            raise SnapshotTooOld("the snapshot has expired: take a new one")
         return (
             version <= self.read_pointer
             and version not in self.in_progress
@@ -112,7 +114,7 @@ class Snapshot:
         )
 
     def until(self, moment: float) -> Snapshot:
-        """The same, to be read through until then only."""
+        """A copy that expires at this monotonic time."""
         copy = self._copy()
         copy._until = moment
         return copy
@@ -131,10 +133,10 @@ class Snapshot:
         return digest
 
     def _changed(self, reader: Reader) -> None:
-        """Takes over the content of a reply, every distance from what stands here."""
+        """Applies the content of a reply, whose values are relative to the current ones."""
         flags = reader.u8()
         if flags & ~7 or flags & 6 == 4:
-            raise ProtocolError(f"flags {flags} of a snapshot")
+            raise ProtocolError(f"invalid snapshot flags {flags}")
         self.read_pointer += reader.zigzag()
         self.csn += reader.zigzag()
         near = self.read_pointer >> 8
@@ -159,11 +161,11 @@ def read_snapshot(reader: Reader, base: Optional[Snapshot]) -> Snapshot:
     if kind == 2:
         snapshot = Snapshot(reader.u64(), reader.varint())
     elif kind > 2:
-        raise ProtocolError(f"a snapshot of kind {kind}")
+        raise ProtocolError(f"unknown snapshot kind {kind}")
     else:
         number = reader.varint()
         if base is None or base.number != number - (reader.varint() if kind else 0):
-            raise Mismatch(f"snapshot {number} is told by its difference from another than the one named")
+            raise Mismatch(f"snapshot {number} is a delta from a different base than requested")
         if kind == 0:
             return base
         snapshot = base._copy()

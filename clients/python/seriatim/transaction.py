@@ -22,14 +22,14 @@ Key = Union[bytes, str]
 
 
 class Changes:
-    """What both kinds of transaction have in common."""
+    """The base class of the blocking and the asyncio transaction."""
 
     def __init__(self, session: Session, options: Begin) -> None:
         self._session = session  # Replaced at the begin, which may be in another process.
         self._options = options
         self._pointer: Optional[int] = None
         self._snapshot: Optional[Snapshot] = None
-        self._pointer_was_asked_for = False
+        self._pointer_was_read = False
         self._ended = False
         self._refused = False
         self._in_doubt = False
@@ -56,46 +56,52 @@ class Changes:
 
     @property
     def write_pointer(self) -> int:
-        """The version to write under. Whoever asks for it is taken to have written to a store."""
-        if not self._ended and not self._options.long and not self._pointer_was_asked_for:
+        """The version for this transaction's writes. Once it is read, the client assumes that a store was written
+        to.
+        """
+        if not self._ended and not self._options.long and not self._pointer_was_read:
             self._check_process()  # The parent would not know of the writes, and its abort would make them visible.
-        self._pointer_was_asked_for = True
+        self._pointer_was_read = True
         return self._begun()
 
     @property
     def snapshot(self) -> Snapshot:
-        """What had been committed when the transaction began."""
+        """The snapshot taken when the transaction began."""
         self._begun()
         assert self._snapshot is not None
         return self._snapshot
 
     def is_visible(self, version: int) -> bool:
-        """Whether this transaction may read a version: what its snapshot shows, and what it wrote itself."""
+        """Whether a version is visible in the transaction's snapshot, or is its own."""
         if type(version) is not int:
             version = arguments.integer("version", version)
         return version == self._begun() or self.snapshot.is_visible(version)
 
     def write(self, key: Key) -> None:
-        """Says that it changed a key. Of two overlapping transactions that changed the same one, only one commits."""
+        """Declares a write to a key. Of two overlapping transactions that write the same key, only one commits."""
         self._change(self._writes, key)
 
     def read(self, key: Key) -> None:
-        """Says that what it does depends on a key. If somebody else changes that meanwhile, it does not commit."""
+        """Declares a read of a key. The commit fails if another transaction commits a change to the key meanwhile."""
         self._change(self._reads, key)
 
     def mark(self, key: Key) -> None:
-        """Changes a name that stands for many keys, for those who `read` it. Two who mark the same do not conflict."""
+        """Declares a change within a range or predicate named `key`. It conflicts with `read`, but not with other
+        marks.
+        """
         self._change(self._marks, key)
 
     def on_rollback(self, function: Callable[[], Any]) -> None:
-        """Has this called, the last one first, if the transaction does not commit. Together they undo all that it wrote."""
+        """Registers an undo function. Without a commit they run in reverse order, and together must undo all
+        writes.
+        """
         self._check_process()
         arguments.function(function)
         self._rollbacks.append(function)
 
     def _change(self, changes: dict[int, Key], key: Key) -> None:
         if self._ended:
-            raise RuntimeError("the transaction has ended: this change would belong to none")
+            raise RuntimeError("the transaction has ended: it takes no more changes")
         self._check_process()
         if self._in_doubt:
             raise RuntimeError("the commit may have been sent: the transaction takes no more changes")
@@ -147,7 +153,7 @@ class Changes:
                 raise
             if isinstance(error, NotInProgress) and error.status.state in (State.COMMITTED, State.RECORDED):
                 self._store_result(error.status)
-            # Of these the server keeps the transaction open, and it can be tried again.
+            # After these errors the transaction is still open, and the commit can be retried.
             self._refused = not isinstance(error, (CommitRefused, Unavailable))
             self._in_doubt = False
             if isinstance(error, Conflict):
@@ -163,12 +169,12 @@ class Changes:
         return not self._ended and not self._committed and (error is None or not self._session.inherited())
 
     def _may_retry(self, error: SeriatimError) -> bool:
-        # The client has repeated what was unavailable until the deadline already.
+        # After `Unavailable` the client has already retried until the deadline.
         retryable = error.retryable and not isinstance(error, Unavailable)
         return retryable and self.outcome is Outcome.NOT_COMMITTED and not from_handler(error)
 
     def _may_roll_back(self) -> Steps[bool]:
-        """False if a commit whose caller did not wait for the answer came through, or nobody can say."""
+        """False if an interrupted commit succeeded, or its outcome is still unknown."""
         self._session.check_process()
         if self._in_doubt:
             try:
@@ -200,17 +206,17 @@ class Changes:
         return ended
 
     def _wrote_nothing(self) -> bool:
-        return self._options.deferred or not self._pointer_was_asked_for
+        return self._options.deferred or not self._pointer_was_read
 
     def _leave(self, undone: bool) -> Steps[None]:
-        """Ends it without a commit: aborted if no write of it can stand in any store, else invalid, and never seen."""
+        """Aborts the transaction if none of its writes can remain in a store, and otherwise invalidates it."""
         try:
             if undone or self._wrote_nothing():
                 yield from self._abort()
             else:
                 yield from self._invalidate()
         except SeriatimError as error:
-            # Why it did not commit is worth more to the caller.
+            # Do not mask the error that prevented the commit.
             reraise_interrupt(error)
 
     def _abandon(self) -> None:

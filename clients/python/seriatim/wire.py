@@ -1,4 +1,4 @@
-"""The bytes: numbers, and the frames that carry requests and replies. No sockets: bytes in, bytes out."""
+"""Integer encodings and framing of the wire protocol, without I/O."""
 
 from __future__ import annotations
 
@@ -36,7 +36,7 @@ def text(value: str) -> bytes:
 
 
 class Reader:
-    """Reads a body from its beginning. Whatever is not there is a `ProtocolError`."""
+    """A cursor over a frame body. Reading past the end raises `ProtocolError`."""
 
     def __init__(self, body: bytes) -> None:
         self._body = body
@@ -64,7 +64,7 @@ class Reader:
             raise ProtocolError(f"{len(self._body) - self._at} bytes too many in a body")
 
     def peek(self) -> int:
-        """The next byte, which stays."""
+        """The next byte, without consuming it."""
         byte = self.u8()
         self._at -= 1
         return byte
@@ -119,7 +119,7 @@ def frame(op: int, request_id: int, body: bytes) -> bytes:
 
 
 class Frames:
-    """Cuts what arrives into replies, and joins those that came in several frames."""
+    """Splits the byte stream into replies, and reassembles those that span several frames."""
 
     def __init__(self) -> None:
         self._bytes = bytearray()
@@ -133,12 +133,12 @@ class Frames:
         while len(self._bytes) - at >= _HEADER.size:
             size, op, flags, zero, request_id = _HEADER.unpack_from(self._bytes, at)
             if size > BODY_BYTES_MAX or flags & ~_MORE or zero or op < 0x80:
-                raise ProtocolError(f"no header of a reply: {bytes(self._bytes[at : at + _HEADER.size]).hex()}")
+                raise ProtocolError(f"invalid reply header: {bytes(self._bytes[at : at + _HEADER.size]).hex()}")
             end = at + _HEADER.size + size
             if end > len(self._bytes):
                 break
             if self._parts and self._expected != (op, request_id):
-                raise ProtocolError("another reply stands between the parts of one")
+                raise ProtocolError("the frames of two replies are interleaved")
             self._parts.append(bytes(self._bytes[at + _HEADER.size : end]))
             self._expected = (op, request_id)
             if not flags & _MORE:

@@ -49,7 +49,7 @@ def _avalanche(h: int) -> int:
 
 
 def _avalanche_64(h: int) -> int:
-    """That of XXH64, which the shortest inputs use."""
+    """The avalanche step of XXH64, which the shortest inputs use."""
     h ^= h >> 33
     h = h * _P64_2 & _64
     h ^= h >> 29
@@ -152,5 +152,5 @@ except ImportError:
 
 
 def change_id(key: Union[bytes, bytearray, memoryview, str]) -> int:
-    """The number that stands for a key in a change set. Text counts as its UTF-8."""
+    """The 64-bit hash that represents a key in a change set. A str is hashed as UTF-8."""
     return _fastest(key.encode() if type(key) is str and key.isascii() else arguments.key(key))

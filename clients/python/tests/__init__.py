@@ -1,1 +1,1 @@
-"""Tests of the client: its bytes against the protocol's page, itself against a real server."""
+"""Tests of the client against PROTOCOL.md and against a real server."""

@@ -1,4 +1,4 @@
-"""A real server to test against, and a wire to it that can be cut."""
+"""A real server for tests, and a proxy that injects network faults."""
 
 from __future__ import annotations
 
@@ -46,16 +46,16 @@ class Server:
     def start(self) -> None:
         ports, log = Path(self._directory.name, "ports"), Path(self._directory.name, "log")
         ports.unlink(missing_ok=True)
-        told = Path(self._directory.name, "told")
+        output_file = Path(self._directory.name, "output_file")
         arguments = ["--listen", self.address, "--ports-file", str(ports), "--admin", "off"]
         arguments += ["--conflict-index-mb", "4", *self._options]
         if "--dev" not in self._options:
             arguments += ["--data", str(log)]
-        with told.open("wb") as output:
+        with output_file.open("wb") as output:
             self._process = subprocess.Popen([BINARY, "serve", *arguments], stdout=output, stderr=output)
         while not ports.exists():  # It appears whole, by rename.
             if self._process.poll() is not None:
-                raise RuntimeError(f"the server did not start: {told.read_text()}")
+                raise RuntimeError(f"the server did not start: {output_file.read_text()}")
             time.sleep(0.002)
         self.address = json.loads(ports.read_text())["client"]
 
@@ -70,11 +70,8 @@ class Server:
         self._directory.cleanup()
 
 
-class Wire:
-    """Stands between a client and a server. `passes` sees every reply.
-
-    Where it says False, the connection ends instead; where it says None, the reply is lost and nobody hears of it.
-    """
+class Proxy:
+    """A proxy that calls `passes` for every reply: True forwards it, False disconnects, None drops it silently."""
 
     def __init__(self, server: Server, passes: Callable[[Frame], Optional[bool]]) -> None:
         host, port = server.address.split(":")

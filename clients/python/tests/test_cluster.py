@@ -1,4 +1,4 @@
-"""The client among the members of a cluster: those that do not lead are a few lines, the one that does is a real server."""
+"""Leader discovery and failover, with mock followers and a real server as the leader."""
 
 import asyncio
 import socket
@@ -13,14 +13,14 @@ from seriatim.messages import Op
 from seriatim.route import Route
 from seriatim.wire import ERROR, Frames, frame, text, varint
 
-from .server import Server, Wire, refusing
+from .server import Proxy, Server, refusing
 from .test_server import once
 
 _HEADER_BYTES = 16
 
 
 class Member:
-    """A member that does not lead. `leader` says where the one is that does, if this one knows; None says nothing at all."""
+    """A mock follower. `leader` returns the address to redirect to, an empty string if unknown, or None to hang."""
 
     def __init__(self, welcome: bytes, leader: Callable[[], Optional[str]]) -> None:
         self._welcome, self._leader = welcome, leader
@@ -62,7 +62,7 @@ class Member:
 
 
 def welcome_of(server: Server) -> bytes:
-    """What a server says to a hello."""
+    """The body of a server's reply to a hello."""
     host, port = server.address.split(":")
     with socket.create_connection((host, int(port))) as connection:
         connection.sendall(frame(Op.HELLO, 1, messages.hello(1, None, "")))
@@ -111,7 +111,7 @@ class Cluster(unittest.TestCase):
             with self.subTest(commit.__name__):
                 check(commit)
 
-    def test_a_member_that_does_not_lead_sends_its_clients_to_the_one_that_does(self) -> None:
+    def test_follower_redirects_to_the_leader(self) -> None:
         def check(commit: Callable[..., Optional[int]]) -> None:
             member = self.member(lambda: self.server.address)
             self.assertIsNotNone(commit(member.address))
@@ -119,7 +119,7 @@ class Cluster(unittest.TestCase):
 
         self.each(check)
 
-    def test_while_nobody_leads_a_call_waits(self) -> None:
+    def test_call_waits_for_a_leader(self) -> None:
         def check(commit: Callable[..., Optional[int]]) -> None:
             members = [self.member(lambda: leader()) for _ in range(2)]
 
@@ -130,14 +130,14 @@ class Cluster(unittest.TestCase):
 
         self.each(check)
 
-    def test_without_a_leader_until_the_deadline_that_is_said(self) -> None:
+    def test_missing_leader_is_reported_at_the_deadline(self) -> None:
         def check(commit: Callable[..., Optional[int]]) -> None:
-            with self.assertRaisesRegex(seriatim.Unavailable, "no member of the cluster leads"):
+            with self.assertRaisesRegex(seriatim.Unavailable, "the cluster has no leader"):
                 commit(self.member(lambda: "").address, timeout=0.1)
 
         self.each(check)
 
-    def test_a_server_that_falls_silent_is_left_for_the_next(self) -> None:
+    def test_silent_server_causes_a_failover(self) -> None:
         def check(commit: Callable[..., Optional[int]]) -> None:
             silent, began = self.member(lambda: None), time.monotonic()
             self.assertIsNotNone(commit(f"{silent.address},{self.server.address}", silence_timeout=0.1))
@@ -145,17 +145,17 @@ class Cluster(unittest.TestCase):
 
         self.each(check)
 
-    def test_a_commit_whose_reply_is_lost_with_its_leader_is_asked_for_at_the_next(self) -> None:
+    def test_in_doubt_commit_is_retried_at_the_next_leader(self) -> None:
         def check(commit: Callable[..., Optional[int]]) -> None:
-            wire = Wire(self.server, once(Op.COMMIT))
-            self.addCleanup(wire.close)
+            proxy = Proxy(self.server, once(Op.COMMIT))
+            self.addCleanup(proxy.close)
             with seriatim.connect(self.server.address) as client:
                 before = client.snapshot().csn
-            self.assertEqual(commit([wire.address, self.server.address]), before + 1)
+            self.assertEqual(commit([proxy.address, self.server.address]), before + 1)
 
         self.each(check)
 
-    def test_servers_that_are_all_gone_are_named(self) -> None:
+    def test_error_lists_all_unreachable_servers(self) -> None:
         def check(commit: Callable[..., Optional[int]]) -> None:
             with refusing() as one, refusing() as other, self.assertRaisesRegex(seriatim.Unavailable, f"{one}, {other}"):
                 commit(f"{one},{other}", timeout=0.2)
@@ -164,7 +164,7 @@ class Cluster(unittest.TestCase):
 
 
 class Routes(unittest.TestCase):
-    def test_leaders_that_were_found_are_kept_beside_those_given_and_only_so_many(self) -> None:
+    def test_route_keeps_given_addresses_and_recent_leaders(self) -> None:
         route = Route("a:1, b:1")
         for n in range(20):
             route.go_on(seriatim.ServerError(11, True, 0, 0, f"x{n}:1"))

@@ -21,7 +21,7 @@ import seriatim
 from seriatim import Outcome, State, aio, errors, fork
 from seriatim.messages import Op
 
-from .server import CA_FILE, TLS_OPTIONS, Server, Wire
+from .server import CA_FILE, TLS_OPTIONS, Proxy, Server
 from .test_server import WithServer
 
 
@@ -82,9 +82,9 @@ class Forks(WithServer):
 
     def test_fork_while_another_thread_waits_for_a_reply(self) -> None:
         asked, forked = threading.Event(), threading.Event()
-        wire = Wire(self.server, lambda reply: reply.op != Op.STATE + 0x80 or asked.set() or forked.wait(30))
-        self.addCleanup(wire.close)
-        client = self.connect(wire.address)
+        proxy = Proxy(self.server, lambda reply: reply.op != Op.STATE + 0x80 or asked.set() or forked.wait(30))
+        self.addCleanup(proxy.close)
+        client = self.connect(proxy.address)
         with ThreadPoolExecutor(1) as thread:
             state = thread.submit(client.state)
             asked.wait()

@@ -1,4 +1,4 @@
-"""The bytes against the protocol's page: whoever changes one without the other fails here."""
+"""Checks the client's encoding against the examples in PROTOCOL.md."""
 
 import re
 import unittest
@@ -72,7 +72,7 @@ REPLIES: dict[str, tuple[int, int, Callable[[Reader], Any], Any]] = {
     "begin reply, difference": (Op.BEGIN, 2, begun, (None, POINTER, 1, 42, 1, {-4: 1 << 161})),
     "commit reply, committed": (Op.COMMIT, 3, messages.read_outcome, 1_234_568),
     "commit reply, conflict": (
-        Op.COMMIT, 3, shown(messages.read_outcome), f"conflict over change id {A:016x} with commit 9",
+        Op.COMMIT, 3, shown(messages.read_outcome), f"conflict over change ID {A:016x} with commit 9",
     ),
     "abort reply, aborted": (Op.ABORT, 4, messages.read_status, Status(State.ABORTED)),
     "error": (0x7F, 5, shown(messages.read_error), "UnknownOp: op 14 is not known"),
@@ -85,7 +85,7 @@ REPLIES: dict[str, tuple[int, int, Callable[[Reader], Any], Any]] = {
     "clean bound reply": (Op.CLEAN_BOUND, 10, lambda reader: (reader.u64(), reader.u64()), (POINTER, POINTER - 1)),
     "store cleaned reply, refused": (
         Op.STORE_CLEANED, 11, shown(messages.read_store_refusal),
-        f"nobody was told to clean so far, {POINTER} is above {POINTER - 1}: ask for the bound, and clean",
+        f"clean bound {POINTER} is above the highest issued, {POINTER - 1}: call clean_bound() and clean again",
     ),
     "pruning reply": (
         24, 12, pruning,
@@ -105,7 +105,7 @@ REPLIES: dict[str, tuple[int, int, Callable[[Reader], Any], Any]] = {
 
 
 class Page(unittest.TestCase):
-    def test_every_example_is_known_here(self) -> None:
+    def test_every_example_is_covered(self) -> None:
         self.assertEqual(set(EXAMPLES), {*REQUESTS, *REPLIES})
 
     def test_requests_are_written_as_on_the_page(self) -> None:
@@ -122,11 +122,11 @@ class Page(unittest.TestCase):
                 self.assertEqual(read(reader), expected)
                 reader.end()
 
-    def test_the_table_of_errors_is_the_pages(self) -> None:
+    def test_error_codes_match_the_page(self) -> None:
         rows = re.findall(r"^\| (\d+) \| (\w+) \|", PAGE.partition("\n## Errors")[2], re.MULTILINE)
         self.assertEqual([(int(code), name) for code, name in rows], [(code, row.name) for code, row in errors.CODES.items()])
 
-    def test_the_hashes_and_digests_in_its_text_are_right(self) -> None:
+    def test_hashes_and_digests_match_the_page(self) -> None:
         hashes = re.findall(r"`([0-9a-f]{16})`", PAGE)
         snapshot = Snapshot()
         content = b"\x07" + varint(2000) + varint(14)  # Flags, read pointer, commit number.
@@ -146,13 +146,13 @@ class Bytes(unittest.TestCase):
         replies = [reply for byte in data for reply in frames.feed(bytes((byte,)))]
         self.assertEqual(replies, [(0x88, 7, b"first, last"), (0x8D, 8, b"")])
 
-    def test_another_reply_between_the_parts_of_one_is_refused(self) -> None:
+    def test_interleaved_replies_are_refused(self) -> None:
         more = bytearray(frame(0x88, 7, b"first"))
         more[5] = 1
         with self.assertRaises(errors.ProtocolError):
             Frames().feed(bytes(more) + frame(0x88, 8, b"other"))
 
-    def test_a_body_that_ends_early_is_refused_wherever_it_does(self) -> None:
+    def test_body_truncated_at_any_byte_is_refused(self) -> None:
         for name, (_, _, read, _) in REPLIES.items():
             [reply] = Frames().feed(EXAMPLES[name])
             if name != "hot ids reply, one":
@@ -161,7 +161,7 @@ class Bytes(unittest.TestCase):
                 with self.subTest(name, end=end), self.assertRaises(errors.ProtocolError):
                     read(Reader(reply.body[:end]))
 
-    def test_a_difference_from_another_base_is_no_snapshot(self) -> None:
+    def test_delta_from_the_wrong_base_is_refused(self) -> None:
         [reply] = Frames().feed(EXAMPLES["begin reply, difference"])
         for base in (None, Snapshot(BOOT, 40)):
             with self.assertRaises(Mismatch):

@@ -1,4 +1,4 @@
-"""The client against a real server, which is killed, and against a wire that is cut."""
+"""The client against a real server, including server crashes and lost connections."""
 
 import asyncio
 import contextlib
@@ -20,11 +20,11 @@ from seriatim.messages import Begin, Op
 from seriatim.snapshot import PointerSet
 from seriatim.wire import Frame, Reader, u64
 
-from .server import BINARY, Server, Wire
+from .server import BINARY, Proxy, Server
 
 
 class Versions:
-    """A store without transactions: it keeps every version of a key, and leaves to its readers which one they see."""
+    """A multi-version store without transactions; readers choose the visible version."""
 
     def __init__(self) -> None:
         self.versions: dict[str, list[tuple[int, int]]] = {}
@@ -44,7 +44,7 @@ def add(store: Versions, tx: Any) -> None:
 
 
 def once(op: Op, instead: Optional[bool] = False) -> Any:
-    """Cuts the wire at the first reply to such a request, or has it lost."""
+    """A proxy filter for the first reply to `op`: disconnects, or drops the reply if `instead` is None."""
     cut: list[Frame] = []
 
     def passes(reply: Frame) -> Optional[bool]:
@@ -71,7 +71,7 @@ class WithServer(unittest.TestCase):
 
 
 class Transactions(WithServer):
-    def test_a_commit_is_seen_by_who_begins_after_it(self) -> None:
+    def test_commit_is_visible_to_later_transactions(self) -> None:
         client = self.connect()
         with client.transaction() as before, client.transaction() as tx:
             tx.write(b"alice")
@@ -85,7 +85,7 @@ class Transactions(WithServer):
             self.assertTrue(after.is_visible(written))
         self.assertTrue(client.snapshot().is_visible(written))
 
-    def test_a_block_that_raises_leaves_nothing_to_be_seen(self) -> None:
+    def test_exception_in_a_block_aborts_or_invalidates(self) -> None:
         client = self.connect()
 
         def ends(prepare: Any, **options: Any) -> State:
@@ -101,7 +101,7 @@ class Transactions(WithServer):
         with self.assertLogs("seriatim"):
             self.assertEqual(ends(lambda tx: (tx.write_pointer, tx.on_rollback(lambda: 1 // 0))), State.INVALID)
 
-    def test_a_conflict_names_key_and_winner_and_the_function_runs_again(self) -> None:
+    def test_conflict_names_key_and_winner_and_is_retried(self) -> None:
         client, runs = self.connect(label="bank"), []
 
         @client.transactional(retries=1)
@@ -121,12 +121,12 @@ class Transactions(WithServer):
         self.assertEqual(pay("alice"), 2)
         self.assertEqual([client.status(tx.write_pointer).state for tx in runs], [State.ABORTED, State.COMMITTED])
 
-    def test_what_had_committed_already_is_not_rolled_back(self) -> None:
+    def test_committed_transaction_is_not_rolled_back(self) -> None:
         undone: list[str] = []
         with seriatim.connect(self.server.address) as client:
             with client.transaction() as tx:
                 tx.on_rollback(lambda: undone.append("a"))
-                # As by a commit whose caller was interrupted before it heard the answer.
+                # Simulates a commit whose caller was interrupted before the reply.
                 csn = client._run(client._session.commit(tx.write_pointer, []))
             self.assertEqual((tx.csn, undone), (csn, []))
 
@@ -159,7 +159,7 @@ class Transactions(WithServer):
             self.assertEqual(store.get(tx, "sum"), 40)
         self.assertEqual(len(store.versions["sum"]), 40)
 
-    def test_the_smaller_questions(self) -> None:
+    def test_timestamps_settle_and_store_requests(self) -> None:
         client = self.connect()
         first, second = client.timestamps(10), client.timestamps(1)
         self.assertLess(first[-1], second[0])
@@ -192,14 +192,14 @@ class Transactions(WithServer):
             if "coins" in names:
                 self.assertEqual([*names["coins"]["alice"].values()], [10])
 
-    def test_another_store_is_not_taken_for_the_expected_one(self) -> None:
+    def test_wrong_sequencer_id_is_refused(self) -> None:
         with self.assertRaises(seriatim.ServerError) as caught:
             self.connect(store=bytes(16))
         self.assertEqual(caught.exception.name, "WrongStore")
 
 
 class Snapshots(WithServer):
-    def test_large_ones_come_whole_and_by_their_differences(self) -> None:
+    def test_large_snapshots_are_equal_in_full_and_by_delta(self) -> None:
         client = self.connect()
 
         def ask(op: Op, body: bytes) -> Reader:
@@ -232,7 +232,7 @@ class Snapshots(WithServer):
             ask(Op.INVALIDATE, b"".join(map(u64, ended)))
         ask(Op.ABORT, b"".join(map(u64, open_)))
 
-    def test_one_that_does_not_match_its_digest_is_asked_for_whole(self) -> None:
+    def test_digest_mismatch_fetches_a_full_snapshot(self) -> None:
         client = self.connect()
         client.snapshot()
         base = client._session._base
@@ -244,8 +244,8 @@ class Snapshots(WithServer):
         self.assertNotIn(256, client.snapshot().in_progress)
 
 
-class Recorded(WithServer):
-    def test_what_is_recorded_is_seen_when_it_is_applied_and_not_before(self) -> None:
+class AtomicBatches(WithServer):
+    def test_batch_is_visible_only_when_fully_applied(self) -> None:
         client = self.connect()
         with client.transaction(deferred=True) as tx:
             tx.write("both")
@@ -258,7 +258,7 @@ class Recorded(WithServer):
         self.assertEqual(client.batch_applied(tx.write_pointer).state, State.COMMITTED)
         self.assertTrue(client.snapshot().is_visible(tx.write_pointer))
 
-    def test_what_somebody_left_is_handed_to_whoever_asks(self) -> None:
+    def test_abandoned_batch_can_be_leased(self) -> None:
         client = self.connect()
         with client.transaction(deferred=True) as tx:
             tx.write("left")
@@ -278,7 +278,7 @@ class Recorded(WithServer):
             tx.record({"left": b"dropped"})
         self.assertEqual(undone, [])
 
-    def test_what_cannot_be_recorded_is_refused_by_name(self) -> None:
+    def test_empty_or_oversized_batch_is_refused(self) -> None:
         client = self.connect()
         for parts in ({}, {"left": bytes(2 << 20)}):
             with self.subTest(parts.keys()), self.assertRaises(seriatim.CommitRefused):
@@ -286,32 +286,32 @@ class Recorded(WithServer):
                     tx.record(parts)
 
 
-class Mishaps(WithServer):
+class Faults(WithServer):
     def cut(self, passes: Any) -> str:
-        wire = Wire(self.server, passes)
-        self.addCleanup(wire.close)
-        return wire.address
+        proxy = Proxy(self.server, passes)
+        self.addCleanup(proxy.close)
+        return proxy.address
 
-    def test_a_commit_whose_reply_is_lost_is_settled_by_the_client(self) -> None:
+    def test_commit_with_a_lost_reply_is_settled(self) -> None:
         client = self.connect(self.cut(once(Op.COMMIT)))
         with client.transaction() as tx:
             tx.write("a")
         self.assertEqual(client.status(tx.write_pointer), (State.COMMITTED, tx.csn, None))
 
-    def test_a_record_whose_reply_is_lost_is_asked_for_again(self) -> None:
+    def test_record_with_a_lost_reply_is_retried(self) -> None:
         client = self.connect(self.cut(once(Op.RECORD)))
         with client.transaction(deferred=True) as tx:
             tx.record({"left": b""})
         self.assertEqual(client.status(tx.write_pointer).state, State.RECORDED)
         client.batch_applied(tx.write_pointer)
 
-    def test_a_connection_that_went_silent_is_given_up_for_a_new_one(self) -> None:
+    def test_silent_connection_is_replaced(self) -> None:
         client = self.connect(self.cut(once(Op.COMMIT, instead=None)), reply_timeout=0.3)
         with client.transaction() as tx:
             tx.write("i")
         self.assertEqual(client.status(tx.write_pointer), (State.COMMITTED, tx.csn, None))
 
-    def test_a_refusal_whose_reply_is_lost_is_one_still(self) -> None:
+    def test_conflict_with_a_lost_reply_reruns_the_function(self) -> None:
         client, runs = self.connect(self.cut(once(Op.COMMIT))), []
         other = self.connect()
 
@@ -325,17 +325,17 @@ class Mishaps(WithServer):
         client.run(change)
         self.assertEqual(len(runs), 2)
 
-    def test_a_begin_whose_reply_is_lost_is_asked_for_again(self) -> None:
+    def test_begin_with_a_lost_reply_is_retried(self) -> None:
         client = self.connect(self.cut(once(Op.BEGIN)))
         with client.transaction() as tx:
             tx.write("c")
         self.assertIsNotNone(tx.csn)
 
-    def test_a_server_that_is_killed_is_found_again(self) -> None:
+    def test_client_reconnects_after_a_server_crash(self) -> None:
         client = self.connect()
         with client.transaction() as open_over_the_kill:
             open_over_the_kill.write("d")
-            with client.transaction() as tx:  # Begins are written with the next end that is waited for.
+            with client.transaction() as tx:  # This commit makes the earlier begin durable.
                 tx.write("e")
             self.server.kill()
             again = threading.Thread(target=self.server.start)
@@ -345,7 +345,7 @@ class Mishaps(WithServer):
         self.assertTrue(client.snapshot().is_visible(open_over_the_kill.write_pointer))
         self.assertTrue(client.snapshot().is_visible(tx.write_pointer))
 
-    def test_an_outcome_that_nobody_can_tell_is_unknown_until_somebody_can(self) -> None:
+    def test_outcome_is_unknown_until_the_server_is_back(self) -> None:
         def passes(reply: Frame) -> bool:
             if reply.op == Op.COMMIT + 0x80:
                 self.server.kill()
@@ -363,7 +363,7 @@ class Mishaps(WithServer):
         self.server.start()
         self.assertEqual(self.connect().settle(caught.exception.pointer).state, State.COMMITTED)
 
-    def test_a_server_that_lost_what_it_acknowledged_is_noticed(self) -> None:
+    def test_loss_of_acknowledged_commits_is_detected(self) -> None:
         client, log = self.connect(), Path(self.server._directory.name, "log")
         client.snapshot()
         self.server.kill()
@@ -385,7 +385,7 @@ class Mishaps(WithServer):
         with self.assertRaises(seriatim.WentBack), client.transaction():
             pass
 
-    def test_a_server_that_says_nothing_holds_nobody_longer_than_the_deadline(self) -> None:
+    def test_call_to_a_silent_server_ends_at_the_deadline(self) -> None:
         with socket.create_server(("127.0.0.1", 0)) as silent:
             address = f"127.0.0.1:{silent.getsockname()[1]}"
             with self.assertRaises(seriatim.Unavailable):
@@ -412,9 +412,9 @@ class Asyncio(WithServer):
 
         asyncio.run(run())
 
-    def test_a_commit_whose_reply_is_lost_is_settled_by_the_client(self) -> None:
+    def test_commit_with_a_lost_reply_is_settled(self) -> None:
         async def run() -> None:
-            async with aio.connect(wire.address) as client:
+            async with aio.connect(proxy.address) as client:
 
                 async def one(key: str) -> int:
                     async with client.transaction() as tx:
@@ -424,11 +424,11 @@ class Asyncio(WithServer):
 
                 self.assertEqual(len(set(await asyncio.gather(*(one(str(n)) for n in range(50))))), 50)
 
-        wire = Wire(self.server, once(Op.COMMIT))
-        self.addCleanup(wire.close)
+        proxy = Proxy(self.server, once(Op.COMMIT))
+        self.addCleanup(proxy.close)
         asyncio.run(run())
 
-    def test_who_gives_up_a_commit_rolls_back_only_what_was_not_committed(self) -> None:
+    def test_cancelled_commit_rolls_back_only_if_uncommitted(self) -> None:
         async def run() -> None:
             async with aio.connect(self.server.address) as client:
                 store, transactions = Versions(), []
@@ -451,7 +451,7 @@ class Asyncio(WithServer):
 
         asyncio.run(run())
 
-    def test_a_begin_answered_in_the_turn_in_which_it_is_cancelled_is_aborted(self) -> None:
+    def test_begin_cancelled_as_its_reply_arrives_is_aborted(self) -> None:
         async def run() -> None:
             async with await aio.connect(self.server.address) as client:
                 link = client._link
@@ -469,11 +469,11 @@ class Asyncio(WithServer):
                 link._deliver = deliver  # type: ignore[method-assign]
                 while (await client.state()).numbers["open"]:
                     await client.ping()
-                self.assertEqual(link._gone, {})
+                self.assertEqual(link._abandoned, {})
 
         asyncio.run(asyncio.wait_for(run(), 10))
 
-    def test_who_gives_up_a_begin_leaves_no_transaction_open(self) -> None:
+    def test_cancelled_begin_leaves_no_transaction_open(self) -> None:
         async def run() -> None:
             async with await aio.connect(self.server.address) as client:
                 begin = asyncio.ensure_future(client.transaction().__aenter__())
@@ -482,15 +482,15 @@ class Asyncio(WithServer):
                 begin.cancel()
                 with self.assertRaises(asyncio.CancelledError):
                     await begin
-                self.assertEqual(len(client._link._gone), 1)  # type: ignore[union-attr]
-                while client._link._gone or (await client.state()).numbers["open"]:  # type: ignore[union-attr]
+                self.assertEqual(len(client._link._abandoned), 1)  # type: ignore[union-attr]
+                while client._link._abandoned or (await client.state()).numbers["open"]:  # type: ignore[union-attr]
                     await client.ping()
 
         asyncio.run(asyncio.wait_for(run(), 10))
 
 
-class Guarded(unittest.TestCase):
-    """A server that asks who comes, and encrypts."""
+class TokensAndTls(unittest.TestCase):
+    """A server with tokens and TLS."""
 
     CERTIFICATES = Path(__file__).parents[3] / "cli/tests/certificates"
 
@@ -536,7 +536,7 @@ class Guarded(unittest.TestCase):
 
         self.assertEqual(asyncio.run(main()), 1)
 
-    def test_strangers_hear_why_at_once(self) -> None:
+    def test_missing_token_or_untrusted_server_fails_at_once(self) -> None:
         with self.assertRaises(seriatim.ServerError) as refused:
             seriatim.connect(self.server.address, tls=self.tls)
         self.assertEqual(refused.exception.name, "Unauthorized")

@@ -14,7 +14,7 @@ from seriatim.link import _RECEIVE, _ready
 from seriatim.messages import Op
 from seriatim.wire import Frame
 
-from .server import Wire
+from .server import Proxy
 from .test_server import WithServer
 
 
@@ -29,9 +29,9 @@ class Timeouts(WithServer):
             hellos += hello
             return hello or hellos > 1 or None
 
-        wire = Wire(self.server, passes)
-        self.addCleanup(wire.close)
-        return wire.address
+        proxy = Proxy(self.server, passes)
+        self.addCleanup(proxy.close)
+        return proxy.address
 
     def setups(self) -> list[dict[str, Any]]:
         return [

@@ -1,4 +1,4 @@
-"""Change ids against reference values: `xxh3.txt` says how to make them again."""
+"""Change IDs against reference values; `xxh3.txt` explains how to regenerate them."""
 
 import unittest
 from pathlib import Path
@@ -17,6 +17,6 @@ class Xxh3(unittest.TestCase):
             with self.subTest(length=length):
                 self.assertEqual(f"{xxh3_64(PATTERN[: int(length)]):016x}", expected)
 
-    def test_text_counts_as_its_utf_8_and_the_faster_module_says_the_same(self) -> None:
+    def test_change_id_matches_xxh3_for_text_and_bytes(self) -> None:
         self.assertEqual(change_id("Käse"), xxh3_64("Käse".encode()))
         self.assertEqual(change_id(bytearray(PATTERN[:300])), xxh3_64(PATTERN[:300]))
