@@ -30,7 +30,7 @@ pub enum ClusterCommand {
     /// Add a member as a learner, which replicates the log but does not vote
     #[command(after_help = "Example: seriatim cluster add 4 --peer d:7602 --client d:7600 --addr a:7600")]
     Add(AddArgs),
-    /// Promote a learner that has caught up to a voter
+    /// Make a learner a voter, once it has caught up
     #[command(after_help = "Example: seriatim cluster promote 4 --addr a:7600")]
     Promote(MemberArgs),
     /// Remove a member permanently; its ID is never reused

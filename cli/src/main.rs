@@ -128,7 +128,7 @@ enum Command {
         after_help = "Examples:\n  seriatim fence                    exit code 1 if a transaction is still open after 60 s\n  seriatim fence --wait-secs 0      count the open transactions without waiting"
     )]
     Fence(fence::FenceArgs),
-    /// List, save and verify images (checkpoints of the sequencer's state)
+    /// List, save and verify images (saved copies of the sequencer's state)
     #[command(
         subcommand,
         after_help = "Examples:\n  seriatim image ls seriatim-data\n  seriatim image dump state.img\n  seriatim image show state.img"

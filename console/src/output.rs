@@ -136,7 +136,7 @@ pub fn chain(error: &dyn Error) -> String {
     let mut cause = error.source();
     while let Some(error) = cause {
         let text = error.to_string();
-        // A transparent error repeats the text of its source.
+        // Transparent errors repeat what stands already.
         if !line.ends_with(&text) {
             line.push_str(": ");
             line.push_str(&text);

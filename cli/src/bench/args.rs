@@ -17,7 +17,7 @@ pub struct LoadArgs {
     /// Number of connections
     #[arg(long, value_name = "N", default_value_t = 16)]
     pub connections: u32,
-    /// Operations in flight per connection; an upper limit with --rate [default: 64, with --rate 16384]
+    /// Operations in flight per connection; an upper limit with --rate [default: 64, or 16384 with --rate]
     #[arg(long, value_name = "N")]
     pub depth: Option<u32>,
     /// Start operations at this fixed rate (open loop); latency counts from the scheduled start [default: closed loop]
@@ -38,7 +38,7 @@ pub struct LoadArgs {
     /// Seconds to measure
     #[arg(long, value_name = "S", default_value = "10", value_parser = seconds)]
     pub secs: Duration,
-    /// Seconds of unmeasured warm-up [default: 1, with --count 0]
+    /// Seconds of unmeasured warm-up [default: 1, or 0 with --count]
     #[arg(long, value_name = "S", value_parser = seconds)]
     pub warmup_secs: Option<Duration>,
     /// Stop after N operations, or after --secs if that is earlier

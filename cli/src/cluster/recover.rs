@@ -45,7 +45,7 @@ pub fn run(args: &RecoverArgs) -> Outcome {
         let commits = found.map_or(0, |survivor| survivor.commits);
         let what = format!(
             "this member would form a new cluster with its {commits} commits; commits that only other members have would be \
-             lost, and those members must never be restarted"
+             lost, and those members must never be restarted on their old data"
         );
         return args.confirm.unless_confirmed(&what, args.output).expect("with --yes the recovery has run");
     };

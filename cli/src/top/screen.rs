@@ -203,7 +203,7 @@ mod tests {
     fn small_terminal_shows_alarms_rates_and_transactions() {
         let before = status(0, &[(Some(400), 0), (None, 0)]);
         let mut after = status(50_000, &[(Some(400), 50_000), (None, 0)]);
-        after.alarms.push(Alarm { what: "the disk has no room".to_owned(), next: "free space".to_owned() });
+        after.alarms.push(Alarm { what: "the disk is full".to_owned(), next: "free space".to_owned() });
         let mut screen = Screen::new("127.0.0.1:7601");
         let old = Oldest {
             tx: "17".to_owned(),
@@ -219,7 +219,7 @@ mod tests {
         for text in [
             "50 k commits/s",
             "commit 400 µs, 400 µs",
-            "the disk has no room; free space",
+            "the disk is full; free space",
             "no answer",
             r"nightly\u{1b}",
             "1 min 5 s",
