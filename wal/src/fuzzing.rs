@@ -18,7 +18,7 @@ use crate::storage::memory::MemoryStorage;
 /// What a start would be refused for.
 pub fn recover(mut storage: MemoryStorage, options: &Options) -> Result<Recovered, OpenError> {
     let (store, listing) = identify(&mut storage, options.store, options.created_ms)?;
-    let (found, suspicions) = recover_from(&mut storage, store, &listing, options, Arc::new(()))?;
+    let (found, suspicions) = recover_from(&mut storage, store, &listing, options, None, Arc::new(()))?;
     suspicions.clear()?;
     Ok(found.recovered)
 }

@@ -224,7 +224,7 @@ impl Inspection {
     /// What a start would be refused for.
     pub fn recover(&mut self) -> Result<Recovered, OpenError> {
         let (found, suspicions) =
-            recover(&mut self.files, self.store, &self.listing, &Options::default(), Arc::new(()))?;
+            recover(&mut self.files, self.store, &self.listing, &Options::default(), None, Arc::new(()))?;
         suspicions.clear()?;
         Ok(found.recovered)
     }

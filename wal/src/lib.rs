@@ -74,6 +74,7 @@ mod record;
 mod recovered;
 mod recovery;
 mod segment;
+mod segment_sizes;
 mod segments;
 mod storage;
 mod tail_check;

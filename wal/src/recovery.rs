@@ -25,7 +25,8 @@ use crate::options::Options;
 use crate::ownership::{io_error, newer, other_store};
 use crate::recovered::{BadImage, Cut, Extent, Image, Recovered};
 use crate::segment::{FirstBlock, Origin, SegmentHeader};
-use crate::storage::{FileBytes, Files, Listing};
+use crate::segment_sizes::SegmentSizes;
+use crate::storage::{FETCH_BYTES, FileBytes, Files, Listing};
 use crate::tail_check::{Suspicion, Suspicions};
 
 /// Where the log ends.
@@ -53,7 +54,7 @@ pub(crate) struct Findings {
     /// How many of the last of them hold no whole group.
     pub hollow: usize,
     /// Segments made ready and not used, in order.
-    pub ready: Vec<u64>,
+    pub ready: Vec<(u64, u64)>,
     /// Files that no one needs.
     pub waste: Vec<FileName>,
     /// Segments that go on far beyond their end, with that end.
@@ -71,7 +72,7 @@ pub(crate) struct Findings {
     /// The segments that were read include one whose writer may have built on a group that the medium lacks.
     pub has_unconfirmed: bool,
     /// The configured length of a segment, or more if the last group needs more.
-    pub segment_bytes: u64,
+    pub sizes: SegmentSizes,
 }
 
 /// Reads a directory. The options tell which of the unused segments are of use. Nothing found may be acted upon before the
@@ -81,6 +82,7 @@ pub(crate) fn recover(
     store: SequencerId,
     listing: &Listing,
     options: &Options,
+    initial_segment_bytes: Option<u64>,
     pin: Arc<()>,
 ) -> Result<(Findings, Suspicions), OpenError> {
     let mut images: Vec<Lsn> = listing
@@ -105,13 +107,14 @@ pub(crate) fn recover(
     }
     let copy_bytes = last_group.as_ref().map_or(0, |(header, _)| BLOCK_BYTES + header.padded_bytes());
     let segment_bytes = options.segment_bytes.max(copy_bytes as u64);
+    let sizes = SegmentSizes::new(initial_segment_bytes, segment_bytes);
     let has_unconfirmed = segments.used.iter().rev().take(extents.len()).any(|header| !header.flags.is_confirmed);
     let mut waste: Vec<FileName> = segments.damaged.iter().map(|id| FileName::Segment(*id)).collect();
     waste.extend(segments.unfinished.iter().map(|copy| FileName::Segment(copy.origin.segment)));
     // A crash may undo the removal of a segment that was begun, and only a later segment can supersede it.
     let last_begun = segments.last_begun().max(begun.unwrap_or(0));
-    let is_ready = |&&(id, bytes): &&(u64, u64)| id > last_begun && bytes == segment_bytes;
-    let (ready, useless): (Vec<_>, Vec<_>) = segments.unused.iter().partition(is_ready);
+    let is_ready = |&&(id, bytes): &&(u64, u64)| id > last_begun && sizes.contains(bytes) && bytes >= copy_bytes as u64;
+    let (ready, useless): (Vec<(u64, u64)>, Vec<_>) = segments.unused.iter().partition(is_ready);
     waste.extend(useless.iter().map(|(id, _)| FileName::Segment(*id)));
     let last_filled = last_group.as_ref().map(|(header, _)| header.segment);
     let hollow = extents.iter().rev().take_while(|extent| Some(extent.origin.segment) != last_filled).count();
@@ -133,7 +136,7 @@ pub(crate) fn recover(
         tail,
         used: segments.used.iter().map(|header| (header.origin.segment, header.first)).collect(),
         hollow,
-        ready: ready.iter().map(|(id, _)| *id).collect(),
+        ready,
         waste,
         overlong: segments.overlong(listing, segment_bytes / 4),
         images,
@@ -142,7 +145,7 @@ pub(crate) fn recover(
         superseded: segments.superseded.iter().map(|header| header.origin.segment).collect(),
         proven,
         has_unconfirmed,
-        segment_bytes,
+        sizes,
     };
     Ok((findings, suspicions))
 }
@@ -400,7 +403,8 @@ impl<'a> Walk<'a> {
         // Ends the write that a killed process may still have under way. It does not prove the last group durable: after a failed
         // sync the kernel takes the pages for clean.
         self.files.sync(name).map_err(io_error(self.files, "sync", name))?;
-        let bytes = Arc::new(self.load(id, u64::MAX)?);
+        let bytes = Arc::new(self.files.load_lazily(name).map_err(io_error(self.files, "read", name))?);
+        fetch_groups(&bytes, header.origin).map_err(io_error(self.files, "read", name))?;
         let (reached, fault) = self.groups(header, &bytes, bytes.len());
         let end = reached as usize;
         if header.flags.is_copy() && end == BLOCK_BYTES {
@@ -581,6 +585,19 @@ pub(crate) fn whole_groups(
 /// Whether a write of this use of the segment left traces at the front of `bytes`.
 fn was_begun(bytes: &[u8], origin: Origin) -> bool {
     bytes.len() >= BLOCK_BYTES && GroupHeader::has_magic(bytes) && u64_at(bytes, 40) == origin.salt
+}
+
+/// Fetches a segment as far as its group headers reach, and one block more. The tail check reads the rest.
+fn fetch_groups(bytes: &FileBytes, origin: Origin) -> io::Result<()> {
+    let (mut offset, mut fetched) = (BLOCK_BYTES, 0);
+    loop {
+        if fetched < offset + BLOCK_BYTES {
+            bytes.fetch(fetched..offset + FETCH_BYTES)?;
+            fetched = offset + FETCH_BYTES;
+        }
+        let Ok(group) = GroupHeader::read(bytes, offset, origin) else { return Ok(()) };
+        offset += group.padded_bytes();
+    }
 }
 
 fn missing(files: &dyn Files, first: Lsn, last: Lsn) -> OpenError {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use crate::field::BLOCK_BYTES;
 use crate::file_name::FileName;
 use crate::lsn::Lsn;
+use crate::segment_sizes::SegmentSizes;
 use crate::storage::{Job, Source, Storage};
 
 /// Where a group goes.
@@ -36,16 +37,21 @@ pub(crate) struct Handover {
 ///
 /// A segment is existing → ready → active → used → spare → ready …, each under a new number; or it is removed.
 pub(crate) struct Segments {
-    bytes: u64,
+    sizes: SegmentSizes,
+    /// Padded bytes of the groups placed in this run.
+    placed_bytes: u64,
+    /// Padded bytes of the group that waits for a segment; 0 if none does.
+    waiting_bytes: u64,
     /// The length of this run's first segment, until it is in use, if there is no space for a whole one.
     short_bytes: Option<u64>,
     ahead: usize,
     active: Option<Active>,
     /// In use with their first records, in order; the active one is the last.
     used: VecDeque<(u64, Lsn)>,
-    ready: VecDeque<u64>,
+    /// Prepared segments and their lengths, in the order of use. The first has length 0 while it is being replaced.
+    ready: VecDeque<(u64, u64)>,
     /// Made ready by an earlier process.
-    existing: VecDeque<u64>,
+    existing: VecDeque<(u64, u64)>,
     /// Needed no more: as many as are in use at most, or as are to be ready.
     spare: VecDeque<u64>,
     preparing: Option<Preparing>,
@@ -76,13 +82,16 @@ struct Active {
 #[derive(Clone, Copy)]
 struct Preparing {
     id: u64,
+    bytes: u64,
     source: Source,
 }
 
 impl Segments {
-    pub(crate) fn new(bytes: u64, ahead: usize, handover: Handover, pin: Arc<()>) -> Segments {
+    pub(crate) fn new(sizes: SegmentSizes, ahead: usize, handover: Handover, pin: Arc<()>) -> Segments {
         Segments {
-            bytes,
+            sizes,
+            placed_bytes: 0,
+            waiting_bytes: 0,
             short_bytes: None,
             ahead,
             active: None,
@@ -107,7 +116,7 @@ impl Segments {
         mut self,
         used: Vec<(u64, Lsn)>,
         hollow: usize,
-        existing: Vec<u64>,
+        existing: Vec<(u64, u64)>,
         next_id: u64,
     ) -> Segments {
         self.used = used.into();
@@ -119,7 +128,13 @@ impl Segments {
 
     /// Room for a group of `padded` bytes that begins with record `first`; `None` if no segment is ready for it.
     pub(crate) fn place(&mut self, padded: u64, first: Lsn, storage: &mut dyn Storage) -> Option<Place> {
-        assert!(BLOCK_BYTES as u64 + padded <= self.bytes, "a group of {padded} bytes fits no segment");
+        assert!(BLOCK_BYTES as u64 + padded <= self.sizes.max, "a group of {padded} bytes fits no segment");
+        if !self.has_place(padded) {
+            self.request(padded, storage);
+            return None;
+        }
+        self.placed_bytes += padded;
+        self.waiting_bytes = 0;
         if !self.fits_active(padded) {
             return self.roll(padded, first, storage);
         }
@@ -129,8 +144,15 @@ impl Segments {
         Some(place)
     }
 
+    /// Makes sure that the next segment will be long enough for a group of `padded` bytes, which has no place yet.
+    pub(crate) fn request(&mut self, padded: u64, storage: &mut dyn Storage) {
+        self.waiting_bytes = padded;
+        self.top_up(storage);
+    }
+
     fn roll(&mut self, padded: u64, first: Lsn, storage: &mut dyn Storage) -> Option<Place> {
-        let id = self.ready.pop_front()?;
+        let (id, bytes) = self.ready.pop_front()?;
+        self.short_bytes = None;
         let sealed = self.active.take();
         if let Some(sealed) = sealed {
             storage.start(Job::Seal { segment: sealed.id, bytes: None });
@@ -139,8 +161,7 @@ impl Segments {
         let continues = sealed.unwrap_or(self.handover.continues);
         let offset = BLOCK_BYTES as u64;
         let salt = storage.random();
-        self.active =
-            Some(Active { id, salt, bytes: self.short_bytes.take().unwrap_or(self.bytes), end: offset + padded });
+        self.active = Some(Active { id, salt, bytes, end: offset + padded });
         self.used.push_back((id, first));
         self.hollow += 1;
         self.top_up(storage);
@@ -150,14 +171,18 @@ impl Segments {
     /// Whether a group of `padded` bytes has a place, or will have one soon as far as is known.
     pub(crate) fn check_room(&self, padded: u64) -> Result<(), Arc<io::Error>> {
         match &self.shortage {
-            Some(error) if self.ready.is_empty() && !self.fits_active(padded) => Err(Arc::clone(error)),
+            Some(error) if !self.has_place(padded) => Err(Arc::clone(error)),
             _ => Ok(()),
         }
     }
 
     /// Whether a group of `padded` bytes can be placed now.
     pub(crate) fn has_place(&self, padded: u64) -> bool {
-        !self.ready.is_empty() || self.fits_active(padded)
+        self.fits_next(padded) || self.fits_active(padded)
+    }
+
+    fn fits_next(&self, padded: u64) -> bool {
+        self.ready.front().is_some_and(|(_, bytes)| BLOCK_BYTES as u64 + padded <= *bytes)
     }
 
     fn fits_active(&self, padded: u64) -> bool {
@@ -179,16 +204,25 @@ impl Segments {
     /// Lets go of what is not needed, and has one segment made ready if there are too few and none is being made.
     pub(crate) fn top_up(&mut self, storage: &mut dyn Storage) {
         self.release(storage);
-        if self.preparing.is_some() || self.ready.len() >= self.ahead {
+        let is_urgent = !self.fits_next(self.waiting_bytes);
+        if self.preparing.is_some() || (self.ready.len() >= self.ahead && !is_urgent) {
             return;
         }
+        let usual_bytes = self.sizes.after(self.placed_bytes + self.waiting_bytes);
+        let mut bytes = self.short_bytes.filter(|_| is_urgent).unwrap_or(usual_bytes);
         let next = |segments: &mut Segments| {
             segments.failed.take().unwrap_or_else(|| {
                 segments.next_id += 1;
                 segments.next_id - 1
             })
         };
-        let (id, source) = if let Some(id) = self.existing.pop_front() {
+        let (id, source) = if is_urgent && let Some((id, usable_bytes)) = self.ready.front_mut() {
+            // Too short for the waiting group. It is replaced and not skipped, because recovery looks for a torn first
+            // write only in the next unused file. Even a failed attempt may unlink the old file, so that is never used.
+            *usable_bytes = 0;
+            (*id, Source::New)
+        } else if let Some((id, found_bytes)) = self.existing.pop_front() {
+            bytes = found_bytes;
             (id, Source::Existing)
         } else if !self.is_pinned()
             && let Some(spare) = self.spare.pop_front()
@@ -197,9 +231,8 @@ impl Segments {
         } else {
             (next(self), Source::New)
         };
-        self.preparing = Some(Preparing { id, source });
-        let (is_urgent, again) = (self.ready.is_empty(), self.shortage.is_some());
-        let bytes = self.short_bytes.filter(|_| self.ready.is_empty()).unwrap_or(self.bytes);
+        self.preparing = Some(Preparing { id, bytes, source });
+        let again = self.shortage.is_some();
         storage.start(Job::Prepare { segment: id, bytes, source, is_urgent, again });
     }
 
@@ -207,14 +240,19 @@ impl Segments {
     pub(crate) fn on_prepared(&mut self, segment: u64, result: io::Result<()>, storage: &mut dyn Storage) {
         let preparing = self.preparing.take().expect("a segment that was asked for");
         assert_eq!(preparing.id, segment, "the segment that was asked for");
+        let replaced = self.ready.front_mut().filter(|(id, _)| *id == segment);
         match result {
             Ok(()) => {
-                self.ready.push_back(segment);
+                match replaced {
+                    Some((_, bytes)) => *bytes = preparing.bytes,
+                    None => self.ready.push_back((segment, preparing.bytes)),
+                }
                 self.shortage.take_if(|_| self.short_bytes.is_none());
             }
             // A file that was there already is of no use then; the next one is made anew. Removing it gives its room back,
             // should that have been the matter.
             Err(error) => match preparing.source {
+                Source::New if replaced.is_some() => self.shortage = Some(Arc::new(error)),
                 Source::New => {
                     self.failed = Some(segment);
                     self.shortage = Some(Arc::new(error));
@@ -268,7 +306,7 @@ impl Segments {
     /// Makes the next segment only `bytes` long; the caller places a group in it as soon as it is ready. False if that saves
     /// nothing or was tried.
     pub(crate) fn shorten_next(&mut self, bytes: u64) -> bool {
-        bytes < self.bytes && self.short_bytes.replace(bytes).is_none()
+        bytes < self.sizes.after(self.waiting_bytes) && self.short_bytes.replace(bytes).is_none()
     }
 
     pub(crate) fn is_preparing(&self) -> bool {

@@ -117,6 +117,13 @@ pub trait Storage: Files + Send {
         self.is_durable()
     }
 
+    /// The length of a run's first segments, if segments are to grow with use up to [`crate::Options::segment_bytes`].
+    /// The log may then ask [`Job::Prepare`] to replace an unused segment atomically with a longer one. Default: `None`,
+    /// all segments have the full length.
+    fn initial_segment_bytes(&self) -> Option<u64> {
+        None
+    }
+
     /// Which way [`Storage::open_writer`] chose, for the operator.
     fn write_path(&self) -> String;
 
@@ -218,6 +225,10 @@ impl<S: Storage + ?Sized> Storage for Box<S> {
         (**self).lacks_reserve()
     }
 
+    fn initial_segment_bytes(&self) -> Option<u64> {
+        (**self).initial_segment_bytes()
+    }
+
     fn write_path(&self) -> String {
         (**self).write_path()
     }
@@ -272,6 +283,9 @@ impl Listing {
     }
 }
 
+/// Bytes of a lazily loaded file that recovery fetches at a time.
+pub(crate) const FETCH_BYTES: usize = 2 << 20;
+
 /// The bytes of a file.
 pub struct FileBytes(pub(crate) Bytes);
 
@@ -283,11 +297,20 @@ pub(crate) enum Bytes {
 }
 
 impl FileBytes {
-    /// Reads the pages that [`Files::load_lazily`] left unread.
-    pub(crate) fn fetch(&self) -> io::Result<()> {
+    /// Reads the pages of `range` that [`Files::load_lazily`] left unread. The range may extend past the end.
+    pub(crate) fn fetch(&self, range: Range<usize>) -> io::Result<()> {
         match &self.0 {
-            Bytes::Lazy(map, file) => reading::populate(map, file),
-            Bytes::Owned(_) | Bytes::Mapped(_) => Ok(()),
+            Bytes::Lazy(map, file) if range.start < map.len() => {
+                reading::populate(map, file, range.start..range.end.min(map.len()))
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Takes fetched pages out of this process's resident memory. They stay readable.
+    pub(crate) fn release(&self, range: Range<usize>) {
+        if let Bytes::Lazy(map, _) = &self.0 {
+            directory::release_pages(map, range);
         }
     }
 }

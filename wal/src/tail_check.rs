@@ -11,7 +11,7 @@ use crate::field::BLOCK_BYTES;
 use crate::group::{Fault, GroupHeader};
 use crate::identity::SequencerId;
 use crate::segment::Origin;
-use crate::storage::FileBytes;
+use crate::storage::{FETCH_BYTES, FileBytes};
 
 /// Bytes that may hold a group which proves that a place before them is damaged.
 pub(crate) struct Suspicion {
@@ -59,20 +59,27 @@ impl Suspicion {
     }
 
     fn clear(self) -> Result<(), OpenError> {
-        self.bytes.fetch().map_err(|source| OpenError::Io { action: "read", file: self.file.clone(), source })?;
         let is_proof = |at: usize| match self.group {
             Wanted::Of(origin) => GroupHeader::is_successor(&self.bytes, at, origin, self.from),
             Wanted::OfSegment(store, segment) => GroupHeader::salt_at(&self.bytes, at).is_some_and(|salt| {
                 GroupHeader::is_successor(&self.bytes, at, Origin { store, segment, salt }, self.from)
             }),
         };
-        match (self.from..self.bytes.len()).step_by(BLOCK_BYTES).find(|at| is_proof(*at)) {
-            Some(found) => {
+        for start in (self.from..self.bytes.len()).step_by(FETCH_BYTES) {
+            let part = start..self.bytes.len().min(start + FETCH_BYTES);
+            self.bytes.fetch(part.clone()).map_err(|source| OpenError::Io {
+                action: "read",
+                file: self.file.clone(),
+                source,
+            })?;
+            if let Some(found) = part.clone().step_by(BLOCK_BYTES).find(|at| is_proof(*at)) {
                 let successor = Some(Successor { file: self.file.clone(), offset: found as u64 });
-                Err(OpenError::Corrupt { file: self.file, offset: self.offset, fault: self.fault, successor })
+                return Err(OpenError::Corrupt { file: self.file, offset: self.offset, fault: self.fault, successor });
             }
-            None => Ok(()),
+            // From the beginning, since a page fault also maps pages before its address.
+            self.bytes.release(self.from..part.end);
         }
+        Ok(())
     }
 }
 

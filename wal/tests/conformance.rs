@@ -85,6 +85,7 @@ macro_rules! cases {
 suite! {
     memory: in_memory();
     disk: on_disk(|path| DiskStorage::new(path, DiskOptions::default()));
+    growing_disk: on_disk(|path| DiskStorage::growing(path, DiskOptions::default()));
     uring_direct: on_disk(|path| disk(path, Engine::Uring, SyncMode::Direct));
     uring_buffered: on_disk(|path| disk(path, Engine::Uring, SyncMode::Buffered));
     thread_direct: on_disk(|path| disk(path, Engine::Thread, SyncMode::Direct));

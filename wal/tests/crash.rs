@@ -19,9 +19,14 @@ fn storage(role: &str, directory: &Path) -> Box<dyn Storage> {
         "lossy" | "lossy and early" => DiskStorage::lossy(directory, Duration::from_millis(1)),
         "lossy and stuck" => DiskStorage::lossy(directory, Duration::from_secs(3600)),
         "uring" => DiskStorage::new(directory, options(Engine::Uring)),
+        "growing" => DiskStorage::growing(directory, DiskOptions::default()),
         "thread" => DiskStorage::new(directory, options(Engine::Thread)),
         _ => DiskStorage::new(directory, DiskOptions::default()),
     })
+}
+
+fn options(role: &str) -> Options {
+    if role == "growing" { Options::default() } else { small() }
 }
 
 /// The record that each number stands for.
@@ -36,12 +41,14 @@ fn child_of_these_tests() {
     if role == "io_uring denied" {
         deny_io_uring();
     }
-    let (mut log, recovered) = Log::open(storage(&role, Path::new(&directory)), small()).unwrap();
+    let (mut log, recovered) = Log::open(storage(&role, Path::new(&directory)), options(&role)).unwrap();
     let mut last = recovered.durable.0;
     drop(recovered);
     say(&log.write_path());
     loop {
-        for _ in 0..1 + last % 5 {
+        // 400 records are more than the first segments of a growing log can hold.
+        let records = if role == "growing" && log.stats().groups % 30 == 9 { 400 } else { 1 + last % 5 };
+        for _ in 0..records {
             last += 1;
             log.append(1, &record(last)).unwrap();
         }
@@ -112,7 +119,7 @@ impl Running {
 
 /// Opens what a killed child left, and says how many records are there; all of them must be right.
 fn found(role: &str, directory: &Path) -> u64 {
-    let (_, recovered) = Writer::open(storage(role, directory), small());
+    let (_, recovered) = Writer::open(storage(role, directory), options(role));
     let covered = recovered.image.as_ref().map_or(0, |image| image.covers.0);
     if let Some(image) = &recovered.image {
         assert_eq!(image.bytes(), record(covered));
@@ -145,6 +152,11 @@ fn what_was_claimed_survives_kill_by_uring() {
 #[test]
 fn what_was_claimed_survives_kill_by_thread() {
     killed_again_and_again("thread");
+}
+
+#[test]
+fn durable_records_survive_kill_while_the_log_grows() {
+    killed_again_and_again("growing");
 }
 
 #[test]

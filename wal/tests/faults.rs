@@ -27,9 +27,15 @@ pub struct Faults {
     /// Operations of any kind until one fails; 0 for never.
     fails_at: AtomicU64,
     operations: AtomicU64,
+    initial_segment_bytes: Option<u64>,
 }
 
 impl Faults {
+    /// No faults yet, and segments that grow from two blocks.
+    pub fn growing() -> Faults {
+        Faults { initial_segment_bytes: Some(8 << 10), ..Faults::default() }
+    }
+
     /// An operation, which may be the one that fails.
     fn operation(&self) -> io::Result<()> {
         let number = self.operations.fetch_add(1, Ordering::Relaxed) + 1;
@@ -112,6 +118,10 @@ impl Storage for Faulty {
 
     fn retry_write(&mut self) -> bool {
         true
+    }
+
+    fn initial_segment_bytes(&self) -> Option<u64> {
+        self.faults.initial_segment_bytes
     }
 
     fn write_path(&self) -> String {
@@ -464,9 +474,18 @@ fn live(log: &mut Log<Box<dyn Storage>>, appended: &mut Vec<(u8, Vec<u8>)>, dura
 /// anew, or the log is poisoned. What was acknowledged is there afterwards.
 #[test]
 fn any_operation_may_fail_and_nothing_acknowledged_is_lost() {
+    fail_each_operation(Faults::default);
+}
+
+#[test]
+fn any_failure_in_a_growing_log_loses_no_durable_record() {
+    fail_each_operation(Faults::growing);
+}
+
+fn fail_each_operation(faults: fn() -> Faults) {
     let (mut refused, mut poisoned) = (0, 0);
     for fails_at in 1..=160 {
-        let (storage, faults) = (MemoryStorage::new(), Arc::new(Faults::default()));
+        let (storage, faults) = (MemoryStorage::new(), Arc::new(faults()));
         storage.assume_page_cache();
         faults.fails_at.store(fails_at, Ordering::Relaxed);
         let (mut appended, mut durable) = (Vec::new(), 0);

@@ -7,6 +7,7 @@ mod crash;
 mod damage;
 mod directory;
 mod faults;
+mod growth;
 mod page_cache;
 mod restarts;
 mod torn;

@@ -1,7 +1,7 @@
-//! Permissions of the directories that this crate creates.
+//! Permissions and size of the directories that this crate creates.
 
 use std::fs::{self, Permissions};
-use std::os::unix::fs::PermissionsExt;
+use std::os::unix::fs::{MetadataExt, PermissionsExt};
 
 use seriatim_kv::{Db, Durability, FjallStore};
 
@@ -14,4 +14,22 @@ fn new_directories_are_private_and_existing_ones_unchanged() {
     let mode = |name| fs::metadata(root.path().join(name)).unwrap().permissions().mode() & 0o777;
     assert_eq!(["a", "a/db", "a/db/store", "b", "b/rows"].map(mode), [0o700; 5]);
     assert_eq!(mode("."), 0o750);
+}
+
+#[test]
+fn small_database_stays_below_5_mb_over_restarts() {
+    let root = tempfile::tempdir().unwrap();
+    for run in 0..4u8 {
+        let db = Db::open(&root).unwrap();
+        let table = db.table("runs");
+        assert_eq!(db.run(|tx| tx.get(&table, b"last")).unwrap(), run.checked_sub(1).map(|last| vec![last]));
+        db.run(|tx| tx.put(&table, b"last", &[run])).unwrap();
+        drop(db);
+        let (mut paths, mut bytes) = (vec![root.path().to_owned()], 0);
+        while let Some(path) = paths.pop() {
+            bytes += path.metadata().unwrap().blocks() * 512;
+            paths.extend(fs::read_dir(path).into_iter().flatten().map(|entry| entry.unwrap().path()));
+        }
+        assert!(bytes <= 5_000_000, "run {run}: {bytes} bytes allocated");
+    }
 }

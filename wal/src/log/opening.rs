@@ -58,7 +58,9 @@ impl<S: Storage> Log<S> {
         options.check()?;
         let (store, listing) = identify(&mut storage, options.store, options.created_ms)?;
         let pin = Arc::new(());
-        let (mut findings, suspicions) = recover(&mut storage, store, &listing, &options, Arc::clone(&pin))?;
+        let initial_bytes = storage.initial_segment_bytes();
+        let (mut findings, suspicions) =
+            recover(&mut storage, store, &listing, &options, initial_bytes, Arc::clone(&pin))?;
         let replayed = thread::scope(|scope| {
             let looking = scope.spawn(|| suspicions.clear());
             let replayed = replay(&findings.recovered);
@@ -77,7 +79,7 @@ impl<S: Storage> Log<S> {
             images,
             next_segment,
             backlog,
-            segment_bytes,
+            sizes,
             ..
         } = findings;
         for file in waste {
@@ -92,7 +94,7 @@ impl<S: Storage> Log<S> {
         let [open, other]: [Buffer; 2] = buffers
             .and_then(|buffers| buffers.try_into().map_err(|_| io::ErrorKind::OutOfMemory.into()))
             .map_err(|source| OpenError::Io { action: "open the writer of", file: storage.directory(), source })?;
-        let segments = Segments::new(segment_bytes, options.segments_ahead, handover, pin);
+        let segments = Segments::new(sizes, options.segments_ahead, handover, pin);
         let durable = recovered.durable;
         let mut log = Log {
             segments: segments.with_found(used, hollow, ready, next_segment),
@@ -118,6 +120,7 @@ impl<S: Storage> Log<S> {
             stats: Stats::default(),
         };
         log.cover();
+        log.segments.request(copy_bytes.saturating_sub(BLOCK_BYTES) as u64, &mut log.storage);
         log.await_segment(in_doubt.map(|_| copy_bytes as u64 + SHORT_SEGMENT_SPARE_BYTES));
         if !log.segments.has_place(0) && (in_doubt.is_some() || log.segment_failure().is_some()) {
             let source = log.segments.shortage().map_or_else(|| io::ErrorKind::WouldBlock.into(), unshared);
@@ -132,7 +135,6 @@ impl<S: Storage> Log<S> {
     /// Waits until a segment is ready or none can be made. On a full disk it removes needless segments, and then tries one of
     /// `short_bytes`.
     fn await_segment(&mut self, short_bytes: Option<u64>) {
-        self.segments.top_up(&mut self.storage);
         while self.take_finished(Wait::Yes) {
             let segments = &mut self.segments;
             let goes_on = match segments.shortage() {

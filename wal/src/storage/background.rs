@@ -170,7 +170,12 @@ impl Worker {
                 })?);
             }
             Source::Recycle(old) => self.recycle(FileName::Segment(old), name, bytes, sync_bytes)?,
-            Source::Existing => self.check_unused(name)?,
+            Source::Existing => {
+                self.check_unused(name)?;
+                // Unused segments before this one may just have been removed. If a crash brought one back, recovery
+                // would look for a torn first write in the wrong file.
+                sync_directory(&self.directory)?;
+            }
         }
         let file = OpenOptions::new().read(true).write(true).custom_flags(open_flags).open(self.path(name))?;
         let found = file.metadata()?.len();

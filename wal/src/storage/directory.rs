@@ -3,6 +3,7 @@
 
 use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, Write};
+use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
@@ -132,7 +133,7 @@ impl Directory {
     /// See [`crate::Storage::load`].
     pub(crate) fn load(&self, file: FileName, bytes_max: u64) -> io::Result<FileBytes> {
         let bytes = self.load_lazily(file, bytes_max)?;
-        bytes.fetch()?;
+        bytes.fetch(0..bytes.len())?;
         Ok(match bytes.0 {
             // A long log would otherwise hold a descriptor for each segment.
             Bytes::Lazy(map, _) => FileBytes(Bytes::Mapped(map)),
@@ -178,6 +179,14 @@ impl Directory {
         let made = make_file(&self.path, file, |out| out.write_all(content));
         made.map(|_| ())
     }
+}
+
+/// Unmaps the pages of `range` in a mapping of [`Directory::load_lazily`]. A failure only costs memory.
+pub(crate) fn release_pages(map: &Mmap, range: Range<usize>) {
+    assert!(range.end <= map.len(), "the range is inside the mapping");
+    // SAFETY: the mapping is shared and read-only, so it has no private pages to lose. The next access maps the same
+    // page of the file again, as after an eviction.
+    let _ = unsafe { map.unchecked_advise_range(memmap2::UncheckedAdvice::DontNeed, range.start, range.len()) };
 }
 
 /// The file is read once, from front to end.

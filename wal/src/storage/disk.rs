@@ -8,16 +8,24 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use rustix::fs::{OFlags, fcntl_setfl};
+
 use crate::file_name::FileName;
 use crate::storage::background::{Done, Helper, RETRY};
 use crate::storage::directory::Directory;
 use crate::storage::file_system::FileSystem;
 use crate::storage::log_thread::LogThread;
-use crate::storage::probe::{OpenWriter, faster_sync, open_flags};
+use crate::storage::probe::{DeferredProbe, OpenWriter, faster_sync, open_flags};
 use crate::storage::reserve::Reserve;
 use crate::storage::wake::Wake;
 use crate::storage::writer::{Sync, Writer};
 use crate::storage::{Buffer, FileBytes, Files, Finished, Job, Listing, LockError, SegmentWrite, Storage, Wait};
+
+/// See [`DiskStorage::growing`].
+const INITIAL_SEGMENT_BYTES: u64 = 256 << 10;
+
+/// The reserve of a growing log, as a multiple of its longest segment: two groups, and the file system's metadata.
+const RESERVE_SEGMENTS: u64 = 8;
 
 /// Who carries groups to the disk.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
@@ -59,14 +67,19 @@ pub struct DiskStorage {
     writer: Option<Writer>,
     /// Takes the place of `writer` while a write is tried again.
     retrying: Option<Writer>,
+    probe: Option<DeferredProbe>,
     reserve: Option<Reserve>,
+    reserve_bytes_max: u64,
     helper: Option<Helper>,
     /// Segments that are ready or being written.
     open: HashMap<u64, Arc<File>>,
     wake: Option<Wake>,
     kind: Kind,
+    is_growing: bool,
     sync: Sync,
-    write_path: String,
+    /// The engine, and how `sync` was chosen, as text for the operator.
+    engine_name: String,
+    sync_reason: String,
     directory: Directory,
     /// See [`FileSystem::admit`].
     network_lock: Option<File>,
@@ -83,6 +96,17 @@ impl DiskStorage {
         DiskStorage::of_kind(directory.as_ref(), Kind::Lasting(options))
     }
 
+    /// Like [`DiskStorage::new`] and equally durable, but quick to open and small at first: for embedded use.
+    ///
+    /// Segments start at 256 KiB and grow with the bytes written. With [`SyncMode::Probe`], writes are buffered and
+    /// synced until a background probe, started by the 32nd write, has a result.
+    ///
+    /// Less disk space is allocated ahead. A group that is larger than the next segment waits until a longer one is
+    /// prepared, which on a full disk means until space is freed.
+    pub fn growing(directory: impl AsRef<Path>, options: DiskOptions) -> DiskStorage {
+        DiskStorage { is_growing: true, ..DiskStorage::new(directory, options) }
+    }
+
     /// Storage whose writes stay in the process until their sync is over, `sync_delay` (2 ms is like a disk) after they
     /// began, and come to the file only then. So killing the process loses what a power cut would lose, and a reply that
     /// left before its sync is caught. Nothing is made safe from a real power cut. Dropping it is a crash too.
@@ -94,13 +118,17 @@ impl DiskStorage {
         DiskStorage {
             writer: None,
             retrying: None,
+            probe: None,
             reserve: None,
+            reserve_bytes_max: 0,
             helper: None,
             open: HashMap::new(),
             wake: None,
             kind,
+            is_growing: false,
             sync: Sync::Buffered,
-            write_path: String::new(),
+            engine_name: String::new(),
+            sync_reason: String::new(),
             directory: Directory::new(directory),
             network_lock: None,
         }
@@ -113,16 +141,11 @@ impl DiskStorage {
         Ok(())
     }
 
-    fn choose_writer(&self, buffers: &[Buffer], wake: Wake) -> io::Result<(Writer, Sync, String)> {
+    fn choose_writer(&mut self, buffers: &[Buffer], wake: Wake) -> io::Result<Writer> {
         let options = match self.kind {
             Kind::Lasting(options) => options,
-            Kind::Lossy(delay) => {
-                let writer = Writer::Thread(LogThread::lossy(delay, wake)?);
-                return Ok((writer, Sync::Buffered, format!("lossy, reaches the file after {delay:?}")));
-            }
+            Kind::Lossy(delay) => return LogThread::lossy(delay, wake).map(Writer::Thread),
         };
-        let by_uring = |sync, buffers: &[Buffer], wake| Writer::uring(sync, buffers, wake);
-        let by_thread = |sync, _: &[Buffer], wake| Writer::thread(sync, wake);
         let denied = match options.engine {
             Engine::Thread => Some(String::new()),
             Engine::Uring => None,
@@ -131,17 +154,49 @@ impl DiskStorage {
                 tried.err().map(|error| format!(", since io_uring is denied ({error})"))
             }
         };
-        let (name, open): (_, OpenWriter<'_>) = match &denied {
-            None => ("io_uring".to_string(), &by_uring),
-            Some(why) => (format!("a log thread{why}"), &by_thread),
+        let (name, open): (_, OpenWriter) = match &denied {
+            None => ("io_uring".to_string(), Writer::uring),
+            Some(why) => (format!("a log thread{why}"), |sync, _, wake| Writer::thread(sync, wake)),
         };
-        let (sync, how) = match options.sync {
+        self.engine_name = name;
+        (self.sync, self.sync_reason) = match options.sync {
+            SyncMode::Probe if self.is_growing => {
+                self.probe = Some(DeferredProbe::new(open));
+                (Sync::Buffered, "not probed yet".into())
+            }
             SyncMode::Probe => faster_sync(self.directory.path(), open)?,
             SyncMode::Direct => (Sync::Direct, "as set".into()),
             SyncMode::Buffered => (Sync::Buffered, "as set".into()),
         };
-        let writer = open(sync, buffers, wake)?;
-        Ok((writer, sync, format!("{name}, {} ({how})", sync.name())))
+        open(self.sync, buffers, wake)
+    }
+
+    /// Switches to the sync method that a deferred probe has found. Called between two writes: all earlier ones are
+    /// synced, so a direct write never meets a dirty page. If anything fails, the log keeps its method.
+    fn advance_probe(&mut self) {
+        let Some(probed) = self.probe.as_mut().and_then(|probe| probe.on_write(self.directory.path())) else { return };
+        self.probe = None;
+        let (writer, wake) = (self.writer.as_mut().expect(TOO_EARLY), self.wake.clone().expect(TOO_EARLY));
+        (self.sync, self.sync_reason) = probed
+            .and_then(|(sync, reason)| writer.set_sync(sync, wake).map(|()| (sync, reason)))
+            .unwrap_or_else(|error| (self.sync, format!("not probed: {error}")));
+        self.open.values().for_each(|file| self.apply_sync(file));
+    }
+
+    /// Sets `O_DIRECT` on an open segment if a deferred probe may have chosen it.
+    fn apply_sync(&self, segment: &File) {
+        if self.is_growing && self.sync == Sync::Direct {
+            // A failure only costs speed: `RWF_DSYNC` makes a write durable without `O_DIRECT` too.
+            let _ = fcntl_setfl(segment, OFlags::DIRECT);
+        }
+    }
+
+    fn reserve_bytes(&self, segment_bytes: u64) -> u64 {
+        if self.is_growing {
+            self.reserve_bytes_max.min(RESERVE_SEGMENTS * segment_bytes)
+        } else {
+            self.reserve_bytes_max
+        }
     }
 }
 
@@ -203,14 +258,13 @@ impl Storage for DiskStorage {
     fn open_writer(&mut self, count: usize, bytes: usize) -> io::Result<Vec<Buffer>> {
         let buffers = (0..count).map(|index| Buffer::new(index, bytes)).collect::<io::Result<Vec<_>>>()?;
         let wake = self.wake.clone().expect(TOO_EARLY);
-        let (writer, sync, write_path) = self.choose_writer(&buffers, wake.clone())?;
+        let writer = self.choose_writer(&buffers, wake.clone())?;
         if FileSystem::of(self.directory.path()) == FileSystem::MayCopyOnWrite {
             // Enough for the group in flight and the open one.
-            self.reserve = Reserve::new(self.directory.path(), (count * bytes) as u64, wake)?;
+            self.reserve_bytes_max = (count * bytes) as u64;
+            self.reserve = Reserve::new(self.directory.path(), self.reserve_bytes(INITIAL_SEGMENT_BYTES), wake)?;
         }
         self.writer = Some(writer);
-        self.sync = sync;
-        self.write_path = write_path;
         Ok(buffers)
     }
 
@@ -218,11 +272,20 @@ impl Storage for DiskStorage {
         matches!(self.kind, Kind::Lasting(_))
     }
 
+    fn initial_segment_bytes(&self) -> Option<u64> {
+        self.is_growing.then_some(INITIAL_SEGMENT_BYTES)
+    }
+
     fn write_path(&self) -> String {
-        self.write_path.clone()
+        match self.kind {
+            _ if self.writer.is_none() => String::new(),
+            Kind::Lasting(_) => format!("{}, {} ({})", self.engine_name, self.sync.name(), self.sync_reason),
+            Kind::Lossy(delay) => format!("lossy, reaches the file after {delay:?}"),
+        }
     }
 
     fn write(&mut self, write: SegmentWrite) {
+        self.advance_probe();
         let file = self.open.get(&write.segment).expect("a segment that was made ready");
         self.writer.as_mut().expect(TOO_EARLY).write(Arc::clone(file), write);
     }
@@ -254,6 +317,9 @@ impl Storage for DiskStorage {
     }
 
     fn start(&mut self, job: Job) {
+        if let (Job::Prepare { bytes, again: false, .. }, Some(reserve)) = (&job, &self.reserve) {
+            reserve.grow(self.reserve_bytes(*bytes));
+        }
         if let Job::Seal { segment, .. } = job {
             self.open.remove(&segment);
         }
@@ -265,6 +331,8 @@ impl Storage for DiskStorage {
             Done::Other(finished) => Some(finished),
             Done::Prepared(segment, result) => {
                 let result = result.map(|file| {
+                    // The job may have started before the probe ended.
+                    self.apply_sync(&file);
                     self.open.insert(segment, Arc::new(file));
                 });
                 Some(Finished::Prepared { segment, result })

@@ -8,6 +8,8 @@ use std::io;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::Path;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
 use crate::field::BLOCK_BYTES;
@@ -25,14 +27,62 @@ const NO_ROOM: &str = "not probed: no room for the probe";
 const ROUNDS: usize = 3;
 const WRITES_PER_ROUND: usize = 8;
 
+/// The write of the log that starts a deferred probe. A shorter run would gain less than the probe costs.
+const DEFERRED_UNTIL_WRITE: u64 = 32;
+
+/// A deferred probe shares the disk with the log, so it needs more samples.
+const DEFERRED_ROUNDS: usize = 12;
+
 /// Opens a writer of one kind of sync.
-pub(crate) type OpenWriter<'a> = &'a dyn Fn(Sync, &[Buffer], Wake) -> io::Result<Writer>;
+pub(crate) type OpenWriter = fn(Sync, &[Buffer], Wake) -> io::Result<Writer>;
 
 /// The faster sync for writers that `open` makes in `directory`, and how that was found, in words.
 ///
 /// # Errors
 /// If neither works.
-pub(crate) fn faster_sync(directory: &Path, open: OpenWriter<'_>) -> io::Result<(Sync, String)> {
+pub(crate) fn faster_sync(directory: &Path, open: OpenWriter) -> io::Result<(Sync, String)> {
+    probe(directory, open, ROUNDS, &AtomicBool::new(false))
+}
+
+/// A probe that runs on its own thread once the log is in use. Dropping it waits only for its current write.
+pub(crate) struct DeferredProbe {
+    open: OpenWriter,
+    writes: u64,
+    /// Relaxed: guards no other memory.
+    is_cancelled: Arc<AtomicBool>,
+    thread: Option<JoinHandle<io::Result<(Sync, String)>>>,
+}
+
+impl DeferredProbe {
+    pub(crate) fn new(open: OpenWriter) -> DeferredProbe {
+        DeferredProbe { open, writes: 0, is_cancelled: Arc::default(), thread: None }
+    }
+
+    /// Counts a write of the log, and starts the probe when it is due. Returns its result once. Never waits for it.
+    pub(crate) fn on_write(&mut self, directory: &Path) -> Option<io::Result<(Sync, String)>> {
+        self.writes += 1;
+        if self.writes == DEFERRED_UNTIL_WRITE {
+            let (directory, open, is_cancelled) = (directory.to_owned(), self.open, Arc::clone(&self.is_cancelled));
+            let run = move || probe(&directory, open, DEFERRED_ROUNDS, &is_cancelled);
+            match std::thread::Builder::new().name("seriatim-probe".into()).spawn(run) {
+                Ok(thread) => self.thread = Some(thread),
+                Err(error) => return Some(Err(error)),
+            }
+        }
+        let thread = self.thread.take_if(|thread| thread.is_finished())?;
+        Some(thread.join().unwrap_or_else(|_| Err(io::Error::other("the probe panicked"))))
+    }
+}
+
+impl Drop for DeferredProbe {
+    fn drop(&mut self) {
+        self.is_cancelled.store(true, Ordering::Relaxed);
+        // The probe's file must be gone before the directory is unlocked.
+        let _ = self.thread.take().map(JoinHandle::join);
+    }
+}
+
+fn probe(directory: &Path, open: OpenWriter, rounds: usize, is_cancelled: &AtomicBool) -> io::Result<(Sync, String)> {
     let path = directory.join(format!("{NAME}{TEMPORARY_SUFFIX}"));
     if let Err(error) = make_probe_file(&path) {
         // Whatever is left of it is removed at the next start.
@@ -44,17 +94,20 @@ pub(crate) fn faster_sync(directory: &Path, open: OpenWriter<'_>) -> io::Result<
     }
     let direct = Candidate::open(Sync::Direct, &path, open);
     let buffered = Candidate::open(Sync::Buffered, &path, open);
-    let choice = race(direct, buffered);
+    let choice = race([direct, buffered], rounds, is_cancelled);
     let _ = std::fs::remove_file(&path);
     choice
 }
 
-fn race(direct: io::Result<Candidate>, buffered: io::Result<Candidate>) -> io::Result<(Sync, String)> {
-    let mut candidates = [direct, buffered];
-    for _ in 0..ROUNDS {
+fn race(
+    mut candidates: [io::Result<Candidate>; 2],
+    rounds: usize,
+    is_cancelled: &AtomicBool,
+) -> io::Result<(Sync, String)> {
+    for _ in 0..rounds {
         for candidate in &mut candidates {
             if let Ok(entrant) = candidate
-                && let Err(error) = entrant.round()
+                && let Err(error) = entrant.round(is_cancelled)
             {
                 *candidate = Err(error);
             }
@@ -84,15 +137,18 @@ struct Candidate {
 }
 
 impl Candidate {
-    fn open(sync: Sync, path: &Path, open: OpenWriter<'_>) -> io::Result<Candidate> {
+    fn open(sync: Sync, path: &Path, open: OpenWriter) -> io::Result<Candidate> {
         let file = OpenOptions::new().write(true).custom_flags(open_flags(sync)).open(path)?;
         let buffer = Buffer::new(0, BLOCK_BYTES)?;
         let writer = open(sync, std::slice::from_ref(&buffer), Wake::new()?)?;
         Ok(Candidate { writer, file: Arc::new(file), buffer: Some(buffer), times: Vec::new() })
     }
 
-    fn round(&mut self) -> io::Result<()> {
+    fn round(&mut self, is_cancelled: &AtomicBool) -> io::Result<()> {
         for place in 0..WRITES_PER_ROUND {
+            if is_cancelled.load(Ordering::Relaxed) {
+                return Err(io::ErrorKind::Interrupted.into());
+            }
             let buffer = self.buffer.take().expect("a candidate that did not fail");
             let offset = (place * BLOCK_BYTES) as u64;
             let started = Instant::now();

@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io;
+use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use memmap2::{Advice, Mmap};
@@ -19,14 +20,14 @@ pub(crate) fn read_front(file: &File, bytes_max: u64) -> io::Result<Vec<u8>> {
 }
 
 /// Brings every page of a mapping of `file` into memory.
-pub(crate) fn populate(map: &Mmap, file: &File) -> io::Result<()> {
-    if map.advise(Advice::PopulateRead).is_ok() {
+pub(crate) fn populate(map: &Mmap, file: &File, range: Range<usize>) -> io::Result<()> {
+    if map.advise_range(Advice::PopulateRead, range.start, range.len()).is_ok() {
         return Ok(());
     }
     // A page cannot be read, and the kernel does not say which; or it is older than 5.14.
     let mut chunk = vec![0; CHUNK_BYTES];
-    for offset in (0..map.len()).step_by(CHUNK_BYTES) {
-        let wanted = CHUNK_BYTES.min(map.len() - offset);
+    for offset in range.clone().step_by(CHUNK_BYTES) {
+        let wanted = CHUNK_BYTES.min(range.end - offset);
         let read = read_at(file, &mut chunk[..wanted], offset)?;
         if read < wanted {
             return Err(unreadable(offset + read, &io::ErrorKind::UnexpectedEof.into()));
@@ -67,9 +68,9 @@ mod tests {
         let file = File::create(directory.file_path(name)).unwrap();
         file.set_len(3 << 20).unwrap();
         let bytes = directory.load_lazily(name, u64::MAX).unwrap();
-        bytes.fetch().unwrap();
+        bytes.fetch(0..usize::MAX).unwrap();
         file.set_len(1_114_112).unwrap();
-        let error = bytes.fetch().unwrap_err().to_string();
+        let error = bytes.fetch(4096..usize::MAX).unwrap_err().to_string();
         assert!(error.starts_with("unreadable at byte 1114112: "), "{error}");
     }
 

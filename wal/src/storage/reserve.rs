@@ -21,7 +21,7 @@ use crate::storage::wake::Wake;
 /// The reserve, and the thread that releases and allocates it.
 pub(crate) struct Reserve {
     /// `None` when the thread is to end.
-    releases: Option<Sender<()>>,
+    requests: Option<Sender<Request>>,
     /// Relaxed: a hint that guards no other memory.
     is_missing: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
@@ -34,17 +34,22 @@ impl Reserve {
             Err(error) if !is_out_of_space(&error) => return Ok(None),
             allocated => allocated.ok(),
         };
-        let (releases, released) = channel();
+        let (requests, received) = channel();
         let is_missing = Arc::<AtomicBool>::default();
         let holder = Holder { directory: directory.to_owned(), bytes, file, is_missing: Arc::clone(&is_missing), wake };
-        let thread = std::thread::Builder::new().name("seriatim-space".into()).spawn(move || holder.run(&released))?;
-        Ok(Some(Reserve { releases: Some(releases), is_missing, thread: Some(thread) }))
+        let thread = std::thread::Builder::new().name("seriatim-space".into()).spawn(move || holder.run(&received))?;
+        Ok(Some(Reserve { requests: Some(requests), is_missing, thread: Some(thread) }))
     }
 
     /// Gives the space to the file system, in the background.
     pub(crate) fn release(&self) {
         // Fails only if the thread is gone, and the file with it.
-        let _ = self.releases.as_ref().map(|releases| releases.send(()));
+        let _ = self.requests.as_ref().map(|requests| requests.send(Request::Release));
+    }
+
+    /// Enlarges the reserve to `bytes` in the background. It keeps its size if it is released or the disk is too full.
+    pub(crate) fn grow(&self, bytes: u64) {
+        let _ = self.requests.as_ref().map(|requests| requests.send(Request::Grow(bytes)));
     }
 
     pub(crate) fn is_missing(&self) -> bool {
@@ -54,9 +59,14 @@ impl Reserve {
 
 impl Drop for Reserve {
     fn drop(&mut self) {
-        self.releases = None;
+        self.requests = None;
         let _ = self.thread.take().map(JoinHandle::join);
     }
+}
+
+enum Request {
+    Release,
+    Grow(u64),
 }
 
 struct Holder {
@@ -68,16 +78,29 @@ struct Holder {
 }
 
 impl Holder {
-    fn run(mut self, released: &Receiver<()>) {
+    fn grow(&mut self, bytes: u64) {
+        if bytes > self.bytes
+            && self.file.is_some()
+            && let Ok(file) = allocate(&self.directory, bytes)
+        {
+            (self.file, self.bytes) = (Some(file), bytes);
+        }
+    }
+
+    fn run(mut self, received: &Receiver<Request>) {
         loop {
             // Longer than the pause before a retried write, which gets the space first.
             let asked = if self.file.is_some() {
-                released.recv().map_err(Into::into)
+                received.recv().map_err(Into::into)
             } else {
-                released.recv_timeout(2 * RETRY)
+                received.recv_timeout(2 * RETRY)
             };
             let file = match asked {
-                Ok(()) => Err(io::ErrorKind::StorageFull.into()),
+                Ok(Request::Grow(bytes)) => {
+                    self.grow(bytes);
+                    continue;
+                }
+                Ok(Request::Release) => Err(io::ErrorKind::StorageFull.into()),
                 Err(RecvTimeoutError::Timeout) => allocate(&self.directory, self.bytes),
                 Err(RecvTimeoutError::Disconnected) => return,
             };
@@ -106,6 +129,18 @@ fn allocate(directory: &Path, bytes: u64) -> io::Result<OwnedFd> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn reserve_grows_only_into_free_space_and_never_shrinks() {
+        let directory = tempfile::tempdir().unwrap();
+        let (file, wake) = (allocate(directory.path(), 4096).ok(), Wake::new().unwrap());
+        let mut holder =
+            Holder { directory: directory.path().into(), bytes: 4096, file, is_missing: Arc::default(), wake };
+        for bytes in [8192, 1 << 60, 4096] {
+            holder.grow(bytes);
+            assert_eq!(rustix::fs::fstat(holder.file.as_ref().unwrap()).unwrap().st_size, 8192);
+        }
+    }
 
     #[test]
     fn reserve_is_missed_only_after_a_refused_write() {

@@ -112,6 +112,10 @@ impl<S: Storage> Storage for Stallable<S> {
         self.inner.lacks_reserve()
     }
 
+    fn initial_segment_bytes(&self) -> Option<u64> {
+        self.inner.initial_segment_bytes()
+    }
+
     fn write_path(&self) -> String {
         self.inner.write_path()
     }

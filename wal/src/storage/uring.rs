@@ -56,6 +56,11 @@ impl<R: Ring> Uring<R> {
         Uring { ring, sync, flight: None, failed: None }
     }
 
+    pub(crate) fn set_sync(&mut self, sync: Sync) {
+        assert!(self.flight.is_none(), "the sync method changes only between writes");
+        self.sync = sync;
+    }
+
     pub(crate) fn write(&mut self, file: Arc<File>, write: SegmentWrite) {
         assert!(self.flight.is_none(), "a second write to segment {} at {}", write.segment, write.offset);
         self.flight = Some(Flight {

@@ -44,6 +44,15 @@ impl Writer {
         LogThread::new(sync, wake).map(Writer::Thread)
     }
 
+    /// Changes the sync method between two writes. After an error the writer is unchanged.
+    pub(crate) fn set_sync(&mut self, sync: Sync, wake: Wake) -> io::Result<()> {
+        match self {
+            Writer::Uring(uring) => uring.set_sync(sync),
+            Writer::Thread(thread) => *thread = LogThread::new(sync, wake)?,
+        }
+        Ok(())
+    }
+
     /// Starts a write to `file`, which was opened for this writer's kind of sync.
     pub(crate) fn write(&mut self, file: Arc<File>, write: SegmentWrite) {
         match self {
