@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# A full disk, and room again, on real file systems: [FILE_SYSTEMS="..."] wal/diskfull.sh [CYCLES [OPTION OF CHECK KILLS...]]
+# Full-disk test on real file systems: [FILE_SYSTEMS="..."] wal/diskfull.sh [CYCLES [OPTION OF CHECK KILLS...]]
 #
-# Makes a small file system of each kind. Each cycle loads a server on it, takes every free byte until the server refuses, gives
-# the room back until commits go on, takes it again, kills the server, and starts it four times without a free byte. With
-# xfs-reflink and btrfs-snapshot the log shares its blocks with a copy, so that even overwriting needs space.
+# Creates a small file system of each kind. Each cycle puts a server under load, fills the disk until the server refuses work,
+# frees the space until commits resume, fills the disk again, kills the server, and starts it four times with no free space.
+# With xfs-reflink and btrfs-snapshot the log shares its blocks with a copy, so even overwriting needs space.
 #
-# Needs root, a loop device and each mkfs; says so and skips what it cannot run. Everything it made is gone when it ends.
-# SERIATIM_BIN names a program that is built already.
+# Needs root, a loop device and each mkfs; reports and skips the cases that cannot run. Removes its files and mounts on exit.
+# Set SERIATIM_BIN to use an existing binary.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 
@@ -41,7 +41,7 @@ snapshot_with() {
 
 make_file_system() {
     case $1 in
-    # No blocks for root alone: full is to be full.
+    # Reserve no blocks for root, so that the disk can fill completely.
     ext4) on_loop "$mount" ext4 -F -m 0 ;;
     xfs | btrfs) on_loop "$mount" "$1" ;;
     tmpfs) mount -t tmpfs -o size=512m tmpfs "$mount" ;;

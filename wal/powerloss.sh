@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
-# Power losses on a real file system: wal/powerloss.sh [CYCLES [OPTION OF CHECK KILLS...]]
+# Power-loss test on a real file system: wal/powerloss.sh [CYCLES [OPTION OF CHECK KILLS...]]
 #
-# An ext4 lies on a block device whose write-back cache is a process. Killing that process loses what the file system had not
-# flushed, as a power cut would; the image file behind it keeps what was. Each cycle loads a server on it, cuts the power,
-# kills the server, mounts what is left, and asks about every commit that was acknowledged.
+# Mounts ext4 on a block device whose write-back cache is a process. Killing that process loses unflushed writes, as a power
+# cut would; the backing file keeps the flushed ones. Each cycle puts a server under load, cuts the power, kills the server,
+# remounts the file system, and verifies every acknowledged commit.
 #
-# Needs root, loop devices and FUSE, and the Debian packages nbdkit, libnbd-bin and fuse3; says so and is done where they are
-# missing. Everything it made is gone when it ends. SERIATIM_BIN names a program that is built already.
+# Needs root, loop devices, FUSE, and the Debian packages nbdkit, libnbd-bin and fuse3; otherwise it reports that and exits.
+# Removes its files and mounts on exit. Set SERIATIM_BIN to use an existing binary.
 set -euo pipefail
 root=$(cd "$(dirname "$0")/.." && pwd)
 
@@ -26,14 +26,14 @@ power_off() {
     rm -f "$POWERLOSS/socket"
 }
 
-# What the system still holds of a device without power.
-let_go() {
+# Releases the mounts and the loop device after a power cut.
+detach() {
     umount -l "$POWERLOSS/mount" 2>/dev/null || true
     [ -s "$POWERLOSS/loop" ] && losetup -d "$(cat "$POWERLOSS/loop")" 2>/dev/null || true
     fusermount3 -uz "$POWERLOSS/device" 2>/dev/null || true
 }
 
-# The check asks for the power through a pipe: the processes of the disk stay children of one that lives as long as they do.
+# The check switches the power through a pipe, so that the disk's processes have a parent that outlives them.
 case ${1:-} in
 on | off)
     echo "$1" >"$POWERLOSS/ask"
@@ -48,7 +48,7 @@ answer() {
     while read -r what <"$POWERLOSS/ask"; do
         case $what in
         off) power_off ;;
-        on) let_go && power_on ;;
+        on) detach && power_on ;;
         esac
         echo done >"$POWERLOSS/answer"
     done
@@ -70,7 +70,7 @@ POWERLOSS=$(mktemp -d)
 export POWERLOSS
 mkdir "$POWERLOSS/device" "$POWERLOSS/mount"
 mkfifo "$POWERLOSS/ask" "$POWERLOSS/answer"
-trap 'kill "$answers" 2>/dev/null || true; power_off; let_go; rm -rf "$POWERLOSS"' EXIT
+trap 'kill "$answers" 2>/dev/null || true; power_off; detach; rm -rf "$POWERLOSS"' EXIT
 truncate -s 1G "$POWERLOSS/disk"
 mkfs.ext4 -q -F "$POWERLOSS/disk"
 answer 2>/dev/null &

@@ -1,12 +1,11 @@
-//! Copying a log, also while its server writes it, into an archive: a directory of the same format that keeps what the server
-//! recycles.
+//! Online backup: copies a log into an archive, a directory of the same format whose segments are never recycled.
 //!
-//! A server lets nobody else lock its directory, so nothing here is locked and everything may change under the copier. That
-//! does no harm: whatever is copied is a whole group by its own digest, of the segment and the use of the file that was meant.
-//! A file that is not there any more, or is somebody else's by now, means looking again.
+//! A running server holds its directory's lock, so the source is read unlocked and may change at any time. That is
+//! safe: every copied group is verified by its digest, segment number and file generation. If a file has vanished or
+//! been recycled, the pass restarts.
 //!
-//! Segments are copied in order and images after them, each whole under its name or not there at all. So an archive whose copying
-//! was interrupted is good up to some point, and the next time goes on from there.
+//! Segments are copied in order, then images, each file atomically. An interrupted backup therefore leaves a valid
+//! prefix, from which the next one resumes.
 
 use std::fs::File;
 use std::io;
@@ -21,30 +20,30 @@ use crate::identity::{SequencerId, Unreadable};
 use crate::image::ImageFile;
 use crate::inspection::ReadOnly;
 use crate::lsn::Lsn;
-use crate::ownership::{io_error, list, newer, not_taken, other_store, read_identity};
-use crate::recovery::whole_groups;
+use crate::ownership::{io_error, list, lock_error, newer, other_sequencer, read_identity};
+use crate::recovery::verify_groups;
 use crate::segment::{FirstBlock, SegmentHeader};
 use crate::storage::directory::Directory;
 use crate::storage::reading::read_front;
 use crate::storage::{Files, Listing};
 
-/// How often a directory is looked at anew before its server counts as too fast, or a fault as one.
-const LOOKS_MAX: usize = 8;
+/// Maximum passes over the directory. After that, a persistent fault is reported as damage, anything else as `Outrun`.
+const PASSES_MAX: usize = 8;
 
-/// What was copied.
+/// A summary of one backup.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Archived {
-    /// Segments that were not there, or were shorter.
+    /// Segments added or extended.
     pub segments: u64,
-    /// Images that were not there.
+    /// Images added.
     pub images: u64,
-    /// Bytes of all of them.
+    /// Total bytes copied.
     pub bytes: u64,
-    /// Images that are damaged in the data directory. They were left out.
+    /// Damaged images in the data directory, which were skipped.
     pub bad_images: Vec<String>,
 }
 
-/// Why a log was not copied, or not all of it. What was copied is good.
+/// An error that ended a backup. Files already copied are valid.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ArchiveError {
@@ -57,21 +56,21 @@ pub enum ArchiveError {
         /// The directory.
         directory: String,
     },
-    /// Somebody else writes to the archive, or a server was started on it.
-    #[error("another process has the archive {archive}: let it end, then try again")]
+    /// Another process is using the archive.
+    #[error("another process has locked the archive {archive}: wait for it to finish, then try again")]
     Busy {
         /// The archive.
         archive: String,
     },
-    /// The archive is a directory that a server has served.
-    #[error("{archive} is a data directory that was served, and no archive: name another directory")]
+    /// A server has used the archive as its data directory.
+    #[error("{archive} was used as a data directory and is not an archive: name another directory")]
     Served {
         /// The archive.
         archive: String,
     },
-    /// The archive is of another data directory of this store: that of another member, or the one before a restore.
+    /// The archive belongs to another directory with this sequencer ID: another member's, or the one before a restore.
     #[error(
-        "{archive} is the archive of another data directory of this store, from before a restore or of another member: keep it, \
+        "{archive} is the archive of another data directory with this sequencer ID, from before a restore or of another member: keep it, \
          and name a new directory for this one"
     )]
     OtherDirectory {
@@ -79,16 +78,16 @@ pub enum ArchiveError {
         archive: String,
     },
     /// The server recycled segments faster than they were copied.
-    #[error("the server recycles segments of {directory} before they are copied: try again when it has less to do")]
+    #[error("the server recycles segments of {directory} before they are copied: try again under lower load")]
     Outrun {
         /// The data directory.
         directory: String,
     },
 }
 
-/// Why a look at the directory came to nothing.
+/// The reason why a pass ended early.
 enum Stop {
-    /// Something changed meanwhile, or is damaged: only another look can tell.
+    /// A file changed concurrently or is damaged. Only another pass can distinguish the two.
     Again(Option<OpenError>),
     Failed(ArchiveError),
 }
@@ -99,8 +98,8 @@ impl<E: Into<ArchiveError>> From<E> for Stop {
     }
 }
 
-/// Copies to `archive` what it lacks of the log in `data`, whether a server has that or not. The archive is made if it is not
-/// there.
+/// Copies the parts of the log in `data` that `archive` lacks, even while a server is running. Creates the archive if
+/// needed.
 ///
 /// # Errors
 /// See [`ArchiveError`].
@@ -115,16 +114,16 @@ pub fn archive(data: &Path, archive: &Path) -> Result<Archived, ArchiveError> {
         return Err(ArchiveError::Itself { directory: data.display().to_string() });
     }
     let mut target = Directory::new(archive);
-    target.lock().map_err(|error| match not_taken(error) {
+    target.lock().map_err(|error| match lock_error(error) {
         OpenError::Locked { directory } => ArchiveError::Busy { archive: directory },
         error => error.into(),
     })?;
-    let mut copying = Copying { source, target: ReadOnly(target), store, done: Archived::default() };
-    copying.take_archive()?;
+    let mut archiver = Archiver { source, target: ReadOnly(target), store, done: Archived::default() };
+    archiver.check_identity()?;
     let mut reason = None;
-    for _ in 0..LOOKS_MAX {
-        match copying.look() {
-            Ok(()) => return Ok(copying.done),
+    for _ in 0..PASSES_MAX {
+        match archiver.copy_pass() {
+            Ok(()) => return Ok(archiver.done),
             Err(Stop::Again(why)) => reason = why,
             Err(Stop::Failed(error)) => return Err(error),
         }
@@ -133,18 +132,18 @@ pub fn archive(data: &Path, archive: &Path) -> Result<Archived, ArchiveError> {
     Err(reason.map_or_else(outrun, ArchiveError::from))
 }
 
-struct Copying {
-    /// Not locked: what is read of it may change at any time, so none of it is ever mapped.
+struct Archiver {
+    /// Unlocked. Its files may change at any time, so they are never mapped.
     source: ReadOnly,
     target: ReadOnly,
     store: SequencerId,
     done: Archived,
 }
 
-impl Copying {
-    /// An archive has the identity of the directory that it is of, byte for byte. A restored directory has the same store and
-    /// another time of birth, so the two histories never get into one archive.
-    fn take_archive(&mut self) -> Result<(), ArchiveError> {
+impl Archiver {
+    /// Creates or checks the archive's identity file, an exact copy of the source's. A restored directory has the same
+    /// sequencer ID but another creation time, so the two histories never mix in one archive.
+    fn check_identity(&mut self) -> Result<(), ArchiveError> {
         let listing = list(&mut self.target)?;
         let name = FileName::Identity;
         let identity = self.source.head(name, BLOCK_BYTES).map_err(io_error(&self.source, "read", name))?;
@@ -156,7 +155,7 @@ impl Copying {
             return Ok(self.target.0.create(name, &identity).map_err(io_error(&self.target, "write", name))?);
         };
         if store != self.store {
-            return Err(other_store(&self.target, name, store, self.store).into());
+            return Err(other_sequencer(&self.target, name, store, self.store).into());
         }
         let found = self.target.head(name, BLOCK_BYTES).map_err(io_error(&self.target, "read", name))?;
         if found != identity {
@@ -165,27 +164,27 @@ impl Copying {
         Ok(())
     }
 
-    /// Copies what is there now.
-    fn look(&mut self) -> Result<(), Stop> {
+    /// Copies the files that exist now.
+    fn copy_pass(&mut self) -> Result<(), Stop> {
         let listing = list(&mut self.source)?;
         let archived = list(&mut self.target)?;
         let is_new = |(name, _): &&(FileName, u64)| {
             matches!(name, FileName::Image(_)) && !archived.files.iter().any(|(there, _)| there == name)
         };
-        // An image is whole as soon as it has its name, and stays readable for who has it open.
+        // An image is complete once it has its name, and an open file stays readable after removal.
         let mut images = Vec::new();
         for (name, _) in listing.files.iter().filter(is_new) {
             let file = File::open(self.source.0.file_path(*name));
-            images.push((*name, file.map_err(|error| self.gone(*name, error))?));
+            images.push((*name, file.map_err(|error| self.read_failed(*name, error))?));
         }
         let used = self.used(&listing)?;
-        // What comes after all that was ever written here was written there.
+        // A segment newer than all of the source's must have been written in the archive.
         let newest = used.last().map_or(0, |(header, _)| header.origin.segment);
         if archived.files.iter().any(|(name, _)| matches!(name, FileName::Segment(id) if *id > newest)) {
             return Err(ArchiveError::Served { archive: self.target.directory() }.into());
         }
         let follows = |pair: &[(SegmentHeader, u64)]| pair[1].0.previous == pair[0].0.origin.segment;
-        // Files that wait to be recycled may still hold groups, of which the next ones are gone.
+        // Files awaiting recycling may still hold groups whose successors are gone.
         let needed_from = used.len().saturating_sub(1 + used.windows(2).rev().take_while(|pair| follows(pair)).count());
         let is_archived = |id| archived.files.iter().any(|(name, _)| *name == FileName::Segment(id));
         let mut copied = None;
@@ -212,13 +211,13 @@ impl Copying {
         let (mut used, mut damaged) = (Vec::new(), None);
         for (name, _) in &listing.files {
             let FileName::Segment(id) = *name else { continue };
-            let head = self.source.head(*name, BLOCK_BYTES).map_err(|error| self.gone(*name, error))?;
+            let head = self.source.head(*name, BLOCK_BYTES).map_err(|error| self.read_failed(*name, error))?;
             match SegmentHeader::read(&head) {
                 FirstBlock::Unused => {}
                 FirstBlock::Used(header) if header.origin.store != self.store => {
-                    return Err(other_store(&self.source, *name, header.origin.store, self.store).into());
+                    return Err(other_sequencer(&self.source, *name, header.origin.store, self.store).into());
                 }
-                // It was recycled between its name and its first block.
+                // The file was recycled between opening it and reading its header.
                 FirstBlock::Used(header) if header.origin.segment != id => {
                     let reason = ForeignReason::Misnamed { segment: header.origin.segment };
                     return Err(Stop::Again(Some(OpenError::Foreign { file: self.source.display(*name), reason })));
@@ -236,7 +235,7 @@ impl Copying {
             }
         }
         take_unfinished_copies(&mut self.source, &mut used)
-            .map_err(|(name, error)| self.gone(name, error))?
+            .map_err(|(name, error)| self.read_failed(name, error))?
             .iter()
             .try_for_each(|copy| self.check_unfinished(copy, listing))?;
         take_superseded(&mut used);
@@ -246,14 +245,14 @@ impl Copying {
             .collect())
     }
 
-    /// A copy that is not whole is damaged if a group follows it, and may have been finished since it was read.
+    /// An incomplete copy is damaged if a group follows it. It may also have been completed since it was read.
     fn check_unfinished(&mut self, copy: &SegmentHeader, listing: &Listing) -> Result<(), Stop> {
         let (_, end) = self.read_growing(copy, listing.bytes_of(FileName::Segment(copy.origin.segment)))?;
         if end > BLOCK_BYTES { Err(Stop::Again(None)) } else { Ok(()) }
     }
 
-    /// Copies a segment as far as it has whole groups, unless the archive has as much of it. `next` follows it, and says where it
-    /// ends.
+    /// Copies the complete groups of a segment, unless the archive already has them. The header `next` gives the
+    /// segment's end.
     fn copy_segment(
         &mut self,
         header: &SegmentHeader,
@@ -264,7 +263,7 @@ impl Copying {
         let name = FileName::Segment(header.origin.segment);
         let there = self.archived_bytes(header, archived)?;
         let sealed = next.map(|next| u64::from(next.previous_end));
-        // It is never cut: what a following segment says of its end counts there as well.
+        // An archived segment is never truncated: the end in its successor's header applies there too.
         if sealed.is_some_and(|end| there >= end) {
             return Ok(());
         }
@@ -272,7 +271,7 @@ impl Copying {
             Some(next) => self.read_sealed(header, next)?,
             None => self.read_growing(header, bytes)?,
         };
-        // A segment whose first group is not whole is not in use yet.
+        // A segment with an incomplete first group is not in use yet.
         if end as u64 <= there || (next.is_none() && end <= BLOCK_BYTES) {
             return Ok(());
         }
@@ -282,7 +281,7 @@ impl Copying {
         Ok(())
     }
 
-    /// How much of a segment the archive has.
+    /// The number of bytes of a segment that are already archived.
     fn archived_bytes(&mut self, header: &SegmentHeader, archived: &Listing) -> Result<u64, Stop> {
         let name = FileName::Segment(header.origin.segment);
         let Some((_, bytes)) = archived.files.iter().find(|(there, _)| *there == name) else { return Ok(0) };
@@ -298,43 +297,43 @@ impl Copying {
             FirstBlock::Used(_) | FirstBlock::Unused => {
                 Err(ArchiveError::Served { archive: self.target.directory() }.into())
             }
-            // Damaged in the archive, and still to be had.
+            // Damaged in the archive: copy it again.
             FirstBlock::Unreadable(_) => Ok(0),
         }
     }
 
     fn read(&mut self, header: &SegmentHeader, bytes: usize) -> Result<Vec<u8>, Stop> {
         let name = FileName::Segment(header.origin.segment);
-        let content = self.source.head(name, bytes).map_err(|error| self.gone(name, error))?;
+        let content = self.source.head(name, bytes).map_err(|error| self.read_failed(name, error))?;
         match SegmentHeader::read(&content) {
             FirstBlock::Used(found) if found == *header => Ok(content),
             _ => Err(Stop::Again(None)),
         }
     }
 
-    /// A segment that another one follows is whole up to its end, or was recycled while it was read, or is damaged.
+    /// Reads a segment with a successor. A fault before its end means concurrent recycling or damage.
     fn read_sealed(&mut self, header: &SegmentHeader, next: &SegmentHeader) -> Result<(Vec<u8>, usize), Stop> {
         let end = next.previous_end as usize;
         let content = self.read(header, end)?;
-        let (reached, fault) = whole_groups(header.origin, &content, end, (header.first, header.digest), |_, _| {});
+        let (reached, fault) = verify_groups(header.origin, &content, end, (header.first, header.digest), |_, _| {});
         let Some(fault) = fault else { return Ok((content, end)) };
         let successor = Successor { file: self.source.display(FileName::Segment(next.origin.segment)), offset: 0 };
         Err(self.damaged(header.origin.segment, reached as u64, fault, Some(successor)))
     }
 
-    /// The last segment, which may be written to meanwhile.
+    /// Reads the last segment, which the server may be writing.
     fn read_growing(&mut self, header: &SegmentHeader, bytes: u64) -> Result<(Vec<u8>, usize), Stop> {
         let mut before = None;
         loop {
             let content = self.read(header, usize::try_from(bytes).map_err(|_| Stop::Again(None))?)?;
             let start = (header.first, header.digest);
-            let (end, fault) = whole_groups(header.origin, &content, content.len(), start, |_, _| {});
+            let (end, fault) = verify_groups(header.origin, &content, content.len(), start, |_, _| {});
             let Some(fault) = fault else { return Ok((content, end)) };
             let is_group = |at: &usize| GroupHeader::is_successor(&content, *at, header.origin, end);
             let behind = (end..content.len()).step_by(BLOCK_BYTES).find(is_group);
             let Some(behind) = behind else { return Ok((content, end)) };
-            // A group behind one that is not whole: either that one was being written when it was read, and is whole by now, or
-            // it is damaged.
+            // A group follows an incomplete one. The latter was either being written and is complete by now, or is
+            // damaged.
             match before.replace(end) {
                 None => {}
                 Some(before) if end > before => return Ok((content, end)),
@@ -361,8 +360,8 @@ impl Copying {
         Ok(())
     }
 
-    /// A file that was listed cannot be read: its server may have recycled it.
-    fn gone(&self, name: FileName, error: io::Error) -> Stop {
+    /// Handles a read error. A missing file may have been recycled since the listing.
+    fn read_failed(&self, name: FileName, error: io::Error) -> Stop {
         match error.kind() {
             io::ErrorKind::NotFound => Stop::Again(None),
             _ => io_error(&self.source, "read", name)(error).into(),

@@ -1,12 +1,13 @@
-//! The part of the log behind the newest image, which every start has to replay. It decides when the next image is due.
+//! The part of the log after the newest image, which every start has to replay. It decides when the next image is due.
 
-/// Number of short segments behind the newest image from which an image is due. Every start leaves one.
+/// Number of short segments after the newest image at which an image is due. Every start leaves one, or several in a
+/// growing log.
 pub(crate) const SHORT_SEGMENTS_MAX: usize = 16;
 
-/// After a failed image the next one is due after this fraction of the usual distance.
+/// After a failed image, the image interval is divided by this number.
 const RETRY_DIVISOR: u64 = 8;
 
-/// The log behind the newest image that was begun, whichever run wrote it.
+/// The log written since the newest image was started, including by earlier runs.
 #[derive(Clone, Copy, Default, Debug)]
 pub(crate) struct Backlog {
     /// Bytes of its groups, padding included.

@@ -1,11 +1,12 @@
 //! Selects the segments that form the log from all segments with a valid first block.
 //!
-//! Every start copies the last group to a fresh segment, whose first block says that the log before it ends where the original
-//! begins. Two kinds of segment are therefore no part of the log:
+//! Every start copies the last group to a new segment, whose header ends the preceding log where the original begins.
+//! Two kinds of segment are therefore not part of the log:
 //!
-//! - An *unfinished copy*: the first block reached the disk and the group did not. Believing that block would cut off the original,
-//!   which may have been acknowledged.
-//! - A *superseded* segment: it holds the original and nothing else, or no whole group, and a later segment goes on from before it.
+//! - An *unfinished copy*: the header reached the disk but the group did not. Trusting the header would discard the
+//!   original, which may have been acknowledged.
+//! - A *superseded* segment: it holds only the original, or no complete group, and a later segment continues from
+//!   before it.
 
 use std::io;
 
@@ -44,7 +45,7 @@ pub(crate) fn take_superseded(used: &mut Vec<SegmentHeader>) -> Vec<SegmentHeade
     superseded
 }
 
-/// Where the first group of a segment ends; `None` if it is not whole.
+/// The end offset of a segment's first group; `None` if the group is incomplete.
 pub(crate) fn first_group_end(files: &mut dyn Files, header: &SegmentHeader) -> io::Result<Option<usize>> {
     let name = FileName::Segment(header.origin.segment);
     let Ok(group) = GroupHeader::read(&files.head(name, 2 * BLOCK_BYTES)?, BLOCK_BYTES, header.origin) else {

@@ -1,7 +1,7 @@
-//! Groups outside of segments: as one member of a quorum hands them to another.
+//! Detached groups: groups outside a segment, as cluster members replicate them.
 //!
-//! The bytes are those of a group in a segment, with zeros for its place there. So header, digest and chain are the same
-//! on disk and on the wire, and are checked by the same code.
+//! The encoding is that of a group in a segment, with the location fields zero. Header, digest and chain therefore have
+//! one format on disk and on the wire, and one verifier.
 
 use crate::field::u128_at;
 use crate::group::{Digest, Fault, GROUP_HEADER_BYTES, Group, GroupHeader, Stamp, digest};
@@ -10,10 +10,10 @@ use crate::lsn::Lsn;
 use crate::record::{are_records, put_record, record_bytes};
 use crate::segment::Origin;
 
-/// A group that is being put together to travel.
+/// A builder for a group to replicate.
 #[derive(Debug)]
 pub struct LooseGroup {
-    /// Room for the header, then the records.
+    /// Space for the header, then the records.
     bytes: Vec<u8>,
     records: u32,
 }
@@ -25,17 +25,17 @@ impl Default for LooseGroup {
 }
 
 impl LooseGroup {
-    /// Its records.
+    /// The number of records.
     pub fn records(&self) -> u32 {
         self.records
     }
 
-    /// Their bytes.
+    /// Bytes of the records.
     pub fn payload_bytes(&self) -> usize {
         self.bytes.len() - GROUP_HEADER_BYTES
     }
 
-    /// Its bytes, header included, if one more record with so long a payload came to it.
+    /// The group's size, including its header, after adding a record with `payload_bytes`.
     pub fn bytes_with(&self, payload_bytes: usize) -> usize {
         self.bytes.len() + record_bytes(payload_bytes)
     }
@@ -48,8 +48,8 @@ impl LooseGroup {
         self.records += 1;
     }
 
-    /// Closes it: its header, and all its bytes. Its first record gets the number `first`; `previous` is the digest of the
-    /// group before.
+    /// Finishes the group and returns its header and encoding. `first` is the LSN of its first record, `previous` the
+    /// digest of the preceding group.
     pub fn seal(mut self, store: SequencerId, stamp: &Stamp, first: Lsn, previous: Digest) -> (GroupHeader, Vec<u8>) {
         let (head, payload) = self.bytes.split_at_mut(GROUP_HEADER_BYTES);
         let mut header = GroupHeader {
@@ -68,25 +68,25 @@ impl LooseGroup {
 }
 
 impl GroupHeader {
-    /// The store that a group says it is of; for who only looks.
+    /// The unverified sequencer ID in a detached group, for inspection.
     pub fn store_of_loose(bytes: &[u8]) -> Option<SequencerId> {
         (bytes.len() >= GROUP_HEADER_BYTES).then(|| SequencerId(u128_at(bytes, 16)))
     }
 
-    /// The header of a group that travels. Its records are not looked at.
+    /// Reads the header of a detached group without verifying its records.
     ///
     /// # Errors
-    /// If there is none, it is damaged, or it is of another store.
+    /// If the header is missing or damaged, or has another sequencer ID.
     pub fn of_loose(bytes: &[u8], store: SequencerId) -> Result<GroupHeader, Fault> {
         GroupHeader::read(bytes, 0, Origin { store, segment: 0, salt: 0 })
     }
 }
 
 impl<'a> Group<'a> {
-    /// A group that travels; every byte of it is checked.
+    /// Reads a detached group and verifies every byte.
     ///
     /// # Errors
-    /// If it is damaged, or of another store.
+    /// If the group is damaged or has another sequencer ID.
     pub fn of_loose(bytes: &'a [u8], store: SequencerId) -> Result<Group<'a>, Fault> {
         let header = GroupHeader::of_loose(bytes, store)?;
         let payload = &bytes[GROUP_HEADER_BYTES..];
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_group_travels_whole_and_no_flipped_bit_goes_unnoticed() {
+    fn detached_group_round_trips_and_detects_bit_flips() {
         let mut group = LooseGroup::default();
         group.push(1, b"begin");
         group.push(2, &[9; 300]);

@@ -1,4 +1,4 @@
-//! What can go wrong, one type per thing a caller can do about it.
+//! Error types, grouped by how a caller can react.
 
 use std::io;
 use std::sync::Arc;
@@ -7,53 +7,53 @@ use crate::group::Fault;
 use crate::lsn::Lsn;
 use crate::options::BadOption;
 
-/// Why a directory was not opened. Nothing in it was changed, but for files that were never finished.
+/// An error from opening a directory. At most unfinished files were changed.
 ///
-/// The text names file, offset and reason and ends with what to do next, on one line.
+/// The message is one line with file, offset, reason and next step.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum OpenError {
     /// A setting outside its limits.
     #[error(transparent)]
     Option(#[from] BadOption),
-    /// Another process has the directory.
-    #[error("another process has the data directory {directory}: stop it, or name another directory")]
+    /// Another process holds the directory's lock.
+    #[error("another process has locked the data directory {directory}: stop it, or name another directory")]
     Locked {
         /// The directory.
         directory: String,
     },
     /// The directory, or a file in it, belongs to something else.
-    #[error("{file} {reason}: name another directory, or take the file away if you know how it came there")]
+    #[error("{file} {reason}: name another directory, or remove the file if you know where it came from")]
     Foreign {
         /// The file.
         file: String,
-        /// How that shows.
+        /// The mismatch.
         reason: ForeignReason,
     },
     /// A newer version wrote it.
-    #[error("{file} has format version {found}, this version knows up to {known}: start the newer version")]
+    #[error("{file} has format version {found}, this version supports up to {known}: start the newer version")]
     Newer {
         /// The file.
         file: String,
         /// Its version.
         found: u16,
-        /// The newest version known here.
+        /// The newest version that this program reads.
         known: u16,
     },
-    /// Bytes changed that were durable once. The log is never repaired by cutting it off there.
+    /// Durable data is damaged. The log is never truncated to repair it.
     #[error(
         "{file} is damaged at byte {offset}: {fault}{}: restore the directory from a copy or, in a cluster, empty it \
-         and let this member fetch the log anew",
+         and let this member fetch the log again",
         successor.as_ref().map(|at| format!(", yet {at} was written after it")).unwrap_or_default()
     )]
     Corrupt {
         /// The file.
         file: String,
-        /// Where in it, in bytes.
+        /// The byte offset in the file.
         offset: u64,
-        /// What is wrong there.
+        /// The fault at that offset.
         fault: Fault,
-        /// What proves that it was durable.
+        /// A later write that proves that the data was durable.
         successor: Option<Successor>,
     },
     /// The identity file is damaged.
@@ -62,9 +62,9 @@ pub enum OpenError {
         /// The file.
         file: String,
     },
-    /// A part of the log is not there.
+    /// Part of the log is missing.
     #[error(
-        "records {} to {} are in no segment of {directory}, and no readable image covers them: restore the missing \
+        "records {} to {} are missing from {directory}, and no readable image covers them: restore the missing \
          files from a copy",
         first.0,
         last.0
@@ -77,52 +77,52 @@ pub enum OpenError {
         /// The last record missing.
         last: Lsn,
     },
-    /// The system refused.
-    #[error("cannot {action} {file}: see the cause, then start again")]
+    /// An I/O operation failed.
+    #[error("cannot {action} {file}: fix the cause, then start again")]
     Io {
-        /// What was tried.
+        /// The operation.
         action: &'static str,
-        /// On what.
+        /// The affected path.
         file: String,
-        /// Why it failed.
+        /// The cause.
         source: io::Error,
     },
 }
 
-/// How it shows that something belongs to somebody else.
+/// The reason why a file or directory does not belong to this log.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ForeignReason {
     /// There are files but no identity.
-    #[error("is in a directory that holds files but no identity of a store")]
+    #[error("is in a directory that is not empty and has no identity file")]
     NoIdentity,
-    /// There is no identity, where one is needed.
-    #[error("is no data directory: it has no identity of a store")]
+    /// The required identity file is missing.
+    #[error("is not a data directory: it has no identity file")]
     NoStore,
-    /// It has another store's id.
-    #[error("belongs to store {found}, not to {expected}", found = crate::SequencerId(*found), expected = crate::SequencerId(*expected))]
+    /// The file has another sequencer ID.
+    #[error("belongs to sequencer {found}, not to {expected}", found = crate::SequencerId(*found), expected = crate::SequencerId(*expected))]
     OtherStore {
-        /// The id it has.
+        /// The ID in the file.
         found: u128,
-        /// The id it should have.
+        /// The expected ID.
         expected: u128,
     },
-    /// It is a file of this store under the name of another one.
-    #[error("holds segment {segment}, not the one of its name")]
+    /// A segment of this log has another segment's name.
+    #[error("holds segment {segment}, which does not match its name")]
     Misnamed {
         /// The segment it holds.
         segment: u64,
     },
-    /// It is not a file of ours, though it has such a name.
-    #[error("is not what its name says")]
+    /// The file has the name of a log file but other content.
+    #[error("has the name of a log file but other content")]
     OtherFile,
 }
 
-/// A place that was written after another one was durable.
+/// The location of a write that started after an earlier one was durable.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Successor {
     /// The file.
     pub file: String,
-    /// Where in it, in bytes.
+    /// The byte offset in the file.
     pub offset: u64,
 }
 
@@ -132,43 +132,43 @@ impl std::fmt::Display for Successor {
     }
 }
 
-/// A write or sync of the log failed. Nobody knows what is on the medium now, so this log does nothing more: no retry, no
-/// reply. End the process, see to the medium, start again.
+/// A write or sync of the log failed. The disk's content is now unknown, so the log retries and acknowledges nothing
+/// more. Stop the process, check the disk, and restart.
 #[derive(Clone, Debug, thiserror::Error)]
 #[error("the log is poisoned: a write to segment {segment} at byte {offset} failed")]
 pub struct Poisoned {
     /// The segment.
     pub segment: u64,
-    /// Where in it, in bytes.
+    /// The byte offset in the segment.
     pub offset: u64,
-    /// Why.
+    /// The cause.
     #[source]
     pub error: Arc<io::Error>,
 }
 
-/// Why a record was not taken.
+/// An error from appending a record.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum AppendError {
-    /// The open group is at its bound. Submit it, or wait until the group before is durable; then try again.
+    /// The open group is full. Submit it, after waiting for the group in flight if necessary, and retry.
     #[error("the open group holds {bytes} bytes of {bytes_max}")]
     Full {
         /// Bytes of its records.
         bytes: usize,
-        /// Its bound.
+        /// The limit.
         bytes_max: usize,
     },
-    /// The medium has no room for a further segment and the present one no room for this record. Passes when there is
-    /// room again: the log keeps trying by itself.
-    #[error("no room for a further segment")]
+    /// The record does not fit the current segment, and the disk has no space for a new one. The log retries until
+    /// space is freed.
+    #[error("no disk space for a new segment")]
     DiskFull(#[source] Arc<io::Error>),
-    /// A further segment cannot be made for another reason than room. The log keeps trying by itself.
-    #[error("a further segment cannot be made")]
+    /// A new segment cannot be created, for a reason other than disk space. The log keeps retrying.
+    #[error("cannot create a new segment")]
     NoSegment(#[source] Arc<io::Error>),
-    /// The record is larger than any may be.
+    /// The record exceeds the size limit.
     #[error("the record has {bytes} bytes, the limit is {bytes_max}")]
     TooLarge {
-        /// Its payload.
+        /// The payload size.
         bytes: usize,
         /// The limit.
         bytes_max: usize,
@@ -178,16 +178,16 @@ pub enum AppendError {
     Poisoned(#[from] Poisoned),
 }
 
-/// Why a group was not written.
+/// An error from submitting a group.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SubmitError {
-    /// The stamp's token is older than that of a group already written: somebody else leads by now.
-    #[error("token {token} is older than {newest}, which is in the log")]
+    /// The stamp's term is older than that of a written group: another member has become leader.
+    #[error("term {token} is older than the log's term {newest}")]
     OldToken {
-        /// The stamp's.
+        /// The stamp's term.
         token: u64,
-        /// The log's.
+        /// The log's term.
         newest: u64,
     },
     /// See [`Poisoned`].
@@ -195,25 +195,25 @@ pub enum SubmitError {
     Poisoned(#[from] Poisoned),
 }
 
-/// Why an image was not begun.
+/// An error from starting an image.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum SaveError {
-    /// One is being written.
+    /// Another image is being written.
     #[error("an image is being written")]
     Busy,
-    /// It would hold what a crash can still take back.
-    #[error("an image up to record {covers} would pass the last durable record {durable}")]
+    /// The image would include records that a crash can still lose.
+    #[error("an image up to record {covers} would extend past the last durable record {durable}")]
     NotDurable {
-        /// Up to where.
+        /// The last record that the image would cover.
         covers: Lsn,
         /// The last durable record.
         durable: Lsn,
     },
-    /// There is one already.
+    /// An existing image already covers the record.
     #[error("there is an image up to record {newest} already")]
     NotNewer {
-        /// Up to where.
+        /// The last record that the newest image covers.
         newest: Lsn,
     },
     /// See [`Poisoned`].
@@ -221,12 +221,12 @@ pub enum SaveError {
     Poisoned(#[from] Poisoned),
 }
 
-/// An image that could not be written. The log goes on; so does the image before.
+/// An image could not be written. The log and the previous image are unaffected.
 #[derive(Debug, thiserror::Error)]
 #[error("the image up to record {covers} was not saved")]
 pub struct ImageFailed {
-    /// Up to where.
+    /// The last record that the image would have covered.
     pub covers: Lsn,
-    /// Why.
+    /// The cause.
     pub source: io::Error,
 }

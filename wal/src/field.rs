@@ -1,4 +1,4 @@
-//! Fixed little-endian fields in a header, and the checksum that closes it.
+//! Little-endian header fields and the trailing header checksum.
 
 /// Everything is placed, written and checked in blocks of this many bytes.
 pub const BLOCK_BYTES: usize = 4096;
@@ -40,7 +40,7 @@ pub(crate) fn u128_at(bytes: &[u8], at: usize) -> u128 {
     u128::from_le_bytes(array_at(bytes, at))
 }
 
-/// Closes a header: its last four bytes become the CRC32C of all before them.
+/// Sets a header's last four bytes to the CRC32C of the preceding bytes.
 pub(crate) fn seal(header: &mut [u8]) {
     let at = header.len() - 4;
     let sum = crc32c::crc32c(&header[..at]);
@@ -67,7 +67,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sealed_header_notices_every_flipped_bit() {
+    fn checksum_detects_every_flipped_bit() {
         let mut header = [7u8; 64];
         put_u64(&mut header, 8, 0x0123_4567_89ab_cdef);
         seal(&mut header);

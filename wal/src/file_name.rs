@@ -5,19 +5,19 @@ use std::fmt;
 /// A file of the log. Names come from counters that the log itself keeps, never from a clock.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub enum FileName {
-    /// `identity`: whose directory this is.
+    /// `identity`: the sequencer ID and format version.
     Identity,
-    /// `segment-<id>`: groups, or room made ahead for them.
+    /// `segment-<id>`: groups, or space prepared for them.
     Segment(u64),
     /// `image-<lsn>`: the saved state that covers the log up to a position.
     Image(u64),
 }
 
-/// Ends the name of a file that is being made; whatever bears it after a crash is waste.
+/// Suffix of a file under construction. Such files are removed at the next start.
 pub(crate) const TEMPORARY_SUFFIX: &str = ".tmp";
 
 impl FileName {
-    /// The name as a type, if it is one of ours, exactly as we write it.
+    /// Parses a name. Accepts only the exact spelling that the log writes.
     pub fn parse(name: &str) -> Option<FileName> {
         let parsed = if name == "identity" {
             FileName::Identity
@@ -45,7 +45,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_name_reads_back_and_sorts_by_its_number() {
+    fn names_round_trip_and_sort_by_number() {
         for file in [FileName::Identity, FileName::Segment(0), FileName::Segment(u64::MAX), FileName::Image(12)] {
             assert_eq!(FileName::parse(&file.to_string()), Some(file));
         }
@@ -53,7 +53,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_that_is_almost_ours_is_not() {
+    fn non_canonical_names_are_rejected() {
         for name in ["segment-1", "segment-+0000000000000000001", "segment-", "image-x", "identity.tmp", "lock", ""] {
             assert_eq!(FileName::parse(name), None, "{name}");
         }

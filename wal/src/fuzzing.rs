@@ -1,4 +1,4 @@
-//! For fuzz targets: reading a directory in memory as a start would, and checksums made right where bytes were changed.
+//! Support for fuzz targets: in-memory recovery, and repair of checksums after mutation.
 
 use std::sync::Arc;
 
@@ -12,18 +12,18 @@ use crate::recovery::recover as recover_from;
 use crate::segment::{HEADER_BYTES, SegmentHeader};
 use crate::storage::memory::MemoryStorage;
 
-/// What a start would find.
+/// Runs recovery without opening a writer.
 ///
 /// # Errors
-/// What a start would be refused for.
+/// The errors that recovery would report at startup.
 pub fn recover(mut storage: MemoryStorage, options: &Options) -> Result<Recovered, OpenError> {
     let (store, listing) = identify(&mut storage, options.store, options.created_ms)?;
-    let (found, suspicions) = recover_from(&mut storage, store, &listing, options, None, Arc::new(()))?;
-    suspicions.clear()?;
+    let (found, tail_checks) = recover_from(&mut storage, store, &listing, options, None, Arc::new(()))?;
+    tail_checks.run()?;
     Ok(found.recovered)
 }
 
-/// Makes the checksums and the chain of digests of a segment file right, as far as groups follow each other in it.
+/// Recomputes the checksums and digest chain for the consecutive groups of a segment file.
 pub fn reseal(file: &mut [u8]) {
     if file.len() < BLOCK_BYTES {
         return;

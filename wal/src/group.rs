@@ -1,4 +1,4 @@
-//! A group: records that became durable together, with the header that proves it.
+//! The group format: records that are synced together, and the header that verifies them.
 
 use std::fmt;
 
@@ -20,8 +20,8 @@ pub const GROUP_HEADER_BYTES: usize = 152;
 /// The header's bytes that its own digest covers: all fields before it.
 const DIGESTED_BYTES: usize = 128;
 
-/// 128 bits over a group and, by the digest of the group before, over everything before it. Two logs with the same
-/// digest hold the same groups. It finds accidents, not forgers.
+/// A 128-bit hash of a group, chained to all earlier groups. Two logs with the same digest hold the same groups. It
+/// detects accidental damage, not tampering.
 #[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
 pub struct Digest(pub u128);
 
@@ -37,14 +37,14 @@ impl fmt::Debug for Digest {
     }
 }
 
-/// What the caller says about a group beside its records. The log keeps it and, but for token and commit time, does not look at it.
+/// The caller's metadata for a group. The log interprets only the term and the commit time.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct Stamp {
-    /// Quorum epoch. Never lower than that of the group before.
+    /// The Raft term. Never lower than in the previous group.
     pub token: u64,
     /// Commit number of the first commit in the group, or of the next commit if it has none.
     pub first_csn: u64,
-    /// Commits of the store's life up to and with this group.
+    /// Total commits up to and including this group.
     pub commits: u64,
     /// Wall clock, milliseconds since the Unix epoch. The log raises it to the greatest commit time that it holds.
     pub commit_time_ms: u64,
@@ -57,13 +57,13 @@ pub struct Stamp {
 pub struct GroupHeader {
     /// The segment that holds it.
     pub segment: u64,
-    /// Its place there, in blocks of 4 KiB from the start of the file.
+    /// Its offset in the segment file, in 4 KiB blocks.
     pub block: u32,
-    /// What the caller said.
+    /// The caller's metadata.
     pub stamp: Stamp,
-    /// Its first record; of an empty group the record that will come next.
+    /// The LSN of its first record; in an empty group, the next LSN.
     pub first: Lsn,
-    /// How many records. A closing group has none.
+    /// The number of records; 0 in a closing group.
     pub records: u32,
     /// Bytes of the records.
     pub payload_bytes: u32,
@@ -117,8 +117,7 @@ impl GroupHeader {
         put_u128(out, 112, self.previous.0);
     }
 
-    /// Reads the header at `offset` of a segment's bytes and believes it only if it was written there, in this use
-    /// of the segment.
+    /// Reads the header at `offset`. Accepts it only if it was written for that offset in this file generation.
     pub(crate) fn read(segment: &[u8], offset: usize, origin: Origin) -> Result<GroupHeader, Fault> {
         let header =
             segment.get(offset..).and_then(|rest| rest.first_chunk::<GROUP_HEADER_BYTES>()).ok_or(Fault::EndOfFile)?;
@@ -159,14 +158,14 @@ impl GroupHeader {
         })
     }
 
-    /// The header at `offset` of segment number `segment`, whichever use of the file it is from.
+    /// Reads the header at `offset` of `segment`, accepting any file generation.
     pub(crate) fn read_any_salt(bytes: &[u8], offset: usize, store: SequencerId, segment: u64) -> Option<GroupHeader> {
         let salt = GroupHeader::salt_at(bytes, offset)?;
         GroupHeader::read(bytes, offset, Origin { store, segment, salt }).ok()
     }
 
-    /// Whether the bytes at `offset` are a valid header, of this use of the segment, that was written for a block behind `end`.
-    /// Wherever such a header has landed, it proves that the group at `end` was durable.
+    /// Whether `offset` holds a valid header of this file generation that was written for a block after `end`. Even if
+    /// misplaced, such a header proves that the group at `end` was durable.
     pub(crate) fn is_successor(segment: &[u8], offset: usize, origin: Origin, end: usize) -> bool {
         match GroupHeader::read(segment, offset, origin) {
             Ok(GroupHeader { block, .. }) | Err(Fault::Misplaced { block }) => block as usize > end / BLOCK_BYTES,
@@ -183,7 +182,7 @@ impl GroupHeader {
         bytes.starts_with(&MAGIC)
     }
 
-    /// Checks the group at `offset` whole: that it follows `previous`, that it ends within `end`, its digest, its framing.
+    /// Verifies the group at `offset`: it follows `previous`, ends within `end`, and has a valid digest and framing.
     pub(crate) fn check(
         segment: &[u8],
         offset: usize,
@@ -199,7 +198,7 @@ impl GroupHeader {
         if header.previous != previous {
             return Err(Fault::Chain);
         }
-        // The length comes from the file: it is compared before it is used.
+        // The length is untrusted: check it before use.
         if header.padded_bytes() > end.min(segment.len()) - offset {
             return Err(Fault::Length { payload_bytes: header.payload_bytes });
         }
@@ -226,7 +225,7 @@ pub(crate) fn digest(header: &[u8], payload: &[u8]) -> Digest {
     Digest(hasher.digest128())
 }
 
-/// Why the bytes at a place are not the group that belongs there.
+/// The reason why an offset does not hold the expected group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Fault {
@@ -236,53 +235,53 @@ pub enum Fault {
     /// No group begins here.
     #[error("no group begins there")]
     NoHeader,
-    /// A header whose bytes changed.
+    /// The header is damaged.
     #[error("the group's header does not match its checksum")]
     HeaderChecksum,
-    /// A header of an earlier use of the file, or of another store.
-    #[error("the group there belongs to another use of the file")]
+    /// The header is from an earlier file generation or another sequencer.
+    #[error("the group there belongs to another file generation or sequencer")]
     OtherUse,
-    /// A header of a version that is not known here.
+    /// The header has an unknown format version.
     #[error("the group has format version {0}")]
     Version(u16),
-    /// A header that was meant for another place.
+    /// The header was written for another offset.
     #[error("the group there was written for block {block}")]
     Misplaced {
-        /// Where it belongs.
+        /// The block for which it was written.
         block: u32,
     },
-    /// A group that does not follow the one before.
-    #[error("the group begins with record {found}, due was {expected}")]
+    /// The group starts with the wrong LSN.
+    #[error("the group begins with record {found}, expected {expected}")]
     OutOfOrder {
-        /// The record that was due.
+        /// The expected LSN.
         expected: Lsn,
-        /// The record it begins with.
+        /// The actual LSN.
         found: Lsn,
     },
-    /// A group with other ancestors.
-    #[error("the group follows another group than the one before it")]
+    /// The group does not continue the digest chain.
+    #[error("the group does not continue the digest chain")]
     Chain,
-    /// A group that claims more room than there is.
+    /// The group's length does not match the available bytes.
     #[error("the group claims {payload_bytes} bytes, which do not fit")]
     Length {
-        /// What it claims.
+        /// The length in the header.
         payload_bytes: u32,
     },
-    /// Records whose bytes changed.
+    /// The records are damaged.
     #[error("the group's records do not match their digest")]
     Digest,
-    /// Records that do not add up.
+    /// The records do not match the header's count and length.
     #[error("the group's records do not fill it exactly")]
     Records,
-    /// The first block of a segment whose bytes changed.
+    /// The segment header is damaged.
     #[error("the segment's first block is damaged")]
     SegmentHeader,
     /// A segment that does not follow the one before.
-    #[error("the segment continues segment {previous} at byte {previous_end}, not what is there")]
+    #[error("the segment continues segment {previous} at byte {previous_end}, which does not match the preceding log")]
     SegmentChain {
-        /// The segment it says it continues.
+        /// The predecessor named in the header.
         previous: u64,
-        /// From where.
+        /// The predecessor's end offset named in the header.
         previous_end: u32,
     },
 }
@@ -306,7 +305,7 @@ impl<'a> Group<'a> {
         &self.header
     }
 
-    /// What the caller said about it.
+    /// The caller's metadata.
     pub fn stamp(&self) -> &Stamp {
         &self.header.stamp
     }
@@ -316,7 +315,7 @@ impl<'a> Group<'a> {
         Records::new(self.header.first, self.payload).after(self.after)
     }
 
-    /// The bytes of all its records, as they stand on disk.
+    /// The encoded records, as stored on disk.
     pub fn payload(&self) -> &'a [u8] {
         self.payload
     }
@@ -355,7 +354,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_reads_back() {
+    fn group_round_trips() {
         let (header, segment) = example(5000);
         assert_eq!(check(&segment), Ok(header));
         assert_eq!(header.next(), Lsn(11));
@@ -363,7 +362,7 @@ mod tests {
     }
 
     #[test]
-    fn no_flipped_bit_of_header_or_records_goes_unnoticed() {
+    fn every_flipped_bit_in_a_group_is_detected() {
         let (header, mut segment) = example(60);
         for bit in 0..(GROUP_HEADER_BYTES + header.payload_bytes as usize) * 8 {
             segment[BLOCK_BYTES + bit / 8] ^= 1 << (bit % 8);
@@ -373,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_out_of_its_place_order_chain_or_use_is_refused() {
+    fn wrong_offset_lsn_chain_or_generation_is_rejected() {
         let (header, segment) = example(60);
         let next = |next, previous, origin| {
             GroupHeader::check(&segment, BLOCK_BYTES, segment.len(), origin, next, previous).unwrap_err()
@@ -389,7 +388,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_beyond_the_file_is_refused_before_it_is_used() {
+    fn length_past_the_end_of_the_file_is_rejected() {
         let (mut header, mut segment) = example(60);
         header.payload_bytes = u32::MAX - 100;
         let mut head = [0; GROUP_HEADER_BYTES];

@@ -1,4 +1,4 @@
-//! The identity file: whose directory this is, and in which format.
+//! The identity file: the sequencer ID and format version of a directory.
 
 use std::fmt;
 
@@ -7,8 +7,8 @@ use crate::field::{is_sealed, put_u16, put_u64, put_u128, seal, u16_at, u64_at, 
 /// The version of every format in `FORMAT.md`.
 pub const FORMAT_VERSION: u16 = 1;
 
-/// Names one store for ever; drawn at random when its directory is made. In every header, so that a file of another
-/// store is recognised wherever it turns up.
+/// The permanent identity of a sequencer, chosen at random when its directory is created. Every header includes it, so
+/// files of another sequencer are always detected.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub struct SequencerId(pub u128);
 
@@ -20,14 +20,14 @@ impl fmt::Display for SequencerId {
 
 impl fmt::Debug for SequencerId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "store:{self}")
+        write!(f, "sequencer:{self}")
     }
 }
 
 const MAGIC: [u8; 8] = *b"SERIATIM";
 const BYTES: usize = 64;
 
-/// What the identity file says.
+/// The content of the identity file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Identity {
     pub store: SequencerId,
@@ -35,14 +35,14 @@ pub(crate) struct Identity {
     pub created_ms: u64,
 }
 
-/// Why a file of ours cannot be read as one.
+/// The reason why a header is invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Unreadable {
-    /// Not this kind of file at all.
+    /// Wrong magic number.
     NotOurs,
-    /// Ours, from a version that is not known here.
+    /// Unknown format version.
     Version(u16),
-    /// Ours, and not what was written.
+    /// Wrong checksum, length or field value.
     Damaged,
 }
 
@@ -67,8 +67,8 @@ impl Identity {
     }
 }
 
-/// Checks what every header has in common: its magic, its version right behind, and the checksum that ends it. These
-/// keep their places in all versions, so a changed byte is never taken for a newer version.
+/// Checks the fields common to all headers: magic, version and trailing checksum. Their positions are the same in all
+/// versions, so damage is never mistaken for a newer version.
 pub(crate) fn check_header(header: &[u8], magic: [u8; 8]) -> Result<(), Unreadable> {
     if header[..8] != magic {
         return Err(Unreadable::NotOurs);
@@ -87,7 +87,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_identity_reads_back_and_a_changed_one_does_not() {
+    fn identity_round_trips_and_detects_changes() {
         let identity = Identity { store: SequencerId(0x1234), created_ms: 1_700_000_000_000 };
         let bytes = identity.encode();
         assert_eq!(Identity::decode(&bytes), Ok(identity));

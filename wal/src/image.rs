@@ -1,4 +1,4 @@
-//! The image file: the saved state, closed by a trailer without which nobody believes it.
+//! The image file format: a header, the caller's saved state, and a trailer that proves the file complete.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -17,7 +17,6 @@ const TRAILER_BYTES: usize = 40;
 /// Size limit for an image from a pipe, whose trailer cannot be checked first: 4 GiB.
 const PIPED_BYTES_MAX: u64 = 4 << 30;
 
-/// What an image's header says.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct ImageHeader {
     pub store: SequencerId,
@@ -85,25 +84,25 @@ impl ImageHeader {
     }
 }
 
-/// Where the content lies in an image file that was read.
+/// The range of the content in a verified image file.
 pub(crate) fn image_content(file: &[u8]) -> std::ops::Range<usize> {
     HEADER_BYTES..file.len() - TRAILER_BYTES
 }
 
-/// When the last durable group before an image was written, by the first bytes of its file. `None` if they are damaged.
+/// The commit time in an image's header; `None` if the header is damaged.
 pub(crate) fn image_created_ms(head: &[u8]) -> Option<u64> {
     let header = head.first_chunk::<HEADER_BYTES>()?;
     check_header(header, MAGIC).ok().map(|()| u64_at(header, 48))
 }
 
-/// An image file on its own, as [`crate::Log::write_image`] writes it.
+/// A standalone image file, as [`crate::Log::write_image`] writes it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ImageFile<'a> {
-    /// Which store it is of.
+    /// The sequencer ID.
     pub store: SequencerId,
     /// The last record whose effect it holds.
     pub covers: Lsn,
-    /// Fencing token of whoever wrote it.
+    /// The writer's term.
     pub token: u64,
     /// When the last durable group before it was written, in ms since the Unix epoch.
     pub created_ms: u64,
@@ -111,17 +110,17 @@ pub struct ImageFile<'a> {
     pub content: &'a [u8],
 }
 
-/// Why bytes are no image file.
+/// An error from reading an image file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ImageFileError {
-    /// It does not begin like one.
-    #[error("this is no image file")]
+    /// The magic number is wrong.
+    #[error("this is not an image file")]
     NotAnImage,
-    /// It begins like one and is not what was written: cut, extended or changed.
-    #[error("the image file is cut or damaged: a checksum does not match")]
+    /// The file was truncated, extended or changed.
+    #[error("the image file is truncated or damaged: a checksum does not match")]
     Damaged,
-    /// It is whole, but of another store or for another record than its name says.
-    #[error("the image file is of another store, or not for the record of its name")]
+    /// The file is valid, but has another sequencer ID, or another LSN than its name.
+    #[error("the image file belongs to another sequencer, or does not match the record number in its name")]
     Misplaced,
     /// Written by a newer version.
     #[error("the image file has format version {0}, and this version reads {FORMAT_VERSION}")]
@@ -162,7 +161,7 @@ impl<'a> ImageFile<'a> {
             ImageHeader::read(file).map_err(|unreadable| match unreadable {
                 Unreadable::NotOurs => ImageFileError::NotAnImage,
                 Unreadable::Version(version) => ImageFileError::Version(version),
-                // A file that is too short to tell counts as one that was cut.
+                // A file shorter than a header counts as truncated only if it starts with the magic number.
                 Unreadable::Damaged if !file.starts_with(&MAGIC) => ImageFileError::NotAnImage,
                 Unreadable::Damaged => ImageFileError::Damaged,
             })?;
@@ -172,7 +171,7 @@ impl<'a> ImageFile<'a> {
     /// Writes it as an image file.
     ///
     /// # Errors
-    /// What `out` says.
+    /// Any error of `out`.
     pub fn write(&self, out: &mut dyn Write) -> io::Result<()> {
         let ImageFile { store, covers, token, created_ms, content } = *self;
         ImageHeader { store, covers, token, created_ms }.write(out, |out| out.write_all(content))
@@ -210,7 +209,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_reads_back() {
+    fn image_round_trips() {
         for content in [&b""[..], b"the state"] {
             let (header, file) = example(content);
             assert_eq!(ImageHeader::read(&file), Ok(header));
@@ -220,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_extended_or_changed_image_is_none() {
+    fn truncated_extended_or_changed_image_is_rejected() {
         let (_, mut file) = example(b"the state");
         for cut in 0..file.len() {
             assert!(ImageHeader::read(&file[..cut]).is_err(), "cut at {cut}");
@@ -235,7 +234,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_no_image_is_told_from_a_damaged_one() {
+    fn other_file_and_damaged_image_give_different_errors() {
         let (_, mut file) = example(b"the state");
         assert_eq!(ImageFile::read(b""), Err(ImageFileError::NotAnImage));
         assert_eq!(ImageFile::read(&[b'x'; 500]), Err(ImageFileError::NotAnImage));
@@ -246,7 +245,7 @@ mod tests {
     }
 
     #[test]
-    fn an_error_of_the_content_is_the_images_error() {
+    fn content_error_fails_the_image() {
         let header = ImageHeader { store: SequencerId(1), covers: Lsn(2), token: 3, created_ms: 4 };
         let result = header.write(&mut Vec::new(), |_| Err(io::Error::other("no")));
         assert_eq!(result.unwrap_err().to_string(), "no");

@@ -1,7 +1,7 @@
-//! Looking into a data directory without changing a byte of it, for operators.
+//! Read-only inspection of a data directory, for operators.
 //!
-//! What is shown is judged by the code that a start judges it by. The directory is taken for reading: several may look at
-//! once, and no server may start meanwhile, nor may anybody look while one runs. A copy of it can always be looked at.
+//! Inspection validates with the same code as recovery. It takes a shared lock, so it can run beside other inspections
+//! but not beside a server. A copy of the directory can always be inspected.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -17,14 +17,14 @@ use crate::identity::SequencerId;
 use crate::image::{ImageFile, ImageFileError};
 use crate::lsn::Lsn;
 use crate::options::Options;
-use crate::ownership::{io_error, list, not_taken, read_identity};
+use crate::ownership::{io_error, list, lock_error, read_identity};
 use crate::recovered::Recovered;
-use crate::recovery::{check_all, recover, whole_groups};
+use crate::recovery::{check_all, recover, verify_groups};
 use crate::segment::{FirstBlock, SegmentHeader};
 use crate::storage::directory::Directory;
 use crate::storage::{FileBytes, Files, Listing};
 
-/// A data directory that is looked at.
+/// A data directory opened for inspection.
 pub struct Inspection {
     pub(crate) files: ReadOnly,
     pub(crate) store: SequencerId,
@@ -33,38 +33,38 @@ pub struct Inspection {
     replaced: Option<BTreeMap<u64, usize>>,
 }
 
-/// What a segment file is.
+/// A summary of a segment file.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct SegmentFile {
     /// Its number.
     pub segment: u64,
     /// Its length.
     pub bytes: u64,
-    /// What its first block shows.
+    /// The state of its first block.
     pub state: SegmentState,
 }
 
-/// What the first block of a segment shows.
+/// The state of a segment, according to its first block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SegmentState {
-    /// Made ahead, not in use yet.
+    /// Prepared, not in use yet.
     Ready,
     /// In use.
     Used {
         /// Its first record.
         first: Lsn,
-        /// Quorum epoch in which it was begun.
+        /// The term of its first group.
         token: u64,
         /// Wall clock when it was begun, ms since the Unix epoch.
         created_ms: u64,
-        /// The segment before; 0 for the first of a store.
+        /// The previous segment; 0 for the log's first.
         previous: u64,
-        /// Where the groups of that one end, in bytes.
+        /// End offset of the previous segment's groups, in bytes.
         previous_end: u32,
     },
-    /// Neither: its first write was not finished, or it is damaged.
+    /// The header is torn or damaged.
     Unreadable,
-    /// Written by a version of the format that is not known here, or by another store, or not a segment at all.
+    /// The header has an unknown format version, another sequencer ID or another segment number.
     Foreign,
 }
 
@@ -72,33 +72,33 @@ pub enum SegmentState {
 #[derive(Debug)]
 pub struct SegmentGroups {
     bytes: FileBytes,
-    /// Places of the whole groups.
+    /// Offsets and headers of the valid groups.
     offsets: Vec<(usize, crate::GroupHeader)>,
-    /// Where they end, in bytes, and what is wrong there: room that was never written shows as a fault too.
+    /// The offset after the last valid group, and the fault there. Unwritten space also shows as a fault.
     pub end: (u64, Option<Fault>),
 }
 
 /// An image file of a directory.
 #[derive(Debug)]
 pub struct FoundImage {
-    /// The record in its name.
+    /// The LSN in its name.
     pub covers: Lsn,
     /// Its path.
     pub path: String,
     /// Its length.
     pub bytes: u64,
-    /// Whether all of it is what was written.
+    /// The result of verifying it.
     pub checked: Result<(), ImageFileError>,
 }
 
 impl Inspection {
-    /// Looks at a directory.
+    /// Opens a directory for inspection.
     ///
     /// # Errors
-    /// If a server has it, it is no data directory, or it cannot be read.
+    /// If it is locked by a server, is not a data directory, or cannot be read.
     pub fn open(directory: impl AsRef<Path>) -> Result<Inspection, OpenError> {
         let mut directory = Directory::new(directory.as_ref());
-        directory.lock_to_read().map_err(not_taken)?;
+        directory.lock_to_read().map_err(lock_error)?;
         let mut files = ReadOnly(directory);
         let listing = list(&mut files)?;
         match read_identity(&mut files, &listing)? {
@@ -107,7 +107,7 @@ impl Inspection {
         }
     }
 
-    /// Whose it is.
+    /// The directory's sequencer ID.
     pub fn store(&self) -> SequencerId {
         self.store
     }
@@ -179,8 +179,8 @@ impl Inspection {
         Ok(self.replaced.as_ref().and_then(|replaced| replaced.get(&segment).copied()))
     }
 
-    /// The whole groups of a segment in use, judged by that segment alone. A group that a start has copied to a later segment is
-    /// listed there only. `None` if the segment is not in use.
+    /// The valid groups of a segment, verified within that segment only. A group that a start has copied to a later
+    /// segment is listed only there. `None` if the segment is not in use.
     ///
     /// # Errors
     /// If there is no such segment, or it cannot be read.
@@ -190,13 +190,13 @@ impl Inspection {
         let bytes = self.files.load(name, u64::MAX).map_err(io_error(&self.files, "read", name))?;
         let end = self.replaced_from(segment)?.unwrap_or(bytes.len());
         let mut offsets = Vec::new();
-        let (end, fault) = whole_groups(header.origin, &bytes, end, (header.first, header.digest), |offset, group| {
+        let (end, fault) = verify_groups(header.origin, &bytes, end, (header.first, header.digest), |offset, group| {
             offsets.push((offset, *group));
         });
         Ok(Some(SegmentGroups { bytes, offsets, end: (end as u64, fault) }))
     }
 
-    /// The image files in order, each read and checked whole.
+    /// The image files in order, each fully verified.
     ///
     /// # Errors
     /// If one cannot be read.
@@ -218,28 +218,28 @@ impl Inspection {
         images.into_iter().map(check).collect()
     }
 
-    /// What a start would find: the newest image and the groups after it.
+    /// Runs recovery read-only, and returns the newest image and the groups after it.
     ///
     /// # Errors
-    /// What a start would be refused for.
+    /// The errors that recovery would report at startup.
     pub fn recover(&mut self) -> Result<Recovered, OpenError> {
-        let (found, suspicions) =
+        let (found, tail_checks) =
             recover(&mut self.files, self.store, &self.listing, &Options::default(), None, Arc::new(()))?;
-        suspicions.clear()?;
+        tail_checks.run()?;
         Ok(found.recovered)
     }
 
-    /// Every group that is there, from the first segment on, whether a start would need it or not; without an image.
+    /// Verifies and returns every group from the first segment on, ignoring images.
     ///
     /// # Errors
-    /// If one that must be whole is not.
+    /// If a group that was durable is damaged.
     pub fn check_all(&mut self) -> Result<Recovered, OpenError> {
         check_all(&mut self.files, self.store, &self.listing)
     }
 }
 
 impl SegmentGroups {
-    /// The groups in order, each with its place in bytes.
+    /// The groups in order, with their byte offsets.
     pub fn iter(&self) -> impl DoubleEndedIterator<Item = (u64, Group<'_>)> {
         self.offsets.iter().map(|(offset, header)| {
             let payload = &self.bytes[offset + GROUP_HEADER_BYTES..][..header.payload_bytes as usize];
@@ -248,11 +248,11 @@ impl SegmentGroups {
     }
 }
 
-/// A directory that nothing is written to.
+/// Read-only access to a directory.
 pub(crate) struct ReadOnly(pub(crate) Directory);
 
 impl ReadOnly {
-    /// A directory that is not taken.
+    /// Does not lock the directory.
     pub(crate) fn new(path: &Path) -> ReadOnly {
         ReadOnly(Directory::new(path))
     }
@@ -279,7 +279,7 @@ impl Files for ReadOnly {
         self.0.head(file, bytes)
     }
 
-    /// Nobody acts on what is only looked at.
+    /// Inspection builds nothing on the data, so it needs no sync.
     fn sync(&mut self, _file: FileName) -> io::Result<()> {
         Ok(())
     }

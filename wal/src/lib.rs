@@ -1,13 +1,13 @@
-//! Remembers: groups of records in segments, durable in order. It does not know what they mean.
+//! A write-ahead log of opaque records, made durable in order by group commit.
 //!
 //! ```text
 //!  append ──▶ open group ──submit──▶ storage (io_uring, a thread, memory) ──poll──▶ durable group
 //!                                     │
-//!                                     └─ in the background: segments made ready ahead, images, tidying up
+//!                                     └─ in the background: segment preparation, images, cleanup
 //! ```
-//! Records are a kind and bytes. They go into a *group*, which is written and synced as one; a group is written only
-//! when the one before is durable. Groups fill *segments*, which are made ahead. An *image* is the caller's saved state;
-//! segments below the oldest image kept are recycled. `FORMAT.md` beside this crate gives every byte on disk.
+//! A record is a kind and a payload. Records form a *group*, which is written and synced as a unit after the previous
+//! group is durable. Groups fill preallocated *segments*. An *image* is the caller's saved state; segments before the
+//! oldest kept image are recycled. `FORMAT.md` in this crate specifies the bytes on disk.
 //!
 //! # Example
 //!
@@ -34,16 +34,17 @@
 //!
 //! # Trade-offs
 //!
-//! One group in flight at a time: a second one would raise throughput on some devices, and would make "a bad group with
-//! a successor" legal, which is what tells damage from an unfinished write.
+//! Only one group is in flight at a time. A second would raise throughput on some devices, but a crash could then leave
+//! an invalid group with a valid successor. That pattern is how recovery tells damage from a torn write.
 //!
-//! A segment is begun at every start, never continued, so that what an unfinished write left behind is dead for good;
-//! the rest of the segment before is given back. Its first group is a copy of the last group found, which after a failed
-//! sync may exist in the page cache alone.
+//! Every start begins a new segment, so the remains of a torn write can never become part of the log. The previous
+//! segment is truncated. The new segment starts with a copy of the last recovered group, which after a failed sync may
+//! exist only in the page cache.
 //!
-//! # Not goals
+//! # Limits
 //!
-//! Records have no index: the log is read from an image to its end, once. It detects accidents, not forgers.
+//! Records have no index: the log is read once, from an image to its end. Checksums detect accidental damage, not
+//! tampering.
 //!
 //! Files are mapped while they are replayed. Every page is read once beforehand, so an unreadable sector is an error with file
 //! and offset. Only a sector that reads then, is evicted, and fails at its second reading ends the process with `SIGBUS`.

@@ -1,10 +1,10 @@
-//! The log: records into groups, groups onto the medium, one after the other.
+//! The write path: collects records into groups and writes one group at a time.
 //!
 //! ```text
 //!  append ──▶ open group ──submit──▶ in flight ──poll──▶ durable group ──▶ the caller publishes and replies
 //!             (a buffer)             (the other one, owned by the storage)
 //! ```
-//! One group is in flight while the next fills, so load makes groups grow by itself and no timer is needed: submit at
+//! One group is in flight while the next fills, so groups grow with the load and no timer is needed: submit at
 //! the end of every turn, and again after every durable group.
 
 mod opening;
@@ -33,15 +33,15 @@ const FULL_DISK_ATTEMPTS: u32 = 30;
 
 /// A log in one data directory.
 ///
-/// Nothing in it blocks but [`Log::open`] and [`Log::wait`]. Dropping it waits for the write in flight and no more;
-/// what is in the open group is lost, as in a crash.
+/// Only opening and the `wait` methods block. Dropping the log waits for the write in flight; records in the open group
+/// are lost, as in a crash.
 pub struct Log<S: Storage> {
     storage: S,
     options: Options,
     store: SequencerId,
     segments: Segments,
     open: OpenGroup,
-    other: Other,
+    other: SecondBuffer,
     durable: Lsn,
     /// Digest of the last group written.
     chain_digest: Digest,
@@ -52,10 +52,10 @@ pub struct Log<S: Storage> {
     /// The greatest commit time in the log. No new group gets a lower one.
     latest_time_ms: u64,
     backlog: Backlog,
-    /// The last durable group holds records, so nothing proves yet that it was whole.
+    /// The last durable group holds records, and no later group proves yet that it was complete.
     wants_closing: bool,
     images: VecDeque<Lsn>,
-    /// Those that were found damaged. They go when there are enough that are whole.
+    /// Damaged images. They are removed once there are enough valid ones.
     bad_images: Vec<Lsn>,
     saving: Option<Lsn>,
     saved: Option<Result<Lsn, ImageFailed>>,
@@ -67,11 +67,11 @@ pub struct Log<S: Storage> {
     stats: Stats,
 }
 
-/// What the second buffer is for.
-enum Other {
-    /// It holds the last durable group, if there was one.
+/// The state of the buffer that the open group does not use.
+enum SecondBuffer {
+    /// Holds the last durable group, if any.
     Durable(Buffer, Option<GroupHeader>),
-    /// The storage has it.
+    /// Owned by the storage during a write.
     InFlight(GroupHeader),
     /// The write failed.
     Lost,
@@ -84,20 +84,20 @@ pub struct Submitted {
     pub first: Lsn,
     /// Its last record; the one before `first` if it has none.
     pub last: Lsn,
-    /// Bytes that go to the medium.
+    /// Bytes written, including headers and padding.
     pub bytes: u64,
 }
 
-/// Counters since the log was opened, and what stands now.
+/// Counters since the log was opened, and current gauges.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Stats {
     /// Durable groups with records.
     pub groups: u64,
-    /// Durable groups without.
+    /// Durable groups without records.
     pub closing_groups: u64,
     /// Durable records.
     pub records: u64,
-    /// Their bytes, kinds and lengths included.
+    /// Bytes of the durable records, including kinds and lengths.
     pub payload_bytes: u64,
     /// Bytes written to segments: payload, headers and padding.
     pub written_bytes: u64,
@@ -105,19 +105,19 @@ pub struct Stats {
     pub segments_used: usize,
     /// Segments ready for use.
     pub segments_ready: usize,
-    /// A further segment cannot be made at the moment.
+    /// Whether [`Log::shortage`] reports an error.
     pub segment_shortage: bool,
     /// Images saved.
     pub images_saved: u64,
-    /// Files that could not be removed or cut.
+    /// Files that could not be removed or truncated.
     pub untidy_files: u64,
 }
 
 impl<S: Storage> Log<S> {
-    /// Takes a record into the open group and says its number. It is in memory and no more.
+    /// Appends a record to the open group and returns its LSN. The record is not durable yet.
     ///
     /// # Errors
-    /// If there is no room for it in the group or on the medium, or it is too large; nothing was taken then.
+    /// If the group or the disk is full, or the record is too large. Nothing is appended then.
     pub fn append(&mut self, kind: u8, payload: &[u8]) -> Result<Lsn, AppendError> {
         self.check_poison()?;
         let bytes_max = self.options.record_bytes_max();
@@ -134,29 +134,29 @@ impl<S: Storage> Log<S> {
         Ok(self.appended())
     }
 
-    /// Whether there is room on the medium for a group with so many bytes of records.
+    /// Checks that there is disk space for a group with `payload_bytes` of records.
     ///
     /// # Errors
     /// [`AppendError::DiskFull`] or [`AppendError::NoSegment`].
     pub fn check_room(&self, payload_bytes: usize) -> Result<(), AppendError> {
-        self.segments.check_room(padded_group_bytes(payload_bytes) as u64).map_err(|error| {
+        self.segments.check_space(padded_group_bytes(payload_bytes) as u64).map_err(|error| {
             if is_out_of_space(&error) { AppendError::DiskFull(error) } else { AppendError::NoSegment(error) }
         })
     }
 
-    /// Starts to write the open group. `None` if it is empty, another one is in flight, or no segment is ready for it;
-    /// in the last two cases [`Log::wake_fd`] says when to try again.
+    /// Starts writing the open group. Returns `None` if it is empty, another group is in flight, or no segment is ready
+    /// for it. In the last two cases, [`Log::wake_fd`] signals when to retry.
     ///
     /// # Errors
-    /// If the token is older than the log's, or the log is poisoned.
+    /// If the stamp's term is older than the log's, or the log is poisoned.
     pub fn submit(&mut self, stamp: &Stamp) -> Result<Option<Submitted>, SubmitError> {
         self.check_poison()?;
         if self.open.records() == 0 { Ok(None) } else { self.start_group(stamp) }
     }
 
-    /// Starts to write an empty group behind the last durable one, so that this one has a successor and a damage to it
-    /// would be noticed. For when the log is idle, and before it is closed. `None` if there is no need or something is
-    /// in flight or open.
+    /// Starts writing an empty group, so that the last durable group has a successor and recovery can detect damage to
+    /// it. Call this when the log is idle and before closing it. Returns `None` if no closing group is needed, a group
+    /// is in flight, or the open group has records.
     ///
     /// # Errors
     /// As [`Log::submit`].
@@ -165,18 +165,18 @@ impl<S: Storage> Log<S> {
         if self.open.records() == 0 && self.wants_closing { self.start_group(stamp) } else { Ok(None) }
     }
 
-    /// The group that became durable, once for each: publish from its records, then reply. It stays readable until the
-    /// next submit. `None` if none did. Never blocks.
+    /// Returns each group once, when it has become durable: publish its records, then reply. The group stays readable
+    /// until the next submit. Never blocks.
     ///
     /// # Errors
-    /// If the write or its sync failed, from then on always. Lack of space, which a copy-on-write file system reports even for
-    /// a prepared segment, is no failure: the group stays in flight and [`Log::shortage`] says why.
+    /// If a write or sync has ever failed. Lack of space, which a copy-on-write file system can report even for a
+    /// prepared segment, is not a failure: the group stays in flight and [`Log::shortage`] returns the cause.
     pub fn poll(&mut self) -> Result<Option<Group<'_>>, Poisoned> {
         self.step(Wait::No, true)
     }
 
-    /// As [`Log::poll`], but waits for the group in flight. If none is in flight because no segment is ready, it waits
-    /// for news of one and returns `None`: submit again.
+    /// Like [`Log::poll`], but waits for the group in flight. If the open group lacks a segment, waits for a background
+    /// job to finish and returns `None`: submit again.
     ///
     /// # Errors
     /// As [`Log::poll`], and if the disk has no space for the group for some seconds.
@@ -205,19 +205,19 @@ impl<S: Storage> Log<S> {
         Ok(None)
     }
 
-    /// Readable when [`Log::poll`] or [`Log::image_saved`] have something new, for edge-triggered pollers. `None` if
-    /// the storage always has its results at once: then poll after each submit.
+    /// Becomes readable when [`Log::poll`] or [`Log::image_saved`] has a result; suits edge-triggered pollers. `None`
+    /// if the storage completes everything immediately: then poll after each submit.
     ///
-    /// A poller on this thread may be interrupted (`EINTR`) when the kernel finishes a write: look here then too.
+    /// The kernel may interrupt a poller on this thread (`EINTR`) to finish a write. Poll the log then too.
     pub fn wake_fd(&self) -> Option<BorrowedFd<'_>> {
         self.storage.wake_fd()
     }
 
-    /// Has the state up to and with record `covers` saved, in the background. `content` writes it, from a view that
-    /// nobody changes. When it is saved, images beyond those kept are removed and segments that none needs are recycled.
+    /// Saves an image of the state up to and including record `covers`, in the background. `content` writes the state
+    /// from an immutable view. Afterwards, surplus images are removed and obsolete segments are recycled.
     ///
     /// # Errors
-    /// If another image is being written, or `covers` is not durable, or there is such an image.
+    /// If another image is being written, `covers` is not durable, or an image already covers it.
     pub fn save_image(&mut self, covers: Lsn, content: Content) -> Result<(), SaveError> {
         self.check_poison()?;
         if self.saving.is_some() {
@@ -237,15 +237,16 @@ impl<S: Storage> Log<S> {
         Ok(())
     }
 
-    /// Bytes of the groups behind the newest image, whichever run wrote them. Beginning an image resets it.
+    /// Bytes of the groups after the newest image, including those of earlier runs. Starting an image resets the count.
     pub fn bytes_since_image(&self) -> u64 {
         self.backlog.bytes
     }
 
-    /// Whether an image is due, if one is wanted after every `every_bytes` of log; constant time. It is due earlier when many
-    /// short runs have each left a segment, when a start read segments of a version that trusted the page cache, and after an
-    /// eighth of the distance when the last image failed. False while an image
-    /// is being written or the newest one covers every durable record.
+    /// Whether an image is due, given an interval of `every_bytes` of log. Takes constant time.
+    ///
+    /// An image is due early if many short runs have each left a segment, or if recovery read segments from a version
+    /// that trusted the page cache. After a failed image the interval is one eighth. Returns false while an image is
+    /// being written or the newest one covers every durable record.
     pub fn wants_image(&self, every_bytes: u64) -> bool {
         let newest = self.images.back().copied().unwrap_or(Lsn::ZERO);
         self.saving.is_none() && self.durable > newest && self.backlog.wants_image(every_bytes)
@@ -254,7 +255,7 @@ impl<S: Storage> Log<S> {
     /// Writes the state up to the last durable record to `out`, byte for byte as an image file; `content` writes the state.
     ///
     /// # Errors
-    /// What `out` or `content` say.
+    /// Any error of `out` or `content`.
     pub fn write_image(
         &self,
         out: &mut dyn io::Write,
@@ -268,7 +269,7 @@ impl<S: Storage> Log<S> {
         ImageHeader { store: self.store, covers, token: stamp.token, created_ms: self.latest_time_ms }
     }
 
-    /// The storage that the log lives in.
+    /// The log's storage.
     pub fn storage(&self) -> &S {
         &self.storage
     }
@@ -278,9 +279,9 @@ impl<S: Storage> Log<S> {
         self.storage.random()
     }
 
-    /// How the last image went, once for each. Never blocks.
+    /// Returns the result of each [`Log::save_image`] once. Never blocks.
     pub fn image_saved(&mut self) -> Option<Result<Lsn, ImageFailed>> {
-        self.house_keep(Wait::No);
+        self.maintain(Wait::No);
         self.saved.take()
     }
 
@@ -289,7 +290,7 @@ impl<S: Storage> Log<S> {
     /// # Errors
     /// If it could not be written.
     pub fn wait_for_image(&mut self) -> Result<(), ImageFailed> {
-        while self.saving.is_some() && self.house_keep(Wait::Yes) {}
+        while self.saving.is_some() && self.maintain(Wait::Yes) {}
         self.saved.take().map_or(Ok(()), |saved| saved.map(|_| ()))
     }
 
@@ -298,12 +299,12 @@ impl<S: Storage> Log<S> {
         self.options.record_bytes_max()
     }
 
-    /// Where the open group is full.
+    /// Record bytes at which the open group is full.
     pub fn group_bytes_max(&self) -> usize {
         self.options.group_payload_bytes_max()
     }
 
-    /// What was said about the last group that was written; `None` in a new store.
+    /// The stamp of the last group written; `None` in a new log.
     pub fn last_stamp(&self) -> Option<Stamp> {
         self.stamp
     }
@@ -315,10 +316,10 @@ impl<S: Storage> Log<S> {
 
     /// Digest of the last group that was written, durable or not.
     pub fn written_digest(&self) -> Digest {
-        if matches!(self.other, Other::Durable(..)) { self.durable_digest } else { self.chain_digest }
+        if matches!(self.other, SecondBuffer::Durable(..)) { self.durable_digest } else { self.chain_digest }
     }
 
-    /// The store.
+    /// The sequencer ID of the directory.
     pub fn store(&self) -> SequencerId {
         self.store
     }
@@ -345,16 +346,16 @@ impl<S: Storage> Log<S> {
 
     /// Whether a group is in flight.
     pub fn is_in_flight(&self) -> bool {
-        matches!(self.other, Other::InFlight(_))
+        matches!(self.other, SecondBuffer::InFlight(_))
     }
 
-    /// Whether a closing group is due when nothing else comes. Not while there is no place for it: whoever waits for it would try
-    /// again and again, and [`Log::wake_fd`] says when there is one.
+    /// Whether a closing group is due if no record arrives. False while no segment can take it, so that the caller does
+    /// not spin; [`Log::wake_fd`] signals when one is ready.
     pub fn wants_closing(&self) -> bool {
         self.wants_closing && self.segments.has_place(padded_group_bytes(0) as u64)
     }
 
-    /// Digest of the last durable group, and by it of the whole log.
+    /// Digest of the last durable group. Through the chain it covers the whole log.
     pub fn digest(&self) -> Digest {
         self.durable_digest
     }
@@ -364,14 +365,14 @@ impl<S: Storage> Log<S> {
         self.storage.is_durable()
     }
 
-    /// Which way groups are written, and why that one: for the operator.
+    /// Describes the I/O engine, the sync method and the reason for choosing them, for the operator.
     pub fn write_path(&self) -> String {
         self.storage.write_path()
     }
 
-    /// Why no further segment can be made at the moment, if that is so. There is room yet: the segments that are ready, 128
-    /// MiB by default. Who takes on nothing new from here on never meets [`AppendError::DiskFull`] with what it has taken
-    /// on, and finds room to start again.
+    /// The error that currently prevents preparing a segment, if any. The segments that are already prepared remain:
+    /// 128 MiB by default, less in a growing log. A caller that now refuses new work keeps that space for accepted work
+    /// and for a restart, and so avoids [`AppendError::DiskFull`].
     ///
     /// On a copy-on-write file system also: the disk has no space for the group in flight, or for the storage's reserve.
     pub fn shortage(&self) -> Option<&std::io::Error> {
@@ -402,7 +403,7 @@ impl<S: Storage> Log<S> {
         if self.is_in_flight() {
             return Ok(None);
         }
-        self.house_keep(Wait::No);
+        self.maintain(Wait::No);
         let padded = padded_group_bytes(self.open.payload_bytes());
         let Some(place) = self.segments.place(padded as u64, self.open.first(), &mut self.storage) else {
             return Ok(None);
@@ -414,8 +415,8 @@ impl<S: Storage> Log<S> {
 
     /// Closes the open group, hands it to the storage, and opens the other buffer.
     fn write_open(&mut self, place: &Place, stamp: &Stamp, copy_of: Option<Digest>) -> Submitted {
-        let Other::Durable(next_buffer, before) = std::mem::replace(&mut self.other, Other::Lost) else {
-            unreachable!("nothing in flight was checked, and a lost buffer poisons");
+        let SecondBuffer::Durable(next_buffer, before) = std::mem::replace(&mut self.other, SecondBuffer::Lost) else {
+            unreachable!("the caller checked that the log is neither writing nor poisoned");
         };
         let origin = Origin { store: self.store, segment: place.segment, salt: place.salt };
         let copies_records = copy_of.is_some() && self.open.records() > 0;
@@ -425,7 +426,7 @@ impl<S: Storage> Log<S> {
         let buffer = self.open.hand_over(next_buffer, before);
         let bytes = range.len() as u64;
         self.storage.write(SegmentWrite { segment: place.segment, offset, buffer, range });
-        self.other = Other::InFlight(header);
+        self.other = SecondBuffer::InFlight(header);
         self.chain_digest = header.digest;
         self.stamp = Some(*stamp);
         self.stats.written_bytes += bytes;
@@ -434,7 +435,7 @@ impl<S: Storage> Log<S> {
 
     fn step(&mut self, wait: Wait, may_retry: bool) -> Result<Option<Group<'_>>, Poisoned> {
         self.check_poison()?;
-        let Some(written) = self.look(wait) else { return Ok(None) };
+        let Some(written) = self.poll_storage(wait) else { return Ok(None) };
         let written = match written {
             Err(error) if may_retry && is_out_of_space(&error) && self.storage.retry_write() => {
                 self.refused = Some(Arc::new(error));
@@ -443,12 +444,12 @@ impl<S: Storage> Log<S> {
             written => written,
         };
         self.refused = None;
-        let Other::InFlight(header) = std::mem::replace(&mut self.other, Other::Lost) else {
+        let SecondBuffer::InFlight(header) = std::mem::replace(&mut self.other, SecondBuffer::Lost) else {
             unreachable!("a write ended that was not in flight");
         };
         match written {
             Ok(buffer) => {
-                self.other = Other::Durable(buffer, Some(header));
+                self.other = SecondBuffer::Durable(buffer, Some(header));
                 self.on_durable(&header);
                 Ok(self.durable_group())
             }
@@ -461,21 +462,21 @@ impl<S: Storage> Log<S> {
         }
     }
 
-    /// Takes all news of the storage; hands on that of the write.
-    fn look(&mut self, wait: Wait) -> Option<std::io::Result<Buffer>> {
+    /// Collects all results from the storage, and returns that of the write.
+    fn poll_storage(&mut self, wait: Wait) -> Option<std::io::Result<Buffer>> {
         let in_flight = self.is_in_flight();
         let padded = padded_group_bytes(self.open.payload_bytes()) as u64;
         let lacks_segment = !in_flight && self.open.records() > 0 && !self.segments.has_place(padded);
         let mut written = if in_flight { self.storage.written(wait) } else { None };
-        let is_news = self.house_keep(if lacks_segment { wait } else { Wait::No });
-        // While a write is in flight and nothing is new, nothing is cleared: that spares a system call per turn.
-        if is_news || written.is_some() || !in_flight {
+        let any_finished = self.maintain(if lacks_segment { wait } else { Wait::No });
+        // Not clearing the signal while a write is in flight and nothing has finished saves a system call per turn.
+        if any_finished || written.is_some() || !in_flight {
             self.storage.clear_wake();
-            // What came between the look and the clearing has lost its signal.
+            // A result that arrived between the check and the clearing has lost its signal.
             if in_flight && written.is_none() {
                 written = self.storage.written(Wait::No);
             }
-            self.house_keep(Wait::No);
+            self.maintain(Wait::No);
         }
         written
     }
@@ -503,12 +504,12 @@ impl<S: Storage> Log<S> {
 
     /// The last durable group of this process, until the next submit.
     pub fn durable_group(&self) -> Option<Group<'_>> {
-        let Other::Durable(buffer, Some(header)) = &self.other else { return None };
+        let SecondBuffer::Durable(buffer, Some(header)) = &self.other else { return None };
         Some(Group::new(*header, payload_in(buffer, header), Lsn::ZERO))
     }
 
-    /// Takes what the background has finished and starts what is due; says whether there was anything.
-    fn house_keep(&mut self, wait: Wait) -> bool {
+    /// Collects finished background jobs and starts those that are due. Returns whether any had finished.
+    fn maintain(&mut self, wait: Wait) -> bool {
         let any = self.take_finished(wait);
         if any {
             while self.take_finished(Wait::No) {}
@@ -528,7 +529,7 @@ impl<S: Storage> Log<S> {
     }
 
     fn on_saved(&mut self, result: std::io::Result<u64>) {
-        let covers = self.saving.take().expect("an image that was asked for");
+        let covers = self.saving.take().expect("an image was requested");
         self.saved = Some(match result {
             Ok(_) => Ok(covers),
             Err(source) => Err(ImageFailed { covers, source }),
@@ -543,7 +544,7 @@ impl<S: Storage> Log<S> {
             let oldest = self.images.pop_front().expect("more images than are kept");
             self.storage.start(Job::Remove(FileName::Image(oldest.0)));
         }
-        // One of the same name was written over.
+        // The new image replaced any damaged one of the same name.
         self.bad_images.retain(|bad| *bad != covers);
         if self.images.len() == self.options.images_kept {
             for bad in self.bad_images.drain(..) {
@@ -553,7 +554,8 @@ impl<S: Storage> Log<S> {
         self.cover();
     }
 
-    /// While there are fewer images than are to be kept, all of the log is: a damaged image has it to fall back to.
+    /// Marks the log up to the oldest kept image as obsolete. With too few images the whole log stays, as the fallback
+    /// for a damaged one.
     fn cover(&mut self) {
         if let Some(oldest) = self.images.len().checked_sub(self.options.images_kept) {
             self.segments.cover(self.images[oldest]);

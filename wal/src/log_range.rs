@@ -1,6 +1,6 @@
-//! What an archive holds: stretches of the log without a gap, and how to read one from an image on.
+//! Reads an archive: finds its gapless log ranges and loads one, starting from an image.
 //!
-//! An archive holds whole groups and nothing else, so whatever does not read up to a file's end is damage.
+//! An archive holds only complete groups, so any fault before the end of a file is damage.
 
 use std::sync::Arc;
 
@@ -15,20 +15,20 @@ use crate::inspection::Inspection;
 use crate::lsn::Lsn;
 use crate::ownership::io_error;
 use crate::recovered::{Extent, Image, Recovered};
-use crate::recovery::whole_groups;
+use crate::recovery::verify_groups;
 use crate::segment::{FirstBlock, SegmentHeader};
 use crate::storage::Files;
 
-/// Neighbouring segments of which each goes on where the one before ends, and the images that one can go on from there.
+/// A gapless run of segments, and the images from which it can be replayed.
 #[derive(Clone, Debug)]
 pub struct Stretch {
     /// The first record.
     pub first: Lsn,
-    /// The last record in a whole group.
+    /// The last record in a complete group.
     pub last: Lsn,
     /// When the first group was written, in ms since the Unix epoch.
     pub begun_ms: u64,
-    /// What was said about the last whole group.
+    /// The stamp of the last complete group.
     pub last_stamp: Stamp,
     /// Images in it, oldest first.
     pub images: Vec<ArchivedImage>,
@@ -37,7 +37,7 @@ pub struct Stretch {
     segments: Vec<SegmentHeader>,
 }
 
-/// An image of a stretch. It may be damaged: only its first bytes were looked at.
+/// An image in a log range. Only its header was verified, so it may be damaged.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ArchivedImage {
     /// The last record whose effect it holds.
@@ -54,15 +54,15 @@ impl Stretch {
         self.segments.len()
     }
 
-    /// Where the groups of a segment end by the one that follows it.
+    /// The end of a segment's groups, according to its successor.
     fn end_of(&self, at: usize) -> Option<usize> {
         self.segments.get(at + 1).map(|next| next.previous_end as usize)
     }
 }
 
 impl Inspection {
-    /// True for a directory that a server has served: it makes segments longer than what they hold, and some ahead. An archive
-    /// ends with a group.
+    /// Whether a server has used this directory. A server leaves preallocated space, whereas an archive ends with a
+    /// group.
     ///
     /// # Errors
     /// If the last segment cannot be read.
@@ -74,14 +74,14 @@ impl Inspection {
         Ok([bytes.first_chunk::<BLOCK_BYTES>(), bytes.last_chunk()].into_iter().flatten().any(|block| is_empty(block)))
     }
 
-    /// The stretches of an archive, in order.
+    /// The gapless log ranges of an archive, in order.
     ///
     /// # Errors
     /// If it cannot be read.
     pub fn stretches(&mut self) -> Result<Vec<Stretch>, OpenError> {
         let mut stretches: Vec<Stretch> = Vec::new();
         let mut before_bytes = 0;
-        // One that does not read is a gap; `Inspection::faults` names it.
+        // A segment with an invalid header becomes a gap; `Inspection::faults` reports it.
         let mut used = self.used()?;
         take_superseded(&mut used);
         for header in used {
@@ -108,7 +108,7 @@ impl Inspection {
             before_bytes = bytes;
         }
         for stretch in &mut stretches {
-            // Segments of starts that came no further hold no group.
+            // A run that crashed during its first write leaves a segment without groups.
             for header in stretch.segments.iter().rev() {
                 let groups = self.groups(header.origin.segment)?;
                 let last =
@@ -151,9 +151,8 @@ impl Inspection {
         Ok(is_whole.then_some(Image { covers, file }))
     }
 
-    /// An image and the groups of its stretch that follow it, or all of them without one; segment by segment for as long as
-    /// `goes_on` says so, which is told how far the log has come: commit time, and commits. What is damaged behind that is not
-    /// looked at.
+    /// Loads the groups of a range after `image`, or all of them without an image. Reads segment by segment while
+    /// `goes_on`, given the commit time and commit count reached, returns true. Damage after that point is ignored.
     ///
     /// # Errors
     /// If a group is damaged, or a file cannot be read.
@@ -198,8 +197,8 @@ impl Inspection {
         })
     }
 
-    /// Reads every segment of an archive and names each that is damaged: its file, where, and what is wrong there. Images are
-    /// checked by [`Inspection::images`].
+    /// Verifies every segment of an archive, and returns file, offset and fault for each damaged one.
+    /// [`Inspection::images`] verifies the images.
     ///
     /// # Errors
     /// If a file cannot be read.
@@ -227,14 +226,14 @@ impl Inspection {
         Ok(faults)
     }
 
-    /// Checks a segment up to the end that the next one says, or that of its file.
+    /// Verifies a segment up to `end`, or to the end of its file.
     fn check_segment(&mut self, header: &SegmentHeader, end: Option<usize>) -> Result<Checked, OpenError> {
         let name = FileName::Segment(header.origin.segment);
         let bytes = self.files.load(name, u64::MAX).map_err(io_error(&self.files, "read", name))?;
         let (mut last, mut digest, mut stamp) = (before(header), header.digest, None);
         let start = (header.first, header.digest);
         let end = end.unwrap_or(bytes.len());
-        let (reached, fault) = whole_groups(header.origin, &bytes, end, start, |_, group| {
+        let (reached, fault) = verify_groups(header.origin, &bytes, end, start, |_, group| {
             (last, digest, stamp) = (group.last(), group.digest, Some(group.stamp));
         });
         let extent = Extent { bytes: Arc::new(bytes), end: reached, origin: header.origin };
@@ -242,18 +241,18 @@ impl Inspection {
     }
 }
 
-/// A segment that was read.
+/// The result of verifying a segment.
 struct Checked {
     extent: Extent,
     last: Lsn,
     digest: Digest,
     stamp: Option<Stamp>,
-    /// Where it is not whole, and why.
+    /// The first fault and its offset.
     fault: Option<(u64, Fault)>,
 }
 
 impl Image {
-    /// All of its file, as [`ImageFile::read`] takes it.
+    /// The whole file, as input for [`ImageFile::read`].
     pub fn file(&self) -> &[u8] {
         &self.file
     }

@@ -1,15 +1,15 @@
-//! Where in the log: record numbers.
+//! Log sequence numbers.
 
 use std::fmt;
 
-/// Position in the log: the number of a record, counted 1, 2, 3 … over the whole life of a store, without holes.
+/// A log sequence number. Records are numbered 1, 2, 3 … without gaps over the life of a log.
 ///
-/// A number and not a place in a file, so it does not depend on how records were grouped, padded or rolled over. Three
-/// positions matter, and `released ≤ durable ≤ appended` holds at any moment:
+/// An LSN is not a file offset, so it is independent of grouping, padding and segments. Three positions matter, and
+/// `released ≤ durable ≤ appended` always holds:
 ///
-/// - *appended*: the last record taken into the open group; only memory has it ([`crate::Log::appended`]);
+/// - *appended*: the last record in the open group, only in memory ([`crate::Log::appended`]);
 /// - *durable*: the last record whose group was written and synced ([`crate::Log::durable`]);
-/// - *released*: the last record whose claim was told to somebody; the caller's to keep, and never above durable.
+/// - *released*: the last record that was acknowledged or made visible. The caller tracks it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct Lsn(pub u64);
 
@@ -17,7 +17,7 @@ impl Lsn {
     /// Before the first record.
     pub const ZERO: Lsn = Lsn(0);
 
-    /// No log comes so far: at a thousand million records a second it takes a hundred years. Whatever says so is no position.
+    /// Values from here on are invalid: reaching them would take a century at a billion records per second.
     pub(crate) const MAX: Lsn = Lsn(1 << 62);
 
     /// The position `records` further on.

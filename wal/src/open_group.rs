@@ -1,4 +1,4 @@
-//! The group that takes records: its bytes grow in the buffer that will be written.
+//! The open group: collects records directly in the buffer that will be written.
 
 use std::ops::Range;
 
@@ -10,7 +10,7 @@ use crate::segment::{Origin, SegmentFlags, SegmentHeader};
 use crate::segments::Place;
 use crate::storage::Buffer;
 
-/// Where a group's records begin in its buffer: before them are room for the segment's first block and its own header.
+/// Offset of the records in the buffer, after space for the segment header and the group header.
 const PAYLOAD_AT: usize = BLOCK_BYTES + GROUP_HEADER_BYTES;
 
 /// A group in memory.
@@ -19,23 +19,23 @@ pub(crate) struct OpenGroup {
     first: Lsn,
     records: u32,
     payload_bytes: usize,
-    /// Bytes of the records that the buffer held before. Behind them it is zero.
+    /// Record bytes of the buffer's previous group. The rest of the buffer is zero.
     old_bytes: usize,
 }
 
 impl OpenGroup {
-    /// An empty one in a buffer of zeros, or in one that held this group.
+    /// An empty group. The buffer is all zero, or last held the group `before`.
     pub(crate) fn new(buffer: Buffer, before: Option<GroupHeader>, first: Lsn) -> OpenGroup {
         let old_bytes = before.map_or(0, |before| before.payload_bytes as usize);
         OpenGroup { buffer, first, records: 0, payload_bytes: 0, old_bytes }
     }
 
-    /// Its first record, or the one that will be it.
+    /// The LSN of its first record, present or future.
     pub(crate) fn first(&self) -> Lsn {
         self.first
     }
 
-    /// Its last record, or the one before it.
+    /// The LSN of its last record; one before `first` if it is empty.
     pub(crate) fn last(&self) -> Lsn {
         Lsn(self.first.0 + u64::from(self.records) - 1)
     }
@@ -48,12 +48,12 @@ impl OpenGroup {
         self.payload_bytes
     }
 
-    /// Bytes of its records if one with `payload` came to them.
+    /// Its record bytes after appending `payload`.
     pub(crate) fn bytes_with(&self, payload: &[u8]) -> usize {
         self.payload_bytes + record_bytes(payload.len())
     }
 
-    /// Takes a record, for which the caller made sure that there is room.
+    /// Appends a record. The caller has checked that it fits.
     pub(crate) fn push(&mut self, kind: u8, payload: &[u8]) {
         put_record(&mut self.buffer[PAYLOAD_AT + self.payload_bytes..], kind, payload);
         self.payload_bytes = self.bytes_with(payload);
@@ -67,8 +67,7 @@ impl OpenGroup {
         (self.first, self.records, self.payload_bytes) = (header.first, header.records, payload.len());
     }
 
-    /// Writes the headers in front of the records and the padding behind them; says which part of the buffer is to be
-    /// written.
+    /// Fills in the headers and the padding. Returns the group header and the buffer range to write.
     pub(crate) fn seal(
         &mut self,
         origin: Origin,
@@ -108,7 +107,7 @@ impl OpenGroup {
         (header, 0..end)
     }
 
-    /// Begins the next group in `buffer`, which held the one `before`, and hands this one's over.
+    /// Starts the next group in `buffer`, which last held `before`, and returns this group's buffer.
     pub(crate) fn hand_over(&mut self, buffer: Buffer, before: Option<GroupHeader>) -> Buffer {
         let next = OpenGroup::new(buffer, before, self.last().plus(1));
         std::mem::replace(self, next).buffer

@@ -1,4 +1,4 @@
-//! What can be set when a log is opened.
+//! Log settings and their limits.
 
 use crate::field::{BLOCK_BYTES, blocks_bytes};
 use crate::group::GROUP_HEADER_BYTES;
@@ -11,28 +11,28 @@ pub const SEGMENT_BYTES_MIN: u64 = 64 << 10;
 /// The largest segment.
 pub const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
-/// The largest payload of a record, if the segment has room for it: 16 MiB.
+/// The largest record payload: 16 MiB. Smaller segments lower this limit.
 pub const RECORD_BYTES_MAX: usize = 16 << 20;
 
 /// Settings of a log.
 #[derive(Clone, Debug)]
 pub struct Options {
-    /// Length of the segments that are made from now on: a multiple of 4 KiB from 64 KiB to 1 GiB, default 64 MiB.
-    /// Segments of another length stay readable.
+    /// Length of new segments, or their maximum length in a growing log: a multiple of 4 KiB from 64 KiB to 1 GiB,
+    /// default 64 MiB. Segments of other lengths stay readable.
     pub segment_bytes: u64,
-    /// Bound of the open group's records: a record that would cross it is answered `Full`, unless it is the first.
-    /// From 4 KiB up, default 8 MiB; held to what fits a segment.
+    /// Maximum record bytes in the open group. A record that would exceed it gets `Full`, unless it is the group's
+    /// first. At least 4 KiB, default 8 MiB; capped to fit a segment.
     pub group_bytes_max: usize,
     /// Segments kept ready ahead of the one being written: 1 to 64, default 2.
     pub segments_ahead: usize,
-    /// Images kept: 1 to 64, default 2. While there are fewer, no segment is recycled, so that a damaged image always
-    /// has something to fall back to.
+    /// Images kept: 1 to 64, default 2. While there are fewer, no segment is recycled, so recovery always has a
+    /// fallback for a damaged image.
     pub images_kept: usize,
-    /// Which store this must be; `None` takes any. A new directory gets it as its identity.
+    /// The sequencer ID that the directory must have; `None` accepts any. A new directory gets this ID.
     pub store: Option<SequencerId>,
-    /// Wall clock, written into the identity of a new store; informational. Default 0.
+    /// Wall-clock time for the identity file of a new directory; informational. Default 0.
     pub created_ms: u64,
-    /// A planted bug, for simulations that have to find it: damage is cut off though something follows it. Default false.
+    /// Injected bug for the simulation: recovery discards a damaged group although a valid one follows. Default false.
     #[doc(hidden)]
     pub cuts_damage: bool,
 }
@@ -53,15 +53,15 @@ impl Default for Options {
 
 /// A setting outside its limits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("setting {setting} is {value}, allowed is {from} to {to}{}", if *blocks { " in steps of 4096" } else { "" })]
+#[error("setting {setting} is {value}, but must be from {from} to {to}{}", if *blocks { " in steps of 4096" } else { "" })]
 pub struct BadOption {
-    /// Its name.
+    /// The setting's name.
     pub setting: &'static str,
-    /// What was asked for.
+    /// The rejected value.
     pub value: u64,
-    /// The least allowed.
+    /// The minimum.
     pub from: u64,
-    /// The most allowed.
+    /// The maximum.
     pub to: u64,
     blocks: bool,
 }
@@ -83,12 +83,12 @@ impl Options {
         Ok(())
     }
 
-    /// The most bytes of records that a segment can take as one group.
+    /// Record bytes of the largest group that fits a segment.
     fn payload_bytes_max(&self) -> usize {
         self.segment_bytes as usize - BLOCK_BYTES - GROUP_HEADER_BYTES
     }
 
-    /// Where the open group is full.
+    /// Record bytes at which the open group is full.
     pub(crate) fn group_payload_bytes_max(&self) -> usize {
         self.group_bytes_max.min(self.payload_bytes_max())
     }
@@ -98,7 +98,7 @@ impl Options {
         RECORD_BYTES_MAX.min(self.payload_bytes_max() - RECORD_OVERHEAD_MAX)
     }
 
-    /// Room for a segment's first block and the largest group.
+    /// Buffer size for a segment's first block and the largest group.
     pub(crate) fn buffer_bytes(&self) -> usize {
         let payload = self.group_payload_bytes_max().max(self.record_bytes_max() + RECORD_OVERHEAD_MAX);
         BLOCK_BYTES + blocks_bytes(GROUP_HEADER_BYTES + payload)
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_defaults_are_allowed_and_their_largest_group_fits_a_segment() {
+    fn largest_group_fits_every_valid_segment_size() {
         let defaults = Options::default();
         defaults.check().unwrap();
         assert_eq!(defaults.record_bytes_max(), RECORD_BYTES_MAX);
@@ -122,7 +122,7 @@ mod tests {
     }
 
     #[test]
-    fn a_setting_beyond_its_limits_is_named() {
+    fn out_of_range_setting_is_named_in_the_error() {
         let wrong = [
             (Options { segment_bytes: 4096, ..Options::default() }, "segment_bytes"),
             (Options { segment_bytes: (64 << 10) + 1, ..Options::default() }, "segment_bytes"),

@@ -1,4 +1,4 @@
-//! Whose directory it is: taking it, and reading or writing its identity.
+//! Directory ownership: the lock and the identity file.
 
 use std::io;
 
@@ -7,17 +7,17 @@ use crate::file_name::FileName;
 use crate::identity::{FORMAT_VERSION, Identity, SequencerId, Unreadable};
 use crate::storage::{Files, Listing, LockError, Storage};
 
-/// Takes the directory, and reads or, in an empty one, writes its identity.
+/// Locks the directory and reads its identity file, or creates that file in an empty directory.
 pub(crate) fn identify(
     storage: &mut dyn Storage,
     expected: Option<SequencerId>,
     created_ms: u64,
 ) -> Result<(SequencerId, Listing), OpenError> {
-    storage.lock().map_err(not_taken)?;
+    storage.lock().map_err(lock_error)?;
     let listing = list(storage)?;
     if let Some(store) = read_identity(storage, &listing)? {
         return match expected {
-            Some(expected) if expected != store => Err(other_store(storage, FileName::Identity, store, expected)),
+            Some(expected) if expected != store => Err(other_sequencer(storage, FileName::Identity, store, expected)),
             _ => Ok((store, listing)),
         };
     }
@@ -33,7 +33,7 @@ pub(crate) fn identify(
     Ok((store, listing))
 }
 
-pub(crate) fn not_taken(error: LockError) -> OpenError {
+pub(crate) fn lock_error(error: LockError) -> OpenError {
     match error {
         LockError::Held { directory } => OpenError::Locked { directory },
         LockError::Occupied { file } => OpenError::Foreign { file, reason: ForeignReason::NoIdentity },
@@ -45,7 +45,7 @@ pub(crate) fn list(files: &mut dyn Files) -> Result<Listing, OpenError> {
     files.list().map_err(io_error(files, "list the directory of", FileName::Identity))
 }
 
-/// Whose directory it is; `None` if it says nothing of that.
+/// The directory's sequencer ID; `None` without an identity file.
 pub(crate) fn read_identity(files: &mut dyn Files, listing: &Listing) -> Result<Option<SequencerId>, OpenError> {
     let name = FileName::Identity;
     if !listing.files.iter().any(|(file, _)| *file == name) {
@@ -69,7 +69,12 @@ pub(crate) fn io_error(
     move |source| OpenError::Io { action, file, source }
 }
 
-pub(crate) fn other_store(files: &dyn Files, file: FileName, found: SequencerId, expected: SequencerId) -> OpenError {
+pub(crate) fn other_sequencer(
+    files: &dyn Files,
+    file: FileName,
+    found: SequencerId,
+    expected: SequencerId,
+) -> OpenError {
     let reason = ForeignReason::OtherStore { found: found.0, expected: expected.0 };
     OpenError::Foreign { file: files.display(file), reason }
 }

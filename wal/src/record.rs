@@ -1,4 +1,4 @@
-//! Records: kind, length, payload. What a kind means is the caller's.
+//! Record encoding: kind, length, payload. The caller defines the kinds.
 
 use crate::lsn::Lsn;
 
@@ -7,16 +7,16 @@ use crate::lsn::Lsn;
 pub struct Record<'a> {
     /// Its number.
     pub lsn: Lsn,
-    /// What the caller gave; the log does not look at it.
+    /// The caller's record type, opaque to the log.
     pub kind: u8,
-    /// What the caller gave.
+    /// The caller's data.
     pub payload: &'a [u8],
 }
 
-/// A record's bytes beside its payload, at most: the kind and a five-byte length.
+/// Maximum bytes of a record besides its payload: the kind and a five-byte length.
 pub(crate) const RECORD_OVERHEAD_MAX: usize = 6;
 
-/// How many bytes a record takes.
+/// The encoded size of a record.
 pub(crate) fn record_bytes(payload_bytes: usize) -> usize {
     let length_bytes = match payload_bytes {
         0..0x80 => 1,
@@ -42,7 +42,7 @@ pub(crate) fn put_record(out: &mut [u8], kind: u8, payload: &[u8]) {
     out[at + 1..at + 1 + payload.len()].copy_from_slice(payload);
 }
 
-/// Takes the record off the front of `bytes`; `None` if they are no record.
+/// Decodes the record at the front of `bytes` and advances past it; `None` if it is malformed.
 fn take_record<'a>(bytes: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
     let (kind, mut rest) = bytes.split_first()?;
     let mut length = 0u64;
@@ -83,7 +83,7 @@ impl<'a> Records<'a> {
         Records { next: first, bytes: payload }
     }
 
-    /// Leaves out what lies at or below `lsn`.
+    /// Skips the records up to and including `lsn`.
     pub(crate) fn after(mut self, lsn: Lsn) -> Records<'a> {
         while self.next <= lsn && self.next().is_some() {}
         self
@@ -97,7 +97,7 @@ impl<'a> Iterator for Records<'a> {
         if self.bytes.is_empty() {
             return None;
         }
-        // A group is looked at only after its digest and its framing were checked, or right where it was built.
+        // The group's digest and framing were verified, or this process built it.
         let (kind, payload) = take_record(&mut self.bytes).expect("records of a checked group");
         let lsn = self.next;
         self.next = lsn.plus(1);
@@ -110,7 +110,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn records_read_back_at_every_length_of_their_length() {
+    fn records_round_trip_at_varint_boundaries() {
         for bytes in [0usize, 1, 0x7f, 0x80, 0x3fff, 0x4000, 0x1f_ffff, 0x20_0000] {
             let payload = vec![0x5a; bytes];
             let mut out = vec![0xff; record_bytes(bytes)];
@@ -123,7 +123,7 @@ mod tests {
     }
 
     #[test]
-    fn a_cut_or_endless_record_is_none() {
+    fn truncated_record_or_oversized_length_is_rejected() {
         let mut out = vec![0; record_bytes(200)];
         put_record(&mut out, 1, &[7; 200]);
         for cut in 1..out.len() {

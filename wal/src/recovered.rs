@@ -1,4 +1,4 @@
-//! What recovery hands to the caller: the newest image and the groups after it.
+//! The result of recovery: the newest image and the groups after it.
 
 use std::sync::Arc;
 
@@ -10,29 +10,29 @@ use crate::lsn::Lsn;
 use crate::segment::Origin;
 use crate::storage::FileBytes;
 
-/// What the log remembered. Replay it: first the image, then the groups in order.
+/// The recovered log. Replay the image first, then the groups in order.
 ///
-/// It holds files open; while it lives, no segment is recycled. Let it go when the replay is done.
+/// It keeps files mapped and prevents segment recycling, so drop it after replay.
 #[derive(Debug)]
 pub struct Recovered {
-    /// The store.
+    /// The directory's sequencer ID.
     pub store: SequencerId,
-    /// The newest image that is whole.
+    /// The newest valid image.
     pub image: Option<Image>,
-    /// Images that are not whole: say so to the operator.
+    /// Damaged images, to report to the operator.
     pub bad_images: Vec<BadImage>,
-    /// The write that the end of the process before cut off, if one left traces.
+    /// The previous process's torn write, if one was detected.
     pub cut: Option<Cut>,
-    /// The last durable record; [`Lsn::ZERO`] in a new store.
+    /// The last durable record; [`Lsn::ZERO`] in a new log.
     pub durable: Lsn,
-    /// What was said about the last durable group; `None` in a new store.
+    /// The stamp of the last durable group; `None` in a new log.
     pub last_stamp: Option<Stamp>,
     pub(crate) latest_time_ms: u64,
     pub(crate) extents: Vec<Extent>,
     /// The last group and its records, if `extents` ends before it. It may exist in the page cache alone, and a mapping of it
     /// would change when the kernel evicts those pages.
     pub(crate) last_group: Option<(GroupHeader, Vec<u8>)>,
-    /// Shared while somebody may look at files of the log.
+    /// Prevents segment recycling while this value lives.
     pub(crate) _pin: Arc<()>,
 }
 
@@ -45,41 +45,41 @@ pub struct Image {
 }
 
 impl Image {
-    /// What was saved.
+    /// The caller's content.
     pub fn bytes(&self) -> &[u8] {
         &self.file[image_content(&self.file)]
     }
 }
 
-/// An image that is not whole.
+/// A damaged image.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("{file} is damaged and was passed over")]
 pub struct BadImage {
     /// The file.
     pub file: String,
-    /// Up to where it went.
+    /// The LSN in its name.
     pub covers: Lsn,
 }
 
-/// A group whose write did not finish, and which therefore nobody was told of.
+/// A torn write: an incomplete group, which was never acknowledged.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("left out an unfinished group in {file} at byte {offset} ({records} records): {fault}")]
+#[error("discarded an unfinished group in {file} at byte {offset} ({records} records): {fault}")]
 pub struct Cut {
     /// The file.
     pub file: String,
-    /// Where in it, in bytes.
+    /// The byte offset in the file.
     pub offset: u64,
-    /// How many records it would have had, if its header got that far; else 0.
+    /// The record count in its header; 0 if the header is unreadable.
     pub records: u32,
-    /// What is wrong there.
+    /// The fault at that offset.
     pub fault: Fault,
 }
 
-/// Whole groups of one segment.
+/// The verified groups of one segment.
 #[derive(Debug)]
 pub(crate) struct Extent {
     pub bytes: Arc<FileBytes>,
-    /// Where they end.
+    /// The offset after the last group.
     pub end: usize,
     pub origin: Origin,
 }

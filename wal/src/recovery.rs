@@ -1,13 +1,15 @@
-//! What a directory still knows: the newest image, the groups after it, and where the log ends.
+//! Recovery: finds the newest valid image, the groups after it, and the end of the log.
 //!
-//! Three things may lie behind the last good group. Nothing of this use of the segment: the log ends there. A group
-//! that is not whole, with nothing after it: it was being written when the process ended and nobody was told of it, so
-//! it is left out. A group that is not whole, with something after it: since a group is written only when the one
-//! before is durable, it *was* whole, and the directory is refused.
+//! The last valid group is followed by one of three things:
 //!
-//! Nothing is written over and nothing is erased: the next group goes to a fresh segment, whose first block says where
-//! this one ended. From then on that end holds, whatever the bytes beyond it look like. The exception is a copy of the
-//! last group that was not finished: see [`crate::chain`].
+//! - Nothing of this file generation: the log ends there.
+//! - An incomplete group without a successor: a torn write. It was never acknowledged and is discarded.
+//! - An incomplete group with a successor: damage, because a group is written only after the previous one is durable.
+//!   The directory is refused.
+//!
+//! Recovery overwrites and erases nothing. The next group goes to a new segment, whose header records where this one
+//! ended. That end is final, whatever bytes follow it. The exception is an unfinished copy of the last group: see
+//! [`crate::chain`].
 
 use std::io;
 use std::sync::Arc;
@@ -22,46 +24,46 @@ use crate::identity::{SequencerId, Unreadable};
 use crate::image::{ImageHeader, image_created_ms};
 use crate::lsn::Lsn;
 use crate::options::Options;
-use crate::ownership::{io_error, newer, other_store};
+use crate::ownership::{io_error, newer, other_sequencer};
 use crate::recovered::{BadImage, Cut, Extent, Image, Recovered};
 use crate::segment::{FirstBlock, Origin, SegmentHeader};
 use crate::segment_sizes::SegmentSizes;
 use crate::storage::{FETCH_BYTES, FileBytes, Files, Listing};
-use crate::tail_check::{Suspicion, Suspicions};
+use crate::tail_check::{TailCheck, TailChecks};
 
 /// Where the log ends.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct Tail {
-    /// The last segment in use and where its groups end; 0 and 0 in a new store.
+    /// The last segment in use and the end of its groups; both 0 in a new log.
     pub segment: u64,
     pub end: u32,
     /// The record that comes next.
     pub next: Lsn,
     /// Digest of the last group.
     pub digest: Digest,
-    /// The same, but of its original if it is a copy.
+    /// Digest of the last group, or of its original if it is a copy.
     pub original_digest: Digest,
     /// Stamp of the last group.
     pub stamp: Option<Stamp>,
 }
 
-/// What recovery tells the log.
+/// The result of recovery, from which the log resumes.
 pub(crate) struct Findings {
     pub recovered: Recovered,
     pub tail: Tail,
     /// Segments in use with their first records, in order.
     pub used: Vec<(u64, Lsn)>,
-    /// How many of the last of them hold no whole group.
-    pub hollow: usize,
-    /// Segments made ready and not used, in order.
+    /// Number of trailing `used` segments without a complete group.
+    pub empty_tail: usize,
+    /// Prepared, unused segments and their lengths, in order.
     pub ready: Vec<(u64, u64)>,
-    /// Files that no one needs.
+    /// Files to remove.
     pub waste: Vec<FileName>,
-    /// Segments that go on far beyond their end, with that end.
+    /// Segments with much unused space after their groups, and the offsets to truncate them to.
     pub overlong: Vec<(u64, u64)>,
-    /// Images that may be whole, in order.
+    /// Valid images, in order.
     pub images: Vec<Lsn>,
-    /// A segment number that was never seen.
+    /// A segment number above all that were found.
     pub next_segment: u64,
     pub backlog: Backlog,
     /// Segments that may be removed once a group of this run is durable. Until then the segment that supersedes them may be lost.
@@ -71,12 +73,12 @@ pub(crate) struct Findings {
     pub proven: (u64, u32),
     /// The segments that were read include one whose writer may have built on a group that the medium lacks.
     pub has_unconfirmed: bool,
-    /// The configured length of a segment, or more if the last group needs more.
+    /// Segment lengths. The maximum is the configured one, or more if the last group needs more.
     pub sizes: SegmentSizes,
 }
 
-/// Reads a directory. The options tell which of the unused segments are of use. Nothing found may be acted upon before the
-/// suspicions are cleared.
+/// Recovers a directory. The segment settings decide which prepared segments are kept. The result must not be used
+/// before the returned checks have passed.
 pub(crate) fn recover(
     files: &mut dyn Files,
     store: SequencerId,
@@ -84,7 +86,7 @@ pub(crate) fn recover(
     options: &Options,
     initial_segment_bytes: Option<u64>,
     pin: Arc<()>,
-) -> Result<(Findings, Suspicions), OpenError> {
+) -> Result<(Findings, TailChecks), OpenError> {
     let mut images: Vec<Lsn> = listing
         .files
         .iter()
@@ -97,12 +99,12 @@ pub(crate) fn recover(
     walk.cuts_damage = options.cuts_damage;
     walk.run(covers)?;
     let (proven, last_group) = (walk.proven(), walk.detach_last_group()?);
-    let Walk { extents, tail, cut, begun, suspicions, latest_time_ms, new_bytes, .. } = walk;
+    let Walk { extents, tail, cut, begun, tail_checks, latest_time_ms, new_bytes, .. } = walk;
     let image_ms = image.as_ref().and_then(|image| image_created_ms(&image.file));
     let latest_time_ms = latest_time_ms.max(image_ms.unwrap_or(0));
     let durable = Lsn(tail.next.0 - 1);
     if durable < covers {
-        suspicions.clear()?;
+        tail_checks.run()?;
         return Err(missing(files, durable.plus(1), covers));
     }
     let copy_bytes = last_group.as_ref().map_or(0, |(header, _)| BLOCK_BYTES + header.padded_bytes());
@@ -117,7 +119,7 @@ pub(crate) fn recover(
     let (ready, useless): (Vec<(u64, u64)>, Vec<_>) = segments.unused.iter().partition(is_ready);
     waste.extend(useless.iter().map(|(id, _)| FileName::Segment(*id)));
     let last_filled = last_group.as_ref().map(|(header, _)| header.segment);
-    let hollow = extents.iter().rev().take_while(|extent| Some(extent.origin.segment) != last_filled).count();
+    let empty_tail = extents.iter().rev().take_while(|extent| Some(extent.origin.segment) != last_filled).count();
     let short = extents.iter().filter(|extent| (extent.end as u64) < segment_bytes / 2).count();
     let backlog = Backlog { bytes: new_bytes, is_overdue: short >= SHORT_SEGMENTS_MAX, has_failed: false };
     let findings = Findings {
@@ -135,7 +137,7 @@ pub(crate) fn recover(
         },
         tail,
         used: segments.used.iter().map(|header| (header.origin.segment, header.first)).collect(),
-        hollow,
+        empty_tail,
         ready,
         waste,
         overlong: segments.overlong(listing, segment_bytes / 4),
@@ -147,17 +149,17 @@ pub(crate) fn recover(
         has_unconfirmed,
         sizes,
     };
-    Ok((findings, suspicions))
+    Ok((findings, tail_checks))
 }
 
-/// Checks every group that is there from the first segment on, needed or not.
+/// Verifies every group from the first segment on, including those that an image covers.
 pub(crate) fn check_all(files: &mut dyn Files, store: SequencerId, listing: &Listing) -> Result<Recovered, OpenError> {
     let segments = Segments::classify(files, store, listing)?;
     let covers = segments.before_first();
     let mut walk = Walk::over(files, &segments, store);
     walk.run(covers)?;
-    let Walk { extents, tail, cut, suspicions, latest_time_ms, .. } = walk;
-    suspicions.clear()?;
+    let Walk { extents, tail, cut, tail_checks, latest_time_ms, .. } = walk;
+    tail_checks.run()?;
     let durable = Lsn(tail.next.0 - 1);
     let (image, bad_images, _pin) = (None, Vec::new(), Arc::new(()));
     Ok(Recovered {
@@ -174,8 +176,8 @@ pub(crate) fn check_all(files: &mut dyn Files, store: SequencerId, listing: &Lis
     })
 }
 
-/// Loads the newest image that is whole, and takes all that are not out of `images`: one that is damaged is nothing to fall
-/// back to, and segments are let go of by what there is to fall back to.
+/// Loads the newest valid image and removes the invalid ones from `images`. They must not count as fallbacks, because
+/// the list decides which segments are recycled.
 fn newest_image(
     files: &mut dyn Files,
     store: SequencerId,
@@ -187,7 +189,7 @@ fn newest_image(
         let name = FileName::Image(covers.0);
         let file = files.load(name, u64::MAX).map_err(io_error(files, "read", name))?;
         match ImageHeader::read(&file) {
-            Ok(header) if header.store != store => return Err(other_store(files, name, header.store, store)),
+            Ok(header) if header.store != store => return Err(other_sequencer(files, name, header.store, store)),
             Ok(header) if header.covers == covers => newest = newest.or(Some(Image { covers, file })),
             Err(Unreadable::Version(found)) => return Err(newer(files, name, found)),
             Ok(_) | Err(Unreadable::NotOurs | Unreadable::Damaged) => {
@@ -199,16 +201,16 @@ fn newest_image(
     Ok((newest, bad))
 }
 
-/// The segments of a directory by what their first blocks show.
+/// The segments of a directory, classified by their first blocks.
 #[derive(Default)]
 struct Segments {
     /// In use, in order.
     used: Vec<SegmentHeader>,
-    /// Made ready, with their lengths, in order.
+    /// Prepared and unused, with their lengths, in order.
     unused: Vec<(u64, u64)>,
-    /// Neither, in order.
+    /// With an invalid first block, in order.
     damaged: Vec<u64>,
-    /// Begun, and no part of the log: see [`crate::chain`].
+    /// Started, but not part of the log: see [`crate::chain`].
     unfinished: Vec<SegmentHeader>,
     superseded: Vec<SegmentHeader>,
     greatest: u64,
@@ -224,7 +226,7 @@ impl Segments {
             match SegmentHeader::read(&head) {
                 FirstBlock::Unused => segments.unused.push((id, *bytes)),
                 FirstBlock::Used(header) if header.origin.store != store => {
-                    return Err(other_store(files, *name, header.origin.store, store));
+                    return Err(other_sequencer(files, *name, header.origin.store, store));
                 }
                 FirstBlock::Used(header) if header.origin.segment != id => {
                     let reason = ForeignReason::Misnamed { segment: header.origin.segment };
@@ -246,7 +248,7 @@ impl Segments {
         self.unfinished.first().or(self.used.last()).map_or(0, |header| header.origin.segment)
     }
 
-    /// Segments that another one follows and that waste more than `waste_max`.
+    /// Segments with a successor and more than `waste_max` unused bytes.
     fn overlong(&self, listing: &Listing, waste_max: u64) -> Vec<(u64, u64)> {
         let ends = self.used.windows(2).filter_map(|pair| {
             let (id, end) = (pair[0].origin.segment, u64::from(pair[1].previous_end));
@@ -257,7 +259,7 @@ impl Segments {
         ends.collect()
     }
 
-    /// The record before the first one of all that are there without a gap.
+    /// The LSN just before the last gapless run of segments.
     fn before_first(&self) -> Lsn {
         let pairs = self.used.windows(2).rev();
         let whole = pairs.take_while(|pair| pair[1].previous == pair[0].origin.segment).count();
@@ -265,13 +267,13 @@ impl Segments {
         first.map_or(Lsn::ZERO, |segment| Lsn(segment.first.0.saturating_sub(1)))
     }
 
-    /// Whether the segment is there, but without a good first block.
+    /// Whether the segment exists but lacks a valid header.
     fn has_no_header(&self, id: u64) -> bool {
         self.damaged.contains(&id) || self.unused.iter().any(|(unused, _)| *unused == id)
     }
 
-    /// The files beyond segment `id` that may have been begun: those whose first block is damaged, and the one that is
-    /// the next to be used.
+    /// The files after segment `id` that may hold a torn first write: those with a damaged header, and the next unused
+    /// one.
     fn maybe_begun_after(&self, id: u64) -> Vec<u64> {
         let next_unused = |id| self.unused.iter().map(|(unused, _)| *unused).find(|unused| *unused > id);
         let damaged = self.damaged.iter().copied().filter(|damaged| *damaged > id);
@@ -288,16 +290,16 @@ struct Walk<'a> {
     store: SequencerId,
     tail: Tail,
     last_group: Option<GroupHeader>,
-    /// What is wrong behind the last whole group.
+    /// The fault after the last complete group.
     tail_fault: Option<Fault>,
     cut: Option<Cut>,
-    /// A segment whose first write was cut off.
+    /// A segment whose first write was torn.
     begun: Option<u64>,
-    suspicions: Suspicions,
+    tail_checks: TailChecks,
     cuts_damage: bool,
     /// The last record that the image covers.
     covers: Lsn,
-    /// Bytes of the groups with records behind `covers`, and of their closing groups.
+    /// Bytes of the groups with records after `covers`, and of their closing groups.
     new_bytes: u64,
     latest_time_ms: u64,
 }
@@ -314,7 +316,7 @@ impl<'a> Walk<'a> {
             tail_fault: None,
             cut: None,
             begun: None,
-            suspicions: Suspicions::default(),
+            tail_checks: TailChecks::default(),
             cuts_damage: false,
             covers: Lsn::ZERO,
             new_bytes: 0,
@@ -322,7 +324,7 @@ impl<'a> Walk<'a> {
         }
     }
 
-    /// Goes over all groups that are needed after an image up to `covers`.
+    /// Verifies all groups needed after an image that ends at `covers`.
     fn run(&mut self, covers: Lsn) -> Result<(), OpenError> {
         self.tail.next = Lsn(1);
         self.covers = covers;
@@ -342,15 +344,15 @@ impl<'a> Walk<'a> {
                 None => self.last(header)?,
             }
         }
-        self.look_behind()
+        self.check_after_end()
     }
 
-    /// Closing groups hold no record for an image to cover, and their stamps are the last that was said before a segment
-    /// whose first group may not be whole. So where such a segment goes on with what comes after the image, reading starts
-    /// before it, if what was before is there.
+    /// Moves the start back while the segment begins exactly after the image and its predecessor exists. The
+    /// predecessor may end with closing groups, which no image covers. They hold the latest stamp if this segment's
+    /// first group is torn.
     fn before_closing_groups(&self, mut start: usize, covers: Lsn) -> usize {
         let used = &self.segments.used;
-        // Several, if one start after the other came no further.
+        // Consecutive runs may each have left such a segment.
         while start > 0 && used[start].first == covers.plus(1) && used[start].previous == used[start - 1].origin.segment
         {
             start -= 1;
@@ -368,11 +370,11 @@ impl<'a> Walk<'a> {
         match first_used {
             Some(segment) => Err(missing(self.files, covers.plus(1), Lsn(segment.first.0 - 1))),
             None if covers > Lsn::ZERO => Err(missing(self.files, covers, covers)),
-            None => self.look_behind(),
+            None => self.check_after_end(),
         }
     }
 
-    /// A segment that another one follows: every byte up to its end was durable.
+    /// Verifies a segment with a successor: every byte up to its end was durable.
     fn sealed(&mut self, header: &SegmentHeader, next: &SegmentHeader) -> Result<(), OpenError> {
         let (id, next_id) = (header.origin.segment, next.origin.segment);
         let chain = Fault::SegmentChain { previous: next.previous, previous_end: next.previous_end };
@@ -396,12 +398,12 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// The segment that was being written.
+    /// Verifies the segment that was being written.
     fn last(&mut self, header: &SegmentHeader) -> Result<(), OpenError> {
         let id = header.origin.segment;
         let name = FileName::Segment(id);
-        // Ends the write that a killed process may still have under way. It does not prove the last group durable: after a failed
-        // sync the kernel takes the pages for clean.
+        // Waits for a write that a killed process may still have in flight. This does not prove the last group durable:
+        // after a failed sync the kernel treats the pages as clean.
         self.files.sync(name).map_err(io_error(self.files, "sync", name))?;
         let bytes = Arc::new(self.files.load_lazily(name).map_err(io_error(self.files, "read", name))?);
         fetch_groups(&bytes, header.origin).map_err(io_error(self.files, "read", name))?;
@@ -414,7 +416,7 @@ impl<'a> Walk<'a> {
         if let Some(fault) = fault {
             if !self.cuts_damage {
                 let place = (self.files.display(name), reached);
-                self.suspicions.push(Suspicion::of_this_use(header.origin, bytes.clone(), end, place, fault));
+                self.tail_checks.push(TailCheck::for_generation(header.origin, bytes.clone(), end, place, fault));
             }
             if was_begun(&bytes[end..], header.origin) {
                 let records = GroupHeader::read(&bytes, end, header.origin).map_or(0, |header| header.records);
@@ -425,10 +427,10 @@ impl<'a> Walk<'a> {
         Ok(())
     }
 
-    /// Checks groups up to `end`; says how far they are whole, and what is wrong there if that is not the end.
+    /// Verifies groups up to `end`. Returns the offset reached, and the fault there if it is before `end`.
     fn groups(&mut self, header: &SegmentHeader, bytes: &[u8], end: usize) -> (u64, Option<Fault>) {
         let tail = &mut self.tail;
-        let (reached, fault) = whole_groups(header.origin, bytes, end, (tail.next, tail.digest), |_, group| {
+        let (reached, fault) = verify_groups(header.origin, bytes, end, (tail.next, tail.digest), |_, group| {
             (tail.next, tail.digest, tail.stamp) = (group.next(), group.digest, Some(group.stamp));
             tail.original_digest = header.flags.copy_of.filter(|_| group.block == 1).unwrap_or(group.digest);
             self.last_group = Some(*group);
@@ -442,8 +444,8 @@ impl<'a> Walk<'a> {
         (reached as u64, fault)
     }
 
-    /// Looks into the files that may have been written after what was found.
-    fn look_behind(&mut self) -> Result<(), OpenError> {
+    /// Checks the files that may have been written after the apparent end.
+    fn check_after_end(&mut self) -> Result<(), OpenError> {
         let segments = self.segments;
         for copy in &segments.unfinished {
             // Its write began when everything before the original was durable.
@@ -451,21 +453,21 @@ impl<'a> Walk<'a> {
                 return Err(self.ends_early(copy.origin.segment, 0));
             }
         }
-        segments.unfinished.iter().chain(&segments.superseded).try_for_each(|header| self.look_into_skipped(header))?;
+        segments.unfinished.iter().chain(&segments.superseded).try_for_each(|header| self.check_skipped(header))?;
         let files = self.segments.maybe_begun_after(self.tail.segment);
-        files.into_iter().try_for_each(|id| self.look_into(id))
+        files.into_iter().try_for_each(|id| self.check_headerless(id))
     }
 
-    /// A segment that is no part of the log has at most one durable group, and a write behind it that was cut off. If it has more,
-    /// skipping it would lose acknowledged records.
-    fn look_into_skipped(&mut self, header: &SegmentHeader) -> Result<(), OpenError> {
+    /// A segment outside the log may hold one durable group and one torn write. If it holds more, skipping it would
+    /// lose acknowledged records.
+    fn check_skipped(&mut self, header: &SegmentHeader) -> Result<(), OpenError> {
         let SegmentHeader { origin, first, digest, previous, previous_end, .. } = *header;
         let bytes = Arc::new(self.load(origin.segment, u64::MAX)?);
         let group = GroupHeader::check(&bytes, BLOCK_BYTES, bytes.len(), origin, first, digest);
         let (end, fault) = (BLOCK_BYTES + group.map_or(0, |group| group.padded_bytes()), group.err());
-        // The original is gone as well, so the operator is told.
+        // The original is gone too, so the loss is reported.
         if let Some(fault) = fault.filter(|_| header.flags.is_copy() && digest == self.tail.digest) {
-            // The original was in the segment right before, which is cut only once the copy is durable.
+            // The original was in the directly preceding segment, which is truncated only after the copy is durable.
             let is_cut = |last: &Extent| (last.origin.segment, last.bytes.len()) == (previous, previous_end as usize);
             if origin.segment == previous + 1 && self.extents.last().is_some_and(is_cut) && header.flags.copies_records
             {
@@ -477,21 +479,28 @@ impl<'a> Walk<'a> {
         }
         let fault = fault.unwrap_or(Fault::SegmentChain { previous, previous_end });
         let place = (self.files.display(FileName::Segment(origin.segment)), BLOCK_BYTES as u64);
-        self.suspicions.push(Suspicion::of_this_use(origin, bytes, end, place, fault));
+        self.tail_checks.push(TailCheck::for_generation(origin, bytes, end, place, fault));
         Ok(())
     }
 
-    /// A segment without a good first block. Its first write brings that block and one group, and began only when everything
-    /// before was durable: so that group must follow what was found or be a copy of its end, and a second one proves
-    /// that the first block was good once.
-    fn look_into(&mut self, id: u64) -> Result<(), OpenError> {
+    /// Checks a segment without a valid header. Its first write holds the header and one group, and started only after
+    /// all earlier groups were durable. So that group must continue the log or copy its end, and a second group proves
+    /// that the header was once valid.
+    fn check_headerless(&mut self, id: u64) -> Result<(), OpenError> {
         let name = FileName::Segment(id);
         self.files.sync(name).map_err(io_error(self.files, "sync", name))?;
         let head = self.files.head(name, 2 * BLOCK_BYTES).map_err(io_error(self.files, "read", name))?;
         let first = GroupHeader::read_any_salt(&head, BLOCK_BYTES, self.store, id);
         let bytes = Arc::new(self.files.load_lazily(name).map_err(io_error(self.files, "read", name))?);
         let place = (self.files.display(name), 0);
-        self.suspicions.push(Suspicion::of_any_use(self.store, id, bytes, BLOCK_BYTES, place, Fault::SegmentHeader));
+        self.tail_checks.push(TailCheck::for_any_generation(
+            self.store,
+            id,
+            bytes,
+            BLOCK_BYTES,
+            place,
+            Fault::SegmentHeader,
+        ));
         let is_copy = |group: GroupHeader| {
             group.first < self.tail.next || self.last_group.is_some_and(|last| last.previous == group.previous)
         };
@@ -522,7 +531,7 @@ impl<'a> Walk<'a> {
         header.map_or((0, 0), |header| (header.previous, header.previous_end))
     }
 
-    /// Moves the last group from its extent into memory of its own, and checks it there.
+    /// Moves the last group from its extent to the heap, and verifies the copy.
     fn detach_last_group(&mut self) -> Result<Option<(GroupHeader, Vec<u8>)>, OpenError> {
         let Some(header) = self.last_group else { return Ok(None) };
         let extent = self.extents.iter_mut().rfind(|extent| extent.origin.segment == header.segment);
@@ -542,7 +551,7 @@ impl<'a> Walk<'a> {
         io_error(self.files, "read", FileName::Segment(segment))(error)
     }
 
-    /// The bytes at `offset` of `segment` prove that the log went on behind the end that was found.
+    /// The error for bytes at `offset` of `segment` that prove that the log continued after its apparent end.
     fn ends_early(&self, segment: u64, offset: u64) -> OpenError {
         let successor = Successor { file: self.files.display(FileName::Segment(segment)), offset };
         let fault = self.tail_fault.unwrap_or(Fault::EndOfFile);
@@ -559,9 +568,9 @@ impl<'a> Walk<'a> {
     }
 }
 
-/// Checks the groups of a segment up to `end`, of which the first follows a record and a digest, and tells each that is whole
-/// with its offset. Says how far they go, and what is wrong there if that is not `end`.
-pub(crate) fn whole_groups(
+/// Verifies a segment's groups up to `end`, starting from LSN `next` and digest `previous`, and calls `each` for every
+/// valid one. Returns the offset reached, and the fault there if it is before `end`.
+pub(crate) fn verify_groups(
     origin: Origin,
     bytes: &[u8],
     end: usize,
@@ -582,7 +591,7 @@ pub(crate) fn whole_groups(
     (offset, None)
 }
 
-/// Whether a write of this use of the segment left traces at the front of `bytes`.
+/// Whether `bytes` starts with part of a write of this file generation.
 fn was_begun(bytes: &[u8], origin: Origin) -> bool {
     bytes.len() >= BLOCK_BYTES && GroupHeader::has_magic(bytes) && u64_at(bytes, 40) == origin.salt
 }

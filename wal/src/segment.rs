@@ -1,4 +1,4 @@
-//! The first block of a segment: which part of the log it holds and what came before it.
+//! The segment header (first block): the segment's position in the log and its predecessor.
 
 use crate::field::{BLOCK_BYTES, put_u16, put_u32, put_u64, put_u128, seal, u16_at, u32_at, u64_at, u128_at};
 use crate::group::Digest;
@@ -16,12 +16,12 @@ const FLAG_COPY: u16 = 2;
 /// drop the original, so it has to refuse the directory.
 const VERSION_COPIES_RECORDS: u16 = 2;
 
-/// What every header within one use of a segment must say; anything else there is of another use or another store.
+/// Identifies one generation of a segment file. A header with another origin is stale or from another sequencer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Origin {
     pub store: SequencerId,
     pub segment: u64,
-    /// Drawn anew for each use of a file, so that groups of an earlier use are never taken for groups of this one.
+    /// Random for each generation, so that old groups in a recycled file are never mistaken for current ones.
     pub salt: u64,
 }
 
@@ -34,9 +34,9 @@ pub(crate) struct SegmentHeader {
     pub first: Lsn,
     /// Wall clock, informational.
     pub created_ms: u64,
-    /// The segment before; 0 for the first of a store.
+    /// The previous segment; 0 for the log's first.
     pub previous: u64,
-    /// Where the groups of the segment before end. What lies there beyond is dead for ever, whatever it looks like.
+    /// End offset of the previous segment's groups. Bytes after it are never part of the log, even if they look valid.
     pub previous_end: u32,
     /// Digest of the last group before this segment.
     pub digest: Digest,
@@ -46,11 +46,11 @@ pub(crate) struct SegmentHeader {
 /// How a segment relates to the end of the log that its writer found; see [`crate::chain`].
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(crate) struct SegmentFlags {
-    /// Its writer built on no group that may have been in the page cache alone.
+    /// The writer did not build on any group that may have existed only in the page cache.
     pub is_confirmed: bool,
     /// Its first group is a copy of the last group of an earlier run, which had this digest where it was first written.
     pub copy_of: Option<Digest>,
-    /// That group is no closing group.
+    /// The copied group is not a closing group.
     pub copies_records: bool,
 }
 
@@ -60,14 +60,14 @@ impl SegmentFlags {
     }
 }
 
-/// What the first block of a segment file shows.
+/// The state of a segment file's first block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum FirstBlock {
-    /// All zero: room made ahead, not in use yet.
+    /// All zero: prepared, not in use yet.
     Unused,
     /// In use.
     Used(SegmentHeader),
-    /// Neither.
+    /// Neither zero nor a valid header.
     Unreadable(Unreadable),
 }
 
@@ -106,7 +106,7 @@ impl SegmentHeader {
         }
     }
 
-    /// The digest before it that a first block says, whether it is right or not.
+    /// The previous-group digest in a first block, unvalidated.
     #[cfg(feature = "fuzzing")]
     pub(crate) fn digest_in(file: &[u8]) -> u128 {
         u128_at(file, 80)
@@ -161,7 +161,7 @@ mod tests {
     }
 
     #[test]
-    fn a_first_block_reads_back_and_zeros_are_unused_room() {
+    fn header_round_trips_and_zero_block_is_unused() {
         let mut file = vec![0xaa; 3 * BLOCK_BYTES];
         example().encode(&mut file);
         assert_eq!(SegmentHeader::read(&file), FirstBlock::Used(example()));
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn no_flipped_bit_of_the_header_goes_unnoticed() {
+    fn every_flipped_header_bit_is_detected() {
         let mut file = vec![0; BLOCK_BYTES];
         example().encode(&mut file);
         for bit in 0..HEADER_BYTES * 8 {

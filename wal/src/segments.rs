@@ -1,4 +1,4 @@
-//! Which segment is written, which are ready, and which are needed no more.
+//! The segment life cycle: preparing, filling, recycling and removing segment files.
 
 use std::collections::VecDeque;
 use std::io;
@@ -10,15 +10,15 @@ use crate::lsn::Lsn;
 use crate::segment_sizes::SegmentSizes;
 use crate::storage::{Job, Source, Storage};
 
-/// Where a group goes.
+/// The position assigned to a group.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Place {
     pub segment: u64,
     pub salt: u64,
-    /// Of the group, not of the write.
+    /// Offset of the group. A segment's first write starts one block earlier.
     pub offset: u64,
-    /// Set if this is the segment's first group, whose write brings the segment's first block: the segment before and
-    /// its end.
+    /// The previous segment and its end, if this is a segment's first group. Its write then includes the segment
+    /// header.
     pub continues: Option<(u64, u32)>,
 }
 
@@ -27,7 +27,7 @@ pub(crate) struct Place {
 pub(crate) struct Handover {
     /// The segment before this run's first one, and its end; 0 and 0 if there is none.
     pub continues: (u64, u32),
-    /// The length that this segment is cut to.
+    /// The length to which that segment is truncated.
     pub cut_to: Option<u64>,
     /// Segments to remove.
     pub superseded: Vec<u64>,
@@ -35,7 +35,8 @@ pub(crate) struct Handover {
 
 /// All segments of a directory.
 ///
-/// A segment is existing → ready → active → used → spare → ready …, each under a new number; or it is removed.
+/// A file moves through existing → ready → active → used → spare, and is then removed or becomes ready under a new
+/// number.
 pub(crate) struct Segments {
     sizes: SegmentSizes,
     /// Padded bytes of the groups placed in this run.
@@ -46,27 +47,27 @@ pub(crate) struct Segments {
     short_bytes: Option<u64>,
     ahead: usize,
     active: Option<Active>,
-    /// In use with their first records, in order; the active one is the last.
+    /// Segments in use and their first LSNs, in order. The active one is last.
     used: VecDeque<(u64, Lsn)>,
     /// Prepared segments and their lengths, in the order of use. The first has length 0 while it is being replaced.
     ready: VecDeque<(u64, u64)>,
-    /// Made ready by an earlier process.
+    /// Segments prepared by an earlier process, and their lengths.
     existing: VecDeque<(u64, u64)>,
-    /// Needed no more: as many as are in use at most, or as are to be ready.
+    /// Obsolete segments kept for recycling: at most as many as are in use, or `ahead` if that is more.
     spare: VecDeque<u64>,
     preparing: Option<Preparing>,
-    /// The number of an attempt that failed, for the next one.
+    /// The segment number of a failed preparation, which the next attempt reuses.
     failed: Option<u64>,
     shortage: Option<Arc<io::Error>>,
     next_id: u64,
     /// Empty once a group of this run is durable.
     handover: Handover,
-    /// How many of the last segments in use hold no durable group. They may be gone after a crash, first block and all, and
-    /// the one before them is where the log ends.
-    hollow: usize,
-    /// Up to here images make the log needless.
+    /// Number of trailing used segments without a durable group. A crash may lose them with their headers; the log then
+    /// ends in the segment before them.
+    empty_tail: usize,
+    /// The log is obsolete up to this LSN, because the kept images cover it.
     covered: Lsn,
-    /// Somebody else looks at files of the log while this is shared.
+    /// Shared while a [`crate::Recovered`] may still read segment files.
     pin: Arc<()>,
 }
 
@@ -104,29 +105,30 @@ impl Segments {
             shortage: None,
             next_id: 1,
             handover,
-            hollow: 0,
+            empty_tail: 0,
             covered: Lsn::ZERO,
             pin,
         }
     }
 
-    /// What recovery found: segments in use, of which the last so many hold no whole group, unused ones, each in order, and a
-    /// number never seen.
+    /// Adopts the segments from recovery. Both lists are in order, the last `empty_tail` of `used` hold no complete group,
+    /// and `next_id` is above every number found.
     pub(crate) fn with_found(
         mut self,
         used: Vec<(u64, Lsn)>,
-        hollow: usize,
+        empty_tail: usize,
         existing: Vec<(u64, u64)>,
         next_id: u64,
     ) -> Segments {
         self.used = used.into();
-        self.hollow = hollow;
+        self.empty_tail = empty_tail;
         self.existing = existing.into();
         self.next_id = next_id;
         self
     }
 
-    /// Room for a group of `padded` bytes that begins with record `first`; `None` if no segment is ready for it.
+    /// Assigns a position to a group of `padded` bytes that starts with record `first`; `None` if no segment is ready
+    /// for it.
     pub(crate) fn place(&mut self, padded: u64, first: Lsn, storage: &mut dyn Storage) -> Option<Place> {
         assert!(BLOCK_BYTES as u64 + padded <= self.sizes.max, "a group of {padded} bytes fits no segment");
         if !self.has_place(padded) {
@@ -163,13 +165,13 @@ impl Segments {
         let salt = storage.random();
         self.active = Some(Active { id, salt, bytes, end: offset + padded });
         self.used.push_back((id, first));
-        self.hollow += 1;
+        self.empty_tail += 1;
         self.top_up(storage);
         Some(Place { segment: id, salt, offset, continues: Some(continues) })
     }
 
-    /// Whether a group of `padded` bytes has a place, or will have one soon as far as is known.
-    pub(crate) fn check_room(&self, padded: u64) -> Result<(), Arc<io::Error>> {
+    /// Fails if a group of `padded` bytes cannot be placed now and segment preparation is failing.
+    pub(crate) fn check_space(&self, padded: u64) -> Result<(), Arc<io::Error>> {
         match &self.shortage {
             Some(error) if !self.has_place(padded) => Err(Arc::clone(error)),
             _ => Ok(()),
@@ -189,9 +191,10 @@ impl Segments {
         self.active.as_ref().is_some_and(|active| active.end + padded <= active.bytes)
     }
 
-    /// A group is durable, so what an earlier process left behind its last group is dead and its room may go.
+    /// Starts the handover cleanup. With a group of this run durable, the earlier run's tail is no longer part of the
+    /// log.
     pub(crate) fn on_durable(&mut self, storage: &mut dyn Storage) {
-        self.hollow = 0;
+        self.empty_tail = 0;
         let Handover { continues: (segment, _), cut_to, superseded } = std::mem::take(&mut self.handover);
         if cut_to.is_some() {
             storage.start(Job::Seal { segment, bytes: cut_to });
@@ -201,7 +204,8 @@ impl Segments {
         }
     }
 
-    /// Lets go of what is not needed, and has one segment made ready if there are too few and none is being made.
+    /// Releases obsolete segments. Unless a preparation is running, starts one if too few segments are ready or the
+    /// next is too short.
     pub(crate) fn top_up(&mut self, storage: &mut dyn Storage) {
         self.release(storage);
         let is_urgent = !self.fits_next(self.waiting_bytes);
@@ -236,10 +240,10 @@ impl Segments {
         storage.start(Job::Prepare { segment: id, bytes, source, is_urgent, again });
     }
 
-    /// The attempt to make a segment ready is over. [`Segments::top_up`] starts the next.
+    /// Records the result of a preparation. [`Segments::top_up`] starts the next.
     pub(crate) fn on_prepared(&mut self, segment: u64, result: io::Result<()>, storage: &mut dyn Storage) {
-        let preparing = self.preparing.take().expect("a segment that was asked for");
-        assert_eq!(preparing.id, segment, "the segment that was asked for");
+        let preparing = self.preparing.take().expect("a segment was requested");
+        assert_eq!(preparing.id, segment, "the result is for the requested segment");
         let replaced = self.ready.front_mut().filter(|(id, _)| *id == segment);
         match result {
             Ok(()) => {
@@ -249,8 +253,7 @@ impl Segments {
                 }
                 self.shortage.take_if(|_| self.short_bytes.is_none());
             }
-            // A file that was there already is of no use then; the next one is made anew. Removing it gives its room back,
-            // should that have been the matter.
+            // A reused file that fails is removed. That also frees its space, in case the disk is full.
             Err(error) => match preparing.source {
                 Source::New if replaced.is_some() => self.shortage = Some(Arc::new(error)),
                 Source::New => {
@@ -266,36 +269,38 @@ impl Segments {
         }
     }
 
-    /// Images make the log up to `covered` needless.
+    /// Marks the log up to `covered` as obsolete.
     pub(crate) fn cover(&mut self, covered: Lsn) {
         self.covered = self.covered.max(covered);
     }
 
-    /// Lets go of segments that are needed no more, unless somebody still looks at them.
+    /// Releases obsolete segments, unless they are pinned.
     fn release(&mut self, storage: &mut dyn Storage) {
-        let is_needless = |(_, first): &(u64, Lsn)| *first <= self.covered.plus(1);
-        while self.used.get(1 + self.hollow).is_some() && self.used.get(1).is_some_and(is_needless) && !self.is_pinned()
+        let is_obsolete = |(_, first): &(u64, Lsn)| *first <= self.covered.plus(1);
+        while self.used.get(1 + self.empty_tail).is_some()
+            && self.used.get(1).is_some_and(is_obsolete)
+            && !self.is_pinned()
         {
             let (id, _) = self.used.pop_front().expect("two segments in use");
-            // The one before the first group of this process is still to be cut to its end.
+            // This segment still has a truncation pending, so it must not be recycled.
             if self.handover.continues.0 == id {
                 storage.start(Job::Remove(FileName::Segment(id)));
             } else {
                 self.spare.push_back(id);
             }
         }
-        // An image lets go of several at once, and as many are needed until the next: to remove them and to make others is more
-        // work for the disk than the log itself.
+        // An image frees several segments at once, and the log needs as many before the next image. Removing them and
+        // creating new ones would cost more I/O than the log itself.
         while self.spare.len() > self.ahead.max(self.used.len()) && !self.is_pinned() {
-            let id = self.spare.pop_front().expect("more than none");
+            let id = self.spare.pop_front().expect("a spare segment");
             storage.start(Job::Remove(FileName::Segment(id)));
         }
     }
 
-    /// Removes a segment that images have made needless, to get space at a start; false if there is none. Unlike recycling,
-    /// removal does not disturb a mapping.
-    pub(crate) fn remove_needless(&mut self, storage: &mut dyn Storage) -> bool {
-        if self.used.len() <= 1 + self.hollow || self.used[1].1 > self.covered.plus(1) {
+    /// Removes one obsolete segment to free space at startup; false if there is none. Unlike recycling, removal does
+    /// not disturb a mapping.
+    pub(crate) fn remove_obsolete(&mut self, storage: &mut dyn Storage) -> bool {
+        if self.used.len() <= 1 + self.empty_tail || self.used[1].1 > self.covered.plus(1) {
             return false;
         }
         let (id, _) = self.used.pop_front().expect("two segments in use");
@@ -317,7 +322,7 @@ impl Segments {
         Arc::strong_count(&self.pin) > 1
     }
 
-    /// Why no segment can be made ready, if that is so.
+    /// The error that currently prevents preparing a segment, if any.
     pub(crate) fn shortage(&self) -> Option<&Arc<io::Error>> {
         self.shortage.as_ref()
     }

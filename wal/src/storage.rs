@@ -1,14 +1,14 @@
-//! What the log asks of the thing it writes to.
+//! The storage interface of the log.
 //!
-//! [`Storage`] is all the log knows of files; who only reads a directory needs [`Files`] alone. Everything that takes time is asked for and reported later, so that the
-//! caller of the log never waits: one segment write at a time ([`Storage::write`], [`Storage::written`]), and jobs in
-//! the background ([`Storage::start`], [`Storage::finished`]). What is done once, at the start, simply blocks.
+//! The log reaches files only through [`Storage`]; readers need only [`Files`]. Slow operations are asynchronous, so
+//! the log's caller never blocks: one segment write at a time ([`Storage::write`], [`Storage::written`]), and
+//! background jobs ([`Storage::start`], [`Storage::finished`]). Operations that run only at startup block.
 //!
-//! | storage | where bytes live | what a crash of the process takes | for |
+//! | storage | data is in | a process crash loses | use |
 //! |---|---|---|---|
-//! | [`crate::DiskStorage`] | files, synced | what was never acknowledged | serving |
-//! | [`crate::MemoryStorage`] | memory, shared by its clones | what was not reported written | tests, simulation |
-//! | [`crate::DiskStorage::lossy`] | files, but unsynced bytes in the process | what a power cut would take | crash tests |
+//! | [`crate::DiskStorage`] | synced files | unacknowledged writes | production |
+//! | [`crate::MemoryStorage`] | memory, shared by clones | writes not reported complete | tests, simulation |
+//! | [`crate::DiskStorage::lossy`] | files; unsynced bytes in the process | as much as a power cut | crash tests |
 
 mod background;
 pub(crate) mod buffer;
@@ -39,28 +39,28 @@ pub use buffer::Buffer;
 
 use crate::file_name::FileName;
 
-/// A directory of segments and images, as far as reading goes.
+/// Read access to a directory of segments and images.
 pub trait Files {
-    /// How to name a file to an operator.
+    /// The file's name for messages.
     fn display(&self, file: FileName) -> String;
 
-    /// How to name the directory to an operator.
+    /// The directory's name for messages.
     fn directory(&self) -> String;
 
-    /// What is in the directory.
+    /// Lists the directory.
     ///
     /// # Errors
     /// If it cannot be read.
     fn list(&mut self) -> io::Result<Listing>;
 
-    /// The content of a file, up to `bytes_max`; it may be a mapping of it. Nobody changes what is read of it while the bytes
-    /// are in use: [`Files::sync`] comes first where an earlier process may have a write under way.
+    /// Loads at most `bytes_max` of a file, possibly as a mapping. The bytes must not change while in use: call
+    /// [`Files::sync`] first if an earlier process may have a write in flight.
     ///
     /// # Errors
     /// If it is not there or cannot be read.
     fn load(&mut self, file: FileName, bytes_max: u64) -> io::Result<FileBytes>;
 
-    /// As [`Files::load`] of a whole file, but it may leave the reading to the log's own later check of the bytes.
+    /// Like [`Files::load`] for a whole file, but may defer reading until the log checks the bytes.
     ///
     /// # Errors
     /// If it is not there or cannot be opened.
@@ -75,40 +75,40 @@ pub trait Files {
     /// If it is not there or cannot be read.
     fn head(&mut self, file: FileName, bytes: usize) -> io::Result<Vec<u8>>;
 
-    /// Ends the writes that are under way to a file and syncs it. Bytes whose earlier sync failed may still be missing on the
-    /// medium. A reader that acts on nothing has no need of it.
+    /// Waits for writes in flight to a file, and syncs it. Bytes whose earlier sync failed may still be missing on
+    /// disk. Read-only inspection does not need this.
     ///
     /// # Errors
     /// If it cannot be made durable.
     fn sync(&mut self, file: FileName) -> io::Result<()>;
 }
 
-/// A directory of segments and images, and the way bytes get there.
+/// Read and write access to a directory of segments and images.
 pub trait Storage: Files + Send {
-    /// Takes the directory for this process alone until the storage is dropped, makes it if it is not there, and
-    /// removes what was being made when an earlier process ended. Comes before every other call.
+    /// Locks the directory exclusively until the storage is dropped. Creates it if needed, and removes temporary files
+    /// of earlier processes. Must be called first.
     ///
     /// # Errors
     /// If another process holds it, or the directory cannot be used.
     fn lock(&mut self) -> Result<(), LockError>;
 
-    /// Makes a small file, whole and durable when this returns, or not there at all.
+    /// Creates a small file atomically. It is durable when this returns.
     ///
     /// # Errors
     /// If it cannot be written.
     fn create(&mut self, file: FileName, content: &[u8]) -> io::Result<()>;
 
-    /// A number that nobody can foretell and that no other run drew.
+    /// An unpredictable number that differs from those of other runs.
     fn random(&mut self) -> u64;
 
-    /// Makes the writer ready, and the only buffers that it will ever be given: `count` of `bytes` each, aligned to
-    /// 4 KiB. Called once.
+    /// Opens the writer and allocates the only buffers that it will be given: `count` of `bytes` each, aligned to 4
+    /// KiB. Called once.
     ///
     /// # Errors
-    /// If there is no memory, or a way of writing that was asked for is not to be had.
+    /// If memory is short, or the requested engine or sync method is unavailable.
     fn open_writer(&mut self, count: usize, bytes: usize) -> io::Result<Vec<Buffer>>;
 
-    /// Whether what was reported written outlives the process and a power cut.
+    /// Whether completed writes survive a process crash and a power cut.
     fn is_durable(&self) -> bool;
 
     /// Whether reads may return bytes that the medium lacks because their sync failed. If so, the log writes its last group again
@@ -124,16 +124,16 @@ pub trait Storage: Files + Send {
         None
     }
 
-    /// Which way [`Storage::open_writer`] chose, for the operator.
+    /// Describes the I/O engine and sync method in use, for the operator.
     fn write_path(&self) -> String;
 
-    /// Starts to write to a segment that a [`Job::Prepare`] made ready. At most one write is under way. The storage
-    /// owns the buffer until it hands it back: nothing can free or change it while a device may still read it.
+    /// Starts a write to a segment from [`Job::Prepare`]. At most one write is in flight. The storage owns the buffer
+    /// until it returns it, so the buffer cannot be freed or changed while a device may read it.
     fn write(&mut self, write: SegmentWrite);
 
-    /// The result of the write under way, if it is over (or, with [`Wait::Yes`], when it is). `None` if there is none
-    /// or it is not over. The buffer comes back when all its bytes are on the medium and stay there. After an error it
-    /// does not: a device may still have it, and there is nothing more to write.
+    /// The result of the write in flight; `None` if there is none or, with [`Wait::No`], it has not finished. Success
+    /// means durable, and returns the buffer. An error does not return it: a device may still use it, and no further
+    /// group is written.
     fn written(&mut self, wait: Wait) -> Option<io::Result<Buffer>>;
 
     /// Starts the write that has just failed for lack of space again, after a pause; [`Storage::written`] reports it. Every byte
@@ -151,14 +151,14 @@ pub trait Storage: Files + Send {
     /// Starts a job in the background. Jobs of a kind end in the order in which they were started.
     fn start(&mut self, job: Job);
 
-    /// A job that is over (or, with [`Wait::Yes`], the next one). `None` if there is none or none is over.
+    /// The next finished job. `None` if no job is pending or, with [`Wait::No`], none has finished.
     fn finished(&mut self, wait: Wait) -> Option<Finished>;
 
-    /// Readable when [`Storage::written`] or [`Storage::finished`] have something new; edge-triggered pollers may rely
-    /// on it. `None` if they always have their results at once.
+    /// Becomes readable when [`Storage::written`] or [`Storage::finished`] has a result; suits edge-triggered pollers.
+    /// `None` if results are always immediate.
     fn wake_fd(&self) -> Option<BorrowedFd<'_>>;
 
-    /// Makes [`Storage::wake_fd`] unreadable until the next news. Look for news once more after it.
+    /// Resets [`Storage::wake_fd`] until the next result. Check for results again afterwards.
     fn clear_wake(&mut self);
 }
 
@@ -261,18 +261,18 @@ impl<S: Storage + ?Sized> Storage for Box<S> {
 /// Whether to block.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Wait {
-    /// Look and return.
+    /// Return immediately.
     No,
-    /// Block until there is a result, if one is to come.
+    /// Block until there is a result, if an operation is pending.
     Yes,
 }
 
 /// The files of a directory.
 #[derive(Clone, Default, Debug)]
 pub struct Listing {
-    /// Ours, in order, with their lengths in bytes.
+    /// The log's files in order, with their lengths in bytes.
     pub files: Vec<(FileName, u64)>,
-    /// Names that are not ours.
+    /// Names of all other entries.
     pub others: Vec<String>,
 }
 
@@ -342,44 +342,43 @@ impl fmt::Debug for FileBytes {
 /// One write to a segment.
 #[derive(Debug)]
 pub struct SegmentWrite {
-    /// Which.
+    /// The segment number.
     pub segment: u64,
-    /// Where in it; a multiple of 4 KiB.
+    /// The file offset; a multiple of 4 KiB.
     pub offset: u64,
-    /// What, in a buffer of [`Storage::open_writer`].
+    /// A buffer from [`Storage::open_writer`].
     pub buffer: Buffer,
-    /// Which part of the buffer; from and to multiples of 4 KiB.
+    /// The part of the buffer to write; both ends are multiples of 4 KiB.
     pub range: Range<usize>,
 }
 
-/// Work for the background.
+/// A background job.
 pub enum Job {
-    /// Make a segment ready to be written: a file of that length, its first block zero, its blocks allocated and
-    /// written once, all of that durable.
+    /// Prepare a segment durably: a file with a zero first block, and all blocks allocated and written once.
     Prepare {
-        /// The segment's number; its file is not there yet, unless it is its own source.
+        /// The segment number. Its file exists only for [`Source::Existing`], or when a growing log replaces it.
         segment: u64,
         /// Its length.
         bytes: u64,
-        /// From what.
+        /// The file to use.
         source: Source,
-        /// The log has none ready: this comes before its own writes, which have to get in between otherwise.
+        /// The log has no usable segment ready. Otherwise the job should yield the disk to the log's writes.
         is_urgent: bool,
-        /// The same job failed before: let a moment pass first.
+        /// The previous attempt failed: pause first.
         again: bool,
     },
-    /// Cut a segment that will never be written again down to `bytes`, and close it.
+    /// Close a segment that will never be written again, and optionally truncate it.
     Seal {
-        /// Which.
+        /// The file's name.
         segment: u64,
-        /// Its length from now on, or `None` to leave it.
+        /// The new length; `None` keeps the length.
         bytes: Option<u64>,
     },
-    /// Remove a file for ever.
+    /// Remove a file.
     Remove(FileName),
-    /// Write a file: whole and durable under its name, or not there at all.
+    /// Write a file atomically and durably.
     Save {
-        /// Which.
+        /// The segment number.
         file: FileName,
         /// Writes its content.
         content: Content,
@@ -389,71 +388,71 @@ pub enum Job {
 /// Writes the content of a file.
 pub type Content = Box<dyn FnOnce(&mut dyn Write) -> io::Result<()> + Send>;
 
-/// From what a segment is made.
+/// The file from which a segment is prepared.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Source {
     /// A new file.
     New,
-    /// The file of a segment whose groups nobody needs any more.
+    /// The file of this obsolete segment.
     Recycle(u64),
-    /// Itself: an earlier process had made it ready.
+    /// The segment's own file, prepared by an earlier process.
     Existing,
 }
 
-/// A job that is over.
+/// The result of a background job.
 #[derive(Debug)]
 pub enum Finished {
     /// A [`Job::Prepare`].
     Prepared {
-        /// Which segment.
+        /// The segment number.
         segment: u64,
         /// Whether it is ready.
         result: io::Result<()>,
     },
     /// A [`Job::Save`].
     Saved {
-        /// Which file.
+        /// The file's name.
         file: FileName,
-        /// Its length if it is there.
+        /// The length of the saved file.
         result: io::Result<u64>,
     },
-    /// A [`Job::Seal`] or [`Job::Remove`] that failed. It costs room and no more.
+    /// A failed [`Job::Seal`] or [`Job::Remove`]. It only wastes disk space.
     Untidy {
-        /// The file it was about.
+        /// The affected file.
         file: FileName,
-        /// Why.
+        /// The cause.
         error: Arc<io::Error>,
     },
 }
 
-/// Why a directory could not be taken.
+/// An error from locking a directory.
 #[derive(Debug, thiserror::Error)]
 pub enum LockError {
-    /// Another process has it.
-    #[error("another process has the data directory {directory}")]
+    /// Another process holds the lock.
+    #[error("another process has locked the data directory {directory}")]
     Held {
         /// The directory.
         directory: String,
     },
-    /// It holds files of somebody else and no store.
-    #[error("{file} is in a directory that holds files but no identity of a store")]
+    /// The directory holds unrelated files and no identity file.
+    #[error("{file} is in a directory that is not empty and has no identity file")]
     Occupied {
         /// One of the files.
         file: String,
     },
-    /// It cannot be used.
+    /// An I/O operation failed.
     #[error("cannot {action} {path}")]
     Io {
-        /// What was tried.
+        /// The operation.
         action: &'static str,
-        /// On what.
+        /// The affected path.
         path: String,
-        /// Why it failed.
+        /// The cause.
         source: io::Error,
     },
 }
 
-/// Whether an error says that the medium is full, which passes, and not that it is broken.
+/// Whether an error means a full disk, which is recoverable, as opposed to a failing one.
 pub(crate) fn is_out_of_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }

@@ -1,8 +1,8 @@
-//! That something follows what looks like the end of the log.
+//! Distinguishes a damaged log from a torn last write by scanning for groups after the apparent end.
 //!
-//! A group is written only when the one before is durable. So a group anywhere behind the end proves that what lies there was
-//! whole once, and is damage. To be sure that there is none, everything behind the end is looked at, which takes longer than
-//! reading a short log; and all it can bring is a refusal. So the log is replayed meanwhile.
+//! A group is written only after the previous one is durable. So a valid group header after the end proves that the log
+//! once continued and is now damaged. Ruling that out takes a scan of all remaining blocks, which is slower than
+//! reading a short log. The scan can only make opening fail, so it runs in parallel with replay.
 
 use std::sync::Arc;
 
@@ -13,55 +13,54 @@ use crate::identity::SequencerId;
 use crate::segment::Origin;
 use crate::storage::{FETCH_BYTES, FileBytes};
 
-/// Bytes that may hold a group which proves that a place before them is damaged.
-pub(crate) struct Suspicion {
+/// A pending scan of one file for a group header that would prove earlier damage.
+pub(crate) struct TailCheck {
     bytes: Arc<FileBytes>,
-    /// Where the log seems to end, which is the first block that may hold it.
+    /// Offset of the apparent end, where the scan starts.
     from: usize,
-    group: Wanted,
-    /// The file that is looked into.
+    group: Proof,
     file: String,
-    /// The place that is damaged then, and what is wrong there.
+    /// The offset and fault to report if the scan finds a header.
     offset: u64,
     fault: Fault,
 }
 
-/// Which groups are proof.
-enum Wanted {
-    /// Those of this use of a segment.
-    Of(Origin),
-    /// Those of a segment, whatever use of it they name.
-    OfSegment(SequencerId, u64),
+/// The group headers that count as proof.
+enum Proof {
+    /// Headers of one file generation.
+    Generation(Origin),
+    /// Headers with this segment number, of any generation.
+    AnyGeneration(SequencerId, u64),
 }
 
-impl Suspicion {
-    /// That a group of this use of a segment was written for a block behind `from`.
-    pub(crate) fn of_this_use(
+impl TailCheck {
+    /// Scans for a group of generation `origin` that was written for a block after `from`.
+    pub(crate) fn for_generation(
         origin: Origin,
         bytes: Arc<FileBytes>,
         from: usize,
         (file, offset): (String, u64),
         fault: Fault,
-    ) -> Suspicion {
-        Suspicion { bytes, from, group: Wanted::Of(origin), file, offset, fault }
+    ) -> TailCheck {
+        TailCheck { bytes, from, group: Proof::Generation(origin), file, offset, fault }
     }
 
-    /// The same of any use of it.
-    pub(crate) fn of_any_use(
+    /// Scans for such a group of any generation of `segment`.
+    pub(crate) fn for_any_generation(
         store: SequencerId,
         segment: u64,
         bytes: Arc<FileBytes>,
         from: usize,
         (file, offset): (String, u64),
         fault: Fault,
-    ) -> Suspicion {
-        Suspicion { bytes, from, group: Wanted::OfSegment(store, segment), file, offset, fault }
+    ) -> TailCheck {
+        TailCheck { bytes, from, group: Proof::AnyGeneration(store, segment), file, offset, fault }
     }
 
-    fn clear(self) -> Result<(), OpenError> {
+    fn run(self) -> Result<(), OpenError> {
         let is_proof = |at: usize| match self.group {
-            Wanted::Of(origin) => GroupHeader::is_successor(&self.bytes, at, origin, self.from),
-            Wanted::OfSegment(store, segment) => GroupHeader::salt_at(&self.bytes, at).is_some_and(|salt| {
+            Proof::Generation(origin) => GroupHeader::is_successor(&self.bytes, at, origin, self.from),
+            Proof::AnyGeneration(store, segment) => GroupHeader::salt_at(&self.bytes, at).is_some_and(|salt| {
                 GroupHeader::is_successor(&self.bytes, at, Origin { store, segment, salt }, self.from)
             }),
         };
@@ -83,21 +82,21 @@ impl Suspicion {
     }
 }
 
-/// All that have to be cleared before anybody acts on what was found.
+/// The scans that must pass before the result of recovery is used.
 #[derive(Default)]
-pub(crate) struct Suspicions(Vec<Suspicion>);
+pub(crate) struct TailChecks(Vec<TailCheck>);
 
-impl Suspicions {
-    pub(crate) fn push(&mut self, suspicion: Suspicion) {
-        self.0.push(suspicion);
+impl TailChecks {
+    pub(crate) fn push(&mut self, check: TailCheck) {
+        self.0.push(check);
     }
 
-    /// Looks for every proof.
+    /// Runs every scan.
     ///
     /// # Errors
-    /// If there is one.
-    #[must_use = "a suspicion that is not cleared lets damage pass for the end of the log"]
-    pub(crate) fn clear(self) -> Result<(), OpenError> {
-        self.0.into_iter().try_for_each(Suspicion::clear)
+    /// If a scan proves damage or cannot read its file.
+    #[must_use = "ignoring the result would mistake damage for the end of the log"]
+    pub(crate) fn run(self) -> Result<(), OpenError> {
+        self.0.into_iter().try_for_each(TailCheck::run)
     }
 }

@@ -1,4 +1,4 @@
-//! Logs that are copied while they are written, torn, recycled or damaged.
+//! Backups of logs that are being written, torn, recycled or damaged.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -33,7 +33,7 @@ impl Places {
         archive(&self.data, &self.archive).unwrap_or_else(|error| panic!("{error}: {error:?}"))
     }
 
-    /// The first and the last record of each stretch, and everything is whole.
+    /// Verifies the archive, and returns the first and last LSN of each range.
     fn stretches(&self) -> Vec<(u64, u64)> {
         let mut inspection = Inspection::open(&self.archive).unwrap();
         let stretches = inspection.stretches().unwrap();
@@ -53,7 +53,7 @@ fn write_segments(writer: &mut Writer) {
     writer.save_image(b"state".to_vec());
 }
 
-/// Goes on until the server has let go of its first segments.
+/// Writes until `segment` has been recycled.
 fn write_until_recycled(places: &Places, writer: &mut Writer, segment: u64) {
     let path = places.data.join(format!("segment-{segment:020}"));
     while path.exists() {
@@ -62,7 +62,7 @@ fn write_until_recycled(places: &Places, writer: &mut Writer, segment: u64) {
 }
 
 #[test]
-fn an_archive_keeps_what_its_server_has_recycled() {
+fn archive_keeps_recycled_segments() {
     let places = Places::new();
     let (mut writer, _) = Writer::open(disk(&places.data), small());
     for _ in 0..6 {
@@ -87,7 +87,7 @@ fn an_archive_keeps_what_its_server_has_recycled() {
 }
 
 #[test]
-fn what_was_recycled_before_it_was_copied_is_a_gap() {
+fn segments_recycled_before_backup_leave_a_gap() {
     let places = Places::new();
     let (mut writer, _) = Writer::open(disk(&places.data), small());
     write_segments(&mut writer);
@@ -95,13 +95,13 @@ fn what_was_recycled_before_it_was_copied_is_a_gap() {
     let before = writer.taken.len() as u64;
     write_until_recycled(&places, &mut writer, 6);
     places.copy();
-    // Between the two there may be some that was copied just before what follows it was recycled.
+    // Further ranges may lie between the two: segments copied just before their successors were recycled.
     let stretches = places.stretches();
     let (first, last) = (stretches[0], stretches[stretches.len() - 1]);
     assert_eq!(first, (1, before));
     assert!(last.0 > before + 1 && last.1 == writer.taken.len() as u64, "{stretches:?}");
     let mut inspection = Inspection::open(&places.archive).unwrap();
-    assert!(!inspection.stretches().unwrap().last().unwrap().images.is_empty(), "one can go on from there");
+    assert!(!inspection.stretches().unwrap().last().unwrap().images.is_empty(), "the last range has an image");
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn a_log_is_copied_while_it_is_written_and_recycled() {
             while !has_ended.load(Ordering::Relaxed) {
                 match archive(&places.data, &places.archive) {
                     Ok(_) => copies += 1,
-                    // So small segments are gone in a moment.
+                    // Segments this small are recycled quickly.
                     Err(ArchiveError::Outrun { .. }) => {}
                     Err(error) => panic!("{error}: {error:?}"),
                 }
@@ -136,7 +136,7 @@ fn a_log_is_copied_while_it_is_written_and_recycled() {
 }
 
 #[test]
-fn a_group_that_was_never_finished_is_left_out_and_the_next_run_goes_on() {
+fn backup_skips_a_torn_group_and_resumes_after_restart() {
     let places = Places::new();
     let (mut writer, _) = Writer::open(disk(&places.data), small());
     for number in 0..3 {
@@ -163,7 +163,7 @@ fn a_group_that_was_never_finished_is_left_out_and_the_next_run_goes_on() {
 }
 
 #[test]
-fn copying_that_was_interrupted_goes_on() {
+fn interrupted_backup_resumes() {
     let places = Places::new();
     let (mut writer, _) = Writer::open(disk(&places.data), small());
     write_segments(&mut writer);
@@ -187,7 +187,7 @@ fn copying_that_was_interrupted_goes_on() {
 }
 
 #[test]
-fn an_archive_is_of_one_directory() {
+fn archive_accepts_only_its_source_directory() {
     let (places, other) = (Places::new(), Places::new());
     for data in [&places.data, &other.data] {
         let (mut writer, _) = Writer::open(disk(data), small());
@@ -204,7 +204,7 @@ fn an_archive_is_of_one_directory() {
     assert!(matches!(refused, ArchiveError::Open(OpenError::Io { .. })), "{refused}");
     assert!(!other.archive.exists());
 
-    // Somebody serves the archive, and so does the server.
+    // Both the archive and the source are used as data directories.
     let taken = vec![(1, b"x".to_vec())];
     for data in [&places.archive, &places.data] {
         let mut writer = Writer::reopen(disk(data), small(), &taken);
@@ -216,7 +216,7 @@ fn an_archive_is_of_one_directory() {
 }
 
 #[test]
-fn damage_is_named_in_the_directory_and_in_the_archive() {
+fn damage_is_reported_in_source_and_archive() {
     let places = Places::new();
     let (mut writer, _) = Writer::open(disk(&places.data), small());
     write_segments(&mut writer);
@@ -234,7 +234,7 @@ fn damage_is_named_in_the_directory_and_in_the_archive() {
     let stretches = inspection.stretches().unwrap();
     let faults = inspection.faults(&stretches).unwrap();
     assert!(matches!(&faults[..], [(found, 12288, Fault::Digest)] if *found == file), "{faults:?}");
-    // What lies behind the moment that is asked for does not matter.
+    // Damage after the requested point is ignored.
     let reached = inspection.read_stretch(&stretches[0], None, |_, commits| commits < 1).unwrap();
     assert_eq!(records(&reached).len(), 1);
     assert!(inspection.read_stretch(&stretches[0], None, |_, _| true).is_err());

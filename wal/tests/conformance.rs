@@ -1,4 +1,4 @@
-//! What every storage must do, by every way it has of writing.
+//! Conformance tests, run for every storage, I/O engine and sync method.
 
 use std::path::Path;
 use std::time::Duration;
@@ -9,7 +9,7 @@ use seriatim_wal::{
     Options, SequencerId, Storage, SubmitError, SyncMode,
 };
 
-/// A place that can be opened again and again.
+/// A directory that can be reopened.
 trait Medium {
     fn storage(&self) -> Box<dyn Storage>;
 }
@@ -50,23 +50,23 @@ macro_rules! suite {
         mod $name {
             use super::*;
             cases!($medium;
-                a_new_directory_becomes_a_store_and_stays_it
-                what_was_durable_comes_back
-                the_open_group_is_lost_and_nothing_else
+                new_directory_keeps_its_sequencer_id
+                durable_records_are_recovered
+                drop_loses_only_the_open_group
                 records_fill_one_group_while_the_other_is_in_flight
-                many_segments_follow_each_other
+                records_are_recovered_across_segments
                 an_image_replaces_the_log_before_it
-                a_damaged_image_falls_back_to_the_one_before
-                a_fallback_has_every_record_it_needs
-                what_was_recovered_stays_readable_while_the_log_goes_on
-                an_old_token_writes_nothing
+                damaged_image_falls_back_to_the_previous_one
+                fallback_image_keeps_its_segments
+                recovered_groups_stay_readable_during_writes
+                stale_term_is_refused
                 a_full_group_and_a_too_large_record_are_refused
-                a_group_of_megabytes_comes_back
+                multi_megabyte_group_is_recovered
                 a_second_opener_is_refused
-                another_store_is_refused
-                a_closing_group_follows_once
-                starting_again_and_again_costs_no_room
-                the_wake_descriptor_tells_of_news
+                wrong_sequencer_id_is_refused
+                closing_group_is_written_once
+                restarts_do_not_waste_disk_space
+                wake_fd_signals_writes_and_jobs
                 random_steps_match_a_plain_list
             );
         }
@@ -93,7 +93,7 @@ suite! {
     lossy: on_disk(|path| DiskStorage::lossy(path, Duration::from_micros(200)));
 }
 
-fn a_new_directory_becomes_a_store_and_stays_it(medium: &impl Medium) {
+fn new_directory_keeps_its_sequencer_id(medium: &impl Medium) {
     let (writer, recovered) = Writer::open(medium.storage(), small());
     let store = writer.log.store();
     assert_eq!((recovered.durable, recovered.last_stamp, recovered.groups().count()), (Lsn::ZERO, None, 0));
@@ -102,7 +102,7 @@ fn a_new_directory_becomes_a_store_and_stays_it(medium: &impl Medium) {
     assert_eq!((writer.log.store(), recovered.store), (store, store));
 }
 
-fn what_was_durable_comes_back(medium: &impl Medium) {
+fn durable_records_are_recovered(medium: &impl Medium) {
     let (mut writer, _) = Writer::open(medium.storage(), small());
     for (number, bytes) in [0, 1, 127, 128, 4096 - 152 - 2, 4096 - 152 - 1, 5000, 11_000].into_iter().enumerate() {
         writer.append(number as u8, &payload(number as u64, bytes)).unwrap();
@@ -121,7 +121,7 @@ fn what_was_durable_comes_back(medium: &impl Medium) {
     assert_eq!(recovered.cut, None);
 }
 
-fn the_open_group_is_lost_and_nothing_else(medium: &impl Medium) {
+fn drop_loses_only_the_open_group(medium: &impl Medium) {
     let (mut writer, _) = Writer::open(medium.storage(), small());
     writer.append(1, b"durable").unwrap();
     writer.flush();
@@ -158,7 +158,7 @@ fn records_fill_one_group_while_the_other_is_in_flight(medium: &impl Medium) {
     Writer::reopen(medium.storage(), small(), &taken);
 }
 
-fn many_segments_follow_each_other(medium: &impl Medium) {
+fn records_are_recovered_across_segments(medium: &impl Medium) {
     let (mut writer, _) = Writer::open(medium.storage(), small());
     for number in 0..60 {
         writer.append(3, &payload(number, 6000)).unwrap();
@@ -205,7 +205,7 @@ fn an_image_replaces_the_log_before_it(medium: &impl Medium) {
     Writer::reopen(medium.storage(), small(), &taken);
 }
 
-fn a_damaged_image_falls_back_to_the_one_before(medium: &impl Medium) {
+fn damaged_image_falls_back_to_the_previous_one(medium: &impl Medium) {
     let (mut writer, _) = Writer::open(medium.storage(), Options { images_kept: 2, ..small() });
     for number in 0..40 {
         writer.append(3, &payload(number, 6000)).unwrap();
@@ -234,7 +234,7 @@ fn a_damaged_image_falls_back_to_the_one_before(medium: &impl Medium) {
     assert_eq!(recovered.image.unwrap().covers, Lsn(40));
 }
 
-fn a_fallback_has_every_record_it_needs(medium: &impl Medium) {
+fn fallback_image_keeps_its_segments(medium: &impl Medium) {
     let options = Options { images_kept: 2, segments_ahead: 1, ..small() };
     let mut taken = Vec::new();
     // After one image, and again after several.
@@ -251,7 +251,7 @@ fn a_fallback_has_every_record_it_needs(medium: &impl Medium) {
             covers = writer.log.durable().0;
             writer.save_image(b"state".to_vec());
         }
-        // What was released has been written over by now.
+        // Overwrite the recycled segments.
         for number in 0..29 {
             writer.append(3, &payload(number, 6000)).unwrap();
             writer.flush();
@@ -263,7 +263,7 @@ fn a_fallback_has_every_record_it_needs(medium: &impl Medium) {
     }
 }
 
-fn what_was_recovered_stays_readable_while_the_log_goes_on(medium: &impl Medium) {
+fn recovered_groups_stay_readable_during_writes(medium: &impl Medium) {
     let options = Options { images_kept: 1, segments_ahead: 1, ..small() };
     let (mut writer, _) = Writer::open(medium.storage(), options.clone());
     for number in 0..30 {
@@ -285,13 +285,13 @@ fn what_was_recovered_stays_readable_while_the_log_goes_on(medium: &impl Medium)
     let before = writer.log.stats().segments_used;
     drop(recovered);
     writer.settle();
-    assert!(writer.log.stats().segments_used < before, "segments are let go of now");
+    assert!(writer.log.stats().segments_used < before, "obsolete segments are released");
     let taken = writer.taken.clone();
     drop(writer);
     drop(Writer::reopen(medium.storage(), options, &taken));
 }
 
-fn an_old_token_writes_nothing(medium: &impl Medium) {
+fn stale_term_is_refused(medium: &impl Medium) {
     let (mut writer, _) = Writer::open(medium.storage(), small());
     writer.token = 7;
     writer.append(1, b"x").unwrap();
@@ -331,7 +331,7 @@ fn a_full_group_and_a_too_large_record_are_refused(medium: &impl Medium) {
     Writer::reopen(medium.storage(), small(), &taken);
 }
 
-fn a_group_of_megabytes_comes_back(medium: &impl Medium) {
+fn multi_megabyte_group_is_recovered(medium: &impl Medium) {
     let options = Options { segment_bytes: 4 << 20, segments_ahead: 1, ..Options::default() };
     let (mut writer, _) = Writer::open(medium.storage(), options.clone());
     for number in 0..3 {
@@ -353,7 +353,7 @@ fn a_second_opener_is_refused(medium: &impl Medium) {
     Writer::open(medium.storage(), small());
 }
 
-fn another_store_is_refused(medium: &impl Medium) {
+fn wrong_sequencer_id_is_refused(medium: &impl Medium) {
     let (writer, _) = Writer::open(medium.storage(), small());
     drop(writer);
     let other = Options { store: Some(SequencerId(1)), ..small() };
@@ -361,7 +361,7 @@ fn another_store_is_refused(medium: &impl Medium) {
     assert!(matches!(refused, OpenError::Foreign { reason: ForeignReason::OtherStore { expected: 1, .. }, .. }));
 }
 
-fn a_closing_group_follows_once(medium: &impl Medium) {
+fn closing_group_is_written_once(medium: &impl Medium) {
     let (mut writer, _) = Writer::open(medium.storage(), small());
     let stamp = writer.stamp();
     assert_eq!(writer.log.close_group(&stamp).unwrap(), None, "nothing to close");
@@ -381,7 +381,7 @@ fn a_closing_group_follows_once(medium: &impl Medium) {
     assert_eq!(records(&recovered), taken);
 }
 
-fn starting_again_and_again_costs_no_room(medium: &impl Medium) {
+fn restarts_do_not_waste_disk_space(medium: &impl Medium) {
     let mut taken = Vec::new();
     for start in 0..20u64 {
         let mut writer = Writer::reopen(medium.storage(), small(), &taken);
@@ -389,14 +389,14 @@ fn starting_again_and_again_costs_no_room(medium: &impl Medium) {
         writer.close();
         taken.clone_from(&writer.taken);
     }
-    // Jobs are done when the storage is gone.
+    // Dropping the storage has finished its cleanup jobs.
     let mut storage = medium.storage();
     storage.lock().unwrap();
     let bytes: u64 = storage.list().unwrap().files.iter().map(|(_, bytes)| bytes).sum();
     assert!(bytes <= 20 * 3 * 4096 + 3 * (64 << 10), "{bytes} bytes");
 }
 
-fn the_wake_descriptor_tells_of_news(medium: &impl Medium) {
+fn wake_fd_signals_writes_and_jobs(medium: &impl Medium) {
     use rustix::event::{PollFd, PollFlags, poll};
     let (mut writer, _) = Writer::open(medium.storage(), small());
     let tell = |log: &Log<Box<dyn Storage>>| {
@@ -409,7 +409,7 @@ fn the_wake_descriptor_tells_of_news(medium: &impl Medium) {
                 answer => break answer.unwrap(),
             }
         };
-        assert_eq!(told, 1, "no news within a minute");
+        assert_eq!(told, 1, "no wakeup within a minute");
     };
     for number in 0..50 {
         writer.append(1, &payload(number, 6000)).unwrap();

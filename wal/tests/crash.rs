@@ -1,6 +1,6 @@
-//! Processes that are killed, and what the next one finds.
+//! Recovery after a writing process is killed.
 //!
-//! The tests start this very program again as a child with a role; see [`child_of_these_tests`].
+//! The tests run this binary as a child process with a role; see [`child_process`].
 
 use std::io::{BufRead, BufReader, Write};
 use std::path::Path;
@@ -29,14 +29,14 @@ fn options(role: &str) -> Options {
     if role == "growing" { Options::default() } else { small() }
 }
 
-/// The record that each number stands for.
+/// The expected payload for an LSN.
 fn record(number: u64) -> Vec<u8> {
     payload(number, (number * 37 % 3000) as usize)
 }
 
-/// Not a test by itself: what a child does.
+/// The entry point of child processes. Does nothing in a normal test run.
 #[test]
-fn child_of_these_tests() {
+fn child_process() {
     let (Ok(role), Ok(directory)) = (std::env::var(ROLE), std::env::var(DIRECTORY)) else { return };
     if role == "io_uring denied" {
         deny_io_uring();
@@ -44,7 +44,7 @@ fn child_of_these_tests() {
     let (mut log, recovered) = Log::open(storage(&role, Path::new(&directory)), options(&role)).unwrap();
     let mut last = recovered.durable.0;
     drop(recovered);
-    say(&log.write_path());
+    report(&log.write_path());
     loop {
         // 400 records are more than the first segments of a growing log can hold.
         let records = if role == "growing" && log.stats().groups % 30 == 9 { 400 } else { 1 + last % 5 };
@@ -56,21 +56,21 @@ fn child_of_these_tests() {
         while log.submit(&stamp).unwrap().is_none() {
             log.wait().unwrap();
         }
-        // The planted fault: a reply that leaves before its sync.
+        // Injected bug: acknowledge before the sync.
         if role.ends_with("early") || role.ends_with("stuck") {
-            say(&last.to_string());
+            report(&last.to_string());
         }
         let group = log.wait().unwrap().unwrap();
         let durable = group.header().last().0;
-        say(&durable.to_string());
+        report(&durable.to_string());
         if last % 64 < 5 {
-            // It may still be about the one before.
+            // Fails if the previous image is still being written.
             let _ = log.save_image(Lsn(durable), Box::new(move |out| out.write_all(&record(durable))));
         }
     }
 }
 
-fn say(line: &str) {
+fn report(line: &str) {
     let mut out = std::io::stdout().lock();
     writeln!(out, "> {line}").and_then(|()| out.flush()).expect("a parent that listens");
 }
@@ -83,7 +83,7 @@ struct Running {
 impl Running {
     fn start(role: &str, directory: &Path) -> Running {
         let mut child = Command::new(std::env::current_exe().unwrap())
-            .args(["--exact", "crash::child_of_these_tests", "--nocapture"])
+            .args(["--exact", "crash::child_process", "--nocapture"])
             .env(ROLE, role)
             .env(DIRECTORY, directory)
             .stdout(Stdio::piped())
@@ -101,23 +101,23 @@ impl Running {
         self.lines.next().expect("a child that says something")
     }
 
-    /// Kills it after some lines and says the last number that it claimed, however late that came.
+    /// Kills the child after `lines` lines, and returns the last LSN that it acknowledged before dying.
     fn kill_after(mut self, lines: u64) -> u64 {
-        let mut claimed = 0;
+        let mut acknowledged = 0;
         for _ in 0..lines {
-            claimed = self.line().parse().unwrap();
+            acknowledged = self.line().parse().unwrap();
         }
         self.child.kill().unwrap();
         for line in self.lines.by_ref() {
-            // A line that the kill cut off is no claim.
-            claimed = line.parse().unwrap_or(claimed).max(claimed);
+            // A truncated line is not an acknowledgement.
+            acknowledged = line.parse().unwrap_or(acknowledged).max(acknowledged);
         }
         self.child.wait().unwrap();
-        claimed
+        acknowledged
     }
 }
 
-/// Opens what a killed child left, and says how many records are there; all of them must be right.
+/// Recovers the directory, verifies its records, and returns the last durable LSN.
 fn found(role: &str, directory: &Path) -> u64 {
     let (_, recovered) = Writer::open(storage(role, directory), options(role));
     let covered = recovered.image.as_ref().map_or(0, |image| image.covers.0);
@@ -138,19 +138,19 @@ fn killed_again_and_again(role: &str) {
     for cycle in 0..12 {
         let mut running = Running::start(role, directory.path());
         running.line();
-        let claimed = running.kill_after(1 + random.below(60));
+        let acknowledged = running.kill_after(1 + random.below(60));
         let found = found(role, directory.path());
-        assert!(found >= claimed, "seed {seed}, cycle {cycle}: {claimed} claimed, {found} found");
+        assert!(found >= acknowledged, "seed {seed}, cycle {cycle}: {acknowledged} acknowledged, {found} found");
     }
 }
 
 #[test]
-fn what_was_claimed_survives_kill_by_uring() {
+fn durable_records_survive_kill_with_io_uring() {
     killed_again_and_again("uring");
 }
 
 #[test]
-fn what_was_claimed_survives_kill_by_thread() {
+fn durable_records_survive_kill_with_a_log_thread() {
     killed_again_and_again("thread");
 }
 
@@ -160,27 +160,27 @@ fn durable_records_survive_kill_while_the_log_grows() {
 }
 
 #[test]
-fn what_was_claimed_survives_kill_on_lossy_storage() {
+fn durable_records_survive_kill_on_lossy_storage() {
     killed_again_and_again("lossy");
 }
 
 #[test]
-fn lossy_storage_finds_a_claim_before_its_sync() {
+fn lossy_storage_exposes_acknowledgement_before_sync() {
     let directory = tempfile::tempdir().unwrap();
     let mut running = Running::start("lossy and stuck", directory.path());
     running.line();
-    let claimed = running.kill_after(1);
-    assert!(claimed > 0);
+    let acknowledged = running.kill_after(1);
+    assert!(acknowledged > 0);
     assert_eq!(found("lossy and stuck", directory.path()), 0, "nothing reached the file");
 
-    // With an ordinary delay the planted fault is found within a few kills: each claim is 1 ms early.
+    // With a normal delay a few kills expose the injected bug: each acknowledgement is 1 ms early.
     let mut kills = 0;
     loop {
         let directory = tempfile::tempdir().unwrap();
         let mut running = Running::start("lossy and early", directory.path());
         running.line();
-        let claimed = running.kill_after(3);
-        if found("lossy and early", directory.path()) < claimed {
+        let acknowledged = running.kill_after(3);
+        if found("lossy and early", directory.path()) < acknowledged {
             break;
         }
         kills += 1;
@@ -189,7 +189,7 @@ fn lossy_storage_finds_a_claim_before_its_sync() {
 }
 
 #[test]
-fn lossy_storage_forgets_when_it_is_dropped() {
+fn dropped_lossy_storage_loses_unsynced_writes() {
     let directory = tempfile::tempdir().unwrap();
     let (mut writer, _) = Writer::open(storage("lossy", directory.path()), small());
     writer.append(1, b"synced").unwrap();
@@ -207,15 +207,15 @@ fn lossy_storage_forgets_when_it_is_dropped() {
 }
 
 #[test]
-fn another_process_is_refused_while_one_has_the_directory() {
+fn locked_directory_refuses_a_second_process() {
     let directory = tempfile::tempdir().unwrap();
     let mut running = Running::start("uring", directory.path());
     running.line();
     let refused = Log::open(storage("uring", directory.path()), small()).err().unwrap();
     let OpenError::Locked { directory: named } = &refused else { panic!("{refused}") };
     assert_eq!(*named, directory.path().display().to_string());
-    let claimed = running.kill_after(1);
-    assert!(found("uring", directory.path()) >= claimed);
+    let acknowledged = running.kill_after(1);
+    assert!(found("uring", directory.path()) >= acknowledged);
 }
 
 #[test]
@@ -236,7 +236,7 @@ fn a_log_dropped_in_flight_writes_its_own_bytes() {
                 }
                 taken.clone_from(&writer.taken);
                 drop(writer);
-                // Memory that is freed now is handed out again at once.
+                // Overwrite any memory that was just freed.
                 let garbage: Vec<Vec<u8>> = (0..8).map(|_| vec![0xee; 2_200_000]).collect();
                 assert!(std::hint::black_box(garbage).len() == 8);
             }
@@ -246,16 +246,16 @@ fn a_log_dropped_in_flight_writes_its_own_bytes() {
 }
 
 #[test]
-fn a_thread_takes_over_where_io_uring_is_denied() {
+fn denied_io_uring_falls_back_to_a_thread() {
     let directory = tempfile::tempdir().unwrap();
     let mut running = Running::start("io_uring denied", directory.path());
     let write_path = running.line();
     assert!(write_path.starts_with("a log thread, since io_uring is denied (Operation not permitted"), "{write_path}");
-    let claimed = running.kill_after(20);
-    assert!(found("", directory.path()) >= claimed);
+    let acknowledged = running.kill_after(20);
+    assert!(found("", directory.path()) >= acknowledged);
 }
 
-/// From here on this thread's `io_uring_setup` answers `EPERM`, as it does in many containers.
+/// Makes `io_uring_setup` fail with `EPERM` on this thread, as it does in many containers.
 fn deny_io_uring() {
     let statement = |code: u32, jump_true: u8, jump_false: u8, k: u32| libc::sock_filter {
         code: code as u16,

@@ -1,4 +1,4 @@
-//! Bytes that changed after they were durable: the directory is refused, by file and offset, and left as it is.
+//! Damage to durable data: opening fails with file and offset, and leaves the directory unchanged.
 
 use crate::common::{Random, Writer, payload, records, seed, small};
 use seriatim_wal::{Fault, FileName, ForeignReason, Log, Lsn, MemoryStorage, OpenError, Options, Storage};
@@ -42,7 +42,7 @@ fn refusal(storage: &MemoryStorage) -> OpenError {
     refused
 }
 
-/// Of the file, the offset and what was found there.
+/// The file, offset and fault of the expected corruption error.
 fn corruption(storage: &MemoryStorage) -> (String, u64, Fault) {
     match refusal(storage) {
         OpenError::Corrupt { file, offset, fault, .. } => (file, offset, fault),
@@ -55,7 +55,7 @@ fn name(segment: u64) -> String {
 }
 
 #[test]
-fn a_changed_byte_anywhere_before_the_last_group_is_refused_by_file_and_offset() {
+fn damage_before_the_last_group_reports_file_and_offset() {
     let seed = seed();
     let mut random = Random(seed);
     let (storage, taken) = closed_log(17);
@@ -84,19 +84,19 @@ fn a_changed_byte_anywhere_before_the_last_group_is_refused_by_file_and_offset()
 }
 
 #[test]
-fn the_refusal_names_file_offset_reason_proof_and_the_next_step() {
+fn damage_error_names_location_cause_proof_and_next_step() {
     let (storage, _) = closed_log(3);
     let changed = change(&storage, FileName::Segment(1), |file| file[3 * BLOCK + 1000] ^= 1);
     assert_eq!(
         refusal(&changed).to_string(),
         "memory/segment-00000000000000000001 is damaged at byte 12288: the group's records do not match their digest, yet \
          memory/segment-00000000000000000001 byte 20480 was written after it: restore the directory from a copy or, in a \
-         cluster, empty it and let this member fetch the log anew"
+         cluster, empty it and let this member fetch the log again"
     );
 }
 
 #[test]
-fn a_log_that_lost_its_middle_is_refused() {
+fn log_with_a_gap_is_refused() {
     let (storage, _) = closed_log(17);
     let without = storage.fork();
     without.set_file(FileName::Segment(2), None);
@@ -118,7 +118,7 @@ fn a_log_that_lost_its_middle_is_refused() {
 }
 
 #[test]
-fn a_first_block_that_went_to_zero_is_noticed_by_what_follows_it() {
+fn zeroed_segment_header_is_detected() {
     let (storage, _) = closed_log(17);
     for (segment, found_in) in [(1, None), (2, Some(2)), (3, Some(3))] {
         let changed = change(&storage, FileName::Segment(segment), |file| file[..BLOCK].fill(0));
@@ -132,7 +132,7 @@ fn a_first_block_that_went_to_zero_is_noticed_by_what_follows_it() {
 
 /// The first write of a segment began when everything before was durable, so even a part of it proves that.
 #[test]
-fn a_lost_end_of_a_segment_is_noticed_by_the_first_write_of_the_next() {
+fn first_write_of_next_segment_exposes_a_damaged_tail() {
     let (storage, _) = closed_log(8);
     let lost = change(&storage, FileName::Segment(1), |file| file[13 * BLOCK + 5] ^= 1);
     assert_eq!(corruption(&lost).0, name(1));
@@ -150,7 +150,7 @@ fn a_lost_end_of_a_segment_is_noticed_by_the_first_write_of_the_next() {
 }
 
 #[test]
-fn a_last_group_without_successor_cannot_be_told_from_an_unfinished_one() {
+fn damaged_last_group_is_treated_as_torn() {
     let (storage, taken) = closed_log(3);
     // The closing group, and then the group before it with it.
     let changed = change(&storage, FileName::Segment(1), |file| file[7 * BLOCK + 50] ^= 1);
@@ -159,10 +159,10 @@ fn a_last_group_without_successor_cannot_be_told_from_an_unfinished_one() {
     drop(Writer::reopen(boxed(&changed), small(), &taken[..2]));
 }
 
-/// The two groups before the last one, each lost from any byte on while what follows it is whole: it was durable, so this is
-/// no unfinished write.
+/// Damages each of the two groups before the last one, from every offset on. A successor proves that this is not a torn
+/// write.
 #[test]
-fn a_group_with_a_successor_lost_from_any_byte_on_is_refused_by_file_and_offset() {
+fn partly_lost_group_with_a_successor_is_refused() {
     let seed = seed();
     let mut random = Random(seed);
     let storage = MemoryStorage::with_seed(7);
@@ -195,7 +195,7 @@ fn a_group_with_a_successor_lost_from_any_byte_on_is_refused_by_file_and_offset(
     }
 }
 
-/// Every 16th bit of a log of 64 KiB, and of its images: a wrong state is never taken for a right one.
+/// Flips every 16th bit of a 64 KiB log and its images. Recovery must never return wrong data.
 #[test]
 fn a_flipped_bit_is_refused_or_changes_nothing() {
     let storage = MemoryStorage::with_seed(16);
@@ -216,7 +216,7 @@ fn a_flipped_bit_is_refused_or_changes_nothing() {
     for file in [FileName::Segment(1), FileName::Image(covers[0]), FileName::Image(covers[1])] {
         let bits = storage.file(file).unwrap().len() * 8;
         for bit in (0..bits).step_by(16) {
-            // Not always the same one of a byte.
+            // Vary the bit's position within the byte.
             let bit = bit + bit / 16 % 16;
             let changed = change(&storage, file, |file| file[bit / 8] ^= 1 << (bit % 8));
             match Log::open(boxed(&changed), options.clone()) {
@@ -272,9 +272,9 @@ fn random_damage_refuses_or_recovers_all() {
     }
 }
 
-/// A copy of a directory goes its own way and comes back: same store, same segment numbers, other salts.
+/// Two copies of a directory diverge: same sequencer ID and segment numbers, different salts.
 #[test]
-fn groups_of_another_history_are_neither_taken_nor_feared() {
+fn groups_of_a_diverged_copy_are_ignored() {
     let (storage, taken) = closed_log(3);
     let histories = [storage.fork(), storage.fork()];
     boxed(&histories[1]).random();
@@ -297,9 +297,9 @@ fn groups_of_another_history_are_neither_taken_nor_feared() {
     drop(Writer::reopen(boxed(&grafted), small(), &both[0]));
 }
 
-/// The segment before ends at the same place in both, with other records.
+/// The previous segment has the same length in both copies, but different records.
 #[test]
-fn a_segment_of_another_history_does_not_continue_this_one() {
+fn segment_of_a_diverged_copy_is_refused() {
     let (storage, taken) = closed_log(3);
     let histories = [storage.fork(), storage.fork()];
     for (number, history) in histories.iter().enumerate() {
@@ -319,7 +319,7 @@ fn a_segment_of_another_history_does_not_continue_this_one() {
 }
 
 #[test]
-fn what_is_newer_is_refused_as_newer() {
+fn newer_format_version_is_refused() {
     let (storage, _) = closed_log(3);
     let reversion = |file: &mut Vec<u8>, header_bytes: usize| {
         file[8] = 9;
@@ -334,7 +334,7 @@ fn what_is_newer_is_refused_as_newer() {
         let newer = refusal(&change(&storage, file, |bytes| reversion(bytes, header_bytes)));
         assert!(matches!(newer, OpenError::Newer { found: 9, known: 1, .. }), "{newer}");
         assert!(newer.to_string().contains(&file.to_string()), "{newer}");
-        // A flipped bit is no version.
+        // A flipped bit must not look like a newer version.
         if file != FileName::Image(3) {
             let flipped = refusal(&change(&storage, file, |bytes| bytes[8] ^= 8));
             assert!(!matches!(flipped, OpenError::Newer { .. }), "{flipped}");
@@ -343,7 +343,7 @@ fn what_is_newer_is_refused_as_newer() {
 }
 
 #[test]
-fn files_of_another_store_are_refused() {
+fn files_of_another_sequencer_are_refused() {
     let (storage, _) = closed_log(3);
     let (other, _) = closed_log(4);
     for file in [FileName::Identity, FileName::Segment(1)] {
@@ -394,7 +394,7 @@ fn a_log_that_ends_before_its_image_is_refused() {
 }
 
 #[test]
-fn an_image_that_is_not_whole_falls_back_and_without_one_the_log_is_missing() {
+fn damaged_images_fall_back_until_records_are_missing() {
     let storage = MemoryStorage::new();
     let (mut writer, _) = Writer::open(boxed(&storage), Options { images_kept: 2, ..small() });
     for number in 0..60 {
@@ -419,7 +419,7 @@ fn an_image_that_is_not_whole_falls_back_and_without_one_the_log_is_missing() {
     let none = change(&none, FileName::Image(40), |file| file[100] ^= 1);
     let missing = refusal(&none);
     assert!(matches!(missing, OpenError::Missing { first: Lsn(1), .. }), "{missing}");
-    // An image of what the log does not reach.
+    // The image covers records past the end of the log.
     let beyond = storage.fork();
     for segment in 1..30 {
         beyond.set_file(FileName::Segment(segment), None);
@@ -428,7 +428,7 @@ fn an_image_that_is_not_whole_falls_back_and_without_one_the_log_is_missing() {
     assert!(matches!(missing, OpenError::Missing { last: Lsn(60), .. }), "{missing}");
 }
 
-/// A damaged image is nothing to fall back to, however old: the log stays until there are enough that are whole.
+/// A damaged image of any age is no fallback, so the log stays until there are enough valid images.
 #[test]
 fn a_damaged_image_is_not_counted_among_those_kept() {
     let options = Options { images_kept: 2, segments_ahead: 1, ..small() };
@@ -450,7 +450,7 @@ fn a_damaged_image_is_not_counted_among_those_kept() {
     };
     damage(20);
     for round in 0..2 {
-        // The second round finds a whole one behind which the damaged one stands.
+        // The second round finds a valid image that is newer than the damaged one.
         let mut writer = Writer::reopen(boxed(&storage), options.clone(), &taken);
         fill(&mut writer, 20);
         if round == 0 {
@@ -468,7 +468,7 @@ fn a_damaged_image_is_not_counted_among_those_kept() {
         fill(&mut writer, 20);
         writer.save_image(b"whole".to_vec());
     }
-    assert_eq!(storage.file(FileName::Image(20)), None, "there are enough that are whole");
+    assert_eq!(storage.file(FileName::Image(20)), None, "there are enough valid images");
     let taken = writer.taken.clone();
     drop(writer);
     drop(Writer::reopen(boxed(&storage), options, &taken));

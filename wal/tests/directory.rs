@@ -1,4 +1,4 @@
-//! A data directory among other things: strangers, leftovers, and the golden files of the format.
+//! Data directory handling: unrelated files, temporary files, and the format's golden files.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,7 +21,7 @@ fn names(directory: &Path) -> Vec<String> {
 }
 
 #[test]
-fn a_directory_that_is_not_there_is_made() {
+fn missing_directory_is_created() {
     let parent = tempfile::tempdir().unwrap();
     let directory = parent.path().join("a").join("b");
     let (mut writer, _) = Writer::open(disk(&directory), small());
@@ -33,7 +33,7 @@ fn a_directory_that_is_not_there_is_made() {
 }
 
 #[test]
-fn a_directory_of_somebody_else_is_refused_and_left_alone() {
+fn unrelated_directory_is_refused_and_unchanged() {
     let directory = tempfile::tempdir().unwrap();
     fs::write(directory.path().join("thesis.txt"), "years of work").unwrap();
     let refused = Log::open(disk(directory.path()), small()).err().unwrap();
@@ -43,7 +43,7 @@ fn a_directory_of_somebody_else_is_refused_and_left_alone() {
 }
 
 #[test]
-fn a_file_in_place_of_the_directory_is_an_error_that_names_it() {
+fn regular_file_as_directory_is_named_in_the_error() {
     let file = tempfile::NamedTempFile::new().unwrap();
     let refused = Log::open(disk(file.path()), small()).err().unwrap();
     assert!(matches!(refused, OpenError::Io { .. }), "{refused}");
@@ -51,7 +51,7 @@ fn a_file_in_place_of_the_directory_is_an_error_that_names_it() {
 }
 
 #[test]
-fn the_directory_of_a_mount_point_and_files_beside_a_store_are_allowed() {
+fn lost_and_found_and_extra_files_are_allowed() {
     let directory = tempfile::tempdir().unwrap();
     fs::create_dir(directory.path().join("lost+found")).unwrap();
     drop(Writer::open(disk(directory.path()), small()));
@@ -62,7 +62,7 @@ fn the_directory_of_a_mount_point_and_files_beside_a_store_are_allowed() {
 }
 
 #[test]
-fn what_was_being_made_when_a_process_ended_is_removed() {
+fn temporary_files_are_removed_at_open() {
     let directory = tempfile::tempdir().unwrap();
     // The very first start may have ended while it wrote the identity.
     fs::write(directory.path().join("identity.tmp"), "half").unwrap();
@@ -103,7 +103,7 @@ fn segments_of_another_length_are_read_and_not_written() {
 }
 
 #[test]
-fn a_panic_in_an_image_is_an_error_of_that_image_alone() {
+fn panic_in_an_image_writer_fails_only_that_image() {
     let directory = tempfile::tempdir().unwrap();
     let (mut writer, _) = Writer::open(disk(directory.path()), small());
     writer.append(1, b"x").unwrap();
@@ -159,9 +159,9 @@ fn without_zeros(mut file: Vec<u8>) -> Vec<u8> {
     file
 }
 
-/// `SERIATIM_BLESS=1` writes them anew: only for a new format version, in a directory of its own.
+/// `SERIATIM_BLESS=1` rewrites the golden files. Use it only for a new format version, with a new directory.
 #[test]
-fn version_1_is_written_as_ever() {
+fn version_1_output_matches_the_golden_files() {
     let storage = golden_run();
     for name in GOLDEN_FILES {
         let written = without_zeros(storage.file(name).unwrap());
@@ -177,7 +177,7 @@ fn version_1_is_written_as_ever() {
 }
 
 #[test]
-fn version_1_is_read_as_ever() {
+fn version_1_golden_files_are_recovered() {
     let directory = tempfile::tempdir().unwrap();
     for name in GOLDEN_FILES {
         fs::copy(golden().join(name.to_string()), directory.path().join(name.to_string())).unwrap();
@@ -197,7 +197,7 @@ fn version_1_is_read_as_ever() {
 }
 
 #[test]
-fn nothing_that_is_removed_from_a_directory_lets_a_second_process_in() {
+fn deleting_files_does_not_release_the_lock() {
     let directory = tempfile::tempdir().unwrap();
     let (writer, _) = Writer::open(disk(directory.path()), small());
     for entry in std::fs::read_dir(directory.path()).unwrap() {

@@ -1,4 +1,4 @@
-//! A medium that is full, and one that is broken.
+//! Fault injection: full disks and I/O errors.
 
 use std::io;
 use std::os::fd::BorrowedFd;
@@ -11,10 +11,10 @@ use seriatim_wal::{
     OpenError, Options, SaveError, SegmentWrite, Source, Stamp, Storage, SubmitError, Wait,
 };
 
-/// What goes wrong, and when.
+/// The faults to inject, and operation counters.
 #[derive(Default)]
 pub struct Faults {
-    /// Writes until one fails; 0 for never.
+    /// The number of the write that fails; 0 for none.
     pub write_fails_at: AtomicU64,
     /// Writes find no space, as on a copy-on-write file system.
     is_full: AtomicBool,
@@ -22,9 +22,9 @@ pub struct Faults {
     save_fails: AtomicBool,
     sync_fails: AtomicBool,
     writes: AtomicU64,
-    /// Segments that were made of nothing, or removed.
+    /// Segment files created or removed.
     made_or_removed: AtomicU64,
-    /// Operations of any kind until one fails; 0 for never.
+    /// The number of the operation, of any kind, that fails; 0 for none.
     fails_at: AtomicU64,
     operations: AtomicU64,
     initial_segment_bytes: Option<u64>,
@@ -36,14 +36,14 @@ impl Faults {
         Faults { initial_segment_bytes: Some(8 << 10), ..Faults::default() }
     }
 
-    /// An operation, which may be the one that fails.
+    /// Counts an operation, and fails if it is the selected one.
     fn operation(&self) -> io::Result<()> {
         let number = self.operations.fetch_add(1, Ordering::Relaxed) + 1;
         if number == self.fails_at.load(Ordering::Relaxed) { Err(broken()) } else { Ok(()) }
     }
 }
 
-/// A storage with faults in front of it.
+/// A storage that injects faults.
 pub struct Faulty {
     under: MemoryStorage,
     faults: Arc<Faults>,
@@ -137,7 +137,7 @@ impl Storage for Faulty {
         if self.is_writing && self.faults.is_full.load(Ordering::Relaxed) {
             return Some(Err(io::ErrorKind::StorageFull.into()));
         }
-        // Whether the bytes of a write that fails are there is anybody's guess.
+        // A failed write may or may not reach the file.
         let lands = !self.faults.fails_at.load(Ordering::Relaxed).is_multiple_of(2);
         let fails = self.is_writing && self.faults.operation().is_err();
         self.is_writing = false;
@@ -196,7 +196,7 @@ fn broken() -> io::Error {
     io::Error::from_raw_os_error(5)
 }
 
-/// Appends and writes groups of two blocks until the medium has no room; says the answer.
+/// Writes two-block groups until an append fails, and returns the error.
 fn fill(writer: &mut Writer) -> AppendError {
     loop {
         if let Err(error) = writer.append(1, &payload(writer.taken.len() as u64, 7000)) {
@@ -207,7 +207,7 @@ fn fill(writer: &mut Writer) -> AppendError {
 }
 
 #[test]
-fn a_full_disk_answers_and_passes_when_there_is_room() {
+fn full_disk_refuses_appends_until_space_is_freed() {
     let storage = MemoryStorage::new();
     storage.set_capacity_bytes(5 * (64 << 10) + 64);
     let (mut writer, _) = Writer::open(Box::new(storage.clone()), small());
@@ -216,7 +216,7 @@ fn a_full_disk_answers_and_passes_when_there_is_room() {
     assert!(writer.log.stats().segment_shortage);
     // Five segments of seven groups; the last block of each is too small for another.
     assert_eq!(writer.taken.len(), 35);
-    // What fits into the present segment still passes.
+    // A record that fits the current segment is still accepted.
     writer.append(2, b"small").unwrap();
     writer.flush();
     let full = writer.append(2, b"small").unwrap_err();
@@ -245,7 +245,7 @@ fn full_copy_on_write_disk_does_not_poison_the_log() {
     faults.is_full.store(false, Ordering::Relaxed);
     writer.flush();
     assert!(writer.log.shortage().is_none());
-    // A caller that needs the group, as a start does, is not kept for ever.
+    // A blocking caller, such as startup, does not wait forever.
     faults.is_full.store(true, Ordering::Relaxed);
     writer.log.close_group(&writer.stamp()).unwrap().unwrap();
     assert_eq!(writer.log.wait().unwrap_err().error.kind(), io::ErrorKind::StorageFull);
@@ -254,11 +254,11 @@ fn full_copy_on_write_disk_does_not_poison_the_log() {
 }
 
 #[test]
-fn an_image_makes_room_on_a_full_disk() {
+fn image_frees_space_on_a_full_disk() {
     let storage = MemoryStorage::new();
     storage.set_capacity_bytes(5 * (64 << 10) + 1024);
     let (mut writer, recovered) = Writer::open(Box::new(storage.clone()), Options { images_kept: 1, ..small() });
-    // Whoever still looks at what was recovered keeps segments from being recycled.
+    // `Recovered` prevents recycling.
     drop(recovered);
     for image in 0..10u8 {
         let answer = fill(&mut writer);
@@ -273,11 +273,11 @@ fn an_image_makes_room_on_a_full_disk() {
 }
 
 #[test]
-fn a_log_that_grows_evenly_lives_on_the_segments_that_it_has() {
+fn steady_load_only_recycles_segments() {
     let (storage, faults) = (MemoryStorage::new(), Arc::new(Faults::default()));
     let (mut writer, recovered) = Writer::open(Faulty::boxed(&storage, &faults), small());
     drop(recovered);
-    // Each image lets go of four segments at once.
+    // Each image frees four segments.
     let mut grow = || {
         for number in 0..28 {
             writer.append(1, &payload(number, 7000)).unwrap();
@@ -291,9 +291,9 @@ fn a_log_that_grows_evenly_lives_on_the_segments_that_it_has() {
     assert_eq!(faults.made_or_removed.load(Ordering::Relaxed), before);
 }
 
-/// No image came for a long time. Of what the next one lets go of the log keeps as much as it needs.
+/// After a long time without an image, the log keeps only the spare segments that it needs.
 #[test]
-fn a_log_that_has_grown_long_gives_its_room_back() {
+fn surplus_spare_segments_are_removed_after_a_burst() {
     let storage = MemoryStorage::new();
     let (mut writer, _) = Writer::open(Box::new(storage.clone()), small());
     let segments = || {
@@ -313,10 +313,10 @@ fn a_log_that_has_grown_long_gives_its_room_back() {
     assert!(segments() < 8, "{} segments", segments());
 }
 
-/// The segment that an image makes needless is all that says where the log ends, until the first group of the next one is
-/// durable: it may not go before.
+/// An obsolete segment is the only record of the log's end until the next segment's first group is durable. It must
+/// stay until then.
 #[test]
-fn a_first_group_that_is_lost_behind_an_image_of_everything_leaves_a_log_that_opens() {
+fn log_opens_after_losing_the_first_group_after_an_image() {
     let options = Options { images_kept: 1, segments_ahead: 1, ..small() };
     let storage = MemoryStorage::new();
     let (mut writer, _) = Writer::open(Box::new(storage.clone()), options.clone());
@@ -334,7 +334,7 @@ fn a_first_group_that_is_lost_behind_an_image_of_everything_leaves_a_log_that_op
         drop(recovered);
         writer.log.append(1, b"b").unwrap();
         writer.log.submit(&closed).unwrap().expect("a group in flight");
-        // Nobody looks for it any more: it is lost, but what the background was asked for is done.
+        // The write is never polled and is lost, but the background jobs have run.
     }
     let (_, recovered) = Writer::open(Box::new(storage), options);
     assert_eq!(recovered.durable, Lsn(1));
@@ -359,7 +359,7 @@ fn a_full_disk_can_be_opened_and_read() {
 }
 
 #[test]
-fn what_fits_the_present_segment_is_written_on_a_full_disk() {
+fn current_segment_stays_writable_on_a_full_disk() {
     let storage = MemoryStorage::new();
     storage.set_capacity_bytes(64 + (64 << 10));
     let options = Options { segments_ahead: 1, ..small() };
@@ -379,7 +379,7 @@ fn what_fits_the_present_segment_is_written_on_a_full_disk() {
 }
 
 #[test]
-fn a_segment_that_cannot_be_made_for_another_reason_is_told_apart() {
+fn prepare_io_error_is_not_reported_as_disk_full() {
     let (storage, faults) = (MemoryStorage::new(), Arc::new(Faults::default()));
     let (mut writer, _) = Writer::open(Faulty::boxed(&storage, &faults), small());
     faults.prepare_fails.store(true, Ordering::Relaxed);
@@ -394,7 +394,7 @@ fn a_segment_that_cannot_be_made_for_another_reason_is_told_apart() {
 }
 
 #[test]
-fn a_failed_write_poisons_the_log_for_good() {
+fn failed_write_poisons_the_log_permanently() {
     for fails_at in 1..6 {
         let (storage, faults) = (MemoryStorage::new(), Arc::new(Faults::default()));
         faults.write_fails_at.store(fails_at, Ordering::Relaxed);
@@ -413,7 +413,7 @@ fn a_failed_write_poisons_the_log_for_good() {
         assert!(poisoned.to_string().contains("poisoned"), "{poisoned}");
         let durable = writer.log.durable();
         assert_eq!(durable.0, fails_at - 1);
-        // Whatever is asked from now on says so, and nothing is written.
+        // Every later call fails, and nothing is written.
         let writes = faults.writes.load(Ordering::Relaxed);
         for _ in 0..3 {
             assert!(matches!(writer.log.append(1, b"x"), Err(AppendError::Poisoned(_))));
@@ -428,15 +428,15 @@ fn a_failed_write_poisons_the_log_for_good() {
         assert_eq!(faults.writes.load(Ordering::Relaxed), writes);
         let taken = writer.taken.clone();
         drop(writer);
-        // The next process finds what was durable, and perhaps what was not.
+        // Recovery finds all durable records, and possibly the failed group.
         let (_, recovered) = Writer::open(Box::new(storage), small());
         let found = records(&recovered);
         assert!(found.len() >= durable.0 as usize && found[..] == taken[..found.len()]);
     }
 }
 
-/// Appends, writes and saves images for a while; says whether the log was poisoned. `appended` is all that may be there,
-/// `durable` what was acknowledged.
+/// Writes records and images, and returns whether the log was poisoned. Adds every record to `appended`, and counts the
+/// acknowledged ones in `durable`.
 fn live(log: &mut Log<Box<dyn Storage>>, appended: &mut Vec<(u8, Vec<u8>)>, durable: &mut usize) -> bool {
     for number in 0..14 {
         let record = (1, payload(number, 7000));
@@ -445,7 +445,7 @@ fn live(log: &mut Log<Box<dyn Storage>>, appended: &mut Vec<(u8, Vec<u8>)>, dura
             attempts += 1;
             match error {
                 AppendError::Poisoned(_) => return true,
-                // It tries again by itself.
+                // The log retries the preparation.
                 AppendError::NoSegment(_) if attempts < 10 => drop(log.wait()),
                 other => panic!("{other}"),
             }
@@ -463,17 +463,17 @@ fn live(log: &mut Log<Box<dyn Storage>>, appended: &mut Vec<(u8, Vec<u8>)>, dura
         if number % 4 == 3 {
             let image = payload(*durable as u64, 500);
             log.save_image(log.durable(), Box::new(move |out| out.write_all(&image))).unwrap();
-            // It may fail; the one before is there then.
+            // If the image fails, the previous one remains.
             while log.image_saved().is_none() {}
         }
     }
     false
 }
 
-/// The n-th operation fails, whatever it is: a start is refused and the next one served, a segment or an image is made
-/// anew, or the log is poisoned. What was acknowledged is there afterwards.
+/// Fails each operation in turn. Either opening fails once, a segment or image is retried, or the log is poisoned. No
+/// acknowledged record is lost.
 #[test]
-fn any_operation_may_fail_and_nothing_acknowledged_is_lost() {
+fn any_failed_operation_loses_no_durable_record() {
     fail_each_operation(Faults::default);
 }
 
@@ -516,7 +516,7 @@ fn fail_each_operation(faults: fn() -> Faults) {
 }
 
 #[test]
-fn a_tail_that_cannot_be_made_durable_is_not_believed() {
+fn open_fails_if_the_last_segment_cannot_be_synced() {
     let (storage, faults) = (MemoryStorage::new(), Arc::new(Faults::default()));
     let (mut writer, _) = Writer::open(Faulty::boxed(&storage, &faults), small());
     writer.append(1, b"x").unwrap();
@@ -528,7 +528,7 @@ fn a_tail_that_cannot_be_made_durable_is_not_believed() {
 }
 
 #[test]
-fn an_image_that_cannot_be_saved_leaves_the_one_before_and_the_log() {
+fn failed_image_keeps_the_previous_image_and_the_log() {
     let (storage, faults) = (MemoryStorage::new(), Arc::new(Faults::default()));
     let (mut writer, _) = Writer::open(Faulty::boxed(&storage, &faults), Options { images_kept: 1, ..small() });
     writer.append(1, b"a").unwrap();
@@ -543,7 +543,7 @@ fn an_image_that_cannot_be_saved_leaves_the_one_before_and_the_log() {
     assert_eq!((failed.covers, failed.source.kind()), (covers, io::ErrorKind::StorageFull));
     assert!(writer.log.image_saved().is_none());
     faults.save_fails.store(false, Ordering::Relaxed);
-    // An error of the content is one of the image too.
+    // An error from the content writer also fails the image.
     writer.log.save_image(covers, Box::new(|_| Err(broken()))).unwrap();
     assert!(writer.log.image_saved().unwrap().is_err());
     let taken = writer.taken.clone();
@@ -554,7 +554,7 @@ fn an_image_that_cannot_be_saved_leaves_the_one_before_and_the_log() {
 }
 
 #[test]
-fn an_image_of_what_is_not_durable_or_not_new_is_refused() {
+fn image_of_unsynced_or_covered_records_is_refused() {
     let (mut writer, _) = Writer::open(Box::new(MemoryStorage::new()), small());
     writer.append(1, b"a").unwrap();
     let appended = writer.log.appended();
@@ -569,9 +569,9 @@ fn an_image_of_what_is_not_durable_or_not_new_is_refused() {
     assert!(matches!(refused, SaveError::NotNewer { .. }), "{refused}");
 }
 
-/// Simulation rests on it.
+/// The simulation depends on this.
 #[test]
-fn two_runs_in_memory_leave_the_same_bytes() {
+fn memory_storage_is_deterministic() {
     let run = || {
         let storage = MemoryStorage::with_seed(7);
         let (mut writer, _) = Writer::open(Box::new(storage.clone()), Options { images_kept: 1, ..small() });

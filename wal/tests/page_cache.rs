@@ -10,8 +10,8 @@ use seriatim_wal::{BLOCK_BYTES, Fault, FileName, Files, Inspection, Log, MemoryS
 
 type Records = Vec<(u8, Vec<u8>)>;
 
-/// Groups of two blocks, and whether a closing group follows. The last group is the first of the store, in the middle of a
-/// segment, a closing group, the last of a segment, and the first of the second segment.
+/// Numbers of two-block groups, and whether a closing group follows. The last group is, in turn: the log's first, in
+/// the middle of a segment, a closing group, a segment's last, and the second segment's first.
 const ENDS: [(u64, bool); 5] = [(1, false), (3, false), (3, true), (7, false), (8, false)];
 
 /// A directory, its records, and where its last write begins.
@@ -256,7 +256,7 @@ fn log_of_an_earlier_version_wants_an_image() {
     let storage = MemoryStorage::new();
     let taken = go_on(&storage, &go_on(&storage, &[]));
     storage.assume_page_cache();
-    // A run that ends before its image does not settle it.
+    // The image stays due after a run that ends without saving it.
     let taken = go_on(&storage, &taken);
     let mut writer = reopen(&storage, &taken);
     assert!(writer.log.wants_image(u64::MAX));
@@ -280,7 +280,7 @@ fn backup_and_inspection_see_a_copied_group_once() {
 }
 
 #[test]
-fn backup_goes_on_after_it_copied_a_group_that_was_lost() {
+fn backup_resumes_after_an_archived_group_was_lost() {
     for end in [(3, false), (8, false)] {
         let (storage, taken, (segment, offset)) = written(end);
         let to = tempfile::tempdir().unwrap();

@@ -37,7 +37,7 @@ fn log_size_stays_flat_over_restarts() {
 #[test]
 fn short_runs_do_not_pile_up_segments() {
     let (_, files) = peak_over_restarts(1);
-    // 16 behind each of two images, as many waiting to be recycled, and the files of every log.
+    // 16 after each of two images, as many awaiting recycling, and the files of every log.
     assert!(files <= 3 * 16 + 6, "{files} files");
 }
 

@@ -1,4 +1,4 @@
-//! A write that did not finish: whatever part of it is there, the log before it comes back, and it never does.
+//! Torn writes: whichever part reached the disk, recovery returns all earlier groups and never a partial one.
 
 use crate::common::{Random, Writer, payload, records, seed, small};
 use seriatim_wal::{Fault, FileName, Lsn, MemoryStorage, Options, Storage};
@@ -11,9 +11,9 @@ struct LastWrite {
     before: MemoryStorage,
     after: MemoryStorage,
     segment: u64,
-    /// Where the write lies in the file.
+    /// The write's byte range in the file.
     range: std::ops::Range<usize>,
-    /// What is durable with and without it.
+    /// All records, and how many were durable before the write.
     taken: Vec<(u8, Vec<u8>)>,
     durable: usize,
 }
@@ -22,7 +22,7 @@ fn boxed(storage: &MemoryStorage) -> Box<dyn Storage> {
     Box::new(storage.clone())
 }
 
-/// A log whose last group has `payload_bytes`; it lies behind others in its segment, or begins one if `rolls`.
+/// A log whose last group has `payload_bytes`. That group starts a new segment if `rolls`.
 fn last_write(payload_bytes: usize, rolls: bool, recycled: bool) -> LastWrite {
     let storage = MemoryStorage::with_seed(payload_bytes as u64);
     let options = Options { segments_ahead: 1, images_kept: 1, ..small() };
@@ -46,7 +46,7 @@ fn last_write(payload_bytes: usize, rolls: bool, recycled: bool) -> LastWrite {
     writer.append(2, &payload(99, payload_bytes)).unwrap();
     writer.flush();
     let after = storage.fork();
-    // Others come and go: what the write has made needless is let go of, and the next is made ready.
+    // Ignore segments that were removed or prepared meanwhile.
     let changed = |segment: &u64| {
         let (old, new) = (before.file(FileName::Segment(*segment)), after.file(FileName::Segment(*segment)));
         old.is_some() && new.is_some() && old != new
@@ -61,7 +61,7 @@ fn last_write(payload_bytes: usize, rolls: bool, recycled: bool) -> LastWrite {
 }
 
 impl LastWrite {
-    /// The directory with those sectors of the write that `written` says.
+    /// The directory with only those sectors of the write that `written` selects.
     fn with(&self, written: impl Fn(usize) -> bool) -> MemoryStorage {
         let storage = self.after.fork();
         let name = FileName::Segment(self.segment);
@@ -79,7 +79,8 @@ impl LastWrite {
         self.range.len() / SECTOR
     }
 
-    /// Opens, and requires the log with the write or without it; then goes on writing and requires that to last.
+    /// Checks that recovery returns all or none of the write, and that a later write survives. Returns whether the
+    /// write was recovered.
     fn check(&self, storage: &MemoryStorage, what: &str) -> bool {
         let (mut writer, recovered) = Writer::open(boxed(storage), small());
         let kept = recovered.durable.0 as usize;
@@ -97,13 +98,13 @@ impl LastWrite {
     }
 }
 
-/// Bytes of the write that mean something; the rest is padding.
+/// Bytes of the write without its padding.
 fn meaningful(payload_bytes: usize, rolls: bool) -> usize {
     (if rolls { BLOCK } else { 0 }) + 152 + 3 + payload_bytes
 }
 
 #[test]
-fn every_cut_of_the_last_write_at_a_sector_recovers() {
+fn write_torn_at_any_sector_recovers() {
     for (rolls, recycled) in [(false, false), (true, false), (false, true), (true, true)] {
         let write = last_write(14_000, rolls, recycled);
         for cut in 0..=write.sectors() {
@@ -164,7 +165,7 @@ fn garbage_in_the_last_write_recovers() {
 }
 
 #[test]
-fn what_was_cut_is_told() {
+fn torn_write_is_reported() {
     let write = last_write(14_000, false, false);
     let (_, recovered) = Writer::open(boxed(&write.with(|sector| sector < 10)), small());
     let cut = recovered.cut.unwrap();
@@ -181,9 +182,9 @@ fn what_was_cut_is_told() {
     assert_eq!(storage.file(FileName::Segment(write.segment)), None, "it is not used again");
 }
 
-/// The device completes a write after the next process has already recovered without it and gone on.
+/// The device completes a write after the next process has recovered without it and written more.
 #[test]
-fn a_write_that_lands_late_is_dead() {
+fn late_write_of_a_killed_process_is_ignored() {
     let write = last_write(14_000, false, false);
     let storage = write.with(|_| false);
     let (mut writer, recovered) = Writer::open(boxed(&storage), small());
@@ -209,9 +210,9 @@ enum Lost {
     Garbage,
 }
 
-/// Every byte offset at which the last write may have stopped, and everything that may stand behind it.
+/// Tears the last write at every byte offset, followed by end of file, zeros or garbage.
 #[test]
-fn the_last_group_lost_from_any_byte_on_recovers_and_goes_on() {
+fn write_torn_at_any_byte_recovers() {
     let seed = seed();
     let mut random = Random(seed);
     for (rolls, payload_bytes, step) in [(false, 3_000, 1), (true, 4_500, 17)] {
@@ -231,7 +232,7 @@ fn the_last_group_lost_from_any_byte_on_recovers_and_goes_on() {
                 let whole = write.check(&storage, &what);
                 let in_padding = from - write.range.start >= meaningful(payload_bytes, rolls);
                 match lost {
-                    // A group is whole with its padding.
+                    // A group is complete only with its padding.
                     Lost::Cut => assert!(!whole, "{what}"),
                     // The last bytes of the payload may have been zeros.
                     Lost::Zeros => assert!(whole || !in_padding, "{what}"),

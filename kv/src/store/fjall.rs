@@ -1,4 +1,4 @@
-//! The embedded default: rows and versions in a fjall keyspace.
+//! The default embedded store: row versions in a fjall keyspace.
 //!
 //! ```text
 //! key   = row, !pointer as 8 bytes big-endian     newest first within a row
@@ -20,7 +20,7 @@ const POINTER_BYTES: usize = 8;
 const TOMBSTONE: u8 = 0;
 const VALUE: u8 = 1;
 
-/// Versions of a row that are stepped over one by one before the scan seeks to the next row instead.
+/// Maximum versions of a row that a scan skips one by one before it seeks.
 const STEPS_BEFORE_SEEK: usize = 16;
 
 /// A store in a fjall database.
@@ -37,7 +37,7 @@ impl FjallStore {
     /// Opens the store in a directory, which is made with mode 0700 if it is not there.
     ///
     /// # Errors
-    /// If fjall cannot open it, for example because another process has.
+    /// If fjall cannot open it, for example because another process has locked it.
     pub fn open(directory: impl AsRef<Path>, durability: Durability) -> Result<FjallStore, StoreError> {
         let open = || {
             create_private(directory.as_ref())?;
@@ -71,7 +71,7 @@ fn sync_parents(directory: &Path) -> std::io::Result<()> {
     use std::io::ErrorKind::{InvalidInput, PermissionDenied, ReadOnlyFilesystem};
     directory.canonicalize()?.ancestors().skip(1).try_for_each(|parent| {
         match std::fs::File::open(parent).and_then(|parent| parent.sync_all()) {
-            // A parent that is closed to this process, or read-only.
+            // This process may not open the parent, or it is read-only.
             Err(error) if matches!(error.kind(), PermissionDenied | ReadOnlyFilesystem | InvalidInput) => Ok(()),
             synced => synced,
         }
@@ -114,7 +114,7 @@ impl Store for FjallStore {
         self.check_process("scan rows")?;
         let mut page = Page::default();
         let mut from = start.to_vec();
-        // One walk per seek: it ends at the page's end, or where many versions of a row would have to be stepped over.
+        // One iteration per seek. It ends when the page is full or too many versions of a row have been skipped.
         'seek: while from.as_slice() < end {
             let mut current: Vec<u8> = Vec::new();
             let mut taken = 0;
@@ -137,10 +137,10 @@ impl Store for FjallStore {
                         from = if pointer > at_most {
                             self::key(&current, at_most)
                         } else {
-                            // Behind the last version a row can have.
+                            // Just past the row's last possible version.
                             [current.as_slice(), &[0xff; POINTER_BYTES], &[0]].concat()
                         };
-                        // A seek into the same row starts it afresh, and it has nothing in the page yet.
+                        // A seek within a row restarts that row, which has no entry in the page yet.
                         continue 'seek;
                     }
                     continue;
@@ -196,7 +196,7 @@ fn decode(value: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
     }
 }
 
-/// One sync for all who wait: a caller is served by the first sync that starts after it asked.
+/// Group commit for journal syncs: each caller waits for the first sync that starts after its request.
 #[derive(Default)]
 struct SharedSync {
     rounds: Mutex<Rounds>,
@@ -210,7 +210,7 @@ struct Rounds {
     running: bool,
     /// Callers that wait for a round to end.
     waiting: usize,
-    /// After a failed sync nobody knows what is durable, so every later caller hears of it.
+    /// After a failed sync the durable state is unknown, so all later calls fail.
     failed: bool,
 }
 
@@ -262,7 +262,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn one_sync_serves_all_who_asked_before_it_started() {
+    fn waiting_callers_share_the_next_sync() {
         const CALLERS: usize = 8;
         let shared = SharedSync::default();
         let syncs = AtomicU64::new(0);
@@ -283,7 +283,7 @@ mod tests {
                 shared.run(stand_still)
             });
             first_runs.recv().unwrap();
-            // The sync that runs may have started before their writes, so it serves none of them.
+            // The running sync may have started before their writes, so it does not count for them.
             let callers: Vec<_> = (0..CALLERS).map(|_| scope.spawn(|| shared.run(count))).collect();
             while shared.rounds.lock().unwrap().waiting < CALLERS {
                 thread::yield_now();
@@ -297,14 +297,14 @@ mod tests {
     }
 
     #[test]
-    fn after_a_failed_sync_everyone_hears_of_it() {
+    fn failed_sync_fails_all_later_calls() {
         let shared = SharedSync::default();
         assert!(matches!(shared.run(|| Err(fjall::Error::Poisoned)), Err(SyncError::Failed(_))));
         assert!(matches!(shared.run(|| Ok(())), Err(SyncError::FailedBefore)));
     }
 
     #[test]
-    fn a_store_keeps_its_versions_over_a_restart() {
+    fn versions_survive_a_restart() {
         let directory = tempfile::tempdir().unwrap();
         for round in 1..=3_u64 {
             let store = FjallStore::open(&directory, Durability::Sync).unwrap();
@@ -331,7 +331,7 @@ mod tests {
     }
 
     #[test]
-    fn foreign_bytes_are_an_error() {
+    fn malformed_keys_and_values_are_errors() {
         let directory = tempfile::tempdir().unwrap();
         let store = FjallStore::open(&directory, Durability::Process).unwrap();
         store.rows.insert(key(b"row", WritePointer(1)), [7]).unwrap();

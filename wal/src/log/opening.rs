@@ -9,14 +9,14 @@
 //! | before the copy is whole | the original, if the medium or the cache still has it; see [`crate::chain`] |
 //! | with the copy whole, durable or not | the copy as the last group, and copies that |
 //!
-//! No file that holds the original is cut or removed before the copy is durable.
+//! No file that holds the original is truncated or removed before the copy is durable.
 
 use std::io;
 use std::panic::resume_unwind;
 use std::sync::Arc;
 use std::thread;
 
-use super::{Log, Other, Stats};
+use super::{Log, SecondBuffer, Stats};
 use crate::error::OpenError;
 use crate::field::BLOCK_BYTES;
 use crate::file_name::FileName;
@@ -29,24 +29,24 @@ use crate::recovery::{Findings, recover};
 use crate::segments::{Handover, Segments};
 use crate::storage::{Buffer, Job, Storage, Wait, is_out_of_space};
 
-/// Space behind the copy in the short segment with which a log starts on a full disk. Every start uses up a segment, and on a
-/// copy-on-write file system cutting the one before may free nothing.
+/// Space after the copy in the short segment with which a log starts on a full disk. Every start uses up a segment, and
+/// on a copy-on-write file system truncating the previous one may free nothing.
 const SHORT_SEGMENT_SPARE_BYTES: u64 = 256 << 10;
 
 impl<S: Storage> Log<S> {
-    /// Opens the log in a directory, or makes it in an empty one, and reads what it remembers. All of that is durable when
+    /// Opens and recovers the log in a directory, or creates it in an empty one. Everything recovered is durable when
     /// this returns, even if a sync of an earlier process failed.
     ///
     /// # Errors
-    /// If the directory is taken, foreign, newer, damaged or unreadable, or its last group cannot be written again. See
-    /// [`OpenError`].
+    /// If the directory is locked, foreign, of a newer version, damaged or unreadable, or its last group cannot be
+    /// rewritten. See [`OpenError`].
     pub fn open(storage: S, options: Options) -> Result<(Log<S>, Recovered), OpenError> {
         Log::open_with(storage, options, |_| ()).map(|(log, recovered, ())| (log, recovered))
     }
 
-    /// The same, and has what it remembers replayed while another thread makes sure that nothing follows the end that was
-    /// found. That, and writing the last group again, can end in a refusal,
-    /// and what was replayed is dropped then: `replay` may do nothing that is seen outside.
+    /// Like [`Log::open`], and calls `replay` while another thread checks that no group follows the log's apparent end.
+    /// That check or rewriting the last group can still fail, which discards the result of `replay`. So `replay` must
+    /// have no external effects.
     ///
     /// # Errors
     /// As [`Log::open`].
@@ -59,12 +59,12 @@ impl<S: Storage> Log<S> {
         let (store, listing) = identify(&mut storage, options.store, options.created_ms)?;
         let pin = Arc::new(());
         let initial_bytes = storage.initial_segment_bytes();
-        let (mut findings, suspicions) =
+        let (mut findings, tail_checks) =
             recover(&mut storage, store, &listing, &options, initial_bytes, Arc::clone(&pin))?;
         let replayed = thread::scope(|scope| {
-            let looking = scope.spawn(|| suspicions.clear());
+            let checking = scope.spawn(|| tail_checks.run());
             let replayed = replay(&findings.recovered);
-            looking.join().unwrap_or_else(|panic| resume_unwind(panic)).map(|()| replayed)
+            checking.join().unwrap_or_else(|panic| resume_unwind(panic)).map(|()| replayed)
         })?;
         let has_page_cache = storage.has_page_cache();
         let handover = if has_page_cache { continue_at_proven(&mut findings) } else { continue_at_end(&mut findings) };
@@ -72,7 +72,7 @@ impl<S: Storage> Log<S> {
             recovered,
             tail,
             used,
-            hollow,
+            empty_tail,
             ready,
             waste,
             overlong,
@@ -97,12 +97,12 @@ impl<S: Storage> Log<S> {
         let segments = Segments::new(sizes, options.segments_ahead, handover, pin);
         let durable = recovered.durable;
         let mut log = Log {
-            segments: segments.with_found(used, hollow, ready, next_segment),
+            segments: segments.with_found(used, empty_tail, ready, next_segment),
             storage,
             options,
             store,
             open: OpenGroup::new(open, None, durable.plus(1)),
-            other: Other::Durable(other, None),
+            other: SecondBuffer::Durable(other, None),
             durable,
             chain_digest: tail.digest,
             durable_digest: tail.original_digest,
@@ -132,8 +132,8 @@ impl<S: Storage> Log<S> {
         Ok((log, recovered, replayed))
     }
 
-    /// Waits until a segment is ready or none can be made. On a full disk it removes needless segments, and then tries one of
-    /// `short_bytes`.
+    /// Waits until a segment is ready or none can be prepared. On a full disk, removes obsolete segments and then tries
+    /// a segment of `short_bytes`.
     fn await_segment(&mut self, short_bytes: Option<u64>) {
         while self.take_finished(Wait::Yes) {
             let segments = &mut self.segments;
@@ -141,7 +141,7 @@ impl<S: Storage> Log<S> {
                 _ if segments.has_place(0) => false,
                 Some(error) if !segments.is_preparing() => {
                     is_out_of_space(error)
-                        && (segments.remove_needless(&mut self.storage)
+                        && (segments.remove_obsolete(&mut self.storage)
                             || short_bytes.is_some_and(|bytes| segments.shorten_next(bytes)))
                 }
                 _ => true,
@@ -166,7 +166,7 @@ impl<S: Storage> Log<S> {
             self.wait().map_err(|poisoned| failed(unshared(&poisoned.error)))?;
         }
         // The caller gets this group from recovery, not as a group of its own run.
-        if let Other::Durable(buffer, copy) = &mut self.other {
+        if let SecondBuffer::Durable(buffer, copy) = &mut self.other {
             buffer[..BLOCK_BYTES + header.padded_bytes()].fill(0);
             *copy = None;
         }
@@ -181,20 +181,20 @@ fn unshared(error: &Arc<io::Error>) -> io::Error {
     io::Error::new(error.kind(), Arc::clone(error))
 }
 
-/// Continues the log behind its last group.
+/// Continues the log after its last group.
 fn continue_at_end(findings: &mut Findings) -> Handover {
     let (segment, end) = (findings.tail.segment, findings.tail.end);
     let superseded = std::mem::take(&mut findings.superseded);
     Handover { continues: (segment, end), cut_to: (segment > 0).then_some(end.into()), superseded }
 }
 
-/// Continues the log before everything that is in doubt.
+/// Continues the log before the writes that may exist only in the page cache.
 fn continue_at_proven(findings: &mut Findings) -> Handover {
     let (segment, end) = findings.proven;
     let kept = findings.used.partition_point(|(id, _)| *id <= segment);
     let mut superseded = std::mem::take(&mut findings.superseded);
     superseded.extend(findings.used.drain(kept..).map(|(id, _)| id));
-    findings.hollow = 0;
+    findings.empty_tail = 0;
     findings.backlog.is_overdue |= findings.has_unconfirmed;
     // These may hold the only durable original.
     findings.overlong.retain(|(id, _)| *id < segment);
@@ -208,7 +208,7 @@ mod tests {
     use crate::{MemoryStorage, Stamp};
 
     #[test]
-    fn latest_time_is_found_in_a_log_whose_times_go_back() {
+    fn latest_time_is_recovered_when_commit_times_decrease() {
         let storage = MemoryStorage::new();
         storage.assume_page_cache();
         let open = || Log::open(storage.clone(), Options { segment_bytes: 64 << 10, ..Options::default() }).unwrap();

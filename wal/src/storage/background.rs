@@ -1,4 +1,5 @@
-//! The one thread that does what must never be on a request's way: segments made ready, images, tidying up.
+//! The background thread. It keeps slow file operations off the request path: preparing segments, saving images, and
+//! cleanup.
 
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
@@ -22,56 +23,56 @@ use crate::storage::file_system::disable_copy_on_write;
 use crate::storage::wake::Wake;
 use crate::storage::{Content, Finished, Job, Source, Wait};
 
-/// Bytes written at a time, and synced, so that no sync has much to do and the log's own writes get in between; then the thread
-/// looks up.
+/// Bytes per write and sync. Short syncs let the log's own writes interleave. The thread checks its queue between
+/// chunks.
 const CHUNK_BYTES: usize = 256 << 10;
 
-/// Bytes after which a segment is synced that the log waits for, or soon will.
+/// Bytes per sync for a segment that the log needs urgently.
 const URGENT_BYTES: usize = 8 << 20;
 
-/// How long to let a lack of room pass.
+/// Pause before a retry on a full disk.
 pub(crate) const RETRY: Duration = Duration::from_millis(100);
 
-/// The thread, its jobs and its results.
-pub(crate) struct Helper {
-    /// `None` when it is to end.
+/// A handle to the background thread.
+pub(crate) struct BackgroundThread {
+    /// Set to `None` to stop the thread.
     jobs: Option<Sender<Task>>,
     results: Receiver<Done>,
-    /// Jobs that will report.
+    /// Number of pending jobs that always report a result.
     due: usize,
     thread: Option<JoinHandle<()>>,
 }
 
 struct Task {
     job: Job,
-    /// A segment's flags beside read and write.
+    /// Additional `open` flags for a prepared segment.
     open_flags: i32,
 }
 
-/// A job that is over; a segment that was made ready comes open.
+/// The result of a job.
 pub(crate) enum Done {
-    /// A segment is ready, or it is not.
+    /// A prepared segment and its open file.
     Prepared(u64, io::Result<File>),
-    /// Anything else.
     Other(Finished),
 }
 
-impl Helper {
-    pub(crate) fn new(directory: &Path, wake: Wake) -> io::Result<Helper> {
+impl BackgroundThread {
+    pub(crate) fn new(directory: &Path, wake: Wake) -> io::Result<BackgroundThread> {
         let (jobs, tasks) = channel();
         let (outcomes, results) = channel();
         let worker = Worker { directory: directory.to_path_buf(), tasks, later: VecDeque::new(), outcomes, wake };
-        let thread = std::thread::Builder::new().name("seriatim-helper".into()).spawn(move || worker.run())?;
-        Ok(Helper { jobs: Some(jobs), results, due: 0, thread: Some(thread) })
+        let thread = std::thread::Builder::new().name("seriatim-wal-bg".into()).spawn(move || worker.run())?;
+        Ok(BackgroundThread { jobs: Some(jobs), results, due: 0, thread: Some(thread) })
     }
 
-    /// Starts a job; a segment is opened with `open_flags` beside read and write.
+    /// Starts a job. A prepared segment is opened for reading and writing, with `open_flags` added.
     pub(crate) fn start(&mut self, job: Job, open_flags: i32) {
         if matches!(job, Job::Prepare { .. } | Job::Save { .. }) {
             self.due += 1;
         }
-        // Fails only if the thread is gone, and then `finished` never reports: the log goes on with what it has.
-        let _ = self.jobs.as_ref().expect("a helper that was not told to end").send(Task { job, open_flags });
+        // Fails only if the thread has died. `finished` then reports nothing, and the log continues with its existing
+        // segments.
+        let _ = self.jobs.as_ref().expect("the thread is running").send(Task { job, open_flags });
     }
 
     /// See [`crate::Storage::finished`].
@@ -87,21 +88,21 @@ impl Helper {
     }
 }
 
-impl Drop for Helper {
+impl Drop for BackgroundThread {
     fn drop(&mut self) {
         self.jobs = None;
         if let Some(thread) = self.thread.take() {
-            // It panicked if this fails; its files are then as after a crash.
+            // An error means that the thread panicked. That leaves its files as a crash would.
             let _ = thread.join();
         }
     }
 }
 
-/// What runs on the thread. When nobody asks any more it drops what takes long and does what is quick.
+/// The thread's state. Once the handle is dropped, it abandons long jobs and finishes short ones.
 struct Worker {
     directory: PathBuf,
     tasks: Receiver<Task>,
-    /// Jobs that came while a long one was under way.
+    /// Jobs received during a long job.
     later: VecDeque<Task>,
     outcomes: Sender<Done>,
     wake: Wake,
@@ -137,7 +138,7 @@ impl Worker {
                 Done::Other(Finished::Saved { file, result })
             }
         };
-        // Nobody listens any more if this fails.
+        // Fails only if the handle was dropped.
         let _ = self.outcomes.send(outcome);
         self.wake.notify();
     }
@@ -180,26 +181,29 @@ impl Worker {
         let file = OpenOptions::new().read(true).write(true).custom_flags(open_flags).open(self.path(name))?;
         let found = file.metadata()?.len();
         if found != bytes {
-            let text = format!("a segment made ready has {found} bytes, not {bytes}");
+            let text = format!("the prepared segment has {found} bytes, expected {bytes}");
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
         Ok(file)
     }
 
-    /// What an earlier process made ready must still be so when its last write has ended.
+    /// Checks that a segment prepared by an earlier process is still unused once that process's writes have ended.
     fn check_unused(&self, name: FileName) -> io::Result<()> {
         let file = OpenOptions::new().read(true).write(true).open(self.path(name))?;
         await_direct_writes(&file)?;
         let mut first = [0; BLOCK_BYTES];
         file.read_exact_at(&mut first, 0)?;
         if first.iter().any(|byte| *byte != 0) {
-            return Err(io::Error::new(io::ErrorKind::InvalidData, "a write of an earlier process landed in it late"));
+            return Err(io::Error::new(
+                io::ErrorKind::InvalidData,
+                "a late write of an earlier process changed the prepared segment",
+            ));
         }
         Ok(())
     }
 
-    /// Its blocks were written once already, which is most of the work. The first block goes to zero before the file gets
-    /// its new name, so it is never taken for a segment in use.
+    /// Reuses a file, which saves writing all its blocks. The first block is zeroed before the rename, so the file is
+    /// never mistaken for a segment in use.
     fn recycle(&mut self, old: FileName, new: FileName, bytes: u64, sync_bytes: usize) -> io::Result<()> {
         let mut file = OpenOptions::new().read(true).write(true).open(self.path(old))?;
         file.write_all_at(&[0; BLOCK_BYTES], 0)?;
@@ -215,21 +219,21 @@ impl Worker {
         sync_directory(&self.directory)
     }
 
-    /// Allocates and writes zeros from `from` to `to`. A block that was written once is synced at half the cost of one that
-    /// was only allocated: the file system has nothing to note down about it any more.
+    /// Allocates and zeroes `from..to`. Syncing a previously written block costs half as much as syncing one that is
+    /// only allocated, because no metadata changes.
     fn fill(&mut self, file: &mut File, from: u64, to: u64, sync_bytes: usize) -> io::Result<()> {
         if from == to {
             return Ok(());
         }
         match fallocate(&*file, FallocateFlags::empty(), from, to - from) {
-            // Then writing allocates.
+            // Without `fallocate`, the writes allocate the blocks.
             Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => {}
             Err(error) => return Err(error.into()),
         }
         let zeros = vec![0; CHUNK_BYTES];
         let mut at = from;
         while at < to {
-            self.check_wanted()?;
+            self.check_cancelled()?;
             let bytes = (to - at).min(CHUNK_BYTES as u64);
             file.write_all_at(&zeros[..bytes as usize], at)?;
             at += bytes;
@@ -238,7 +242,7 @@ impl Worker {
             }
         }
         file.sync_all()?;
-        // Nobody reads the zeros, and direct writes would have to push them out page by page.
+        // Cached zeros are useless, and direct writes would have to evict them page by page.
         let _ = fadvise(&*file, 0, NonZeroU64::new(to), Advice::DontNeed);
         Ok(())
     }
@@ -247,8 +251,9 @@ impl Worker {
         let directory = self.directory.clone();
         let file = make_file(&directory, name, |file| {
             let mut out = Chunks { file, buffer: Vec::with_capacity(CHUNK_BYTES), worker: self };
-            // The content is a stranger's; its panic must not take this thread along, without which the log runs dry.
-            let panicked = |_| Err(io::Error::other("the content of the image panicked"));
+            // `content` is the caller's code. Its panic must not kill this thread, or the log would run out of
+            // segments.
+            let panicked = |_| Err(io::Error::other("the image writer panicked"));
             catch_unwind(AssertUnwindSafe(|| content(&mut out))).unwrap_or_else(panicked)?;
             out.write_chunk()
         })?;
@@ -257,8 +262,8 @@ impl Worker {
         Ok(bytes)
     }
 
-    /// Whether anybody still waits for what this thread does. Jobs that come meanwhile are kept.
-    fn check_wanted(&mut self) -> io::Result<()> {
+    /// Fails if the handle was dropped. Queues newly received jobs.
+    fn check_cancelled(&mut self) -> io::Result<()> {
         loop {
             match self.tasks.try_recv() {
                 Ok(task) => self.later.push_back(task),
@@ -270,7 +275,7 @@ impl Worker {
 
     fn pause(&mut self) -> io::Result<()> {
         match self.tasks.recv_timeout(RETRY) {
-            // Something else to do is as good as a pause: it may be what gives room.
+            // Another job replaces the pause: it may free disk space.
             Ok(task) => {
                 self.perform(task);
                 Ok(())
@@ -280,9 +285,9 @@ impl Worker {
         }
     }
 
-    /// Makes segments ready that were asked for while an image is being written: a log must not run dry because of one.
+    /// Prepares requested segments between the chunks of an image, so that the log does not run out of them.
     fn prepare_between(&mut self) -> io::Result<()> {
-        self.check_wanted()?;
+        self.check_cancelled()?;
         while let Some(at) = self.later.iter().position(|task| matches!(task.job, Job::Prepare { again: false, .. })) {
             let task = self.later.remove(at).expect("a task that was found");
             self.perform(task);
@@ -292,7 +297,7 @@ impl Worker {
 }
 
 fn dropped() -> io::Error {
-    // Not `Interrupted`: whoever writes would try again.
+    // Not `Interrupted`, which `write_all` would retry.
     io::Error::other("the log was dropped")
 }
 
@@ -322,7 +327,7 @@ impl Write for Chunks<'_> {
         Ok(take)
     }
 
-    /// Does nothing: the file is durable as a whole or not there.
+    /// Does nothing: the file is published atomically at the end.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
@@ -334,9 +339,9 @@ mod tests {
 
     const BYTES: u64 = 64 << 10;
 
-    fn prepare(helper: &mut Helper, segment: u64, source: Source) -> io::Result<File> {
-        helper.start(Job::Prepare { segment, bytes: BYTES, source, is_urgent: true, again: false }, 0);
-        match helper.finished(Wait::Yes) {
+    fn prepare(background: &mut BackgroundThread, segment: u64, source: Source) -> io::Result<File> {
+        background.start(Job::Prepare { segment, bytes: BYTES, source, is_urgent: true, again: false }, 0);
+        match background.finished(Wait::Yes) {
             Some(Done::Prepared(prepared, result)) if prepared == segment => result,
             _ => panic!("segment {segment} was asked for"),
         }
@@ -347,64 +352,65 @@ mod tests {
     }
 
     #[test]
-    fn a_new_segment_is_zeros_and_a_recycled_one_begins_with_a_block_of_them() {
+    fn prepare_zeroes_new_file_or_first_block_of_recycled_one() {
         let directory = tempfile::tempdir().unwrap();
-        let mut helper = Helper::new(directory.path(), Wake::new().unwrap()).unwrap();
-        let file = prepare(&mut helper, 1, Source::New).unwrap();
+        let mut background = BackgroundThread::new(directory.path(), Wake::new().unwrap()).unwrap();
+        let file = prepare(&mut background, 1, Source::New).unwrap();
         assert!(content(directory.path(), 1) == vec![0; BYTES as usize]);
         file.write_all_at(&[7; BYTES as usize], 0).unwrap();
-        prepare(&mut helper, 2, Source::Recycle(1)).unwrap();
+        prepare(&mut background, 2, Source::Recycle(1)).unwrap();
         let recycled = content(directory.path(), 2);
         assert!(recycled[..BLOCK_BYTES] == [0; BLOCK_BYTES] && recycled[BLOCK_BYTES..].iter().all(|byte| *byte == 7));
         assert!(!directory.path().join(FileName::Segment(1).to_string()).exists());
-        // One that was cut to its end is filled up again.
+        // A truncated file is extended again.
         file.set_len(2 * BLOCK_BYTES as u64).unwrap();
-        prepare(&mut helper, 3, Source::Recycle(2)).unwrap();
+        prepare(&mut background, 3, Source::Recycle(2)).unwrap();
         assert_eq!(content(directory.path(), 3).len() as u64, BYTES);
     }
 
-    /// A write of a killed process may land in a segment that it had made ready.
+    /// A killed process's write may still land in a segment that it had prepared.
     #[test]
-    fn a_prepared_segment_that_was_written_after_all_is_not_used() {
+    fn existing_segment_with_a_late_write_is_rejected() {
         let directory = tempfile::tempdir().unwrap();
-        let mut helper = Helper::new(directory.path(), Wake::new().unwrap()).unwrap();
-        let file = prepare(&mut helper, 1, Source::New).unwrap();
-        prepare(&mut helper, 1, Source::Existing).unwrap();
+        let mut background = BackgroundThread::new(directory.path(), Wake::new().unwrap()).unwrap();
+        let file = prepare(&mut background, 1, Source::New).unwrap();
+        prepare(&mut background, 1, Source::Existing).unwrap();
         file.write_all_at(b"late", 100).unwrap();
-        let refused = prepare(&mut helper, 1, Source::Existing).unwrap_err();
+        let refused = prepare(&mut background, 1, Source::Existing).unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::InvalidData);
         file.write_all_at(&[0; 4], 100).unwrap();
         file.set_len(BYTES / 2).unwrap();
-        let refused = prepare(&mut helper, 1, Source::Existing).unwrap_err();
+        let refused = prepare(&mut background, 1, Source::Existing).unwrap_err();
         assert_eq!(refused.kind(), io::ErrorKind::InvalidData);
     }
 
     #[test]
-    fn segments_are_made_while_an_image_is_written() {
+    fn segments_are_prepared_while_an_image_is_written() {
         let directory = tempfile::tempdir().unwrap();
-        let mut helper = Helper::new(directory.path(), Wake::new().unwrap()).unwrap();
+        let mut background = BackgroundThread::new(directory.path(), Wake::new().unwrap()).unwrap();
         let (go_on, may_go_on) = channel::<()>();
         let image = move |out: &mut dyn Write| {
             out.write_all(&vec![1; CHUNK_BYTES])?;
             may_go_on.recv().expect("a test that goes on");
             out.write_all(&vec![2; 2 * CHUNK_BYTES])
         };
-        helper.start(Job::Save { file: FileName::Image(1), content: Box::new(image) }, 0);
-        helper.start(Job::Prepare { segment: 1, bytes: BYTES, source: Source::New, is_urgent: true, again: false }, 0);
+        background.start(Job::Save { file: FileName::Image(1), content: Box::new(image) }, 0);
+        background
+            .start(Job::Prepare { segment: 1, bytes: BYTES, source: Source::New, is_urgent: true, again: false }, 0);
         go_on.send(()).unwrap();
-        assert!(matches!(helper.finished(Wait::Yes), Some(Done::Prepared(1, Ok(_)))));
-        let saved = helper.finished(Wait::Yes);
+        assert!(matches!(background.finished(Wait::Yes), Some(Done::Prepared(1, Ok(_)))));
+        let saved = background.finished(Wait::Yes);
         let Some(Done::Other(Finished::Saved { file: FileName::Image(1), result: Ok(bytes) })) = saved else {
             panic!("the image was asked for")
         };
         assert_eq!(bytes, 3 * CHUNK_BYTES as u64);
-        assert!(helper.finished(Wait::Yes).is_none());
+        assert!(background.finished(Wait::Yes).is_none());
     }
 
     #[test]
-    fn a_helper_that_is_dropped_leaves_no_half_files_under_their_names() {
+    fn dropped_background_thread_leaves_no_partial_files() {
         let directory = tempfile::tempdir().unwrap();
-        let mut helper = Helper::new(directory.path(), Wake::new().unwrap()).unwrap();
+        let mut background = BackgroundThread::new(directory.path(), Wake::new().unwrap()).unwrap();
         let (started, has_started) = channel::<()>();
         let (go_on, may_go_on) = channel::<()>();
         let image = move |out: &mut dyn Write| {
@@ -412,14 +418,14 @@ mod tests {
             may_go_on.recv().expect_err("the test drops its end");
             (0..1000).try_for_each(|_| out.write_all(&[3; CHUNK_BYTES]))
         };
-        helper.start(Job::Save { file: FileName::Image(1), content: Box::new(image) }, 0);
-        helper
+        background.start(Job::Save { file: FileName::Image(1), content: Box::new(image) }, 0);
+        background
             .start(Job::Prepare { segment: 1, bytes: 1 << 30, source: Source::New, is_urgent: true, again: false }, 0);
         has_started.recv().unwrap();
-        // Its queue is closed before the image goes on.
-        helper.jobs = None;
+        // Close the queue before the image continues.
+        background.jobs = None;
         drop(go_on);
-        drop(helper);
+        drop(background);
         assert_eq!(std::fs::read_dir(directory.path()).unwrap().count(), 0);
     }
 }

@@ -1,4 +1,4 @@
-//! Memory that a device may read from: page-aligned, and owned by one party at a time.
+//! Page-aligned I/O buffers with a single owner.
 
 use std::fmt;
 use std::io;
@@ -8,7 +8,7 @@ use memmap2::MmapMut;
 
 /// An anonymous mapping, aligned to a page. It costs memory only where it was touched.
 ///
-/// It moves into the storage with a write and comes back with its result, so whoever holds it may change or drop it.
+/// A write moves it into the storage and the result returns it, so its current owner may always change or drop it.
 pub struct Buffer {
     memory: MmapMut,
     index: usize,

@@ -1,4 +1,4 @@
-//! A directory of files: taking it, reading it, and making files whole or not at all.
+//! Directory operations: locking, listing, reading, and atomic file creation.
 #![allow(unsafe_code)] // a mapping is only as constant as its file
 
 use std::fs::{File, OpenOptions, TryLockError};
@@ -19,7 +19,7 @@ use crate::storage::{Bytes, FileBytes, Listing, LockError};
 /// A shorter file is not worth a mapping.
 const MAPPED_BYTES_MIN: usize = 32 << 10;
 
-/// A directory; taken while `lock` is held.
+/// A directory, locked while `lock` is open.
 pub(crate) struct Directory {
     path: PathBuf,
     lock: Option<File>,
@@ -50,14 +50,14 @@ impl Directory {
         if let Some(file) = foreign {
             return Err(LockError::Occupied { file });
         }
-        // The directory itself is locked: a lock file could be removed under the process that holds it. The kernel lets go
-        // of it when the process ends, however it ends.
+        // Lock the directory itself: a lock file could be deleted while it is held. The kernel releases the lock
+        // however the process ends.
         let lock = File::open(&self.path).map_err(error("open", &self.path))?;
         lock.try_lock().map_err(|why| match why {
             TryLockError::WouldBlock => LockError::Held { directory },
             TryLockError::Error(source) => error("lock", &self.path)(source),
         })?;
-        self.remove_temporary().map_err(error("tidy up", &self.path))?;
+        self.remove_temporary().map_err(error("remove temporary files from", &self.path))?;
         // Earlier versions left the modes to the umask, and their segments are recycled for new records.
         for (file, _) in self.list().map_err(error("list", &self.path))?.files {
             restrict(&self.file_path(file));
@@ -66,7 +66,7 @@ impl Directory {
         Ok(())
     }
 
-    /// Takes the directory for reading, beside others who read it, and changes nothing in it.
+    /// Takes a shared lock for reading, and changes nothing.
     pub(crate) fn lock_to_read(&mut self) -> Result<(), LockError> {
         let path = self.path.display().to_string();
         let error = |action| {
@@ -82,14 +82,14 @@ impl Directory {
         Ok(())
     }
 
-    /// A file that shows that the directory is somebody else's. Looked for before anything is removed: what is not
-    /// ours stays as it is.
+    /// A file that shows that this is not a data directory. Checked before any cleanup, so that unrelated files stay
+    /// untouched.
     fn foreign_file(&self) -> io::Result<Option<String>> {
         let listing = self.list()?;
         if listing.files.iter().any(|(file, _)| *file == FileName::Identity) {
             return Ok(None);
         }
-        // A mount point brings its own directory, and a first start may have ended while it wrote the identity.
+        // A mount point has `lost+found`, and a first start may have crashed while writing the identity file.
         let allowed = ["lost+found", "identity.tmp", NETWORK_MARKER];
         let foreign = listing.others.into_iter().find(|name| !allowed.contains(&name.as_str()));
         Ok(foreign.map(|name| self.path.join(name).display().to_string()))
@@ -118,7 +118,7 @@ impl Directory {
             match name.to_str().and_then(FileName::parse) {
                 Some(file) => match entry.metadata() {
                     Ok(metadata) => listing.files.push((file, metadata.len())),
-                    // Who looks at a server's directory sees its files go.
+                    // A running server may remove files during the listing.
                     Err(error) if error.kind() == io::ErrorKind::NotFound => {}
                     Err(error) => return Err(error),
                 },
@@ -149,13 +149,14 @@ impl Directory {
         if bytes < MAPPED_BYTES_MIN {
             return read_front(&file, bytes_max).map(FileBytes::from);
         }
-        // SAFETY: the file has that length now, and nobody changes what is read of it while it is mapped. Other processes are
-        // kept out by the lock, and what they had under way is over: recovery syncs a file first that may have been written to
-        // when they ended. This process writes only to files that it made ready itself, and it makes none ready before
-        // recovery has let go of those it found unused. It shortens the last segment it found to the end of its groups, and
-        // no one reads beyond that then; others are recycled, and images removed, only when whoever has the mapping is done
-        // (`Segments::release` asks; removal leaves a mapped file in place). The last group may change when its pages
-        // are evicted after a failed sync, so recovery copies it and checks the copy. `FileBytes::fetch` reports unreadable pages.
+        // SAFETY: the file has that length now, and the bytes that are read do not change while it is mapped. The lock
+        // keeps other processes out, and their writes have ended: recovery first syncs any file that they may have been
+        // writing. This process writes only to files that it has prepared, and prepares none before recovery has
+        // unmapped the unused ones. It truncates the last recovered segment to the end of its groups, past which
+        // nothing is read by then. Other segments are recycled only after their mappings are dropped
+        // (`Segments::release` checks); removing a segment or image leaves its mapping valid. The last group may change
+        // if its pages are evicted after a failed sync, so recovery copies it and verifies the copy. `FileBytes::fetch`
+        // reports unreadable pages.
         let map = unsafe { memmap2::MmapOptions::new().len(bytes).map(&file)? };
         advise(&map);
         Ok(FileBytes(Bytes::Lazy(map, file)))
@@ -191,7 +192,7 @@ pub(crate) fn release_pages(map: &Mmap, range: Range<usize>) {
 
 /// The file is read once, from front to end.
 fn advise(map: &Mmap) {
-    // Advice: whether it is taken changes nothing but the speed.
+    // These hints only affect speed.
     let _ = map.advise(memmap2::Advice::Sequential);
     let _ = map.advise(memmap2::Advice::WillNeed);
 }
@@ -228,9 +229,8 @@ fn create_directory_with(path: &Path, mut sync: impl FnMut(&Path) -> io::Result<
     Ok(())
 }
 
-/// Waits for direct writes that a process before, though killed, still has under way: the kernel ends them in its own time,
-/// and a late one would fall upon what is written next. A file system waits for them before it shortens a file; so the
-/// file gets an empty block at its end and loses it again.
+/// Waits for direct writes that a killed process still has in flight, which could otherwise overwrite newer data. File
+/// systems wait for them before truncating, so this extends the file by a block and truncates it again.
 pub(crate) fn await_direct_writes(file: &File) -> io::Result<()> {
     let bytes = file.metadata()?.len();
     file.set_len(bytes + BLOCK_BYTES as u64)?;
@@ -242,8 +242,8 @@ pub(crate) fn sync_directory(path: &Path) -> io::Result<()> {
     File::open(path)?.sync_all()
 }
 
-/// Makes a file under a temporary name, has it filled, makes it durable and gives it its name. If that fails, it is not
-/// there and neither is the temporary one, as far as that is in our hands.
+/// Creates a file atomically: fills and syncs it under a temporary name, renames it, and syncs the directory. After a
+/// failure, tries to remove the temporary file.
 pub(crate) fn make_file(
     directory: &Path,
     name: FileName,
@@ -259,7 +259,7 @@ pub(crate) fn make_file(
         Ok(file)
     })();
     if made.is_err() {
-        // The error that is reported is the one that came first.
+        // Report the first error.
         let _ = std::fs::remove_file(&temporary);
     }
     made

@@ -1,4 +1,4 @@
-//! A directory on disk.
+//! The on-disk storage: selects the I/O engine and sync method, and owns the writer and background threads.
 
 use std::collections::HashMap;
 use std::fs::File;
@@ -11,7 +11,7 @@ use std::time::Duration;
 use rustix::fs::{OFlags, fcntl_setfl};
 
 use crate::file_name::FileName;
-use crate::storage::background::{Done, Helper, RETRY};
+use crate::storage::background::{BackgroundThread, Done, RETRY};
 use crate::storage::directory::Directory;
 use crate::storage::file_system::FileSystem;
 use crate::storage::log_thread::LogThread;
@@ -27,7 +27,7 @@ const INITIAL_SEGMENT_BYTES: u64 = 256 << 10;
 /// The reserve of a growing log, as a multiple of its longest segment: two groups, and the file system's metadata.
 const RESERVE_SEGMENTS: u64 = 8;
 
-/// Who carries groups to the disk.
+/// The I/O engine that writes groups.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum Engine {
     /// io_uring, or a thread where it is denied.
@@ -35,23 +35,23 @@ pub enum Engine {
     Auto,
     /// io_uring on the caller's thread; opening fails where it is denied, as it often is in containers.
     Uring,
-    /// A thread of the log's own, to which each group is handed over: some 30 µs more per group.
+    /// A dedicated thread. Handing a group over to it adds about 30 µs.
     Thread,
 }
 
 /// How a group is made durable.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum SyncMode {
-    /// The faster one, found by trying both for some milliseconds at each opening.
+    /// The faster method, measured for a few milliseconds at each opening; see also [`DiskStorage::growing`].
     #[default]
     Probe,
-    /// `O_DIRECT` with `RWF_DSYNC`; fails where the file system knows no direct writes.
+    /// `O_DIRECT` with `RWF_DSYNC`; fails if the file system does not support direct I/O.
     Direct,
     /// Into the page cache, then `fdatasync`.
     Buffered,
 }
 
-/// How a disk is written.
+/// Settings of a [`DiskStorage`].
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct DiskOptions {
     /// Default [`Engine::Auto`].
@@ -60,17 +60,16 @@ pub struct DiskOptions {
     pub sync: SyncMode,
 }
 
-/// A directory on disk. A group that it reports written survives a power cut, if the device keeps what it was told to
-/// sync.
+/// A directory on disk. A completed write survives a power cut, provided that the device honours syncs.
 pub struct DiskStorage {
-    // In this order they end: first the write in flight, then the helper, and the directory is given back last.
+    // Drop order matters: first the write in flight, then the threads, and the directory lock last.
     writer: Option<Writer>,
     /// Takes the place of `writer` while a write is tried again.
     retrying: Option<Writer>,
     probe: Option<DeferredProbe>,
     reserve: Option<Reserve>,
     reserve_bytes_max: u64,
-    helper: Option<Helper>,
+    background: Option<BackgroundThread>,
     /// Segments that are ready or being written.
     open: HashMap<u64, Arc<File>>,
     wake: Option<Wake>,
@@ -91,7 +90,7 @@ enum Kind {
 }
 
 impl DiskStorage {
-    /// Storage in a directory, which is made when it is opened, if it is not there.
+    /// Storage in a directory, which is created at opening if needed. All segments have the full length.
     pub fn new(directory: impl AsRef<Path>, options: DiskOptions) -> DiskStorage {
         DiskStorage::of_kind(directory.as_ref(), Kind::Lasting(options))
     }
@@ -107,9 +106,9 @@ impl DiskStorage {
         DiskStorage { is_growing: true, ..DiskStorage::new(directory, options) }
     }
 
-    /// Storage whose writes stay in the process until their sync is over, `sync_delay` (2 ms is like a disk) after they
-    /// began, and come to the file only then. So killing the process loses what a power cut would lose, and a reply that
-    /// left before its sync is caught. Nothing is made safe from a real power cut. Dropping it is a crash too.
+    /// Storage for crash tests. A write stays in the process for `sync_delay` (2 ms resembles a disk) before it reaches
+    /// the file. Killing the process or dropping the storage therefore loses as much as a power cut, which exposes
+    /// replies sent before their sync. It does not survive a real power cut.
     pub fn lossy(directory: impl AsRef<Path>, sync_delay: Duration) -> DiskStorage {
         DiskStorage::of_kind(directory.as_ref(), Kind::Lossy(sync_delay))
     }
@@ -121,7 +120,7 @@ impl DiskStorage {
             probe: None,
             reserve: None,
             reserve_bytes_max: 0,
-            helper: None,
+            background: None,
             open: HashMap::new(),
             wake: None,
             kind,
@@ -136,7 +135,7 @@ impl DiskStorage {
 
     fn start_threads(&mut self) -> io::Result<()> {
         let wake = Wake::new()?;
-        self.helper = Some(Helper::new(self.directory.path(), wake.clone())?);
+        self.background = Some(BackgroundThread::new(self.directory.path(), wake.clone())?);
         self.wake = Some(wake);
         Ok(())
     }
@@ -165,8 +164,8 @@ impl DiskStorage {
                 (Sync::Buffered, "not probed yet".into())
             }
             SyncMode::Probe => faster_sync(self.directory.path(), open)?,
-            SyncMode::Direct => (Sync::Direct, "as set".into()),
-            SyncMode::Buffered => (Sync::Buffered, "as set".into()),
+            SyncMode::Direct => (Sync::Direct, "as configured".into()),
+            SyncMode::Buffered => (Sync::Buffered, "as configured".into()),
         };
         open(self.sync, buffers, wake)
     }
@@ -200,8 +199,8 @@ impl DiskStorage {
     }
 }
 
-/// A call before `lock` or `open_writer`.
-const TOO_EARLY: &str = "storage that was locked and has a writer";
+/// Panic message for a call before `lock` or `open_writer`.
+const TOO_EARLY: &str = "`lock` and `open_writer` were called";
 
 impl Files for DiskStorage {
     fn display(&self, file: FileName) -> String {
@@ -238,7 +237,7 @@ impl Storage for DiskStorage {
         self.network_lock = FileSystem::of(self.directory.path()).admit(self.directory.path())?;
         self.directory.lock()?;
         self.start_threads().map_err(|source| LockError::Io {
-            action: "start the helper thread for",
+            action: "start the background thread for",
             path: self.directory(),
             source,
         })
@@ -323,11 +322,11 @@ impl Storage for DiskStorage {
         if let Job::Seal { segment, .. } = job {
             self.open.remove(&segment);
         }
-        self.helper.as_mut().expect(TOO_EARLY).start(job, open_flags(self.sync));
+        self.background.as_mut().expect(TOO_EARLY).start(job, open_flags(self.sync));
     }
 
     fn finished(&mut self, wait: Wait) -> Option<Finished> {
-        match self.helper.as_mut().expect(TOO_EARLY).finished(wait)? {
+        match self.background.as_mut().expect(TOO_EARLY).finished(wait)? {
             Done::Other(finished) => Some(finished),
             Done::Prepared(segment, result) => {
                 let result = result.map(|file| {

@@ -96,7 +96,7 @@ impl FileSystem {
         };
         match marker.try_lock() {
             Err(TryLockError::WouldBlock) => Err(LockError::Held { directory: path }),
-            // Without a lock service the operator's word has to do.
+            // Without a lock service, rely on the operator's marker.
             Ok(()) | Err(TryLockError::Error(_)) => Ok(Some(marker)),
         }
     }

@@ -1,5 +1,4 @@
-//! A thread that writes groups, where the kernel does not let us do without one; and the one that forgets, for crash
-//! tests.
+//! The thread-based I/O engine: the fallback without io_uring, and the lossy writer for crash tests.
 
 use std::fs::File;
 use std::io::{self, IoSlice};
@@ -16,9 +15,9 @@ use crate::storage::wake::Wake;
 use crate::storage::writer::Sync;
 use crate::storage::{Buffer, SegmentWrite, Wait};
 
-/// A thread and the write it has.
+/// A writer thread and its write in flight.
 pub(crate) struct LogThread {
-    /// `None` when it is to end.
+    /// Set to `None` to stop the thread.
     writes: Option<Sender<(Arc<File>, SegmentWrite)>>,
     results: Receiver<(io::Result<()>, SegmentWrite)>,
     /// The write that failed last.
@@ -47,8 +46,8 @@ impl LogThread {
         })
     }
 
-    /// A thread that keeps a write to itself for `delay` and only then brings it to the file. Dropping it, like the death
-    /// of the process, loses what it still keeps.
+    /// A thread that holds each write in memory for `delay`. Dropping it loses that write, as killing the process
+    /// would.
     pub(crate) fn lossy(delay: Duration, wake: Wake) -> io::Result<LogThread> {
         let crash = Arc::new(Crash::default());
         let crashed = Arc::clone(&crash);
@@ -82,7 +81,7 @@ impl LogThread {
     pub(crate) fn write(&mut self, file: Arc<File>, write: SegmentWrite) {
         assert!(!self.is_busy, "a second write to segment {} at {}", write.segment, write.offset);
         // Fails only if the thread is gone, which `written` reports.
-        let _ = self.writes.as_ref().expect("a thread that was not told to end").send((file, write));
+        let _ = self.writes.as_ref().expect("the thread is running").send((file, write));
         self.is_busy = true;
     }
 
@@ -116,7 +115,7 @@ impl Drop for LogThread {
         }
         self.writes = None;
         if let Some(thread) = self.thread.take() {
-            // It panicked if this fails; what it was asked for was never reported written.
+            // An error means that the thread panicked. Its write was never reported complete.
             let _ = thread.join();
         }
     }
@@ -135,7 +134,7 @@ impl Crash {
         self.condition.notify_all();
     }
 
-    /// Whether it happens within `delay`.
+    /// Waits at most `delay` for the crash, and returns whether it happened.
     fn within(&self, delay: Duration) -> bool {
         let until = Instant::now() + delay;
         let mut happened = self.happened.lock().unwrap_or_else(PoisonError::into_inner);

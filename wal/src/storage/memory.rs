@@ -12,12 +12,11 @@ use crate::storage::{
     Buffer, FileBytes, Files, Finished, Job, Listing, LockError, SegmentWrite, Source, Storage, Wait,
 };
 
-/// Files in memory. Clones share them, so a clone is what remains when the log that had the storage is gone: opening
-/// the clone is the restart after a crash.
+/// Files in memory, shared by all clones. To simulate a restart after a crash, drop the log and open a clone.
 ///
-/// A write changes the file only when its result is taken, so dropping a log between `submit` and `poll` loses the
-/// group, as a power cut would. Every run is the same: it asks no clock, starts no thread, and its random numbers are
-/// a sequence that goes on over reopenings.
+/// A write changes the file only when its result is collected, so dropping a log between `submit` and `poll` loses the
+/// group, as a power cut would. The storage is deterministic: it uses no clock or thread, and its seeded random
+/// sequence continues across reopenings.
 ///
 /// With a capacity, preparing a segment or saving an image beyond it fails as on a full disk.
 pub struct MemoryStorage {
@@ -76,7 +75,7 @@ impl MemoryStorage {
         }
     }
 
-    /// From now on files may grow only up to this many bytes in sum.
+    /// Limits the total size of all files from now on.
     pub fn set_capacity_bytes(&self, bytes: u64) {
         self.shared().capacity_bytes = bytes;
     }
@@ -96,12 +95,12 @@ impl MemoryStorage {
         self.shared().used_bytes()
     }
 
-    /// A copy of a file, for a test to look at.
+    /// A copy of a file's content.
     pub fn file(&self, file: FileName) -> Option<Vec<u8>> {
         self.shared().files.get(&file).map(|file| file.head(usize::MAX))
     }
 
-    /// Puts a file in place, or with `None` takes it away: how a test damages a directory.
+    /// Replaces a file, or removes it with `None`. Tests use this to inject damage.
     pub fn set_file(&self, file: FileName, content: Option<Vec<u8>>) {
         let mut directory = self.shared();
         match content {
@@ -110,7 +109,7 @@ impl MemoryStorage {
         };
     }
 
-    /// A directory of its own with the same content, as if the machine had stopped now.
+    /// An independent copy of the directory, as a crash would leave it now.
     pub fn fork(&self) -> MemoryStorage {
         let now = self.shared();
         let copy = MemoryStorage::with_seed(now.random ^ 0x5851_f42d_4c95_7f2d);
@@ -130,15 +129,15 @@ impl Directory {
         self.files.values().map(|file| file.len() as u64).sum()
     }
 
-    /// Whether there is room for a file of so many bytes in the place of the one that has the name `old`.
-    fn check_room(&self, bytes: u64, old: FileName) -> io::Result<()> {
+    /// Checks that a file of `bytes` fits the capacity when it replaces the file `old`.
+    fn check_capacity(&self, bytes: u64, old: FileName) -> io::Result<()> {
         let before = self.files.get(&old).map_or(0, |file| file.len() as u64);
         let fits = self.used_bytes() - before + bytes <= self.capacity_bytes;
         if fits { Ok(()) } else { Err(io::ErrorKind::StorageFull.into()) }
     }
 
     fn put(&mut self, file: FileName, content: &[u8]) -> io::Result<()> {
-        self.check_room(content.len() as u64, file)?;
+        self.check_capacity(content.len() as u64, file)?;
         self.files.insert(file, content.into());
         Ok(())
     }
@@ -152,10 +151,10 @@ impl Directory {
             Source::Recycle(old) => FileName::Segment(old),
             Source::New | Source::Existing => target,
         };
-        self.check_room(bytes, from)?;
+        self.check_capacity(bytes, from)?;
         let file = match source {
             Source::New => SparseFile::of_zeros(bytes as usize),
-            // The file itself, as on a disk: what an earlier use left in it stays.
+            // As on a disk, a reused file keeps its old content.
             Source::Recycle(_) | Source::Existing => {
                 let mut file = self.files.remove(&from).ok_or(io::ErrorKind::NotFound)?;
                 file.resize(bytes as usize);

@@ -1,4 +1,4 @@
-//! File modes. The log holds recorded values and labels, so only its owner may read it.
+//! File modes. The log holds labels and the values of atomic batches, so only its owner may read it.
 //!
 //! Files and directories are created with their final mode, which the umask can only narrow. Changing a mode afterwards is best
 //! effort: some file systems have no modes, and a process may write to files that it does not own. Neither may prevent a start.

@@ -1,7 +1,7 @@
-//! Which way of writing is the faster one here, found by trying both.
+//! The disk probe: measures whether direct or buffered synced writes are faster.
 //!
-//! Which one wins depends on the device, the file system and the kernel, and on a busy host single answers are late by
-//! whole scheduler ticks. So the ways take turns, and their medians are compared.
+//! The result depends on the device, file system and kernel, and on a busy host single writes are late by whole
+//! scheduler ticks. So the probe alternates between the methods and compares their medians.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -22,7 +22,7 @@ use crate::storage::{Buffer, SegmentWrite, Wait, is_out_of_space};
 /// The file that is written to, without [`TEMPORARY_SUFFIX`].
 pub(crate) const NAME: &str = "probe";
 
-const NO_ROOM: &str = "not probed: no room for the probe";
+const DISK_FULL: &str = "not probed: the disk is full";
 
 const ROUNDS: usize = 3;
 const WRITES_PER_ROUND: usize = 8;
@@ -33,10 +33,10 @@ const DEFERRED_UNTIL_WRITE: u64 = 32;
 /// A deferred probe shares the disk with the log, so it needs more samples.
 const DEFERRED_ROUNDS: usize = 12;
 
-/// Opens a writer of one kind of sync.
+/// Opens a writer with the given sync method.
 pub(crate) type OpenWriter = fn(Sync, &[Buffer], Wake) -> io::Result<Writer>;
 
-/// The faster sync for writers that `open` makes in `directory`, and how that was found, in words.
+/// Returns the faster sync method in `directory`, and a description of the measurement.
 ///
 /// # Errors
 /// If neither works.
@@ -85,10 +85,10 @@ impl Drop for DeferredProbe {
 fn probe(directory: &Path, open: OpenWriter, rounds: usize, is_cancelled: &AtomicBool) -> io::Result<(Sync, String)> {
     let path = directory.join(format!("{NAME}{TEMPORARY_SUFFIX}"));
     if let Err(error) = make_probe_file(&path) {
-        // Whatever is left of it is removed at the next start.
+        // If this fails, the next start removes the file.
         let _ = std::fs::remove_file(&path);
         if is_out_of_space(&error) {
-            return Ok((Sync::Buffered, NO_ROOM.into()));
+            return Ok((Sync::Buffered, DISK_FULL.into()));
         }
         return Err(error);
     }
@@ -123,7 +123,7 @@ fn race(
         }
         (Ok(direct), Err(error)) => Ok((Sync::Direct, format!("probed: {direct:.0?}; buffered failed: {error}"))),
         (Err(error), Ok(buffered)) => Ok((Sync::Buffered, format!("probed: {buffered:.0?}; direct failed: {error}"))),
-        (Err(_), Err(error)) if is_out_of_space(&error) => Ok((Sync::Buffered, NO_ROOM.into())),
+        (Err(_), Err(error)) if is_out_of_space(&error) => Ok((Sync::Buffered, DISK_FULL.into())),
         (Err(error), Err(_)) => Err(error),
     }
 }
@@ -166,7 +166,7 @@ impl Candidate {
     }
 }
 
-/// How a file is opened for a kind of sync, beside reading and writing.
+/// The additional `open` flags that a sync method needs.
 pub(crate) fn open_flags(sync: Sync) -> i32 {
     match sync {
         Sync::Direct => libc::O_DIRECT,
@@ -174,7 +174,7 @@ pub(crate) fn open_flags(sync: Sync) -> i32 {
     }
 }
 
-/// Written once and synced, like a segment made ready.
+/// Creates a zeroed and synced file, like a prepared segment.
 fn make_probe_file(path: &Path) -> io::Result<()> {
     let file = super::permissions::create_private_file(path)?;
     disable_copy_on_write(&file);

@@ -19,7 +19,7 @@ pub(crate) fn read_front(file: &File, bytes_max: u64) -> io::Result<Vec<u8>> {
     Ok(front)
 }
 
-/// Brings every page of a mapping of `file` into memory.
+/// Reads the pages of `range` in a mapping of `file`.
 pub(crate) fn populate(map: &Mmap, file: &File, range: Range<usize>) -> io::Result<()> {
     if map.advise_range(Advice::PopulateRead, range.start, range.len()).is_ok() {
         return Ok(());
@@ -60,7 +60,7 @@ mod tests {
     use crate::file_name::FileName;
     use crate::storage::directory::Directory;
 
-    /// A page behind the end of its file raises `SIGBUS` as one on a bad sector does.
+    /// A page past the end of its file raises `SIGBUS`, like one on a bad sector.
     #[test]
     fn unreadable_page_of_a_mapping_is_an_error_with_offset() {
         let path = tempfile::tempdir().unwrap();

@@ -20,7 +20,7 @@ use crate::storage::wake::Wake;
 
 /// The reserve, and the thread that releases and allocates it.
 pub(crate) struct Reserve {
-    /// `None` when the thread is to end.
+    /// Set to `None` to stop the thread.
     requests: Option<Sender<Request>>,
     /// Relaxed: a hint that guards no other memory.
     is_missing: Arc<AtomicBool>,
@@ -143,7 +143,7 @@ mod tests {
     }
 
     #[test]
-    fn reserve_is_missed_only_after_a_refused_write() {
+    fn reserve_is_reported_missing_only_after_a_release() {
         let directory = tempfile::tempdir().unwrap();
         for is_released in [false, true] {
             let reserve = Reserve::new(directory.path(), 1 << 60, Wake::new().unwrap()).unwrap().unwrap();

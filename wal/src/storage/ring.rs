@@ -1,4 +1,4 @@
-//! The kernel's ring: requests go in, answers come out. What an answer means is not decided here.
+//! A thin wrapper around the io_uring submission and completion queues. It does not interpret results.
 #![allow(unsafe_code)] // requests name memory by its address
 
 use std::fs::File;
@@ -10,14 +10,14 @@ use io_uring::{IoUring, opcode, squeue, types};
 use crate::storage::wake::Wake;
 use crate::storage::{Buffer, SegmentWrite};
 
-/// How much of each buffer is registered. Registered memory is pinned and counts against a limit of often 8 MiB; a larger
-/// group is written the plain way.
+/// Registered bytes per buffer. Registered memory is pinned and counts against a limit, often 8 MiB. Larger groups use
+/// unregistered writes.
 const REGISTERED_BYTES_MAX: usize = 1 << 20;
 
-/// Places for registered files: the active segment has one, its successors take the others in turn.
+/// Slots for registered files. Segments use them round-robin.
 const FILE_SLOTS: usize = 4;
 
-/// What a request was for.
+/// The operation of a request.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u64)]
 pub(crate) enum Request {
@@ -25,37 +25,37 @@ pub(crate) enum Request {
     Sync = 2,
 }
 
-/// Answers of a ring. A negative result is an error's code.
-pub(crate) type Answer = (Request, i32);
+/// A completed request and its result. A negative result is an error code.
+pub(crate) type Completion = (Request, i32);
 
-/// A queue of requests with its answers: the kernel's, or a test's.
+/// Submission and completion queues, real or simulated.
 pub(crate) trait Ring {
-    /// Queues a write of the buffer's range from its `done`-th byte on, durable when it is over if `dsync`, and behind it, if
-    /// it writes all of that, a sync where it is not.
+    /// Queues a write of the buffer's range, skipping `done` bytes. With `dsync` the write is durable on completion.
+    /// Otherwise a linked sync follows, which runs only after a full write.
     ///
     /// # Safety
-    /// The buffer stays where it is and is not changed, and the file stays open, until both requests are answered.
+    /// Until all its requests complete, the buffer must not move or change and the file must stay open.
     unsafe fn push(&mut self, file: &File, write: &SegmentWrite, done: usize, dsync: bool);
 
-    /// Gives the kernel what is queued, and waits for so many answers.
+    /// Submits the queued requests and waits for `want` completions.
     fn submit_and_wait(&mut self, want: usize) -> io::Result<()>;
 
     /// Whether requests are queued that the kernel has not taken.
     fn has_queued(&mut self) -> bool;
 
-    /// Whether the kernel holds answers back until this thread enters it.
-    fn holds_answers_back(&mut self) -> bool;
+    /// Whether the kernel defers completions until this thread makes a system call.
+    fn defers_completions(&mut self) -> bool;
 
-    /// An answer, if there is one.
-    fn answer(&mut self) -> Option<Answer>;
+    /// The next completion, if any.
+    fn completion(&mut self) -> Option<Completion>;
 }
 
-/// The kernel's.
+/// A real io_uring.
 pub(crate) struct KernelRing {
     ring: IoUring,
-    /// How much of each buffer the kernel knows; 0 if it would not take any.
+    /// Registered bytes per buffer; 0 if registration failed.
     registered_bytes: usize,
-    /// Which segment's file lies where; `None` if the kernel would not take any.
+    /// The segment in each registered-file slot; `None` if registration failed.
     slots: Option<[Option<u64>; FILE_SLOTS]>,
     /// The ring signals it, and must not outlive it.
     _wake: Wake,
@@ -72,8 +72,8 @@ impl KernelRing {
             .iter()
             .map(|buffer| libc::iovec { iov_base: buffer.as_ptr().cast_mut().cast(), iov_len: registered_bytes })
             .collect();
-        // SAFETY: each entry is the front part of a live anonymous mapping. The kernel pins the pages, so they stay theirs
-        // even after the mapping is gone; what a request reads from them is argued where requests are made.
+        // SAFETY: each entry is a prefix of a live anonymous mapping. The kernel pins the pages, so they stay valid
+        // even after unmapping. The callers of `push` justify each read from them.
         let takes_buffers = unsafe { ring.submitter().register_buffers(&known) }.is_ok();
         let takes_files = ring.submitter().register_files(&[-1; FILE_SLOTS]).is_ok();
         Ok(KernelRing {
@@ -84,9 +84,9 @@ impl KernelRing {
         })
     }
 
-    /// As if the kernel had not taken any files.
+    /// Simulates a kernel that cannot register files.
     #[cfg(test)]
-    pub(crate) fn forget_files(&mut self) {
+    pub(crate) fn disable_file_slots(&mut self) {
         self.slots = None;
     }
 
@@ -104,7 +104,7 @@ impl KernelRing {
 }
 
 impl Ring for KernelRing {
-    // SAFETY: the caller's part is that of the trait: the buffer stays where it is until the answer has come.
+    // SAFETY: as the trait requires, the caller keeps the buffer in place until completion.
     unsafe fn push(&mut self, file: &File, write: &SegmentWrite, done: usize, dsync: bool) {
         self.register_file(write.segment, file);
         let rest = write.range.start + done..write.range.end;
@@ -145,24 +145,24 @@ impl Ring for KernelRing {
         !self.ring.submission().is_empty()
     }
 
-    fn holds_answers_back(&mut self) -> bool {
+    fn defers_completions(&mut self) -> bool {
         self.ring.submission().taskrun()
     }
 
-    fn answer(&mut self) -> Option<Answer> {
-        let answer = self.ring.completion().next()?;
-        let request = match answer.user_data() {
+    fn completion(&mut self) -> Option<Completion> {
+        let completion = self.ring.completion().next()?;
+        let request = match completion.user_data() {
             1 => Request::Write,
             2 => Request::Sync,
-            other => unreachable!("an answer to request {other}, which was never made"),
+            other => unreachable!("completion of unknown request {other}"),
         };
-        Some((request, answer.result()))
+        Some((request, completion.result()))
     }
 }
 
 fn new_ring() -> io::Result<IoUring> {
     // Completions wait for this thread to enter the kernel, which it does every turn, instead of interrupting it.
     let cooperative = IoUring::builder().setup_coop_taskrun().setup_taskrun_flag().build(8);
-    // Kernels before 5.19 do not know that.
+    // Kernels before 5.19 lack these flags.
     cooperative.or_else(|_| IoUring::builder().build(8))
 }

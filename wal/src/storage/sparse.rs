@@ -1,28 +1,27 @@
-//! A file in memory that takes room only for what stands in it: blocks of 4 KiB, each without the zeros at its end.
+//! A sparse in-memory file: 4 KiB blocks, each stored without its trailing zeros.
 //!
-//! Most of a segment is padding or was never written. A small group so costs some lines of memory, not a page that the
-//! system has to clear first, and a file that is used again already has its room.
+//! Most of a segment is padding or unwritten. A small group therefore costs a few cache lines instead of a freshly
+//! zeroed page, and a recycled file reuses its memory.
 
 use std::io;
 
 use crate::field::BLOCK_BYTES;
 
-/// A file; see the head of this file.
 #[derive(Clone)]
 pub(crate) struct SparseFile {
     blocks: Vec<Place>,
-    /// What stands in the blocks, in the order in which they were first written. Asked for as long as the file, which costs
-    /// nothing before it is touched, and never made longer.
+    /// Block contents in the order of their first write. The capacity is the file's length; untouched pages cost
+    /// nothing.
     bytes: Vec<u8>,
     len: usize,
 }
 
-/// Where a block stands.
+/// The location of a block in `bytes`.
 #[derive(Clone, Copy, Default)]
 struct Place {
     at: usize,
     len: u32,
-    room: u32,
+    capacity: u32,
 }
 
 impl SparseFile {
@@ -31,7 +30,6 @@ impl SparseFile {
         SparseFile { blocks: vec![Place::default(); len.div_ceil(BLOCK_BYTES)], bytes: Vec::with_capacity(len), len }
     }
 
-    /// Its length.
     pub(crate) fn len(&self) -> usize {
         self.len
     }
@@ -65,12 +63,12 @@ impl SparseFile {
 
     fn put(&mut self, block: usize, new: &[u8]) {
         let len = new.len() as u32;
-        if len > self.blocks[block].room {
+        if len > self.blocks[block].capacity {
             self.blocks[block] = Place::default();
             if self.bytes.capacity() - self.bytes.len() < new.len() {
                 self.close_gaps();
             }
-            self.blocks[block] = Place { at: self.bytes.len(), len, room: len };
+            self.blocks[block] = Place { at: self.bytes.len(), len, capacity: len };
             self.bytes.extend_from_slice(new);
         } else {
             self.blocks[block].len = len;
@@ -78,18 +76,18 @@ impl SparseFile {
         }
     }
 
-    /// Blocks that outgrew their places have left gaps. Without them there is room for all, as in a plain file.
+    /// Removes the gaps left by blocks that outgrew their locations. Afterwards all blocks fit into the file's length.
     fn close_gaps(&mut self) {
         let mut bytes = Vec::with_capacity(self.len);
         for place in &mut self.blocks {
             let old = &self.bytes[place.at..][..place.len as usize];
-            *place = Place { at: bytes.len(), len: place.len, room: place.len };
+            *place = Place { at: bytes.len(), len: place.len, capacity: place.len };
             bytes.extend_from_slice(old);
         }
         self.bytes = bytes;
     }
 
-    /// Cuts it, or adds zeros.
+    /// Truncates the file or extends it with zeros.
     pub(crate) fn resize(&mut self, len: usize) {
         if let Some(last) = self.blocks.get_mut(len / BLOCK_BYTES) {
             last.len = last.len.min((len % BLOCK_BYTES) as u32);
@@ -102,12 +100,12 @@ impl SparseFile {
 impl From<&[u8]> for SparseFile {
     fn from(bytes: &[u8]) -> SparseFile {
         let mut file = SparseFile::of_zeros(bytes.len());
-        file.write(0, bytes).expect("it is as long");
+        file.write(0, bytes).expect("the file has that length");
         file
     }
 }
 
-/// A block up to its last bytes that are not zero, to within a line.
+/// A block without its trailing all-zero cache lines.
 fn without_zeros(block: &[u8]) -> &[u8] {
     const LINE_BYTES: usize = 64;
     let (lines, rest) = block.as_chunks::<LINE_BYTES>();
@@ -123,7 +121,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn it_holds_what_a_plain_file_would() {
+    fn random_operations_match_a_plain_file() {
         for seed in 1..=50 {
             let mut random = fastrand::Rng::with_seed(seed);
             let mut plain = vec![0; random.usize(..5 * BLOCK_BYTES)];
@@ -152,13 +150,13 @@ mod tests {
     }
 
     #[test]
-    fn padding_takes_no_room() {
+    fn padding_takes_no_memory() {
         let mut file = SparseFile::of_zeros(16 * BLOCK_BYTES);
         let mut group = vec![0; 2 * BLOCK_BYTES];
         group[..300].fill(7);
         file.write(BLOCK_BYTES, &group).unwrap();
         assert_eq!(file.bytes.len(), 320);
         file.write(BLOCK_BYTES, &group).unwrap();
-        assert_eq!(file.bytes.len(), 320, "a file that is used again has its room");
+        assert_eq!(file.bytes.len(), 320, "an overwrite reuses memory");
     }
 }

@@ -1,13 +1,12 @@
-//! How far a write has come, and what the answer of the system means for it.
+//! Tracks the progress of a write and interprets system call results.
 //!
-//! One rule for every way of writing, so that no answer is ever taken for success but the one that is: all bytes
-//! written, then synced.
+//! All engines share this code, so that success always means the same: every byte was written, then synced.
 
 use std::io;
 
 use crate::field::BLOCK_BYTES;
 
-/// Attempts in a row that may bring nothing before the write counts as failed.
+/// Maximum consecutive attempts without progress before the write fails.
 const IDLE_ATTEMPTS_MAX: u32 = 64;
 
 /// A write of `total` bytes, of which the first `done` are written.
@@ -21,14 +20,14 @@ pub(crate) struct Transfer {
     direct: bool,
 }
 
-/// What to do next.
+/// The next step of a write.
 #[derive(Debug)]
 pub(crate) enum Next {
-    /// Write the rest, from [`Transfer::done`] on (and sync, where that is a step of its own).
+    /// Write the rest from [`Transfer::done`] on, then sync if that is a separate step.
     Write,
-    /// Nothing: all is durable.
+    /// All bytes are durable.
     Done,
-    /// Nothing ever again.
+    /// The write has failed.
     Failed(io::Error),
 }
 
@@ -42,16 +41,16 @@ impl Transfer {
         self.done
     }
 
-    /// A write that syncs by itself answered.
-    pub(crate) fn on_write(&mut self, answer: io::Result<usize>) -> Next {
-        match self.advance(answer) {
+    /// Handles the result of a write that includes its sync.
+    pub(crate) fn on_write(&mut self, result: io::Result<usize>) -> Next {
+        match self.advance(result) {
             Ok(true) => Next::Done,
             Ok(false) => Next::Write,
             Err(error) => Next::Failed(error),
         }
     }
 
-    /// A write and the sync that was to follow it answered.
+    /// Handles the results of a write and its linked sync.
     pub(crate) fn on_write_then_sync(&mut self, write: io::Result<usize>, sync: io::Result<()>) -> Next {
         let written = match self.advance(write) {
             Ok(all) => all,
@@ -59,12 +58,12 @@ impl Transfer {
         };
         match sync {
             Ok(()) if written => Next::Done,
-            // A short write cancels the sync behind it.
+            // A short write cancels the linked sync.
             Ok(()) => Next::Write,
             Err(error) if !written && error.raw_os_error() == Some(libc::ECANCELED) => Next::Write,
-            // Interrupted before it was over. Nobody was told of this group, so all of it may be written again; that
-            // dirties every page anew, so that the next sync answers for every one of them.
-            Err(error) if is_passing(&error) && self.restarts < IDLE_ATTEMPTS_MAX => {
+            // The sync was interrupted. The group is unacknowledged, so it may be rewritten. That dirties every page
+            // again, so the next sync covers them all.
+            Err(error) if is_transient(&error) && self.restarts < IDLE_ATTEMPTS_MAX => {
                 self.restarts += 1;
                 self.done = 0;
                 Next::Write
@@ -73,16 +72,16 @@ impl Transfer {
         }
     }
 
-    /// Whether all is written.
-    fn advance(&mut self, answer: io::Result<usize>) -> io::Result<bool> {
-        let written = match answer {
+    /// Records a write result, and returns whether all bytes are written.
+    fn advance(&mut self, result: io::Result<usize>) -> io::Result<bool> {
+        let written = match result {
             Ok(bytes) => bytes,
-            Err(error) if is_passing(&error) => 0,
+            Err(error) if is_transient(&error) => 0,
             Err(error) => return Err(error),
         };
         let rest = self.total - self.done;
         assert!(written <= rest, "{written} bytes written of {rest}");
-        // A block of which a part was written is written again: nobody was told of it.
+        // A partly written block is rewritten; it is still unacknowledged.
         let step = if written < rest && self.direct { written - written % BLOCK_BYTES } else { written };
         self.done += step;
         if step == 0 && rest > 0 {
@@ -96,14 +95,14 @@ impl Transfer {
     fn idle(&mut self) -> io::Result<()> {
         self.idle_attempts += 1;
         if self.idle_attempts > IDLE_ATTEMPTS_MAX {
-            return Err(io::Error::new(io::ErrorKind::WriteZero, "the medium takes no more bytes"));
+            return Err(io::Error::new(io::ErrorKind::WriteZero, "repeated writes made no progress"));
         }
         Ok(())
     }
 }
 
-/// Whether an answer means "ask again" and not "it failed".
-fn is_passing(error: &io::Error) -> bool {
+/// Whether the operation should be retried.
+fn is_transient(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::Interrupted | io::ErrorKind::WouldBlock)
 }
 
@@ -118,7 +117,7 @@ mod tests {
     }
 
     #[test]
-    fn only_all_bytes_written_and_synced_are_success() {
+    fn success_requires_a_full_write_and_a_sync() {
         assert!(matches!(Transfer::new(TOTAL, true).on_write(Ok(TOTAL)), Next::Done));
         assert!(matches!(Transfer::new(TOTAL, false).on_write_then_sync(Ok(TOTAL), Ok(())), Next::Done));
         for code in [libc::ENOSPC, libc::EIO, libc::ECANCELED, libc::EINVAL, libc::EROFS, libc::EFBIG, libc::EBADF] {
@@ -127,14 +126,14 @@ mod tests {
             assert!(matches!(sync_failed, Next::Failed(_)), "{code}");
             let write_failed = Transfer::new(TOTAL, false).on_write_then_sync(Err(os(code)), Err(os(libc::ECANCELED)));
             assert!(matches!(write_failed, Next::Failed(ref error) if error.raw_os_error() == Some(code)), "{code}");
-            // A short write does not excuse a sync that failed by itself.
+            // A short write must not mask an independent sync failure.
             let both = Transfer::new(TOTAL, false).on_write_then_sync(Ok(1), Err(os(code)));
             assert_eq!(matches!(both, Next::Failed(_)), code != libc::ECANCELED, "{code}");
         }
     }
 
     #[test]
-    fn a_short_write_goes_on_where_it_stopped() {
+    fn short_write_resumes_at_its_offset() {
         for short in 0..TOTAL {
             let mut buffered = Transfer::new(TOTAL, false);
             assert!(matches!(buffered.on_write_then_sync(Ok(short), Err(os(libc::ECANCELED))), Next::Write));
@@ -148,7 +147,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interruption_is_asked_again_and_not_for_ever() {
+    fn interrupted_write_is_retried_up_to_a_limit() {
         for code in [libc::EINTR, libc::EAGAIN] {
             let mut transfer = Transfer::new(TOTAL, true);
             for _ in 0..IDLE_ATTEMPTS_MAX {
@@ -164,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interrupted_sync_writes_everything_again() {
+    fn interrupted_sync_rewrites_all_bytes() {
         let mut transfer = Transfer::new(TOTAL, false);
         assert!(matches!(transfer.on_write_then_sync(Ok(TOTAL), Err(os(libc::EINTR))), Next::Write));
         assert_eq!(transfer.done(), 0);
@@ -172,7 +171,7 @@ mod tests {
     }
 
     #[test]
-    fn a_sync_that_is_always_interrupted_fails_in_the_end() {
+    fn repeatedly_interrupted_sync_fails() {
         let mut transfer = Transfer::new(TOTAL, false);
         for _ in 0..IDLE_ATTEMPTS_MAX {
             assert!(matches!(transfer.on_write_then_sync(Ok(TOTAL), Err(os(libc::EINTR))), Next::Write));

@@ -1,9 +1,9 @@
-//! Groups by io_uring: the kernel writes from our buffers while the caller's thread goes on.
+//! The io_uring engine: the kernel writes from the log's buffers while the caller's thread continues.
 //!
-//! A group is one request (`O_DIRECT`, `RWF_DSYNC`), or two linked ones (write, then `fdatasync`). The buffer belongs to
-//! this module from the submission to the last completion; if that completion cannot be had, the buffer is leaked, since a
-//! buffer that is freed while the device reads it puts foreign bytes into the log.
-#![allow(unsafe_code)] // a request's memory has to stay until it is answered
+//! A group is one request (`O_DIRECT`, `RWF_DSYNC`) or two linked ones (write, then `fdatasync`). This module owns the
+//! buffer from submission to the last completion. If that completion never arrives, the buffer is leaked: freeing it
+//! while the device reads it would put unrelated bytes into the log.
+#![allow(unsafe_code)] // a request's memory must stay valid until completion
 
 use std::fs::File;
 use std::io;
@@ -16,12 +16,12 @@ use crate::storage::wake::Wake;
 use crate::storage::writer::Sync;
 use crate::storage::{Buffer, SegmentWrite, Wait};
 
-/// A ring and the write it has.
+/// A ring and its write in flight.
 pub(crate) struct Uring<R: Ring = KernelRing> {
     ring: R,
     sync: Sync,
     flight: Option<Flight>,
-    /// The write that failed last, if the kernel has let go of it.
+    /// The last failed write, if the kernel no longer uses its buffer.
     pub(crate) failed: Option<SegmentWrite>,
 }
 
@@ -29,9 +29,9 @@ struct Flight {
     file: Arc<File>,
     write: ManuallyDrop<SegmentWrite>,
     transfer: Transfer,
-    /// Answers that are still to come.
+    /// Outstanding completions.
     due: u32,
-    /// Requests may lie in the queue that the kernel has not taken yet.
+    /// The submission queue may hold requests that the kernel has not consumed.
     is_queued: bool,
     written: Option<io::Result<usize>>,
     synced: Option<io::Result<()>>,
@@ -44,10 +44,10 @@ impl Uring {
         Ok(Uring::over(KernelRing::new(buffers, wake)?, sync))
     }
 
-    /// As if the kernel had not taken any files.
+    /// Simulates a kernel that cannot register files.
     #[cfg(test)]
-    pub(crate) fn forget_files(&mut self) {
-        self.ring.forget_files();
+    pub(crate) fn disable_file_slots(&mut self) {
+        self.ring.disable_file_slots();
     }
 }
 
@@ -73,7 +73,7 @@ impl<R: Ring> Uring<R> {
             synced: None,
         });
         self.queue();
-        // What goes wrong here shows up again in `written`, which tries again.
+        // `written` retries the submission and reports a lasting error.
         let _ = self.submit(0);
     }
 
@@ -81,14 +81,14 @@ impl<R: Ring> Uring<R> {
         loop {
             self.flight.as_ref()?;
             self.reap();
-            match self.judge() {
+            match self.next_step() {
                 Some(Next::Done) => {
-                    let flight = self.flight.take().expect("a flight that was judged");
+                    let flight = self.flight.take().expect("a write is in flight");
                     return Some(Ok(ManuallyDrop::into_inner(flight.write).buffer));
                 }
                 Some(Next::Failed(error)) => {
-                    // All answers are in, so the kernel has let go of the buffer.
-                    let flight = self.flight.take().expect("a flight that was judged");
+                    // All requests have completed, so the kernel no longer uses the buffer.
+                    let flight = self.flight.take().expect("a write is in flight");
                     self.failed = Some(ManuallyDrop::into_inner(flight.write));
                     return Some(Err(error));
                 }
@@ -100,7 +100,7 @@ impl<R: Ring> Uring<R> {
                 Ok(true) => {}
                 Ok(false) => return None,
                 Err(error) => {
-                    // The kernel may have some of the requests or none: the buffer is never touched again.
+                    // The kernel may have consumed some of the requests, so the buffer is leaked.
                     self.flight = None;
                     return Some(Err(error));
                 }
@@ -112,9 +112,9 @@ impl<R: Ring> Uring<R> {
     fn queue(&mut self) {
         let flight = self.flight.as_mut().expect("a write to queue");
         let dsync = self.sync == Sync::Direct;
-        // SAFETY: buffer and file lie in the flight until every answer is in (`due` is 0), and are leaked if that never
-        // comes: `Flight` keeps the write in a `ManuallyDrop`, which only `written` and `drop` open, and only then. No one
-        // has a reference to the buffer meanwhile, so no one changes what the device reads. Shown by
+        // SAFETY: the flight owns buffer and file until all requests complete (`due` is 0), and the buffer is leaked
+        // otherwise: it is in a `ManuallyDrop`, which only `written` and `drop` unwrap, and only then. No other
+        // reference to the buffer exists meanwhile, so it cannot change. Tested by
         // `a_log_dropped_in_flight_writes_its_own_bytes`.
         unsafe { self.ring.push(&flight.file, &flight.write, flight.transfer.done(), dsync) };
         flight.due = if dsync { 1 } else { 2 };
@@ -122,10 +122,10 @@ impl<R: Ring> Uring<R> {
         (flight.written, flight.synced) = (None, None);
     }
 
-    /// Gives the kernel what it has not taken, and waits for `want` answers. Says whether it is worth to look for answers.
+    /// Submits queued requests and waits for `want` completions. Returns whether completions may be available.
     fn submit(&mut self, want: usize) -> io::Result<bool> {
         let Some(flight) = &mut self.flight else { return Ok(false) };
-        let is_held_back = self.ring.holds_answers_back();
+        let is_held_back = self.ring.defers_completions();
         if want == 0 && !flight.is_queued && !is_held_back {
             return Ok(false);
         }
@@ -136,7 +136,7 @@ impl<R: Ring> Uring<R> {
             }
             Err(error) => match error.raw_os_error() {
                 Some(libc::EINTR) => Ok(true),
-                // Short of memory for the moment: with a wait at once again, without one at the next look.
+                // A temporary lack of memory. A blocking call retries now, a non-blocking one at the next poll.
                 Some(libc::EAGAIN | libc::EBUSY) => Ok(want > 0),
                 _ => Err(error),
             },
@@ -145,7 +145,7 @@ impl<R: Ring> Uring<R> {
 
     fn reap(&mut self) {
         let Some(flight) = &mut self.flight else { return };
-        while let Some((request, result)) = self.ring.answer() {
+        while let Some((request, result)) = self.ring.completion() {
             let result = match result {
                 code if code < 0 => Err(io::Error::from_raw_os_error(-code)),
                 bytes => Ok(bytes as usize),
@@ -154,18 +154,18 @@ impl<R: Ring> Uring<R> {
                 Request::Write => flight.written = Some(result),
                 Request::Sync => flight.synced = Some(result.map(|_| ())),
             }
-            flight.due = flight.due.checked_sub(1).expect("one answer for each request");
+            flight.due = flight.due.checked_sub(1).expect("one completion per request");
         }
     }
 
-    /// What the answers mean, once all are in.
-    fn judge(&mut self) -> Option<Next> {
+    /// The next step, once all requests have completed.
+    fn next_step(&mut self) -> Option<Next> {
         let flight = self.flight.as_mut().filter(|flight| flight.due == 0)?;
         let written = flight.written.take()?;
         Some(match self.sync {
             Sync::Direct => flight.transfer.on_write(written),
             Sync::Buffered => {
-                let synced = flight.synced.take().expect("the answer to a sync");
+                let synced = flight.synced.take().expect("the sync has completed");
                 flight.transfer.on_write_then_sync(written, synced)
             }
         })
@@ -174,13 +174,13 @@ impl<R: Ring> Uring<R> {
 
 impl<R: Ring> Drop for Uring<R> {
     fn drop(&mut self) {
-        // The write goes on to its end: its bytes are ours to lose, but not its buffer. Should the kernel refuse to say
-        // when that is, the buffer stays for ever.
+        // The buffer must outlive the write, so wait for it. If the kernel does not report its completion, the buffer
+        // is leaked.
         let _ = self.written(Wait::Yes);
     }
 }
 
-/// A ring that answers as it is told to, over a real file.
+/// Tests with a fault-injecting ring over a real file.
 #[cfg(test)]
 mod tests {
     use std::collections::VecDeque;
@@ -191,17 +191,17 @@ mod tests {
 
     const BLOCKS: usize = 4;
     const BYTES: usize = BLOCKS * BLOCK_BYTES;
-    /// More than a write is tried in vain.
+    /// More than the retry limit of a write.
     const ALWAYS: u32 = 10_000;
 
-    /// What goes wrong: the answer to a write or a sync, or to handing requests over, so many times in a row.
+    /// The injected result of a write, sync or submission.
     #[derive(Clone, Copy, PartialEq, Eq, Debug)]
     enum Fault {
         /// A negative code, or bytes written.
         Write(i32),
         Sync(i32),
         Submit(i32),
-        /// The kernel takes the requests and says nothing yet.
+        /// The submission succeeds, but nothing completes yet.
         Late,
     }
 
@@ -217,8 +217,8 @@ mod tests {
         fault: Fault,
         times: u32,
         queue: VecDeque<Queued>,
-        answers: VecDeque<(Request, i32)>,
-        /// Bytes written since the last sync, which a power cut could take.
+        completions: VecDeque<(Request, i32)>,
+        /// Bytes written since the last sync, which a power cut could lose.
         dirty: Arc<std::sync::atomic::AtomicUsize>,
     }
 
@@ -234,14 +234,14 @@ mod tests {
             let injected = self.fails(|fault| if let Fault::Write(code) = fault { Some(code) } else { None });
             let result = injected.unwrap_or(queued.length as i32).min(queued.length as i32);
             if result > 0 {
-                // SAFETY: what `push` was promised: the bytes are there until this is answered.
+                // SAFETY: the caller of `push` keeps the bytes alive until completion.
                 let bytes = unsafe { std::slice::from_raw_parts(queued.bytes, result as usize) };
                 self.file.write_all_at(bytes, queued.offset).unwrap();
                 if !queued.dsync {
                     self.dirty.fetch_add(result as usize, Relaxed);
                 }
             }
-            self.answers.push_back((Request::Write, result));
+            self.completions.push_back((Request::Write, result));
             if queued.dsync {
                 return;
             }
@@ -254,12 +254,12 @@ mod tests {
                     0
                 }
             };
-            self.answers.push_back((Request::Sync, result));
+            self.completions.push_back((Request::Sync, result));
         }
     }
 
     impl Ring for FakeRing {
-        // SAFETY: the caller's part is that of the trait: the buffer stays where it is until the answer has come.
+        // SAFETY: as the trait requires, the caller keeps the buffer in place until completion.
         unsafe fn push(&mut self, _file: &File, write: &SegmentWrite, done: usize, dsync: bool) {
             let bytes = &write.buffer[write.range.start + done..write.range.end];
             let offset = write.offset + done as u64;
@@ -282,16 +282,17 @@ mod tests {
             !self.queue.is_empty()
         }
 
-        fn holds_answers_back(&mut self) -> bool {
+        fn defers_completions(&mut self) -> bool {
             true
         }
 
-        fn answer(&mut self) -> Option<(Request, i32)> {
-            self.answers.pop_front()
+        fn completion(&mut self) -> Option<(Request, i32)> {
+            self.completions.pop_front()
         }
     }
 
-    /// Writes once with that fault; the answer, after checking that success means that all is there and synced.
+    /// Performs one write with `fault` injected `times` in a row. On success, checks that all bytes are written and
+    /// synced.
     fn write(sync: Sync, fault: Fault, times: u32) -> Result<(), i32> {
         let file = Arc::new(tempfile::tempfile().unwrap());
         file.set_len(2 * BYTES as u64).unwrap();
@@ -301,7 +302,7 @@ mod tests {
             fault,
             times,
             queue: VecDeque::new(),
-            answers: VecDeque::new(),
+            completions: VecDeque::new(),
             dirty: Arc::clone(&dirty),
         };
         let mut uring = Uring::over(ring, sync);
@@ -309,22 +310,22 @@ mod tests {
         buffer.iter_mut().enumerate().for_each(|(at, byte)| *byte = (at % 251) as u8 + 1);
         let expected = buffer.to_vec();
         uring.write(Arc::clone(&file), SegmentWrite { segment: 1, offset: BYTES as u64, buffer, range: 0..BYTES });
-        let answer = loop {
-            // As an event loop does it, and then as one that waits.
-            if let Some(answer) = uring.written(Wait::No) {
-                break answer;
+        let completion = loop {
+            // Poll like an event loop, then block.
+            if let Some(completion) = uring.written(Wait::No) {
+                break completion;
             }
-            if let Some(answer) = uring.written(Wait::Yes) {
-                break answer;
+            if let Some(completion) = uring.written(Wait::Yes) {
+                break completion;
             }
         };
         assert!(uring.written(Wait::Yes).is_none(), "an answer comes once");
-        match answer {
+        match completion {
             Ok(buffer) => {
                 assert!(buffer[..] == expected, "the buffer comes back as it was");
                 let mut found = vec![0; BYTES];
                 file.read_exact_at(&mut found, BYTES as u64).unwrap();
-                assert!(found == expected, "{sync:?} {fault:?} {times}: taken for success, and not all is there");
+                assert!(found == expected, "{sync:?} {fault:?} {times}: reported success with bytes missing");
                 assert_eq!(dirty.load(std::sync::atomic::Ordering::Relaxed), 0, "{sync:?} {fault:?}: not synced");
                 Ok(())
             }
@@ -352,16 +353,16 @@ mod tests {
     ];
 
     #[test]
-    fn every_code_of_every_operation_is_an_error_unless_it_passes() {
+    fn only_transient_write_and_sync_errors_are_retried() {
         for sync in [Sync::Direct, Sync::Buffered] {
             for code in CODES {
-                let passes = [libc::EINTR, libc::EAGAIN].contains(&code);
+                let is_transient = [libc::EINTR, libc::EAGAIN].contains(&code);
                 let faults = match sync {
                     Sync::Direct => vec![Fault::Write(-code)],
                     Sync::Buffered => vec![Fault::Write(-code), Fault::Sync(-code)],
                 };
                 for fault in faults {
-                    let expected = if passes { Ok(()) } else { Err(code) };
+                    let expected = if is_transient { Ok(()) } else { Err(code) };
                     assert_eq!(write(sync, fault, 1), expected, "{sync:?} {fault:?} once");
                     assert!(write(sync, fault, ALWAYS).is_err(), "{sync:?} {fault:?} always");
                 }
@@ -370,7 +371,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_write_of_any_length_goes_on() {
+    fn short_write_of_any_length_is_resumed() {
         for sync in [Sync::Direct, Sync::Buffered] {
             for bytes in (0..=BYTES as i32).step_by(509).chain([1, 4095, 4096, 4097, BYTES as i32 - 1]) {
                 for times in [1, 2, 5] {
@@ -382,12 +383,12 @@ mod tests {
     }
 
     #[test]
-    fn requests_that_the_kernel_does_not_take_are_offered_again_or_fail() {
+    fn failed_submission_is_retried_or_reported() {
         for sync in [Sync::Direct, Sync::Buffered] {
             for code in CODES {
-                let passes = [libc::EINTR, libc::EAGAIN, libc::EBUSY].contains(&code);
+                let is_transient = [libc::EINTR, libc::EAGAIN, libc::EBUSY].contains(&code);
                 // The first attempt's error is seen at the second.
-                let expected = if passes { Ok(()) } else { Err(code) };
+                let expected = if is_transient { Ok(()) } else { Err(code) };
                 assert_eq!(write(sync, Fault::Submit(code), 1), Ok(()), "{sync:?} {code} at once");
                 assert_eq!(write(sync, Fault::Submit(code), 3), expected, "{sync:?} {code} three times");
             }

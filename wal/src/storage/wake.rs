@@ -1,4 +1,4 @@
-//! A descriptor that becomes readable when there is news.
+//! A file descriptor that signals finished writes and jobs to a poller.
 
 use std::io;
 use std::os::fd::{AsFd, AsRawFd, BorrowedFd, OwnedFd, RawFd};
@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use rustix::event::{EventfdFlags, eventfd};
 
-/// An eventfd; clones are the same one.
+/// An eventfd, shared by its clones.
 #[derive(Clone, Debug)]
 pub(crate) struct Wake(Arc<OwnedFd>);
 

@@ -1,4 +1,4 @@
-//! The ways a group gets onto a file.
+//! A common interface to the two I/O engines that write groups.
 
 use std::fs::File;
 use std::io;
@@ -27,11 +27,11 @@ impl Sync {
     }
 }
 
-/// One way of writing. At most one write is under way.
+/// An I/O engine. At most one write is in flight.
 pub(crate) enum Writer {
-    /// The kernel does it; no thread of ours is on the way.
+    /// Asynchronous I/O without a thread handover.
     Uring(Box<Uring>),
-    /// A thread of ours does it.
+    /// Blocking I/O on a dedicated thread.
     Thread(LogThread),
 }
 
@@ -53,7 +53,7 @@ impl Writer {
         Ok(())
     }
 
-    /// Starts a write to `file`, which was opened for this writer's kind of sync.
+    /// Starts a write to `file`, which is open with the flags for this writer's sync method.
     pub(crate) fn write(&mut self, file: Arc<File>, write: SegmentWrite) {
         match self {
             Writer::Uring(uring) => uring.write(file, write),
@@ -108,9 +108,9 @@ mod tests {
 
     fn all_writers(sync: Sync) -> [Writer; 3] {
         let mut bare = Uring::new(sync, &[], Wake::new().unwrap()).unwrap();
-        bare.forget_files();
+        bare.disable_file_slots();
         [
-            // As where the kernel takes neither buffers nor files to register.
+            // Simulates a kernel that registers neither buffers nor files.
             Writer::Uring(Box::new(bare)),
             Writer::uring(sync, &[], Wake::new().unwrap()).unwrap(),
             Writer::thread(sync, Wake::new().unwrap()).unwrap(),
@@ -118,14 +118,14 @@ mod tests {
     }
 
     #[test]
-    fn every_writer_writes_its_range_and_hands_the_buffer_back() {
+    fn every_writer_writes_its_range_and_returns_the_buffer() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         for sync in SYNCS {
             for (number, mut writer) in all_writers(sync).into_iter().enumerate() {
                 zeros(&path, 4);
                 assert!(writer.written(Wait::Yes).is_none());
-                // More segments than places for registered files.
+                // More segments than registered-file slots.
                 for fill in 1..10 {
                     let buffer = write(&mut writer, open(&path, sync, true), fill).unwrap();
                     assert!(buffer.iter().all(|byte| *byte == fill), "{sync:?} {number}");
@@ -139,7 +139,7 @@ mod tests {
     }
 
     #[test]
-    fn every_writer_tells_of_a_write_that_fails() {
+    fn every_writer_reports_a_failed_write() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
         zeros(&path, 4);

@@ -1,15 +1,15 @@
-//! What the tests of the log share: a small writer with a memory of what it was told, and random numbers by seed.
+//! Test helpers: a log writer that tracks the expected records, and a seeded random number generator.
 #![allow(dead_code)] // each test file uses its part
 
 use seriatim_wal::{AppendError, Group, Log, Lsn, Options, Recovered, Stamp, Storage};
 
-/// A log and what must be in it.
+/// A log and its expected content.
 pub struct Writer {
     pub log: Log<Box<dyn Storage>>,
-    /// Every record taken, from record 1 on.
+    /// Every appended record, from LSN 1 on.
     pub taken: Vec<(u8, Vec<u8>)>,
     pub token: u64,
-    /// Groups that became durable in this writer's life.
+    /// Groups that this writer made durable.
     pub groups: u64,
 }
 
@@ -34,11 +34,11 @@ impl Writer {
         (writer, recovered)
     }
 
-    /// Opens, and checks that exactly `taken` came back behind the image.
+    /// Opens the log and checks that the records after the image match `taken`.
     pub fn reopen(storage: Box<dyn Storage>, options: Options, taken: &[(u8, Vec<u8>)]) -> Writer {
         let (mut writer, recovered) = Writer::open(storage, options);
         let covered = recovered.image.as_ref().map_or(0, |image| image.covers.0 as usize);
-        assert_eq!(records(&recovered), taken[covered..], "what was recovered behind record {covered}");
+        assert_eq!(records(&recovered), taken[covered..], "records recovered after record {covered}");
         assert_eq!(recovered.durable, Lsn(taken.len() as u64));
         writer.taken = taken.to_vec();
         writer
@@ -56,7 +56,7 @@ impl Writer {
         stamp(self.token, self.taken.len() as u64)
     }
 
-    /// Writes the open group and checks that the group handed back is what was taken.
+    /// Writes the open group and checks the durable group against the appended records.
     pub fn flush(&mut self) {
         let stamp = self.stamp();
         while self.log.open_len() > 0 || self.log.is_in_flight() {
@@ -66,7 +66,7 @@ impl Writer {
         assert_eq!(self.log.durable(), self.log.appended());
     }
 
-    /// Waits for what is in flight.
+    /// Waits for the group in flight.
     pub fn settle(&mut self) {
         let before = self.log.durable();
         if let Some(group) = self.log.wait().unwrap() {
@@ -127,7 +127,7 @@ impl Random {
     }
 }
 
-/// A seed: the one asked for, or another one each time. Printed, so that a failure can be repeated.
+/// `SERIATIM_SEED`, or a random seed. It is printed so that a failure can be reproduced.
 pub fn seed() -> u64 {
     let asked = std::env::var("SERIATIM_SEED").ok().map(|seed| seed.parse().expect("SERIATIM_SEED is a number"));
     let seed = asked.unwrap_or_else(|| {
