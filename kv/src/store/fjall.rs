@@ -14,6 +14,7 @@ use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 use seriatim_core::WritePointer;
 
 use super::{Durability, Page, PageLimits, Row, Store, StoreError, Version, Versions};
+use crate::error::BoxError;
 
 const KEYSPACE: &str = "seriatim_rows";
 const POINTER_BYTES: usize = 8;
@@ -49,6 +50,37 @@ impl FjallStore {
         let (database, rows) =
             open().map_err(|source: fjall::Error| StoreError::Refused { action: "open", source: source.into() })?;
         Ok(FjallStore { database, rows, durability, syncs: SharedSync::default(), pid: std::process::id() })
+    }
+
+    /// Opens the store of an embedded database, and calls `open_log`, whose lock decides which process owns the database.
+    ///
+    /// If the database `is_new`, both run in parallel, because fjall alone takes about 30 syncs to create its files.
+    /// Otherwise the store is not touched unless the log opens.
+    #[cfg(feature = "embedded")]
+    pub(crate) fn open_with_log<L>(
+        directory: &Path,
+        is_new: bool,
+        open_log: impl Fn() -> Result<L, BoxError>,
+    ) -> Result<(FjallStore, L), BoxError> {
+        let log = (!is_new).then(&open_log).transpose()?;
+        create_private(directory)?;
+        // Without this lock, two racing processes could get one half each and both fail. With it, the owner of the log
+        // waits until the other has closed the store. Errors are ignored: log and store have their own locks for safety.
+        let opening = std::fs::File::open(directory)?;
+        let _ = opening.lock();
+        let open_store = || FjallStore::open(directory, Durability::Sync);
+        let opened = std::thread::scope(|scope| {
+            if let Some(log) = log {
+                return Ok((open_store()?, log));
+            }
+            let store = std::thread::Builder::new().spawn_scoped(scope, open_store)?;
+            let log = open_log();
+            let store = store.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
+            log.and_then(|log| Ok((store?, log)))
+        });
+        // Explicitly, since a child that was forked meanwhile shares the lock.
+        let _ = opening.unlock();
+        opened
     }
 
     /// A forked child would read a stale copy of the memtable and write into its parent's journal.
@@ -174,7 +206,7 @@ impl Store for FjallStore {
     }
 }
 
-fn doubtful<E: Into<crate::error::BoxError>>(action: &'static str) -> impl FnOnce(E) -> StoreError {
+fn doubtful<E: Into<BoxError>>(action: &'static str) -> impl FnOnce(E) -> StoreError {
     move |source| StoreError::Doubtful { action, source: source.into() }
 }
 

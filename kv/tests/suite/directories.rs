@@ -1,4 +1,4 @@
-//! Permissions and size of the directories that this crate creates.
+//! Permissions, size and locking of the directories that this crate creates.
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::{MetadataExt, PermissionsExt};
@@ -32,4 +32,16 @@ fn small_database_stays_below_5_mb_over_restarts() {
         }
         assert!(bytes <= 5_000_000, "run {run}: {bytes} bytes allocated");
     }
+}
+
+#[test]
+fn exactly_one_of_racing_creators_opens_the_database() {
+    let root = tempfile::tempdir().unwrap();
+    let start = std::sync::Barrier::new(3);
+    let open = || {
+        start.wait();
+        Db::open(&root)
+    };
+    let opened = std::thread::scope(|scope| [(); 3].map(|()| scope.spawn(open)).map(|thread| thread.join().unwrap()));
+    assert_eq!(opened.iter().flatten().count(), 1);
 }
