@@ -42,6 +42,7 @@ impl FjallStore {
     pub fn open(directory: impl AsRef<Path>, durability: Durability) -> Result<FjallStore, StoreError> {
         let open = || {
             create_private(directory.as_ref())?;
+            discard_unfinished(directory.as_ref())?;
             let database = Database::builder(&directory).open()?;
             sync_parents(directory.as_ref())?;
             let rows = database.keyspace(KEYSPACE, KeyspaceCreateOptions::default)?;
@@ -96,6 +97,31 @@ impl FjallStore {
 /// Creates a directory and its missing parents with mode 0700. Existing directories keep their mode.
 pub(crate) fn create_private(directory: &Path) -> std::io::Result<()> {
     std::fs::DirBuilder::new().recursive(true).mode(0o700).create(directory)
+}
+
+/// Removes the files of a creation that a crash or a full disk interrupted, which fjall would refuse forever.
+///
+/// fjall creates its journal, then its version marker, then the first keyspace. With neither of the last two there is no data.
+fn discard_unfinished(directory: &Path) -> std::io::Result<()> {
+    use std::io::ErrorKind::NotFound;
+    let is_unfinished = || {
+        directory.join("version").metadata().map_or_else(|error| error.kind() == NotFound, |marker| marker.len() == 0)
+            && directory.join("keyspaces").read_dir().is_ok_and(|mut keyspaces| keyspaces.next().is_none())
+    };
+    // The second check holds fjall's lock: another process may have been creating the store.
+    if is_unfinished()
+        && let Ok(lock) = std::fs::File::open(directory.join("lock"))
+        && lock.try_lock().is_ok()
+    {
+        if is_unfinished() {
+            for name in ["version", "0.jnl"] {
+                // fjall reports a file that remains.
+                let _ = std::fs::remove_file(directory.join(name));
+            }
+        }
+        lock.unlock()?;
+    }
+    Ok(())
 }
 
 /// Makes the names of a directory and its parents durable; fjall syncs only what is inside it.

@@ -45,3 +45,16 @@ fn exactly_one_of_racing_creators_opens_the_database() {
     let opened = std::thread::scope(|scope| [(); 3].map(|()| scope.spawn(open)).map(|thread| thread.join().unwrap()));
     assert_eq!(opened.iter().flatten().count(), 1);
 }
+
+#[test]
+fn only_an_unfinished_store_is_created_again() {
+    for files in [&["lock", "0.jnl"][..], &["lock", "0.jnl", "version"]] {
+        let root = tempfile::tempdir().unwrap();
+        fs::create_dir(root.path().join("keyspaces")).unwrap();
+        files.iter().for_each(|name| fs::write(root.path().join(name), "").unwrap());
+        drop(FjallStore::open(&root, Durability::Sync).unwrap());
+        // Now it has keyspaces, so a missing marker is damage.
+        fs::remove_file(root.path().join("version")).unwrap();
+        assert!(FjallStore::open(&root, Durability::Sync).is_err());
+    }
+}
