@@ -66,6 +66,7 @@ macro_rules! suite {
                 wrong_sequencer_id_is_refused
                 closing_group_is_written_once
                 restarts_do_not_waste_disk_space
+                write_survives_the_exit_of_its_submitting_thread
                 wake_fd_signals_writes_and_jobs
                 random_steps_match_a_plain_list
             );
@@ -394,6 +395,19 @@ fn restarts_do_not_waste_disk_space(medium: &impl Medium) {
     storage.lock().unwrap();
     let bytes: u64 = storage.list().unwrap().files.iter().map(|(_, bytes)| bytes).sum();
     assert!(bytes <= 20 * 3 * 4096 + 3 * (64 << 10), "{bytes} bytes");
+}
+
+/// In an embedded sequencer, any thread may submit a group and leave it to another.
+fn write_survives_the_exit_of_its_submitting_thread(medium: &impl Medium) {
+    let (mut writer, _) = Writer::open(medium.storage(), small());
+    for number in 0..20 {
+        writer.append(1, &payload(number, 100)).unwrap();
+        let stamp = writer.stamp();
+        std::thread::scope(|scope| scope.spawn(|| writer.log.submit(&stamp)).join()).unwrap().unwrap();
+        writer.flush();
+    }
+    drop(writer.log);
+    Writer::reopen(medium.storage(), small(), &writer.taken);
 }
 
 fn wake_fd_signals_writes_and_jobs(medium: &impl Medium) {
