@@ -9,9 +9,10 @@
 //! ```
 
 use std::fmt;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 
+use arc_swap::ArcSwap;
 use seriatim_files::text::BOM;
 use seriatim_wire::Role;
 use sha2::{Digest, Sha256};
@@ -148,7 +149,7 @@ pub struct Authenticator(Arc<Watched>);
 
 #[derive(Debug)]
 struct Watched {
-    tokens: Mutex<Tokens>,
+    tokens: ArcSwap<Tokens>,
     /// Grows with every replacement.
     version: AtomicU64,
 }
@@ -168,14 +169,16 @@ impl Pass {
 impl Authenticator {
     /// A gate for these tokens.
     pub fn new(tokens: Tokens) -> Authenticator {
-        Authenticator(Arc::new(Watched { tokens: Mutex::new(tokens), version: AtomicU64::new(0) }))
+        Authenticator(Arc::new(Watched { tokens: ArcSwap::from_pointee(tokens), version: AtomicU64::new(0) }))
     }
 
     /// Takes these tokens from now on. Who came in by one that is not among them goes within a moment; who came in by one
     /// that has another role now has that.
     pub fn replace(&self, tokens: Tokens) {
-        *self.0.tokens.lock().unwrap_or_else(PoisonError::into_inner) = tokens;
-        // Release, paired with the acquire in `version`: who sees it sees the tokens, for they are behind a lock.
+        self.0.tokens.store(Arc::new(tokens));
+        // Release, paired with the acquire in `version`: a reader of the new version also loads the new tokens. A
+        // reader that admits a connection on the old tokens has not seen the new version yet, so it checks the
+        // connection again.
         self.0.version.fetch_add(1, Ordering::Release);
     }
 
@@ -190,8 +193,7 @@ impl Authenticator {
     /// What a pass is worth now. One without a token is of this process itself.
     pub(crate) fn admit_again(&self, pass: Pass) -> Option<Pass> {
         let Some(token) = pass.token else { return Some(pass) };
-        let tokens = self.0.tokens.lock().unwrap_or_else(PoisonError::into_inner);
-        Some(Pass { role: tokens.role(token)?, ..pass })
+        Some(Pass { role: self.0.tokens.load().role(token)?, ..pass })
     }
 }
 
@@ -236,5 +238,18 @@ mod tests {
         assert!(line.ends_with(" ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"), "{line}");
         let shown = format!("{:?}", Authenticator::new(Tokens::parse(&line).unwrap()));
         assert!(shown.contains("TokenHash(…)") && !shown.contains("ba78"), "{shown}");
+    }
+
+    #[test]
+    fn reload_through_a_clone_changes_roles() {
+        fn has_auto_traits(_: &(impl Send + Sync + Unpin + std::panic::UnwindSafe + std::panic::RefUnwindSafe)) {}
+        let tokens = |role| Tokens::parse(&Tokens::line(role, "orders", "one")).unwrap();
+        let authenticator = Authenticator::new(tokens(Role::Admin));
+        has_auto_traits(&authenticator);
+        let (pass, before) = (authenticator.admit(b"one").unwrap(), authenticator.version());
+        let clone = authenticator.clone();
+        std::thread::spawn(move || clone.replace(tokens(Role::Client))).join().unwrap();
+        assert_ne!(authenticator.version(), before);
+        assert_eq!(authenticator.admit_again(pass).unwrap().role, Role::Client);
     }
 }

@@ -5,10 +5,12 @@
 
 use std::fmt;
 use std::io::{self, Read, Write};
+use std::panic::AssertUnwindSafe;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Instant;
 
+use arc_swap::ArcSwap;
 use mio::net::TcpStream;
 use rustls::pki_types::{CertificateDer, pem};
 use rustls::server::NoServerSessionStorage;
@@ -25,7 +27,8 @@ use crate::monitoring::rejections::{Rejection, RejectionCounts, Rejections};
 /// again.
 #[derive(Clone)]
 pub struct Identity {
-    config: Arc<Mutex<Arc<ServerConfig>>>,
+    /// Replaced whole, so a panic cannot leave it half updated.
+    config: Arc<AssertUnwindSafe<ArcSwap<ServerConfig>>>,
     /// When the certificate expires, in s since the Unix epoch.
     until_s: Arc<Count>,
     failures: Arc<Failures>,
@@ -72,7 +75,8 @@ impl Identity {
     pub fn read(certificate: &Path, key: &Path) -> Result<Identity, IdentityError> {
         let (config, until_s) = config(certificate, key)?;
         let failures = Arc::new(Failures { since: Instant::now(), rejections: Mutex::default() });
-        let identity = Identity { config: Arc::new(Mutex::new(config)), until_s: Arc::default(), failures };
+        let config = Arc::new(AssertUnwindSafe(ArcSwap::new(config)));
+        let identity = Identity { config, until_s: Arc::default(), failures };
         identity.until_s.set(until_s);
         Ok(identity)
     }
@@ -83,7 +87,7 @@ impl Identity {
     /// As [`Identity::read`]; what there was stays.
     pub fn read_again(&self, certificate: &Path, key: &Path) -> Result<(), IdentityError> {
         let (config, until_s) = config(certificate, key)?;
-        *self.config.lock().unwrap_or_else(PoisonError::into_inner) = config;
+        self.config.store(config);
         self.until_s.set(until_s);
         Ok(())
     }
@@ -98,8 +102,7 @@ impl Identity {
     }
 
     pub(crate) fn accept(&self, socket: TcpStream) -> io::Result<TlsStream> {
-        let config = self.config.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        let session = ServerConnection::new(config).map_err(io::Error::other)?;
+        let session = ServerConnection::new(self.config.load_full()).map_err(io::Error::other)?;
         Ok(TlsStream { socket, session, held: 0, failures: self.failures.clone() })
     }
 }
@@ -205,5 +208,48 @@ impl TlsStream {
         self.session.send_close_notify();
         // A peer that takes nothing any more learns it from the socket.
         let _ = self.flush();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::panic::{RefUnwindSafe, UnwindSafe};
+
+    use rustls::ClientConnection;
+    use seriatim_files::tls::client_config;
+
+    use super::*;
+
+    fn file(name: &str) -> PathBuf {
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("../cli/tests/certificates").join(name)
+    }
+
+    /// Whether a client that trusts only `certificate` completes a handshake.
+    fn presents(identity: &Identity, certificate: &str) -> bool {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut socket = std::net::TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let mut server = identity.accept(TcpStream::from_std(listener.accept().unwrap().0)).unwrap();
+        // The socket blocks, so this read runs the handshake and returns when the client closes.
+        let server = std::thread::spawn(move || drop(server.read(&mut [0])));
+        let config = client_config(read_file(&file(certificate), certificates).unwrap()).unwrap();
+        let mut client = ClientConnection::new(Arc::new(config), "localhost".try_into().unwrap()).unwrap();
+        let is_trusted = client.complete_io(&mut socket).is_ok();
+        drop(socket);
+        server.join().unwrap();
+        is_trusted
+    }
+
+    #[test]
+    fn reload_reaches_clones_and_failed_reload_changes_nothing() {
+        fn has_auto_traits(_: &(impl Send + Sync + Unpin + UnwindSafe + RefUnwindSafe)) {}
+        let identity = Identity::read(&file("first.pem"), &file("key.pem")).unwrap();
+        has_auto_traits(&identity);
+        let clone = identity.clone();
+        let presented = || ["first.pem", "second.pem"].map(|name| presents(&clone, name));
+        assert_eq!(presented(), [true, false]);
+        identity.read_again(&file("second.pem"), &file("key.pem")).unwrap();
+        assert_eq!(presented(), [false, true]);
+        identity.read_again(&file("first.pem"), &file("missing.pem")).unwrap_err();
+        assert_eq!(presented(), [false, true]);
     }
 }
