@@ -102,7 +102,8 @@ impl Collector for Told {
             ("log_segments", "Segments of the log in use", counts.log_segments.get()),
             ("log_shortage", "1 while no further segment of the log can be made, else 0", counts.log_shortage.get()),
             ("leads", "1 while this server decides, 0 while it follows another member", counts.leads.get()),
-            ("token", "Token of the cluster's epoch, 0 for a single server", counts.token.get()),
+            ("term", "Current Raft term, 0 for a standalone server", counts.token.get()),
+            ("token", "Deprecated name of seriatim_term", counts.token.get()),
             ("voters", "Members of the cluster that vote", counts.voters.get()),
             ("voters_heard", "Voters heard in the last two seconds, this one included", counts.voters_heard.get()),
         ] {
@@ -219,6 +220,8 @@ pub(super) fn plain(page: &str) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::*;
+
     #[test]
     fn the_older_text_announces_what_its_samples_are_called() {
         let page = "# HELP a_s Some of it.\n# TYPE a_s counter\n# UNIT a_s s\na_s_total 5\n# HELP b B.\n# TYPE b info\n\
@@ -226,5 +229,17 @@ mod tests {
         let plain = "# HELP a_s_total Some of it.\n# TYPE a_s_total counter\na_s_total 5\n# HELP b_info B.\n\
                      # TYPE b_info gauge\nb_info{v=\"1\"} 1\n# HELP c C.\n# TYPE c gauge\nc 2\n";
         assert_eq!(super::plain(page), plain);
+    }
+
+    #[test]
+    fn term_is_exported_under_both_names() {
+        let counts = Arc::new(Counts::default());
+        counts.token.set(7);
+        let metrics = Told { counts, rejections: Arc::default(), dropped_log_lines: || 0, started_s: 0 };
+        let mut registry = Registry::with_prefix("seriatim");
+        registry.register_collector(Box::new(metrics));
+        let mut page = String::new();
+        prometheus_client::encoding::text::encode(&mut page, &registry).unwrap();
+        assert!(page.contains("\nseriatim_term 7\n") && page.contains("\nseriatim_token 7\n"), "{page}");
     }
 }

@@ -95,6 +95,7 @@ fn cluster(members: &Members, counts: &Counts) -> Value {
         "me": members.me,
         "me_str": members.me.to_string(),
         "leads": counts.leads.get() == 1,
+        "term": members.token,
         "token": members.token,
         "voters": counts.voters.get(),
         "voters_heard": counts.voters_heard.get(),
