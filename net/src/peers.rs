@@ -13,9 +13,11 @@
 //! event there is, so a later one makes a new edge; and where it stops at somebody's share, it wakes itself.
 
 mod channel;
+mod fault;
 mod frame;
 mod handshake;
 mod incoming;
+mod options;
 mod outbox;
 mod outgoing;
 mod resolver;
@@ -29,14 +31,16 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use mio::net::{TcpListener, TcpStream};
+use mio::net::TcpListener;
 use mio::{Events, Interest, Poll, Token, Waker};
 
-use channel::{Channel, Socket};
+use channel::Channel;
+pub use fault::{PeerFault, PeerRefusal};
 use handshake::Place;
 pub(crate) use handshake::random;
-pub use handshake::{PeerRefusal, PeerSecret};
+pub use handshake::{MemberId, PeerSecret};
 use incoming::{Caller, CallerFault, Stranger};
+pub use options::PeerOptions;
 use outgoing::Link;
 use resolver::Names;
 #[cfg(feature = "tls")]
@@ -52,9 +56,6 @@ const EVENTS: usize = 128;
 const STRANGERS_MAX: usize = 64;
 /// Members that are listened to: more than any cluster has, with those that come and go.
 const CALLERS_MAX: usize = 64;
-
-/// Names a member of a cluster: drawn at random when its data directory was made. Never 0.
-pub type MemberId = u64;
 
 /// Messages between members: any may be lost, come twice or late; none is changed on its way.
 pub trait Peers: Send {
@@ -77,80 +78,6 @@ pub trait Peers: Send {
     /// Whether every other member is known to read commits that are logged in slices. Until then large commits are logged whole.
     fn all_read_slices(&self) -> bool {
         false
-    }
-}
-
-/// How members are let in.
-#[derive(Clone, Debug, Default)]
-pub struct PeerOptions {
-    /// What all members know and nobody else. Without it whoever reaches the port can be a member. It is proven and not
-    /// said; but without TLS who sits on the line can read the messages, and change them.
-    pub secret: Option<PeerSecret>,
-    /// What connections are encrypted with, if they are. All members have to agree on that.
-    #[cfg(feature = "tls")]
-    pub tls: Option<PeerTls>,
-}
-
-impl PeerOptions {
-    /// False if anybody who reaches the port could be a member: it may listen on loopback and nowhere else.
-    pub fn is_guarded(&self) -> bool {
-        self.secret.is_some()
-    }
-
-    fn accepted(&self, socket: TcpStream) -> io::Result<Socket> {
-        #[cfg(feature = "tls")]
-        if let Some(tls) = &self.tls {
-            return tls.accepted(socket);
-        }
-        Ok(Socket::Plain(socket))
-    }
-
-    #[cfg_attr(not(feature = "tls"), expect(unused_variables, reason = "only a certificate names a host"))]
-    fn dialled(&self, socket: TcpStream, address: &str) -> io::Result<Socket> {
-        #[cfg(feature = "tls")]
-        if let Some(tls) = &self.tls {
-            return tls.dialled(socket, address);
-        }
-        Ok(Socket::Plain(socket))
-    }
-}
-
-/// Why there is no connection to a member.
-#[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum PeerFault {
-    /// Its host has no address, or nobody knows it.
-    #[error("its host has no address")]
-    Unresolved,
-    /// It cannot be reached, or the connection has ended.
-    #[error("{0}")]
-    Broken(io::ErrorKind),
-    /// Its certificate is not to be trusted, or it speaks no TLS.
-    #[cfg(feature = "tls")]
-    #[error("TLS: {0}")]
-    Tls(String),
-    /// Whoever answers there is no member, or does not know the secret.
-    #[error("who answers there is no member of this cluster")]
-    Foreign,
-    /// It speaks other versions.
-    #[error("it speaks versions {first} to {last}")]
-    Version {
-        /// From this one
-        first: u16,
-        /// to this one.
-        last: u16,
-    },
-    /// It does not listen to this member.
-    #[error("it refuses: {0}")]
-    Refused(PeerRefusal),
-}
-
-impl From<io::Error> for PeerFault {
-    fn from(error: io::Error) -> PeerFault {
-        #[cfg(feature = "tls")]
-        if let Some(cause) = seriatim_files::tls::explain_io(&error) {
-            return PeerFault::Tls(cause);
-        }
-        PeerFault::Broken(error.kind())
     }
 }
 

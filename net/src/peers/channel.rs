@@ -9,8 +9,6 @@ use rustix::net::sockopt;
 use socket2::SockRef;
 
 #[cfg(feature = "tls")]
-use super::tls::DialledTls;
-#[cfg(feature = "tls")]
 use crate::transport::tls::TlsStream;
 
 /// What was sent may go unacknowledged for so long, and a silent member is asked so long whether it is there: 2 s.
@@ -119,7 +117,7 @@ pub(super) enum Socket {
     #[cfg(feature = "tls")]
     Accepted(Box<TlsStream>),
     #[cfg(feature = "tls")]
-    Dialled(Box<DialledTls>),
+    Dialled(Box<rustls::StreamOwned<rustls::ClientConnection, TcpStream>>),
 }
 
 impl Read for Socket {

@@ -19,7 +19,7 @@ use std::sync::Arc;
 use hmac::{Hmac, KeyInit, Mac};
 use sha2::Sha256;
 
-use super::{MemberId, PeerFault};
+use super::fault::{PeerFault, PeerRefusal};
 
 const CALLS: [u8; 4] = *b"SRTP";
 const ANSWERS: [u8; 4] = *b"SRTC";
@@ -77,35 +77,8 @@ impl fmt::Debug for PeerSecret {
     }
 }
 
-/// Why a member does not listen to another one.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum PeerRefusal {
-    /// The caller does not know the secret, or has one where there is none.
-    #[error("the secrets are not the same")]
-    Secret,
-    /// The called one has not yet learnt which store it belongs to.
-    #[error("it does not know its store yet")]
-    Unready,
-    /// They belong to different stores.
-    #[error("it belongs to another store")]
-    Store,
-    /// Somebody else lives at that address, or both have one name.
-    #[error("it is another member")]
-    Member,
-    /// It listens to as many members as it can.
-    #[error("too many members call it")]
-    Crowded,
-}
-
-impl PeerRefusal {
-    const ALL: [PeerRefusal; 5] =
-        [PeerRefusal::Secret, PeerRefusal::Unready, PeerRefusal::Store, PeerRefusal::Member, PeerRefusal::Crowded];
-
-    /// Its byte on the wire: 1, 2, … in the order of [`PeerRefusal::ALL`].
-    fn code(self) -> u8 {
-        self as u8 + 1
-    }
-}
+/// ID of a cluster member, chosen at random when its data directory was created. Never 0.
+pub type MemberId = u64;
 
 /// Which store a member belongs to, and its name there.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

@@ -6,10 +6,10 @@ use std::time::{Duration, Instant};
 use seriatim_wire::FrameBuffer;
 
 use super::channel::Channel;
+use super::fault::{PeerFault, PeerRefusal};
 use super::frame::{self, BrokenFrame, Frame, Kind};
-use super::handshake::{self, HELLO_BYTES, Hello, PROOF_BYTES, Place};
+use super::handshake::{self, HELLO_BYTES, Hello, MemberId, PROOF_BYTES, PeerSecret, Place};
 use super::outbox::MESSAGE_BYTES_MAX;
-use super::{MemberId, PeerFault, PeerRefusal, PeerSecret};
 
 /// How long a hello may take: 5 s.
 const HELLO_MAX: Duration = Duration::from_secs(5);

@@ -8,9 +8,10 @@ use mio::net::TcpStream;
 use mio::{Registry, Token};
 
 use super::channel::Channel;
-use super::handshake::{self, CHALLENGE_BYTES, Hello, Place, VERDICT_BYTES};
+use super::fault::{PeerFault, PeerRefusal};
+use super::handshake::{self, CHALLENGE_BYTES, Hello, MemberId, PeerSecret, Place, VERDICT_BYTES};
+use super::options::PeerOptions;
 use super::outbox::Outbox;
-use super::{MemberId, PeerFault, PeerOptions, PeerRefusal, PeerSecret};
 
 /// How long it rests before it dials again: at first 20 ms, then twice as long each time,
 const PAUSE_MIN: Duration = Duration::from_millis(20);

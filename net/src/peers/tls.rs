@@ -14,9 +14,6 @@ use seriatim_files::tls::{certificates, client_config};
 use super::channel::Socket;
 use crate::transport::tls::{Identity, IdentityError, read_file};
 
-/// The caller's side.
-pub(super) type DialledTls = StreamOwned<ClientConnection, TcpStream>;
-
 /// What members encrypt their connections with.
 #[derive(Clone)]
 pub struct PeerTls {
