@@ -58,6 +58,7 @@ use crate::two_phase::{Prepared, Tail, Term};
 use disk::CLOSE_AFTER;
 use election::Election;
 use handover::{Handover, UNLESS_STALLED};
+use injected_bugs::After;
 use lease::Lease;
 use message::Said;
 use persistent_state::{Ballot, Section, put_entry};
@@ -217,9 +218,7 @@ impl<S: Storage> Raft<S> {
         let written_commit = memory.ballot.commit;
         let mut entries = memory.entries;
         entries.hard = hard;
-        if options.plant == Some(RaftBug::LastEntryForgotten) {
-            entries.forget_last();
-        }
+        injected_bugs::tamper_with_entries(options, &mut entries);
         entries.conf = section.members.conf_state();
         let config = Config {
             id,
@@ -272,7 +271,7 @@ impl<S: Storage> Raft<S> {
             heard: Vec::new(),
             lease: Lease::default(),
             // What was promised before the start is not known any more.
-            promised_until: if options.plant == Some(RaftBug::NoPromiseAfterStart) { now } else { now + PROMISE },
+            promised_until: now + PROMISE,
             ballot,
             written_commit,
             seen: (0, StateRole::Follower),
@@ -295,11 +294,8 @@ impl<S: Storage> Raft<S> {
             // behind it others may have come, and the core stands for nothing before it knows.
             member.promised_until = now;
         }
+        member.inject_bug(After::Start);
         Ok(member)
-    }
-
-    fn is_planted(&self, plant: RaftBug) -> bool {
-        self.options.plant == Some(plant)
     }
 
     /// Its name.
@@ -339,9 +335,7 @@ impl<S: Storage> Raft<S> {
     pub fn standing(&self) -> Standing {
         let core = &self.core.raft;
         match core.state {
-            StateRole::Leader if self.served_term == core.term || self.is_planted(RaftBug::ServeWhenChosen) => {
-                Standing::Leads(Term(core.term))
-            }
+            StateRole::Leader if self.served_term == core.term => Standing::Leads(Term(core.term)),
             StateRole::Leader => Standing::Elected,
             _ => Standing::Follows(Some(core.leader_id).filter(|id| *id != raft::INVALID_ID)),
         }
@@ -449,7 +443,7 @@ impl<S: Storage> Raft<S> {
 
     /// Notes what became of epoch and role.
     fn look(&mut self) {
-        let core = &mut self.core.raft;
+        let core = &self.core.raft;
         let seen = (core.term, core.state);
         if seen != self.seen {
             self.election_ticks = self.rng.usize(ELECTION_TICKS..ELECTION_TICKS_MAX);
@@ -461,6 +455,7 @@ impl<S: Storage> Raft<S> {
             }
             if seen.1 == StateRole::Leader {
                 self.lease.begin();
+                self.inject_bug(After::Election);
                 tracing::info!("member {} was chosen to lead, token {}", self.id, seen.0);
             } else if self.seen.1 == StateRole::Leader {
                 self.lease.end();
@@ -469,16 +464,12 @@ impl<S: Storage> Raft<S> {
             self.seen = seen;
         }
         // The core has drawn its own, by dice that no seed knows.
-        core.set_randomized_election_timeout(self.election_ticks);
+        self.core.raft.set_randomized_election_timeout(self.election_ticks);
     }
 
     /// Whether nobody else can lead at this moment: what was asked for before `now` may be answered from here.
     pub fn holds_lease(&self, now: Duration) -> bool {
         // Who votes alone has nobody to ask.
-        let now = match self.options.plant {
-            Some(RaftBug::LeaseTooLong) => now.saturating_sub(PROMISE),
-            _ => now,
-        };
         self.core.raft.state == StateRole::Leader && (self.voters == [self.id] || self.lease.holds(now))
     }
 
@@ -566,20 +557,17 @@ impl<S: Storage> Raft<S> {
             work.messages = others;
             self.post(heard, now);
         }
-        if self.is_planted(RaftBug::AnswerBeforeSync) {
-            let early = std::mem::take(&mut work.messages);
-            self.post(early, now);
-        }
         self.core.advance_append_async(ready);
         self.works.push_back(work);
         self.deliveries.extend(committed.into_iter().map(Delivery::Entry));
+        self.inject_bug(After::Ready);
         true
     }
 
     fn ballot_now(&self) -> Ballot {
         let core = &self.core.raft;
-        let vote = if self.is_planted(RaftBug::VoteForgotten) { 0 } else { core.vote };
-        Ballot { member: self.id, term: core.term, vote, commit: core.raft_log.committed }
+        let ballot = Ballot { member: self.id, term: core.term, vote: core.vote, commit: core.raft_log.committed };
+        injected_bugs::tamper_with_ballot(self.options, ballot)
     }
 
     fn post(&mut self, messages: Vec<Message>, now: Duration) {

@@ -6,7 +6,7 @@ use raft::StateRole;
 use raft::eraftpb::Entry;
 use seriatim_wal::Storage;
 
-use super::injected_bugs::RaftBug;
+use super::injected_bugs::After;
 use super::members::{Change, Member, MemberId, Members};
 use super::persistent_state::KIND_VOTE;
 use super::{Raft, Standing};
@@ -128,11 +128,10 @@ impl<S: Storage> Raft<S> {
     }
 
     pub(super) fn transfer(&mut self, to: MemberId, is_optional: bool) {
-        if !self.is_planted(RaftBug::LeaseKeptOnTransfer) {
-            self.lease.end();
-        }
+        self.lease.end();
         self.handover.is_optional = is_optional;
         self.core.transfer_leader(to);
+        self.inject_bug(After::Transfer);
     }
 
     pub(super) fn change_members(&mut self, entry: &Entry) {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use seriatim_wal::{AppendError, GroupHeader, Lsn, Poisoned, Stamp, Storage, SubmitError};
 
-use super::injected_bugs::RaftBug;
+use super::injected_bugs::After;
 use super::persistent_state::Memory;
 use super::{Delivery, Raft, Saving, Write, is_group};
 
@@ -41,16 +41,13 @@ impl<S: Storage> Raft<S> {
                     Err(_) => break,
                 },
                 Write::State(index, _) if self.installed >= *index => {}
-                Write::State(index, _) if self.is_planted(RaftBug::StateNotSaved) => {
-                    let index = *index;
-                    self.install(index, self.log.durable());
-                }
                 Write::State(..) => {
                     self.save_state();
                     break;
                 }
             }
             self.writes.pop_front();
+            self.inject_bug(After::Write);
             any = true;
         }
         if self.log.open_len() > 0 && !self.log.is_in_flight() {
@@ -123,7 +120,7 @@ impl<S: Storage> Raft<S> {
     }
 
     /// The state of another member is on disk: the caller takes it over in its turn.
-    fn install(&mut self, index: u64, covers: Lsn) {
+    pub(super) fn install(&mut self, index: u64, covers: Lsn) {
         let Some(Write::State(_, state)) = self.writes.front() else { return };
         self.installed = index;
         let state = state.clone();

@@ -1,30 +1,125 @@
-//! Planted bugs, so that a simulation can show that it would find them. A member that ships has none.
+//! Injected bugs, with which tests and the simulator show that they would detect such bugs.
+//!
+//! The Raft code calls the hooks in this file and names no bug. Each hook does nothing unless [`RaftOptions::plant`] is
+//! set.
 
-/// What a member does wrong on purpose.
+use raft::eraftpb::MessageType::{MsgRequestPreVote, MsgRequestVote};
+use seriatim_wal::Storage;
+
+use super::entries::Entries;
+use super::lease::PROMISE;
+use super::members::MemberId;
+use super::message::Said;
+use super::persistent_state::Ballot;
+use super::{ELECTION_TICKS_MAX, Raft, RaftOptions, Write};
+
+/// A deliberate bug of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum RaftBug {
-    /// It says that it has a group, or has voted, before that is on its disk.
+    /// Acknowledges a group, or grants a vote, before that is on disk.
     AnswerBeforeSync,
-    /// It does not write down for whom it voted.
+    /// Does not persist its vote.
     VoteForgotten,
-    /// It serves as soon as it is chosen, whether or not it has published what was agreed before.
+    /// Serves as soon as it is elected, before it has published the entries of earlier terms.
     ServeWhenChosen,
-    /// It helps others to the lead at once after a start, whatever it had promised.
+    /// Votes right after a restart, ignoring promises made before it.
     NoPromiseAfterStart,
-    /// It helps others to the lead though it has promised not to.
+    /// Votes for another candidate in spite of its promise to the leader.
     PromiseBroken,
-    /// It relies on promises for longer than they hold.
+    /// Relies on promises after they have expired.
     LeaseTooLong,
-    /// Its lease runs from the moment at which it hears an answer.
+    /// Starts its lease when a heartbeat is answered instead of when it is sent.
     LeaseFromAnswer,
-    /// It keeps its lease when it hands the lead over.
+    /// Keeps its lease during a leadership transfer.
     LeaseKeptOnTransfer,
-    /// One answer is enough for its lease, however many members there are.
+    /// Renews its lease on a single answer, whatever the size of the cluster.
     LeaseByOne,
-    /// It takes what another member sends as its state and does not wait until it is on disk.
+    /// Installs the leader's image without saving it.
     StateNotSaved,
-    /// After a start it has forgotten the last entry that it had said to have.
+    /// Loses its last acknowledged entry in a restart.
     LastEntryForgotten,
-    /// It counts learners when it looks for a majority for its lease.
+    /// Counts learners towards the majority for its lease.
     LearnersCount,
+}
+
+/// The step that a member has just completed correctly.
+pub(super) enum After {
+    Start,
+    /// It became the leader.
+    Election,
+    /// It queued the writes and messages of a `Ready`.
+    Ready,
+    /// It took one write off the queue.
+    Write,
+    /// It started a leadership transfer.
+    Transfer,
+}
+
+/// Hook for the entries recovered from the log.
+pub(super) fn tamper_with_entries(options: RaftOptions, entries: &mut Entries) {
+    if options.plant == Some(RaftBug::LastEntryForgotten) {
+        entries.forget_last();
+    }
+}
+
+/// Hook for the ballot that is about to be persisted.
+pub(super) fn tamper_with_ballot(options: RaftOptions, ballot: Ballot) -> Ballot {
+    if options.plant == Some(RaftBug::VoteForgotten) { Ballot { vote: 0, ..ballot } } else { ballot }
+}
+
+impl<S: Storage> Raft<S> {
+    /// Hook that corrupts the state after a correct step.
+    #[inline]
+    pub(super) fn inject_bug(&mut self, after: After) {
+        let Some(bug) = self.options.plant else { return };
+        match (bug, after) {
+            (RaftBug::NoPromiseAfterStart, After::Start) => self.promised_until = self.now,
+            (RaftBug::ServeWhenChosen, After::Election) => self.served_term = self.core.raft.term,
+            (RaftBug::LeaseTooLong, After::Election) => self.lease.length += PROMISE,
+            (RaftBug::LeaseKeptOnTransfer, After::Transfer) => self.lease.is_over = false,
+            (RaftBug::AnswerBeforeSync, After::Ready) => {
+                let early = self.works.back_mut().map(|work| std::mem::take(&mut work.messages));
+                self.post(early.unwrap_or_default(), self.now);
+            }
+            // An image is always queued behind vote records, so it reaches the front after a write.
+            (RaftBug::StateNotSaved, After::Write) => {
+                if let Some(&Write::State(index, _)) = self.writes.front()
+                    && self.installed < index
+                {
+                    self.install(index, self.log.durable());
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// Hook for a received message. Returns the message unless the bug has handled it.
+    pub(super) fn tamper_with_message(&mut self, from: MemberId, said: Said) -> Option<Said> {
+        let Some(bug) = self.options.plant else { return Some(said) };
+        let current = self.core.raft.term;
+        match (bug, said) {
+            (RaftBug::LeaseByOne, Said::Heard { term, round }) if term == current => {
+                self.lease.answered(from, round, &[self.id], self.id);
+            }
+            (RaftBug::LearnersCount, Said::Heard { term, round }) if term == current => {
+                let all: Vec<_> = self.members.iter().map(|member| member.id).collect();
+                self.lease.answered(from, round, &all, self.id);
+            }
+            (RaftBug::LeaseFromAnswer, Said::Heard { term, round }) if term == current => {
+                self.lease.sent_at(round, self.now);
+                self.lease.answered(from, round, &self.voters, self.id);
+            }
+            (RaftBug::PromiseBroken, Said::Core { message, round })
+                if matches!(message.msg_type, MsgRequestVote | MsgRequestPreVote)
+                    && (message.from, message.to) == (from, self.id) =>
+            {
+                self.core.raft.election_elapsed = ELECTION_TICKS_MAX;
+                let promised_until = std::mem::take(&mut self.promised_until);
+                self.step(from, *message, round);
+                self.promised_until = promised_until;
+            }
+            (_, said) => return Some(said),
+        }
+        None
+    }
 }

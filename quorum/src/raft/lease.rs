@@ -37,7 +37,9 @@ pub(super) struct Lease {
     /// A majority has answered this round.
     confirmed: u64,
     /// This epoch has no lease any more.
-    is_over: bool,
+    pub is_over: bool,
+    /// How long an answered round is relied on: [`LEASE`].
+    pub length: Duration,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -49,7 +51,7 @@ struct Round {
 impl Lease {
     /// A new epoch: nobody has promised anything in it. Numbers of rounds go on.
     pub fn begin(&mut self) {
-        *self = Lease { last_round: self.last_round, confirmed: self.last_round, ..Lease::default() };
+        *self = Lease { last_round: self.last_round, confirmed: self.last_round, length: LEASE, ..Lease::default() };
     }
 
     /// No lease any more in this epoch.
@@ -105,7 +107,7 @@ impl Lease {
         self.confirmed = self.confirmed.max(majority);
         let promised = self.rounds.iter().rev().find(|round| round.number <= majority);
         if let Some(round) = promised {
-            self.until = self.until.max(round.sent + LEASE);
+            self.until = self.until.max(round.sent + self.length);
         }
     }
 

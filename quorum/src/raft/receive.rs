@@ -7,12 +7,11 @@ use raft::{CAMPAIGN_TRANSFER, StateRole};
 use seriatim_wal::{Group, GroupHeader, Storage};
 
 use super::handover::UNLESS_STALLED;
-use super::injected_bugs::RaftBug;
 use super::lease::PROMISE;
 use super::members::MemberId;
 use super::message::Said;
 use super::persistent_state::Memory;
-use super::{ELECTION_TICKS_MAX, Raft, is_group};
+use super::{Raft, is_group};
 use crate::two_phase::{Tail, Term, Vote};
 
 /// Entries that wait for the disk: beyond so many bytes no more are taken, and the leader sends them again later. 64 MiB.
@@ -33,20 +32,11 @@ impl<S: Storage> Raft<S> {
             Some((_, at)) => *at = self.now,
             None => self.heard.push((from, self.now)),
         }
+        let Some(said) = self.tamper_with_message(from, said) else { return };
         match said {
             Said::Core { message, round } => self.step(from, *message, round),
             Said::Heard { term, round } if term == self.core.raft.term => {
-                let one = [self.id];
-                let everybody: Vec<_> = self.members.iter().map(|member| member.id).collect();
-                let voters = match self.options.plant {
-                    Some(RaftBug::LeaseByOne) => &one[..],
-                    Some(RaftBug::LearnersCount) => &everybody,
-                    _ => &self.voters,
-                };
-                if self.is_planted(RaftBug::LeaseFromAnswer) {
-                    self.lease.sent_at(round, self.now);
-                }
-                self.lease.answered(from, round, voters, self.id);
+                self.lease.answered(from, round, &self.voters, self.id);
             }
             Said::Hear { term, round } if self.follows(from, term) => {
                 self.outbox.push((from, Said::Heard { term, round }));
@@ -61,15 +51,13 @@ impl<S: Storage> Raft<S> {
         core.state == StateRole::Follower && core.term == term && core.leader_id == leader
     }
 
-    fn step(&mut self, from: MemberId, message: Message, round: u64) {
+    pub(super) fn step(&mut self, from: MemberId, message: Message, round: u64) {
         if message.from != from || message.to != self.id {
             return;
         }
         let asks_for_vote = matches!(message.msg_type, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
         // A leader that hands over has ended its lease before it asked for this.
-        if self.is_planted(RaftBug::PromiseBroken) && asks_for_vote {
-            self.core.raft.election_elapsed = ELECTION_TICKS_MAX;
-        } else if asks_for_vote && self.now < self.promised_until && message.context != CAMPAIGN_TRANSFER {
+        if asks_for_vote && self.now < self.promised_until && message.context != CAMPAIGN_TRANSFER {
             return;
         }
         if !self.makes_sense(&message) {
