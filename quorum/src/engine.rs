@@ -1,7 +1,7 @@
-//! What a sequencer writes to: its own log, or that of a cluster.
+//! The log that a sequencer writes to: local on a standalone server, replicated in a cluster.
 //!
-//! Which one it is, is known when a server starts. The way of a single server costs a branch for each call, and the other
-//! one is not compiled where the feature `raft` is off.
+//! The variant is chosen at startup. A standalone server pays one branch per call. The cluster variant is compiled only
+//! with the feature `raft`.
 
 use std::time::Duration;
 
@@ -14,16 +14,16 @@ use crate::solo::Solo;
 use crate::two_phase::QuorumMember;
 use crate::two_phase::{AbortEffect, CommitError, Outcome, Prepared, QuorumCommit, ReplicatedLog, Term};
 
-/// One member or several.
+/// A standalone or a replicated log.
 #[cfg_attr(
     feature = "raft",
     expect(
         clippy::large_enum_variant,
-        reason = "there is one, and the way of a single server is not to lead through a box"
+        reason = "there is one instance, and a standalone server should not pay for a box"
     )
 )]
 pub enum Quorum<S: Storage> {
-    /// This one alone.
+    /// A standalone server.
     Solo(Solo<S>),
     /// A member of a cluster.
     #[cfg(feature = "raft")]
@@ -51,7 +51,7 @@ impl<S: Storage> Quorum<S> {
         each!(self, member => member.log_mut())
     }
 
-    /// The member of a cluster, if it is one.
+    /// The Raft member; `None` on a standalone server.
     #[cfg(feature = "raft")]
     pub fn member(&self) -> Option<&Raft<S>> {
         match self {
@@ -60,7 +60,7 @@ impl<S: Storage> Quorum<S> {
         }
     }
 
-    /// The member of a cluster, if it is one.
+    /// The Raft member; `None` on a standalone server.
     #[cfg(feature = "raft")]
     pub fn member_mut(&mut self) -> Option<&mut Raft<S>> {
         match self {
@@ -69,7 +69,7 @@ impl<S: Storage> Quorum<S> {
         }
     }
 
-    /// Whether a group without records is due when nothing else comes. A member of a cluster sees to that itself.
+    /// Whether the log needs an empty closing group if it stays idle. A cluster member writes that group itself.
     pub fn wants_closing(&self) -> bool {
         match self {
             Quorum::Solo(solo) => solo.log().wants_closing(),
@@ -90,10 +90,10 @@ impl<S: Storage> Quorum<S> {
         }
     }
 
-    /// Takes the next thing that was agreed and that this member did not prepare: true if there is one.
+    /// Advances to the next committed group or image that this member did not prepare. Returns whether there was one.
     ///
     /// # Errors
-    /// If the log is poisoned, or has another history than that of the others.
+    /// If the log is poisoned, or has diverged from those of the other members.
     pub fn follow(&mut self) -> Result<bool, CommitError> {
         match self {
             Quorum::Solo(solo) => Ok(solo.poll()?),
@@ -102,7 +102,7 @@ impl<S: Storage> Quorum<S> {
         }
     }
 
-    /// As [`QuorumCommit::commit_2phase`], but a single server waits for its disk.
+    /// As [`QuorumCommit::commit_2phase`], but a standalone server waits for its disk.
     ///
     /// # Errors
     /// As [`QuorumCommit::commit_2phase`].
@@ -116,7 +116,7 @@ impl<S: Storage> Quorum<S> {
         }
     }
 
-    /// How long until time alone gives it something to do.
+    /// Time until the next timer is due.
     pub fn due_in(&self, now: Duration) -> Option<Duration> {
         let _ = now;
         match self {
@@ -159,7 +159,7 @@ impl<S: Storage> ReplicatedLog for Quorum<S> {
 
 impl<S: Storage> QuorumCommit for Quorum<S> {
     fn token(&self) -> Option<Term> {
-        each!(self, member => member.token())
+        each!(self, member => member.leader_term())
     }
 
     fn prepare_2phase(&mut self, stamp: &Stamp) -> Result<Option<Prepared>, SubmitError> {
@@ -174,7 +174,7 @@ impl<S: Storage> QuorumCommit for Quorum<S> {
         each!(self, member => member.commit_2phase(prepared))
     }
 
-    fn abort_2phase(&mut self, token: Term) -> AbortEffect {
-        each!(self, member => member.abort_2phase(token))
+    fn abort_2phase(&mut self, term: Term) -> AbortEffect {
+        each!(self, member => member.abort_2phase(term))
     }
 }

@@ -1,29 +1,29 @@
-//! Agrees: a group of log records counts when a majority of the members has it on disk.
+//! Log replication: a group of log records is committed when a majority of the members has it on disk.
 //!
 //! ```text
 //!  prepare_2phase ──▶ written and synced here ┄┄┐
 //!        │                                      ├─▶ a majority voted yes ──▶ commit_2phase ──▶ the caller publishes
 //!        └──▶ every other member: vote ┄┄┄┄┄┄┄┄┄┘
 //! ```
-//! A member votes yes by having the group durable, and no later word is needed: a group that a majority has is committed,
-//! whether its leader lives to say so or not. The *token* is the epoch in which one member leads; it is in every group and
-//! every message, and an old one changes nothing.
+//! A member votes yes by making the group durable. No further message is needed: a group on a majority is committed
+//! even if its leader then fails. Every group and message carries the Raft [`Term`] (in some public fields under the name
+//! `token`), and one with a stale term has no effect.
 //!
-//! [`Quorum`] is what a sequencer writes to. Alone it is the log itself ([`Solo`]) and costs nothing; with others it is
-//! [`Raft`](raft::Raft), over the same log. Both are driven by their caller: nothing here waits, opens a socket, looks at
-//! a clock or starts a thread.
+//! A sequencer writes to a [`Quorum`]. On a standalone server that is the log itself ([`Solo`]), at no extra cost. In a
+//! cluster it is [`Raft`](raft::Raft) over the same log. The caller drives both: this crate does not block, open
+//! sockets, read a clock or start threads.
 //!
-//! # What a group goes through
+//! # Commit of a group
 //!
-//! 1. *Prepare.* The leader seals its records under its token, with the digest of the group before, and hands it to the
-//!    members. Until then it can be aborted; from then on the log decides.
-//! 2. *Vote.* A member takes the group if it is of its store, whole, follows the one that it has, and is no older
-//!    ([`Vote`]). It answers when the group is on its disk.
-//! 3. *Commit.* When a majority has answered, the leader checks that what it is about to publish is what it prepared: token,
-//!    commit time and digest. Then, and not before, anybody hears of it.
+//! 1. *Prepare.* The leader seals the records with its term and the digest of the previous group, and sends the group
+//!    to the members. After that the group can no longer be aborted.
+//! 2. *Vote.* A member accepts the group if it has the member's sequencer ID, is intact, follows the member's last
+//!    group and is not older than that one ([`Vote`]). The member replies once the group is on its disk.
+//! 3. *Commit.* When a majority has replied, the leader checks that term, commit time and digest match the prepared
+//!    group. Only then is the group published and acknowledged.
 //!
-//! A leader that loses its token does not know what became of a group that it had handed over. It says so
-//! ([`Outcome::Unknown`]); whoever leads next can tell.
+//! A deposed leader cannot know whether its last prepared group was committed, and reports [`Outcome::Unknown`]. The
+//! next leader knows.
 
 #![forbid(unsafe_code)]
 

@@ -1,7 +1,8 @@
-//! A quorum of several: a member of a cluster that agrees by Raft.
+//! A cluster member that replicates the log with Raft.
 //!
-//! The consensus core is the `raft` crate, which has neither disk nor network nor clock. This file gives it ours: its
-//! entries are our groups, its log lies in our log, its messages are bytes that the caller carries.
+//! The consensus *core* is the `raft` crate, which has no disk, network or clock. This module connects it: a Raft entry
+//! holds one group, entries are stored in the local log, a Raft snapshot is an image, and the caller transports
+//! messages as bytes.
 //!
 //! ```text
 //!  receive ──▶ core ──▶ work ──▶ messages that need no disk ─────────────▶ messages
@@ -10,13 +11,12 @@
 //!                         committed entries ──▶ on_commit, commit_2phase ──▶ the caller publishes
 //! ```
 //!
-//! What holds:
-//! - What a member says about its log or its vote leaves when that is durable. A leader's own messages to others need not wait
-//!   for its disk: they promise nothing.
-//! - Entries are handed out when a majority *and* this member have them on disk, in order, each once.
-//! - A leader serves only after an entry of its own epoch was committed: then all that was ever agreed is in what it has
-//!   published.
-//! - One group is under way at a time, and the next fills meanwhile.
+//! Invariants:
+//! - A member sends an acknowledgement or a vote only when it is durable. A leader's messages promise nothing, so they
+//!   need not wait for its disk.
+//! - Entries are delivered to the caller once each, in order, when a majority *and* this member have them on disk.
+//! - A leader serves only after an entry of its own term is committed. By then it has published every earlier commit.
+//! - One group is in flight at a time, while the next one fills.
 
 mod bootstrap;
 mod changes;
@@ -60,87 +60,87 @@ use election::Election;
 use handover::{Handover, UNLESS_STALLED};
 use injected_bugs::After;
 use lease::Lease;
-use message::Said;
+use message::PeerMessage;
 use persistent_state::{Ballot, Section, put_entry};
 
-/// How often the core is told that time passes: 50 ms.
+/// Interval of the core's logical clock: 50 ms.
 pub const TICK: Duration = Duration::from_millis(50);
-/// Ticks without a leader after which the core helps another one to the lead; [`PROMISE`] is looked at besides, and is exact.
-const FORGOTTEN_TICKS: usize = 10;
-/// Ticks without a leader until a member stands for election, at least: two more, since others may have heard the leader a
-/// moment later and count from another moment, and a member that is refused waits as long again.
+/// Ticks without a leader after which the core grants votes. The exact limit, [`PROMISE`], is checked as well.
+const LEADER_TIMEOUT_TICKS: usize = 10;
+/// Minimum election timeout. It is two ticks longer, because other members may have received the last heartbeat later
+/// and tick at other moments, and a refused candidate waits for a whole timeout again.
 const ELECTION_TICKS: usize = 12;
-/// … and at most. Each draws anew, so that two do not get in each other's way for ever.
+/// Upper bound of the election timeout. Each timeout is random, so that split votes do not repeat for ever.
 const ELECTION_TICKS_MAX: usize = 17;
 /// Ticks between heartbeats.
 const HEARTBEAT_TICKS: usize = 2;
-/// Bytes of entries in one message, but for a single larger one.
+/// Maximum bytes of entries per message, unless a single entry is larger.
 const MESSAGE_BYTES: u64 = 1 << 20;
-/// Messages with entries that may be under way to a member.
-const MESSAGES_UNDER_WAY: usize = 64;
-/// A member that was sent the state and says nothing for so long is sent it again: 10 s, and a second for each 10 MB.
-const STATE_TAKES: Duration = Duration::from_secs(10);
-const STATE_BYTES_A_SECOND: u64 = 10_000_000;
+/// Maximum number of append messages in flight to one member.
+const MESSAGES_IN_FLIGHT: usize = 64;
+/// Time after which an unacknowledged image is sent again: 10 s, plus a second per 10 MB.
+const IMAGE_TIMEOUT: Duration = Duration::from_secs(10);
+const IMAGE_BYTES_PER_SECOND: u64 = 10_000_000;
 
-/// How a member takes part.
+/// Settings of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub struct RaftOptions {
-    /// A group counts only when members in two racks have it. While the other racks are away nothing is committed.
-    /// Default false.
+    /// Commit a group only when members in two racks have it. Nothing commits while only one rack is reachable. Default
+    /// false.
     pub two_racks: bool,
-    /// A planted bug, for simulations that have to find it.
+    /// An injected bug, for tests and simulations.
     #[doc(hidden)]
     pub plant: Option<RaftBug>,
 }
 
-/// What a member is doing.
+/// The current role of a member.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Standing {
-    /// It takes what this member says, or nobody leads that it knows of.
+    /// Not the leader. Holds the leader's ID, if it is known.
     Follows(Option<MemberId>),
-    /// It was chosen, and what was agreed before is not all published yet.
+    /// Elected, but entries of earlier terms are not all published yet.
     Elected,
-    /// It leads and may serve.
+    /// The leader, ready to serve.
     Leads(Term),
 }
 
-/// What [`QuorumMember::on_commit`] found besides groups.
+/// A committed item waiting for delivery to the caller.
 enum Delivery {
     Entry(Entry),
-    /// The state of another member took the place of the log up to here.
+    /// The leader's image, which replaces the local log up to this LSN.
     State(Section, Bytes, Lsn),
 }
 
 /// A write to the local log that is still to be started.
 enum Write {
     Record(u8, Vec<u8>),
-    /// The state of another member, with the entry that it stands at.
+    /// The leader's image, with the index of its last entry.
     State(u64, Bytes),
 }
 
-/// What the core asked for, until the disk has what belongs to it.
-struct Work {
+/// A `Ready` of the core whose writes are not durable yet.
+struct PendingReady {
     number: u64,
-    /// The last record of it.
+    /// Its last record.
     lsn: Lsn,
-    /// The state that is part of it.
+    /// Index of its image, if it has one.
     state: Option<u64>,
-    /// It changes epoch or vote.
+    /// Whether it changes term or vote.
     is_vote: bool,
     messages: Vec<Message>,
 }
 
-/// Whose image the log is saving.
+/// The image that the log is saving.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Saving {
     Nothing,
     /// One that the caller asked for.
     Own,
-    /// That of another member, up to this entry.
+    /// The leader's, up to this entry.
     State(u64),
 }
 
-/// A member; see the head of this file.
+/// A cluster member; see [`crate::raft`].
 pub struct Raft<S: Storage> {
     id: MemberId,
     store: SequencerId,
@@ -148,56 +148,56 @@ pub struct Raft<S: Storage> {
     core: RawNode<entries::Entries>,
     options: RaftOptions,
     members: Members,
-    /// The record that says that they were agreed on.
+    /// The local record that marks the last membership change as committed.
     members_at: Lsn,
-    /// The entry that changed the members last.
+    /// Index of the last membership change.
     members_since: u64,
     voters: Vec<MemberId>,
     rng: fastrand::Rng,
     /// The open group, and the one that was committed last.
     open: LooseGroup,
     group: Option<Bytes>,
-    /// The state of another member that the caller has to take over.
+    /// A received image that the caller has yet to load.
     state: Option<Bytes>,
-    /// What was handed to the members, as which entry.
+    /// The group in flight, with its entry index.
     prepared: Option<(u64, Prepared)>,
-    /// Where the groups end that were handed out.
+    /// The end of the delivered groups.
     tail: Tail,
     applied: (u64, u64),
     applied_lsn: Lsn,
     deliveries: VecDeque<Delivery>,
-    /// The state of another member that is on disk, while something that came with it is not.
+    /// A received image that is durable while other writes of its `Ready` are not.
     arrived: Option<Delivery>,
     writes: VecDeque<Write>,
-    /// Bytes of the records among them.
+    /// Bytes of the records in `writes`.
     unwritten_bytes: usize,
-    works: VecDeque<Work>,
-    /// The number that the next record of the local log gets.
+    pending_readies: VecDeque<PendingReady>,
+    /// LSN of the next record of the local log.
     next_lsn: Lsn,
-    /// The state up to this entry is in place.
+    /// Index of the last installed image.
     installed: u64,
     saving: Saving,
     saved: Option<Result<Lsn, ImageFailed>>,
-    outbox: Vec<(MemberId, Said)>,
-    /// Who was sent the state, and until when an answer is waited for.
+    outbox: Vec<(MemberId, PeerMessage)>,
+    /// Members that were sent an image, each with the deadline for its acknowledgement.
     sent_states: Vec<(MemberId, Duration)>,
-    /// Who leads and where it is reached, as it says itself.
+    /// ID and peer address that the leader has announced.
     leader: Option<(MemberId, String)>,
     heard: Vec<(MemberId, Duration)>,
     lease: Lease,
-    /// Until then nobody else is helped to the lead.
+    /// Vote requests are ignored until this time.
     promised_until: Duration,
-    /// Epoch and vote as they were last written.
+    /// Term and vote as last written.
     ballot: (u64, u64),
-    /// How much is agreed by the last vote that was written.
+    /// Commit index in the last vote record.
     written_commit: u64,
-    /// Of the core as it was last looked at: epoch and role.
+    /// Term and role of the core as last observed.
     seen: (u64, StateRole),
     election_ticks: usize,
     ticked: Duration,
     now: Duration,
     durable_at: Duration,
-    /// Epoch of the last entry that was committed while this member led.
+    /// Term of the last entry that was committed while this member was the leader.
     served_term: u64,
     /// Times the writes to the local log.
     disk: StallDetector,
@@ -206,11 +206,10 @@ pub struct Raft<S: Storage> {
 }
 
 impl<S: Storage> Raft<S> {
-    /// Takes part again, with what the log remembers. The caller has the state of the image, and is handed everything that
-    /// was committed after it.
+    /// Starts a member from its recovered state. The caller has loaded the image, and is delivered every later commit.
     ///
     /// # Errors
-    /// If the directory is none of a member.
+    /// If the directory does not belong to a member.
     pub fn start(mut log: Log<S>, memory: Memory, options: RaftOptions, now: Duration) -> Result<Raft<S>, Forgetful> {
         let id = memory.member()?.ok_or(Forgetful)?;
         let section = memory.section.clone().ok_or(Forgetful)?;
@@ -222,21 +221,21 @@ impl<S: Storage> Raft<S> {
         entries.conf = section.members.conf_state();
         let config = Config {
             id,
-            election_tick: FORGOTTEN_TICKS,
+            election_tick: LEADER_TIMEOUT_TICKS,
             min_election_tick: ELECTION_TICKS,
             max_election_tick: ELECTION_TICKS_MAX,
             heartbeat_tick: HEARTBEAT_TICKS,
             applied: section.applied.0,
             max_size_per_msg: MESSAGE_BYTES,
-            max_inflight_msgs: MESSAGES_UNDER_WAY,
+            max_inflight_msgs: MESSAGES_IN_FLIGHT,
             check_quorum: true,
             pre_vote: true,
-            // Members learn with the next group or heartbeat what was committed: nobody asks them before.
+            // The next append or heartbeat carries the commit index. Followers serve no reads, so that is soon enough.
             skip_bcast_commit: true,
             ..Config::default()
         };
         let quiet = slog::Logger::root(slog::Discard, slog::o!());
-        let core = RawNode::new(&config, entries, &quiet).expect("settings that agree with each other");
+        let core = RawNode::new(&config, entries, &quiet).expect("the Raft configuration is valid");
         let rng = fastrand::Rng::with_seed(log.random());
         let mut member = Raft {
             id,
@@ -261,7 +260,7 @@ impl<S: Storage> Raft<S> {
             arrived: None,
             writes: VecDeque::new(),
             unwritten_bytes: 0,
-            works: VecDeque::new(),
+            pending_readies: VecDeque::new(),
             installed: section.applied.0,
             saving: Saving::Nothing,
             saved: None,
@@ -270,7 +269,7 @@ impl<S: Storage> Raft<S> {
             leader: None,
             heard: Vec::new(),
             lease: Lease::default(),
-            // What was promised before the start is not known any more.
+            // Promises are not persisted: assume that one was made just before the restart.
             promised_until: now + PROMISE,
             ballot,
             written_commit,
@@ -288,28 +287,29 @@ impl<S: Storage> Raft<S> {
         if member.voters == [id] {
             let _ = member.core.campaign();
         }
-        member.look();
+        member.observe_role();
         if member.seen.1 == StateRole::Leader {
-            // There is nobody to whom it could have promised anything. An old image alone would not say so: where the log goes on
-            // behind it others may have come, and the core stands for nothing before it knows.
+            // A sole voter has promised nothing. The image alone does not prove that it is the sole voter: later
+            // entries may add members, and the core does not campaign before it has applied them.
             member.promised_until = now;
         }
         member.inject_bug(After::Start);
         Ok(member)
     }
 
-    /// Its name.
+    /// This member's ID.
     pub fn id(&self) -> MemberId {
         self.id
     }
 
-    /// Who belongs to the cluster, as far as this member has applied it.
+    /// The membership, as far as this member has applied it.
     pub fn members(&self) -> &Members {
         &self.members
     }
 
-    /// Whether this leader, and a majority of the members that it knows, would know them without it. Until then nobody may rely
-    /// on a change: if this one were lost, the others would go by the members that there were before, and wait for those.
+    /// Whether this leader has persisted, and a majority of the voters knows, that the current membership is committed.
+    /// Do not rely on a change before that: if the leader failed, the others would wait for a majority of the old
+    /// membership.
     pub fn has_saved_members(&self) -> bool {
         let knows = |voter: &&MemberId| {
             let others = self.core.raft.prs().get(**voter).map_or(0, |progress| progress.committed_index);
@@ -331,7 +331,7 @@ impl<S: Storage> Raft<S> {
         &mut self.log
     }
 
-    /// What it is doing.
+    /// The current role.
     pub fn standing(&self) -> Standing {
         let core = &self.core.raft;
         match core.state {
@@ -341,34 +341,40 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    /// The epoch it is in.
-    pub fn epoch(&self) -> Term {
+    /// The current term.
+    pub fn term(&self) -> Term {
         Term(self.core.raft.term)
     }
 
-    /// When the last group was committed that was handed out, ms since the Unix epoch; 0 if there was none.
+    /// Former name of [`Raft::term`].
+    pub fn epoch(&self) -> Term {
+        self.term()
+    }
+
+    /// Commit time of the last delivered group, in ms since the Unix epoch; 0 if there was none.
     pub fn last_commit_time_ms(&self) -> u64 {
         self.tail.commit_time_ms
     }
 
-    /// The last entry that is committed and the last that was handed out.
+    /// The commit index and the applied index.
     pub fn positions(&self) -> (u64, u64) {
         (self.core.raft.raft_log.committed, self.applied.0)
     }
 
-    /// Epoch and content of an entry that this member has in memory: for simulations, which compare members.
+    /// Term and data of an entry in memory, for simulations that compare members.
     #[doc(hidden)]
     pub fn entry(&self, index: u64) -> Option<(u64, &[u8])> {
         self.core.store().get(index).map(|entry| (entry.term, &entry.data[..]))
     }
 
-    /// Who leads and where the members reach it, if this one lacks the entry that took it in: it has to be answered all the same.
+    /// The leader's ID and peer address, if this member lacks the entry that added the leader. Replies must still reach
+    /// it.
     pub fn unknown_leader(&self) -> Option<&(MemberId, String)> {
         self.leader.as_ref().filter(|(leader, _)| self.members.get(*leader).is_none())
     }
 
-    /// Time passes, and whatever can be done without waiting is done. To be called every turn, at least every [`TICK`]; `now` is
-    /// a look at a clock that never goes back.
+    /// Advances time and does all work that needs no waiting. Call it every turn, and at least every [`TICK`]. `now` is
+    /// monotonic time.
     ///
     /// # Errors
     /// If the log is poisoned.
@@ -386,22 +392,22 @@ impl<S: Storage> Raft<S> {
         closing.map_or(tick, |closing| tick.min(closing))
     }
 
-    /// Hands out what is to be sent. `send` says false if a message is lost for certain.
+    /// Passes the outgoing messages to `send`, which returns false if a message is certainly lost.
     pub fn send(&mut self, mut send: impl FnMut(MemberId, Vec<u8>) -> bool) {
-        for (to, said) in std::mem::take(&mut self.outbox) {
-            let state = match &said {
-                Said::Core { message, .. } if message.msg_type == MessageType::MsgSnapshot => {
+        for (to, peer_message) in std::mem::take(&mut self.outbox) {
+            let state = match &peer_message {
+                PeerMessage::Core { message, .. } if message.msg_type == MessageType::MsgSnapshot => {
                     Some(message.get_snapshot().data.len() as u64)
                 }
                 _ => None,
             };
-            let Some(bytes) = said.encode() else { continue };
+            let Some(bytes) = peer_message.encode() else { continue };
             let is_sent = send(to, bytes);
             match state {
-                // Who waits for a state that does not come is sent nothing else.
+                // The core sends a member nothing else while an image is outstanding.
                 Some(_) if !is_sent => self.core.report_snapshot(to, SnapshotStatus::Failure),
                 Some(bytes) => {
-                    let takes = STATE_TAKES + Duration::from_secs(bytes / STATE_BYTES_A_SECOND);
+                    let takes = IMAGE_TIMEOUT + Duration::from_secs(bytes / IMAGE_BYTES_PER_SECOND);
                     self.sent_states.retain(|(member, _)| *member != to);
                     self.sent_states.push((to, self.now + takes));
                 }
@@ -432,22 +438,22 @@ impl<S: Storage> Raft<S> {
         if self.now < self.ticked + TICK {
             return;
         }
-        // Time that passed while nobody looked is not made up for: others had no chance to be heard in it.
+        // Missed ticks are skipped: no messages could be received during the pause either.
         self.ticked = (self.ticked + TICK).max(self.now.saturating_sub(TICK / 2));
         if self.defers_campaign() {
             return;
         }
         self.core.tick();
-        self.look();
+        self.observe_role();
     }
 
-    /// Notes what became of epoch and role.
-    fn look(&mut self) {
+    /// Handles a change of the core's term or role.
+    fn observe_role(&mut self) {
         let core = &self.core.raft;
         let seen = (core.term, core.state);
         if seen != self.seen {
             self.election_ticks = self.rng.usize(ELECTION_TICKS..ELECTION_TICKS_MAX);
-            // What was prepared under another token is the log's to decide, and what was not handed out is nobody's.
+            // The next leader decides the fate of the group in flight. The open group was never sent, and is dropped.
             (self.prepared, self.open) = (None, LooseGroup::default());
             self.handover = Handover::default();
             if seen.1 == StateRole::Candidate {
@@ -456,38 +462,41 @@ impl<S: Storage> Raft<S> {
             if seen.1 == StateRole::Leader {
                 self.lease.begin();
                 self.inject_bug(After::Election);
-                tracing::info!("member {} was chosen to lead, token {}", self.id, seen.0);
+                tracing::info!("member {} was elected leader, term {}", self.id, seen.0);
             } else if self.seen.1 == StateRole::Leader {
                 self.lease.end();
-                tracing::info!("member {} leads no more; its token was {}", self.id, self.seen.0);
+                tracing::info!("member {} is no longer the leader; its term was {}", self.id, self.seen.0);
             }
             self.seen = seen;
         }
-        // The core has drawn its own, by dice that no seed knows.
+        // Overrides the core's own random timeout, which cannot be seeded.
         self.core.raft.set_randomized_election_timeout(self.election_ticks);
     }
 
-    /// Whether nobody else can lead at this moment: what was asked for before `now` may be answered from here.
+    /// Whether no other member can be the leader at `now`. If so, requests read before `now` may be answered locally.
     pub fn holds_lease(&self, now: Duration) -> bool {
-        // Who votes alone has nobody to ask.
+        // A sole voter needs no lease.
         self.core.raft.state == StateRole::Leader && (self.voters == [self.id] || self.lease.holds(now))
     }
 
-    /// The clock may have stood still for a while: nothing rests on what it says until members have answered anew.
+    /// Suspends the lease until a majority answers a new heartbeat. Call it when the clock may have been stopped.
     pub fn doubt_clock(&mut self) {
         self.lease.interrupt();
     }
 
-    /// Asks the members whether this one still leads. [`Raft::confirmed`] reaches the number when a majority has said so.
+    /// Starts a round of leadership confirmation and returns its number. [`Raft::confirmed`] reaches that number when a
+    /// majority has answered.
     pub fn ask_who_leads(&mut self) -> u64 {
         let is_under_way = self.lease.confirmed() < self.lease.last_round();
-        if is_under_way && self.outbox.iter().any(|(_, said)| matches!(said, Said::Hear { .. })) {
+        if is_under_way
+            && self.outbox.iter().any(|(_, peer_message)| matches!(peer_message, PeerMessage::ConfirmLeader { .. }))
+        {
             return self.lease.last_round();
         }
         let round = self.lease.send(self.now, false);
         let term = self.core.raft.term;
         for voter in self.voters.iter().filter(|voter| **voter != self.id) {
-            self.outbox.push((*voter, Said::Hear { term, round }));
+            self.outbox.push((*voter, PeerMessage::ConfirmLeader { term, round }));
         }
         self.lease.count(&self.voters, self.id);
         round
@@ -498,10 +507,10 @@ impl<S: Storage> Raft<S> {
         if self.core.raft.state == StateRole::Leader { self.lease.confirmed() } else { 0 }
     }
 
-    /// Does what can be done: asks the core for work, starts writes, takes what is durable.
+    /// Takes the core's `Ready`, starts writes and handles completed ones, until there is no more progress.
     fn work(&mut self) -> Result<(), Poisoned> {
         loop {
-            let any = self.take_work() | self.write()? | self.take_durable()?;
+            let any = self.take_ready() | self.write()? | self.take_durable()?;
             self.disk.sample(Activity::of_log(&self.log), self.now);
             if !any {
                 self.time_followers();
@@ -510,26 +519,26 @@ impl<S: Storage> Raft<S> {
         }
     }
 
-    fn take_work(&mut self) -> bool {
+    fn take_ready(&mut self) -> bool {
         if !self.core.has_ready() {
             return false;
         }
         let mut ready = self.core.ready();
         let now = self.now;
         let messages = ready.take_messages();
-        self.post(messages, now);
+        self.enqueue(messages, now);
         let mut work =
-            Work { number: ready.number(), lsn: Lsn::ZERO, state: None, is_vote: false, messages: Vec::new() };
+            PendingReady { number: ready.number(), lsn: Lsn::ZERO, state: None, is_vote: false, messages: Vec::new() };
         let ballot = self.ballot_now();
         work.is_vote = (ballot.term, ballot.vote) != self.ballot;
         self.ballot = (ballot.term, ballot.vote);
         if !ready.snapshot().is_empty() {
             let metadata = ready.snapshot().get_metadata();
             let index = metadata.index;
-            // Until the state is on disk nothing of it is agreed as far as this directory knows.
+            // The persisted commit index must not cover the image before the image is durable.
             let ballot = Ballot { commit: self.written_commit, ..ballot };
             self.core.mut_store().restart_at((index, metadata.term));
-            // One that the image covers; the one behind it follows with what is written next.
+            // Two vote records: the image covers the first, and the second remains in the log after it.
             for _ in 0..2 {
                 work.lsn = self.write_later(KIND_VOTE, ballot.encode());
             }
@@ -549,16 +558,16 @@ impl<S: Storage> Raft<S> {
         }
         let committed = ready.take_committed_entries();
         work.messages = ready.take_persisted_messages();
-        // That a member hears its leader is true whatever its disk does.
-        if !work.is_vote && !self.works.iter().any(|work| work.is_vote) {
+        // A heartbeat response promises nothing about the log, so it need not wait for entries to be written.
+        if !work.is_vote && !self.pending_readies.iter().any(|work| work.is_vote) {
             let (heard, others) = std::mem::take(&mut work.messages)
                 .into_iter()
                 .partition(|message| message.msg_type == MessageType::MsgHeartbeatResponse);
             work.messages = others;
-            self.post(heard, now);
+            self.enqueue(heard, now);
         }
         self.core.advance_append_async(ready);
-        self.works.push_back(work);
+        self.pending_readies.push_back(work);
         self.deliveries.extend(committed.into_iter().map(Delivery::Entry));
         self.inject_bug(After::Ready);
         true
@@ -570,7 +579,7 @@ impl<S: Storage> Raft<S> {
         injected_bugs::tamper_with_ballot(self.options, ballot)
     }
 
-    fn post(&mut self, messages: Vec<Message>, now: Duration) {
+    fn enqueue(&mut self, messages: Vec<Message>, now: Duration) {
         let mut round = 0;
         for mut message in messages {
             if message.msg_type == MessageType::MsgTimeoutNow && self.handover.is_optional {
@@ -582,30 +591,30 @@ impl<S: Storage> Raft<S> {
             }
             let round = if is_heartbeat { round } else { 0 };
             let (to, term) = (message.to, message.term);
-            self.outbox.push((to, Said::Core { message: Box::new(message), round }));
+            self.outbox.push((to, PeerMessage::Core { message: Box::new(message), round }));
             let lags = |to| self.core.raft.prs().get(to).is_some_and(|other| other.state != ProgressState::Replicate);
             if is_heartbeat
                 && lags(to)
                 && let Some(myself) = self.members.get(self.id)
             {
-                self.outbox.push((to, Said::Here { term, peers: myself.peers.clone() }));
+                self.outbox.push((to, PeerMessage::LeaderAddress { term, peers: myself.peers.clone() }));
             }
         }
     }
 
-    /// Somebody has to be sent the whole state: see [`Raft::offer_state`].
+    /// Whether a member needs an image: see [`Raft::offer_state`].
     pub fn wants_state(&self) -> bool {
         self.core.raft.state == StateRole::Leader && self.core.store().wants_offer()
     }
 
-    /// The state up to and with the last group that was handed out, for members that lack entries which are gone.
+    /// Supplies the state as of the last delivered group, for members that lack compacted entries.
     pub fn offer_state(&mut self, state: &[u8]) {
         let image = self.section().image(state);
         let (applied, conf) = (self.applied, self.members.conf_state());
         self.core.mut_store().offer(applied, conf, image.into());
     }
 
-    /// The state of another member that takes the place of the caller's, with all that was agreed up to there.
+    /// Takes an image received from the leader. It replaces the caller's state.
     pub fn take_state(&mut self) -> Option<Bytes> {
         self.state.take()
     }

@@ -1,4 +1,4 @@
-//! A quorum of one: the log itself. What is on its disk is agreed.
+//! The quorum of a standalone server: a group is committed once it is durable in the local log.
 
 use seriatim_wal::{
     AppendError, Group, ImageFailed, Log, Lsn, Poisoned, SaveError, Stamp, Storage, SubmitError, Submitted,
@@ -6,15 +6,15 @@ use seriatim_wal::{
 
 use crate::two_phase::{AbortEffect, CommitError, Outcome, Prepared, QuorumCommit, ReplicatedLog, Term};
 
-/// The only member; see the head of this file.
+/// A quorum of one.
 pub struct Solo<S: Storage> {
     log: Log<S>,
-    /// What was handed to the disk last.
+    /// The group in flight.
     prepared: Option<Prepared>,
 }
 
 impl<S: Storage> Solo<S> {
-    /// Over a log that was opened.
+    /// Wraps an open log.
     pub fn new(log: Log<S>) -> Solo<S> {
         Solo { log, prepared: None }
     }
@@ -29,12 +29,12 @@ impl<S: Storage> Solo<S> {
         &mut self.log
     }
 
-    /// Its log, alone again.
+    /// Unwraps the log.
     pub fn into_log(self) -> Log<S> {
         self.log
     }
 
-    /// As [`QuorumCommit::commit_2phase`] of what was prepared last, if anything was, but waits for it, unless the disk is full.
+    /// Waits for the group in flight, if there is one and the disk is not full. Returns whether a group was committed.
     ///
     /// # Errors
     /// If the log is poisoned.
@@ -61,7 +61,7 @@ impl<S: Storage> Solo<S> {
         self.prepared
     }
 
-    /// Puts an empty group behind the last one: see [`Log::close_group`].
+    /// Writes an empty closing group: see [`Log::close_group`].
     ///
     /// # Errors
     /// If the log is poisoned.
@@ -123,8 +123,8 @@ impl<S: Storage> QuorumCommit for Solo<S> {
         Ok(if self.poll()? { Outcome::Committed } else { Outcome::Pending })
     }
 
-    /// The open group stays: nobody else could have made another one.
-    fn abort_2phase(&mut self, _token: Term) -> AbortEffect {
+    /// Keeps the open group: there is no other leader that could supersede it.
+    fn abort_2phase(&mut self, _term: Term) -> AbortEffect {
         if self.log.is_in_flight() { AbortEffect::TooLate } else { AbortEffect::IgnoredUnseen }
     }
 }

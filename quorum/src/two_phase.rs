@@ -1,4 +1,4 @@
-//! The two phases of a commit: what the leader asks, what a member answers, and what has to agree.
+//! Traits and types for the two-phase commit of a group, and the checks behind a member's vote.
 
 use std::fmt;
 
@@ -7,7 +7,7 @@ use seriatim_wal::{
     SubmitError,
 };
 
-/// The epoch in which one member leads. Never used again, and greater than every one before. A single server's is 0.
+/// A Raft term: a period with at most one leader. Terms only increase. A standalone server's term is 0.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Debug)]
 pub struct Term(pub u64);
 
@@ -17,41 +17,41 @@ impl fmt::Display for Term {
     }
 }
 
-/// What was prepared, and what its commit has to agree with.
+/// Identifies a prepared group. Its commit must match every field.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Prepared {
-    /// Under which token.
+    /// The term in which it was prepared.
     pub token: Term,
     /// Its commit time, ms since the Unix epoch.
     pub commit_time_ms: u64,
-    /// Its digest, and by it everything before it.
+    /// Its digest, which also covers all earlier groups.
     pub digest: Digest,
 }
 
-/// What became of a group that was prepared.
+/// The outcome of a prepared group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
     /// No majority has it yet.
     Pending,
-    /// A majority has it. [`ReplicatedLog::group`] is it.
+    /// A majority has it. [`ReplicatedLog::group`] returns it.
     Committed,
-    /// The token is lost. It may be committed or not: whoever leads now can tell.
+    /// Leadership was lost. Only the new leader knows whether the group is committed.
     Unknown,
 }
 
-/// Why a commit does not go forward. Nothing was published.
+/// Why a commit failed. Nothing was published.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum CommitError {
     /// Nothing was prepared.
-    #[error("nothing is prepared that could be committed")]
+    #[error("cannot commit: no group is prepared")]
     NotPrepared,
-    /// Token, commit time or digest are not those of what was prepared.
-    #[error("asked to commit {asked:?}, prepared is {prepared:?}")]
+    /// Term, commit time or digest differ from those of the prepared group.
+    #[error("cannot commit {asked:?}: the prepared group is {prepared:?}")]
     Differs {
-        /// What was asked for.
+        /// The group that the caller named.
         asked: Prepared,
-        /// What there is.
+        /// The group that is prepared.
         prepared: Prepared,
     },
     /// See [`Poisoned`].
@@ -62,65 +62,65 @@ pub enum CommitError {
     Diverged(#[from] Divergence),
 }
 
-/// What an abort did.
+/// The effect of an abort.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum AbortEffect {
-    /// So many records are gone that nobody else had seen.
+    /// This many records were discarded. No other member had seen them.
     Discarded(u32),
     /// There was nothing to abort.
     IgnoredUnseen,
-    /// The token is an old one: what is prepared now is none of its business.
+    /// The term is stale, so the abort does not apply to the current group.
     IgnoredStale,
-    /// It was handed to the members: the log decides.
+    /// The group was already submitted and can no longer be aborted.
     TooLate,
 }
 
-/// A member's answer to a prepare. Yes is told when the group is on its disk.
+/// A member's vote on a prepared group. A yes is sent only once the group is on its disk.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Vote {
-    /// It will be written.
+    /// The group will be written.
     Yes,
-    /// It was not taken, and nothing was changed.
+    /// The group was rejected, and nothing changed.
     No(NoReason),
 }
 
-/// Why a member does not take a group.
+/// Why a member rejects a group.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum NoReason {
-    /// A newer epoch has begun.
-    #[error("token {token} is older than {current}")]
+    /// A newer term has begun.
+    #[error("term {token} is older than {current}")]
     StaleToken {
-        /// The group's.
+        /// The group's term.
         token: Term,
-        /// The member's.
+        /// The member's term.
         current: Term,
     },
-    /// The group is of another store, damaged, or no group.
+    /// The group has another sequencer ID, or is damaged or malformed.
     #[error(transparent)]
     Fault(#[from] Fault),
-    /// It does not begin with the record that is due.
-    #[error("the group begins with record {found}, due was {expected}")]
+    /// The group does not start at the next LSN.
+    #[error("the group begins with record {found}, expected {expected}")]
     Counter {
-        /// The record that was due.
+        /// The next LSN.
         expected: Lsn,
-        /// The record it begins with.
+        /// The group's first LSN.
         found: Lsn,
     },
-    /// It is older than the one before it.
+    /// The group is older than its predecessor.
     #[error("the group's commit time {found} is before {last}, that of the group before it")]
     Time {
         /// Commit time of the group before.
         last: u64,
-        /// Its own.
+        /// Commit time of this group.
         found: u64,
     },
-    /// It follows another group than the one that this member has.
-    #[error("the group follows another group than the one before it here")]
+    /// The group's predecessor digest does not match this member's last group.
+    #[error("the group's predecessor digest does not match this member's last group")]
     Chain,
 }
 
-/// Where a log of groups ends: what the next group has to follow.
+/// The end of a log, which the next group must continue.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Tail {
     /// The record that comes next.
@@ -160,7 +160,7 @@ impl Tail {
         }
     }
 
-    /// A member's vote on a group that is to follow this tail, with all that has to agree.
+    /// Validates an encoded group that is to follow this tail.
     pub fn vote(&self, store: SequencerId, current: Term, group: &[u8]) -> Vote {
         let header = match Group::of_loose(group, store) {
             Ok(group) => *group.header(),
@@ -174,17 +174,15 @@ impl Tail {
     }
 }
 
-/// A committed group does not follow what this member has. It has another history than the others, and must not go on: empty
-/// its directory, and let it join anew.
+/// A committed group does not continue this member's log. The member has diverged and must stop: empty its directory
+/// and join it again.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
-#[error(
-    "what the members agreed on does not follow what this one has: {0}; empty its data directory and let it join anew"
-)]
+#[error("this member's log has diverged from the cluster's: {0}; empty its data directory and join it again")]
 pub struct Divergence(#[from] pub NoReason);
 
-/// A log whose records count when the quorum has them.
+/// A log whose records are committed when a quorum has them.
 pub trait ReplicatedLog {
-    /// Takes a record into the open group.
+    /// Appends a record to the open group.
     ///
     /// # Errors
     /// As [`seriatim_wal::Log::append`].
@@ -193,7 +191,7 @@ pub trait ReplicatedLog {
     /// Records in the open group.
     fn open_len(&self) -> u32;
 
-    /// Their bytes.
+    /// Bytes of the records in the open group.
     fn open_bytes(&self) -> usize;
 
     /// The group that was committed last, until the next one is prepared.
@@ -202,28 +200,37 @@ pub trait ReplicatedLog {
     /// The last record that is committed.
     fn committed(&self) -> Lsn;
 
-    /// Has the state up to and with the last committed group saved, in the background. `state` makes its bytes.
+    /// Saves an image as of the last committed group, in the background. `state` serializes the state.
     ///
     /// # Errors
-    /// If one is being saved, or there is a newer one.
+    /// If an image is being saved, or a newer one exists.
     fn save_image(&mut self, state: Box<dyn FnOnce() -> Vec<u8> + Send>) -> Result<(), SaveError>;
 
-    /// How the last image went, once for each.
+    /// Takes the result of the last image save.
     fn image_saved(&mut self) -> Option<Result<Lsn, ImageFailed>>;
 }
 
-/// The leader's side. No call waits.
+/// The leader's side. No call blocks.
 ///
-/// Nobody can ask here what became of a group after its token was lost: the next leader may give its numbers to another one. What
-/// was decided in it is asked for by transaction, of what is published: `status` and `settle` of a client do that.
+/// The outcome of a group cannot be queried after leadership is lost, because the next leader may reuse its LSNs.
+/// Clients query the published state by transaction instead, with `status` and `settle`.
 pub trait QuorumCommit: ReplicatedLog {
-    /// The token under which this member leads and may serve: everything that was agreed before is in what it has published.
+    /// The term in which this member is the leader and may serve, having published all earlier commits. Otherwise
+    /// `None`.
+    fn leader_term(&self) -> Option<Term> {
+        #[allow(deprecated, reason = "existing implementations define only `token`")]
+        self.token()
+    }
+
+    /// Former name of [`QuorumCommit::leader_term`], and still the method to implement.
+    #[deprecated(note = "call `leader_term`")]
     fn token(&self) -> Option<Term>;
 
-    /// Closes the open group and hands it to the members. `None` if it is empty, or the one before is still under way.
+    /// Seals the open group and sends it to the members. Returns `None` if it is empty or the previous group is in
+    /// flight.
     ///
     /// # Errors
-    /// If the log is poisoned, or the token lost.
+    /// If the log is poisoned, or the term is stale.
     fn prepare_2phase(&mut self, stamp: &Stamp) -> Result<Option<Prepared>, SubmitError>;
 
     /// Whether something is prepared and neither committed nor lost.
@@ -235,16 +242,17 @@ pub trait QuorumCommit: ReplicatedLog {
     /// If `prepared` is not what was prepared. Nothing is published then.
     fn commit_2phase(&mut self, prepared: &Prepared) -> Result<Outcome, CommitError>;
 
-    /// Drops the open group. A single server keeps it and ignores the call: nobody else can lead in its place.
-    fn abort_2phase(&mut self, token: Term) -> AbortEffect;
+    /// Drops the open group. A standalone server cannot be deposed, and ignores the call.
+    fn abort_2phase(&mut self, term: Term) -> AbortEffect;
 }
 
-/// A member's side. It votes by itself on whatever comes, by [`Tail::vote`].
+/// A follower's side. It votes on each incoming group automatically, with [`Tail::vote`].
 pub trait QuorumMember: ReplicatedLog {
-    /// Takes the next group that a majority has, if there is one: then [`ReplicatedLog::group`] is it.
+    /// Advances to the next committed group, which [`ReplicatedLog::group`] then returns. Returns whether there was
+    /// one.
     ///
     /// # Errors
-    /// If it does not follow from what this member has.
+    /// If the group does not continue this member's log.
     fn on_commit(&mut self) -> Result<bool, CommitError>;
 }
 
@@ -267,14 +275,14 @@ mod tests {
     }
 
     #[test]
-    fn a_group_that_follows_is_taken() {
+    fn next_group_is_accepted() {
         let (header, bytes) = group(&tail(), 4, 500);
         assert_eq!(tail().vote(STORE, Term(4), &bytes), Vote::Yes);
         assert_eq!(Tail::after(&header), Tail { next: Lsn(11), digest: header.digest, commit_time_ms: 500 });
     }
 
     #[test]
-    fn a_stale_token_is_refused() {
+    fn stale_term_is_refused() {
         let (_, bytes) = group(&tail(), 4, 500);
         let (token, current) = (Term(4), Term(5));
         assert_eq!(tail().vote(STORE, current, &bytes), Vote::No(NoReason::StaleToken { token, current }));
@@ -300,7 +308,7 @@ mod tests {
     }
 
     #[test]
-    fn a_group_of_another_store_is_refused() {
+    fn group_with_another_sequencer_id_is_refused() {
         let (_, bytes) = group(&tail(), 4, 500);
         assert_eq!(tail().vote(SequencerId(8), Term(4), &bytes), Vote::No(NoReason::Fault(Fault::OtherUse)));
     }

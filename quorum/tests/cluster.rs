@@ -73,7 +73,7 @@ fn a_leader_that_lost_its_token_does_not_know_what_became_of_its_group() {
     cluster.cut = others.iter().flat_map(|other| [(old, *other), (*other, old)]).collect();
     let prepared = cluster.prepare(old, b"x");
     cluster.until("another one leads", |cluster| cluster.leader().is_some_and(|leader| leader != old));
-    cluster.until("the old one knows", |cluster| cluster.raft(old).token().is_none());
+    cluster.until("the old one knows", |cluster| cluster.raft(old).leader_term().is_none());
     assert_eq!(cluster.raft(old).commit_2phase(&prepared).unwrap(), Outcome::Unknown);
     cluster.commit(b"y");
     cluster.cut.clear();
@@ -90,14 +90,14 @@ fn without_a_majority_nothing_is_committed_and_the_leader_steps_down() {
         cluster.step();
         assert_eq!(cluster.raft(leader).commit_2phase(&prepared).unwrap(), Outcome::Pending);
     }
-    cluster.until("it steps down", |cluster| cluster.raft(leader).token().is_none());
+    cluster.until("it steps down", |cluster| cluster.raft(leader).leader_term().is_none());
     assert_eq!(cluster.raft(leader).commit_2phase(&prepared).unwrap(), Outcome::Unknown);
 }
 
 #[test]
 fn a_commit_has_to_name_what_was_prepared() {
     let mut cluster = Cluster::of(1, RaftOptions::default());
-    let token = cluster.raft(1).token().unwrap();
+    let token = cluster.raft(1).leader_term().unwrap();
     let nothing = Prepared { token, commit_time_ms: 0, digest: Digest(0) };
     assert!(matches!(cluster.raft(1).commit_2phase(&nothing), Err(CommitError::NotPrepared)));
     let prepared = cluster.prepare(1, b"x");
@@ -110,7 +110,7 @@ fn a_commit_has_to_name_what_was_prepared() {
 #[test]
 fn an_abort_reaches_what_nobody_has_seen_and_no_more() {
     let mut cluster = Cluster::of(1, RaftOptions::default());
-    let token = cluster.raft(1).token().unwrap();
+    let token = cluster.raft(1).leader_term().unwrap();
     assert_eq!(cluster.raft(1).abort_2phase(token), AbortEffect::IgnoredUnseen);
     cluster.raft(1).append(1, b"x").unwrap();
     assert_eq!(cluster.raft(1).abort_2phase(Term(token.0 - 1)), AbortEffect::IgnoredStale);
@@ -189,7 +189,7 @@ fn a_member_that_comes_back_from_a_partition_does_not_end_the_epoch() {
     let mut cluster = Cluster::of(3, RaftOptions::default());
     let leader = cluster.leader().unwrap();
     let away = (1..=3).find(|id| *id != leader).unwrap();
-    let token = cluster.raft(leader).token();
+    let token = cluster.raft(leader).leader_term();
     cluster.cut = (1..=3).flat_map(|other| [(away, other), (other, away)]).collect();
     for _ in 0..1_000 {
         cluster.step();
@@ -197,7 +197,7 @@ fn a_member_that_comes_back_from_a_partition_does_not_end_the_epoch() {
     cluster.cut.clear();
     cluster.commit(b"a");
     cluster.until_all_have(b"a");
-    assert_eq!(cluster.raft(leader).token(), token);
+    assert_eq!(cluster.raft(leader).leader_term(), token);
 }
 
 #[test]
@@ -650,7 +650,7 @@ fn a_lease_takes_the_answers_of_those_who_vote() {
 fn for_whom_a_member_voted_is_in_its_log() {
     let voted_for = |plant| {
         let mut cluster = Cluster::led_by_the_second(3, plant);
-        let token = cluster.raft(2).token().unwrap();
+        let token = cluster.raft(2).leader_term().unwrap();
         cluster.kill(1);
         let (_log, recovered) = Log::open(cluster.nodes[&1].disk.clone(), options()).unwrap();
         let records = recovered.groups().flat_map(|group| group.records().collect::<Vec<_>>());

@@ -1,4 +1,4 @@
-//! How a directory becomes that of a member, and how the last one of a cluster goes on alone.
+//! Initialises a member's data directory, and forces a new cluster from a surviving member.
 
 use seriatim_wal::{AppendError, ImageFailed, Log, Lsn, Poisoned, SaveError, Storage, SubmitError};
 
@@ -7,15 +7,15 @@ use super::members::{MemberId, Members};
 use super::persistent_state::{Ballot, KIND_VOTE, Memory, Section, Standpoint};
 use crate::two_phase::Tail;
 
-/// Why a directory was not made that of a member.
+/// Why a data directory could not be initialised for a member.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum FoundError {
-    /// It was taken out of its cluster.
-    #[error("this member was taken out of its cluster, and what it has is old: take the directory of one that was not")]
+    /// The member was removed from its cluster.
+    #[error("this member was removed from its cluster and its data is stale: use the directory of a current member")]
     Removed,
-    /// The log did not take the first vote.
-    #[error("the log did not take the member's first record")]
+    /// The first vote record could not be appended.
+    #[error("append the member's first record to the log")]
     Append(#[from] AppendError),
     /// See [`SubmitError`].
     #[error(transparent)]
@@ -23,8 +23,8 @@ pub enum FoundError {
     /// See [`Poisoned`].
     #[error(transparent)]
     Poisoned(#[from] Poisoned),
-    /// The first image was not begun.
-    #[error("the member's first image was not begun")]
+    /// Saving the first image could not be started.
+    #[error("start saving the member's first image")]
     Save(#[from] SaveError),
     /// The first image was not written.
     #[error(transparent)]
@@ -32,13 +32,13 @@ pub enum FoundError {
 }
 
 impl<S: Storage> Raft<S> {
-    /// Makes a directory that of a member: the state so far is where the agreed log begins. `members` is empty for one that is to
-    /// join others: it is sent everything. Waits for the disk.
+    /// Initialises a member's directory, with `state` as the start of the replicated log. `members` is empty for a
+    /// joining member, which receives everything from the leader. Blocks on the disk.
     ///
     /// # Errors
-    /// If it cannot be written. Then the directory is what it was.
+    /// If a write fails. The directory then keeps its previous state.
     pub fn found(log: &mut Log<S>, id: MemberId, members: Members, state: &[u8]) -> Result<Memory, FoundError> {
-        // Who joins others has nothing yet, not even an epoch.
+        // A joining member starts at term 0 and index 0.
         let first = u64::from(members.iter().next().is_some());
         let ballot = Ballot { member: id, term: first, vote: 0, commit: first };
         // Commit times go on from those of the standalone server.
@@ -46,9 +46,9 @@ impl<S: Storage> Raft<S> {
         Raft::begin_at(log, Standpoint { ballot, members, applied: (first, first), tail }, state)
     }
 
-    /// Takes a member whose others are lost for good out of their cluster: it goes on alone, with all that it has, agreed or not.
-    /// What only the others had is gone, and they must never come back. `state` holds everything up to where it stands. Waits for
-    /// the disk.
+    /// Forms a one-member cluster after the other members are permanently lost. All local entries are kept, committed
+    /// or not. Entries that only the others had are lost, and those members must never return. `state` is the state as
+    /// of `stands`. Blocks on the disk.
     ///
     /// # Errors
     /// As [`Raft::found`].
@@ -59,11 +59,11 @@ impl<S: Storage> Raft<S> {
 
     fn begin_at(log: &mut Log<S>, stands: Standpoint, state: &[u8]) -> Result<Memory, FoundError> {
         let Standpoint { ballot, members, applied, tail } = stands;
-        // One that the image covers, and one behind it.
+        // Two vote records: the image covers the first, and the second remains in the log after it.
         for _ in 0..2 {
             log.append(KIND_VOTE, &ballot.encode())?;
         }
-        // Under the last token: if it comes to nothing the directory is what it was.
+        // Reuse the last term, so that a failure leaves the directory in its previous state.
         let stamp = log.last_stamp().unwrap_or_default();
         while log.submit(&stamp)?.is_none() {
             log.wait()?;

@@ -1,4 +1,4 @@
-//! Changes of the members and of who leads.
+//! Membership changes and leadership transfer.
 
 use std::time::Duration;
 
@@ -12,48 +12,48 @@ use super::persistent_state::KIND_VOTE;
 use super::{Raft, Standing};
 use crate::stall::STALLED_AFTER;
 
-/// What a member knows about another one.
+/// One member's view of another.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MemberStatus {
-    /// Who it is.
+    /// The member described.
     pub member: Member,
-    /// The last entry that it is known to have. Only the leader knows.
+    /// Index of its last acknowledged entry. Only the leader knows it.
     pub matched: u64,
-    /// When it was last heard; `None` if never.
+    /// When its last message arrived; `None` if none has.
     pub heard: Option<Duration>,
 }
 
-/// Why a change of the members, or of the leader, is not made.
+/// Why a membership change or leadership transfer was refused.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ChangeRefusal {
-    /// It does not lead.
-    #[error("this member does not lead")]
+    /// This member is not the leader.
+    #[error("this member is not the leader")]
     NotLeader,
-    /// Another change is not through yet.
-    #[error("another change of the members is under way")]
+    /// Another change is in progress.
+    #[error("another membership change is in progress")]
     UnderWay,
     /// There is no such member.
     #[error("there is no member {0}")]
     NotFound(MemberId),
-    /// It cannot take part in decisions, as it lacks entries.
+    /// The member is behind by this many entries, or does not respond.
     #[error("member {0} lacks {1} entries")]
     NotCaughtUp(MemberId, u64),
-    /// It is the last one that votes, or leads.
-    #[error("member {0} is the last one that votes")]
+    /// The member is the only voter.
+    #[error("member {0} is the last voter")]
     LastVoter(MemberId),
     /// Another member has that address.
     #[error("member {0} has that address")]
     AddressTaken(MemberId),
 }
 
-/// A member lacks so few entries that it may vote: while a group is under way there is always one.
+/// Maximum lag, in entries, at which a learner is promoted. Not 0, since a group in flight always makes a lag of one.
 const CAUGHT_UP_WITHIN: u64 = 16;
 /// A learner is promoted only if the leader has received a message from it within this time.
 const HEARD_WITHIN: Duration = Duration::from_secs(2);
 
 impl<S: Storage> Raft<S> {
-    /// What it knows about every member.
+    /// This member's view of every member.
     pub fn statuses(&self) -> Vec<MemberStatus> {
         let leads = self.core.raft.state == StateRole::Leader;
         let status = |member: &Member| {
@@ -64,7 +64,7 @@ impl<S: Storage> Raft<S> {
         self.members.iter().map(status).collect()
     }
 
-    /// Changes the members. It has happened when [`Raft::members`] shows it.
+    /// Proposes a membership change. It has taken effect when [`Raft::members`] shows it.
     ///
     /// # Errors
     /// See [`ChangeRefusal`]; nothing was done then.
@@ -103,8 +103,8 @@ impl<S: Storage> Raft<S> {
         self.core.propose_conf_change(change.encode(), change_of_core).map_err(|_| ChangeRefusal::UnderWay)
     }
 
-    /// Hands the lead to another member, or with `None` to the one that has most among those that are not slow. This
-    /// member has no lease any more, whatever comes of it. A named member whose disk is stalled is refused or declines, unless
+    /// Transfers leadership to `to`, or with `None` to the voter with the longest log among those that are not slow.
+    /// The lease ends even if the transfer fails. A named member whose disk is stalled is refused or declines, unless
     /// this member's disk is stalled too.
     ///
     /// # Errors
@@ -136,42 +136,42 @@ impl<S: Storage> Raft<S> {
 
     pub(super) fn change_members(&mut self, entry: &Entry) {
         let Some(change) = Change::decode(&entry.context) else {
-            panic!("a change of the members that this version does not know was agreed on: start a newer one");
+            panic!("cannot decode a committed membership change: start a newer version");
         };
         let change_of_core = change.to_raft(&self.members);
         if let Err(error) = self.core.apply_conf_change(&change_of_core) {
-            tracing::warn!("a change of the members changed nothing: {error}");
+            tracing::warn!("a membership change had no effect: {error}");
         }
         let mut members = self.members.clone();
         members.apply(&change);
-        tracing::info!("the members changed: {change:?}");
+        tracing::info!("membership changed: {change:?}");
         self.take_members(members);
-        // That it was agreed on has to outlive a crash: who is out may be gone for good then, and without this a member would wait for
-        // its vote for ever.
+        // Persist the commit index. A removed member may be gone for good, and after a crash this member would
+        // otherwise wait for its vote for ever.
         self.members_at = self.write_later(KIND_VOTE, self.ballot_now().encode());
         self.members_since = entry.index;
         if self.members.get(self.id).is_none() {
-            tracing::warn!("this member was taken out of the cluster");
+            tracing::warn!("this member was removed from the cluster");
             if self.core.raft.state == StateRole::Leader {
-                // By a leader before it. The core would let it lead on, and refuse whatever it proposes. Those that are left hear
-                // that it is agreed, and choose.
+                // An earlier leader proposed the removal. The core would keep this member as leader and refuse all its
+                // proposals. Send the commit index to the others, so that they can elect a new leader.
                 self.core.raft.bcast_append();
             }
             self.step_down();
         }
-        self.look();
+        self.observe_role();
     }
 
     pub(super) fn step_down(&mut self) {
         if self.core.raft.state == StateRole::Leader {
             let term = self.core.raft.term;
             self.core.raft.become_follower(term, raft::INVALID_ID);
-            self.look();
+            self.observe_role();
         }
     }
 
     pub(super) fn take_members(&mut self, members: Members) {
-        // It names the members of its time, and who is none of them does not take it.
+        // The offered image lists the old membership, and a member that is not listed rejects it.
         self.core.mut_store().withdraw_offer();
         self.voters = members.voters().collect();
         self.members = members;
@@ -179,7 +179,7 @@ impl<S: Storage> Raft<S> {
         self.assign_racks();
     }
 
-    /// Two racks are asked for and there is one: all who vote share their fate, and any majority of them decides.
+    /// Whether two racks are required but all voters are in one. Any majority commits in that case.
     pub fn lacks_racks(&self) -> bool {
         let mut racks = self.members.iter().filter(|member| member.votes).map(|member| member.rack.as_str());
         let first = racks.next();
@@ -190,10 +190,10 @@ impl<S: Storage> Raft<S> {
         if !self.options.two_racks {
             return;
         }
-        // A founder is alone at first, and that is no news.
+        // Every cluster starts with one voter, which needs no warning.
         if self.voters.len() > 1 && self.lacks_racks() {
             tracing::warn!(
-                "two racks are asked for, and all members that vote are in one: until another rack has a vote, any majority decides"
+                "two racks are required, but all voters are in one: any majority commits until another rack has a voter"
             );
         }
         let mut racks: Vec<&str> = self.members.iter().map(|member| member.rack.as_str()).collect();

@@ -1,10 +1,10 @@
-//! Numbers and texts as bytes: little-endian, lengths in front.
+//! Field encoding: little-endian integers and length-prefixed byte strings.
 
-/// Writes fields one behind the other.
+/// Appends fields to a buffer.
 #[derive(Default)]
-pub(super) struct Out(pub Vec<u8>);
+pub(super) struct Encoder(pub Vec<u8>);
 
-impl Out {
+impl Encoder {
     pub fn u8(&mut self, number: u8) {
         self.0.push(number);
     }
@@ -24,10 +24,10 @@ impl Out {
     }
 }
 
-/// Reads them back. `None` where the bytes end too early.
-pub(super) struct In<'a>(pub &'a [u8]);
+/// Reads fields. Each method returns `None` if the input is truncated.
+pub(super) struct Decoder<'a>(pub &'a [u8]);
 
-impl<'a> In<'a> {
+impl<'a> Decoder<'a> {
     fn take<const N: usize>(&mut self) -> Option<[u8; N]> {
         let (field, rest) = self.0.split_first_chunk::<N>()?;
         self.0 = rest;
@@ -57,7 +57,7 @@ impl<'a> In<'a> {
         self.bytes().and_then(|bytes| std::str::from_utf8(bytes).ok()).map(str::to_owned)
     }
 
-    /// What was read, if nothing is left over.
+    /// Returns `read` if the input is fully consumed.
     pub fn all<T>(&self, read: T) -> Option<T> {
         self.0.is_empty().then_some(read)
     }

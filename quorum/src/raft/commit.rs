@@ -1,4 +1,4 @@
-//! The two phases over the agreed log: what is prepared, and what is handed out when it counts.
+//! Prepare and commit on top of the Raft log, and delivery of committed entries.
 
 use raft::StateRole;
 use raft::eraftpb::EntryType;
@@ -12,11 +12,11 @@ use crate::two_phase::{
     AbortEffect, CommitError, Divergence, Outcome, Prepared, QuorumCommit, QuorumMember, ReplicatedLog, Tail, Term,
 };
 
-/// Kind and length of a record, at most.
+/// Maximum size of a record's kind and length fields.
 const RECORD_OVERHEAD: usize = 6;
 
 impl<S: Storage> Raft<S> {
-    /// Hands out the next group or state; entries of the core's own are dealt with on the way.
+    /// Delivers the next group or image. Applies membership changes and empty entries that come before it.
     fn deliver(&mut self) -> Result<bool, Divergence> {
         while let Some(delivery) = self.deliveries.pop_front() {
             let entry = match delivery {
@@ -79,7 +79,7 @@ impl<S: Storage> ReplicatedLog for Raft<S> {
 
     fn group(&self) -> Option<Group<'_>> {
         let group = Group::of_loose(self.group.as_ref()?, self.store);
-        Some(group.expect("a group that was checked when it came"))
+        Some(group.expect("the group was validated on receipt"))
     }
 
     fn committed(&self) -> Lsn {
@@ -104,27 +104,27 @@ impl<S: Storage> ReplicatedLog for Raft<S> {
 impl<S: Storage> QuorumCommit for Raft<S> {
     fn token(&self) -> Option<Term> {
         match self.standing() {
-            Standing::Leads(token) => Some(token),
+            Standing::Leads(term) => Some(term),
             _ => None,
         }
     }
 
     fn prepare_2phase(&mut self, stamp: &Stamp) -> Result<Option<Prepared>, SubmitError> {
-        let Some(token) = self.token() else { return Ok(None) };
-        // While the lead is handed over nothing new is taken on.
+        let Some(term) = self.leader_term() else { return Ok(None) };
+        // The core accepts no proposals during a leadership transfer.
         if self.prepared.is_some() || self.open.records() == 0 || self.core.raft.lead_transferee.is_some() {
             return Ok(None);
         }
         let commit_time_ms = stamp.commit_time_ms.max(self.tail.commit_time_ms);
-        let stamp = Stamp { token: token.0, commit_time_ms, ..*stamp };
+        let stamp = Stamp { token: term.0, commit_time_ms, ..*stamp };
         let (header, bytes) = std::mem::take(&mut self.open).seal(self.store, &stamp, self.tail.next, self.tail.digest);
         if let Err(error) = self.core.propose(Vec::new(), bytes) {
-            // What was decided is dropped with the lead.
-            tracing::error!("the members do not take what this leader proposes: {error}");
+            // Stepping down discards the decided state, which includes the dropped group.
+            tracing::error!("the leader's proposal was dropped; stepping down: {error}");
             self.step_down();
             return Ok(None);
         }
-        let prepared = Prepared { token, commit_time_ms, digest: header.digest };
+        let prepared = Prepared { token: term, commit_time_ms, digest: header.digest };
         self.prepared = Some((self.core.raft.raft_log.last_index(), prepared));
         self.work()?;
         Ok(Some(prepared))
@@ -135,7 +135,7 @@ impl<S: Storage> QuorumCommit for Raft<S> {
     }
 
     fn commit_2phase(&mut self, asked: &Prepared) -> Result<Outcome, CommitError> {
-        if self.token() != Some(asked.token) {
+        if self.leader_term() != Some(asked.token) {
             return Ok(Outcome::Unknown);
         }
         let (index, prepared) = self.prepared.ok_or(CommitError::NotPrepared)?;
@@ -153,8 +153,8 @@ impl<S: Storage> QuorumCommit for Raft<S> {
         Ok(Outcome::Committed)
     }
 
-    fn abort_2phase(&mut self, token: Term) -> AbortEffect {
-        if self.token() != Some(token) {
+    fn abort_2phase(&mut self, term: Term) -> AbortEffect {
+        if self.leader_term() != Some(term) {
             return AbortEffect::IgnoredStale;
         }
         if self.prepared.is_some() {

@@ -1,4 +1,4 @@
-//! What a member writes to its own log, and what it may do when that is there.
+//! Writes to a member's local log, and the steps that wait for them to be durable.
 
 use std::time::Duration;
 
@@ -8,13 +8,13 @@ use super::injected_bugs::After;
 use super::persistent_state::Memory;
 use super::{Delivery, Raft, Saving, Write, is_group};
 
-/// An idle local log is closed after this time, as that of a single server: 10 ms.
+/// Idle time after which a closing group is written, as on a standalone server: 10 ms.
 pub(super) const CLOSE_AFTER: Duration = Duration::from_millis(10);
 
 fn any_poison<T>(submitted: Result<T, SubmitError>) -> Result<T, Poisoned> {
     submitted.map_err(|error| match error {
         SubmitError::Poisoned(poisoned) => poisoned,
-        error => panic!("a group of the newest token was not taken: {error}"),
+        error => panic!("the log refused a group of the current term: {error}"),
     })
 }
 
@@ -27,7 +27,8 @@ impl<S: Storage> Raft<S> {
         lsn
     }
 
-    /// Starts the writes that the log takes. What has no room waits: whoever relies on it waits as well.
+    /// Starts as many queued writes as the log accepts. The others stay queued, and so do the messages that depend on
+    /// them.
     pub(super) fn write(&mut self) -> Result<bool, Poisoned> {
         let mut any = false;
         while let Some(write) = self.writes.front() {
@@ -36,7 +37,7 @@ impl<S: Storage> Raft<S> {
                     Ok(_) => self.unwritten_bytes -= payload.len(),
                     Err(AppendError::Poisoned(poisoned)) => return Err(poisoned),
                     Err(AppendError::TooLarge { .. }) => {
-                        panic!("an entry of another member is larger than this log takes")
+                        panic!("a replicated entry exceeds this log's maximum record size")
                     }
                     Err(_) => break,
                 },
@@ -55,7 +56,7 @@ impl<S: Storage> Raft<S> {
             return any_poison(submitted).map(|submitted| any | submitted.is_some());
         }
         if self.wants_closing() && self.now >= self.durable_at + CLOSE_AFTER {
-            // Where there is no room for it, it is tried again after a while.
+            // Delays the next attempt if the disk is full.
             self.durable_at = self.now;
             any_poison(self.log.close_group(&self.stamp()))?;
         }
@@ -66,16 +67,16 @@ impl<S: Storage> Raft<S> {
         self.log.wants_closing() && !self.log.is_in_flight() && self.log.open_len() == 0
     }
 
-    /// What a group of the local log says of itself.
+    /// The stamp for the next group of the local log.
     fn stamp(&self) -> Stamp {
-        let token = self.core.raft.term;
+        let term = self.core.raft.term;
         let last = self.log.last_stamp().unwrap_or_default();
         let newest = self.core.store().get(self.core.store().last()).filter(|entry| is_group(entry));
         let newest = newest.and_then(|entry| GroupHeader::of_loose(&entry.data, self.store).ok());
-        Stamp { token: token.max(last.token), ..newest.map_or(last, |header| header.stamp) }
+        Stamp { token: term.max(last.token), ..newest.map_or(last, |header| header.stamp) }
     }
 
-    /// Saves the state of another member as an image, once all before it is on disk.
+    /// Starts saving a received image, once all earlier records are durable.
     fn save_state(&mut self) {
         let Some(Write::State(index, state)) = self.writes.front() else { return };
         if self.saving != Saving::Nothing || self.log.is_in_flight() || self.log.open_len() > 0 {
@@ -85,7 +86,7 @@ impl<S: Storage> Raft<S> {
         let covers = Lsn(self.log.durable().0 - 1);
         match self.log.save_image(covers, Box::new(move |out| out.write_all(&state))) {
             Ok(()) => self.saving = Saving::State(index),
-            Err(error) => tracing::warn!("save the state that another member sent: {error}"),
+            Err(error) => tracing::warn!("save the image received from the leader: {error}"),
         }
     }
 
@@ -104,30 +105,30 @@ impl<S: Storage> Raft<S> {
             }
         }
         let durable = self.log.durable();
-        while let Some(work) = self.works.front() {
+        while let Some(work) = self.pending_readies.front() {
             if work.lsn > durable || work.state.is_some_and(|index| index > self.installed) {
                 break;
             }
-            let Some(work) = self.works.pop_front() else { break };
+            let Some(work) = self.pending_readies.pop_front() else { break };
             self.core.on_persist_ready(work.number);
             if work.state.is_some() {
                 self.deliveries.extend(self.arrived.take());
             }
-            self.post(work.messages, self.now);
+            self.enqueue(work.messages, self.now);
             any = true;
         }
         Ok(any)
     }
 
-    /// The state of another member is on disk: the caller takes it over in its turn.
+    /// Marks a received image as durable and readies it for delivery.
     pub(super) fn install(&mut self, index: u64, covers: Lsn) {
         let Some(Write::State(_, state)) = self.writes.front() else { return };
         self.installed = index;
         let state = state.clone();
         let Ok((Memory { section: Some(section), .. }, _)) = Memory::of_image(&state) else {
-            unreachable!("a state that does not read is not taken");
+            unreachable!("the image was validated on receipt");
         };
-        // Handed out when the core knows that it is there, with all that came with it.
+        // Delivered once the core has been notified that the image's whole `Ready` is durable.
         self.arrived = Some(Delivery::State(section, state, covers));
     }
 }

@@ -17,7 +17,7 @@ use seriatim_wal::Storage;
 
 use super::Raft;
 
-/// The usual timeout has room for writes up to this duration.
+/// The usual timeout allows for writes up to this duration.
 const QUICK: Duration = Duration::from_millis(100);
 /// Longer delays count as this much, so that a hang in the past does not put off an election for long.
 const DELAY_MAX: Duration = Duration::from_secs(5);
@@ -41,7 +41,11 @@ impl<S: Storage> Raft<S> {
             election.late_vote = Duration::ZERO;
         }
         let is_due = core.state != StateRole::Leader && core.election_elapsed + 1 >= self.election_ticks;
-        if !is_due || self.now < self.promised_until || !self.works.is_empty() || self.disk.pending_for() > QUICK {
+        if !is_due
+            || self.now < self.promised_until
+            || !self.pending_readies.is_empty()
+            || self.disk.pending_for() > QUICK
+        {
             election.campaign_at = None;
             return is_due;
         }

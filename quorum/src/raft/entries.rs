@@ -1,7 +1,7 @@
-//! The replicated log as the consensus core reads it: the entries behind the last image, in memory.
+//! The in-memory Raft log that the consensus core reads.
 //!
-//! Bounded: what is older than [`KEPT_BYTES`] and applied goes. A member that lacks more is sent the state instead, which is
-//! smaller by then.
+//! Applied entries beyond [`KEPT_BYTES`] are compacted. A member that is further behind is sent an image, which by then
+//! is smaller than the entries.
 
 use std::cell::Cell;
 use std::collections::VecDeque;
@@ -13,7 +13,7 @@ use seriatim_wal::Lsn;
 
 /// Bytes of applied entries that are kept for members that are behind: 64 MiB.
 pub(super) const KEPT_BYTES: usize = 64 << 20;
-/// As long as somebody is being sent the state, so that the log behind it is still there: 512 MiB.
+/// The same limit while an image is being sent, so that the entries after the image remain available: 512 MiB.
 pub(super) const KEPT_FOR_IMAGE_BYTES: usize = 512 << 20;
 
 /// An entry, and the record of the local log that holds it.
@@ -22,17 +22,17 @@ struct Kept {
     lsn: Lsn,
 }
 
-/// See the head of this file.
+/// The retained entries, and the image that replaces the compacted ones.
 #[derive(Default)]
 pub(super) struct Entries {
-    /// The entry before the first that is kept.
+    /// Index and term of the entry before the first retained one.
     pub base: (u64, u64),
     kept: VecDeque<Kept>,
     bytes: usize,
-    /// For the start alone.
+    /// Read only at startup.
     pub hard: HardState,
     pub conf: ConfState,
-    /// The state, for those who lack entries that are gone.
+    /// The image for members that lack compacted entries.
     offer: Option<Snapshot>,
     wants_offer: Cell<bool>,
 }
@@ -63,7 +63,8 @@ impl Entries {
         self.place(index).map(|place| self.kept[place].lsn)
     }
 
-    /// Adds an entry; what had its number, and all behind that, goes. False if there is a gap before it.
+    /// Truncates the log at the entry's index and appends the entry. Returns false if that index is compacted or leaves
+    /// a gap.
     pub fn put(&mut self, entry: Entry, lsn: Lsn) -> bool {
         if entry.index <= self.base.0 || entry.index > self.last() + 1 {
             return false;
@@ -75,13 +76,13 @@ impl Entries {
         true
     }
 
-    /// For a planted bug.
+    /// For an injected bug.
     pub fn forget_last(&mut self) {
         self.kept.pop_back();
         self.hard.commit = self.hard.commit.min(self.last());
     }
 
-    /// The state up to this entry has taken the place of the log.
+    /// Discards all entries in favour of an image that ends at `base`.
     pub fn restart_at(&mut self, base: (u64, u64)) {
         self.kept.clear();
         self.bytes = 0;
@@ -89,7 +90,7 @@ impl Entries {
         self.offer = None;
     }
 
-    /// Lets go of the oldest entries, as far as they are applied and too much.
+    /// Drops the oldest applied entries while the size limit is exceeded.
     pub fn compact(&mut self, applied: u64) {
         let most = if self.offer.is_some() { KEPT_FOR_IMAGE_BYTES } else { KEPT_BYTES };
         while self.bytes > most && self.first() < applied {
@@ -102,12 +103,12 @@ impl Entries {
         }
     }
 
-    /// Somebody lacks entries that are gone, and the state is not at hand.
+    /// Whether a member needs an image and no suitable one is available.
     pub fn wants_offer(&self) -> bool {
         self.wants_offer.get()
     }
 
-    /// The state, for whoever lacks entries that are gone.
+    /// Sets the image for members that lack compacted entries.
     pub fn offer(&mut self, (index, term): (u64, u64), conf: ConfState, state: Bytes) {
         let mut snapshot = Snapshot { data: state, ..Snapshot::default() };
         let metadata = snapshot.mut_metadata();
@@ -117,7 +118,7 @@ impl Entries {
         self.wants_offer.set(false);
     }
 
-    /// Nobody is being sent the state any more.
+    /// Drops that image.
     pub fn withdraw_offer(&mut self) {
         self.offer = None;
     }
@@ -170,7 +171,7 @@ impl Storage for Entries {
     }
 
     fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
-        // Who is not among the members of a state does not take it: it came after that was made.
+        // A member that joined after the image was made is not listed in it, and would reject it.
         let knows = |offer: &Snapshot| {
             let conf = offer.get_metadata().get_conf_state();
             conf.voters.contains(&to) || conf.learners.contains(&to)
@@ -194,7 +195,7 @@ mod tests {
     }
 
     #[test]
-    fn an_entry_takes_the_place_of_what_had_its_number_and_all_behind_it() {
+    fn put_truncates_the_log_at_the_entry_index() {
         let mut entries = Entries::default();
         for index in 1..=5 {
             assert!(entries.put(entry(index, 1, 10), Lsn(index)));
@@ -206,7 +207,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_applied_and_too_much_goes_and_the_state_is_asked_for_in_its_place() {
+    fn compacted_entries_cause_an_image_request() {
         let mut entries = Entries::default();
         for index in 1..=4 {
             entries.put(entry(index, 1, KEPT_BYTES / 2), Lsn(index));
@@ -219,7 +220,7 @@ mod tests {
         entries.offer((3, 1), conf, Bytes::from_static(b"state"));
         assert_eq!(entries.snapshot(2, 9).unwrap().get_metadata().index, 3);
         assert!(!entries.wants_offer());
-        // One that came later needs another state.
+        // A member that joined later needs a newer image.
         assert!(entries.snapshot(2, 10).is_err() && entries.wants_offer());
     }
 }

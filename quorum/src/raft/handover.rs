@@ -80,7 +80,7 @@ impl<S: Storage> Raft<S> {
         if self.handover.probe.take().is_none() {
             if self.now >= self.handover.next_probe_at && self.core.propose(Vec::new(), Vec::new()).is_ok() {
                 (self.handover.probe, self.handover.next_probe_at) = (Some(last + 1), self.now + PROBE_EVERY);
-                self.take_work();
+                self.take_ready();
                 self.time_followers();
             }
             return None;
@@ -89,7 +89,7 @@ impl<S: Storage> Raft<S> {
         let to = quick.min_by_key(|voter| (self.handover.tried == Some(*voter), self.lag(*voter)))?;
         self.handover.tried = Some(to);
         self.transfer(to, false);
-        self.take_work();
+        self.take_ready();
         Some(to)
     }
 

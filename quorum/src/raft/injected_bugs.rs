@@ -9,7 +9,7 @@ use seriatim_wal::Storage;
 use super::entries::Entries;
 use super::lease::PROMISE;
 use super::members::MemberId;
-use super::message::Said;
+use super::message::PeerMessage;
 use super::persistent_state::Ballot;
 use super::{ELECTION_TICKS_MAX, Raft, RaftOptions, Write};
 
@@ -78,8 +78,8 @@ impl<S: Storage> Raft<S> {
             (RaftBug::LeaseTooLong, After::Election) => self.lease.length += PROMISE,
             (RaftBug::LeaseKeptOnTransfer, After::Transfer) => self.lease.is_over = false,
             (RaftBug::AnswerBeforeSync, After::Ready) => {
-                let early = self.works.back_mut().map(|work| std::mem::take(&mut work.messages));
-                self.post(early.unwrap_or_default(), self.now);
+                let early = self.pending_readies.back_mut().map(|work| std::mem::take(&mut work.messages));
+                self.enqueue(early.unwrap_or_default(), self.now);
             }
             // An image is always queued behind vote records, so it reaches the front after a write.
             (RaftBug::StateNotSaved, After::Write) => {
@@ -94,22 +94,22 @@ impl<S: Storage> Raft<S> {
     }
 
     /// Hook for a received message. Returns the message unless the bug has handled it.
-    pub(super) fn tamper_with_message(&mut self, from: MemberId, said: Said) -> Option<Said> {
-        let Some(bug) = self.options.plant else { return Some(said) };
+    pub(super) fn tamper_with_message(&mut self, from: MemberId, peer_message: PeerMessage) -> Option<PeerMessage> {
+        let Some(bug) = self.options.plant else { return Some(peer_message) };
         let current = self.core.raft.term;
-        match (bug, said) {
-            (RaftBug::LeaseByOne, Said::Heard { term, round }) if term == current => {
+        match (bug, peer_message) {
+            (RaftBug::LeaseByOne, PeerMessage::RoundAck { term, round }) if term == current => {
                 self.lease.answered(from, round, &[self.id], self.id);
             }
-            (RaftBug::LearnersCount, Said::Heard { term, round }) if term == current => {
+            (RaftBug::LearnersCount, PeerMessage::RoundAck { term, round }) if term == current => {
                 let all: Vec<_> = self.members.iter().map(|member| member.id).collect();
                 self.lease.answered(from, round, &all, self.id);
             }
-            (RaftBug::LeaseFromAnswer, Said::Heard { term, round }) if term == current => {
+            (RaftBug::LeaseFromAnswer, PeerMessage::RoundAck { term, round }) if term == current => {
                 self.lease.sent_at(round, self.now);
                 self.lease.answered(from, round, &self.voters, self.id);
             }
-            (RaftBug::PromiseBroken, Said::Core { message, round })
+            (RaftBug::PromiseBroken, PeerMessage::Core { message, round })
                 if matches!(message.msg_type, MsgRequestVote | MsgRequestPreVote)
                     && (message.from, message.to) == (from, self.id) =>
             {
@@ -118,7 +118,7 @@ impl<S: Storage> Raft<S> {
                 self.step(from, *message, round);
                 self.promised_until = promised_until;
             }
-            (_, said) => return Some(said),
+            (_, peer_message) => return Some(peer_message),
         }
         None
     }

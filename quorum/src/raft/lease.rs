@@ -1,42 +1,43 @@
-//! The leader's lease, and what members promise for it.
+//! The leader lease, and the followers' promises that back it.
 //!
-//! Within its lease a leader answers begins and questions without asking anybody. *Why that is safe*: a member that hears a
-//! heartbeat promises not to help anybody else to the lead for [`PROMISE`], by its own clock, from the moment at which it
-//! has read it. The leader counts from a moment before it sent it, and only [`LEASE`], which is less by more than two clocks
-//! differ that run up to 10 % wrong. So when another one may be chosen by a majority, every lease that rested on a
-//! majority is over, as two majorities have a member in common.
+//! While its lease holds, a leader answers begins and queries without contacting other members. *Safety*: a member that
+//! reads a heartbeat promises not to vote for [`PROMISE`] from then on, by its own clock. The leader counts from before
+//! it sent the heartbeat, and only for [`LEASE`], which ends first even if both clocks drift by 10 %. Any two
+//! majorities intersect, so every lease has expired before another leader can be elected.
 //!
-//! Three things would break it and are taken care of: a member that was restarted has forgotten its promise, so it
-//! begins with one; a leader that hands over asks for a vote that passes over promises, so it has no lease any more in that
-//! epoch, even if the hand-over fails; and a process that stood still between its look at the clock and its answer: the
-//! leader looks at the clock after it has read a request, so the answer is true of a moment at which the request was there.
+//! Three cases need care:
+//! - A restarted member has forgotten its promise, so it starts with a new one.
+//! - A leadership transfer overrides promises, so the leader has no lease for the rest of the term, even if the
+//!   transfer fails.
+//! - The process may pause between reading the clock and replying. The leader reads the clock after the request, so the
+//!   reply was true at a moment when the request was outstanding.
 
 use std::collections::VecDeque;
 use std::time::Duration;
 
 use super::members::MemberId;
 
-/// How long a member that has heard of a leader helps nobody else: 500 ms.
+/// How long a member refuses to vote after a heartbeat: 500 ms.
 pub const PROMISE: Duration = Duration::from_millis(500);
-/// How long a leader relies on it: 400 ms.
+/// How long a leader relies on that promise: 400 ms.
 pub const LEASE: Duration = Duration::from_millis(400);
 
-/// Rounds that may be under way. Older ones count no more.
+/// Maximum number of tracked rounds. Answers to older rounds do not extend the lease.
 const ROUNDS_MAX: usize = 16;
 
-/// A leader's knowledge of who has heard from it, and when.
+/// The leader's record of sent and answered rounds.
 #[derive(Default, Debug)]
 pub(super) struct Lease {
-    /// When each of the last rounds was sent for which members promise something.
+    /// Send times of the latest heartbeat rounds.
     rounds: VecDeque<Round>,
     last_round: u64,
     /// The last round that each member has answered.
     answered: Vec<(MemberId, u64)>,
-    /// A majority has promised until then.
+    /// Expiry of the lease.
     until: Duration,
     /// A majority has answered this round.
     confirmed: u64,
-    /// This epoch has no lease any more.
+    /// The lease is given up for the rest of this term.
     pub is_over: bool,
     /// How long an answered round is relied on: [`LEASE`].
     pub length: Duration,
@@ -49,23 +50,23 @@ struct Round {
 }
 
 impl Lease {
-    /// A new epoch: nobody has promised anything in it. Numbers of rounds go on.
+    /// Starts a term without any promises. Round numbers continue.
     pub fn begin(&mut self) {
         *self = Lease { last_round: self.last_round, confirmed: self.last_round, length: LEASE, ..Lease::default() };
     }
 
-    /// No lease any more in this epoch.
+    /// Gives up the lease for the rest of this term.
     pub fn end(&mut self) {
         self.is_over = true;
     }
 
-    /// What was promised so far counts no more.
+    /// Discards all promises received so far.
     pub fn interrupt(&mut self) {
         self.rounds.clear();
         self.until = Duration::ZERO;
     }
 
-    /// A round leaves: `now` is a moment before that.
+    /// Starts a round and returns its number. `now` must be read before the round is sent.
     pub fn send(&mut self, now: Duration, promises: bool) -> u64 {
         self.last_round += 1;
         if promises {
@@ -77,12 +78,12 @@ impl Lease {
         self.last_round
     }
 
-    /// For a planted bug.
+    /// For an injected bug.
     pub fn sent_at(&mut self, number: u64, at: Duration) {
         self.rounds.iter_mut().filter(|round| round.number == number).for_each(|round| round.sent = at);
     }
 
-    /// A member has answered. `voters` are all who count, `me` among them.
+    /// Records a member's answer. `voters` includes `me`.
     pub fn answered(&mut self, from: MemberId, round: u64, voters: &[MemberId], me: MemberId) {
         if round > self.last_round {
             return;
@@ -94,7 +95,7 @@ impl Lease {
         self.count(voters, me);
     }
 
-    /// Counts anew who has answered; also after a change of the members.
+    /// Recomputes the lease from the answers. Also needed after a membership change.
     pub fn count(&mut self, voters: &[MemberId], me: MemberId) {
         let answered = |voter: MemberId| {
             let other = self.answered.iter().find(|(member, _)| *member == voter).map_or(0, |(_, round)| *round);
@@ -111,7 +112,7 @@ impl Lease {
         }
     }
 
-    /// Whether nobody else can lead at this moment.
+    /// Whether no other member can be the leader at `now`.
     pub fn holds(&self, now: Duration) -> bool {
         !self.is_over && now < self.until
     }
@@ -136,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_lease_runs_from_before_the_round_that_a_majority_has_answered() {
+    fn lease_starts_at_send_time_of_the_majority_round() {
         let mut lease = Lease::default();
         lease.begin();
         let voters = [1, 2, 3, 4, 5];
@@ -164,7 +165,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leader_alone_confirms_itself() {
+    fn sole_voter_holds_the_lease_without_answers() {
         let mut lease = Lease::default();
         lease.begin();
         lease.send(ms(100), true);
@@ -173,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clock_ten_percent_slow_ends_its_lease_before_one_ten_percent_fast_ends_its_promise() {
+    fn lease_ends_before_promise_with_ten_percent_drift() {
         assert!(LEASE.as_secs_f64() / 0.9 < PROMISE.as_secs_f64() / 1.1);
     }
 }

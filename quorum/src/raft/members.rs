@@ -1,40 +1,39 @@
-//! Who belongs to a cluster. One change at a time, so that any majority before and any majority after have a member in
-//! common.
+//! Cluster membership. It changes by one member at a time, so that any old majority and any new majority intersect.
 
 use raft::eraftpb::{ConfChange, ConfChangeType, ConfState};
 
-use super::codec::{In, Out};
+use super::codec::{Decoder, Encoder};
 
-/// Names a member: drawn at random when its directory was made, never 0, never used again.
+/// ID of a member, chosen at random when its directory was created. Never 0 and never reused.
 pub type MemberId = u64;
 
-/// A member, and how it is reached.
+/// A member and its addresses.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Member {
-    /// Its name.
+    /// Its ID.
     pub id: MemberId,
     /// Where the other members reach it, `host:port`.
     pub peers: String,
     /// Where clients reach it, `host:port`.
     pub clients: String,
-    /// What it shares its fate with, for [`super::RaftOptions::two_racks`]; may be empty.
+    /// Its failure domain, for [`super::RaftOptions::two_racks`]; may be empty.
     pub rack: String,
-    /// It counts when a majority is looked for. A learner only listens.
+    /// True for a voter, false for a learner.
     pub votes: bool,
 }
 
-/// A change of the members.
+/// A membership change.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Change {
-    /// Takes in a learner, or gives a member that is there its new addresses.
+    /// Adds a learner, or updates the addresses of an existing member.
     Add(Member),
-    /// Lets a learner vote.
+    /// Makes a learner a voter.
     Promote(MemberId),
-    /// Takes a member out, for good.
+    /// Removes a member permanently.
     Remove(MemberId),
 }
 
-/// All members, ordered by name.
+/// All members, ordered by ID.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub struct Members(Vec<Member>);
 
@@ -49,12 +48,12 @@ impl Members {
         self.0.iter()
     }
 
-    /// The member of this name.
+    /// The member with this ID.
     pub fn get(&self, id: MemberId) -> Option<&Member> {
         self.0.iter().find(|member| member.id == id)
     }
 
-    /// Those who vote.
+    /// The IDs of the voters.
     pub fn voters(&self) -> impl Iterator<Item = MemberId> {
         self.0.iter().filter(|member| member.votes).map(|member| member.id)
     }
@@ -80,12 +79,12 @@ impl Members {
         ConfState { voters: self.voters().collect(), learners: learners.collect(), ..ConfState::default() }
     }
 
-    pub(super) fn put(&self, out: &mut Out) {
+    pub(super) fn put(&self, out: &mut Encoder) {
         out.u64(self.0.len() as u64);
         self.0.iter().for_each(|member| put_member(out, member));
     }
 
-    pub(super) fn take(from: &mut In<'_>) -> Option<Members> {
+    pub(super) fn take(from: &mut Decoder<'_>) -> Option<Members> {
         let count = from.u64()?;
         let mut members = Vec::new();
         for _ in 0..count {
@@ -97,7 +96,7 @@ impl Members {
 
 impl Change {
     pub(super) fn encode(&self) -> Vec<u8> {
-        let mut out = Out::default();
+        let mut out = Encoder::default();
         match self {
             Change::Add(member) => {
                 out.u8(1);
@@ -116,7 +115,7 @@ impl Change {
     }
 
     pub(super) fn decode(bytes: &[u8]) -> Option<Change> {
-        let mut from = In(bytes);
+        let mut from = Decoder(bytes);
         let change = match from.u8()? {
             1 => Change::Add(take_member(&mut from)?),
             2 => Change::Promote(from.u64()?),
@@ -126,7 +125,7 @@ impl Change {
         from.all(change)
     }
 
-    /// As the consensus core knows it, given who is there.
+    /// The change in the core's form, given the current membership.
     pub(super) fn to_raft(&self, members: &Members) -> ConfChange {
         let (kind, id) = match self {
             Change::Add(member) if members.get(member.id).is_some_and(|known| known.votes) => {
@@ -140,7 +139,7 @@ impl Change {
     }
 }
 
-fn put_member(out: &mut Out, member: &Member) {
+fn put_member(out: &mut Encoder, member: &Member) {
     out.u64(member.id);
     for text in [&member.peers, &member.clients, &member.rack] {
         out.bytes(text.as_bytes());
@@ -148,7 +147,7 @@ fn put_member(out: &mut Out, member: &Member) {
     out.u8(member.votes.into());
 }
 
-fn take_member(from: &mut In<'_>) -> Option<Member> {
+fn take_member(from: &mut Decoder<'_>) -> Option<Member> {
     Some(Member {
         id: from.u64()?,
         peers: from.text()?,
@@ -167,7 +166,7 @@ mod tests {
     }
 
     #[test]
-    fn members_come_as_learners_vote_when_promoted_and_keep_that_when_they_move() {
+    fn promoted_learner_stays_voter_after_address_change() {
         let mut members = Members::founder(member(5));
         for change in [Change::Add(member(9)), Change::Add(member(2)), Change::Promote(9), Change::Remove(2)] {
             let read = Change::decode(&change.encode()).unwrap();
@@ -177,8 +176,8 @@ mod tests {
         members.apply(&Change::Add(Member { peers: "new:1".into(), ..member(9) }));
         assert_eq!(members.voters().collect::<Vec<_>>(), [5, 9]);
         assert_eq!(members.get(9).unwrap().peers, "new:1");
-        let mut out = Out::default();
+        let mut out = Encoder::default();
         members.put(&mut out);
-        assert_eq!(Members::take(&mut In(&out.0)), Some(members));
+        assert_eq!(Members::take(&mut Decoder(&out.0)), Some(members));
     }
 }

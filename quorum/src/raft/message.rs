@@ -1,25 +1,25 @@
-//! What members say to each other, as bytes.
+//! Encoding of the messages between members.
 //!
-//! Only what one member has to say to another is known here: whatever else the consensus core knows, proposals of others
-//! among it, is neither sent nor taken.
+//! Only the message types that members need are supported. The core's other types, such as forwarded proposals, are
+//! neither sent nor accepted.
 //!
 //! | first byte | what | fields |
 //! |---|---|---|
 //! | 1 | a message of the consensus core | round: u64, type: u8, then to, from, term, log term, index, commit, commit term, reject hint, requested state: u64 each, reject: u8, context, entries, state |
-//! | 2 | "I have heard you" | term, round: u64 each |
-//! | 3 | "do you hear me?" | term, round: u64 each |
-//! | 4 | "I lead, and am reached here" | term: u64, address |
+//! | 2 | acknowledgement of a round | term, round: u64 each |
+//! | 3 | request to confirm leadership | term, round: u64 each |
+//! | 4 | the leader's address | term: u64, address |
 
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, Message, MessageType, Snapshot};
 
-use super::codec::{In, Out};
+use super::codec::{Decoder, Encoder};
 use super::persistent_state::{put_entry, take_entry};
 
 /// First byte of every message: a version that is not known is refused.
 const VERSION: u8 = 1;
 
-/// The kinds of message that travel, with their numbers.
+/// The supported message types of the core, with their wire codes.
 const KINDS: [(MessageType, u8); 10] = [
     (MessageType::MsgAppend, 1),
     (MessageType::MsgAppendResponse, 2),
@@ -35,36 +35,36 @@ const KINDS: [(MessageType, u8); 10] = [
 
 /// A message between members.
 #[derive(Clone, PartialEq, Debug)]
-pub(super) enum Said {
-    /// Of the consensus core. A heartbeat has the number of its round, anything else 0.
+pub(super) enum PeerMessage {
+    /// A message of the consensus core. `round` is 0 unless it is a heartbeat.
     Core { message: Box<Message>, round: u64 },
-    /// A member has heard this round of the leader of this epoch.
-    Heard { term: u64, round: u64 },
-    /// The leader of this epoch asks who hears it, and wants no promise.
-    Hear { term: u64, round: u64 },
-    /// The leader of this epoch says where it is reached, to a member that may lack the entry which says so.
-    Here { term: u64, peers: String },
+    /// Acknowledges a heartbeat or confirmation round.
+    RoundAck { term: u64, round: u64 },
+    /// Asks a follower to confirm the sender's leadership, without a promise.
+    ConfirmLeader { term: u64, round: u64 },
+    /// The leader's peer address, for a member that may lack the entry which contains it.
+    LeaderAddress { term: u64, peers: String },
 }
 
-impl Said {
-    /// `None` if it is not for others.
+impl PeerMessage {
+    /// Returns `None` for an unsupported message type.
     pub fn encode(&self) -> Option<Vec<u8>> {
-        let mut out = Out::default();
+        let mut out = Encoder::default();
         out.u8(VERSION);
         match self {
-            Said::Core { message, round } => {
+            PeerMessage::Core { message, round } => {
                 let (_, kind) = KINDS.iter().find(|(kind, _)| *kind == message.msg_type)?;
                 out.u8(1);
                 out.u64(*round);
                 out.u8(*kind);
                 put_core(&mut out, message);
             }
-            Said::Heard { term, round } | Said::Hear { term, round } => {
-                out.u8(if matches!(self, Said::Heard { .. }) { 2 } else { 3 });
+            PeerMessage::RoundAck { term, round } | PeerMessage::ConfirmLeader { term, round } => {
+                out.u8(if matches!(self, PeerMessage::RoundAck { .. }) { 2 } else { 3 });
                 out.u64(*term);
                 out.u64(*round);
             }
-            Said::Here { term, peers } => {
+            PeerMessage::LeaderAddress { term, peers } => {
                 out.u8(4);
                 out.u64(*term);
                 out.bytes(peers.as_bytes());
@@ -73,30 +73,30 @@ impl Said {
         Some(out.0)
     }
 
-    /// `None` if it is no message of this version.
-    pub fn decode(bytes: &[u8]) -> Option<Said> {
-        let mut from = In(bytes);
+    /// Returns `None` if the bytes are malformed or of another version.
+    pub fn decode(bytes: &[u8]) -> Option<PeerMessage> {
+        let mut from = Decoder(bytes);
         if from.u8()? != VERSION {
             return None;
         }
-        let said = match from.u8()? {
+        let peer_message = match from.u8()? {
             1 => {
                 let (round, kind) = (from.u64()?, from.u8()?);
                 let (kind, _) = KINDS.iter().find(|(_, number)| *number == kind)?;
                 let mut message = Box::new(Message { msg_type: *kind, ..Message::default() });
                 take_core(&mut from, &mut message)?;
-                Said::Core { message, round }
+                PeerMessage::Core { message, round }
             }
-            2 => Said::Heard { term: from.u64()?, round: from.u64()? },
-            3 => Said::Hear { term: from.u64()?, round: from.u64()? },
-            4 => Said::Here { term: from.u64()?, peers: from.text()? },
+            2 => PeerMessage::RoundAck { term: from.u64()?, round: from.u64()? },
+            3 => PeerMessage::ConfirmLeader { term: from.u64()?, round: from.u64()? },
+            4 => PeerMessage::LeaderAddress { term: from.u64()?, peers: from.text()? },
             _ => return None,
         };
-        from.all(said)
+        from.all(peer_message)
     }
 }
 
-fn put_core(out: &mut Out, message: &Message) {
+fn put_core(out: &mut Encoder, message: &Message) {
     let Message { to, from, term, log_term, index, commit, commit_term, reject_hint, request_snapshot, .. } = message;
     for number in [to, from, term, log_term, index, commit, commit_term, reject_hint, request_snapshot] {
         out.u64(*number);
@@ -120,7 +120,7 @@ fn put_core(out: &mut Out, message: &Message) {
     }
 }
 
-fn take_core(from: &mut In<'_>, message: &mut Message) -> Option<()> {
+fn take_core(from: &mut Decoder<'_>, message: &mut Message) -> Option<()> {
     message.to = from.u64()?;
     message.from = from.u64()?;
     message.term = from.u64()?;
@@ -151,7 +151,7 @@ fn take_core(from: &mut In<'_>, message: &mut Message) -> Option<()> {
     Some(())
 }
 
-fn take_ids(from: &mut In<'_>) -> Option<Vec<u64>> {
+fn take_ids(from: &mut Decoder<'_>) -> Option<Vec<u64>> {
     let mut ids = Vec::new();
     for _ in 0..from.u64()? {
         ids.push(from.u64()?);
@@ -166,7 +166,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn messages_read_back_and_none_is_read_from_a_part_of_one() {
+    fn messages_round_trip_and_truncated_ones_are_rejected() {
         let mut message =
             Message { msg_type: MessageType::MsgAppend, to: 1, from: 2, term: 3, index: 4, ..Message::default() };
         message.set_entries(vec![Entry { index: 5, term: 3, data: vec![1, 2].into(), ..Entry::default() }].into());
@@ -179,24 +179,24 @@ mod tests {
             ..ConfState::default()
         });
         state.set_snapshot(snapshot);
-        for said in [
-            Said::Core { message: Box::new(message), round: 0 },
-            Said::Core { message: Box::new(state), round: 4 },
-            Said::Heard { term: 1, round: 2 },
-            Said::Hear { term: 1, round: 2 },
-            Said::Here { term: 1, peers: "h:1".into() },
+        for peer_message in [
+            PeerMessage::Core { message: Box::new(message), round: 0 },
+            PeerMessage::Core { message: Box::new(state), round: 4 },
+            PeerMessage::RoundAck { term: 1, round: 2 },
+            PeerMessage::ConfirmLeader { term: 1, round: 2 },
+            PeerMessage::LeaderAddress { term: 1, peers: "h:1".into() },
         ] {
-            let bytes = said.encode().unwrap();
-            assert_eq!(Said::decode(&bytes), Some(said));
+            let bytes = peer_message.encode().unwrap();
+            assert_eq!(PeerMessage::decode(&bytes), Some(peer_message));
             for cut in 0..bytes.len() {
-                assert_eq!(Said::decode(&bytes[..cut]), None, "cut at {cut}");
+                assert_eq!(PeerMessage::decode(&bytes[..cut]), None, "cut at {cut}");
             }
         }
     }
 
     #[test]
-    fn proposals_of_others_do_not_travel() {
+    fn proposals_are_not_forwarded() {
         let message = Box::new(Message { msg_type: MessageType::MsgPropose, ..Message::default() });
-        assert_eq!(Said::Core { message, round: 0 }.encode(), None);
+        assert_eq!(PeerMessage::Core { message, round: 0 }.encode(), None);
     }
 }

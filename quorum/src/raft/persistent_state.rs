@@ -1,26 +1,26 @@
-//! What a member's own log remembers: its vote, and the entries that it has.
+//! A member's persistent Raft state: term, vote and entries.
 //!
-//! Two kinds of record stand in the log of a member, beside the groups' own headers:
+//! A member's log contains two kinds of record:
 //!
 //! | kind | what | fields |
 //! |---|---|---|
-//! | 32 | epoch and vote | member, term, vote, commit: u64 each |
+//! | 32 | term and vote | member, term, vote, commit: u64 each |
 //! | 33 | an entry | index, term: u64; type: u8; context: u32 length and bytes; data: the rest |
 //!
-//! An entry takes the place of one with its number, and of all behind that. Each write that holds entries ends with the vote,
-//! so whatever an image covers, the vote is behind it. Images begin with a *section* that says where in the agreed log they
-//! stand and who the members are; the caller's state follows.
+//! An entry replaces any entry with the same or a higher index. Each write of entries ends with a vote record, so one
+//! always follows the range that an image covers. An image starts with a *section*, which holds its position in the
+//! replicated log and the membership. The caller's state follows.
 
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType, HardState};
 use seriatim_wal::{Digest, Group, Lsn, SequencerId};
 
-use super::codec::{In, Out};
+use super::codec::{Decoder, Encoder};
 use super::entries::Entries;
 use super::members::{Change, MemberId, Members};
 use crate::two_phase::Tail;
 
-/// Kind of the record that holds epoch and vote.
+/// Kind of the record that holds term and vote.
 pub const KIND_VOTE: u8 = 32;
 /// Kind of the record that holds an entry.
 pub const KIND_ENTRY: u8 = 33;
@@ -28,10 +28,10 @@ pub const KIND_ENTRY: u8 = 33;
 /// First byte of an image's section. No state begins with it.
 const SECTION: u8 = 0xc1;
 
-/// Bytes of an entry's record beside context and data.
+/// Size of an entry record without context and data.
 pub(super) const ENTRY_OVERHEAD: usize = 8 + 8 + 1 + 4;
 
-/// Epoch and vote: what a member must not forget.
+/// Raft's hard state, with the member's ID.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub(super) struct Ballot {
     pub member: MemberId,
@@ -42,20 +42,20 @@ pub(super) struct Ballot {
 
 impl Ballot {
     pub fn encode(&self) -> Vec<u8> {
-        let mut out = Out::default();
+        let mut out = Encoder::default();
         [self.member, self.term, self.vote, self.commit].into_iter().for_each(|number| out.u64(number));
         out.0
     }
 
     fn decode(bytes: &[u8]) -> Option<Ballot> {
-        let mut from = In(bytes);
+        let mut from = Decoder(bytes);
         let ballot = Ballot { member: from.u64()?, term: from.u64()?, vote: from.u64()?, commit: from.u64()? };
         from.all(ballot)
     }
 }
 
 pub(super) fn put_entry(entry: &Entry) -> Vec<u8> {
-    let mut out = Out(Vec::with_capacity(ENTRY_OVERHEAD + entry.context.len() + entry.data.len()));
+    let mut out = Encoder(Vec::with_capacity(ENTRY_OVERHEAD + entry.context.len() + entry.data.len()));
     out.u64(entry.index);
     out.u64(entry.term);
     out.u8(entry.entry_type as u8);
@@ -65,7 +65,7 @@ pub(super) fn put_entry(entry: &Entry) -> Vec<u8> {
 }
 
 pub(super) fn take_entry(bytes: &[u8]) -> Option<Entry> {
-    let mut from = In(bytes);
+    let mut from = Decoder(bytes);
     let (index, term) = (from.u64()?, from.u64()?);
     let entry_type = match from.u8()? {
         0 => EntryType::EntryNormal,
@@ -76,10 +76,10 @@ pub(super) fn take_entry(bytes: &[u8]) -> Option<Entry> {
     Some(Entry { index, term, entry_type, context, data: Bytes::copy_from_slice(from.0), ..Entry::default() })
 }
 
-/// Where in the agreed log a state stands.
+/// Header of a member's image: position in the replicated log, and membership.
 #[derive(Clone, PartialEq, Eq, Default, Debug)]
 pub(super) struct Section {
-    /// The last entry that it holds, and that entry's epoch.
+    /// Index and term of the last entry in the image.
     pub applied: (u64, u64),
     pub tail: Tail,
     pub members: Members,
@@ -88,13 +88,13 @@ pub(super) struct Section {
 impl Section {
     /// An image: the section, then the state.
     pub fn image(&self, state: &[u8]) -> Vec<u8> {
-        let mut fields = Out::default();
+        let mut fields = Encoder::default();
         [self.applied.0, self.applied.1, self.tail.next.0, self.tail.commit_time_ms]
             .into_iter()
             .for_each(|number| fields.u64(number));
         fields.u128(self.tail.digest.0);
         self.members.put(&mut fields);
-        let mut out = Out(Vec::with_capacity(1 + 4 + fields.0.len() + state.len()));
+        let mut out = Encoder(Vec::with_capacity(1 + 4 + fields.0.len() + state.len()));
         out.u8(SECTION);
         out.bytes(&fields.0);
         out.0.extend_from_slice(state);
@@ -106,17 +106,17 @@ impl Section {
 ///
 /// # Errors
 /// [`Malformed`].
-fn divide(image: &[u8]) -> Result<(Option<Section>, &[u8]), Malformed> {
+fn split_image(image: &[u8]) -> Result<(Option<Section>, &[u8]), Malformed> {
     if image.first() != Some(&SECTION) {
         return Ok((None, image));
     }
-    let mut from = In(&image[1..]);
+    let mut from = Decoder(&image[1..]);
     let fields = from.bytes().ok_or(Malformed)?;
     Ok((Some(take_section(fields).ok_or(Malformed)?), from.0))
 }
 
 fn take_section(fields: &[u8]) -> Option<Section> {
-    let mut from = In(fields);
+    let mut from = Decoder(fields);
     let applied = (from.u64()?, from.u64()?);
     let (next, commit_time_ms) = (Lsn(from.u64()?), from.u64()?);
     let tail = Tail { next, commit_time_ms, digest: Digest(from.u128()?) };
@@ -124,20 +124,20 @@ fn take_section(fields: &[u8]) -> Option<Section> {
     from.all(section)
 }
 
-/// The state in an image, whether it is of a member or of a single server.
+/// The state in an image of a member or a standalone server.
 ///
 /// # Errors
 /// [`Malformed`].
 pub fn state_of(image: &[u8]) -> Result<&[u8], Malformed> {
-    divide(image).map(|(_, state)| state)
+    split_image(image).map(|(_, state)| state)
 }
 
-/// A record or an image of a member that does not read. Its checksum is right, so a newer version wrote it.
+/// A member's record or image cannot be decoded. Its checksum is valid, so a newer version wrote it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("what the log remembers of the cluster does not read: start the version that wrote it")]
+#[error("the Raft state in the log cannot be decoded: start the version that wrote it")]
 pub struct Malformed;
 
-/// Collects what a directory remembers of its membership, group by group.
+/// The Raft state recovered from a data directory, built up group by group.
 #[derive(Default)]
 pub struct Memory {
     pub(super) section: Option<Section>,
@@ -148,31 +148,31 @@ pub struct Memory {
 }
 
 impl Memory {
-    /// Begins with an image; what is left of it is the state.
+    /// Starts recovery from an image. Also returns the caller's state in that image.
     ///
     /// # Errors
     /// [`Malformed`].
     pub fn of_image(image: &[u8]) -> Result<(Memory, &[u8]), Malformed> {
-        let (section, state) = divide(image)?;
+        let (section, state) = split_image(image)?;
         let mut memory = Memory::default();
         memory.entries.base = section.as_ref().map_or((0, 0), |section| section.applied);
         memory.section = section;
         Ok((memory, state))
     }
 
-    /// Looks at a group. False if it is none of a member but of a single server, and is to be replayed.
+    /// Reads the Raft records of a group. Returns false for a standalone server's group, which the caller must replay.
     ///
     /// # Errors
     /// [`Malformed`].
     pub fn take(&mut self, group: &Group<'_>) -> Result<bool, Malformed> {
-        // One that closes the log has no records, and means nothing to a member.
+        // A closing group has no records, and a member ignores it.
         let mut any = self.section.is_some();
         for record in group.records() {
             match record.kind {
                 KIND_VOTE => self.ballot = Ballot::decode(record.payload).ok_or(Malformed)?,
                 KIND_ENTRY => {
                     let entry = take_entry(record.payload).ok_or(Malformed)?;
-                    // Those that the image holds may come again, from before it was written.
+                    // The log may still contain entries that the image covers.
                     let is_old = entry.index <= self.entries.base.0;
                     self.has_gap |= !is_old && !self.entries.put(entry, record.lsn);
                 }
@@ -186,23 +186,22 @@ impl Memory {
     /// The member that the directory belongs to, if it was made one.
     ///
     /// # Errors
-    /// If there are entries and not the image that they follow: the member has forgotten what it had promised.
+    /// If the image that the entries follow is missing: the member has lost data that it acknowledged.
     pub fn member(&self) -> Result<Option<MemberId>, Forgetful> {
-        // It knew of more that was agreed than it has: the state of another member, say, whose image is damaged.
+        // A commit index beyond the last entry means lost data, for example a received image that is damaged.
         let has_lost = self.ballot.commit > self.entries.last();
         match &self.section {
             Some(_) if self.ballot.member != 0 && !self.has_gap && !has_lost => Ok(Some(self.ballot.member)),
-            // A directory that was to become a member's when the process ended.
+            // Includes a directory whose initialisation as a member was interrupted.
             None if !self.has_gap && self.entries.last() == 0 => Ok(None),
             _ => Err(Forgetful),
         }
     }
 
-    /// Goes through the entries behind the image, as far as asked: `each` gets their groups. What is left is where the member
-    /// stands then.
+    /// Passes the groups after the image to `each`, up to `reach`, and returns the resulting position.
     ///
     /// # Errors
-    /// If the directory is none of a member, or an entry does not read.
+    /// If the directory does not belong to a member, or an entry cannot be decoded.
     pub fn replay<E: From<Forgetful> + From<Malformed>>(
         &self,
         store: SequencerId,
@@ -243,13 +242,13 @@ impl Memory {
 /// How far [`Memory::replay`] goes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Reach {
-    /// As far as the member knows that a majority agreed.
+    /// Up to the persisted commit index.
     Committed,
-    /// To the end, whatever others know of it.
+    /// Up to the last entry, committed or not.
     Everything,
 }
 
-/// Where a member stands in the agreed log.
+/// A member's position in the replicated log.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Standpoint {
     pub(super) ballot: Ballot,
@@ -269,50 +268,50 @@ impl Standpoint {
         &self.members
     }
 
-    /// The last record of the agreed log that it holds.
+    /// The last record of the replicated log at this position.
     pub fn last(&self) -> Lsn {
         Lsn(self.tail.next.0 - 1)
     }
 
-    /// The same member without the others, in a new epoch.
+    /// The same position as the only member, in a new term.
     pub(super) fn alone(&self) -> Option<Standpoint> {
         let myself = self.members.get(self.ballot.member)?;
         let term = self.ballot.term + 1;
-        // What it knows to be agreed is what it was until the image is there that says otherwise.
+        // The commit index stays unchanged until the new image is saved.
         let ballot = Ballot { term, vote: 0, ..self.ballot };
         Some(Standpoint { ballot, members: Members::founder(myself.clone()), ..self.clone() })
     }
 }
 
-/// A record of a member's own log, for people.
+/// A decoded record of a member's log, for inspection tools.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum MemberRecord<'a> {
-    /// Epoch and vote, and how much was known to be agreed.
+    /// Term, vote and commit index.
     Vote {
         /// The member that voted.
         member: MemberId,
-        /// The epoch.
+        /// The term.
         term: u64,
-        /// For whom; 0 for nobody.
+        /// The candidate voted for; 0 for none.
         vote: MemberId,
-        /// The last entry that is agreed.
+        /// The commit index.
         commit: u64,
     },
-    /// An entry of the agreed log.
+    /// An entry of the replicated log.
     Entry {
-        /// Its number.
+        /// Its index.
         index: u64,
-        /// Its epoch.
+        /// Its term.
         term: u64,
-        /// A change of the members.
+        /// Its membership change, if any.
         change: Option<Change>,
-        /// A group of events as it travels; empty if it holds none.
+        /// Its encoded group; empty if it has none.
         group: &'a [u8],
     },
 }
 
 impl<'a> MemberRecord<'a> {
-    /// `None` if it is none of a member.
+    /// Returns `None` if the record is not a valid Raft record.
     pub fn read(kind: u8, payload: &'a [u8]) -> Option<MemberRecord<'a>> {
         match kind {
             KIND_VOTE => {
@@ -331,10 +330,10 @@ impl<'a> MemberRecord<'a> {
     }
 }
 
-/// A member's directory has lost what other members rely on.
+/// A member's directory has lost data that other members rely on.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "the directory has lost its image of the cluster's state and must not vote: empty it, join anew, and remove the old \
+    "the directory has lost its image of the cluster's state and must not vote: empty it, join again, and remove the old \
      member"
 )]
 pub struct Forgetful;
@@ -353,10 +352,10 @@ mod tests {
         let tail = Tail { next: Lsn(8), digest: Digest(5), commit_time_ms: 6 };
         let section = Section { applied: (7, 3), tail, members: Members::founder(member) };
         let image = section.image(b"\x02state");
-        assert_eq!(divide(&image), Ok((Some(section), &b"\x02state"[..])));
+        assert_eq!(split_image(&image), Ok((Some(section), &b"\x02state"[..])));
         assert_eq!(state_of(b"\x02state"), Ok(&b"\x02state"[..]));
         for cut in 1..20 {
-            assert_eq!(divide(&image[..cut]), Err(Malformed), "cut at {cut}");
+            assert_eq!(split_image(&image[..cut]), Err(Malformed), "cut at {cut}");
         }
     }
 }

@@ -1,4 +1,4 @@
-//! What other members say, and whether it is taken.
+//! Validation and handling of messages from other members.
 
 use std::time::Duration;
 
@@ -9,40 +9,40 @@ use seriatim_wal::{Group, GroupHeader, Storage};
 use super::handover::UNLESS_STALLED;
 use super::lease::PROMISE;
 use super::members::MemberId;
-use super::message::Said;
+use super::message::PeerMessage;
 use super::persistent_state::Memory;
 use super::{Raft, is_group};
 use crate::two_phase::{Tail, Term, Vote};
 
-/// Entries that wait for the disk: beyond so many bytes no more are taken, and the leader sends them again later. 64 MiB.
+/// Maximum bytes of entries waiting for the disk: 64 MiB. Further entries are dropped, and the leader resends them.
 const UNWRITTEN_BYTES_MAX: usize = 64 << 20;
 /// Each message leaves an answer waiting for a disk that hangs. With this many waiting, after some minutes, a follower drops
 /// its leader's messages.
-const WORKS_MAX: usize = 4096;
+const PENDING_READIES_MAX: usize = 4096;
 
 impl<S: Storage> Raft<S> {
-    /// Takes a message of another member. `now` is a look at the clock after it was read.
+    /// Handles a message from another member. `now` must be read after the message.
     pub fn receive(&mut self, from: MemberId, message: &[u8], now: Duration) {
         self.now = self.now.max(now);
-        let Some(said) = Said::decode(message) else {
-            tracing::warn!("member {from} says something that this version does not know");
+        let Some(peer_message) = PeerMessage::decode(message) else {
+            tracing::warn!("cannot decode a message from member {from}: it may run a newer version");
             return;
         };
         match self.heard.iter_mut().find(|(member, _)| *member == from) {
             Some((_, at)) => *at = self.now,
             None => self.heard.push((from, self.now)),
         }
-        let Some(said) = self.tamper_with_message(from, said) else { return };
-        match said {
-            Said::Core { message, round } => self.step(from, *message, round),
-            Said::Heard { term, round } if term == self.core.raft.term => {
+        let Some(peer_message) = self.tamper_with_message(from, peer_message) else { return };
+        match peer_message {
+            PeerMessage::Core { message, round } => self.step(from, *message, round),
+            PeerMessage::RoundAck { term, round } if term == self.core.raft.term => {
                 self.lease.answered(from, round, &self.voters, self.id);
             }
-            Said::Hear { term, round } if self.follows(from, term) => {
-                self.outbox.push((from, Said::Heard { term, round }));
+            PeerMessage::ConfirmLeader { term, round } if self.follows(from, term) => {
+                self.outbox.push((from, PeerMessage::RoundAck { term, round }));
             }
-            Said::Here { term, peers } if self.follows(from, term) => self.leader = Some((from, peers)),
-            Said::Heard { .. } | Said::Hear { .. } | Said::Here { .. } => {}
+            PeerMessage::LeaderAddress { term, peers } if self.follows(from, term) => self.leader = Some((from, peers)),
+            PeerMessage::RoundAck { .. } | PeerMessage::ConfirmLeader { .. } | PeerMessage::LeaderAddress { .. } => {}
         }
     }
 
@@ -56,12 +56,14 @@ impl<S: Storage> Raft<S> {
             return;
         }
         let asks_for_vote = matches!(message.msg_type, MessageType::MsgRequestVote | MessageType::MsgRequestPreVote);
-        // A leader that hands over has ended its lease before it asked for this.
+        // A transfer overrides the promise: the leader ended its lease before it started the transfer.
         if asks_for_vote && self.now < self.promised_until && message.context != CAMPAIGN_TRANSFER {
             return;
         }
-        if !self.makes_sense(&message) {
-            tracing::error!("member {from} says what cannot be: it, or this one, has lost something that it had");
+        if !self.is_consistent(&message) {
+            tracing::error!(
+                "inconsistent Raft message from member {from}: one of the two members has probably lost log entries"
+            );
             return;
         }
         let is_offer = message.msg_type == MessageType::MsgTimeoutNow && message.context == UNLESS_STALLED;
@@ -69,12 +71,12 @@ impl<S: Storage> Raft<S> {
             tracing::warn!("declined a leadership transfer from member {from}: this member's disk is stalled");
             return;
         }
-        if self.works.len() >= WORKS_MAX && self.follows(from, message.term) {
+        if self.pending_readies.len() >= PENDING_READIES_MAX && self.follows(from, message.term) {
             return;
         }
         self.note_late_vote(&message);
-        let has_room = message.entries.is_empty() || self.unwritten_bytes <= UNWRITTEN_BYTES_MAX;
-        if message.msg_type == MessageType::MsgAppend && !(has_room && self.may_take(&message)) {
+        let has_capacity = message.entries.is_empty() || self.unwritten_bytes <= UNWRITTEN_BYTES_MAX;
+        if message.msg_type == MessageType::MsgAppend && !(has_capacity && self.accepts_groups(&message)) {
             return;
         }
         let state = message.get_snapshot();
@@ -84,21 +86,21 @@ impl<S: Storage> Raft<S> {
             _ => false,
         };
         if message.msg_type == MessageType::MsgSnapshot && !reads(&state.data) {
-            tracing::error!("the state that member {from} sent does not read: start the version that runs there");
+            tracing::error!("cannot decode the image from member {from}: start the version that runs there");
             return;
         }
         let (term, is_heartbeat) = (message.term, message.msg_type == MessageType::MsgHeartbeat);
-        // What it does not take, because it is out of date or of a stranger, it says by an error.
+        // An error only means that the core ignored a stale message, or one from an unknown member.
         let _ = self.core.step(message);
-        self.look();
+        self.observe_role();
         if is_heartbeat && round != 0 && self.follows(from, term) {
             self.promised_until = self.promised_until.max(self.now + PROMISE);
-            self.outbox.push((from, Said::Heard { term, round }));
+            self.outbox.push((from, PeerMessage::RoundAck { term, round }));
         }
     }
 
-    /// The core relies on these, and ends the process where they do not hold.
-    fn makes_sense(&self, message: &Message) -> bool {
+    /// Checks the conditions whose violation would make the core panic.
+    fn is_consistent(&self, message: &Message) -> bool {
         let mut indexes = message.entries.iter().map(|entry| entry.index).zip(message.index + 1..);
         let is_known = message.msg_type != MessageType::MsgHeartbeat || message.term < self.core.raft.term;
         message.term != 0
@@ -106,8 +108,8 @@ impl<S: Storage> Raft<S> {
             && indexes.all(|(index, due)| index == due)
     }
 
-    /// Votes on every group of a message, before the core hears of it: a group that is damaged or does not follow is not taken.
-    fn may_take(&self, message: &Message) -> bool {
+    /// Votes on each group of a message before the core sees it. Returns false if one is damaged or out of sequence.
+    fn accepts_groups(&self, message: &Message) -> bool {
         let core = &self.core.raft;
         let fits = core.raft_log.term(message.index).is_ok_and(|term| term == message.log_term);
         let mut tail = if fits { self.tail_at(message.index) } else { None };
@@ -120,7 +122,7 @@ impl<S: Storage> Raft<S> {
                 },
             };
             if let Vote::No(reason) = vote {
-                tracing::error!("a group from member {} was not taken: {reason}", message.from);
+                tracing::error!("rejected a group from member {}: {reason}", message.from);
                 return false;
             }
             tail = GroupHeader::of_loose(&entry.data, self.store).ok().map(|header| Tail::after(&header));
@@ -128,17 +130,17 @@ impl<S: Storage> Raft<S> {
         true
     }
 
-    /// Where the groups end up to an entry.
+    /// The end of the groups up to entry `index`, if it is known.
     fn tail_at(&self, index: u64) -> Option<Tail> {
         if index <= self.applied.0 {
-            // Older ones were checked when they came.
+            // Older entries were validated on receipt.
             return (index == self.applied.0).then_some(self.tail);
         }
         let entries = self.core.store();
         for index in (self.applied.0 + 1..=index).rev() {
             let entry = entries.get(index)?;
             if !self.core.raft.raft_log.term(index).is_ok_and(|term| term == entry.term) {
-                // Another one has taken its place and is not written yet.
+                // The entry was replaced by one that is not written yet.
                 return None;
             }
             if is_group(entry) {

@@ -115,7 +115,7 @@ impl Cluster {
     }
 
     pub fn leader(&self) -> Option<MemberId> {
-        let leads = |node: &Node| node.raft.as_ref().is_some_and(|raft| raft.token().is_some());
+        let leads = |node: &Node| node.raft.as_ref().is_some_and(|raft| raft.leader_term().is_some());
         let token = |node: &Node| node.raft.as_ref().and_then(QuorumCommit::token);
         self.nodes.iter().filter(|(_, node)| leads(node)).max_by_key(|(_, node)| token(node)).map(|(id, _)| *id)
     }

@@ -54,9 +54,9 @@ fn leader_with_hung_or_slow_disk_hands_over() {
 #[test]
 fn leader_that_hangs_on_election_hands_over() {
     let mut cluster = three(&[]);
-    let term = cluster.raft(2).epoch();
+    let term = cluster.raft(2).term();
     cluster.raft(1).hand_over(Some(2)).unwrap();
-    cluster.until("it campaigns", |cluster| cluster.raft(2).epoch() > term);
+    cluster.until("it campaigns", |cluster| cluster.raft(2).term() > term);
     cluster.set_sync_time(2, HANGS);
     run(&mut cluster, 500);
     assert_eq!(cluster.raft(2).standing(), Standing::Elected);
