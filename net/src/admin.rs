@@ -1,22 +1,22 @@
-//! The admin port: metrics and health of a running server over HTTP, for people and for what they watch it with.
+//! The admin port: metrics, health checks and the live page over HTTP.
 //!
-//! One thread of its own, which reads what the pipeline counts and never makes it wait. One request for each connection, ten
-//! seconds for all of it, 16 at a time: whoever holds a connection without asking holds up nobody for long.
+//! A dedicated thread reads the pipeline's metrics and never blocks the pipeline. It serves 16 connections at a time,
+//! each for one request and at most 10 s, so an idle connection cannot delay others for long.
 //!
-//! | | |
+//! | route | response |
 //! |---|---|
-//! | `GET /` | a page that shows how the server is, live |
-//! | `GET /metrics` | for Prometheus: OpenMetrics, or its older text for who does not ask for that |
-//! | `GET /status` | all of it as JSON, with what somebody has to look after |
-//! | `GET /transactions` | the ten oldest that are open |
-//! | `POST /transactions/TX/invalidate` | ends one: it becomes invalid. `/abort` is an alias |
-//! | `GET /conflicts` | the change ids that conflict most |
-//! | `GET /healthz` | `ok` while the pipeline turns |
-//! | `GET /readyz` | `ok` while it takes work; with `?write=1` after a commit |
+//! | `GET /` | the live page |
+//! | `GET /metrics` | OpenMetrics if the client accepts it, else the older Prometheus text format |
+//! | `GET /status` | metrics and active alarms as JSON |
+//! | `GET /transactions` | the ten oldest open transactions |
+//! | `POST /transactions/TX/invalidate` | invalidates a transaction; `/abort` is an alias |
+//! | `GET /conflicts` | the change IDs with the most conflicts |
+//! | `GET /healthz` | `ok` while the event loop runs |
+//! | `GET /readyz` | `ok` while the server accepts work; `?write=1` commits a transaction first |
 //!
-//! Any page that a browser shows can send requests to loopback. So what ends a transaction takes a header that such a page
-//! cannot send, and all of it a `Host` that is an address: a foreign name that was made to lead here is none. Beyond loopback,
-//! where everybody may read, nobody ends anything: tokens would pass in the clear.
+//! Any web page can send requests to loopback. Against cross-site requests, invalidation requires a custom header.
+//! Against DNS rebinding, `Host` must be an IP address or `localhost`. Beyond loopback the port is read-only, because
+//! tokens would travel unencrypted.
 
 mod internal_client;
 mod metrics;
@@ -55,24 +55,24 @@ use crate::server::{Inside, Server, outlasting_a_dying_server};
 use internal_client::{InternalClient, Refused, unavailable, unexpected};
 use status::About;
 
-/// Connections at once: one more waits until another has ended.
+/// Maximum number of concurrent connections. Further ones wait.
 const CONNECTIONS_MAX: usize = 16;
-/// From the connection to the end of the reply.
+/// Time limit from accepting a connection to the end of the reply.
 const REQUEST_MAX: Duration = Duration::from_secs(10);
-/// From the connection to the end of the request's head: whoever says nothing makes room for others.
+/// Time limit for the request headers, so that an idle connection frees its slot.
 const HEAD_MAX: Duration = Duration::from_secs(1);
-/// Bytes of a request's head; hyper takes no smaller bound.
+/// Maximum size of the request headers; the smallest limit that hyper allows.
 const HEAD_BYTES_MAX: usize = 8 << 10;
-/// A pipeline that has not turned for so long is not well: its housekeeping is due twenty times a second.
-const STANDS_STILL_AFTER: Duration = Duration::from_secs(1);
-/// Open transactions that are shown.
+/// The event loop counts as stuck after this time without maintenance, which is due twenty times a second.
+const STUCK_AFTER: Duration = Duration::from_secs(1);
+/// Number of open transactions listed.
 const OLDEST_SHOWN: u32 = 10;
-/// What a page has to send with what changes something.
-const OWN_HEADER: &str = "x-seriatim";
-/// How long after a failed accept (out of descriptors) the next is tried.
+/// Header required on requests that change state.
+const CSRF_HEADER: &str = "x-seriatim";
+/// Pause after a failed accept, usually for lack of descriptors.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
 
-/// An admin port that is listened on; nobody is answered yet.
+/// An admin port that is bound but not served yet.
 pub struct Admin {
     listener: TcpListener,
     address: SocketAddr,
@@ -83,8 +83,8 @@ impl Admin {
     /// Listens on a TCP address; port 0 takes a free one.
     ///
     /// # Errors
-    /// [`StartError::AdminNotLoopback`] for any other address unless everybody who reaches it may read how the server is
-    /// (`trust_network`), [`StartError::Listen`] if the address cannot be bound.
+    /// [`StartError::AdminNotLoopback`] for a non-loopback address without `trust_network`, [`StartError::Listen`] if
+    /// the address cannot be bound.
     pub fn listen(address: SocketAddr, trust_network: bool) -> Result<Admin, StartError> {
         Admin::check(address, trust_network)?;
         let failed = |source| StartError::Listen { address: format!("{address} for the admin port"), source };
@@ -100,7 +100,7 @@ impl Admin {
         Admin { dropped_log_lines, ..self }
     }
 
-    /// Whether it may listen there.
+    /// Checks that listening on `address` is allowed.
     ///
     /// # Errors
     /// [`StartError::AdminNotLoopback`], as [`Admin::listen`].
@@ -111,16 +111,16 @@ impl Admin {
         }
     }
 
-    /// Where it listens.
+    /// The bound address.
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
-    /// Answers, on a thread of its own, how this server is, until the returned value is dropped. `revision` says what it was
-    /// built from.
+    /// Serves the port for `server` on a new thread until the returned value is dropped. `revision` identifies the
+    /// source code of the build.
     ///
     /// # Errors
-    /// If the system gives no thread or event loop.
+    /// If the thread or its runtime cannot be created.
     pub fn serve(self, server: &Server, revision: &'static str) -> Result<AdminThread, StartError> {
         let thread = |source| StartError::Thread { source };
         let runtime =
@@ -143,7 +143,7 @@ impl Admin {
             hot_ids,
             about,
             inside,
-            visiting: Mutex::new(()),
+            client_lock: Mutex::new(()),
             started,
             on_loopback: self.address.ip().is_loopback(),
         });
@@ -162,7 +162,7 @@ pub struct AdminThread {
 
 impl Drop for AdminThread {
     fn drop(&mut self) {
-        // Dropping the sender is the word.
+        // Dropping the sender signals the thread to stop.
         self.stop = None;
         if let Some(thread) = self.thread.take()
             && thread.join().is_err()
@@ -177,10 +177,10 @@ async fn answer_all(listener: TcpListener, site: Arc<Site>, mut stopped: oneshot
         Ok(listener) => listener,
         Err(error) => return tracing::error!("watch the admin port: {error}"),
     };
-    let places = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let accept = async {
         loop {
-            let place = places.clone().acquire_owned().await.expect("nobody closes it");
+            let slot = slots.clone().acquire_owned().await.expect("the semaphore is never closed");
             match listener.accept().await {
                 Ok((stream, _)) => {
                     let site = site.clone();
@@ -198,7 +198,7 @@ async fn answer_all(listener: TcpListener, site: Arc<Site>, mut stopped: oneshot
                             Ok(Err(error)) => tracing::debug!("a request at the admin port: {error}"),
                             Err(_) => tracing::debug!("a request at the admin port took longer than {REQUEST_MAX:?}"),
                         }
-                        drop(place);
+                        drop(slot);
                     });
                 }
                 Err(error) => {
@@ -211,7 +211,7 @@ async fn answer_all(listener: TcpListener, site: Arc<Site>, mut stopped: oneshot
     until(accept, &mut stopped).await;
 }
 
-/// Runs the first until it or the second has ended.
+/// Runs both futures until either completes.
 async fn until(first: impl Future<Output = ()>, second: impl Future) {
     let (mut first, mut second) = (pin!(first), pin!(second));
     std::future::poll_fn(|context| match second.as_mut().poll(context) {
@@ -221,21 +221,21 @@ async fn until(first: impl Future<Output = ()>, second: impl Future) {
     .await;
 }
 
-/// What is answered.
+/// State shared by the HTTP handlers.
 struct Site {
     registry: Registry,
     counts: Arc<Counts>,
     hot_ids: Box<dyn Fn() -> Vec<HotId> + Send + Sync>,
     about: About,
     inside: Inside,
-    visiting: Mutex<()>,
+    client_lock: Mutex<()>,
     started: Instant,
     on_loopback: bool,
 }
 
 type Reply = Response<Full<Bytes>>;
 
-/// Files of the page that a browser asks for by itself.
+/// Static files of the live page: path, content type, content.
 const PAGE: [(&str, &str, &str); 6] = [
     ("/", "text/html; charset=utf-8", include_str!("admin/page/index.html")),
     ("/page.js", "text/javascript; charset=utf-8", include_str!("admin/page/page.js")),
@@ -248,14 +248,14 @@ const PAGE: [(&str, &str, &str); 6] = [
 impl Site {
     async fn answer(&self, request: Request<Incoming>) -> Reply {
         if self.on_loopback && !names_an_address(&request) {
-            let why = "ask by address, or as localhost; a proxy has to send `Host: localhost`, not its client's Host\n";
+            let why = "use an IP address or localhost; a proxy has to send `Host: localhost`, not its client's Host\n";
             return text(StatusCode::MISDIRECTED_REQUEST, why);
         }
         let path = request.uri().path();
-        if let Some(tx) = status::to_be_aborted(path) {
+        if let Some(tx) = status::invalidation_target(path) {
             return match (request.method(), tx) {
-                (&Method::POST, Some(tx)) => json_or_error(self.abort(&request, tx).await),
-                (&Method::POST, None) => text(StatusCode::BAD_REQUEST, "a transaction is named by its write pointer\n"),
+                (&Method::POST, Some(tx)) => json_or_error(self.invalidate(&request, tx).await),
+                (&Method::POST, None) => text(StatusCode::BAD_REQUEST, "the transaction ID must be a write pointer\n"),
                 _ => only("POST"),
             };
         }
@@ -278,7 +278,7 @@ impl Site {
             "/readyz" => self.readiness(request.uri().query() == Some("write=1")).await,
             _ => text(
                 StatusCode::NOT_FOUND,
-                "here are /, /metrics, /status, /transactions, /conflicts, /healthz and /readyz\n",
+                "not found; try /, /metrics, /status, /transactions, /conflicts, /healthz and /readyz\n",
             ),
         }
     }
@@ -286,7 +286,7 @@ impl Site {
     fn metrics(&self, request: &Request<Incoming>) -> Reply {
         let mut page = String::new();
         if prometheus_client::encoding::text::encode(&mut page, &self.registry).is_err() {
-            return text(StatusCode::INTERNAL_SERVER_ERROR, "the metrics cannot be written\n");
+            return text(StatusCode::INTERNAL_SERVER_ERROR, "cannot encode the metrics\n");
         }
         let accepted = request.headers().get(ACCEPT).and_then(|accept| accept.to_str().ok()).unwrap_or_default();
         if !accepted.contains("application/openmetrics-text") {
@@ -295,13 +295,13 @@ impl Site {
         typed("application/openmetrics-text; version=1.0.0; charset=utf-8", page)
     }
 
-    /// What the pipeline says of the cluster, if there is one.
+    /// Queries the cluster's members; `None` on a standalone server.
     async fn members(&self) -> Result<Option<Members>, Refused> {
         if self.counts.voters.get() == 0 {
             return Ok(None);
         }
-        let mut visitor = InternalClient::enter(&self.inside, &self.visiting, None).await?;
-        let asked = visitor.ask(ask::members, |reply| match reply {
+        let mut client = InternalClient::connect(&self.inside, &self.client_lock, None).await?;
+        let asked = client.ask(ask::members, |reply| match reply {
             Answer::Members(members) => Ok(members),
             other => Err(unexpected(&other)),
         });
@@ -310,16 +310,16 @@ impl Site {
 
     async fn status(&self) -> Result<serde_json::Value, Refused> {
         let (up, wall_ms) = (self.started.elapsed().as_millis() as u64, SystemClock::default().wall_ms());
-        // A server that does not answer is told of by what it has counted.
+        // If the pipeline does not reply, the metrics are still reported.
         let members = self.members().await.unwrap_or_default();
         Ok(status::status(&self.about, &self.counts, up, wall_ms, members.as_ref()))
     }
 
     async fn transactions(&self) -> Result<serde_json::Value, Refused> {
-        let mut visitor = InternalClient::enter(&self.inside, &self.visiting, None).await?;
+        let mut client = InternalClient::connect(&self.inside, &self.client_lock, None).await?;
         let list = ListRequest { kind: ListKind::Open, after: WritePointer(0), max: OLDEST_SHOWN };
         let wall_ms = SystemClock::default().wall_ms();
-        let asked = visitor.ask(
+        let asked = client.ask(
             |out, id| ask::list(out, id, &list),
             |reply| match reply {
                 Answer::List(listed) => {
@@ -331,26 +331,26 @@ impl Site {
         Ok(json!({ "transactions": asked.await?.map_err(unavailable)? }))
     }
 
-    /// Ends a transaction whose writes may stand, on the word of somebody with the role admin.
-    async fn abort(&self, request: &Request<Incoming>, tx: WritePointer) -> Result<serde_json::Value, Refused> {
+    /// Invalidates a transaction. Requires the role admin.
+    async fn invalidate(&self, request: &Request<Incoming>, tx: WritePointer) -> Result<serde_json::Value, Refused> {
         let headers = request.headers();
-        if !headers.contains_key(OWN_HEADER) {
-            return Err(Refused(StatusCode::FORBIDDEN, format!("send the header {OWN_HEADER}: 1")));
+        if !headers.contains_key(CSRF_HEADER) {
+            return Err(Refused(StatusCode::FORBIDDEN, format!("send the header {CSRF_HEADER}: 1")));
         }
         if !self.on_loopback {
-            let why = "transactions are ended on the server's own machine, or with `seriatim tx invalidate`";
+            let why = "the admin port is read-only beyond loopback: use `seriatim tx invalidate`";
             return Err(Refused(StatusCode::FORBIDDEN, why.to_owned()));
         }
         let given = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
         let token = self.inside.asks_for_tokens.then(|| given.unwrap_or_default());
-        let status = InternalClient::enter(&self.inside, &self.visiting, token).await?.invalidate(tx).await?;
+        let status = InternalClient::connect(&self.inside, &self.client_lock, token).await?.invalidate(tx).await?;
         match status {
             seriatim_core::Status::Invalid(_) => Ok(json!({ "status": status::name(status) })),
             _ => Err(Refused(StatusCode::CONFLICT, format!("the transaction is {} already", status::name(status)))),
         }
     }
 
-    /// What `seriatim tx conflicts -o json` tells as well.
+    /// The same data as `seriatim tx conflicts -o json`.
     fn conflicts(&self) -> Reply {
         let row = |hot: HotId| {
             let (id, label) = (format!("{:#018x}", hot.id.0), hot.label.as_deref());
@@ -360,7 +360,7 @@ impl Site {
         json_or_error(Ok(json!({ "change_ids": rows })))
     }
 
-    /// Whether new work is taken here; a member that follows has none.
+    /// Readiness probe: whether this server accepts new work. A follower does not.
     async fn readiness(&self, writes: bool) -> Reply {
         let health = health(&self.counts).await;
         if health.status() != StatusCode::OK {
@@ -374,16 +374,16 @@ impl Site {
             Alarm::NoQuorum.into(),
             AlarmInfo::REPLICATION_STALLED,
         ];
-        let in_the_way = blocking.into_iter().find(|alarm| alarms.contains(*alarm));
-        if let Some(alarm) = in_the_way {
+        let blocker = blocking.into_iter().find(|alarm| alarms.contains(*alarm));
+        if let Some(alarm) = blocker {
             return text(StatusCode::SERVICE_UNAVAILABLE, format!("{alarm}; {}\n", alarm.next_step()));
         }
         if self.counts.leads.get() == 0 {
-            return text(StatusCode::SERVICE_UNAVAILABLE, "another member of the cluster leads\n");
+            return text(StatusCode::SERVICE_UNAVAILABLE, "this member is not the leader\n");
         }
         if writes {
             let committed =
-                async { InternalClient::enter(&self.inside, &self.visiting, None).await?.commit_nothing().await };
+                async { InternalClient::connect(&self.inside, &self.client_lock, None).await?.commit_empty().await };
             if let Err(Refused(status, why)) = committed.await {
                 return text(status, format!("a transaction could not be committed: {why}\n"));
             }
@@ -392,19 +392,19 @@ impl Site {
     }
 }
 
-/// Waits for a sign of life.
+/// Liveness probe: waits for the event loop's next maintenance run.
 async fn health(counts: &Counts) -> Reply {
     let (asked, before) = (Instant::now(), counts.keeps.get());
     while counts.keeps.get() == before {
-        if asked.elapsed() > STANDS_STILL_AFTER {
-            return text(StatusCode::SERVICE_UNAVAILABLE, "the pipeline has stood still for a second\n");
+        if asked.elapsed() > STUCK_AFTER {
+            return text(StatusCode::SERVICE_UNAVAILABLE, "the event loop has been stuck for a second\n");
         }
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     text(StatusCode::OK, "ok\n")
 }
 
-/// False if a request came here by a name that anybody could have made to lead here.
+/// Whether `Host` is absent, an IP address or `localhost`. Any other name could result from DNS rebinding.
 fn names_an_address(request: &Request<Incoming>) -> bool {
     let Some(host) = request.headers().get(HOST).map(HeaderValue::to_str) else { return true };
     let host = host.unwrap_or_default();
@@ -413,7 +413,7 @@ fn names_an_address(request: &Request<Incoming>) -> bool {
 }
 
 fn only(method: &'static str) -> Reply {
-    let mut reply = text(StatusCode::METHOD_NOT_ALLOWED, format!("only {method} is answered here\n"));
+    let mut reply = text(StatusCode::METHOD_NOT_ALLOWED, format!("only {method} is allowed here\n"));
     reply.headers_mut().insert(ALLOW, HeaderValue::from_static(method));
     reply
 }
@@ -454,13 +454,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pipeline_that_stands_still_is_not_healthy_and_one_that_turns_is() {
+    fn health_check_fails_only_while_the_event_loop_is_stuck() {
         let counts = Counts::default();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build().unwrap();
         runtime.block_on(async {
             assert_eq!(health(&counts).await.status(), StatusCode::SERVICE_UNAVAILABLE);
             let turn = async {
-                tokio::time::sleep(STANDS_STILL_AFTER / 2).await;
+                tokio::time::sleep(STUCK_AFTER / 2).await;
                 counts.keeps.add(1);
                 std::future::pending::<()>().await;
             };

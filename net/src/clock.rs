@@ -1,20 +1,20 @@
-//! Where time comes from, and what the sequencer makes of it.
+//! Clocks, and steady time derived from them.
 //!
-//! Pointers follow the wall clock and deadlines follow sequencer time; both must be steady where the wall clock is not.
-//! [`Times`] holds that: a step of the wall clock of more than [`STEP_MS_MAX`] against the monotonic clock is slewed, at
-//! most twice and at least half as fast as real time, and never backwards. Where the monotonic clock steps back, as that of
-//! some virtual machines does when they move, time goes on from where it was.
+//! Write pointers follow the wall clock and deadlines follow sequencer time. [`Times`] keeps both steady. If the wall
+//! clock steps by more than [`STEP_MS_MAX`] against the monotonic clock, the step is slewed at between half and double
+//! speed, and never backwards. If the monotonic clock steps back, as it does when some virtual machines migrate, time
+//! continues from its last value.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
 use seriatim_core::SequencerTime;
 
-/// A step of the wall clock up to here is followed at once: 10 s.
+/// Largest step of the wall clock that is followed without slewing: 10 s.
 pub const STEP_MS_MAX: u64 = 10_000;
-/// At start the wall clock is followed up to here past the last durable time: 7 days.
+/// Maximum lead of the wall clock over the last durable time at startup: 7 days.
 pub const START_AHEAD_MS_MAX: u64 = 7 * 24 * 3_600_000;
 
-/// So much more of wall time than of monotonic time, between two looks, is more than a clock that is set right: 50 ms.
+/// If wall time gains more than this on monotonic time between two readings, it is no ordinary clock adjustment: 50 ms.
 const LEAP_US: u64 = 50_000;
 
 /// A wall clock and a monotonic clock.
@@ -45,7 +45,7 @@ impl Clock for SystemClock {
     }
 }
 
-/// One look at the clocks.
+/// One reading of the clocks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Now {
     /// Steady milliseconds since the Unix epoch, for pointers.
@@ -56,17 +56,17 @@ pub struct Now {
     pub monotonic: Duration,
 }
 
-/// Steady times out of a clock that may step; see the head of this file.
+/// Steady wall, sequencer and monotonic time from a clock that may step. None of them goes back.
 #[derive(Debug)]
 pub struct Times {
     started: Duration,
     sequencer_at_start: SequencerTime,
-    /// What the monotonic clock said last, and what we made of it.
+    /// Last raw reading of the monotonic clock. `monotonic` is the corrected value.
     read: Duration,
     monotonic: Duration,
     /// Our wall time, in microseconds so that slewing loses nothing.
     wall_us: u64,
-    /// What the wall clock said when it was last looked at.
+    /// Last raw reading of the wall clock.
     clock_us: u64,
     looked: Duration,
     slewing: bool,
@@ -90,12 +90,12 @@ impl Times {
         }
     }
 
-    /// At the last look the wall clock had gone on for longer than the monotonic one: the machine may have been asleep.
+    /// Whether the wall clock outran the monotonic clock before the last reading: the machine may have been suspended.
     pub fn leapt(&self) -> bool {
         self.leapt
     }
 
-    /// From now on sequencer time continues from here.
+    /// Continues sequencer time from the given value.
     pub fn go_on_from(&mut self, sequencer: SequencerTime) {
         (self.started, self.sequencer_at_start) = (self.monotonic, sequencer);
     }
@@ -108,7 +108,7 @@ impl Times {
         self.monotonic
     }
 
-    /// Looks at the clock.
+    /// Reads the clocks.
     pub fn look(&mut self, clock: &impl Clock) -> Now {
         let monotonic = self.monotonic(clock);
         let passed = (monotonic - self.looked).as_micros() as u64;
@@ -218,7 +218,7 @@ mod tests {
     }
 
     #[test]
-    fn sequencer_time_goes_on_from_where_it_was_whatever_the_wall_clock_does() {
+    fn sequencer_time_ignores_the_wall_clock() {
         let clock = clock();
         let mut times = Times::start(&clock, SequencerTime(77_000));
         clock.wall_ms.set(1);
@@ -227,7 +227,7 @@ mod tests {
     }
 
     #[test]
-    fn a_monotonic_clock_that_steps_back_goes_on_from_where_it_was() {
+    fn monotonic_time_continues_after_a_step_back() {
         let clock = clock();
         let mut times = Times::start(&clock, SequencerTime(0));
         clock.pass(10_000);

@@ -1,4 +1,4 @@
-//! Why a pipeline ended by itself.
+//! Errors that prevent a pipeline from starting, or stop it.
 
 use std::io;
 
@@ -11,23 +11,23 @@ use seriatim_wal::{AppendError, ImageFailed, OpenError, Poisoned, SaveError, Sub
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StartError {
-    /// The data directory was not opened; the text says what to do.
+    /// The data directory could not be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
     /// A record of the log cannot be replayed. The log was written by a newer version, or by a faulty one.
     #[error("record {lsn} of the log cannot be replayed: start the version that wrote it, and report this")]
     Replay {
-        /// Which record.
+        /// LSN of the record.
         lsn: u64,
-        /// Why not.
+        /// The cause.
         source: ReplayError,
     },
     /// The image cannot be read, though its checksum is right.
     #[error("the image up to record {covers} cannot be read: start the version that wrote it, and report this")]
     Image {
-        /// Which image.
+        /// The last record that the image covers.
         covers: u64,
-        /// Why not.
+        /// The cause.
         source: ImageError,
     },
     /// The wall clock is so far ahead of the last durable time that it is more likely wrong than right.
@@ -39,15 +39,15 @@ pub enum StartError {
         /// How far, in whole days.
         ahead_days: u64,
     },
-    /// The directory is that of a cluster's member, and was started as that of a single server.
+    /// A cluster member's directory was opened as a standalone one.
     #[error("the data directory belongs to a member of a cluster: serve it with `seriatim serve`")]
     IsMember,
-    /// Something was asked of a directory that only that of a member has.
-    #[error("the data directory belongs to no member of a cluster")]
+    /// The operation requires a cluster member's directory.
+    #[error("the data directory does not belong to a cluster member")]
     NoMember,
-    /// A store that holds something cannot join a cluster: it would have to forget it.
+    /// A directory with data cannot join a cluster, because that data would be lost.
     #[error(
-        "the data directory holds a store of its own: name an empty one to join a cluster, or begin one with this store"
+        "the data directory holds a standalone server's data: join with an empty directory, or start a cluster from this one"
     )]
     HasState,
     /// See [`seriatim_quorum::raft::Forgetful`].
@@ -58,14 +58,14 @@ pub enum StartError {
     #[cfg(feature = "cluster")]
     #[error(transparent)]
     Malformed(#[from] seriatim_quorum::raft::Malformed),
-    /// The directory was not made that of a member.
+    /// The directory could not be initialised for a member.
     #[cfg(feature = "cluster")]
-    #[error("the data directory was not made that of a member")]
+    #[error("initialise the data directory for a cluster member")]
     Found(#[from] seriatim_quorum::raft::FoundError),
     /// Limits that contradict each other.
     #[error(transparent)]
     Limits(#[from] LimitsError),
-    /// The process may not have as much memory as the limits take.
+    /// The configured limits need more memory than the process may use.
     #[error(
         "not enough memory for a conflict index of {index_mib} MiB and {tables_mib} MiB of transaction tables: lower \
          conflict-index-mb or open-max, or allow the process more memory"
@@ -75,49 +75,49 @@ pub enum StartError {
         index_mib: usize,
         /// Size of the other fixed tables.
         tables_mib: usize,
-        /// Which limit is in the way.
+        /// The memory limit that was hit.
         source: io::Error,
     },
-    /// The first record was not taken: most likely there is no room on the disk.
-    #[error("the log has no room for its first record: make {needed_bytes} bytes of room on its disk and start again")]
+    /// The first record could not be appended, most likely because the disk is full.
+    #[error("no disk space for the log's first record: free {needed_bytes} bytes and start again")]
     FirstGroup {
         /// The length of a segment.
         needed_bytes: u64,
-        /// What the log said.
+        /// The log's error.
         source: AppendError,
     },
     /// The first group was not written.
-    #[error("the log did not take its first group")]
+    #[error("submit the log's first group")]
     FirstSubmit(#[source] SubmitError),
     /// The log failed at its first group.
     #[error("the log failed at its first group")]
     Log(#[from] Failure),
-    /// The image of a restored directory was not begun.
-    #[error("the image of the restored state was not begun")]
+    /// Saving the image of a restored directory could not be started.
+    #[error("start saving the image of the restored state")]
     RestoreImage(#[source] SaveError),
     /// The image of a restored directory was not written.
-    #[error("the restored state was not written: make room on its disk and try again")]
+    #[error("the restored state was not written: free disk space and try again")]
     RestoredImage(#[source] ImageFailed),
-    /// The address can be reached from other machines, and is not encrypted, or everybody is trusted.
+    /// The client port is reachable from other machines, and lacks TLS or authentication.
     #[error(
-        "{address} can be reached from other machines: give --tls-cert, --tls-key and --tokens, listen on 127.0.0.1, or say \
-         --trust-network if all who reach it may do everything"
+        "{address} can be reached from other machines: give --tls-cert, --tls-key and --tokens, listen on 127.0.0.1, or pass \
+         --trust-network to give every client full access"
     )]
     NotLoopback {
         /// The address.
         address: std::net::SocketAddr,
     },
-    /// Other machines reach the port for members, and whoever does could be one.
+    /// The peer port is reachable from other machines, and there is no cluster secret.
     #[error(
-        "{address} can be reached from other machines: give --cluster-secret, listen for members on 127.0.0.1, or say \
-         --trust-network if all who reach it may change what is decided"
+        "{address} can be reached from other machines: give --cluster-secret, listen for members on 127.0.0.1, or pass \
+         --trust-network to let any host act as a member"
     )]
     PeersNotLoopback {
         /// The address.
         address: std::net::SocketAddr,
     },
-    /// The address of the admin port can be reached from other machines, and it tells everybody.
-    #[error("{address} can be reached from other machines: say --trust-network if all who reach it may read metrics")]
+    /// The admin port, which does not authenticate readers, is reachable from other machines.
+    #[error("{address} can be reached from other machines: pass --trust-network to let any host read the metrics")]
     AdminNotLoopback {
         /// The address.
         address: std::net::SocketAddr,
@@ -125,15 +125,15 @@ pub enum StartError {
     /// No thread could be started.
     #[error("start a thread")]
     Thread {
-        /// Why not.
+        /// The cause.
         source: io::Error,
     },
-    /// The network.
+    /// A listening socket could not be set up.
     #[error("listen on {address}")]
     Listen {
-        /// Where.
+        /// The address.
         address: String,
-        /// Why not.
+        /// The cause.
         source: io::Error,
     },
 }
@@ -141,7 +141,7 @@ pub enum StartError {
 /// Why a record cannot be replayed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ReplayError {
-    /// Its bytes are no event.
+    /// The record does not decode as an event.
     #[error(transparent)]
     Event(#[from] EventError),
     /// Its event cannot follow the ones before.
@@ -149,7 +149,7 @@ pub enum ReplayError {
     Apply(#[from] ApplyError),
 }
 
-/// Why a running pipeline ended. Nothing was answered after it happened; what was acknowledged before stands.
+/// Why a running pipeline stopped. No reply is sent after the failure, and acknowledged commits remain durable.
 /// `Forked` and `InvalidArgument` are exceptions: they refuse one call to an embedded sequencer, which keeps running.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
@@ -157,7 +157,7 @@ pub enum Failure {
     /// A write or sync of the log failed.
     #[error(transparent)]
     Poisoned(#[from] Poisoned),
-    /// The published state did not take an event that this very process decided: a fault of ours.
+    /// The published state rejected an event that this process decided: a bug.
     #[error("the published state refused a durable event: {0}")]
     Replay(#[from] ReplayError),
     /// This process was about to log an event that replay would refuse: a bug. The log is intact.
@@ -165,14 +165,14 @@ pub enum Failure {
         "an event was kept out of the log because it could not be replayed ({0}): start the server again, and report this"
     )]
     Unreplayable(String),
-    /// What was agreed does not follow from what this server has.
+    /// A committed group does not match this server's log.
     #[error(transparent)]
     Quorum(CommitError),
-    /// The state that another member sent does not read: a newer version runs there.
-    #[error("the state that another member sent does not read: start the version that runs there")]
+    /// The leader's image cannot be decoded: the leader runs a newer version.
+    #[error("cannot decode the image from the leader: start the version that runs there")]
     Image,
-    /// A thread panicked while it carried the log.
-    #[error("a thread panicked while it carried the log")]
+    /// A thread panicked while it was the log writer.
+    #[error("a thread panicked while it was the log writer")]
     Panicked,
     /// The system's event loop failed.
     #[error("wait for events: {0}")]

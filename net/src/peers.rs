@@ -1,16 +1,16 @@
-//! The sockets between the members of a cluster. They carry messages and do not know what those mean.
+//! Transport of opaque messages between the members of a cluster.
 //!
 //! ```text
-//!  send ──▶ outbox ──▶ link ───── hello, then frames ─────▶ caller ──▶ receive
-//!           (what waits)  (dialled here, written to)           (accepted there, read from)
+//!  send ──▶ outbox ──▶ outgoing ── handshake, then frames ──▶ incoming ──▶ receive
+//!           (queue)    (this member)                          (the other member)
 //! ```
 //!
-//! Each member dials every other one and writes on that connection alone; it reads on those that it has accepted. So
-//! there are two between any two members, and nobody has to agree which of them counts. Everything runs on the caller's
-//! thread and never blocks; only names of hosts are looked up elsewhere.
+//! Each member connects to every other member. It writes only to outgoing connections and reads only from incoming
+//! ones, so two members never have to agree on which connection to keep. Everything except DNS lookups runs on the
+//! caller's thread, without blocking.
 //!
-//! No wake-up is lost although the descriptor of [`Peers::wake_fd`] may be watched for edges: `receive` takes every
-//! event there is, so a later one makes a new edge; and where it stops at somebody's share, it wakes itself.
+//! [`Peers::wake_fd`] may be polled edge-triggered without losing wake-ups: `receive` drains all events, so a later
+//! event makes a new edge, and it wakes itself when it stops at a connection's per-turn limit.
 
 mod channel;
 mod fault;
@@ -36,43 +36,42 @@ use mio::{Events, Interest, Poll, Token, Waker};
 
 use channel::Channel;
 pub use fault::{PeerFault, PeerRefusal};
-use handshake::Place;
+use handshake::MemberIdentity;
 pub(crate) use handshake::random;
 pub use handshake::{MemberId, PeerSecret};
-use incoming::{Caller, CallerFault, Stranger};
+use incoming::{Incoming, IncomingFault, Unauthenticated};
 pub use options::PeerOptions;
-use outgoing::Link;
-use resolver::Names;
+use outgoing::Outgoing;
+use resolver::Resolver;
 #[cfg(feature = "tls")]
 pub use tls::PeerTls;
 
 const LISTENER: Token = Token(0);
 const WOKEN: Token = Token(1);
-/// Tokens of connections start here.
+/// First mio token for connections.
 const FIRST: usize = 16;
-/// Events that are taken at once.
+/// Maximum events per poll.
 const EVENTS: usize = 128;
-/// Connections whose hello is awaited. One more ends the oldest of them.
-const STRANGERS_MAX: usize = 64;
-/// Members that are listened to: more than any cluster has, with those that come and go.
-const CALLERS_MAX: usize = 64;
+/// Maximum number of unauthenticated connections. One more evicts the oldest.
+const UNAUTHENTICATED_MAX: usize = 64;
+/// Maximum number of authenticated incoming connections: enough for any cluster, even during membership changes.
+const INCOMING_MAX: usize = 64;
 
-/// Messages between members: any may be lost, come twice or late; none is changed on its way.
+/// Transport between members. Messages may be lost, duplicated or delayed, but are never corrupted.
 pub trait Peers: Send {
-    /// Who there is beside this member, and where its peer port is, as `host:port`. Connections to others end; messages
-    /// for them are dropped. Others may still call: a member that is new hears of the rest from them.
+    /// Sets the other members and their peer addresses, as `host:port`. Outgoing connections and messages to unlisted
+    /// members are dropped. Unlisted members may still connect, which is how a new member learns of them.
     fn set_members(&mut self, members: &[(MemberId, String)]);
 
-    /// Sends a message, or loses it: while there is no connection, or too much waits for that member. False if it is
-    /// lost for certain. Messages of more than 16 MiB are overtaken by others, and only one of them may wait.
+    /// Sends a message, or drops it if there is no connection or the queue is full. Returns false if it is certainly
+    /// lost. A message over 16 MiB may be overtaken by others, and only one such message may be queued.
     fn send(&mut self, to: MemberId, message: Vec<u8>) -> bool;
 
-    /// Takes what has arrived since the last call, in order for each sender, and does whatever the sockets need
-    /// (connect, flush). Never blocks.
+    /// Passes the received messages to `each`, in order per sender, and connects and flushes as needed. Never blocks.
     fn receive(&mut self, each: &mut dyn FnMut(MemberId, Vec<u8>));
 
-    /// Readable when `receive` has something to do; time that passes does not show, so it wants a call every 50 ms as
-    /// well. None: call it every turn.
+    /// A descriptor that is readable when `receive` has work. Timers do not trigger it, so call `receive` every 50 ms
+    /// as well. With `None`, call it every turn.
     fn wake_fd(&self) -> Option<RawFd>;
 
     /// Whether every other member is known to read commits that are logged in slices. Until then large commits are logged whole.
@@ -81,21 +80,21 @@ pub trait Peers: Send {
     }
 }
 
-/// [`Peers`] over TCP. Nobody is dialled or listened to before [`introduce`](PeerSockets::introduce).
+/// [`Peers`] over TCP. No connection is established before [`introduce`](PeerSockets::introduce).
 pub struct PeerSockets {
     poll: Poll,
     events: Events,
     waker: Arc<Waker>,
     listener: TcpListener,
-    /// More are to be accepted, whether or not the listener says so.
+    /// Accept in the next turn, even without an event from the listener.
     accept_is_due: bool,
     options: PeerOptions,
-    here: Option<Place>,
-    links: Vec<Link>,
-    strangers: VecDeque<Stranger>,
-    callers: Vec<Caller>,
-    names: Names,
-    /// Tokens given so far.
+    here: Option<MemberIdentity>,
+    outgoing: Vec<Outgoing>,
+    unauthenticated: VecDeque<Unauthenticated>,
+    incoming: Vec<Incoming>,
+    resolver: Resolver,
+    /// Number of mio tokens assigned.
     tokens: usize,
 }
 
@@ -112,52 +111,51 @@ impl PeerSockets {
         Ok(PeerSockets {
             poll,
             events: Events::with_capacity(EVENTS),
-            names: Names::new(waker.clone()),
+            resolver: Resolver::new(waker.clone()),
             waker,
             listener,
             accept_is_due: false,
             options,
             here: None,
-            links: Vec::new(),
-            strangers: VecDeque::new(),
-            callers: Vec::new(),
+            outgoing: Vec::new(),
+            unauthenticated: VecDeque::new(),
+            incoming: Vec::new(),
             tokens: 0,
         })
     }
 
-    /// The address that is listened on.
+    /// The bound address.
     ///
     /// # Errors
-    /// Those of the system.
+    /// If the system call fails.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.listener.local_addr()
     }
 
-    /// Says which store this member belongs to and how it is called there. If it was said otherwise before, all
-    /// connections end.
-    pub fn introduce(&mut self, store: u128, member: MemberId) {
-        let here = Some(Place { store, member });
+    /// Sets this member's sequencer ID and member ID. A change of either closes all connections.
+    pub fn introduce(&mut self, sequencer_id: u128, member: MemberId) {
+        let here = Some(MemberIdentity { sequencer_id, member });
         if self.here == here {
             return;
         }
         self.here = here;
-        self.callers.clear();
-        self.links.retain(|link| link.member != member);
-        self.links.iter_mut().for_each(|link| *link = Link::new(link.member, &link.address));
+        self.incoming.clear();
+        self.outgoing.retain(|link| link.member != member);
+        self.outgoing.iter_mut().for_each(|link| *link = Outgoing::new(link.member, &link.address));
         self.wake();
     }
 
-    /// True while messages for this member have a way to go.
+    /// Whether the outgoing connection to this member is established.
     pub fn is_connected(&self, member: MemberId) -> bool {
-        self.links.iter().any(|link| link.member == member && link.is_connected())
+        self.outgoing.iter().any(|link| link.member == member && link.is_connected())
     }
 
     /// Why there is no connection to this member; `None` if there is one, or it is not known yet.
     pub fn fault(&self, member: MemberId) -> Option<PeerFault> {
-        self.links.iter().find(|link| link.member == member)?.fault.clone()
+        self.outgoing.iter().find(|link| link.member == member)?.fault.clone()
     }
 
-    /// Has the next `receive` come soon.
+    /// Requests another call of `receive`.
     fn wake(&self) {
         if let Err(error) = self.waker.wake() {
             tracing::error!("wake the sockets between members: {error}");
@@ -173,38 +171,38 @@ impl PeerSockets {
     fn turn(&mut self, now: Instant, each: &mut dyn FnMut(MemberId, Vec<u8>)) {
         while self.take_events() {}
         self.accept(now);
-        // Before any message: what is left of a member's former connection goes when it calls again.
-        self.greet(now);
-        self.callers.retain_mut(|caller| match caller.read(each) {
+        // Before reading, so that a reconnect discards the unread rest of that member's old connection.
+        self.authenticate(now);
+        self.incoming.retain_mut(|caller| match caller.read(each) {
             Ok(()) => true,
-            Err(CallerFault::Socket(error)) => {
-                // The link to it says why it is gone, if it is.
-                tracing::debug!("member {} has hung up: {error}", caller.member);
+            Err(IncomingFault::Socket(error)) => {
+                // If the member is down, the outgoing connection logs why.
+                tracing::debug!("member {} closed its connection: {error}", caller.member);
                 false
             }
             Err(fault) => {
-                tracing::warn!("member {} is not heard any longer: {fault}", caller.member);
+                tracing::warn!("closed the connection from member {}: {fault}", caller.member);
                 false
             }
         });
         self.dial(now);
-        for link in &mut self.links {
-            link.tend(self.options.secret.as_ref(), now);
+        for link in &mut self.outgoing {
+            link.drive(self.options.secret.as_ref(), now);
         }
         let is_ready = |channel: Option<&mut Channel>| channel.is_some_and(|channel| channel.is_ready);
-        if self.callers.iter().any(|caller| caller.channel.is_ready)
-            || self.links.iter_mut().any(|link| is_ready(link.channel()))
+        if self.incoming.iter().any(|caller| caller.channel.is_ready)
+            || self.outgoing.iter_mut().any(|link| is_ready(link.channel()))
         {
             self.wake();
         }
     }
 
-    /// Notes whose sockets are ready; true if there may be more to note.
+    /// Marks ready sockets. Returns true if more events may be pending.
     fn take_events(&mut self) -> bool {
         if let Err(error) = self.poll.poll(&mut self.events, Some(Duration::ZERO)) {
             let is_interrupted = error.kind() == io::ErrorKind::Interrupted;
             if !is_interrupted {
-                tracing::error!("look at the sockets between members: {error}");
+                tracing::error!("poll the sockets between members: {error}");
             }
             return is_interrupted;
         }
@@ -215,10 +213,11 @@ impl PeerSockets {
                 WOKEN => {}
                 LISTENER => self.accept_is_due = true,
                 token => {
-                    let links = self.links.iter_mut().filter_map(Link::channel);
-                    let strangers = self.strangers.iter_mut().map(|stranger| &mut stranger.channel);
-                    let callers = self.callers.iter_mut().map(|caller| &mut caller.channel);
-                    if let Some(channel) = links.chain(callers).chain(strangers).find(|channel| channel.token == token)
+                    let outgoing = self.outgoing.iter_mut().filter_map(Outgoing::channel);
+                    let unauthenticated = self.unauthenticated.iter_mut().map(|pending| &mut pending.channel);
+                    let incoming = self.incoming.iter_mut().map(|caller| &mut caller.channel);
+                    if let Some(channel) =
+                        outgoing.chain(incoming).chain(unauthenticated).find(|channel| channel.token == token)
                     {
                         channel.wake();
                     }
@@ -232,20 +231,20 @@ impl PeerSockets {
         if !std::mem::take(&mut self.accept_is_due) {
             return;
         }
-        for _ in 0..STRANGERS_MAX {
+        for _ in 0..UNAUTHENTICATED_MAX {
             let token = self.next_token();
             let accepted = self.listener.accept();
             let wrap = |socket| self.options.accepted(socket);
             match accepted.and_then(|(socket, _)| Channel::open(socket, token, self.poll.registry(), wrap)) {
                 Ok(channel) => {
-                    if self.strangers.len() == STRANGERS_MAX {
-                        self.strangers.pop_front();
+                    if self.unauthenticated.len() == UNAUTHENTICATED_MAX {
+                        self.unauthenticated.pop_front();
                     }
-                    self.strangers.push_back(Stranger::new(channel, now));
+                    self.unauthenticated.push_back(Unauthenticated::new(channel, now));
                 }
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(error) => {
-                    // Out of descriptors, most likely: the next turn tries again, and is not hurried.
+                    // Probably out of descriptors. Retry in the next regular turn, without a wake-up.
                     tracing::warn!("accept a member: {error}");
                     self.accept_is_due = true;
                     return;
@@ -256,41 +255,42 @@ impl PeerSockets {
         self.wake();
     }
 
-    /// Hears what strangers say, and makes callers of those who are members.
-    fn greet(&mut self, now: Instant) {
-        for mut stranger in std::mem::take(&mut self.strangers) {
-            let callers = &mut self.callers;
-            let has_room = |member| callers.len() < CALLERS_MAX || callers.iter().any(|caller| caller.member == member);
-            match stranger.greet(self.here, self.options.secret.as_ref(), has_room) {
+    /// Advances the handshakes of unauthenticated connections.
+    fn authenticate(&mut self, now: Instant) {
+        for mut pending in std::mem::take(&mut self.unauthenticated) {
+            let incoming = &mut self.incoming;
+            let has_capacity =
+                |member| incoming.len() < INCOMING_MAX || incoming.iter().any(|caller| caller.member == member);
+            match pending.authenticate(self.here, self.options.secret.as_ref(), has_capacity) {
                 Ok(Some(member)) => {
-                    callers.retain(|caller| caller.member != member);
-                    callers.push(Caller::new(member, stranger.channel));
+                    incoming.retain(|caller| caller.member != member);
+                    incoming.push(Incoming::new(member, pending.channel));
                 }
-                Ok(None) if stranger.is_late(now) => tracing::debug!("a stranger said no hello in time"),
-                Ok(None) => self.strangers.push_back(stranger),
-                Err(fault) => tracing::debug!("a stranger was sent away: {fault}"),
+                Ok(None) if pending.is_late(now) => tracing::debug!("a peer handshake timed out"),
+                Ok(None) => self.unauthenticated.push_back(pending),
+                Err(fault) => tracing::debug!("rejected a peer connection: {fault}"),
             }
         }
     }
 
-    /// Calls those who are due.
+    /// Starts the connection attempts that are due.
     fn dial(&mut self, now: Instant) {
         let Some(here) = self.here else { return };
-        while let Some((name, addresses)) = self.names.answer() {
+        while let Some((name, addresses)) = self.resolver.answer() {
             let token = self.next_token();
-            if let Some(link) = self.links.iter_mut().find(|link| link.is_resolving() && link.address == name) {
+            if let Some(link) = self.outgoing.iter_mut().find(|link| link.is_resolving() && link.address == name) {
                 link.dial(&addresses, here, &self.options, (token, self.poll.registry()), now);
             }
         }
-        for place in 0..self.links.len() {
+        for place in 0..self.outgoing.len() {
             let token = self.next_token();
-            let link = &mut self.links[place];
+            let link = &mut self.outgoing[place];
             if !link.is_due(now) {
                 continue;
             }
             if let Ok(address) = link.address.parse() {
                 link.dial(&[address], here, &self.options, (token, self.poll.registry()), now);
-            } else if self.names.ask(&link.address) {
+            } else if self.resolver.ask(&link.address) {
                 link.resolve();
             }
         }
@@ -302,20 +302,20 @@ impl Peers for PeerSockets {
         let is_here = |member| self.here.is_some_and(|here| here.member == member);
         let others: Vec<_> = members.iter().filter(|(member, _)| !is_here(*member)).collect();
         let is_kept =
-            |link: &Link| others.iter().any(|(member, address)| (*member, address) == (link.member, &link.address));
-        self.links.retain(is_kept);
+            |link: &Outgoing| others.iter().any(|(member, address)| (*member, address) == (link.member, &link.address));
+        self.outgoing.retain(is_kept);
         for (member, address) in others {
-            if self.links.iter().all(|link| link.member != *member) {
-                self.links.push(Link::new(*member, address));
+            if self.outgoing.iter().all(|link| link.member != *member) {
+                self.outgoing.push(Outgoing::new(*member, address));
                 self.wake();
             }
         }
     }
 
     fn send(&mut self, to: MemberId, message: Vec<u8>) -> bool {
-        let Some(link) = self.links.iter_mut().find(|link| link.member == to) else { return false };
+        let Some(link) = self.outgoing.iter_mut().find(|link| link.member == to) else { return false };
         let is_sent = link.send(message);
-        // It had its share and there is more, which the socket will not say.
+        // Output remains after the write limit, and the socket will raise no event for it.
         if link.channel().is_some_and(|channel| channel.is_ready) {
             self.wake();
         }
@@ -331,7 +331,7 @@ impl Peers for PeerSockets {
     }
 
     fn all_read_slices(&self) -> bool {
-        self.links.iter().all(|link| link.version >= handshake::VERSION_WITH_SLICES)
+        self.outgoing.iter().all(|link| link.version >= handshake::VERSION_WITH_SLICES)
     }
 }
 
@@ -343,16 +343,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn who_says_no_hello_is_not_waited_for() {
+    fn silent_connection_is_closed_after_five_seconds() {
         let mut sockets = PeerSockets::listen(SocketAddr::from(([127, 0, 0, 1], 0)), PeerOptions::default()).unwrap();
         let mut silent = TcpStream::connect(sockets.local_addr().unwrap()).unwrap();
         let now = Instant::now();
-        while sockets.strangers.is_empty() {
+        while sockets.unauthenticated.is_empty() {
             sockets.turn(now, &mut |_, _| {});
         }
         sockets.turn(now + Duration::from_millis(4_999), &mut |_, _| {});
-        assert_eq!(sockets.strangers.len(), 1);
+        assert_eq!(sockets.unauthenticated.len(), 1);
         sockets.turn(now + Duration::from_secs(5), &mut |_, _| {});
-        assert_eq!((sockets.strangers.len(), silent.read(&mut [0]).unwrap()), (0, 0));
+        assert_eq!((sockets.unauthenticated.len(), silent.read(&mut [0]).unwrap()), (0, 0));
     }
 }

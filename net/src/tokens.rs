@@ -1,7 +1,7 @@
-//! Who may come in: tokens by their hashes, each with its role.
+//! Client authentication: token hashes and their roles.
 //!
-//! A server keeps no token, in its file or in memory, only the SHA-256 of each. That is enough for what is random and 256
-//! bits long; a password would be guessed.
+//! The server stores only the SHA-256 of each token, in its file and in memory. That is enough for random 256-bit
+//! tokens. It would not protect a password.
 //!
 //! ```text
 //! # role name sha256-of-the-token
@@ -18,10 +18,10 @@ use seriatim_wire::Role;
 use sha2::{Digest, Sha256};
 use subtle::ConstantTimeEq;
 
-/// Bytes of a name.
+/// Maximum length of a token's name.
 const NAME_BYTES_MAX: usize = 64;
 
-/// What a server knows of a token.
+/// The SHA-256 of a token.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct TokenHash([u8; 32]);
 
@@ -44,7 +44,7 @@ impl fmt::Debug for TokenHash {
     }
 }
 
-/// The tokens that a server takes.
+/// The tokens that a server accepts.
 #[derive(Clone, Debug)]
 pub struct Tokens(Vec<Entry>);
 
@@ -54,41 +54,41 @@ struct Entry {
     hash: TokenHash,
 }
 
-/// Why a text names no tokens. It repeats nothing of the text: that may be a token in the wrong place.
+/// An error in a token file. It never quotes the file, which might contain a token by mistake.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error("line {line}: {fault}")]
 pub struct TokensError {
-    /// Counted from 1.
+    /// Line number, from 1.
     pub line: usize,
-    /// What is wrong with it.
+    /// The error in that line.
     pub fault: TokenFault,
 }
 
-/// What is wrong with a line of tokens.
+/// The kind of error in a token file.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum TokenFault {
     /// Not three words.
     #[error("a line is a role, a name and the SHA-256 of a token, as `seriatim token new` prints it")]
     Shape,
-    /// The first word is no role.
-    #[error("its first word is no role: client or admin")]
+    /// The first word is not a role.
+    #[error("the first word must be a role: client or admin")]
     Role,
     /// The second word is too long.
-    #[error("its name is longer than {NAME_BYTES_MAX} bytes")]
+    #[error("the name is longer than {NAME_BYTES_MAX} bytes")]
     Name,
-    /// The third word is no hash.
-    #[error("its last word is no SHA-256, which has 64 hexadecimal digits")]
+    /// The third word is not a hash.
+    #[error("the last word must be a SHA-256 of 64 hexadecimal digits")]
     Hash,
-    /// Two lines have one token.
-    #[error("the token of line {0} stands here again")]
+    /// The same token is already on the given line.
+    #[error("duplicate of the token on line {0}")]
     Twice(usize),
-    /// Nobody could come in.
-    #[error("the file ends without a token, and nobody could come in")]
+    /// The file lists no token.
+    #[error("the file lists no token, so no client could connect")]
     Empty,
 }
 
 impl Tokens {
-    /// Reads lines of `role name hash`; empty ones and what follows a `#` do not count.
+    /// Parses lines of `role name hash`, ignoring empty lines and `#` comments.
     ///
     /// # Errors
     /// The first line that is wrong.
@@ -113,20 +113,20 @@ impl Tokens {
         }
     }
 
-    /// The line of a token, for such a text.
+    /// Formats the line of a token file for `token`.
     pub fn line(role: Role, name: &str, token: &str) -> String {
         let TokenHash(hash) = TokenHash::of(token.as_bytes());
         let hash: String = hash.iter().map(|byte| format!("{byte:02x}")).collect();
         format!("{role} {name} {hash}")
     }
 
-    /// How many there are.
+    /// The number of tokens.
     #[expect(clippy::len_without_is_empty, reason = "there is always one")]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// The role of a token. Looks at all of them, whichever it is, and takes as long for each.
+    /// The role of a token. Compares every entry, each in constant time.
     fn role(&self, hash: TokenHash) -> Option<Role> {
         let is_it = |entry: &Entry| bool::from(entry.hash.0.ct_eq(&hash.0));
         self.0.iter().fold(None, |role, entry| if is_it(entry) { Some(entry.role) } else { role })
@@ -143,18 +143,18 @@ impl Entry {
     }
 }
 
-/// Lets connections in by their tokens. Clones are the same gate: one is held by whoever reads the tokens again.
+/// Authenticates connections by token. Clones share their tokens, so any clone can reload them.
 #[derive(Clone, Debug)]
-pub struct Authenticator(Arc<Watched>);
+pub struct Authenticator(Arc<Shared>);
 
 #[derive(Debug)]
-struct Watched {
+struct Shared {
     tokens: ArcSwap<Tokens>,
     /// Grows with every replacement.
     version: AtomicU64,
 }
 
-/// Who came in: a role, and by which token, if one was asked for.
+/// A connection's role, and the token that granted it, if one was required.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Pass {
     pub role: Role,
@@ -162,18 +162,18 @@ pub(crate) struct Pass {
 }
 
 impl Pass {
-    /// Of a server without tokens, where everybody is trusted, and of whoever has its process.
+    /// Full access: for every client of a server without tokens, and for the internal client.
     pub const TRUSTED: Pass = Pass { role: Role::Admin, token: None };
 }
 
 impl Authenticator {
-    /// A gate for these tokens.
+    /// Accepts these tokens.
     pub fn new(tokens: Tokens) -> Authenticator {
-        Authenticator(Arc::new(Watched { tokens: ArcSwap::from_pointee(tokens), version: AtomicU64::new(0) }))
+        Authenticator(Arc::new(Shared { tokens: ArcSwap::from_pointee(tokens), version: AtomicU64::new(0) }))
     }
 
-    /// Takes these tokens from now on. Who came in by one that is not among them goes within a moment; who came in by one
-    /// that has another role now has that.
+    /// Replaces the tokens. Shortly afterwards, connections with a removed token are closed and the others have their
+    /// token's new role.
     pub fn replace(&self, tokens: Tokens) {
         self.0.tokens.store(Arc::new(tokens));
         // Release, paired with the acquire in `version`: a reader of the new version also loads the new tokens. A
@@ -190,7 +190,7 @@ impl Authenticator {
         self.admit_again(Pass { role: Role::Client, token: Some(TokenHash::of(credentials)) })
     }
 
-    /// What a pass is worth now. One without a token is of this process itself.
+    /// Checks a pass against the current tokens. A pass without a token is the internal client's and stays valid.
     pub(crate) fn admit_again(&self, pass: Pass) -> Option<Pass> {
         let Some(token) = pass.token else { return Some(pass) };
         Some(Pass { role: self.0.tokens.load().role(token)?, ..pass })
@@ -202,20 +202,21 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_token_has_the_role_of_its_line_until_the_line_is_gone() {
+    fn token_grants_its_role_until_revoked() {
         let (client, admin) = (Tokens::line(Role::Client, "orders", "one"), Tokens::line(Role::Admin, "me", "two"));
-        let gate = Authenticator::new(Tokens::parse(&format!("# who\n\n{client} # since May\n{admin}\n")).unwrap());
-        let role = |token: &str| gate.admit(token.as_bytes()).map(|pass| pass.role);
+        let authenticator =
+            Authenticator::new(Tokens::parse(&format!("# who\n\n{client} # since May\n{admin}\n")).unwrap());
+        let role = |token: &str| authenticator.admit(token.as_bytes()).map(|pass| pass.role);
         assert_eq!([role("one"), role("two")], [Some(Role::Client), Some(Role::Admin)]);
         assert_eq!([role(""), role("on"), role("one "), role(&client)], [None; 4]);
-        let (pass, before) = (gate.admit(b"one").unwrap(), gate.version());
-        gate.replace(Tokens::parse(&admin).unwrap());
-        assert_ne!(gate.version(), before);
-        assert!(gate.admit_again(pass).is_none());
+        let (pass, before) = (authenticator.admit(b"one").unwrap(), authenticator.version());
+        authenticator.replace(Tokens::parse(&admin).unwrap());
+        assert_ne!(authenticator.version(), before);
+        assert!(authenticator.admit_again(pass).is_none());
     }
 
     #[test]
-    fn a_line_that_is_wrong_is_named_and_not_repeated() {
+    fn parse_error_names_the_line_without_quoting_it() {
         let good = Tokens::line(Role::Client, "a", "secret");
         let fault = |text: &str| {
             let error = Tokens::parse(text).unwrap_err();
@@ -229,11 +230,11 @@ mod tests {
         assert_eq!(fault(&format!("{good}0")), (1, TokenFault::Hash));
         assert_eq!(fault(&format!("client {} 0", "n".repeat(65))), (1, TokenFault::Name));
         assert_eq!(fault(&format!("#\n{good}\n{good}")), (3, TokenFault::Twice(2)));
-        assert_eq!(fault("# nobody\n"), (1, TokenFault::Empty));
+        assert_eq!(fault("# empty\n"), (1, TokenFault::Empty));
     }
 
     #[test]
-    fn the_hash_is_what_sha256sum_prints_and_debug_output_holds_none() {
+    fn hash_matches_sha256sum_and_is_hidden_from_debug() {
         let line = Tokens::line(Role::Client, "a", "abc");
         assert!(line.ends_with(" ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad"), "{line}");
         let shown = format!("{:?}", Authenticator::new(Tokens::parse(&line).unwrap()));

@@ -1,7 +1,7 @@
-//! The admin port as a client of the pipeline behind it: the protocol's requests and replies, without leaving the process.
+//! An in-process protocol client through which the admin port queries the pipeline.
 //!
-//! So whoever asks over HTTP gets what he would get as a client, with the rights that his token has there, and the pipeline
-//! has one way in.
+//! An HTTP request therefore gets the same replies and authorization as a client with the same token, and the pipeline
+//! has a single entry point.
 
 use std::io;
 use std::time::Duration;
@@ -14,22 +14,22 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use crate::server::Inside;
 
-/// How long the pipeline may take for an answer: 5 s.
+/// Timeout for a reply from the pipeline: 5 s.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
 
-/// Why there is no answer: what HTTP calls it, and what people are told.
+/// A failed request: HTTP status and message.
 #[derive(Debug)]
 pub(super) struct Refused(pub StatusCode, pub String);
 
 impl From<io::Error> for Refused {
     fn from(error: io::Error) -> Refused {
-        Refused(StatusCode::SERVICE_UNAVAILABLE, format!("ask the pipeline: {error}"))
+        Refused(StatusCode::SERVICE_UNAVAILABLE, format!("query the pipeline: {error}"))
     }
 }
 
-/// A connection that has said hello.
+/// A connection that has completed the hello.
 pub(super) struct InternalClient<'t> {
-    /// One at a time: each takes two descriptors that clients could have.
+    /// Allows one internal connection at a time: each uses two descriptors that clients may need.
     _turn: MutexGuard<'t, ()>,
     stream: UnixStream,
     input: FrameBuffer,
@@ -37,8 +37,8 @@ pub(super) struct InternalClient<'t> {
 }
 
 impl<'t> InternalClient<'t> {
-    /// Comes in as whoever has this token; without one as this process itself, which may do everything.
-    pub async fn enter(
+    /// Connects with `token`, or without one as the process itself, which has the role admin.
+    pub async fn connect(
         inside: &Inside,
         turn: &'t Mutex<()>,
         token: Option<&str>,
@@ -47,11 +47,11 @@ impl<'t> InternalClient<'t> {
         let stream = inside.door.enter()?;
         stream.set_nonblocking(true)?;
         let input = FrameBuffer::new(BODY_BYTES_MAX);
-        let mut visitor = InternalClient { _turn: turn, stream: UnixStream::from_std(stream)?, input, asked: 0 };
+        let mut client = InternalClient { _turn: turn, stream: UnixStream::from_std(stream)?, input, asked: 0 };
         let credentials = token.map_or(inside.secret.as_slice(), str::as_bytes);
         let hello = Hello { credentials, label: "admin port", ..Hello::new(0) };
-        visitor.ask(|out, id| hello.encode(out, id), |_| ()).await?;
-        Ok(visitor)
+        client.ask(|out, id| hello.encode(out, id), |_| ()).await?;
+        Ok(client)
     }
 
     /// Sends a request and reads its answer.
@@ -94,9 +94,9 @@ impl<'t> InternalClient<'t> {
         }
     }
 
-    /// Begins a transaction that writes nothing, and commits it: whatever could be in the way of others is in its way.
-    pub async fn commit_nothing(&mut self) -> Result<(), Refused> {
-        // One that writes nothing leaves nothing, whatever comes between.
+    /// Begins and commits an empty transaction, which meets the same obstacles as a client's.
+    pub async fn commit_empty(&mut self) -> Result<(), Refused> {
+        // A deferred transaction leaves nothing behind if the probe is interrupted.
         let options = seriatim_core::BeginOptions { deferred: true, ..Default::default() };
         let begin = request::BeginRequest { options, count: 1, base: None, label: None };
         let begun = self.ask(
@@ -121,13 +121,13 @@ impl<'t> InternalClient<'t> {
         committed.await?.map_err(unavailable)
     }
 
-    /// Invalidates a transaction, and says where it stands then.
+    /// Invalidates a transaction and returns its resulting status.
     pub async fn invalidate(&mut self, tx: seriatim_core::WritePointer) -> Result<seriatim_core::Status, Refused> {
         self.ask(|out, id| request::pointers(out, Op::Invalidate, id, [tx]), |_| ()).await?;
         let status = self.ask(
             |out, id| request::pointers(out, Op::Status, id, [tx]),
             |reply| match reply {
-                Reply::Status(mut statuses) => statuses.next().ok_or_else(|| "no status was answered".to_owned()),
+                Reply::Status(mut statuses) => statuses.next().ok_or_else(|| "the reply contains no status".to_owned()),
                 other => Err(unexpected(&other)),
             },
         );
@@ -136,7 +136,7 @@ impl<'t> InternalClient<'t> {
 }
 
 pub(super) fn unexpected(reply: &Reply<'_>) -> String {
-    format!("the pipeline answered something else: {reply:?}")
+    format!("unexpected reply from the pipeline: {reply:?}")
 }
 
 pub(super) fn unavailable(why: String) -> Refused {

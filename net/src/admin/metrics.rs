@@ -1,4 +1,4 @@
-//! What is counted, as OpenMetrics. `docs/metrics.md` lists the same for people; a test compares the two.
+//! Prometheus export of the server's metrics. `docs/metrics.md` lists them, and a test compares the two.
 
 use std::fmt;
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use crate::monitoring::counts::{Counts, Histogram, REFUSALS};
 use crate::monitoring::rejections::{REASONS, RejectionCounts};
 use crate::server::Server;
 
-/// All that a server tells, under its prefix.
+/// A registry of all metrics, with the prefix `seriatim`.
 pub(super) fn registry(server: &Server, revision: &str, dropped_log_lines: fn() -> u64) -> Registry {
     let mut registry = Registry::with_prefix("seriatim");
     let about = [
@@ -27,37 +27,37 @@ pub(super) fn registry(server: &Server, revision: &str, dropped_log_lines: fn() 
         ("storage", server.write_path().to_owned()),
         ("durable", server.is_durable().to_string()),
     ];
-    registry.register("server", "The server that tells this", Info::new(about.to_vec()));
+    registry.register("server", "Version and storage of this server", Info::new(about.to_vec()));
     let started_s = SystemClock::default().wall_ms() / 1000;
     let (counts, rejections) = (server.counts(), server.inside().rejections);
-    registry.register_collector(Box::new(Told { counts, rejections, dropped_log_lines, started_s }));
+    registry.register_collector(Box::new(ServerMetrics { counts, rejections, dropped_log_lines, started_s }));
     registry
 }
 
-struct Told {
+struct ServerMetrics {
     counts: Arc<Counts>,
     rejections: RejectionCounts,
     dropped_log_lines: fn() -> u64,
     started_s: u64,
 }
 
-impl fmt::Debug for Told {
+impl fmt::Debug for ServerMetrics {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("Told")
+        f.write_str("ServerMetrics")
     }
 }
 
-impl Collector for Told {
+impl Collector for ServerMetrics {
     fn encode(&self, mut out: DescriptorEncoder<'_>) -> fmt::Result {
         let counts = &*self.counts;
         for (name, help, value) in [
             ("begun_transactions", "Transactions begun since the start", counts.begun.get()),
             ("refused_begins", "Begins refused since the start", counts.begins_refused.get()),
-            ("timestamps", "Timestamps handed out since the start", counts.timestamps.get()),
+            ("timestamps", "Timestamps issued since the start", counts.timestamps.get()),
             ("aborted_transactions", "Transactions that their clients aborted since the start", counts.aborted.get()),
-            ("committed_transactions", "Transactions committed in this store, durably", counts.commits.get()),
+            ("committed_transactions", "Durable commits, including those of earlier runs", counts.commits.get()),
             ("log_images", "Images of the published state saved since the start", counts.images.get()),
-            ("dropped_log_lines", "Log lines that stderr did not take, since the start", (self.dropped_log_lines)()),
+            ("dropped_log_lines", "Log lines not written to stderr since the start", (self.dropped_log_lines)()),
         ] {
             let counter = ConstCounter::new(value);
             counter.encode(out.encode_descriptor(name, help, None, MetricType::Counter)?)?;
@@ -79,33 +79,25 @@ impl Collector for Told {
         }
 
         for (name, help, value) in [
-            ("open_transactions", "Transactions that are open", counts.open.get()),
-            (
-                "invalid_transactions",
-                "Transactions that are invalid, an interval of them counted once",
-                counts.invalid.get(),
-            ),
+            ("open_transactions", "Open transactions", counts.open.get()),
+            ("invalid_transactions", "Invalid transactions; an interval counts as one", counts.invalid.get()),
             ("excluded_pointers", "Write pointers that the newest snapshot excludes", counts.excluded.get()),
-            (
-                "checked_change_sets",
-                "Change sets that were checked and wait for their commit",
-                counts.checked_sets.get(),
-            ),
-            ("recorded_batches", "Batches that are recorded and not applied everywhere", counts.batches.get()),
+            ("checked_change_sets", "Checked change sets waiting for their commit", counts.checked_sets.get()),
+            ("recorded_batches", "Atomic batches not yet applied to all their stores", counts.batches.get()),
             (
                 "quarantined_batches",
-                "Batches that nobody could apply and that wait for an operator",
+                "Atomic batches that could not be applied and need an operator",
                 counts.batches_aside.get(),
             ),
             ("known_outcomes", "Ended transactions whose outcome is known", counts.outcomes.get()),
-            ("connections", "Connections of clients", counts.connections.get()),
-            ("log_segments", "Segments of the log in use", counts.log_segments.get()),
-            ("log_shortage", "1 while no further segment of the log can be made, else 0", counts.log_shortage.get()),
-            ("leads", "1 while this server decides, 0 while it follows another member", counts.leads.get()),
+            ("connections", "Open client connections", counts.connections.get()),
+            ("log_segments", "Log segments in use", counts.log_segments.get()),
+            ("log_shortage", "1 while the next log segment cannot be created, else 0", counts.log_shortage.get()),
+            ("leads", "1 on a leader or standalone server, else 0", counts.leads.get()),
             ("term", "Current Raft term, 0 for a standalone server", counts.token.get()),
             ("token", "Deprecated name of seriatim_term", counts.token.get()),
-            ("voters", "Members of the cluster that vote", counts.voters.get()),
-            ("voters_heard", "Voters heard in the last two seconds, this one included", counts.voters_heard.get()),
+            ("voters", "Voting members of the cluster", counts.voters.get()),
+            ("voters_heard", "Voters heard from in the last 2 s, this one included", counts.voters_heard.get()),
         ] {
             let gauge = ConstGauge::new(value);
             gauge.encode(out.encode_descriptor(name, help, None, MetricType::Gauge)?)?;
@@ -120,18 +112,18 @@ impl Collector for Told {
             ),
             (
                 "window_left",
-                "How far ahead of the clock pointers may be handed out before the log has to say more",
+                "Time until the pointer range reserved in the log is used up",
                 seconds(counts.window_left_ms.get()),
             ),
-            ("start_time", "When this server started, since the Unix epoch", self.started_s as f64),
+            ("start_time", "Unix time at which this server started", self.started_s as f64),
             (
                 "certificate_expiry_timestamp",
-                "When the server's certificate expires, since the Unix epoch; 0 without one",
+                "Unix time at which the server's certificate expires; 0 without TLS",
                 counts.certificate_until_s.get() as f64,
             ),
             (
                 "last_panic_timestamp",
-                "When a server of this directory last panicked, since the Unix epoch; 0 if none is known to have",
+                "Unix time of the last panic recorded in the data directory; 0 if there is none",
                 seconds(counts.panicked_ms.get()),
             ),
         ] {
@@ -139,33 +131,33 @@ impl Collector for Told {
             gauge.encode(out.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Gauge)?)?;
         }
 
-        let help = "Bytes of memory, by what they are for";
+        let help = "Memory by component";
         let mut memory = out.encode_descriptor("memory", help, Some(&Unit::Bytes), MetricType::Gauge)?;
         for (part, bytes) in counts.memory() {
             ConstGauge::new(bytes).encode(memory.encode_family(&[("part", part)])?)?;
         }
         let resident = ConstGauge::new(resident_bytes());
-        let help = "Memory of the whole process, as the system counts it";
+        let help = "Resident set size of the process";
         resident.encode(out.encode_descriptor("resident_memory", help, Some(&Unit::Bytes), MetricType::Gauge)?)?;
 
-        let (help, alarms) = ("1 while somebody has to look after this, else 0", Alarms(counts.alarms.get()));
+        let (help, alarms) = ("1 while the alarm is active, else 0", Alarms(counts.alarms.get()));
         let mut family = out.encode_descriptor("alarm", help, None, MetricType::Gauge)?;
         for alarm in AlarmInfo::all() {
             ConstGauge::new(u64::from(alarms.contains(alarm)))
                 .encode(family.encode_family(&[("name", alarm.name())])?)?;
         }
 
-        let begins = "From reading requests to begin to sending their answers";
+        let begins = "Begin latency, from reading the request to sending the reply";
         histogram(&mut out, ("begin", begins), Some(Unit::Seconds), &counts.begin_time, 1e-6)?;
-        let commits = "From reading commits to sending their answers";
+        let commits = "Commit latency, from reading the request to sending the reply";
         histogram(&mut out, ("commit", commits), Some(Unit::Seconds), &counts.commit_time, 1e-6)?;
-        let wait = "How long what was decided waited until its group was handed to the disk";
+        let wait = "Time that decided records wait until their group is submitted";
         histogram(&mut out, ("group_wait", wait), Some(Unit::Seconds), &counts.group_wait, 1e-6)?;
-        let records = "Records of a group, written and synced together";
+        let records = "Records per group; a group is written and synced as one";
         histogram(&mut out, ("group_records", records), None, &counts.group_records, 1.0)?;
-        let bytes = "Bytes of a group's records, without its head and padding";
+        let bytes = "Record bytes per group, without header and padding";
         histogram(&mut out, ("group_payload", bytes), Some(Unit::Bytes), &counts.group_bytes, 1.0)?;
-        let sync = "From handing a group to the disk until it was seen to be durable";
+        let sync = "Time from submitting a group until it is known to be durable";
         histogram(&mut out, ("group_sync", sync), Some(Unit::Seconds), &counts.sync_time, 1e-6)
     }
 }
@@ -180,19 +172,19 @@ fn histogram(
     let mut metric = out.encode_descriptor(name, help, unit.as_ref(), MetricType::Histogram)?;
     let end = |end: Option<u64>| end.map_or(f64::INFINITY, |end| end as f64 * scale);
     let buckets: Vec<_> = counted.buckets().map(|(last, count)| (end(last), count)).collect();
-    // From the very counts that are told, so that they agree.
+    // Summed from the exported buckets, so that count and buckets agree.
     let count = buckets.iter().map(|(_, count)| count).sum();
     metric.encode_histogram::<NoLabelSet>(counted.sum() as f64 * scale, count, &buckets, None)
 }
 
-/// Bytes that the process holds in memory; 0 where the system does not tell.
+/// Resident set size in bytes; 0 if it is unavailable.
 fn resident_bytes() -> u64 {
     let pages = std::fs::read_to_string("/proc/self/statm").ok().and_then(|text| text.split(' ').nth(1)?.parse().ok());
     pages.map_or(0, |pages: u64| pages * rustix::param::page_size() as u64)
 }
 
-/// The same page in the text format that came before OpenMetrics (0.0.4): a counter is announced by the name that its samples
-/// have, what is an info is a gauge, and there are no units and no end.
+/// Converts OpenMetrics to the older text format 0.0.4: counters are declared under their sample names, an info becomes
+/// a gauge, and `UNIT` and `EOF` lines are dropped.
 pub(super) fn plain(page: &str) -> String {
     let (mut plain, mut help) = (String::with_capacity(page.len()), "");
     for line in page.lines() {
@@ -223,7 +215,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_older_text_announces_what_its_samples_are_called() {
+    fn text_format_declares_metrics_by_sample_name() {
         let page = "# HELP a_s Some of it.\n# TYPE a_s counter\n# UNIT a_s s\na_s_total 5\n# HELP b B.\n# TYPE b info\n\
                     b_info{v=\"1\"} 1\n# HELP c C.\n# TYPE c gauge\nc 2\n# EOF\n";
         let plain = "# HELP a_s_total Some of it.\n# TYPE a_s_total counter\na_s_total 5\n# HELP b_info B.\n\
@@ -235,7 +227,7 @@ mod tests {
     fn term_is_exported_under_both_names() {
         let counts = Arc::new(Counts::default());
         counts.token.set(7);
-        let metrics = Told { counts, rejections: Arc::default(), dropped_log_lines: || 0, started_s: 0 };
+        let metrics = ServerMetrics { counts, rejections: Arc::default(), dropped_log_lines: || 0, started_s: 0 };
         let mut registry = Registry::with_prefix("seriatim");
         registry.register_collector(Box::new(metrics));
         let mut page = String::new();

@@ -1,7 +1,7 @@
-//! What the live page, `seriatim top` and scripts are told: everything that is counted, as JSON.
+//! JSON responses for the live page, `seriatim top` and scripts.
 //!
-//! Counters and histograms count from the start of the server; whoever shows rates and percentiles takes the difference of
-//! two answers. `docs/metrics.md` says what each is.
+//! Counters and histograms are cumulative: rates and percentiles come from the difference of two responses.
+//! `docs/metrics.md` describes each value.
 
 use serde_json::{Value, json};
 use seriatim_core::{Status, WritePointer};
@@ -9,7 +9,7 @@ use seriatim_wire::{AlarmInfo, Alarms, Members, TransactionInfo};
 
 use crate::monitoring::counts::{Counts, Histogram, REFUSALS};
 
-/// What of a server does not change while it runs.
+/// Properties of a server that are fixed while it runs.
 pub(super) struct About {
     pub revision: &'static str,
     pub address: String,
@@ -19,7 +19,7 @@ pub(super) struct About {
     pub asks_for_tokens: bool,
 }
 
-/// All of it. `members` is what the pipeline says of the cluster, if there is one.
+/// The body of `/status`. `members` is `None` on a standalone server.
 pub(super) fn status(about: &About, counts: &Counts, uptime_ms: u64, wall_ms: u64, members: Option<&Members>) -> Value {
     let alarm = |alarm: AlarmInfo| json!({ "name": alarm.name(), "what": alarm.what(), "next": alarm.next_step() });
     let refused: serde_json::Map<_, _> = REFUSALS
@@ -103,7 +103,8 @@ fn cluster(members: &Members, counts: &Counts) -> Value {
     })
 }
 
-/// An open transaction, without its session: who names that owns it. Numbers of 64 bits are strings: not every reader of JSON keeps all their digits.
+/// An open transaction. The session ID is omitted because it grants ownership. 64-bit IDs are strings because some JSON
+/// parsers round large numbers.
 pub(super) fn transaction(listed: &TransactionInfo, wall_ms: u64) -> Value {
     json!({
         "tx": listed.tx.0.to_string(),
@@ -137,7 +138,7 @@ pub(super) fn name(status: Status) -> &'static str {
 }
 
 /// The transaction that a path names: `/transactions/TX/invalidate`, or its alias `/transactions/TX/abort`.
-pub(super) fn to_be_aborted(path: &str) -> Option<Option<WritePointer>> {
+pub(super) fn invalidation_target(path: &str) -> Option<Option<WritePointer>> {
     let named = path.strip_prefix("/transactions/")?;
     let named = named.strip_suffix("/invalidate").or_else(|| named.strip_suffix("/abort"))?;
     Some(named.parse().ok().map(WritePointer))

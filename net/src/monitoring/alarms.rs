@@ -1,4 +1,4 @@
-//! Which alarms hold, found from what is counted, and a line in the log when one begins or ends.
+//! Derives the active alarms from the metrics, and logs when one is raised or cleared.
 
 use std::time::Duration;
 
@@ -8,13 +8,13 @@ use seriatim_wire::{Alarm, AlarmInfo, Alarms};
 use crate::clock::Now;
 use crate::monitoring::counts::Counts;
 
-/// So long before its end a certificate is to be renewed: 14 days.
+/// Warning period before a certificate expires: 14 days.
 const RENEW_WITHIN_S: u64 = 14 * 24 * 3600;
-/// So long a panic is told of: a day.
-const PANIC_TOLD_MS: u64 = 24 * 3600 * 1000;
-/// An election takes no longer where a majority is there: 3 s.
+/// How long the alarm for a panic stays active: a day.
+const PANIC_ALARM_MS: u64 = 24 * 3600 * 1000;
+/// Time without a leader that counts as a lost quorum: 3 s. With a majority present, an election takes less.
 const LEADERLESS_MS: u64 = 3_000;
-/// So long a transaction may be open before somebody should know: an hour.
+/// Age at which an open transaction raises an alarm: an hour.
 const OLD_MS: u64 = 3600 * 1000;
 
 /// An alarm that is active while an operation hangs or is slow.
@@ -51,24 +51,24 @@ impl StallAlarm {
     }
 }
 
-/// Looks which alarms hold now, notes them, and says which are new or over.
+/// Updates the active alarms and logs the changes.
 pub(crate) fn keep(counts: &Counts, now: Now) {
-    let (before, holding) = (Alarms(counts.alarms.get()), holding(counts, now.wall_ms));
-    if before == holding {
+    let (before, active) = (Alarms(counts.alarms.get()), active(counts, now.wall_ms));
+    if before == active {
         return;
     }
     for alarm in Alarm::ALL {
-        match (before.has(alarm), holding.has(alarm)) {
+        match (before.has(alarm), active.has(alarm)) {
             (false, true) => tracing::error!(alarm = alarm.name(), "{alarm}; {}", alarm.next_step()),
-            (true, false) => tracing::info!(alarm = alarm.name(), "over: {alarm}"),
+            (true, false) => tracing::info!(alarm = alarm.name(), "cleared: {alarm}"),
             _ => {}
         }
     }
-    // Whoever sees it finds the line.
-    counts.alarms.set(holding.0);
+    // Set after logging, so that an alarm seen in the metrics is already in the log.
+    counts.alarms.set(active.0);
 }
 
-fn holding(counts: &Counts, wall_ms: u64) -> Alarms {
+fn active(counts: &Counts, wall_ms: u64) -> Alarms {
     let (until, now_s) = (counts.certificate_until_s.get(), wall_ms / 1000);
     let panicked = counts.panicked_ms.get();
     // Each `StallAlarm` maintains its own bit.
@@ -78,7 +78,7 @@ fn holding(counts: &Counts, wall_ms: u64) -> Alarms {
         .with(Alarm::NoQuorum, counts.leaderless_ms.get() > LEADERLESS_MS)
         .with(Alarm::CertificateExpired, until > 0 && until <= now_s)
         .with(Alarm::CertificateExpires, until > now_s && until - now_s < RENEW_WITHIN_S)
-        .with(Alarm::Panicked, panicked > 0 && wall_ms.saturating_sub(panicked) < PANIC_TOLD_MS)
+        .with(Alarm::Panicked, panicked > 0 && wall_ms.saturating_sub(panicked) < PANIC_ALARM_MS)
         .with(Alarm::OldTransaction, counts.oldest_ms.get() > OLD_MS)
         .with(Alarm::BatchesQuarantined, counts.batches_aside.get() > 0)
 }
@@ -89,26 +89,26 @@ mod tests {
 
     const NOW_MS: u64 = 1_800_000_000_000;
 
-    fn told(set: impl FnOnce(&Counts)) -> Vec<Alarm> {
+    fn raised(set: impl FnOnce(&Counts)) -> Vec<Alarm> {
         let counts = Counts::default();
         set(&counts);
-        holding(&counts, NOW_MS).iter().collect()
+        active(&counts, NOW_MS).iter().collect()
     }
 
     #[test]
-    fn each_alarm_holds_from_its_limit_on_and_no_earlier() {
+    fn alarms_are_raised_exactly_at_their_thresholds() {
         let now_s = NOW_MS / 1000;
-        assert_eq!(told(|_| ()), []);
-        assert_eq!(told(|counts| counts.log_shortage.set(1)), [Alarm::DiskFull]);
-        assert_eq!(told(|counts| counts.leaderless_ms.set(LEADERLESS_MS)), []);
-        assert_eq!(told(|counts| counts.leaderless_ms.set(LEADERLESS_MS + 1)), [Alarm::NoQuorum]);
+        assert_eq!(raised(|_| ()), []);
+        assert_eq!(raised(|counts| counts.log_shortage.set(1)), [Alarm::DiskFull]);
+        assert_eq!(raised(|counts| counts.leaderless_ms.set(LEADERLESS_MS)), []);
+        assert_eq!(raised(|counts| counts.leaderless_ms.set(LEADERLESS_MS + 1)), [Alarm::NoQuorum]);
         let certificate = |until| move |counts: &Counts| counts.certificate_until_s.set(until);
-        assert_eq!(told(certificate(now_s)), [Alarm::CertificateExpired]);
-        assert_eq!(told(certificate(now_s + 1)), [Alarm::CertificateExpires]);
-        assert_eq!(told(certificate(now_s + RENEW_WITHIN_S)), []);
-        assert_eq!(told(|counts| counts.panicked_ms.set(NOW_MS - 1)), [Alarm::Panicked]);
-        assert_eq!(told(|counts| counts.panicked_ms.set(NOW_MS - PANIC_TOLD_MS)), []);
-        assert_eq!(told(|counts| counts.oldest_ms.set(OLD_MS + 1)), [Alarm::OldTransaction]);
-        assert_eq!(told(|counts| counts.batches_aside.set(1)), [Alarm::BatchesQuarantined]);
+        assert_eq!(raised(certificate(now_s)), [Alarm::CertificateExpired]);
+        assert_eq!(raised(certificate(now_s + 1)), [Alarm::CertificateExpires]);
+        assert_eq!(raised(certificate(now_s + RENEW_WITHIN_S)), []);
+        assert_eq!(raised(|counts| counts.panicked_ms.set(NOW_MS - 1)), [Alarm::Panicked]);
+        assert_eq!(raised(|counts| counts.panicked_ms.set(NOW_MS - PANIC_ALARM_MS)), []);
+        assert_eq!(raised(|counts| counts.oldest_ms.set(OLD_MS + 1)), [Alarm::OldTransaction]);
+        assert_eq!(raised(|counts| counts.batches_aside.set(1)), [Alarm::BatchesQuarantined]);
     }
 }

@@ -1,6 +1,6 @@
-//! What a server counts while it serves: written by the pipeline's thread, read by whoever asks; neither waits.
+//! Server metrics. The pipeline's thread writes them and any thread reads them, without locks.
 //!
-//! All of it is relaxed: one thread writes, and no reader concludes from one number what another has to be.
+//! All accesses are relaxed: there is one writer, and no reader infers one value from another.
 
 use std::fmt;
 use std::sync::Arc;
@@ -8,24 +8,24 @@ use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use seriatim_core::CommitError;
 
-/// A number with one writer.
+/// A counter or gauge with a single writer.
 #[derive(Default, Debug)]
 pub struct Count(AtomicU64);
 
 impl Clone for Count {
-    /// A number of its own, which is what this one is now.
+    /// An independent copy of the current value.
     fn clone(&self) -> Count {
         Count(AtomicU64::new(self.get()))
     }
 }
 
 impl Count {
-    /// What it is now.
+    /// The current value.
     pub fn get(&self) -> u64 {
         self.0.load(Relaxed)
     }
 
-    /// Only the one writer may call this: nobody else's addition is looked out for.
+    /// Not an atomic addition: only the single writer may call it.
     pub(crate) fn add(&self, more: u64) {
         self.set(self.get().wrapping_add(more));
     }
@@ -35,7 +35,7 @@ impl Count {
     }
 }
 
-/// How often a number was how large: two buckets for each doubling.
+/// A histogram with two buckets per power of two.
 #[derive(Clone)]
 pub struct Histogram {
     buckets: [Count; Histogram::BUCKETS],
@@ -49,22 +49,22 @@ impl Default for Histogram {
 }
 
 impl fmt::Debug for Histogram {
-    /// The buckets that hold anything.
+    /// Shows the non-empty buckets.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_map().entries(self.buckets().filter(|(_, count)| *count > 0)).finish()
     }
 }
 
 impl Histogram {
-    /// The last but one ends at 2^25: 33 s in microseconds, 32 MiB in bytes. The last has no end.
+    /// The last bucket is unbounded. The one before it ends at 2^25: 33 s in microseconds, 32 MiB in bytes.
     const BUCKETS: usize = 51;
 
-    /// The sum of all that was noted.
+    /// The sum of all samples.
     pub fn sum(&self) -> u64 {
         self.sum.get()
     }
 
-    /// The greatest number of each bucket, in order (the last has none), and how many were in it.
+    /// The inclusive upper bound and the count of each bucket, in order. The last bucket has no bound.
     pub fn buckets(&self) -> impl Iterator<Item = (Option<u64>, u64)> {
         let end = |bucket| (bucket + 1 < Histogram::BUCKETS).then(|| end_of(bucket));
         self.buckets.iter().enumerate().map(move |(bucket, count)| (end(bucket), count.get()))
@@ -74,14 +74,14 @@ impl Histogram {
         self.note_all(value, 1);
     }
 
-    /// So many of the same.
+    /// Records `count` samples of the same value.
     pub(crate) fn note_all(&self, value: u64, count: u64) {
         self.buckets[bucket_of(value).min(Histogram::BUCKETS - 1)].add(count);
         self.sum.add(value.wrapping_mul(count));
     }
 }
 
-/// The bucket whose end is the first that is not below the value.
+/// The first bucket whose upper bound is at least `value`.
 fn bucket_of(value: u64) -> usize {
     match value {
         0 | 1 => 0,
@@ -103,7 +103,7 @@ fn end_of(bucket: usize) -> u64 {
     }
 }
 
-/// Why commits were refused, by name: the places of [`Counts::refused`].
+/// Reasons for refused commits, in the order of [`Counts::refused`].
 pub const REFUSALS: [&str; 5] = ["conflict", "too_old", "expired", "not_in_progress", "other"];
 
 fn place(error: &CommitError) -> usize {
@@ -116,40 +116,39 @@ fn place(error: &CommitError) -> usize {
     }
 }
 
-/// What a server counts; see the head of this file. As metrics: `docs/metrics.md`.
+/// The metrics of a server, exported as described in `docs/metrics.md`.
 ///
-/// What is counted as it happens counts from the start of the server. The fields from `commits` on are looked up about
-/// twenty times a second.
+/// Event counters start at zero with the server. The fields from `commits` on are sampled about twenty times a second.
 #[derive(Default)]
 pub struct Counts {
     /// Transactions begun.
     pub begun: Count,
     /// Requests to begin that were refused.
     pub begins_refused: Count,
-    /// Timestamps handed out.
+    /// Timestamps issued.
     pub timestamps: Count,
     /// Transactions that their clients aborted.
     pub aborted: Count,
     /// Commits refused, by reason: [`REFUSALS`].
     pub refused: [Count; REFUSALS.len()],
 
-    /// From reading requests to begin to sending their answers, in microseconds.
+    /// Begin latency, from reading the request to sending the reply, in microseconds.
     pub begin_time: Histogram,
-    /// The same of commits, which wait for the disk.
+    /// Commit latency, measured the same way. Includes the wait for the disk.
     pub commit_time: Histogram,
 
     /// Records of each group.
     pub group_records: Histogram,
     /// Bytes of each group's records.
     pub group_bytes: Histogram,
-    /// How long what was decided waited until its group was handed to the disk, in microseconds: for the group before it.
+    /// Time that decided records wait for the previous group before their own is submitted, in microseconds.
     pub group_wait: Histogram,
-    /// From handing a group to the disk until it was seen to be durable, in microseconds.
+    /// Time from submitting a group until it is known to be durable, in microseconds.
     pub sync_time: Histogram,
 
-    /// Times of housekeeping.
+    /// Maintenance runs.
     pub keeps: Count,
-    /// Commits in the store, those of earlier runs included.
+    /// Durable commits, including those of earlier runs.
     pub commits: Count,
     /// Open transactions.
     pub open: Count,
@@ -159,9 +158,9 @@ pub struct Counts {
     pub excluded: Count,
     /// Change sets that were checked and wait for their commit.
     pub checked_sets: Count,
-    /// Batches that are recorded and not applied everywhere, and those of them that wait for an operator.
+    /// Atomic batches not yet applied to all their stores.
     pub batches: Count,
-    /// See [`Counts::batches`].
+    /// Quarantined atomic batches, which need an operator.
     pub batches_aside: Count,
     /// Ended transactions whose outcome is known.
     pub outcomes: Count,
@@ -175,38 +174,39 @@ pub struct Counts {
     pub log_shortage: Count,
     /// Images saved.
     pub images: Count,
-    /// 1 while this server decides: always, but for a member of a cluster that follows another one.
+    /// 1 on a leader or standalone server, else 0.
     pub leads: Count,
-    /// Token of the cluster's epoch; 0 for a single server.
+    /// The current Raft term; 0 for a standalone server.
     pub token: Count,
-    /// Members of the cluster that vote, and how many of them were heard in the last two seconds, this one included.
+    /// Voting members of the cluster.
     pub voters: Count,
-    /// See there.
+    /// Voters heard from in the last two seconds, including this one.
     pub voters_heard: Count,
-    /// For how long this member of a cluster has known nobody who leads, in ms; 0 for a single server.
+    /// Time for which this member has known no leader, in ms; 0 for a standalone server.
     pub leaderless_ms: Count,
     /// Age of the oldest transaction in progress, in ms; 0 if there is none.
     pub oldest_ms: Count,
-    /// How far ahead of the clock pointers may be handed out before the log has to say more, in ms.
+    /// Time until the pointer range reserved in the log is used up, in ms.
     pub window_left_ms: Count,
-    /// Bytes of memory: of the conflict index and of places for open transactions, as they were set up,
+    /// Configured size of the conflict index.
     pub conflict_index_bytes: Count,
-    /// see there,
+    /// Configured size of the table of open transactions.
     pub open_transactions_bytes: Count,
-    /// and of recorded batches and of commits that wait for the disk, as they are.
+    /// Current size of the atomic batches.
     pub batches_bytes: Count,
-    /// See there.
+    /// Current size of the commits that wait for the disk.
     pub waiting_commits_bytes: Count,
-    /// What somebody has to look after: [`Alarms`](seriatim_wire::Alarms) as bits.
+    /// The active [`Alarms`](seriatim_wire::Alarms), as bits.
     pub alarms: Count,
-    /// When the server's certificate expires, in s since the Unix epoch; 0 without one. Written by who reads it.
+    /// Expiry of the server's certificate, in s since the Unix epoch; 0 without TLS. Written by the thread that loads
+    /// it.
     pub certificate_until_s: Arc<Count>,
-    /// When a server of this directory last panicked, in ms since the Unix epoch; 0 if none is known to have.
+    /// Time of the last panic recorded in the data directory, in ms since the Unix epoch; 0 if there is none.
     pub panicked_ms: Count,
 }
 
 impl Counts {
-    /// Bytes of memory, by what they are for.
+    /// Bytes of memory by component.
     pub fn memory(&self) -> [(&'static str, u64); 4] {
         [
             ("conflict_index", self.conflict_index_bytes.get()),
@@ -226,7 +226,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_number_is_in_the_first_bucket_that_does_not_end_below_it() {
+    fn value_falls_into_the_first_bucket_that_covers_it() {
         for value in (0..5000).chain([(1 << 25) - 1, 1 << 25, (1 << 25) + 1]) {
             let bucket = bucket_of(value);
             assert!(value <= end_of(bucket), "{value} is above the end of bucket {bucket}");
@@ -235,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn buckets_and_sum_hold_what_was_noted_and_the_last_bucket_has_no_end() {
+    fn histogram_counts_and_sums_values_beyond_its_bounds() {
         let histogram = Histogram::default();
         for value in [0, 1, 3, 100, 1 << 25, u64::MAX >> 1] {
             histogram.note(value);

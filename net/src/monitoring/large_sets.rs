@@ -1,5 +1,4 @@
-//! A warning for change sets that are large, for whoever runs the server: such a one claims much of the conflict index and
-//! delays whoever is behind it.
+//! Warns of large change sets, which occupy much of the conflict index and delay other requests.
 
 use std::time::Duration;
 
@@ -7,25 +6,25 @@ use seriatim_core::{Limits, WritePointer};
 
 use crate::monitoring::log_limiter::LogLimiter;
 
-/// How many have been seen.
+/// Rate limit of the warning.
 #[derive(Default)]
 pub(crate) struct LargeSets(LogLimiter);
 
 impl LargeSets {
-    /// Whether a set of so many ids is one of them.
+    /// Whether a set of `ids` change IDs counts as large.
     pub(crate) fn is_large(limits: &Limits, ids: usize) -> bool {
         ids >= limits.change_ids_warn
     }
 
-    /// Notes a set if it is one of them, and says so if there was no warning for a while; true then.
+    /// Warns if the set is large and the rate limit allows it. Returns whether it warned.
     pub(crate) fn note(&mut self, limits: &Limits, now: Duration, tx: WritePointer, ids: usize) -> bool {
         if !LargeSets::is_large(limits, ids) {
             return false;
         }
-        let Some(unsaid) = self.0.happened(now) else { return false };
+        let Some(suppressed) = self.0.happened(now) else { return false };
         let max = limits.change_ids_max;
         tracing::warn!(
-            "transaction {tx} brings {ids} change ids of {max} allowed; {unsaid} such since the last warning"
+            "transaction {tx} has {ids} change IDs of {max} allowed; {suppressed} more large sets since the last warning"
         );
         true
     }
@@ -36,12 +35,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_set_is_large_from_the_limit_on_and_said_once_in_a_while() {
+    fn large_set_warning_has_a_threshold_and_a_rate_limit() {
         let limits = Limits { change_ids_warn: 40, change_ids_max: 50, ..Limits::default() };
         assert!(LargeSets::is_large(&limits, 40) && !LargeSets::is_large(&limits, 39));
         let mut large = LargeSets::default();
-        let said = [(0, 39), (1, 45), (2, 45)]
+        let logged = [(0, 39), (1, 45), (2, 45)]
             .map(|(ms, ids)| large.note(&limits, Duration::from_millis(ms), WritePointer(1), ids));
-        assert_eq!(said, [false, true, false]);
+        assert_eq!(logged, [false, true, false]);
     }
 }

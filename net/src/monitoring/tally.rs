@@ -1,5 +1,4 @@
-//! What left the event ring for the log since the start, by kind, and how long the disk took for it: plain numbers in the
-//! hands of whoever has the durable half.
+//! Counts of logged events by kind, and sync times. The group commit owns them, so the counts need no synchronisation.
 
 use std::time::Duration;
 
@@ -8,14 +7,14 @@ use seriatim_core::event::Event;
 
 use crate::monitoring::counts::Histogram;
 
-/// The numbers; see the head of this file.
+/// Totals since the start.
 #[derive(Default)]
 pub(crate) struct Tally {
     pub begun: u64,
     pub refused: u64,
     pub aborted: u64,
     pub invalidated: u64,
-    /// Of those that were invalidated.
+    /// The part of `invalidated` that missed a deadline.
     pub expired: u64,
     /// In microseconds.
     pub sync_time: Histogram,
@@ -38,7 +37,7 @@ impl Tally {
         }
     }
 
-    /// A group was handed to the disk.
+    /// Records the time at which a group was submitted.
     pub(crate) fn submitted(&mut self, at: Duration) {
         self.submitted_at = at;
     }
@@ -53,7 +52,7 @@ impl Tally {
         self.last_syncs[0].min(self.last_syncs[1])
     }
 
-    /// It was seen to be durable.
+    /// Records the time at which that group was found durable.
     pub(crate) fn synced(&mut self, at: Duration) {
         let took = at.saturating_sub(self.submitted_at);
         self.note_sync(took);
@@ -68,7 +67,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_deadline_is_one_cause_of_many_and_a_commit_is_counted_elsewhere() {
+    fn expiry_counts_as_invalidation_and_commits_are_skipped() {
         let (mut tally, tx) = (Tally::default(), WritePointer(1));
         let invalidated = |cause| Event::Invalidated { tx, cause };
         let commit = Event::Commit { tx, stored: Default::default() };

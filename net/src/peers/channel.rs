@@ -1,4 +1,4 @@
-//! A socket between two members, encrypted or not, and the bytes that it has not taken yet.
+//! A plain or TLS socket between two members, with its output buffer.
 
 use std::io::{self, Read, Write};
 use std::time::Duration;
@@ -11,35 +11,34 @@ use socket2::SockRef;
 #[cfg(feature = "tls")]
 use crate::transport::tls::TlsStream;
 
-/// What was sent may go unacknowledged for so long, and a silent member is asked so long whether it is there: 2 s.
-/// One that takes nothing for that long counts as gone as well, and is dialled anew.
-const SILENCE_MAX: Duration = Duration::from_secs(2);
-/// It is asked every second.
-const SILENCE_ASKED_EVERY: Duration = Duration::from_secs(1);
-/// Bytes that the system takes ahead of the line: 128 KiB. Nothing can overtake what is in its buffer, which left alone
-/// grows to 4 MiB.
-const AHEAD_OF_LINE: u32 = 128 << 10;
-/// What an empty buffer keeps of its memory at most: 512 KiB.
+/// TCP user timeout for unacknowledged data and keepalive probes: 2 s. A member that reads nothing for this long is
+/// also disconnected, and then dialled again.
+const USER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval of keepalive probes.
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+/// Limit of unsent bytes in the kernel: 128 KiB. No message can overtake that buffer, which by default grows to 4 MiB.
+const KERNEL_UNSENT_MAX: u32 = 128 << 10;
+/// Maximum capacity that an empty buffer keeps: 512 KiB.
 const KEPT_BYTES: usize = 512 << 10;
 
-/// See the head of this file.
+/// A socket with its buffers and readiness.
 pub(super) struct Channel {
-    /// What its events are told by. None has the token of another, not even of one that is gone.
+    /// Its mio token, which is never reused.
     pub token: Token,
-    /// There may be something to read or room to write.
+    /// The socket may be readable or writable.
     pub is_ready: bool,
     socket: Socket,
-    /// The socket took less than it was offered, and has not said that there is room again.
+    /// A write would have blocked, and no event has arrived since.
     is_full: bool,
-    /// Bytes to send; the first `gone` of them have left.
+    /// Output, of which the first `sent` bytes are sent.
     pub out: Vec<u8>,
-    gone: usize,
-    /// What has come of the words that are waited for.
-    words: Vec<u8>,
+    sent: usize,
+    /// The received part of the next handshake message.
+    handshake_input: Vec<u8>,
 }
 
 impl Channel {
-    /// Takes a socket, connected or about to be, and has `wrap` encrypt it. Its events end with it.
+    /// Registers a connected or connecting socket. `wrap` adds TLS. Dropping the channel ends the registration.
     pub fn open(
         mut socket: TcpStream,
         token: Token,
@@ -48,24 +47,24 @@ impl Channel {
     ) -> io::Result<Channel> {
         socket.set_nodelay(true)?;
         sockopt::set_socket_keepalive(&socket, true)?;
-        sockopt::set_tcp_keepidle(&socket, SILENCE_ASKED_EVERY)?;
-        sockopt::set_tcp_keepintvl(&socket, SILENCE_ASKED_EVERY)?;
-        sockopt::set_tcp_user_timeout(&socket, SILENCE_MAX.as_millis() as u32)?;
-        SockRef::from(&socket).set_tcp_notsent_lowat(AHEAD_OF_LINE)?;
+        sockopt::set_tcp_keepidle(&socket, KEEPALIVE_INTERVAL)?;
+        sockopt::set_tcp_keepintvl(&socket, KEEPALIVE_INTERVAL)?;
+        sockopt::set_tcp_user_timeout(&socket, USER_TIMEOUT.as_millis() as u32)?;
+        SockRef::from(&socket).set_tcp_notsent_lowat(KERNEL_UNSENT_MAX)?;
         registry.register(&mut socket, token, Interest::READABLE | Interest::WRITABLE)?;
-        let (socket, out, words) = (wrap(socket)?, Vec::new(), Vec::new());
-        Ok(Channel { token, is_ready: true, socket, is_full: false, out, gone: 0, words })
+        let (socket, out, handshake_input) = (wrap(socket)?, Vec::new(), Vec::new());
+        Ok(Channel { token, is_ready: true, socket, is_full: false, out, sent: 0, handshake_input })
     }
 
-    /// An event of the socket has come.
+    /// Records a readiness event.
     pub fn wake(&mut self) {
         (self.is_ready, self.is_full) = (true, false);
     }
 
-    /// Sends what there is to send; true if all of it has left.
+    /// Writes the buffered output. Returns true if all of it was written.
     pub fn flush(&mut self) -> io::Result<bool> {
         while !self.is_full {
-            let written = match &self.out[self.gone..] {
+            let written = match &self.out[self.sent..] {
                 // TLS may hold some back.
                 [] => self.socket.flush().map(|()| None),
                 rest => self.socket.write(rest).map(Some),
@@ -73,7 +72,7 @@ impl Channel {
             match written {
                 Ok(None) => break,
                 Ok(Some(0)) => return Err(io::ErrorKind::WriteZero.into()),
-                Ok(Some(count)) => self.gone += count,
+                Ok(Some(count)) => self.sent += count,
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => self.is_full = true,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
@@ -82,26 +81,26 @@ impl Channel {
         if self.is_full {
             return Ok(false);
         }
-        self.gone = 0;
+        self.sent = 0;
         self.out.clear();
         self.out.shrink_to(KEPT_BYTES);
         Ok(true)
     }
 
-    /// The next `count` bytes, and not one more; `None` until all of them have come.
-    pub fn words(&mut self, count: usize) -> io::Result<Option<Vec<u8>>> {
-        while self.words.len() < count {
-            let mut room = [0; 128];
-            let wanted = room.len().min(count - self.words.len());
-            match self.read(&mut room[..wanted]) {
+    /// Reads exactly `count` bytes. Returns `None` until all have arrived.
+    pub fn read_handshake(&mut self, count: usize) -> io::Result<Option<Vec<u8>>> {
+        while self.handshake_input.len() < count {
+            let mut buffer = [0; 128];
+            let wanted = buffer.len().min(count - self.handshake_input.len());
+            match self.read(&mut buffer[..wanted]) {
                 Ok(0) => return Err(io::ErrorKind::UnexpectedEof.into()),
-                Ok(count) => self.words.extend_from_slice(&room[..count]),
+                Ok(count) => self.handshake_input.extend_from_slice(&buffer[..count]),
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return Ok(None),
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
                 Err(error) => return Err(error),
             }
         }
-        Ok(Some(std::mem::take(&mut self.words)))
+        Ok(Some(std::mem::take(&mut self.handshake_input)))
     }
 }
 

@@ -4,18 +4,19 @@
 //! u32 length │ u32 kind │ u32 CRC32C of the payload │ u32 CRC32C of the 12 bytes before │ payload
 //! ```
 //!
-//! Little-endian. The header has a sum of its own, for a length that changed on its way would be waited for.
+//! Little-endian. The header has its own checksum, because a corrupted length would make the reader wait for bytes that
+//! never come.
 
 use seriatim_wire::BODY_BYTES_MAX;
 
 /// Bytes before the payload.
 const HEADER_BYTES: usize = 16;
-/// The longest message that goes whole, and in its place among the others: 16 MiB, as much as a client may say at once.
+/// Largest message that is sent in one frame and in order: 16 MiB, the same as a client's largest frame.
 pub(super) const WHOLE_BYTES_MAX: usize = BODY_BYTES_MAX as usize;
-/// What a longer one is cut into: 128 KiB, a millisecond of a gigabit line.
+/// Size of the pieces of a longer message: 128 KiB, a millisecond at 1 Gbit/s.
 pub(super) const PIECE_BYTES: usize = 128 << 10;
 
-/// What a payload is.
+/// The kind of a payload.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) enum Kind {
     /// A message.
@@ -26,7 +27,7 @@ pub(super) enum Kind {
     Last = 3,
 }
 
-/// A frame whose sums are right.
+/// A frame with valid checksums.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Frame<'a> {
     pub kind: Kind,
@@ -34,20 +35,20 @@ pub(super) struct Frame<'a> {
 }
 
 impl Frame<'_> {
-    /// Bytes that it takes.
+    /// Encoded size.
     pub fn len(&self) -> usize {
         HEADER_BYTES + self.payload.len()
     }
 }
 
-/// These bytes are no frame.
+/// A malformed frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub(super) enum BrokenFrame {
-    #[error("the sum of a header is wrong")]
+    #[error("frame header checksum mismatch")]
     Header,
-    #[error("a frame of kind {kind} with {length} bytes")]
+    #[error("invalid frame of kind {kind} with {length} bytes")]
     Kind { kind: u32, length: u32 },
-    #[error("the sum of a payload is wrong")]
+    #[error("frame payload checksum mismatch")]
     Payload,
 }
 
@@ -63,7 +64,7 @@ pub(super) fn put(out: &mut Vec<u8>, kind: Kind, payload: &[u8]) {
     out.extend_from_slice(payload);
 }
 
-/// The frame at the front; `None` until all of it has come.
+/// Decodes the first frame; `None` while it is incomplete.
 pub(super) fn first(bytes: &[u8]) -> Result<Option<Frame<'_>>, BrokenFrame> {
     let Some((header, rest)) = bytes.split_first_chunk::<HEADER_BYTES>() else { return Ok(None) };
     let word = |place: usize| u32::from_le_bytes(std::array::from_fn(|byte| header[4 * place + byte]));
@@ -92,7 +93,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_frame_comes_out_whole_and_no_flipped_bit_passes() {
+    fn frame_round_trips_and_any_bit_flip_is_detected() {
         let mut bytes = Vec::new();
         put(&mut bytes, Kind::Whole, b"vote");
         assert_eq!(first(&bytes), Ok(Some(Frame { kind: Kind::Whole, payload: b"vote" })));
@@ -107,7 +108,7 @@ mod tests {
     }
 
     #[test]
-    fn a_length_is_refused_before_its_bytes_come() {
+    fn oversized_frame_is_rejected_by_its_header() {
         let mut bytes = Vec::new();
         put(&mut bytes, Kind::Piece, &vec![0; PIECE_BYTES + 1]);
         let length = PIECE_BYTES as u32 + 1;

@@ -1,17 +1,17 @@
-//! How two members make sure of each other before a message passes.
+//! Mutual authentication of two members, by challenge and response.
 //!
 //! ```text
 //! caller                                                             called
-//!   │ hello:     "SRTP", versions, store, who calls, whom, 32 random bytes ▶│
+//!   │ hello:     "SRTP", versions, sequencer ID, from, to, 32 random bytes ▶│
 //!   │◀ challenge: "SRTC", versions, 32 random bytes                         │
 //!   │ proof:     HMAC-SHA256(secret, "caller", hello, challenge)           ▶│
 //!   │◀ verdict:   0, HMAC-SHA256(secret, "called", hello, challenge)        │
 //!   │             or a code that says why not, and 32 zeros                 │
 //! ```
 //!
-//! Numbers are little-endian; hello and challenge look the same in all versions. Who has no secret proves with an empty
-//! one. The called one proves nothing to somebody who has not, and says nothing of itself either. The secret never
-//! crosses the line, but who listens can try words against a proof: it has to be random.
+//! Numbers are little-endian. Hello and challenge have the same layout in all versions. A member without a secret uses
+//! an empty key. The accepting member reveals neither its proof nor its identity before the caller is authenticated.
+//! The secret is never sent, but an eavesdropper can test guesses against a proof, so it must be random.
 
 use std::fmt;
 use std::sync::Arc;
@@ -23,22 +23,19 @@ use super::fault::{PeerFault, PeerRefusal};
 
 const CALLS: [u8; 4] = *b"SRTP";
 const ANSWERS: [u8; 4] = *b"SRTC";
-/// The first and the last version that this member speaks.
+/// The oldest and the newest supported protocol version.
 const VERSIONS: [u16; 2] = [1, VERSION_WITH_SLICES];
 /// From this version on a member reads commits that are logged in slices.
 pub(super) const VERSION_WITH_SLICES: u16 = 2;
 const RANDOM_BYTES: usize = 32;
 
-/// Bytes of a hello: all that is read of a stranger before it is answered,
+/// Size of a hello. No more is read from a new connection before the challenge is sent.
 pub(super) const HELLO_BYTES: usize = 4 + 4 + 16 + 8 + 8 + RANDOM_BYTES;
-/// of a challenge,
 pub(super) const CHALLENGE_BYTES: usize = 4 + 4 + RANDOM_BYTES;
-/// of a proof,
 pub(super) const PROOF_BYTES: usize = 32;
-/// and of a verdict.
 pub(super) const VERDICT_BYTES: usize = 1 + PROOF_BYTES;
 
-/// What the members of a cluster know and nobody else.
+/// The shared secret that authenticates cluster members to each other.
 #[derive(Clone)]
 pub struct PeerSecret {
     key: Arc<[u8]>,
@@ -48,10 +45,10 @@ pub struct PeerSecret {
 }
 
 impl PeerSecret {
-    /// Shorter than this it could be found by trying: 16 bytes.
+    /// Minimum length, against brute-force search: 16 bytes.
     pub const BYTES_MIN: usize = 16;
 
-    /// Takes a secret without the white space around it, as files end in some; `None` if it is too short.
+    /// Creates a secret from the content of a file, trimming white space. Returns `None` if it is too short.
     pub fn new(text: &[u8]) -> Option<PeerSecret> {
         let exact =
             |key: &[u8]| (key.len() >= PeerSecret::BYTES_MIN).then(|| PeerSecret { key: key.into(), decoded: None });
@@ -70,7 +67,7 @@ impl PeerSecret {
     }
 }
 
-/// The secret is in no output.
+/// Never prints the secret.
 impl fmt::Debug for PeerSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("PeerSecret(…)")
@@ -80,25 +77,25 @@ impl fmt::Debug for PeerSecret {
 /// ID of a cluster member, chosen at random when its data directory was created. Never 0.
 pub type MemberId = u64;
 
-/// Which store a member belongs to, and its name there.
+/// A member's sequencer ID and member ID.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(super) struct Place {
-    pub store: u128,
+pub(super) struct MemberIdentity {
+    pub sequencer_id: u128,
     pub member: MemberId,
 }
 
-/// What a caller says of itself.
+/// The caller's first message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(super) struct Hello {
-    pub from: Place,
+    pub from: MemberIdentity,
     pub to: MemberId,
 }
 
 impl Hello {
     pub fn encode(&self) -> Vec<u8> {
-        let Hello { from: Place { store, member }, to } = *self;
+        let Hello { from: MemberIdentity { sequencer_id, member }, to } = *self;
         let mut out = opening(CALLS);
-        out.extend_from_slice(&store.to_le_bytes());
+        out.extend_from_slice(&sequencer_id.to_le_bytes());
         out.extend_from_slice(&member.to_le_bytes());
         out.extend_from_slice(&to.to_le_bytes());
         out.extend_from_slice(&random::<RANDOM_BYTES>());
@@ -108,9 +105,9 @@ impl Hello {
     /// Reads [`HELLO_BYTES`].
     pub fn decode(mut bytes: &[u8]) -> Result<Hello, PeerFault> {
         check_opening(&mut bytes, CALLS)?;
-        let store = u128::from_le_bytes(take(&mut bytes));
+        let sequencer_id = u128::from_le_bytes(take(&mut bytes));
         let member = u64::from_le_bytes(take(&mut bytes));
-        Ok(Hello { from: Place { store, member }, to: u64::from_le_bytes(take(&mut bytes)) })
+        Ok(Hello { from: MemberIdentity { sequencer_id, member }, to: u64::from_le_bytes(take(&mut bytes)) })
     }
 }
 
@@ -120,43 +117,47 @@ pub(super) fn challenge() -> Vec<u8> {
     out
 }
 
-/// Whether these [`CHALLENGE_BYTES`] come from a member that can be spoken to; if so, its last version.
+/// Validates a challenge of [`CHALLENGE_BYTES`], and returns the newest version that its sender supports.
 pub(super) fn check_challenge(mut bytes: &[u8]) -> Result<u16, PeerFault> {
     check_opening(&mut bytes, ANSWERS)
 }
 
-/// The caller's proof that it knows the secret; `said` is its hello and the challenge.
-pub(super) fn proof(secret: Option<&PeerSecret>, said: &[u8]) -> [u8; PROOF_BYTES] {
-    sum(secret, b"caller", said).finalize().into_bytes().into()
+/// The caller's proof that it knows the secret; `transcript` is its hello and the challenge.
+pub(super) fn proof(secret: Option<&PeerSecret>, transcript: &[u8]) -> [u8; PROOF_BYTES] {
+    sum(secret, b"caller", transcript).finalize().into_bytes().into()
 }
 
-pub(super) fn is_proof(secret: Option<&PeerSecret>, said: &[u8], proof: &[u8]) -> bool {
-    sum(secret, b"caller", said).verify_slice(proof).is_ok()
+pub(super) fn is_proof(secret: Option<&PeerSecret>, transcript: &[u8], proof: &[u8]) -> bool {
+    sum(secret, b"caller", transcript).verify_slice(proof).is_ok()
 }
 
-pub(super) fn verdict(secret: Option<&PeerSecret>, said: &[u8], refusal: Option<PeerRefusal>) -> [u8; VERDICT_BYTES] {
+pub(super) fn verdict(
+    secret: Option<&PeerSecret>,
+    transcript: &[u8],
+    refusal: Option<PeerRefusal>,
+) -> [u8; VERDICT_BYTES] {
     let mut verdict = [0; VERDICT_BYTES];
     match refusal {
         Some(refusal) => verdict[0] = refusal.code(),
-        None => verdict[1..].copy_from_slice(&sum(secret, b"called", said).finalize().into_bytes()),
+        None => verdict[1..].copy_from_slice(&sum(secret, b"called", transcript).finalize().into_bytes()),
     }
     verdict
 }
 
-/// What the caller makes of a verdict.
-pub(super) fn hear_verdict(secret: Option<&PeerSecret>, said: &[u8], verdict: &[u8]) -> Result<(), PeerFault> {
+/// Verifies the accepting member's verdict.
+pub(super) fn check_verdict(secret: Option<&PeerSecret>, transcript: &[u8], verdict: &[u8]) -> Result<(), PeerFault> {
     if verdict[0] == 0 {
-        return sum(secret, b"called", said).verify_slice(&verdict[1..]).map_err(|_| PeerFault::Foreign);
+        return sum(secret, b"called", transcript).verify_slice(&verdict[1..]).map_err(|_| PeerFault::Foreign);
     }
     let refusal = PeerRefusal::ALL.into_iter().find(|refusal| refusal.code() == verdict[0]);
     Err(refusal.map_or(PeerFault::Foreign, PeerFault::Refused))
 }
 
-fn sum(secret: Option<&PeerSecret>, side: &[u8; 6], said: &[u8]) -> Hmac<Sha256> {
+fn sum(secret: Option<&PeerSecret>, side: &[u8; 6], transcript: &[u8]) -> Hmac<Sha256> {
     let key = secret.map_or(&[][..], |secret| &secret.key);
     let mut sum = Hmac::<Sha256>::new_from_slice(key).expect("a key of any length will do");
     sum.update(side);
-    sum.update(said);
+    sum.update(transcript);
     sum
 }
 
@@ -178,12 +179,12 @@ fn check_opening(bytes: &mut &[u8], magic: [u8; 4]) -> Result<u16, PeerFault> {
 }
 
 fn take<const COUNT: usize>(bytes: &mut &[u8]) -> [u8; COUNT] {
-    let (taken, rest) = bytes.split_first_chunk().expect("as many bytes were read as the words have");
+    let (taken, rest) = bytes.split_first_chunk().expect("the whole handshake message was read");
     *bytes = rest;
     *taken
 }
 
-/// Bytes that nobody can guess.
+/// Cryptographically secure random bytes.
 pub(crate) fn random<const N: usize>() -> [u8; N] {
     let mut bytes = [0; N];
     // Blocks only before the machine has gathered any randomness, and is not interrupted for so few bytes.
@@ -196,8 +197,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn words_have_the_lengths_that_are_read_and_say_the_same_again() {
-        let hello = Hello { from: Place { store: 7 << 100, member: 1 }, to: 2 };
+    fn handshake_messages_round_trip_and_check_versions() {
+        let hello = Hello { from: MemberIdentity { sequencer_id: 7 << 100, member: 1 }, to: 2 };
         let bytes = hello.encode();
         assert_eq!((bytes.len(), Hello::decode(&bytes)), (HELLO_BYTES, Ok(hello)));
         let challenge = challenge();
@@ -209,22 +210,22 @@ mod tests {
     }
 
     #[test]
-    fn each_side_proves_the_secret_and_neither_can_repeat_the_other() {
-        let secret = PeerSecret::new(b"a secret of the house\n");
-        let other = PeerSecret::new(b"a secret of the next house");
-        let (said, heard) = (b"hello and challenge", b"hello and another one");
-        let proof = proof(secret.as_ref(), said);
-        assert!(is_proof(secret.as_ref(), said, &proof));
+    fn proofs_need_the_secret_and_cannot_be_reflected() {
+        let secret = PeerSecret::new(b"a secret of this cluster\n");
+        let other = PeerSecret::new(b"a secret of another cluster");
+        let (transcript, heard) = (b"hello and challenge", b"hello and another one");
+        let proof = proof(secret.as_ref(), transcript);
+        assert!(is_proof(secret.as_ref(), transcript, &proof));
         assert!(!is_proof(secret.as_ref(), heard, &proof));
-        assert!(!is_proof(other.as_ref(), said, &proof) && !is_proof(None, said, &proof));
-        let yes = verdict(secret.as_ref(), said, None);
-        assert_eq!(hear_verdict(secret.as_ref(), said, &yes), Ok(()));
-        assert_eq!(hear_verdict(other.as_ref(), said, &yes), Err(PeerFault::Foreign));
+        assert!(!is_proof(other.as_ref(), transcript, &proof) && !is_proof(None, transcript, &proof));
+        let yes = verdict(secret.as_ref(), transcript, None);
+        assert_eq!(check_verdict(secret.as_ref(), transcript, &yes), Ok(()));
+        assert_eq!(check_verdict(other.as_ref(), transcript, &yes), Err(PeerFault::Foreign));
         let repeated = [&[0][..], &proof].concat();
-        assert_eq!(hear_verdict(secret.as_ref(), said, &repeated), Err(PeerFault::Foreign));
+        assert_eq!(check_verdict(secret.as_ref(), transcript, &repeated), Err(PeerFault::Foreign));
         for refusal in PeerRefusal::ALL {
-            let no = verdict(secret.as_ref(), said, Some(refusal));
-            assert_eq!(hear_verdict(None, said, &no), Err(PeerFault::Refused(refusal)));
+            let no = verdict(secret.as_ref(), transcript, Some(refusal));
+            assert_eq!(check_verdict(None, transcript, &no), Err(PeerFault::Refused(refusal)));
         }
         assert!(PeerSecret::new(b" too short     ").is_none());
         assert_eq!(format!("{secret:?}"), "Some(PeerSecret(…))");

@@ -1,49 +1,48 @@
-//! What waits for a member: messages in order, and beside them a long one, which goes in pieces.
+//! The send queue for one member: ordered messages, and at most one long message that is sent in pieces.
 
 use std::collections::VecDeque;
 
 use super::frame::{self, Kind, PIECE_BYTES, WHOLE_BYTES_MAX};
 
-/// Bytes of messages that may wait for a member, the long one aside: 64 MiB.
+/// Maximum queued bytes, not counting the long message: 64 MiB.
 pub(super) const WAITING_BYTES_MAX: usize = 64 << 20;
-/// The longest message there may be: 2 GiB.
+/// Maximum message size: 2 GiB.
 pub(super) const MESSAGE_BYTES_MAX: usize = 2 << 30;
-/// What a message costs beyond its bytes.
+/// Memory overhead charged per queued message.
 const MESSAGE_COST: usize = 64;
-/// Messages are handed to the socket together up to about so many bytes: 128 KiB.
+/// Approximate size up to which messages are combined in one write: 128 KiB.
 const TOGETHER_BYTES: usize = 128 << 10;
 
-/// Empty at first, and for every new connection.
+/// The queue. Each new connection starts with an empty one.
 #[derive(Default)]
 pub(super) struct Outbox {
     messages: VecDeque<Vec<u8>>,
-    /// What they cost.
+    /// Size of `messages`, including overhead.
     waiting: usize,
-    /// The long one, and how much of it has gone.
+    /// The long message, and the number of its bytes already sent.
     long: Option<(Vec<u8>, usize)>,
 }
 
 impl Outbox {
-    /// False if there is no room, and the message is lost.
+    /// Queues a message. If the queue is full, drops it and returns false.
     pub fn put(&mut self, message: Vec<u8>) -> bool {
         if message.len() > WHOLE_BYTES_MAX {
-            let has_room = self.long.is_none() && message.len() <= MESSAGE_BYTES_MAX;
-            if has_room {
+            let has_capacity = self.long.is_none() && message.len() <= MESSAGE_BYTES_MAX;
+            if has_capacity {
                 self.long = Some((message, 0));
             }
-            return has_room;
+            return has_capacity;
         }
         let cost = message.len() + MESSAGE_COST;
-        let has_room = self.waiting + cost <= WAITING_BYTES_MAX;
-        if has_room {
+        let has_capacity = self.waiting + cost <= WAITING_BYTES_MAX;
+        if has_capacity {
             self.waiting += cost;
             self.messages.push_back(message);
         }
-        has_room
+        has_capacity
     }
 
-    /// Moves what is next into frames: some messages, then one piece of the long one, so that neither waits for all of
-    /// the other.
+    /// Frames some ordinary messages and then one piece of the long message, so that neither starves the other.
     pub fn fill(&mut self, out: &mut Vec<u8>) {
         while out.len() < TOGETHER_BYTES
             && let Some(message) = self.messages.pop_front()
@@ -51,11 +50,11 @@ impl Outbox {
             self.waiting -= message.len() + MESSAGE_COST;
             frame::put(out, Kind::Whole, &message);
         }
-        if let Some((message, gone)) = &mut self.long {
-            let rest = &message[*gone..];
+        if let Some((message, sent)) = &mut self.long {
+            let rest = &message[*sent..];
             if rest.len() > PIECE_BYTES {
                 frame::put(out, Kind::Piece, &rest[..PIECE_BYTES]);
-                *gone += PIECE_BYTES;
+                *sent += PIECE_BYTES;
             } else {
                 frame::put(out, Kind::Last, rest);
                 self.long = None;
@@ -92,7 +91,7 @@ mod tests {
     }
 
     #[test]
-    fn what_waits_is_bounded_even_without_a_byte_in_it() {
+    fn queue_of_empty_messages_is_bounded() {
         let mut outbox = Outbox::default();
         let mut count = 0;
         while outbox.put(Vec::new()) {
@@ -100,6 +99,6 @@ mod tests {
         }
         assert_eq!(count, WAITING_BYTES_MAX / MESSAGE_COST);
         outbox.fill(&mut Vec::new());
-        assert!(outbox.put(Vec::new()), "there is room again");
+        assert!(outbox.put(Vec::new()), "sending frees capacity");
     }
 }

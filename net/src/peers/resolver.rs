@@ -1,5 +1,4 @@
-//! Names of hosts, looked up on threads of their own: the system's resolver may take seconds, and says nothing
-//! meanwhile.
+//! DNS lookups on background threads, because the system resolver can block for seconds.
 
 use std::io;
 use std::net::{SocketAddr, ToSocketAddrs};
@@ -9,27 +8,27 @@ use std::thread;
 
 use mio::Waker;
 
-/// Look-ups at a time: those of members that have left may hang on for a while.
+/// Maximum number of concurrent lookups. Those for removed members may linger.
 const LOOKUPS_MAX: usize = 16;
 
-/// The addresses of a name; none if there are none.
+/// A name and its addresses, which are empty if the lookup failed.
 type Answer = (String, Vec<SocketAddr>);
 
-/// See the head of this file.
-pub(super) struct Names {
+/// The lookups in progress.
+pub(super) struct Resolver {
     answers: (Sender<Answer>, Receiver<Answer>),
-    /// How many are still to come.
+    /// Number of outstanding lookups.
     asked: usize,
-    /// Told of each answer.
+    /// Woken for each result.
     waker: Arc<Waker>,
 }
 
-impl Names {
-    pub fn new(waker: Arc<Waker>) -> Names {
-        Names { answers: mpsc::channel(), asked: 0, waker }
+impl Resolver {
+    pub fn new(waker: Arc<Waker>) -> Resolver {
+        Resolver { answers: mpsc::channel(), asked: 0, waker }
     }
 
-    /// Looks a `host:port` up; false if that cannot be done now.
+    /// Starts resolving a `host:port`. Returns false if no lookup can be started now.
     pub fn ask(&mut self, address: &str) -> bool {
         if self.asked == LOOKUPS_MAX {
             return false;
@@ -37,7 +36,7 @@ impl Names {
         let (address, answer, waker) = (address.to_owned(), self.answers.0.clone(), self.waker.clone());
         let look_up = move || {
             let found = address.to_socket_addrs().map_or_else(|_: io::Error| Vec::new(), Iterator::collect);
-            // Nobody may be left to hear it.
+            // The resolver may have been dropped.
             if answer.send((address, found)).is_ok() {
                 let _ = waker.wake();
             }

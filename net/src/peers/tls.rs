@@ -1,5 +1,5 @@
-//! TLS between members: who is called shows a certificate, and who calls checks it. Callers prove themselves by the
-//! secret.
+//! TLS between members. The accepting member presents a certificate; the connecting member authenticates with the
+//! cluster secret.
 
 use std::fmt;
 use std::io;
@@ -14,7 +14,7 @@ use seriatim_files::tls::{certificates, client_config};
 use super::channel::Socket;
 use crate::transport::tls::{Identity, IdentityError, read_file};
 
-/// What members encrypt their connections with.
+/// TLS settings for connections between members.
 #[derive(Clone)]
 pub struct PeerTls {
     identity: Identity,
@@ -22,8 +22,8 @@ pub struct PeerTls {
 }
 
 impl PeerTls {
-    /// Shows this identity to those who call, and calls only members whose certificate names their host and is signed
-    /// by one of the `authorities`, a PEM or DER file, or is self-signed and one of them.
+    /// Presents `identity` on incoming connections. Outgoing connections require a certificate that names the host, and
+    /// that is signed by one of the `authorities` (a PEM or DER file) or is self-signed and one of them.
     ///
     /// # Errors
     /// If there is no certificate in that file.
@@ -46,7 +46,7 @@ impl PeerTls {
         self.identity.accept(socket).map(Box::new).map(Socket::Accepted)
     }
 
-    /// Over a socket to this `host:port`.
+    /// Starts TLS on an outgoing socket to this `host:port`.
     pub(super) fn dialled(&self, socket: TcpStream, address: &str) -> io::Result<Socket> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
@@ -55,7 +55,7 @@ impl PeerTls {
     }
 }
 
-/// No key is in any output.
+/// Never prints the key.
 impl fmt::Debug for PeerTls {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("PeerTls(…)")

@@ -1,4 +1,4 @@
-//! One connection as the pipeline keeps it: bytes that came, bytes that wait to leave, and what is known of the peer.
+//! The pipeline's state for one client connection.
 
 use std::time::Duration;
 
@@ -12,15 +12,15 @@ use crate::transport::network::{ConnectionId, Network};
 pub const OUTPUT_BYTES_MAX: usize = 4 << 20;
 /// A connection whose output has been over its bound for this long is closed: 30 s.
 pub(crate) const SLOW_READER_AFTER: Duration = Duration::from_secs(30);
-/// Bytes of a large frame read in one turn before the others have theirs: 256 KiB.
+/// Maximum bytes of a large frame read per turn: 256 KiB.
 pub(crate) const TURN_BYTES: usize = 256 << 10;
-/// An output buffer larger than this is given back once it is empty.
+/// An output buffer larger than this is freed once it is empty.
 const OUTPUT_BYTES_KEPT: usize = 256 << 10;
 
-/// How far a connection has come.
+/// The lifecycle phase of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Phase {
-    /// Nothing was said yet.
+    /// Waiting for the hello.
     New,
     /// The hello was answered.
     Open,
@@ -28,17 +28,17 @@ pub(crate) enum Phase {
     Ending,
 }
 
-/// One connection; see the head of this file.
+/// Buffers, session and flow-control state of a connection.
 #[derive(Debug)]
 pub(crate) struct Connection {
     pub id: ConnectionId,
     pub phase: Phase,
     pub opened_at: Duration,
-    /// What it may do, once it has said hello.
+    /// Its authorization; valid after the hello.
     pub pass: Pass,
-    /// Whose transactions these are; 0 before the hello.
+    /// The session that owns its transactions; 0 before the hello.
     pub session: u64,
-    /// The label of transactions that bring none of their own.
+    /// The default label of its transactions.
     pub label: LabelId,
     pub input: FrameBuffer,
     pub output: Vec<u8>,
@@ -48,33 +48,33 @@ pub(crate) struct Connection {
     pub waiting: usize,
     /// Those among them whose frames are still in the queue of long requests.
     pub queued: usize,
-    /// It will be looked at without a further event: more may be waiting in the socket than was read, or in the buffer than
-    /// was decided.
+    /// Process it again without a new event: the socket may hold unread bytes, or the buffer unhandled frames.
     pub has_more: bool,
-    /// A frame of it waits for the next turn. Until that is decided nothing more is read, so that what waits is bounded.
+    /// One of its frames is deferred to the next turn. Reading stops until that frame is handled, which bounds the
+    /// input.
     pub is_paused: bool,
-    /// The round in which members have to say who leads before what it has asked is answered.
+    /// The round of leadership confirmation that must complete before its requests are answered.
     pub round: Option<u64>,
-    /// When it last brought a large request.
+    /// Time of its last large request.
     pub large_at: Option<Duration>,
-    /// When it last took any of its answers.
+    /// When the client last accepted any output.
     pub took_at: Duration,
-    /// It was read from since housekeeping last looked.
+    /// It was read from since the last maintenance run.
     pub was_read: bool,
     /// It has begun transactions.
     pub has_begun: bool,
-    /// The peer has ended its side.
+    /// The client has closed its side.
     pub has_ended: bool,
     /// Nothing can be sent any more, or nothing will.
     pub is_broken: bool,
     /// Since when the output has been over its bound.
     pub full_since: Option<Duration>,
-    /// Room that it has for the rest of a large frame, and how much had come when that was last looked at.
+    /// Buffer space granted for the rest of a large frame. `had_come` is the input received at the last rate check.
     pub lent: usize,
     pub had_come: usize,
-    /// It has sent the beginning of a large frame, and is not read from until there is room for the rest.
+    /// A large frame has started, and reading is paused until there is buffer space for the rest.
     pub waits_for_room: bool,
-    /// What it had not read when all that is unread was last added up.
+    /// Its unsent bytes as last counted in the total of all connections.
     pub counted: usize,
 }
 
@@ -114,7 +114,7 @@ impl Connection {
         self.output.len() - self.sent
     }
 
-    /// True if requests may be read: there is somebody to answer, and room for them and for the answers.
+    /// Whether requests may be read: the connection is not closing, and has buffer space for input and replies.
     pub fn may_read(&self) -> bool {
         self.phase != Phase::Ending && !self.waits_for_room && self.unsent() <= OUTPUT_BYTES_MAX
     }
@@ -124,7 +124,7 @@ impl Connection {
         self.phase == Phase::Ending && self.waiting == 0 && self.unsent() == 0
     }
 
-    /// Sends what the network takes. False if the connection broke.
+    /// Writes as much output as the network accepts. Returns false if the connection broke.
     pub fn send(&mut self, network: &mut impl Network) -> bool {
         if self.unsent() == 0 {
             return true;

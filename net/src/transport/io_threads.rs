@@ -1,9 +1,9 @@
-//! Sockets that threads of their own look after.
+//! Socket I/O on dedicated threads.
 //!
-//! Each thread reads, writes and, under TLS, encrypts for some of the connections; what it exchanges with the pipeline are
-//! chunks of bytes in two mailboxes. So the one thread that decides is spared the system calls for sockets, a quarter of its time
-//! under full load, and all of TLS, handshakes included. Each request is woken for twice more instead: of use where that
-//! thread is the bottleneck and there are processors to spare.
+//! Each thread reads, writes and encrypts for some of the connections, and exchanges chunks of bytes with the pipeline
+//! through two mailboxes. This relieves the pipeline's thread of socket system calls, a quarter of its time under full
+//! load, and of all TLS work including handshakes. It costs two more wake-ups per request, so it helps only if that
+//! thread is the bottleneck and there are spare cores.
 //!
 //! ```text
 //!  sockets ─▶ thread ──▶ arrivals ──▶ pipeline ──▶ orders ──▶ thread ─▶ sockets
@@ -11,8 +11,9 @@
 //!                 └── credit: how much may be read ahead
 //! ```
 //!
-//! A mailbox is a list under a lock. Who finds it empty wakes its reader, who takes all of it: a letter that is put in later
-//! finds it empty again, so none waits without a wake-up under way. Nobody holds two locks.
+//! A mailbox is a list behind a mutex. A sender that finds it empty wakes the reader, and the reader takes the whole
+//! list. The next sender finds it empty again, so no message waits without a pending wake-up. No thread holds two
+//! locks.
 
 use std::collections::VecDeque;
 use std::io;
@@ -32,108 +33,108 @@ use crate::transport::sockets::{Sockets, Stop, Stream, await_events};
 
 const WOKEN: Token = Token(0);
 const LOG: Token = Token(1);
-/// Bytes that are read ahead of the pipeline: of one who has not said hello no more than it may say,
+/// Read-ahead limit before the hello: the size of the largest hello.
 const AHEAD_OF_HELLO: usize = HELLO_BYTES_MAX as usize;
-/// and of the others some turns' share.
+/// Read-ahead limit after the hello: enough for several turns.
 const AHEAD: usize = 256 << 10;
-/// What a buffer without content keeps of its memory at most: 4 KiB.
+/// Maximum capacity that an empty buffer keeps: 4 KiB.
 const KEPT_MAX: usize = 4 << 10;
-/// Bytes of one connection that a thread takes over and that have not left: 256 KiB.
+/// Maximum unsent bytes that a thread holds per connection: 256 KiB.
 const UNSENT_MAX: usize = 256 << 10;
-/// How long a connection that is closed may take to read its last replies, and how long those of all are waited for in the end.
+/// Time allowed for sending the last replies, when a connection is closed and at shutdown.
 const LAST_REPLIES: Duration = Duration::from_secs(1);
 
-/// What the pipeline asks of a thread.
+/// A message from the pipeline to an I/O thread.
 enum Order {
     /// A connection that was accepted elsewhere.
     Adopt(Stream),
     Send(ConnectionId, Vec<u8>),
-    /// So many bytes more may be read.
+    /// Allows reading this many more bytes.
     Credit(ConnectionId, usize),
-    /// To be closed once everything has left.
+    /// Close the connection once its output is sent.
     Close(ConnectionId),
-    Leave,
+    Shutdown,
 }
 
-/// What a thread has for the pipeline.
+/// A message from an I/O thread to the pipeline.
 enum Arrival {
     Opened(ConnectionId),
     Bytes(ConnectionId, Vec<u8>),
     Sent(ConnectionId, usize),
-    /// The peer has ended its side,
+    /// The client has closed its side.
     Ended(ConnectionId),
-    /// or nothing can be sent to it any more.
+    /// A write failed.
     Broken(ConnectionId),
-    /// The thread cannot go on.
+    /// The thread has stopped with an error.
     Failed(io::Error),
 }
 
-/// See the head of this file.
+/// A queue that wakes its single reader.
 struct Mailbox<T> {
-    letters: Mutex<Vec<T>>,
+    messages: Mutex<Vec<T>>,
     waker: Arc<Waker>,
 }
 
 impl<T> Mailbox<T> {
     fn new(waker: Arc<Waker>) -> Arc<Mailbox<T>> {
-        Arc::new(Mailbox { letters: Mutex::default(), waker })
+        Arc::new(Mailbox { messages: Mutex::default(), waker })
     }
 
     fn put(&self, new: &mut Vec<T>) {
         if new.is_empty() {
             return;
         }
-        let mut letters = self.letters.lock().unwrap_or_else(PoisonError::into_inner);
-        let was_empty = letters.is_empty();
-        letters.append(new);
-        drop(letters);
+        let mut messages = self.messages.lock().unwrap_or_else(PoisonError::into_inner);
+        let was_empty = messages.is_empty();
+        messages.append(new);
+        drop(messages);
         if was_empty && let Err(error) = self.waker.wake() {
             tracing::error!("wake a thread: {error}");
         }
     }
 
     fn take(&self) -> Vec<T> {
-        std::mem::take(&mut *self.letters.lock().unwrap_or_else(PoisonError::into_inner))
+        std::mem::take(&mut *self.messages.lock().unwrap_or_else(PoisonError::into_inner))
     }
 }
 
-/// Sockets on threads of their own; see the head of this file.
+/// A [`Network`] whose sockets are served by I/O threads.
 pub struct IoThreads {
     poll: Poll,
     events: Events,
     spin: Duration,
     arrivals: Arc<Mailbox<Arrival>>,
     threads: Vec<IoThread>,
-    /// Nobody is accepted before the pipeline first looks: until then it recovers.
+    /// Set by the pipeline's first poll. No connection is accepted before that, during recovery.
     has_begun: Arc<AtomicBool>,
     connections: FxHashMap<ConnectionId, Buffered>,
 }
 
 struct IoThread {
     orders: Arc<Mailbox<Order>>,
-    /// Orders of this turn, which go together.
+    /// This turn's orders, which are sent as one batch.
     next: Vec<Order>,
     handle: Option<JoinHandle<()>>,
 }
 
-/// A connection as the pipeline's side knows it.
+/// The pipeline's side of a connection.
 #[derive(Default)]
 struct Buffered {
     input: VecDeque<u8>,
     has_ended: bool,
     is_broken: bool,
-    /// It may be read ahead as far as any.
+    /// The read-ahead limit has been raised to [`AHEAD`].
     has_full_credit: bool,
     unsent: usize,
-    /// Not everything was taken over: it is to be told when there is room.
+    /// A write was cut short, so a `Writable` event is due when output drains.
     is_blocked: bool,
 }
 
 impl IoThreads {
-    /// Starts so many threads, at least one, for whatever these sockets accept.
+    /// Starts `count` threads, at least one, for the connections that `listening` accepts.
     ///
     /// # Errors
-    /// If the system gives no threads, or nothing to wake them with.
+    /// If a thread, poller or waker cannot be created.
     pub fn start(listening: (Sockets, Stop), count: usize, spin: Duration) -> io::Result<(IoThreads, Stop)> {
         let poll = Poll::new()?;
         let waker = Arc::new(Waker::new(poll.registry(), WOKEN)?);
@@ -144,24 +145,24 @@ impl IoThreads {
         }
         let all: Vec<Arc<Mailbox<Order>>> = places.iter().map(|(_, wake)| Mailbox::new(wake.waker())).collect();
         let has_begun = Arc::new(AtomicBool::new(false));
-        let threads = places.into_iter().zip(&all).enumerate().map(|(place, ((mut sockets, _), orders))| {
-            sockets.count_apart(place, all.len());
+        let threads = places.into_iter().zip(&all).enumerate().map(|(index, ((mut sockets, _), orders))| {
+            sockets.partition_ids(index, all.len());
             sockets.spin_for(spin);
             let worker = Worker {
                 sockets,
                 orders: orders.clone(),
-                // Only the first one listens, and hands out what it accepts in turn.
-                others: if place == 0 { all.clone() } else { Vec::new() },
+                // Only the first thread listens. It distributes connections round-robin.
+                others: if index == 0 { all.clone() } else { Vec::new() },
                 arrivals: arrivals.clone(),
-                lines: FxHashMap::default(),
+                states: FxHashMap::default(),
                 closing: VecDeque::new(),
                 out: Vec::new(),
                 accepted: 0,
             };
-            let handle = thread::Builder::new().name(format!("io-{place}")).spawn({
+            let handle = thread::Builder::new().name(format!("io-{index}")).spawn({
                 let has_begun = has_begun.clone();
                 move || {
-                    // Acquire, paired with the release in `begin`: nothing else travels with it.
+                    // Acquire, paired with the release in `begin`. The flag publishes no other data.
                     while !has_begun.load(Ordering::Acquire) {
                         thread::park();
                     }
@@ -184,8 +185,8 @@ impl IoThreads {
     }
 
     fn order(&mut self, id: ConnectionId, order: Order) {
-        let place = Sockets::counted_by(id, self.threads.len());
-        self.threads[place].next.push(order);
+        let index = Sockets::partition_of(id, self.threads.len());
+        self.threads[index].next.push(order);
     }
 
     fn send_orders(&mut self) {
@@ -198,7 +199,7 @@ impl Network for IoThreads {
         self.begin();
         self.send_orders();
         match await_events(&mut self.poll, &mut self.events, timeout, self.spin) {
-            // The kernel's work for the log's ring ends a wait this way: it means "look at the completions".
+            // Task work for the log's io_uring interrupts the wait: the caller should check for completions.
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
             polled => polled?,
         }
@@ -290,7 +291,7 @@ impl Network for IoThreads {
 impl Drop for IoThreads {
     fn drop(&mut self) {
         self.begin();
-        self.threads.iter_mut().for_each(|thread| thread.next.push(Order::Leave));
+        self.threads.iter_mut().for_each(|thread| thread.next.push(Order::Shutdown));
         self.send_orders();
         for thread in &mut self.threads {
             let _ = thread.handle.take().map(JoinHandle::join);
@@ -302,19 +303,19 @@ impl Drop for IoThreads {
 struct Worker {
     sockets: Sockets,
     orders: Arc<Mailbox<Order>>,
-    /// Every thread, for the one that accepts.
+    /// The mailboxes of all threads; empty except in the accepting thread.
     others: Vec<Arc<Mailbox<Order>>>,
     arrivals: Arc<Mailbox<Arrival>>,
-    lines: FxHashMap<ConnectionId, Line>,
-    /// Who is closed when, read or unread.
+    states: FxHashMap<ConnectionId, SocketState>,
+    /// Deadlines at which closing connections are dropped, even with unsent output.
     closing: VecDeque<(Instant, ConnectionId)>,
     out: Vec<Arrival>,
     accepted: usize,
 }
 
-/// A connection as its thread knows it.
-struct Line {
-    /// Bytes that may be read; less than none after a read that brought more than it was asked for.
+/// An I/O thread's side of a connection.
+struct SocketState {
+    /// Bytes that may still be read. Negative after a read that exceeded its limit.
     credit: isize,
     /// There may be something to read.
     is_readable: bool,
@@ -324,11 +325,11 @@ struct Line {
 
 impl Worker {
     fn run(mut self) {
-        let alarm = Alarm(self.arrivals.clone());
+        let guard = PanicGuard(self.arrivals.clone());
         if let Err(error) = self.serve() {
             self.arrivals.put(&mut vec![Arrival::Failed(error)]);
         }
-        drop(alarm);
+        drop(guard);
     }
 
     fn serve(&mut self) -> io::Result<()> {
@@ -342,8 +343,8 @@ impl Worker {
                 match event {
                     NetworkEvent::Opened(id) => self.accept(id, &mut busy),
                     NetworkEvent::Readable(id) => {
-                        if let Some(line) = self.lines.get_mut(&id) {
-                            line.is_readable = true;
+                        if let Some(state) = self.states.get_mut(&id) {
+                            state.is_readable = true;
                             busy.push(id);
                         }
                     }
@@ -357,37 +358,38 @@ impl Worker {
                         Err(error) => tracing::warn!("take over a connection: {error}"),
                     },
                     Order::Send(id, bytes) => {
-                        if let Some(line) = self.lines.get_mut(&id) {
-                            line.unsent.extend_from_slice(&bytes);
+                        if let Some(state) = self.states.get_mut(&id) {
+                            state.unsent.extend_from_slice(&bytes);
                             busy.push(id);
                         }
                     }
                     Order::Credit(id, more) => {
-                        if let Some(line) = self.lines.get_mut(&id) {
-                            line.credit += more as isize;
+                        if let Some(state) = self.states.get_mut(&id) {
+                            state.credit += more as isize;
                             busy.push(id);
                         }
                     }
                     Order::Close(id) => {
-                        if let Some(line) = self.lines.get_mut(&id) {
-                            line.is_closing = true;
+                        if let Some(state) = self.states.get_mut(&id) {
+                            state.is_closing = true;
                             self.closing.push_back((Instant::now() + LAST_REPLIES, id));
                             busy.push(id);
                         }
                     }
-                    Order::Leave => leaves_at = Some(Instant::now() + LAST_REPLIES),
+                    Order::Shutdown => leaves_at = Some(Instant::now() + LAST_REPLIES),
                 }
             }
             for id in busy.drain(..) {
-                self.look_after(id);
+                self.transfer(id);
             }
             while let Some((_, id)) = self.closing.pop_front_if(|(at, _)| *at <= Instant::now()) {
-                if self.lines.remove(&id).is_some() {
+                if self.states.remove(&id).is_some() {
                     self.sockets.close(id);
                 }
             }
             self.arrivals.put(&mut self.out);
-            let has_left = |at: Instant| Instant::now() >= at || self.lines.values().all(|line| line.unsent.is_empty());
+            let has_left =
+                |at: Instant| Instant::now() >= at || self.states.values().all(|state| state.unsent.is_empty());
             if leaves_at.is_some_and(has_left) {
                 return Ok(());
             }
@@ -396,53 +398,54 @@ impl Worker {
 
     /// Hands a connection to the next thread in turn, or keeps it.
     fn accept(&mut self, id: ConnectionId, busy: &mut Vec<ConnectionId>) {
-        let place = self.accepted % self.others.len().max(1);
+        let index = self.accepted % self.others.len().max(1);
         self.accepted += 1;
-        if place == 0 {
+        if index == 0 {
             self.open(id, busy);
         } else if let Some(stream) = self.sockets.hand_over(id) {
-            self.others[place].put(&mut vec![Order::Adopt(stream)]);
+            self.others[index].put(&mut vec![Order::Adopt(stream)]);
         }
     }
 
     fn open(&mut self, id: ConnectionId, busy: &mut Vec<ConnectionId>) {
-        let line = Line { credit: AHEAD_OF_HELLO as isize, is_readable: true, unsent: Vec::new(), is_closing: false };
-        self.lines.insert(id, line);
+        let state =
+            SocketState { credit: AHEAD_OF_HELLO as isize, is_readable: true, unsent: Vec::new(), is_closing: false };
+        self.states.insert(id, state);
         self.out.push(Arrival::Opened(id));
         busy.push(id);
     }
 
-    /// Sends and reads what can be sent and read.
-    fn look_after(&mut self, id: ConnectionId) {
-        let Some(line) = self.lines.get_mut(&id) else { return };
+    /// Writes and reads as much as socket and credit allow.
+    fn transfer(&mut self, id: ConnectionId) {
+        let Some(state) = self.states.get_mut(&id) else { return };
         let mut is_broken = false;
-        if !line.unsent.is_empty() {
-            match self.sockets.write(id, &line.unsent) {
+        if !state.unsent.is_empty() {
+            match self.sockets.write(id, &state.unsent) {
                 Ok(0) => {}
                 Ok(count) => {
-                    line.unsent.drain(..count);
-                    if line.unsent.is_empty() && line.unsent.capacity() > KEPT_MAX {
-                        line.unsent = Vec::new();
+                    state.unsent.drain(..count);
+                    if state.unsent.is_empty() && state.unsent.capacity() > KEPT_MAX {
+                        state.unsent = Vec::new();
                     }
                     self.out.push(Arrival::Sent(id, count));
                 }
                 Err(_) => is_broken = true,
             }
         }
-        if line.is_closing && (is_broken || line.unsent.is_empty()) {
-            self.lines.remove(&id);
+        if state.is_closing && (is_broken || state.unsent.is_empty()) {
+            self.states.remove(&id);
             return self.sockets.close(id);
         }
         if is_broken {
-            // What has arrived is still handed over; then comes the end.
-            line.unsent.clear();
+            // Input that has already arrived is still delivered before `Broken`.
+            state.unsent.clear();
         }
-        while line.is_readable && line.credit > 0 {
+        while state.is_readable && state.credit > 0 {
             let mut chunk = FrameBuffer::new(0);
-            let outcome = self.sockets.read(id, &mut chunk, line.credit as usize);
-            line.is_readable = outcome == ReadOutcome::More;
+            let outcome = self.sockets.read(id, &mut chunk, state.credit as usize);
+            state.is_readable = outcome == ReadOutcome::More;
             if !chunk.is_empty() {
-                line.credit -= chunk.len() as isize;
+                state.credit -= chunk.len() as isize;
                 self.out.push(Arrival::Bytes(id, chunk.bytes().to_vec()));
             }
             if outcome == ReadOutcome::Closed {
@@ -455,13 +458,13 @@ impl Worker {
     }
 }
 
-/// Tells the pipeline when a thread ends by a panic, as it would wait for it for ever.
-struct Alarm(Arc<Mailbox<Arrival>>);
+/// Reports a thread's panic to the pipeline, which would otherwise wait for ever.
+struct PanicGuard(Arc<Mailbox<Arrival>>);
 
-impl Drop for Alarm {
+impl Drop for PanicGuard {
     fn drop(&mut self) {
         if thread::panicking() {
-            self.0.put(&mut vec![Arrival::Failed(io::Error::other("a thread that serves sockets panicked"))]);
+            self.0.put(&mut vec![Arrival::Failed(io::Error::other("an I/O thread panicked"))]);
         }
     }
 }

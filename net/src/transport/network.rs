@@ -1,4 +1,4 @@
-//! How the pipeline sees the network: connections that deliver bytes and take bytes.
+//! The pipeline's interface to the network.
 //!
 //! The pipeline reaches sockets through this trait alone, so the simulation runs the same pipeline over a network that
 //! exists only in memory.
@@ -9,57 +9,57 @@ use std::time::Duration;
 
 use seriatim_wire::FrameBuffer;
 
-/// Names one connection for as long as the network lives; never used again.
+/// ID of a connection. A network never reuses one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ConnectionId(pub u64);
 
-/// Something the network has to say.
+/// A readiness event.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum NetworkEvent {
     /// A connection was accepted.
     Opened(ConnectionId),
-    /// There may be bytes to read, or the end.
+    /// Input or end of stream may be available.
     Readable(ConnectionId),
-    /// There may be room to write again.
+    /// The connection may accept output again.
     Writable(ConnectionId),
 }
 
-/// What a read came to.
+/// The result of a read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum ReadOutcome {
     /// Everything that had arrived was read.
     Drained,
     /// The limit was reached; there may be more.
     More,
-    /// The peer has ended its side, or the connection broke. What was read before stands.
+    /// The client closed its side, or the connection broke. Bytes read before that are valid.
     Closed,
 }
 
-/// Connections that deliver and take bytes.
+/// A set of non-blocking byte-stream connections.
 pub trait Network {
-    /// Waits until something happens, but no longer than `timeout`, and appends what happened to `events`. Returns early
-    /// when the log has news or somebody asks the pipeline to stop.
+    /// Waits at most `timeout` for events and appends them to `events`. Also returns on a log completion or a stop
+    /// request.
     fn poll(&mut self, timeout: Option<Duration>, events: &mut Vec<NetworkEvent>) -> io::Result<()>;
 
     /// Appends up to about `max` arrived bytes to `into`.
     fn read(&mut self, id: ConnectionId, into: &mut FrameBuffer, max: usize) -> ReadOutcome;
 
-    /// Sends what the connection takes without waiting, and says how much. An error means that it is broken.
+    /// Writes without blocking and returns the number of bytes accepted. An error means that the connection is broken.
     fn write(&mut self, id: ConnectionId, bytes: &[u8]) -> io::Result<usize>;
 
     /// Ends a connection.
     fn close(&mut self, id: ConnectionId);
 
-    /// From now on a poll returns when this descriptor becomes readable as well: the log's completions, messages of other members.
+    /// Makes `poll` also return when `fd` becomes readable. Used for log completions and messages from other members.
     ///
     /// # Errors
-    /// If the system does not allow it.
+    /// If the descriptor cannot be registered.
     fn watch(&mut self, _fd: RawFd) -> io::Result<()> {
         Ok(())
     }
 }
 
-/// Which one it is, is known when a server starts: it is asked a few times in a turn.
+/// The implementation is chosen at startup. Dynamic dispatch costs only a few calls per turn.
 impl Network for Box<dyn Network + Send> {
     fn poll(&mut self, timeout: Option<Duration>, events: &mut Vec<NetworkEvent>) -> io::Result<()> {
         (**self).poll(timeout, events)

@@ -1,4 +1,4 @@
-//! The network of this machine: TCP and Unix sockets over mio, edge-triggered.
+//! [`Network`] over TCP and Unix sockets, with edge-triggered mio.
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
@@ -26,51 +26,49 @@ const STOP: Token = Token(0);
 const LOG: Token = Token(1);
 const TCP: Token = Token(2);
 const UNIX: Token = Token(3);
-/// Tokens of connections start here.
+/// First mio token for connections.
 const FIRST: usize = 16;
 /// How soon a failed accept (out of descriptors) is tried again.
 const ACCEPT_AGAIN: Duration = Duration::from_millis(50);
-/// Less than this is not worth a read of its own: 4 KiB.
+/// Minimum size of a read: 4 KiB.
 const READ_BYTES_MIN: usize = 4 << 10;
-/// Connections accepted at once: those who are in do not wait for more of them.
+/// Maximum connections accepted in one go, so that established ones are not starved.
 const ACCEPTED_AT_ONCE: usize = 64;
-/// A peer that has been silent for so long is asked whether it is there: 30 s,
-const SILENCE_ASKED_AFTER: Duration = Duration::from_secs(30);
-/// again every 10 s,
-const SILENCE_ASKED_EVERY: Duration = Duration::from_secs(10);
-/// three times in all.
-const SILENCE_ASKED_TIMES: u32 = 3;
-/// Nor may what was sent to it go unacknowledged for longer than this: 45 s. With 60 s the system's last try, and the end, come
-/// after 80 s.
-const SILENCE_MAX: Duration = Duration::from_secs(45);
+/// Idle time before the first keepalive probe.
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(30);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(10);
+const KEEPALIVE_PROBES: u32 = 3;
+/// TCP user timeout for unacknowledged data: 45 s. With 60 s, the last retransmission and the close would come after 80
+/// s.
+const USER_TIMEOUT: Duration = Duration::from_secs(45);
 
 /// TCP and Unix sockets over mio.
 pub struct Sockets {
     poll: Poll,
     events: Events,
-    /// Who listens nowhere is given its connections.
+    /// `None` in an I/O thread that only adopts connections.
     tcp: Option<TcpListener>,
     unix: Option<(UnixListener, PathBuf)>,
-    /// What TCP connections are encrypted with, if they are.
+    /// The certificate for TCP connections, if they use TLS.
     #[cfg(feature = "tls")]
     identity: Option<Identity>,
     connections: Vec<Option<Connection>>,
     free: Vec<usize>,
     opened: u64,
-    /// Several count apart, in steps of their number.
+    /// Increment of `opened`: the number of instances that share the ID space.
     step: u64,
-    /// Connections from inside this process, which come as if they were accepted.
-    visitors: Option<Receiver<std::os::unix::net::UnixStream>>,
-    /// After this time more connections are to be accepted, whether or not the listeners say so.
+    /// In-process connections, which are treated like accepted ones.
+    internal: Option<Receiver<std::os::unix::net::UnixStream>>,
+    /// Accept again after this time, even without an event from a listener.
     accept_again: Option<Duration>,
-    /// How long it looks again and again before it sleeps.
+    /// Time to busy-poll before sleeping.
     spin: Duration,
 }
 
 struct Connection {
     id: ConnectionId,
     stream: Stream,
-    /// The peer has ended its side: after the last bytes comes the end, and no further event.
+    /// The client has closed its side. No further event will announce the end of the stream.
     peer_ended: bool,
 }
 
@@ -86,27 +84,27 @@ impl Stop {
         Stop { asked: Arc::default(), waker }
     }
 
-    /// What ends a wait.
+    /// The waker that interrupts a poll.
     pub(crate) fn waker(&self) -> Arc<Waker> {
         self.waker.clone()
     }
 
-    /// Asks for a clean stop: what is decided is made durable and answered first.
+    /// Requests a clean stop: decided requests are made durable and answered first.
     pub fn stop(&self) {
-        // Release, paired with the acquire in `is_asked`: nothing else travels with it.
+        // Release, paired with the acquire in `is_asked`. The flag publishes no other data.
         self.asked.store(true, Ordering::Release);
         if let Err(error) = self.waker.wake() {
             tracing::error!("wake the pipeline: {error}");
         }
     }
 
-    /// True once somebody asked.
+    /// Whether a stop was requested.
     pub fn is_asked(&self) -> bool {
         self.asked.load(Ordering::Acquire)
     }
 }
 
-/// Connects to a pipeline from inside its process, whatever it asks of those who come over its sockets.
+/// Opens in-process connections to a pipeline, bypassing its listeners and TLS.
 #[derive(Clone)]
 pub(crate) struct Door {
     sender: Sender<std::os::unix::net::UnixStream>,
@@ -114,7 +112,7 @@ pub(crate) struct Door {
 }
 
 impl Door {
-    /// A new connection, on which nothing was said yet.
+    /// Opens a connection. The caller still has to send a hello.
     #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the admin port"))]
     pub(crate) fn enter(&self) -> io::Result<std::os::unix::net::UnixStream> {
         let (mine, theirs) = std::os::unix::net::UnixStream::pair()?;
@@ -160,65 +158,65 @@ impl Sockets {
             free: Vec::new(),
             opened: 0,
             step: 1,
-            visitors: None,
+            internal: None,
             accept_again: None,
             spin: Duration::ZERO,
         };
         Ok((sockets, Stop::new(waker)))
     }
 
-    /// Gives its connections numbers that no other of `count` gives, which [`counted_by`](Sockets::counted_by) tells apart.
-    pub(crate) fn count_apart(&mut self, place: usize, count: usize) {
-        (self.opened, self.step) = (place as u64, count as u64);
+    /// Makes this instance number `index` of `count` whose connection IDs are disjoint.
+    pub(crate) fn partition_ids(&mut self, index: usize, count: usize) {
+        (self.opened, self.step) = (index as u64, count as u64);
     }
 
-    /// Which one of `count` gave a connection its number.
-    pub(crate) fn counted_by(id: ConnectionId, count: usize) -> usize {
+    /// The number of the instance, out of `count`, that issued a connection ID.
+    pub(crate) fn partition_of(id: ConnectionId, count: usize) -> usize {
         ((id.0 >> 32) % count as u64) as usize
     }
 
-    /// Lets go of a connection, for another one to [`adopt`](Sockets::adopt).
+    /// Releases a connection for another instance to [`adopt`](Sockets::adopt).
     pub(crate) fn hand_over(&mut self, id: ConnectionId) -> Option<Stream> {
         self.connection(id)?;
-        let mut connection = self.connections[place(id)].take()?;
+        let mut connection = self.connections[index(id)].take()?;
         let _ = self.poll.registry().deregister(connection.stream.source());
-        self.free.push(place(id));
+        self.free.push(index(id));
         Some(connection.stream)
     }
 
-    /// Takes a connection over. Its first events tell what has arrived before.
+    /// Takes over a connection. Its first events report input that arrived earlier.
     pub(crate) fn adopt(&mut self, stream: Stream) -> io::Result<ConnectionId> {
         self.add(stream)
     }
 
-    /// Opens a door for whoever has this process.
+    /// Enables in-process connections.
     pub(crate) fn door(&mut self, stop: &Stop) -> Door {
-        let (sender, visitors) = mpsc::channel();
-        self.visitors = Some(visitors);
+        let (sender, internal) = mpsc::channel();
+        self.internal = Some(internal);
         Door { sender, waker: stop.waker() }
     }
 
-    fn welcome(&mut self, events: &mut Vec<NetworkEvent>) {
-        while let Some(Ok(stream)) = self.visitors.as_ref().map(Receiver::try_recv) {
+    fn accept_internal(&mut self, events: &mut Vec<NetworkEvent>) {
+        while let Some(Ok(stream)) = self.internal.as_ref().map(Receiver::try_recv) {
             match self.add(Stream::Unix(UnixStream::from_std(stream))) {
                 Ok(id) => events.push(NetworkEvent::Opened(id)),
-                Err(error) => tracing::warn!("take in a connection from inside: {error}"),
+                Err(error) => tracing::warn!("accept an in-process connection: {error}"),
             }
         }
     }
 
-    /// From now on looks again and again for so long before it sleeps.
+    /// Sets the time to busy-poll before sleeping.
     pub fn spin_for(&mut self, spin: Duration) {
         self.spin = spin;
     }
 
-    /// From now on accepts TCP connections under TLS alone.
+    /// Requires TLS on all further TCP connections.
     #[cfg(feature = "tls")]
     pub fn encrypt(&mut self, identity: Identity) {
         self.identity = Some(identity);
     }
 
-    /// The TCP address that is listened on.
+    /// The bound TCP address.
     pub fn local_addr(&self) -> io::Result<SocketAddr> {
         self.tcp.as_ref().ok_or(io::ErrorKind::NotConnected)?.local_addr()
     }
@@ -251,7 +249,7 @@ impl Sockets {
 
     fn prepare(&self, stream: TcpStream) -> io::Result<Stream> {
         stream.set_nodelay(true)?;
-        notice_silence(&stream)?;
+        enable_keepalive(&stream)?;
         #[cfg(feature = "tls")]
         if let Some(identity) = &self.identity {
             return identity.accept(stream).map(Box::new).map(Stream::Tls);
@@ -260,23 +258,23 @@ impl Sockets {
     }
 
     fn add(&mut self, mut stream: Stream) -> io::Result<ConnectionId> {
-        let place = self.free.pop().unwrap_or_else(|| {
+        let index = self.free.pop().unwrap_or_else(|| {
             self.connections.push(None);
             self.connections.len() - 1
         });
         let both = Interest::READABLE | Interest::WRITABLE;
-        if let Err(error) = self.poll.registry().register(stream.source(), Token(FIRST + place), both) {
-            self.free.push(place);
+        if let Err(error) = self.poll.registry().register(stream.source(), Token(FIRST + index), both) {
+            self.free.push(index);
             return Err(error);
         }
         self.opened += self.step;
-        let id = ConnectionId(self.opened << 32 | place as u64);
-        self.connections[place] = Some(Connection { id, stream, peer_ended: false });
+        let id = ConnectionId(self.opened << 32 | index as u64);
+        self.connections[index] = Some(Connection { id, stream, peer_ended: false });
         Ok(id)
     }
 
     fn connection(&mut self, id: ConnectionId) -> Option<&mut Connection> {
-        match self.connections.get_mut(place(id)) {
+        match self.connections.get_mut(index(id)) {
             Some(Some(connection)) if connection.id == id => Some(connection),
             _ => None,
         }
@@ -289,7 +287,7 @@ impl Network for Sockets {
         let timeout = again.map_or(timeout, |after| Some(timeout.map_or(after, |timeout| timeout.min(after))));
         match await_events(&mut self.poll, &mut self.events, timeout, self.spin) {
             Ok(()) => {}
-            // The kernel's work for the log's ring ends a wait this way: it means "look at the completions".
+            // Task work for the log's io_uring interrupts the wait: the caller should check for completions.
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {
                 self.accept_again = again;
                 return Ok(());
@@ -303,7 +301,7 @@ impl Network for Sockets {
         let events = std::mem::replace(&mut self.events, Events::with_capacity(0));
         for event in &events {
             match event.token() {
-                STOP => self.welcome(out),
+                STOP => self.accept_internal(out),
                 LOG => {}
                 token @ (TCP | UNIX) => self.accept(token, out),
                 Token(token) => {
@@ -328,15 +326,15 @@ impl Network for Sockets {
         let Some(Connection { stream, peer_ended, .. }) = self.connection(id) else { return ReadOutcome::Closed };
         let mut total = 0;
         loop {
-            let room = into.room();
-            let wanted = room.len().min((max - total).max(READ_BYTES_MIN));
-            match stream.read(&mut room[..wanted]) {
+            let buffer = into.room();
+            let wanted = buffer.len().min((max - total).max(READ_BYTES_MIN));
+            match stream.read(&mut buffer[..wanted]) {
                 Ok(0) => return ReadOutcome::Closed,
                 Ok(count) => {
                     into.filled(count);
                     total += count;
-                    // A short read has emptied the socket, and the next arrival makes an event; but an end that has
-                    // arrived already makes none.
+                    // A short read has drained the socket, and new data will raise an event. An end of stream that has
+                    // already arrived will not.
                     if count < wanted && !*peer_ended && stream.is_emptied_by_a_short_read() {
                         return ReadOutcome::Drained;
                     }
@@ -372,11 +370,11 @@ impl Network for Sockets {
         if self.connection(id).is_none() {
             return;
         }
-        if let Some(mut connection) = self.connections[place(id)].take() {
+        if let Some(mut connection) = self.connections[index(id)].take() {
             #[cfg(feature = "tls")]
-            connection.stream.say_goodbye();
+            connection.stream.close_notify();
             let _ = self.poll.registry().deregister(connection.stream.source());
-            self.free.push(place(id));
+            self.free.push(index(id));
         }
     }
 
@@ -385,7 +383,7 @@ impl Network for Sockets {
     }
 }
 
-/// Waits for events, at first by looking again and again.
+/// Waits for events, busy-polling for `spin` first.
 pub(crate) fn await_events(
     poll: &mut Poll,
     events: &mut Events,
@@ -412,7 +410,7 @@ impl Drop for Sockets {
     }
 }
 
-fn place(id: ConnectionId) -> usize {
+fn index(id: ConnectionId) -> usize {
     (id.0 & u64::from(u32::MAX)) as usize
 }
 
@@ -422,14 +420,13 @@ fn is_of_one_connection(error: &io::Error) -> bool {
     matches!(error.kind(), ConnectionAborted | ConnectionReset | ConnectionRefused | Interrupted)
 }
 
-/// Has the system end a connection whose peer has vanished without a word: after a minute, whether or not something was
-/// being sent to it.
-fn notice_silence(stream: &TcpStream) -> io::Result<()> {
+/// Makes the kernel close the connection to a dead client after about a minute, whether idle or with output pending.
+fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_socket_keepalive(stream, true)?;
-    sockopt::set_tcp_keepidle(stream, SILENCE_ASKED_AFTER)?;
-    sockopt::set_tcp_keepintvl(stream, SILENCE_ASKED_EVERY)?;
-    sockopt::set_tcp_keepcnt(stream, SILENCE_ASKED_TIMES)?;
-    sockopt::set_tcp_user_timeout(stream, SILENCE_MAX.as_millis() as u32)?;
+    sockopt::set_tcp_keepidle(stream, KEEPALIVE_IDLE)?;
+    sockopt::set_tcp_keepintvl(stream, KEEPALIVE_INTERVAL)?;
+    sockopt::set_tcp_keepcnt(stream, KEEPALIVE_PROBES)?;
+    sockopt::set_tcp_user_timeout(stream, USER_TIMEOUT.as_millis() as u32)?;
     Ok(())
 }
 
@@ -442,12 +439,12 @@ pub(crate) enum Stream {
 }
 
 impl Stream {
-    /// True if a read that did not fill its room has read all there was. TLS hands out one record at a time.
+    /// Whether a short read means that the socket is drained. Not with TLS, which returns one record at a time.
     fn is_emptied_by_a_short_read(&self) -> bool {
         matches!(self, Stream::Tcp(_) | Stream::Unix(_))
     }
 
-    /// Sends what TLS itself has to say; what it does not take the next write will be told.
+    /// Sends pending TLS records. The next write reports any error.
     #[cfg(feature = "tls")]
     fn flush(&mut self) {
         if let Stream::Tls(stream) = self {
@@ -456,9 +453,9 @@ impl Stream {
     }
 
     #[cfg(feature = "tls")]
-    fn say_goodbye(&mut self) {
+    fn close_notify(&mut self) {
         if let Stream::Tls(stream) = self {
-            stream.say_goodbye();
+            stream.close_notify();
         }
     }
 

@@ -1,7 +1,8 @@
-//! TLS between a socket and the pipeline, which sees the same bytes as without.
+//! Server-side TLS, transparent to the pipeline.
 //!
-//! A read goes on until the socket is empty *and* rustls holds nothing back, for neither makes another event. A write counts
-//! as done when the last byte of it has left: until then the caller offers it again, as it does for a full socket.
+//! Reading continues until both the socket *and* rustls are drained, because neither raises another event. A write is
+//! reported complete only when its last byte has reached the socket. Until then the caller retries it, as for a full
+//! socket.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -23,8 +24,7 @@ use x509_cert::der::Decode;
 use crate::monitoring::counts::Count;
 use crate::monitoring::rejections::{Rejection, RejectionCounts, Rejections};
 
-/// What a server proves itself with: a certificate and its key. Clones are the same: one is held by whoever reads the files
-/// again.
+/// A server's certificate and private key. Clones share them, so any clone can reload the files.
 #[derive(Clone)]
 pub struct Identity {
     /// Replaced whole, so a panic cannot leave it half updated.
@@ -46,23 +46,23 @@ impl Failures {
     }
 }
 
-/// Why a certificate and a key are not taken.
+/// Why a certificate and key could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum IdentityError {
     /// A file cannot be read, or does not hold what it should. The error never quotes the content.
     #[error("read {}", file.display())]
     Pem {
-        /// Which one.
+        /// The file.
         file: PathBuf,
-        /// Why not.
+        /// The cause.
         source: pem::Error,
     },
-    /// They are of no use, or not of one pair.
+    /// Certificate or key is unusable, or they do not match.
     #[error("use {} with its key", certificate.display())]
     Pair {
         /// The certificate's file.
         certificate: PathBuf,
-        /// Why not.
+        /// The cause.
         source: rustls::Error,
     },
 }
@@ -71,7 +71,7 @@ impl Identity {
     /// Reads a chain of certificates, the server's own first, and its key, each PEM or DER.
     ///
     /// # Errors
-    /// If there are none, or they do not fit.
+    /// If either is missing, or they do not match.
     pub fn read(certificate: &Path, key: &Path) -> Result<Identity, IdentityError> {
         let (config, until_s) = config(certificate, key)?;
         let failures = Arc::new(Failures { since: Instant::now(), rejections: Mutex::default() });
@@ -81,10 +81,10 @@ impl Identity {
         Ok(identity)
     }
 
-    /// The same again, for the connections that come from now on.
+    /// Reloads certificate and key. Only new connections are affected.
     ///
     /// # Errors
-    /// As [`Identity::read`]; what there was stays.
+    /// As [`Identity::read`]. The previous certificate then stays in use.
     pub fn read_again(&self, certificate: &Path, key: &Path) -> Result<(), IdentityError> {
         let (config, until_s) = config(certificate, key)?;
         self.config.store(config);
@@ -92,7 +92,7 @@ impl Identity {
         Ok(())
     }
 
-    /// When the certificate expires, in s since the Unix epoch; it follows what is read again.
+    /// Expiry of the certificate, in s since the Unix epoch. A reload updates it.
     pub(crate) fn until_s(&self) -> Arc<Count> {
         self.until_s.clone()
     }
@@ -107,7 +107,7 @@ impl Identity {
     }
 }
 
-/// The key is in no output.
+/// Never prints the key.
 impl fmt::Debug for Identity {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str("Identity(…)")
@@ -129,35 +129,35 @@ fn config(certificate: &Path, key: &Path) -> Result<(Arc<ServerConfig>, u64), Id
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions().map_err(unfit)?;
     let mut config = builder.with_no_client_auth().with_single_cert(chain, key).map_err(unfit)?;
-    // Connections last; what would make the next handshake shorter is not worth its memory.
+    // Connections are long-lived, so session resumption is not worth its memory.
     config.session_storage = Arc::new(NoServerSessionStorage {});
     config.send_tls13_tickets = 0;
     Ok((Arc::new(config), until_s))
 }
 
-/// When a certificate expires, in s since the Unix epoch. One that cannot be read is rustls' to refuse.
+/// Expiry of a certificate, in s since the Unix epoch. 0 if it does not parse: rejecting it is left to rustls.
 fn expiry(certificate: &CertificateDer<'_>) -> u64 {
     let read = Certificate::from_der(certificate);
     read.map_or(0, |read| read.tbs_certificate().validity().not_after.to_unix_duration().as_secs())
 }
 
-/// Reads from the socket that may bring no byte for the pipeline, one after the other: a handshake takes a few. More than that is
-/// a peer that sends empty records to keep everybody waiting.
-const READS_FOR_NOTHING_MAX: u32 = 64;
+/// Maximum consecutive socket reads that yield no plaintext. A handshake needs a few. A client that needs more is
+/// stalling the thread with empty records.
+const EMPTY_READS_MAX: u32 = 64;
 
 /// A connection under TLS, its handshake included.
 pub(crate) struct TlsStream {
     pub socket: TcpStream,
     session: ServerConnection,
-    /// Bytes that rustls has taken and that have not all left: the next write offers them again.
+    /// Bytes that rustls has accepted but not fully sent. The next write passes them again.
     held: usize,
     failures: Arc<Failures>,
 }
 
 impl TlsStream {
-    /// As the socket's: `WouldBlock` when all that arrived was read.
+    /// Reads plaintext. Returns `WouldBlock` when all input is consumed.
     pub fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        for _ in 0..READS_FOR_NOTHING_MAX {
+        for _ in 0..EMPTY_READS_MAX {
             match self.session.reader().read(into) {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => {}
                 read => return read,
@@ -170,7 +170,7 @@ impl TlsStream {
                 let why = format_args!("the client does not speak TLS, or does not trust the certificate: {error}");
                 self.failures.lock().note(Rejection::Tls, self.failures.since.elapsed(), why);
             }
-            // Its part of the handshake; or, if the peer speaks something else, what it is told before the end.
+            // Sends handshake messages, or the alert after an error.
             match self.flush() {
                 Err(error) if error.kind() != io::ErrorKind::WouldBlock => return Err(error),
                 _ => understood.map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))?,
@@ -179,10 +179,10 @@ impl TlsStream {
         Err(io::ErrorKind::InvalidData.into())
     }
 
-    /// As the socket's. What was refused with `WouldBlock` has to come again before anything else.
+    /// Writes plaintext. After `WouldBlock`, the next call must start with the same bytes.
     pub fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.session.is_handshaking() {
-            // Nobody can read it yet, and only who is sent away is written to before it has spoken.
+            // Only a rejected connection is written to this early, and it could not decrypt the reply.
             return Err(io::ErrorKind::NotConnected.into());
         }
         if self.held == 0 {
@@ -203,10 +203,10 @@ impl TlsStream {
         Ok(())
     }
 
-    /// Says that nothing more comes, so that the peer can tell the end from a cut.
-    pub fn say_goodbye(&mut self) {
+    /// Sends `close_notify`, so that the client can tell a clean close from truncation.
+    pub fn close_notify(&mut self) {
         self.session.send_close_notify();
-        // A peer that takes nothing any more learns it from the socket.
+        // If this fails, the client still sees the socket close.
         let _ = self.flush();
     }
 }
