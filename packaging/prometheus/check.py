@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
-"""Holds the alert rules and the dashboard against a real server and a real Prometheus: check.py --seriatim PATH
+"""Checks the alert rules and the dashboard against a real server and Prometheus: check.py --seriatim PATH
 
-Takes promtool and prometheus (Debian: apt-get install --no-install-recommends prometheus). All that it starts is on loopback, and
-stops with it. Ends with 0 if everything is right, else with 1, and says what is not.
+Needs promtool and prometheus (Debian: apt-get install --no-install-recommends prometheus). Its child processes listen on
+loopback and stop with it. Exits with 0 on success; otherwise prints the problems and exits with 1.
 """
 
 import argparse
@@ -26,33 +26,33 @@ from typing import Any, Callable, Optional, Union
 HERE = pathlib.Path(__file__).resolve().parent
 RULES, RULES_TEST = HERE / "rules.yml", HERE / "rules_test.yml"
 DASHBOARD = HERE.parent / "grafana" / "seriatim.json"
-# What Grafana puts in the place of its variables.
+# Values for Grafana's variables.
 VARIABLES = {"$__rate_interval": "1m", "$instance": ".*", "$job": ".*"}
-PATIENCE_SECS = 60
+TIMEOUT_SECS = 60
 
 
 class Failed(Exception):
-    """Without this there is nothing further to check."""
+    """A failure that prevents further checks."""
 
 
 def wait_for(what: str, look: Callable[[], Any]) -> Any:
-    """Looks until there is an answer, and returns it."""
-    until = time.monotonic() + PATIENCE_SECS
+    """Polls until `look` returns a true value, and returns that value."""
+    until = time.monotonic() + TIMEOUT_SECS
     while time.monotonic() < until:
         if answer := look():
             return answer
         time.sleep(0.05)
-    raise Failed(f"{what}: not within {PATIENCE_SECS} s")
+    raise Failed(f"{what}: not within {TIMEOUT_SECS} s")
 
 
 @contextlib.contextmanager
 def running(log: pathlib.Path, *command: str) -> Iterator[Callable[[str, Callable[[], Any]], Any]]:
-    """A process that stops with the check; what it says is in the file `log`."""
+    """Runs a process for the duration of the block, with its output in the file `log`."""
     with log.open("w") as out:
         process = subprocess.Popen(command, stdout=out, stderr=subprocess.STDOUT)
 
     def look(what: str, answer: Callable[[], Any]) -> Any:
-        """Waits for an answer of this process, and not longer than it lives."""
+        """Like `wait_for`, but fails if the process exits."""
 
         def alive() -> Any:
             if process.poll() is not None:
@@ -73,13 +73,13 @@ def running(log: pathlib.Path, *command: str) -> Iterator[Callable[[str, Callabl
 
 
 class Prometheus:
-    """Its HTTP API."""
+    """A client of the Prometheus HTTP API."""
 
     def __init__(self, address: str) -> None:
         self.address = address
 
     def is_ready(self) -> bool:
-        """It listens before it can answer."""
+        """Prometheus listens before it can serve queries."""
         try:
             with urllib.request.urlopen(f"http://{self.address}/-/ready", timeout=30):
                 return True
@@ -92,7 +92,7 @@ class Prometheus:
             with urllib.request.urlopen(url, timeout=30) as reply:
                 return json.load(reply)["data"]
         except urllib.error.HTTPError as error:
-            # Of a wrong expression it says what is wrong.
+            # The body explains why the expression is invalid.
             raise ValueError(json.load(error)["error"]) from error
 
     def values(self, expression: str) -> list[float]:
@@ -103,15 +103,15 @@ class Prometheus:
 
 
 def promtool(*arguments: Union[str, pathlib.Path], text: Optional[str] = None) -> list[str]:
-    """What is wrong, as promtool says it."""
+    """Runs promtool and returns the problems it reports."""
     done = subprocess.run(
-        ["promtool", *map(str, arguments)], input=text, capture_output=True, text=True, timeout=PATIENCE_SECS
+        ["promtool", *map(str, arguments)], input=text, capture_output=True, text=True, timeout=TIMEOUT_SECS
     )
     return [] if done.returncode == 0 else [f"promtool {' '.join(map(str, arguments[:2]))}:\n{done.stdout}{done.stderr}"]
 
 
 def dashboard_expressions() -> Iterator[tuple[str, str]]:
-    """Every expression of the dashboard with the title of its panel, as Grafana would ask it."""
+    """Yields the panel title and expression of each query, with variables substituted."""
     for panel in json.loads(DASHBOARD.read_text())["panels"]:
         for target in panel.get("targets", []):
             expression = target["expr"]
@@ -121,16 +121,16 @@ def dashboard_expressions() -> Iterator[tuple[str, str]]:
 
 
 def check_expressions(prometheus: Prometheus) -> list[str]:
-    """What is wrong with the expressions of rules and dashboard, while a server that is well is scraped."""
+    """Evaluates all rule and dashboard expressions against a healthy server, and returns the problems."""
     groups = prometheus.get("rules")["groups"]
     rules = [("rule " + rule["name"], rule["query"], False) for group in groups for rule in group["rules"]]
     panels = [("panel " + title, expression, True) for title, expression in dashboard_expressions()]
     wrong = []
     for name, expression, has_to_answer in rules + panels:
-        # A rule over something that nobody tells is silent for ever, and nothing else would show it.
+        # A rule on a missing metric never fires, and nothing else would reveal that.
         selectors = set(re.findall(r"\b(?:seriatim_\w+|up\b)(?:{[^}]*})?", expression))
         if missing := [selector for selector in sorted(selectors) if not prometheus.values(selector)]:
-            wrong.append(f"{name}: nobody tells {', '.join(missing)}")
+            wrong.append(f"{name}: no series for {', '.join(missing)}")
             continue
         try:
             values = prometheus.values(expression)
@@ -139,12 +139,12 @@ def check_expressions(prometheus: Prometheus) -> list[str]:
             continue
         if has_to_answer and all(map(math.isnan, values)):
             wrong.append(f"{name}: {'not a number' if values else 'no series'}\n  {expression}")
-    print(f"{len(rules)} rules and {len(panels)} expressions of the dashboard were asked")
+    print(f"{len(rules)} rules and {len(panels)} expressions of the dashboard were evaluated")
     return wrong
 
 
 def check(seriatim: str, scratch: pathlib.Path) -> list[str]:
-    """Everything that is wrong."""
+    """Runs all checks and returns the problems."""
     wrong = promtool("check", "rules", RULES) + promtool("test", "rules", RULES_TEST)
     ports = scratch / "ports.json"
     serve = [seriatim, "serve", "--listen", "127.0.0.1:0", "--data", str(scratch / "data"), "--ports-file", str(ports)]
@@ -177,13 +177,13 @@ def check(seriatim: str, scratch: pathlib.Path) -> list[str]:
             # Rates are differences: one scrape before the load, and one after it.
             look("a first scrape", lambda: prometheus.values("up == 1"))
             load = [seriatim, "bench", "tx", "--addr", addresses["client"], "--secs", "5", "-o", "json"]
-            done = subprocess.run(load, capture_output=True, text=True, timeout=PATIENCE_SECS)
+            done = subprocess.run(load, capture_output=True, text=True, timeout=TIMEOUT_SECS)
             if done.returncode != 0:
                 raise Failed(f"{' '.join(load)} ended with {done.returncode}:\n{done.stderr}")
             loaded = time.time()
             look("a scrape after the load", lambda: prometheus.values(f"timestamp(up) > {loaded}"))
             wrong += check_expressions(prometheus)
-            # No fault of theirs: a disk may be slow where this runs.
+            # An active alert is not a failure: this machine's disk may be slow.
             for alert in prometheus.get("alerts")["alerts"]:
                 print(f"{alert['state']}: {alert['annotations']['summary']}")
     return wrong
@@ -193,7 +193,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seriatim", metavar="PATH", required=True, help="the program `seriatim`")
     arguments = parser.parse_args()
-    # Whoever ends it ends what it started.
+    # Stop the child processes on SIGTERM too.
     signal.signal(signal.SIGTERM, lambda *_: sys.exit(1))
     if missing := [tool for tool in ("promtool", "prometheus") if not shutil.which(tool)]:
         sys.exit(f"{' and '.join(missing)} not found: apt-get install --no-install-recommends prometheus")
@@ -203,8 +203,8 @@ def main() -> None:
         except (Failed, OSError, subprocess.TimeoutExpired) as error:
             wrong = [str(error)]
     for problem in wrong:
-        print(f"WRONG: {problem}")
-    print(f"{len(wrong)} wrong" if wrong else "all is well")
+        print(f"FAILED: {problem}")
+    print(f"{len(wrong)} failed" if wrong else "all checks passed")
     sys.exit(bool(wrong))
 
 

@@ -1,49 +1,49 @@
-# What somebody should know of Seriatim servers, the most urgent first.
+# Alert rules for Seriatim servers, most urgent first.
 #
-# Give each cluster a job of its own whose name begins with "seriatim", and the servers that stand alone another one. Where the
-# server raises an alarm itself (seriatim_alarm), the rule asks for that, so that each limit stands in one place. Members that
-# follow know of the transactions too: `and seriatim_leads == 1` has one of them speak.
+# Use one job per cluster and one for all standalone servers, each with a name that begins with "seriatim". Where the server
+# raises an alarm itself (seriatim_alarm), the rule uses it, so that each threshold is defined once. Followers export
+# transaction metrics too: `and seriatim_leads == 1` avoids duplicate alerts.
 #
-# severity: `critical` wakes somebody, `warning` waits for the morning, `info` explains other alerts.
+# severity: `critical` pages an operator, `warning` can wait for working hours, `info` explains other alerts.
 groups:
   - name: seriatim
     rules:
-      # A member that is down while the others go on is told of by SeriatimMemberNotHeard.
+      # SeriatimMemberNotHeard covers a member that is down while its cluster has a leader.
       - alert: SeriatimDown
         expr: up{job=~"seriatim.*"} == 0 unless on (job) (seriatim_leads == 1 and seriatim_voters > 1)
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
+          summary: "{{ $labels.instance }} is down"
           description: >-
-            Nobody has told its metrics for a minute, and no other member leads. Look at `systemctl status seriatim` and its log
-            on that machine. A server that refuses to start names the reason in its last lines.
+            Scrapes have failed for a minute, and no other member is the leader. Check `systemctl status seriatim` and the
+            log on that machine. A server that refuses to start gives the reason in its last lines.
 
       - alert: SeriatimNoLeader
         expr: max by (job) (seriatim_leads) == 0
         for: 15s
         labels: {severity: critical}
         annotations:
-          summary: "Nobody leads {{ $labels.job }}: nothing is decided"
+          summary: "{{ $labels.job }} has no leader: transactions cannot begin or commit"
           description: >-
-            Without a majority of its voters a cluster neither begins nor commits. `seriatim cluster status` shows who is away:
-            start them, or mend the network between them. If their disks are lost, read "When two of three are gone for good" in
-            docs/cluster.md first.
+            A cluster needs a majority of its voters. `seriatim cluster status` shows which are unreachable: start them, or
+            repair the network between them. If their disks are lost, first read in docs/cluster.md how to recover from the
+            loss of a majority.
 
       - alert: SeriatimDiskFull
         expr: seriatim_alarm{name="disk_full"} == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} has no room for its log"
+          summary: "{{ $labels.instance }} has no disk space for its log"
           description: >-
-            New work is refused; what was acknowledged is safe. Free space on the disk of the data directory, but delete nothing
-            in that directory. The server goes on by itself.
+            New work is refused; acknowledged commits are safe. Free space on the disk of the data directory, but delete
+            nothing in that directory. The server resumes automatically.
 
       - alert: SeriatimDiskFailing
         expr: seriatim_alarm{name="disk_failing"} == 1
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} cannot make segments for its log"
+          summary: "{{ $labels.instance }} cannot create log segments"
           description: >-
             New work is refused, and not for lack of space. The server's log names the cause: check the disk (`dmesg`),
             permissions and the limit of open files.
@@ -77,8 +77,8 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} has expired"
           description: >-
-            Clients that check it do not connect any more. Put a new one in the place of the files of tls-cert and tls-key, then
-            `systemctl reload seriatim`: open connections stay.
+            Clients that verify it can no longer connect. Replace the files of tls-cert and tls-key, then run `systemctl
+            reload seriatim`. Open connections are kept.
 
       - alert: SeriatimPanicked
         expr: time() - seriatim_last_panic_timestamp_seconds and ignoring (name) seriatim_alarm{name="panicked"} == 1
@@ -86,20 +86,20 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} panicked {{ $value | humanizeDuration }} ago"
           description: >-
-            That is a bug. What was acknowledged stands, and the server was started again. The file `panicked` in its data
-            directory says where it happened: report it, then remove the file.
+            This is a bug. Acknowledged commits are safe, and the server has been restarted. The file `panicked` in its data
+            directory has the location: report it, then remove the file.
 
-      # Over a window that is short against `for`, so that a disk may stumble once.
+      # The window is shorter than `for`, so that a single latency spike does not fire.
       - alert: SeriatimSlowSync
         expr: histogram_quantile(0.99, rate(seriatim_group_sync_seconds_bucket[2m])) > 0.025
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "1 in 100 syncs of {{ $labels.instance }} takes {{ $value | humanizeDuration }} or more"
+          summary: "The p99 sync latency of {{ $labels.instance }} is {{ $value | humanizeDuration }}"
           description: >-
-            Every commit waits for a sync. See who else writes to that disk (`iostat -x 1`, `iotop`), and whether it is failing
-            (`dmesg`, `smartctl -a`). `seriatim check perf --data DIR` measures what the disk can do. In a cluster `seriatim
-            cluster transfer` gives the lead to a member with a better one.
+            Every commit waits for a sync. Check for other writers to that disk (`iostat -x 1`, `iotop`) and for disk errors
+            (`dmesg`, `smartctl -a`). `seriatim check perf --data DIR` measures the disk. In a cluster, `seriatim cluster
+            transfer` moves leadership to a member with a faster disk.
 
       - alert: SeriatimManyConflicts
         expr: >-
@@ -111,8 +111,8 @@ groups:
         annotations:
           summary: "{{ $value | humanizePercentage }} of the commits at {{ $labels.instance }} are refused for a conflict"
           description: >-
-            Many transactions write the same keys and do their work again. `seriatim tx conflicts` names the change ids and who
-            won; with `--key KEY` it tells whether a key is among them. Split the hot key, or write it in shorter transactions.
+            Many transactions write the same keys and have to retry. `seriatim tx conflicts` lists the change IDs and the
+            winners; `--key KEY` shows whether a key is among them. Split the hot key, or write it in shorter transactions.
 
       - alert: SeriatimRefusesBegins
         expr: rate(seriatim_refused_begins_total[5m]) > 0
@@ -121,8 +121,8 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} refuses {{ $value | humanize }} begins a second"
           description: >-
-            Too many transactions are open, or clients ask for more than the limits allow; the errors that they get say which.
-            `seriatim tx ls` shows who holds transactions open. open-max raises the limit.
+            Too many transactions are open, or requests exceed a limit; the clients' errors say which. `seriatim tx ls` lists
+            the open transactions. open-max raises their limit.
 
       - alert: SeriatimOldTransaction
         expr: >-
@@ -134,42 +134,41 @@ groups:
         annotations:
           summary: "A transaction at {{ $labels.instance }} has been open for {{ $value | humanizeDuration }}"
           description: >-
-            Stores keep old versions for it, and it keeps invalid transactions from being forgotten. `seriatim tx ls` lists the
-            oldest first, with the labels of those who began them. If nobody needs it, `seriatim tx invalidate TX --yes`
-            ends it.
+            Stores keep old versions for it, and it blocks the pruning of invalid transactions. `seriatim tx ls` lists the
+            oldest first, with their labels. If it is abandoned, end it with `seriatim tx invalidate TX --yes`.
 
-      # A few of them cost nothing, and stay until a store has cleaned the next time.
+      # A few invalid transactions are harmless, and remain until the stores next clean up.
       - alert: SeriatimInvalidGrows
         expr: deriv(seriatim_invalid_transactions[15m]) > 0 and seriatim_invalid_transactions > 1000 and seriatim_leads == 1
         for: 1h
         labels: {severity: warning}
         annotations:
-          summary: "The invalid transactions at {{ $labels.instance }} have been growing for an hour"
+          summary: "The invalid set at {{ $labels.instance }} has been growing for an hour"
           description: >-
-            Each makes every snapshot larger until all stores have cleaned what it wrote. `seriatim invalid blocked` shows who
-            keeps them: a store that does not clean any more, or an old transaction. If their number jumps, clients die with open
-            transactions.
+            Each invalid transaction enlarges every snapshot until all stores have cleaned up its writes. `seriatim invalid
+            blocked` shows the cause: a store that has stopped cleaning, or an old transaction. Sudden jumps mean that
+            clients crash with open transactions.
 
       - alert: SeriatimQuarantinedBatches
         expr: seriatim_quarantined_batches > 0 and seriatim_leads == 1
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} recorded batches at {{ $labels.instance }} wait for an operator"
+          summary: "{{ $value }} atomic batches at {{ $labels.instance }} are quarantined"
           description: >-
-            Nobody could apply them, and their keys stay locked. `seriatim batch ls --quarantined` lists them, and the server's log
-            has the reason of each. When it is mended, `seriatim batch retry` has them applied; `seriatim batch discard` gives
-            them up.
+            They could not be applied, and their keys stay locked. `seriatim batch ls --quarantined` lists them, and the
+            server's log has each reason. Fix the cause and run `seriatim batch retry`, or drop them with `seriatim batch
+            discard`.
 
-      # Only the leader hears everybody. A follower hears the leader alone.
+      # Only the leader receives messages from all members.
       - alert: SeriatimMemberNotHeard
         expr: seriatim_voters - seriatim_voters_heard > 0 and seriatim_leads == 1
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value }} voters of {{ $labels.job }} are not heard"
+          summary: "{{ $value }} voters of {{ $labels.job }} are unreachable"
           description: >-
-            The others go on, but bear one failure less. `seriatim cluster status` shows who is silent: look at that server and at
-            the network to it. One that will not come back has to be taken out by `seriatim cluster remove`.
+            The cluster is available, but tolerates fewer failures. `seriatim cluster status` shows which member is silent:
+            check that server and its network. Remove a permanently lost member with `seriatim cluster remove`.
 
       - alert: SeriatimCertificateExpires
         expr: >-
@@ -179,15 +178,14 @@ groups:
         annotations:
           summary: "The certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }}"
           description: >-
-            Put a new one in the place of the files of tls-cert and tls-key, then `systemctl reload seriatim`: nobody is
-            disconnected.
+            Replace the files of tls-cert and tls-key, then run `systemctl reload seriatim`. Open connections are kept.
 
       - alert: SeriatimNotDurable
         expr: seriatim_server_info unless seriatim_server_info{durable="true"}
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} forgets everything when it stops"
+          summary: "{{ $labels.instance }} loses all its state when it stops"
           description: >-
             It was started with --dev or --storage memory. Start it with storage = "disk" before anything relies on it.
 
@@ -197,5 +195,5 @@ groups:
         annotations:
           summary: "{{ $labels.instance }} was started {{ $value }} times within 15 minutes"
           description: >-
-            If nobody did it on purpose, `journalctl -u seriatim` has the last words of the one before: a failed disk, a panic, or
-            a kernel without memory.
+            If this was not planned, `journalctl -u seriatim` shows why the previous process ended: a disk failure, a panic,
+            or the out-of-memory killer.

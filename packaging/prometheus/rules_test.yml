@@ -1,9 +1,9 @@
-# What the rules say of servers that are well, and of those that are not: `promtool test rules rules_test.yml`.
+# Unit tests of the alert rules: `promtool test rules rules_test.yml`.
 rule_files: [rules.yml]
 evaluation_interval: 15s
 
 tests:
-  - name: three members that are well raise nothing, whatever the two see that follow
+  - name: a healthy cluster raises no alert, whatever its followers report
     interval: 15s
     input_series:
       - {series: 'up{job="seriatim", instance="a"}', values: 1x80}
@@ -22,7 +22,7 @@ tests:
     promql_expr_test:
       - {expr: ALERTS, eval_time: 20m, exp_samples: []}
 
-  - name: a member that is gone is missed by the leader, and by nobody else
+  - name: only the leader reports an unreachable member
     interval: 15s
     input_series:
       - {series: 'up{job="seriatim", instance="a"}', values: 1x20}
@@ -35,7 +35,7 @@ tests:
         eval_time: 4m
         exp_samples: [{labels: '{alertname="SeriatimMemberNotHeard", instance="a"}', value: 1}]
 
-  - name: two of three are gone, and nobody leads
+  - name: two of three members are down, and there is no leader
     interval: 15s
     input_series:
       - {series: 'up{job="seriatim", instance="a"}', values: 1 1 0x20}
@@ -43,7 +43,7 @@ tests:
       - {series: 'seriatim_leads{job="seriatim", instance="a"}', values: 1 1 stale}
       - {series: 'seriatim_leads{job="seriatim", instance="b"}', values: 0x20}
     alert_rule_test:
-      # An election takes a second: nobody is called for one.
+      # An election takes a second and must not page an operator.
       - {alertname: SeriatimNoLeader, eval_time: 30s, exp_alerts: []}
     promql_expr_test:
       - expr: count by (alertname, severity) (ALERTS{alertstate="firing"})
@@ -52,7 +52,7 @@ tests:
           - {labels: '{alertname="SeriatimDown", severity="critical"}', value: 1}
           - {labels: '{alertname="SeriatimNoLeader", severity="critical"}', value: 1}
 
-  - name: a server that stands alone is down, while another one of its job is well
+  - name: a standalone server is down while another of its job is healthy
     interval: 15s
     input_series:
       - {series: 'up{job="seriatim", instance="a"}', values: 0x20}
@@ -65,7 +65,7 @@ tests:
         eval_time: 4m
         exp_samples: [{labels: '{alertname="SeriatimDown", instance="a"}', value: 1}]
 
-  - name: a disk that is full, and has room again
+  - name: a disk fills up and is freed again
     interval: 15s
     input_series:
       - {series: 'seriatim_alarm{job="seriatim", instance="a", name="disk_full"}', values: 0 0 1x8 0x20}
@@ -102,10 +102,10 @@ tests:
           - {labels: '{alertname="SeriatimReplicationStalled", instance="b"}', value: 1}
       - {expr: ALERTS, eval_time: 4m, exp_samples: []}
 
-  - name: syncs of 30 ms for ten minutes, and a disk that stumbles for one
+  - name: syncs of 30 ms for ten minutes, and a latency spike of one minute
     interval: 15s
     input_series:
-      # One has 100 syncs in 15 s, 2 of which take longer than 24.6 ms; the other stumbles over half of them for a minute.
+      # One has 100 syncs in 15 s, 2 of them over 24.6 ms; on the other, half of the syncs are slow for a minute.
       - {series: 'seriatim_group_sync_seconds_bucket{instance="slow", le="0.024576"}', values: 0+98x40}
       - {series: 'seriatim_group_sync_seconds_bucket{instance="slow", le="0.032768"}', values: 0+100x40}
       - {series: 'seriatim_group_sync_seconds_bucket{instance="slow", le="+Inf"}', values: 0+100x40}
@@ -133,7 +133,7 @@ tests:
         eval_time: 15m
         exp_samples: [{labels: '{alertname="SeriatimManyConflicts"}', value: 1}]
 
-  - name: an old transaction is told once, with its age
+  - name: an old transaction is reported once, with its age
     interval: 15s
     input_series:
       - {series: 'seriatim_leads{job="seriatim", instance="a"}', values: 1x40}
@@ -150,9 +150,8 @@ tests:
             exp_annotations:
               summary: A transaction at a has been open for 2h 0m 0s
               description: >-
-                Stores keep old versions for it, and it keeps invalid transactions from being forgotten. `seriatim tx ls` lists
-                the oldest first, with the labels of those who began them. If nobody needs it, `seriatim tx invalidate TX
-                --yes` ends it.
+                Stores keep old versions for it, and it blocks the pruning of invalid transactions. `seriatim tx ls` lists
+                the oldest first, with their labels. If it is abandoned, end it with `seriatim tx invalidate TX --yes`.
 
   - name: invalid transactions that grow for more than an hour, and some that come and go
     interval: 1m
@@ -167,7 +166,7 @@ tests:
         eval_time: 90m
         exp_samples: [{labels: '{alertname="SeriatimInvalidGrows", instance="grows"}', value: 1}]
 
-  - name: a certificate ten days before its end, and one an hour after it
+  - name: a certificate ten days before expiry, and one an hour after it
     interval: 15s
     input_series:
       - {series: 'seriatim_certificate_expiry_timestamp_seconds{instance="soon"}', values: 864060x10}
@@ -186,7 +185,7 @@ tests:
           - {labels: '{alertname="SeriatimCertificateExpired", instance="over"}', value: 1}
           - {labels: '{alertname="SeriatimCertificateExpires", instance="soon"}', value: 1}
 
-  - name: a server that panicked was started again, and a batch waits for somebody
+  - name: a server restarted after a panic, and a quarantined batch
     interval: 15s
     input_series:
       - {series: 'seriatim_leads{instance="a"}', values: 1x10}

@@ -1,11 +1,10 @@
 #!/usr/bin/env python3
-"""What goes wrong is told everywhere: in the metrics, the log, `seriatim status` and the live page.
+"""Checks that each alarm appears in the metrics, the log, `seriatim status` and the live page.
 
     alarms.py --seriatim target/debug/seriatim
 
-Starts servers that panic, whose disk is full or hangs, that have lost the others of their cluster, and whose certificate has
-expired, and looks for each in a real Chromium as well. The full disk takes root and a loop device; without them it is left out,
-and that is said.
+Starts servers with a panic, a full disk, a hung disk, a lost quorum and an expired certificate, and opens each page in
+Chromium. The full disk needs root and a loop device; without root it is reported as skipped.
 """
 
 from __future__ import annotations
@@ -28,7 +27,7 @@ CERTIFICATES = Path(__file__).resolve().parents[4] / "cli/tests/certificates"
 
 
 class Server:
-    """A server with files of its own, which is killed in the end."""
+    """A server process with its own files."""
 
     def __init__(self, binary: str, directory: Path, name: str, *flags: str) -> None:
         ports, self.log, self.socket = directory / f"{name}.ports", directory / f"{name}.log", directory / f"{name}.sock"
@@ -72,7 +71,7 @@ def expect(browser: Browser, server: Server, alarm: str) -> None:
 
 
 def panic(binary: str, directory: Path, stack: ExitStack) -> Server:
-    # Who has a bug planted works in a directory of his own, and so does the next one there.
+    # Servers with injected bugs use a separate directory, so the restart needs an injected bug too.
     dead = Server(binary, directory, "panic", "--plant", "panic-in-a-thread")
     assert dead.process.wait(timeout=20) == 101
     return Server(binary, directory, "panic", "--plant", "stuck-disk")
@@ -82,9 +81,9 @@ def full_disk(binary: str, directory: Path, stack: ExitStack) -> Server:
     stack.enter_context(small_disk(directory))
     data = directory / "small/data"
     before = Server(binary, directory, "full", "--data", str(data))
-    wait_for("segments that are made ahead", lambda: len(list(data.glob("segment-*"))) > 2)
+    wait_for("preallocated segments", lambda: len(list(data.glob("segment-*"))) > 2)
     before.kill()
-    # A start gives room back that the run before had taken ahead: that has to go as well, each time.
+    # A restart frees preallocated segments, so the disk has to be filled continuously.
     is_over = threading.Event()
     filling = threading.Thread(target=fill, args=(directory / "small/filled", is_over))
     filling.start()
@@ -94,7 +93,7 @@ def full_disk(binary: str, directory: Path, stack: ExitStack) -> Server:
 
 
 def fill(file: Path, is_over: threading.Event) -> None:
-    """Takes every free byte of a disk, and whatever becomes free."""
+    """Keeps a disk full until `is_over` is set."""
     with file.open("wb") as filled:
         taken = 0
         while not is_over.wait(0.002):
@@ -150,7 +149,7 @@ def main() -> int:
     cases = {"panicked": panic, "certificate_expired": certificate, "no_quorum": lost_quorum, "disk_full": full_disk}
     cases["disk_stalled"] = hung_disk
     if os.geteuid() != 0:
-        print("left out: a full disk takes root")
+        print("skipped: the full disk needs root")
         del cases["disk_full"]
     failed = 0
     with chromium() as browser:

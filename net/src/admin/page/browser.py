@@ -1,4 +1,4 @@
-"""A real Chromium for the tests of the page, driven over WebDriver with nothing that Python does not bring."""
+"""Drives Chromium over WebDriver for the page's tests, using only the standard library."""
 
 from __future__ import annotations
 
@@ -13,8 +13,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import Any, Callable, Iterator, Optional
 
-PATIENCE_S = 20
-# What WebDriver calls an element in its answers.
+TIMEOUT_S = 20
+# The key of an element reference in WebDriver responses.
 ELEMENT = "element-6066-11e4-a52e-4f735466cecf"
 
 
@@ -44,7 +44,7 @@ class Browser:
             raise RuntimeError(f"{method} {path}: {json.load(error)['value']['message']}") from None
 
     def run(self, script: str, *arguments: Any) -> Any:
-        """What the body of a function returns in the page."""
+        """Runs a function body in the page and returns its result."""
         return self.call("POST", "/execute/sync", {"script": script, "args": list(arguments)})
 
     def find(self, selector: str) -> str:
@@ -57,7 +57,7 @@ class Browser:
         self.call("POST", f"/element/{self.find(selector)}/value", {"text": text})
 
     def log(self, kind: str) -> list[dict[str, Any]]:
-        """What was logged since the last call."""
+        """Returns the log entries since the last call."""
         return list(self.call("POST", "/se/log", {"type": kind}))
 
     def devtools(self, command: str, **parameters: Any) -> None:
@@ -92,11 +92,11 @@ def chromium() -> Iterator[Browser]:
 
 
 def wait_for(what: str, condition: Callable[[], Any]) -> Any:
-    """What the condition gives once that is something."""
-    deadline = time.monotonic() + PATIENCE_S
+    """Polls until the condition returns a true value, and returns that value."""
+    deadline = time.monotonic() + TIMEOUT_S
     while True:
         if value := condition():
             return value
         if time.monotonic() > deadline:
-            raise AssertionError(f"not within {PATIENCE_S} s: {what}")
+            raise AssertionError(f"not within {TIMEOUT_S} s: {what}")
         time.sleep(0.1)

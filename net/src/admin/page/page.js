@@ -1,4 +1,4 @@
-// The live page of a server: asks it once a second how it is, and shows that. Text from the server is only ever set as text.
+// The live page: polls the server once a second. Text from the server is never inserted as HTML.
 "use strict";
 
 const WINDOW_S = 300;
@@ -9,7 +9,7 @@ const ROWS_MAX = 10;
 
 const byId = (id) => document.getElementById(id);
 
-// ---- Numbers, with no more digits than mean something ----
+// ---- Number formats ----
 
 /** Three digits at most: 0.4, 12, 98.2k, 1.02M. */
 function short(value) {
@@ -21,7 +21,7 @@ function short(value) {
 
 const perSecond = (value) => (value === null ? "–" : `${short(value)}/s`);
 
-/** Two digits: percentiles that are read from buckets are not surer than that. */
+/** Two digits: percentiles from histogram buckets are no more accurate than that. */
 function duration(us) {
   if (us === null) return "–";
   const [size, unit] = [[1e6, "s"], [1e3, "ms"]].find(([size]) => us >= size * 0.995) ?? [1, "µs"];
@@ -29,7 +29,7 @@ function duration(us) {
   return `${value < 9.95 && unit !== "µs" ? value.toFixed(1) : Math.round(Number(value.toPrecision(2)))} ${unit}`;
 }
 
-/** How long something has lasted: its two greatest units. */
+/** A duration in its two largest units. */
 function span(ms) {
   if (ms < 9950) return `${(ms / 1000).toFixed(1)} s`;
   const seconds = Math.floor(ms / 1000);
@@ -41,9 +41,9 @@ function span(ms) {
 
 const timeOfDay = (seconds) => new Date(seconds * 1000).toTimeString().slice(0, 8);
 
-// ---- What two answers tell of the time between them ----
+// ---- Rates and percentiles between two responses ----
 
-/** What the given share of the values counted meanwhile stayed below, or null if there were none. */
+/** A percentile of the samples recorded between two responses, or null if there were none. */
 function percentile(before, now, share) {
   const counts = now.buckets.map(([, count], bucket) => count - before.buckets[bucket][1]);
   let rank = share * sum(counts);
@@ -62,11 +62,11 @@ const sum = (values) => values.reduce((total, value) => total + value, 0);
 const countOf = (histogram) => sum(histogram.buckets.map(([, count]) => count));
 const refusedIn = ({ refused }) => sum(Object.values(refused));
 
-/** One moment of all charts. */
+/** One data point for all charts. */
 function measure(before, now) {
   const moment = { open: now.gauges.open, invalid: now.gauges.invalid };
   const seconds = before ? (now.uptime_ms - before.uptime_ms) / 1000 : 0;
-  // A server that has started again counts anew.
+  // A restart resets the counters.
   if (seconds <= 0) return moment;
   const [counters, earlier] = [now.counters, before.counters];
   const committed = counters.committed - earlier.committed;
@@ -89,16 +89,16 @@ function measure(before, now) {
 
 // ---- Charts ----
 
-/** Each line: its name, what it shows of a moment, and its colour. */
+/** Each line has a label, the key of its value in a data point, and a colour. */
 const CHARTS = [
   { title: "Transactions", format: perSecond, lines: [["committed", "committed", "good"], ["refused", "refused", "bad"]] },
   {
-    title: "Commit latency", format: duration, steep: true,
+    title: "Commit latency", format: duration, isLog: true,
     lines: [["p50", "commit50", "low"], ["p99", "commit99", "middle"], ["p99.9", "commit999", "high"]],
   },
   { title: "Conflicts", format: perSecond, lines: [["refused for a conflict", "conflicts", "bad"]] },
-  { title: "Sync to disk", format: duration, steep: true, lines: [["p50", "sync50", "low"], ["p99", "sync99", "middle"]] },
-  { title: "Transactions for each sync", format: short, lines: [["mean", "grouped", "good"]] },
+  { title: "Sync to disk", format: duration, isLog: true, lines: [["p50", "sync50", "low"], ["p99", "sync99", "middle"]] },
+  { title: "Commits per sync", format: short, lines: [["mean", "grouped", "good"]] },
   { title: "Open and invalid transactions", format: short, lines: [["open", "open", "good"], ["invalid", "invalid", "bad"]] },
 ];
 
@@ -111,16 +111,16 @@ function round125(value, up) {
   return up ? steps.find((step) => step >= value * 0.999) : steps.findLast((step) => step <= value * 1.001);
 }
 
-function steepRange(_plot, least, greatest) {
+function logRange(_plot, least, greatest) {
   if (!(least > 0)) return [100, 10000];
   const range = [round125(least, false), round125(greatest, true)];
   return range[1] / range[0] < 4 ? [range[0], range[0] * 10] : range;
 }
 
-const flatRange = (_plot, _least, greatest) => [0, greatest > 4 ? round125(greatest, true) : 4];
+const linearRange = (_plot, _least, greatest) => [0, greatest > 4 ? round125(greatest, true) : 4];
 
 /** 1, 2, 5, 10 …, or over a wide range 1, 10, 100 … */
-function steepSplits(_plot, _axis, least, greatest) {
+function logSplits(_plot, _axis, least, greatest) {
   const isWide = greatest / least > 20;
   const next = (split) => (isWide ? split * 10 : round125(split * 1.1, true));
   const splits = [];
@@ -129,7 +129,7 @@ function steepSplits(_plot, _axis, least, greatest) {
   return splits;
 }
 
-/** Values with nothing on either side, which no line would show. */
+/** Indexes of isolated values, which a line would not show. */
 function lonely(plot, series, shown) {
   if (shown) return null;
   const values = plot.data[series];
@@ -137,20 +137,20 @@ function lonely(plot, series, shown) {
   return [...values.keys()].filter(isLonely);
 }
 
-function axes({ format, steep }) {
+function axes({ format, isLog }) {
   const look = {
     stroke: () => colour("faint"), font: "12px system-ui, sans-serif",
     grid: { stroke: () => colour("grid"), width: 1 }, ticks: { show: false },
   };
-  // At the edges is no room for a whole one.
-  const hasRoom = ({ min, max }, split) => split > min + 20 && split < max - 12;
-  const minutes = ({ scales }, splits) => splits.map((split) => (hasRoom(scales.x, split) ? timeOfDay(split).slice(0, 5) : ""));
+  // A label near an edge would be cut off.
+  const fits = ({ min, max }, split) => split > min + 20 && split < max - 12;
+  const minutes = ({ scales }, splits) => splits.map((split) => (fits(scales.x, split) ? timeOfDay(split).slice(0, 5) : ""));
   // "2.50k/s" is "2.5k" here, and "100" stays what it is.
   const bare = (text) => text.replace("/s", "").replace(/(\.\d*?)0+(?=\D*$)/, (_, kept) => (kept === "." ? "" : kept));
   const labels = (_plot, splits) => splits.map((split) => bare(format(split)));
   return [
     { ...look, size: 22, space: 44, incrs: [60, 120], values: minutes },
-    { ...look, size: 52, space: 26, values: labels, ...(steep && { splits: steepSplits, filter: (_plot, splits) => splits }) },
+    { ...look, size: 52, space: 26, values: labels, ...(isLog && { splits: logSplits, filter: (_plot, splits) => splits }) },
   ];
 }
 
@@ -186,16 +186,16 @@ class Chart {
     const line = ([name, , tint]) => ({
       label: name, stroke: () => colour(tint), width: 1.5, points: { show: false, size: 3, filter: lonely },
     });
-    const { lines, steep } = this.description;
+    const { lines, isLog } = this.description;
     return {
       ...this.size(),
       padding: [8, 8, 0, 0],
       legend: { show: false },
       cursor: { y: false, drag: { x: false, y: false }, points: { size: 5 }, sync: { key: "time" } },
-      scales: { x: { time: true }, y: steep ? { distr: 3, range: steepRange } : { range: flatRange } },
+      scales: { x: { time: true }, y: isLog ? { distr: 3, range: logRange } : { range: linearRange } },
       series: [{}, ...lines.map(line)],
       axes: axes(this.description),
-      hooks: { setCursor: [() => this.tell()] },
+      hooks: { setCursor: [() => this.showValues()] },
     };
   }
 
@@ -209,11 +209,11 @@ class Chart {
       this.plot.setData(this.columns(moments), false);
       this.plot.setScale("x", { min: now - WINDOW_S, max: now });
     });
-    this.tell();
+    this.showValues();
   }
 
   /** The values as text: those under the pointer, else the newest. */
-  tell() {
+  showValues() {
     if (!this.plot) return;
     const [times, ...lines] = this.plot.data;
     const pointed = this.plot.cursor.idx;
@@ -234,7 +234,7 @@ const setText = (element, text) => {
   if (element.textContent !== shown) element.textContent = shown;
 };
 
-/** A row with as many empty cells as the table has columns, which look like their heads. */
+/** An empty row whose cells have the classes of their column headers. */
 function emptyRow(section) {
   const row = document.createElement("tr");
   for (const head of section.querySelectorAll("th")) row.insertCell().className = head.className;
@@ -242,8 +242,8 @@ function emptyRow(section) {
 }
 
 /**
- * A row for each item: `key` tells items apart, `texts` says what its first cells show, `finish` adds to a new row. Rows stay the
- * same elements, so that whoever is at a button in one stays there.
+ * Shows one row per item: `key` identifies an item, `texts` fills its first cells, `finish` completes a new row.
+ * Row elements are reused, so that a focused button keeps the focus.
  */
 function fillTable(section, items, { key, texts, finish = () => {} }) {
   const body = section.querySelector("tbody");
@@ -293,22 +293,22 @@ const CONFLICTS = {
 const MEMBERS = {
   key: ({ id_str }) => id_str,
   texts: ({ id_str, client, rack, role, leads, behind }) => [
-    id_str, client, rack || "–", role, leads ? "leads" : behindText(behind),
+    id_str, client, rack || "–", role, leads ? "leader" : behindText(behind),
   ],
 };
 
-/** What a count may be too high by is said where it matters. */
+/** Shows a range if the count may be too high by more than 5 %. */
 function atMost(count, overestimate) {
   const [least, greatest] = [count - overestimate, count].map((value) => value.toLocaleString("en"));
   return overestimate * 20 > count ? `${least} – ${greatest}` : greatest;
 }
 
 function behindText(records) {
-  if (records === null) return "not known";
-  return records === 0 ? "nothing" : `${short(records)} ${records === 1 ? "record" : "records"}`;
+  if (records === null) return "unknown";
+  return records === 0 ? "none" : `${short(records)} ${records === 1 ? "record" : "records"}`;
 }
 
-// ---- Ending a transaction ----
+// ---- Invalidating a transaction ----
 
 let toInvalidate = null;
 
@@ -320,7 +320,7 @@ function askToInvalidate(transaction) {
   byId("abort").showModal();
 }
 
-/** The token stays in its field, for the next time, and nowhere else. */
+/** The token is kept only in its input field, for the next use. */
 async function invalidate(event) {
   event.preventDefault();
   const transaction = toInvalidate;
@@ -351,10 +351,10 @@ async function ask(path, options = {}) {
 }
 
 function roleOf(cluster) {
-  if (!cluster) return "single server";
-  if (cluster.leads) return `member ${cluster.me_str}, leads`;
+  if (!cluster) return "standalone server";
+  if (cluster.leads) return `member ${cluster.me_str}, leader`;
   const leader = cluster.members.find((member) => member.leads);
-  return `member ${cluster.me_str}, ${leader ? `follows ${leader.id_str}` : "nobody leads"}`;
+  return `member ${cluster.me_str}, ${leader ? `follows ${leader.id_str}` : "no leader"}`;
 }
 
 function showFacts({ version, revision, address, uptime_ms, storage, durable, gauges, cluster, alarms }) {
@@ -367,7 +367,7 @@ function showFacts({ version, revision, address, uptime_ms, storage, durable, ga
   setText(byId("storage"), `${durable ? "" : "Not durable! "}${storage}`);
 }
 
-/** Changes nothing while the alarms are the same, so that they are read out once. */
+/** Leaves the DOM unchanged while the alarms are the same, so that screen readers announce them once. */
 function showAlarms(alarms) {
   const list = byId("alarms");
   const shown = JSON.stringify(alarms);
@@ -385,11 +385,11 @@ function showAlarms(alarms) {
 function showCluster(cluster) {
   byId("cluster").hidden = !cluster;
   if (!cluster) return;
-  setText(byId("voters"), `${cluster.voters_heard} of ${cluster.voters} voters heard`);
+  setText(byId("voters"), `${cluster.voters_heard} of ${cluster.voters} voters reachable`);
   fillTable(byId("cluster"), cluster.members, MEMBERS);
 }
 
-/** Without an answer a moment stays empty: a gap in every line. */
+/** A failed poll adds an empty data point: a gap in every line. */
 function showMoment(moment) {
   const now = Date.now() / 1000;
   moments.push({ at: now, ...moment });
@@ -403,21 +403,21 @@ function showSilence(isSilent) {
   setText(byId("silence"), isSilent ? `${since}, trying again` : "");
 }
 
-/** The open transactions, or why they are not known. A member that follows has none of its own to tell of. */
+/** Shows the open transactions, or why they are unavailable. Only the leader lists them. */
 async function showTransactions(cluster) {
   const show = (transactions, none) => showList(byId("transactions"), transactions, TRANSACTIONS, none);
-  if (cluster && !cluster.leads) return show([], "The member that leads knows them.");
+  if (cluster && !cluster.leads) return show([], "Only the leader lists open transactions.");
   try {
     const { transactions } = await ask("/transactions");
     show(transactions, "No transaction is open.");
   } catch (error) {
-    show([], `Not known: ${error.message}.`);
+    show([], `Unavailable: ${error.message}.`);
   }
 }
 
 async function showConflicts() {
   const { change_ids } = await ask("/conflicts");
-  showList(byId("conflicts"), change_ids, CONFLICTS, "Nothing has conflicted lately.");
+  showList(byId("conflicts"), change_ids, CONFLICTS, "No recent conflicts.");
 }
 
 function showStatus(status) {
@@ -443,7 +443,7 @@ async function poll() {
     }
     showSilence(!status);
   } finally {
-    // Whatever a newer server says that this page does not understand.
+    // Keep polling even if a response from a newer server caused an exception.
     setTimeout(poll, Math.max(0, POLL_MS - (performance.now() - from)));
   }
 }

@@ -1,9 +1,9 @@
 #!/usr/bin/env python3
-"""The live page in a real Chromium, against a server that somebody else keeps under load.
+"""Tests the live page in Chromium, against a server that is already under load.
 
     test.py --url http://127.0.0.1:7601/ --client 127.0.0.1:7600 [--token ADMIN_TOKEN] [--screenshots DIR]
 
-Needs `chromium` and `chromedriver` on the path (Debian: chromium, chromium-driver), and nothing else that Python does not bring.
+Needs `chromium` and `chromedriver` on the path (Debian: chromium, chromium-driver), and no Python packages.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from browser import Browser, chromium, wait_for
 sys.path.insert(0, str(Path(__file__).resolve().parents[4] / "clients/python"))
 import seriatim  # noqa: E402
 
-SIZES = {"phone": (390, 844), "desk": (1280, 800), "wall": (1920, 1080)}
+SIZES = {"phone": (390, 844), "desktop": (1280, 800), "wall": (1920, 1080)}
 
 
 def values(browser: Browser) -> dict[str, str]:
@@ -35,7 +35,7 @@ def values(browser: Browser) -> dict[str, str]:
 
 
 def check_charts_move(browser: Browser) -> None:
-    moving = ["Transactions: committed", "Commit latency: p50", "Sync to disk: p50", "Transactions for each sync: mean"]
+    moving = ["Transactions: committed", "Commit latency: p50", "Sync to disk: p50", "Commits per sync: mean"]
 
     def values_under_load() -> Optional[dict[str, str]]:
         now = values(browser)
@@ -50,7 +50,7 @@ def check_charts_move(browser: Browser) -> None:
 
 
 def check_abort(browser: Browser, client: Optional[seriatim.Client], token: str) -> None:
-    """Ends a transaction of its own, which soon is the oldest; without a client the oldest that there is."""
+    """Begins a transaction and invalidates it in the page. Without a client, invalidates the oldest one."""
     if client is None:
         end_in_page(browser, wait_for("a transaction", lambda: shown_transactions(browser))[0], token)
         return
@@ -89,7 +89,7 @@ def end_in_page(browser: Browser, pointer: str, token: str) -> None:
 
 
 def check_nothing_jumps(browser: Browser) -> None:
-    """How far things moved that nobody had touched, as a browser measures it: below 0.1 counts as good."""
+    """Checks the cumulative layout shift. Below 0.1 counts as good."""
     jumped = browser.run("""
         const observer = new PerformanceObserver(() => {});
         observer.observe({ type: "layout-shift", buffered: true });
@@ -110,9 +110,9 @@ def check_silence(browser: Browser) -> None:
     told = 'return document.querySelector("#silence").textContent'
     network = {"latency": 0, "downloadThroughput": -1, "uploadThroughput": -1}
     browser.devtools("Network.emulateNetworkConditions", offline=True, **network)
-    wait_for("a line that says that nobody answers", lambda: "No answer since" in browser.run(told))
+    wait_for("the offline banner", lambda: "No answer since" in browser.run(told))
     browser.devtools("Network.emulateNetworkConditions", offline=False, **network)
-    wait_for("its end", lambda: not browser.run(told))
+    wait_for("the banner to disappear", lambda: not browser.run(told))
 
 
 def check_console(browser: Browser) -> None:
@@ -144,23 +144,23 @@ def take_screenshots(browser: Browser, directory: Path) -> None:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--url", required=True, help="the server's admin port, as http://HOST:PORT/")
-    parser.add_argument("--client", help="where it listens for clients; without it the oldest transaction of others is ended")
+    parser.add_argument("--client", help="the server's client address; without it, the oldest transaction is invalidated")
     parser.add_argument("--token", default="", help="a token with the role admin, where the server asks for one")
     parser.add_argument("--screenshots", type=Path, metavar="DIR", help="writes pictures of the page there")
     arguments = parser.parse_args()
     client = seriatim.connect(arguments.client, token=arguments.token or None) if arguments.client else None
     failed = 0
     with chromium() as browser:
-        browser.resize(*SIZES["desk"])
+        browser.resize(*SIZES["desktop"])
         browser.call("POST", "/url", {"url": arguments.url})
         checks: dict[str, Callable[[], None]] = {
             "charts move under load": lambda: check_charts_move(browser),
             "the button invalidates a transaction": lambda: check_abort(browser, client, arguments.token),
-            "nothing jumps": lambda: check_nothing_jumps(browser),
+            "the layout does not shift": lambda: check_nothing_jumps(browser),
             "a phone does not scroll sideways": lambda: check_narrow(browser),
             "no errors on the console": lambda: check_console(browser),
             # After the console: a browser writes failed requests there.
-            "a server that does not answer is noticed, and its return": lambda: check_silence(browser),
+            "an outage shows a banner until it ends": lambda: check_silence(browser),
             "no request to another host": lambda: check_requests(browser, arguments.url),
         }
         for name, check in checks.items():
