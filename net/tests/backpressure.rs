@@ -1,4 +1,4 @@
-//! What waits is bounded, whoever makes it wait, and whoever asks for little does not notice.
+//! Buffered input, output and commits are bounded, and clients with small requests are unaffected.
 
 use std::time::Duration;
 
@@ -7,7 +7,7 @@ use seriatim_core::{ChangeId, ChangeSet, Status, WritePointer};
 use seriatim_net::ConnectionId;
 use seriatim_wire::{ErrorCode, Op, Reply, request};
 
-/// A server with room for 1 MiB of everything that waits.
+/// A server whose buffer limits are 1 MiB.
 fn harness() -> Harness {
     let mut machine = Machine::new();
     machine.limits.waiting_bytes_max = 1 << 20;
@@ -28,20 +28,20 @@ fn say(harness: &mut Harness, connection: ConnectionId, bytes: &[u8]) {
 }
 
 #[test]
-fn large_frames_that_come_in_parts_wait_for_each_other() {
+fn partial_large_frames_queue_for_buffer_space() {
     let mut harness = harness();
     let [first, second, small] = [1, 2, 3].map(|session| harness.connect(session));
     let ([one, its_rest], [other, others_rest]) = (halves(1_001, 600_000), halves(1_002, 600_000));
     say(&mut harness, first, &one);
     say(&mut harness, second, &other);
     assert_eq!(harness.unread(first), 0);
-    assert!(harness.unread(second) > 200_000, "there is no room for both");
+    assert!(harness.unread(second) > 200_000, "both frames do not fit");
     harness.state(small);
     say(&mut harness, second, &others_rest);
     assert!(!harness.has_reply(second, 1_002));
     say(&mut harness, first, &its_rest);
     assert!(harness.has_reply(first, 1_001) && harness.has_reply(second, 1_002));
-    // It can be used again, by one that is larger than all of it.
+    // The buffer space is free again, and admits even a frame that exceeds it.
     let [one, its_rest] = halves(1_003, 3 << 20);
     say(&mut harness, first, &one);
     say(&mut harness, first, &its_rest);
@@ -49,12 +49,12 @@ fn large_frames_that_come_in_parts_wait_for_each_other() {
 }
 
 #[test]
-fn who_does_not_go_on_with_a_large_frame_goes_when_others_wait_for_its_room() {
+fn stalled_large_frame_is_closed_when_others_wait() {
     let mut harness = harness();
     let [idle, next, gone] = [1, 2, 3].map(|session| harness.connect(session));
     say(&mut harness, idle, &halves(1_001, 900_000)[0]);
     harness.pass(Duration::from_secs(60));
-    assert!(!harness.is_closed(idle), "nobody else wants it");
+    assert!(!harness.is_closed(idle), "no other connection needs the buffer space");
     let [one, rest] = halves(1_002, 900_000);
     say(&mut harness, gone, &one);
     say(&mut harness, next, &[one, rest].concat());
@@ -65,7 +65,7 @@ fn who_does_not_go_on_with_a_large_frame_goes_when_others_wait_for_its_room() {
 }
 
 #[test]
-fn who_reads_least_goes_when_too_much_is_unread() {
+fn largest_unread_output_is_closed_over_the_limit() {
     let mut harness = harness();
     let [deaf, slow, small] = [1, 2, 3].map(|session| harness.connect(session));
     harness.block(deaf, true);
@@ -83,7 +83,7 @@ fn who_reads_least_goes_when_too_much_is_unread() {
 }
 
 #[test]
-fn while_the_disk_takes_a_large_commit_the_next_waits_and_others_are_refused_when_much_waits() {
+fn stalled_disk_queues_commits_then_refuses_them() {
     let mut harness = harness();
     let [client, behind, busy] = [1, 2, 3].map(|session| harness.connect(session));
     let commit = |harness: &mut Harness, connection: ConnectionId, tx: WritePointer, ids: u64| {
@@ -95,10 +95,10 @@ fn while_the_disk_takes_a_large_commit_the_next_waits_and_others_are_refused_whe
     let [one, two] = [client, behind].map(|connection| harness.begin(connection).0);
     harness.stall_disk(true);
     let large = [commit(&mut harness, client, one, 70_000), commit(&mut harness, behind, two, 70_000)];
-    // The first is decided when the disk has taken its slices.
+    // The first commit is decided only once its slices are on disk.
     assert_eq!(harness.status_by(busy, Op::Status, one), Status::Open);
     assert_eq!(harness.status_by(busy, Op::Status, two), Status::Open);
-    // As large as a small one may be.
+    // Commits just below the size that counts as large.
     let mut taken = Vec::new();
     let refused = loop {
         let tx = harness.begin(busy).0;

@@ -1,7 +1,6 @@
-//! Bad input gets a clear, typed answer and hurts nobody else.
+//! Bad input gets a typed error and does not affect other clients.
 //!
-//! Every case talks to a real server over TCP, beside a bystander with a transaction under way, and sees that the
-//! bystander goes on as if nothing had happened.
+//! The tests use a real server over TCP. Most keep a bystander's transaction open, and check that it still commits.
 
 use std::io::Write;
 
@@ -57,7 +56,7 @@ fn a_frame_of_four_gib_is_refused_by_its_header() {
 }
 
 #[test]
-fn a_version_that_is_not_spoken_is_refused_with_the_one_that_is() {
+fn unsupported_version_error_names_the_supported_one() {
     beside_a_bystander(silent, |raw| {
         let refused = hello_refusal(raw, &Hello { version_min: 7, version_max: 9, ..Hello::new(1) });
         assert_eq!((refused.code, refused.closes), (ErrorCode::BadVersion, true));
@@ -96,7 +95,7 @@ fn a_request_before_the_hello_is_refused_and_closed() {
 }
 
 #[test]
-fn a_hello_with_another_magic_number_or_a_second_hello_is_refused() {
+fn bad_magic_or_second_hello_is_refused() {
     beside_a_bystander(silent, |raw| {
         let mut bytes = Vec::new();
         Hello::new(1).encode(&mut bytes, 1);
@@ -111,7 +110,7 @@ fn a_hello_with_another_magic_number_or_a_second_hello_is_refused() {
 }
 
 #[test]
-fn a_client_of_another_store_is_refused() {
+fn hello_with_another_sequencer_id_is_refused() {
     beside_a_bystander(silent, |raw| {
         let refused = hello_refusal(raw, &Hello { store: Some(SequencerId(42)), ..Hello::new(1) });
         assert_eq!((refused.code, refused.closes), (ErrorCode::WrongStore, true));
@@ -119,19 +118,19 @@ fn a_client_of_another_store_is_refused() {
 }
 
 #[test]
-fn a_truncated_frame_does_nothing_however_long_one_waits_for_the_rest() {
+fn truncated_frame_at_end_of_stream_closes() {
     beside_a_bystander(Running::connect, |raw| {
         let (tx, _) = raw.begin_as(&BeginOptions::default(), 1).unwrap();
         let mut frame = Vec::new();
         request::commit(&mut frame, 99, [(tx, &change_set(&["a", "b"]))]);
         raw.stream.write_all(&frame[..frame.len() - 1]).unwrap();
         raw.stream.shutdown(std::net::Shutdown::Write).unwrap();
-        assert!(raw.is_closed(), "the end of a half frame is the end");
+        assert!(raw.is_closed(), "end of stream within a frame closes the connection");
     });
 }
 
 #[test]
-fn a_body_cut_short_or_too_long_is_refused_and_nothing_of_it_done() {
+fn truncated_body_is_malformed_and_closes() {
     beside_a_bystander(Running::connect, |raw| {
         let (tx, _) = raw.begin_as(&BeginOptions::default(), 1).unwrap();
         let mut frame = Vec::new();
@@ -168,7 +167,7 @@ fn an_unknown_transaction_is_not_in_progress() {
 }
 
 #[test]
-fn a_change_set_over_the_limit_is_refused_and_the_transaction_stays_open() {
+fn oversized_change_set_leaves_the_transaction_open() {
     let mut pipeline = small();
     pipeline.limits.change_ids_max = 50;
     pipeline.limits.change_ids_warn = 40;
@@ -213,7 +212,7 @@ fn blocks_out_of_range_are_refused() {
 }
 
 #[test]
-fn one_connection_too_many_is_told_so() {
+fn connection_over_the_limit_gets_an_error() {
     let mut options = ServerOptions { pipeline: small(), ..ServerOptions::new(StorageKind::Memory) };
     options.limits.connections_max = 2;
     let server = Running::start(options);
@@ -222,17 +221,17 @@ fn one_connection_too_many_is_told_so() {
     let refused = third.receive(0, |reply| panic!("{reply:?}")).unwrap_err();
     assert_eq!((refused.code, refused.closes), (ErrorCode::TooManyConnections, true));
     assert_eq!((refused.asked, refused.limit), (2, 2));
-    first.begin_as(&BeginOptions::default(), 1).expect("who is in stays in");
+    first.begin_as(&BeginOptions::default(), 1).expect("established connections stay");
 }
 
 #[test]
-fn a_client_that_does_not_read_delays_nobody_and_loses_nothing() {
-    Running::both_ways().iter().for_each(write_to_the_deaf);
+fn non_reading_client_blocks_no_other_and_loses_no_reply() {
+    Running::both_ways().iter().for_each(send_without_reading);
 }
 
-fn write_to_the_deaf(server: &Running) {
+fn send_without_reading(server: &Running) {
     let (mut deaf, mut bystander) = (server.connect(), server.connect());
-    // 64 MiB of replies to a reader that does not read: its requests are left unread once 4 MiB wait for it.
+    // Requests 64 MiB of replies without reading any. The server stops reading once 4 MiB of output is buffered.
     let ping = vec![7u8; 1 << 20];
     deaf.stream.set_nonblocking(true).unwrap();
     let mut frame = Vec::new();
@@ -261,7 +260,7 @@ fn write_to_the_deaf(server: &Running) {
 }
 
 #[test]
-fn many_begins_and_commits_share_frames_and_are_answered_in_order() {
+fn commits_in_one_frame_are_answered_in_order() {
     let server = Running::in_memory();
     let mut raw = server.connect();
     let (first, _) = raw.begin_as(&BeginOptions::default(), 64).unwrap();
@@ -281,7 +280,7 @@ fn many_begins_and_commits_share_frames_and_are_answered_in_order() {
 }
 
 #[test]
-fn a_reset_that_names_another_store_is_refused_and_one_that_names_this_one_forgets_all() {
+fn reset_needs_the_sequencer_id_and_drops_all_state() {
     let server = Running::in_memory();
     let mut raw = server.connect();
     let (open, _) = raw.begin_as(&BeginOptions::default(), 1).unwrap();
@@ -311,7 +310,7 @@ fn refused_start(directory: &std::path::Path) -> OpenError {
 }
 
 #[test]
-fn a_directory_that_is_not_ours_is_refused_and_left_alone() {
+fn foreign_directory_is_refused_and_untouched() {
     let directory = tempfile::tempdir().unwrap();
     std::fs::write(directory.path().join("holiday.jpg"), b"beach").unwrap();
     let error = refused_start(directory.path());
@@ -349,7 +348,7 @@ fn a_second_server_on_the_same_directory_is_refused() {
 }
 
 #[test]
-fn an_address_beyond_loopback_is_refused_unless_the_network_is_trusted() {
+fn non_loopback_address_is_refused_by_default() {
     let mut options = ServerOptions { pipeline: small(), ..ServerOptions::new(StorageKind::Memory) };
     options.listen = "0.0.0.0:0".parse().unwrap();
     match Server::start(options).map(|server| server.address()) {
@@ -370,7 +369,7 @@ fn an_unsupported_frame_flag_is_malformed() {
 }
 
 #[test]
-fn a_begin_that_names_a_snapshot_nobody_has_gets_a_whole_one() {
+fn begin_with_unknown_base_gets_a_full_snapshot() {
     beside_a_bystander(Running::connect, |raw| {
         let base = Some(seriatim_core::SnapshotId { boot: 1, number: 99 });
         let asked = BeginRequest { options: BeginOptions::default(), count: 1, base, label: None };
@@ -386,7 +385,7 @@ fn a_begin_that_names_a_snapshot_nobody_has_gets_a_whole_one() {
 }
 
 #[test]
-fn one_fence_too_many_is_refused_and_a_disconnect_gives_up_its_fences() {
+fn fence_limit_is_enforced_and_freed_on_disconnect() {
     beside_a_bystander(Running::connect, |raw| {
         // The bystander's transaction is open, so all of them wait.
         let waiting: Vec<u64> = (0..64).map(|_| raw.send(|out, id| request::fence(out, id, 60_000))).collect();
@@ -404,7 +403,7 @@ fn one_fence_too_many_is_refused_and_a_disconnect_gives_up_its_fences() {
 }
 
 #[test]
-fn one_image_reader_too_many_is_refused_and_the_others_go_on() {
+fn image_reader_limit_refuses_only_the_new_reader() {
     let page = |raw: &mut Raw, number, offset| {
         raw.ask(
             |out, id| request::image(out, id, ImageRequest { number, offset }),
@@ -440,7 +439,7 @@ fn one_image_reader_too_many_is_refused_and_the_others_go_on() {
 }
 
 #[test]
-fn labels_and_names_of_stores_that_are_no_text_are_malformed() {
+fn label_with_invalid_utf8_is_malformed() {
     beside_a_bystander(Running::connect, |raw| {
         let mut bytes = Vec::new();
         let label = "a label";

@@ -1,4 +1,4 @@
-//! Atomic batches: recorded once, applied by whoever is there, seen whole or not at all.
+//! Atomic batches: recorded once, applied by any applier, and visible entirely or not at all.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -85,7 +85,7 @@ fn finish(harness: &mut Harness, client: ConnectionId) -> WritePointer {
 }
 
 #[test]
-fn a_batch_is_seen_when_all_of_it_is_applied_and_whole() {
+fn batch_is_visible_once_all_parts_are_applied() {
     let mut harness = Machine::new().start();
     let client = harness.connect(7);
     let tx = record(&mut harness, client, &["a", "b"]);
@@ -97,13 +97,13 @@ fn a_batch_is_seen_when_all_of_it_is_applied_and_whole() {
     let Status::Committed(csn) = applied(&mut harness, client, tx, 0b10) else { panic!() };
     let snapshot = harness.snapshot(client);
     assert!(snapshot.is_visible(tx) && snapshot.csn == csn);
-    assert_eq!(applied(&mut harness, client, tx, 0b10), Status::Committed(csn), "said again");
+    assert_eq!(applied(&mut harness, client, tx, 0b10), Status::Committed(csn), "a repeated report");
     assert!(list(&mut harness, client).is_empty());
 }
 
-/// Its writes lie in the log. Whoever recorded it may be gone, and so may the server have been.
+/// The writes are in the log, so they outlive both the client and the server process.
 #[test]
-fn who_recorded_a_batch_may_die_and_another_one_applies_it_after_the_grace() {
+fn orphaned_batch_is_leased_after_the_grace_period() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -113,7 +113,7 @@ fn who_recorded_a_batch_may_die_and_another_one_applies_it_after_the_grace() {
     let mut harness = machine.start();
     let applier = harness.connect(8);
     assert_eq!(harness.status_by(applier, Op::Status, tx), Status::Recorded);
-    assert!(leased(&mut harness, applier, &BOTH).is_empty(), "its client may be about to");
+    assert!(leased(&mut harness, applier, &BOTH).is_empty(), "its client may still apply it");
     harness.pass(4 * SECOND);
     let lines = lease(&mut harness, applier, &BOTH);
     assert_eq!(lines.len(), 1);
@@ -122,10 +122,10 @@ fn who_recorded_a_batch_may_die_and_another_one_applies_it_after_the_grace() {
     assert!(matches!(applied(&mut harness, applier, tx, 0b11), Status::Committed(_)));
 }
 
-/// What each store holds: keys, and the versions that they stand under.
+/// The keys of each store, with their versions.
 type Stores = [BTreeMap<Vec<u8>, WritePointer>; 2];
 
-/// Each store has an applier of its own. They write what was left and say so, until they have done so many of these steps.
+/// Runs one applier per store for at most `steps` steps. Writing a part is one step, and reporting it another.
 fn apply(harness: &mut Harness, stores: &mut Stores, mut steps: usize) {
     let appliers = [8, 9].map(|session| harness.connect(session));
     for _ in 0..60 {
@@ -143,9 +143,9 @@ fn apply(harness: &mut Harness, stores: &mut Stores, mut steps: usize) {
     }
 }
 
-/// All die when it is recorded, when a store has its part, and when that was said.
+/// Server and appliers crash after the batch is recorded, after a part is written, and after it is reported.
 #[test]
-fn a_batch_of_any_size_is_whole_wherever_everybody_dies() {
+fn batch_stays_atomic_across_a_crash_at_any_step() {
     for size in [1_u32, 2, 100, 10_000] {
         for steps in 0..=4 {
             let machine = Machine::new();
@@ -175,9 +175,9 @@ fn a_batch_of_any_size_is_whole_wherever_everybody_dies() {
     }
 }
 
-/// What expiry, an abort, an invalidation and a settled doubt do to others, they do not do to what was recorded.
+/// Expiry, disconnect, abort and settle end other transactions, but not a batch.
 #[test]
-fn nothing_but_an_operators_word_ends_a_recorded_batch() {
+fn only_an_operator_can_discard_a_batch() {
     let mut harness = Machine::new().start();
     let client = harness.connect(7);
     let tx = record(&mut harness, client, &["a"]);
@@ -191,13 +191,17 @@ fn nothing_but_an_operators_word_ends_a_recorded_batch() {
     assert_eq!(harness.commit(client, tx, &["a"]), ended);
     assert_eq!(manage(&mut harness, client, tx, BatchAction::Discard), Status::Invalid(InvalidCause::Asked));
     assert!(!harness.snapshot(client).is_visible(tx));
-    assert_eq!(harness.status_by(client, Op::Abort, tx), Status::Invalid(InvalidCause::Asked), "parts of it may stand");
+    assert_eq!(
+        harness.status_by(client, Op::Abort, tx),
+        Status::Invalid(InvalidCause::Asked),
+        "parts may already be written"
+    );
     let (next, _) = harness.begin(client);
     harness.commit(client, next, &["a"]).expect("its keys are free again");
 }
 
 #[test]
-fn who_writes_a_key_of_a_pending_batch_is_refused_and_told_which_one() {
+fn write_to_a_held_key_is_refused_naming_the_batch() {
     let mut harness = Machine::new().start();
     let client = harness.connect(7);
     let (before, _) = harness.begin(client);
@@ -208,7 +212,7 @@ fn who_writes_a_key_of_a_pending_batch_is_refused_and_told_which_one() {
     assert_eq!(harness.commit(client, after, &["c", "b"]), held(after, tx));
     let (free, _) = harness.begin(client);
     harness.commit(client, free, &["c"]).expect("has nothing in common with it");
-    // Who began before it was applied has not seen it.
+    // A transaction that began before the batch was applied conflicts with it.
     let (late, _) = harness.begin(client);
     applied(&mut harness, client, tx, 0b11);
     assert!(
@@ -218,9 +222,9 @@ fn who_writes_a_key_of_a_pending_batch_is_refused_and_told_which_one() {
     harness.commit(client, next, &["b"]).expect("has seen it");
 }
 
-/// Were it put under a pointer of its begin, whoever committed meanwhile under a greater one would hide it.
+/// Under its original write pointer, the batch would be hidden by an earlier commit with a higher pointer.
 #[test]
-fn a_blind_batch_lies_above_whatever_was_committed_before_it() {
+fn blind_batch_version_exceeds_earlier_commits() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -242,7 +246,7 @@ fn a_blind_batch_lies_above_whatever_was_committed_before_it() {
 
 /// A reads x and writes y, B reads y and writes x. A is recorded; B sees neither, so it would be before A, and A before B.
 #[test]
-fn what_a_serializable_batch_read_is_not_written_before_it_is_applied() {
+fn serializable_batch_holds_its_read_keys() {
     let mut harness = Machine::new().start();
     let client = harness.connect(7);
     let (a, _) = harness.begin(client);
@@ -253,9 +257,10 @@ fn what_a_serializable_batch_read_is_not_written_before_it_is_applied() {
     assert!(matches!(harness.commit(client, b, &["x"]), Err(CommitError::Held { batch, .. }) if batch == a));
 }
 
-/// A is recorded and writes x; B has read the x before it. Both commit later, so B may not commit after A.
+/// A is recorded and writes x; B read the older x. B must not commit after A, and two batches may be applied in either
+/// order.
 #[test]
-fn a_serializable_batch_that_read_what_a_pending_one_writes_is_refused() {
+fn batch_that_read_a_pending_write_is_refused() {
     let mut harness = Machine::new().start();
     let client = harness.connect(7);
     let a = record(&mut harness, client, &["x"]);
@@ -268,12 +273,12 @@ fn a_serializable_batch_that_read_what_a_pending_one_writes_is_refused() {
     changes.reads.push(ChangeId::of(b"x"));
     let id = harness.send(client, |out, id| request::commit(out, id, [(c, &changes)]));
     harness.settle_down();
-    assert!(harness.outcome(client, id).unwrap().is_ok(), "who commits at once is before it");
+    assert!(harness.outcome(client, id).unwrap().is_ok(), "an immediate commit serializes before the batch");
 }
 
-/// What a reset drops is dropped as soon as it is decided. A word about it that came behind would have no place in the log.
+/// A reset drops the batch as soon as it is decided. A later event about that batch could not be replayed.
 #[test]
-fn a_batch_that_a_reset_is_about_to_drop_is_not_committed_any_more() {
+fn batch_behind_a_pending_reset_is_dropped() {
     for gives_up in [false, true] {
         let machine = Machine::new();
         let mut harness = machine.start();
@@ -299,9 +304,10 @@ fn a_batch_that_a_reset_is_about_to_drop_is_not_committed_any_more() {
     }
 }
 
-/// An applier whose lease is over puts an old value again. What hid it may not have been cleaned away by then.
+/// An applier with an expired lease may rewrite an old value. The newer version that hides it must not be cleaned up
+/// yet.
 #[test]
-fn stores_keep_what_hides_a_batch_while_a_late_applier_may_write() {
+fn bounds_wait_for_late_appliers() {
     let mut harness = Machine::new().start();
     let client = harness.connect(7);
     let tx = record(&mut harness, client, &["a"]);
@@ -325,7 +331,7 @@ fn stores_keep_what_hides_a_batch_while_a_late_applier_may_write() {
 }
 
 #[test]
-fn a_store_that_is_down_keeps_its_batches_and_no_others() {
+fn failing_store_quarantines_only_its_own_batches() {
     let mut harness = Machine::new().start();
     let client = harness.connect(7);
     let (tx, _) = harness.begin(client);
@@ -336,7 +342,7 @@ fn a_store_that_is_down_keeps_its_batches_and_no_others() {
     for _ in 0..6_000 {
         for tx in leased(&mut harness, client, &["bern"]) {
             if tx == other {
-                // Its part for the other store is for whoever reaches that.
+                // The other part is left to an applier of the other store.
                 assert_eq!(applied(&mut harness, client, tx, 0b01), Status::Recorded);
                 assert_eq!(leased(&mut harness, client, &["rome"]), [other]);
                 assert!(matches!(applied(&mut harness, client, tx, 0b10), Status::Committed(_)));
@@ -350,14 +356,14 @@ fn a_store_that_is_down_keeps_its_batches_and_no_others() {
     assert_eq!(attempts, 20, "with longer and longer pauses");
     let lines = list(&mut harness, client);
     assert!(lines.len() == 1 && lines[0].is_aside && lines[0].tx == tx, "{lines:?}");
-    // It is still there, and what stands above it is not cleaned.
+    // The quarantined batch still holds back the clean bound.
     assert!(harness.clean_bound(client).clean < tx);
     assert_eq!(manage(&mut harness, client, tx, BatchAction::Retry), Status::Recorded);
     assert_eq!(leased(&mut harness, client, &["bern"]), [tx]);
 }
 
 #[test]
-fn writes_that_do_not_read_wait_for_an_operator_at_once_and_over_a_restart() {
+fn unreadable_batch_stays_quarantined_after_restart() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -383,14 +389,14 @@ fn a_batch_is_given_to_one_applier_at_a_time() {
     harness.pass(9 * SECOND);
     assert!(leased(&mut harness, client, &BOTH).is_empty());
     harness.pass(2 * SECOND);
-    assert!(leased(&mut harness, client, &BOTH).is_empty(), "who says nothing has failed, and the pause begins");
+    assert!(leased(&mut harness, client, &BOTH).is_empty(), "an expired lease is a failure and starts the backoff");
     harness.pass(2 * SECOND);
     assert_eq!(leased(&mut harness, client, &BOTH), [tx]);
 }
 
-/// The one thread that serves everybody looks at some, and at the others when it is asked again.
+/// One lease request scans a bounded number of batches, and the next request continues from there.
 #[test]
-fn what_waits_for_one_store_keeps_nobody_and_hides_nothing_from_another() {
+fn backlog_of_one_store_does_not_starve_another() {
     let mut harness = Machine::new().start();
     let client = harness.connect(7);
     for number in 0..(1_u32 << 14) + 10 {
@@ -404,14 +410,14 @@ fn what_waits_for_one_store_keeps_nobody_and_hides_nothing_from_another() {
     let tx = record(&mut harness, client, &["a"]);
     harness.pass(4 * SECOND);
     assert!(leased(&mut harness, client, &["rome"]).is_empty(), "not in one go");
-    assert!(leased(&mut harness, client, &["paris"]).is_empty(), "who has a walk of his own");
+    assert!(leased(&mut harness, client, &["paris"]).is_empty(), "another store has its own scan position");
     assert_eq!(leased(&mut harness, client, &["rome"]), [tx]);
 }
 
-/// How old a batch is, the wall clock says. Where it steps, an applier may come early, which does no harm, or a few seconds late:
-/// pointers wait for a clock that went back, or go at half its speed.
+/// A batch's age comes from the wall clock. After a step an applier may get it early, which is harmless, or a few
+/// seconds late, because pointers pause or run at half speed after a step back.
 #[test]
-fn a_clock_that_steps_keeps_no_batch_from_being_applied() {
+fn batch_is_applied_despite_a_clock_step() {
     for step_ms in [-3_600_000, -1_000, 1_000, 3_600_000] {
         let machine = Machine::new();
         let mut harness = machine.start();
@@ -424,9 +430,9 @@ fn a_clock_that_steps_keeps_no_batch_from_being_applied() {
     }
 }
 
-/// What has piled up is handed out no faster than agreed, however large single batches are, and however low the rate.
+/// A backlog is leased no faster than the configured rate, whatever the batch size and however low the rate.
 #[test]
-fn stale_batches_are_handed_out_at_the_rate_of_the_budget() {
+fn stale_batches_are_leased_at_the_configured_rate() {
     for (bytes_s, seconds) in [(10 << 10, 9..=14), (0, 60..=60)] {
         let mut machine = Machine::new();
         machine.options = Options { replay_bytes_s: bytes_s, ..machine.options.clone() };
@@ -454,7 +460,7 @@ fn stale_batches_are_handed_out_at_the_rate_of_the_budget() {
 }
 
 #[test]
-fn a_batch_over_the_limits_is_refused_before_anything_is_written() {
+fn batch_over_the_limits_is_refused_and_not_recorded() {
     let mut harness = Machine::new().start();
     let client = harness.connect(7);
     let (tx, _) = harness.begin(client);

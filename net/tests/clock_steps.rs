@@ -1,4 +1,4 @@
-//! Steps of the clocks, while a server serves, when it stops and when it starts: pointers never go back, and nobody waits.
+//! Clock steps while a server runs, stops and starts: pointers never go back, and no request is delayed.
 
 use std::time::Duration;
 
@@ -10,10 +10,10 @@ use seriatim_wire::{Reply, request};
 const MS: Duration = Duration::from_millis(1);
 const HOUR_MS: i64 = 3_600_000;
 const YEARS_10_MS: i64 = 3_652 * 24 * HOUR_MS;
-/// Nobody waits longer for anything.
+/// Maximum latency of any request.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
-/// What the wall clock does.
+/// A fault of the wall clock.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Wall {
     Steps(i64),
@@ -48,13 +48,13 @@ fn serve(harness: &mut Harness, greatest: &mut WritePointer) {
         let (tx, _) = harness.begin(client);
         assert!(tx > *greatest, "{tx} after {greatest}");
         *greatest = tx;
-        harness.commit(client, tx, &["k"]).expect("nobody else writes");
+        harness.commit(client, tx, &["k"]).expect("there is no other writer");
         assert!(harness.now() - asked < WAIT_MAX);
         harness.pass(90 * MS);
     }
 }
 
-/// A clock that is years ahead is refused at the start. Then somebody sets it right.
+/// Starts the server. If it refuses a clock that is years ahead, corrects the clock and starts it again.
 fn start(machine: &Machine, wall: Wall) -> Harness {
     match (machine.try_start(), wall) {
         (Ok(harness), _) => harness,
@@ -67,7 +67,7 @@ fn start(machine: &Machine, wall: Wall) -> Harness {
 }
 
 #[test]
-fn a_server_that_serves_follows_no_step_back_and_no_large_step_forward() {
+fn pointers_follow_no_backward_or_large_forward_step() {
     for wall in WALLS {
         let machine = Machine::new();
         let (mut harness, mut greatest) = (machine.start(), WritePointer(0));
@@ -86,7 +86,7 @@ fn a_server_that_serves_follows_no_step_back_and_no_large_step_forward() {
 }
 
 #[test]
-fn a_clock_that_steps_at_a_stop_brings_no_old_pointer() {
+fn clock_step_at_stop_reuses_no_pointer() {
     for wall in WALLS {
         let machine = Machine::new();
         let (mut harness, mut greatest) = (machine.start(), WritePointer(0));
@@ -101,7 +101,7 @@ fn a_clock_that_steps_at_a_stop_brings_no_old_pointer() {
 }
 
 #[test]
-fn a_clock_that_stepped_before_a_start_brings_no_old_pointer() {
+fn clock_step_before_start_reuses_no_pointer() {
     for wall in WALLS {
         for is_clean in [true, false] {
             let machine = Machine::new();
@@ -118,7 +118,7 @@ fn a_clock_that_stepped_before_a_start_brings_no_old_pointer() {
 }
 
 #[test]
-fn a_clock_far_ahead_at_the_start_is_refused_unless_it_is_accepted() {
+fn start_with_clock_far_ahead_needs_accept_clock() {
     let mut machine = Machine::new();
     let mut harness = machine.start();
     harness.pipeline.stop().unwrap();
@@ -145,9 +145,9 @@ fn corrected_clock_is_accepted_after_a_run_8_days_behind() {
     }
 }
 
-/// Some virtual machines are moved so, and a difference of two times must not be the end of a server.
+/// This happens when some virtual machines migrate. A negative time difference must not crash the server.
 #[test]
-fn a_monotonic_clock_that_steps_back_ends_no_server_and_keeps_nobody_waiting() {
+fn monotonic_step_back_causes_no_crash_or_delay() {
     let machine = Machine::new();
     let (mut harness, mut greatest) = (machine.start(), WritePointer(0));
     for back_ns in [1, 1_000, 1_000_000, 1_000_000_000, 5_000_000_000] {
@@ -159,9 +159,9 @@ fn a_monotonic_clock_that_steps_back_ends_no_server_and_keeps_nobody_waiting() {
     serve(&mut machine.start(), &mut greatest);
 }
 
-/// More than a millisecond has numbers for: they run ahead of the clock, and none comes twice.
+/// When a millisecond's pointers are used up, pointers run ahead of the clock.
 #[test]
-fn a_million_pointers_and_more_in_one_millisecond_are_all_different() {
+fn two_million_pointers_in_one_millisecond_are_unique() {
     const BLOCK_MAX: u64 = 1 << 20;
     let machine = Machine::new();
     let mut harness = machine.start();

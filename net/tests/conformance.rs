@@ -1,4 +1,4 @@
-//! What a transaction manager promises, case by case, in process and over TCP.
+//! Conformance tests of the transaction lifecycle, in process and over TCP.
 //!
 //! The cases follow the behaviour of Apache Tephra's TransactionManager where that is sound; where this sequencer differs
 //! on purpose the case says how and why.
@@ -13,22 +13,22 @@ cases! {
     a_change_set_within_the_limit_commits
     the_second_of_two_overlapping_commits_conflicts
     commits_without_a_begin_in_between_do_not_hide_each_other
-    a_second_commit_is_told_how_the_first_ended
-    a_second_abort_is_silent
+    repeated_commit_reports_the_first_outcome
+    repeated_abort_succeeds
     an_ended_transaction_cannot_be_used_again
     a_pointer_that_was_never_handed_out_is_not_in_progress
     an_abort_after_the_commit_changes_nothing
-    an_open_transaction_is_invalidated_and_a_committed_one_is_not
+    invalidate_affects_only_open_transactions
     invalid_transactions_are_counted
     a_write_pointer_is_greater_than_its_read_pointer
     timestamps_leave_nothing_in_progress
     a_refused_commit_stays_excluded_until_it_is_aborted
     an_invalid_short_is_cleaned_by_its_clients_abort
-    a_long_brings_no_change_set_and_its_abort_leaves_it_invalid
+    long_has_no_change_set_and_abort_invalidates_it
     an_expired_transaction_is_invalid_and_its_commit_refused
     a_settled_transaction_stays_settled
     a_conflict_names_the_winner
-    a_commit_without_changes_conflicts_with_nobody
+    empty_commit_never_conflicts
     a_snapshot_shows_what_was_acknowledged_before_it
     a_retry_after_a_conflict_sees_the_winner
 }
@@ -70,9 +70,8 @@ fn commits_without_a_begin_in_between_do_not_hide_each_other(system: &impl Syste
     system.commit(t[4], &["c3"]).unwrap();
 }
 
-/// Tephra answers "not in progress" alone; here the error also says how the transaction ended, so that whoever lost the
-/// first reply has it now.
-fn a_second_commit_is_told_how_the_first_ended(system: &impl System) {
+/// Tephra only answers "not in progress". Here the error includes the outcome, for a client that lost the first reply.
+fn repeated_commit_reports_the_first_outcome(system: &impl System) {
     let tx = system.begin().tx;
     let csn = system.commit(tx, &["a"]).unwrap();
     let ended = Status::Committed(csn);
@@ -80,7 +79,7 @@ fn a_second_commit_is_told_how_the_first_ended(system: &impl System) {
     assert_eq!(system.status(tx), ended);
 }
 
-fn a_second_abort_is_silent(system: &impl System) {
+fn repeated_abort_succeeds(system: &impl System) {
     let tx = system.begin().tx;
     assert_eq!(system.abort(tx), Status::Aborted);
     assert_eq!(system.abort(tx), Status::Aborted);
@@ -92,7 +91,7 @@ fn an_ended_transaction_cannot_be_used_again(system: &impl System) {
     let ended = Status::Committed(csn);
     assert_eq!(system.commit(tx, &["c3", "c4"]), Err(CommitError::NotInProgress { tx, ended }));
     assert_eq!(system.abort(tx), ended);
-    // What the refused call named was not stored.
+    // The refused call's change IDs were not stored.
     let other = system.begin().tx;
     system.commit(other, &["c3"]).unwrap();
 }
@@ -119,7 +118,7 @@ fn an_abort_after_the_commit_changes_nothing(system: &impl System) {
     assert!(system.snapshot().is_visible(tx));
 }
 
-fn an_open_transaction_is_invalidated_and_a_committed_one_is_not(system: &impl System) {
+fn invalidate_affects_only_open_transactions(system: &impl System) {
     let (t1, t2) = (system.begin().tx, system.begin().tx);
     assert!(system.invalidate(t1));
     system.commit(t2, &[]).unwrap();
@@ -191,7 +190,7 @@ fn an_invalid_short_is_cleaned_by_its_clients_abort(system: &impl System) {
     assert_eq!(system.status(tx), Status::Aborted);
 }
 
-fn a_long_brings_no_change_set_and_its_abort_leaves_it_invalid(system: &impl System) {
+fn long_has_no_change_set_and_abort_invalidates_it(system: &impl System) {
     let long = system.begin_long().tx;
     assert_eq!(system.commit(long, &["k"]), Err(CommitError::LongWithChanges { tx: long }));
     assert_eq!(system.status(long), Status::Open);
@@ -234,7 +233,7 @@ fn a_conflict_names_the_winner(system: &impl System) {
     }
 }
 
-fn a_commit_without_changes_conflicts_with_nobody(system: &impl System) {
+fn empty_commit_never_conflicts(system: &impl System) {
     let (t1, t2) = (system.begin().tx, system.begin().tx);
     system.commit(t1, &["k"]).unwrap();
     system.commit(t2, &[]).unwrap();

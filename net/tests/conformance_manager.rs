@@ -1,5 +1,4 @@
-//! What a transaction manager promises beyond the plain life of a transaction: commits in two steps, checkpoints, labels,
-//! fences, restarts. Each case runs in process and over TCP.
+//! Conformance tests of two-step commits, checkpoints, labels, fences and restarts, in process and over TCP.
 //!
 //! As in `conformance.rs` the cases follow Apache Tephra's TransactionManager where that is sound; a case that differs on
 //! purpose says how and why.
@@ -19,28 +18,28 @@ cases_that_start! {
     the_second_of_two_checked_commits_conflicts
     a_check_sees_commits_without_a_begin_in_between
     a_checked_commit_happens_once
-    what_has_ended_or_never_began_cannot_be_checked
-    an_end_takes_the_checked_set_along
+    check_of_ended_or_unknown_transaction_is_refused
+    ended_transaction_drops_its_checked_set
     a_second_check_replaces_the_first
-    a_failed_check_keeps_the_set_before
+    failed_check_keeps_the_previous_set
     a_check_reserves_nothing_and_its_conflict_is_advice
     a_refused_commit_in_two_steps_is_refused_for_good
-    a_set_that_was_never_checked_is_asked_for
+    commit_of_unchecked_set_needs_changes
     repeated_keys_count_against_the_limit
-    checkpoints_of_open_transactions_are_seen_by_nobody
+    checkpoints_of_open_transactions_are_invisible
     a_checkpoint_pointer_is_no_transaction
-    the_number_of_a_checkpoint_makes_it_happen_once
-    a_commit_names_as_many_checkpoints_as_there_are
+    numbered_checkpoint_is_idempotent
+    commit_with_wrong_checkpoint_count_is_refused
     the_newest_checkpoint_of_a_committed_transaction_is_visible
     a_long_with_a_checkpoint_pins_nothing
-    an_abort_ends_checkpoints_that_its_client_never_heard_of
-    a_conflict_names_a_label_as_retention_says
+    abort_ends_checkpoints_unknown_to_the_client
+    conflict_label_follows_the_retention_setting
     winners_at_the_same_time_are_not_mixed_up
-    a_fence_waits_for_those_who_were_open
+    fence_waits_for_open_transactions
     a_fence_passes_when_the_readers_have_ended
     a_clean_stop_changes_nothing
     a_crash_changes_nothing_that_was_durable
-    a_long_and_its_checkpoint_go_on_after_a_restart
+    long_and_its_checkpoint_survive_a_restart
     a_short_with_a_huge_timeout_stays_short
 }
 
@@ -52,8 +51,7 @@ fn on_disk<S: System>(directory: &Path) -> S {
     S::start(StorageKind::Disk(directory.to_owned()), &small())
 }
 
-/// What would be on disk if the machine lost its power now, after everything acknowledged. A segment that is only being
-/// made may get its name meanwhile.
+/// Copies a live data directory, as a power loss would leave it. A segment under preparation may be renamed meanwhile.
 fn copy_of(directory: &Path) -> tempfile::TempDir {
     let copy = tempfile::tempdir().unwrap();
     for file in std::fs::read_dir(directory).unwrap() {
@@ -66,7 +64,7 @@ fn copy_of(directory: &Path) -> tempfile::TempDir {
     copy
 }
 
-/// Conflicts, whatever they name.
+/// Whether the result is a conflict. Panics on any other error.
 fn conflicts<T: std::fmt::Debug>(said: Result<T, CommitError>) -> bool {
     match said {
         Ok(_) => false,
@@ -114,7 +112,7 @@ fn a_checked_commit_happens_once<S: System>() {
     assert_eq!(system.commit_checked(tx, &["a"]), Err(CommitError::NotInProgress { tx, ended }));
 }
 
-fn what_has_ended_or_never_began_cannot_be_checked<S: System>() {
+fn check_of_ended_or_unknown_transaction_is_refused<S: System>() {
     let system: S = in_memory();
     let t1 = system.begin().tx;
     let csn = system.commit(t1, &[]).unwrap();
@@ -134,7 +132,7 @@ fn what_has_ended_or_never_began_cannot_be_checked<S: System>() {
     assert_eq!(system.can_commit(invalid, &["a"]), Err(CommitError::NotInProgress { tx: invalid, ended }));
 }
 
-fn an_end_takes_the_checked_set_along<S: System>() {
+fn ended_transaction_drops_its_checked_set<S: System>() {
     let system: S = in_memory();
     let (t1, t2) = (system.begin().tx, system.begin().tx);
     system.can_commit(t1, &["k"]).unwrap();
@@ -156,7 +154,7 @@ fn a_second_check_replaces_the_first<S: System>() {
     assert!(conflicts(system.commit(third, &["k2"])));
 }
 
-fn a_failed_check_keeps_the_set_before<S: System>() {
+fn failed_check_keeps_the_previous_set<S: System>() {
     let system: S = in_memory();
     let (winner, tx) = (system.begin().tx, system.begin().tx);
     system.can_commit(tx, &["a"]).unwrap();
@@ -172,7 +170,7 @@ fn a_check_reserves_nothing_and_its_conflict_is_advice<S: System>() {
     system.commit(winner, &["k"]).unwrap();
     assert!(conflicts(system.can_commit(tx, &["k"])));
     assert_eq!(system.status(tx), Status::Open);
-    // Whoever has heard of a conflict begins again on a snapshot that has the winner.
+    // After a conflict, a retry gets a snapshot that includes the winner.
     assert!(system.snapshot().is_visible(winner));
     system.commit(tx, &["other"]).unwrap();
 }
@@ -194,7 +192,7 @@ fn a_refused_commit_in_two_steps_is_refused_for_good<S: System>() {
 }
 
 /// Tephra commits without any check.
-fn a_set_that_was_never_checked_is_asked_for<S: System>() {
+fn commit_of_unchecked_set_needs_changes<S: System>() {
     let system: S = in_memory();
     let tx = system.begin().tx;
     assert_eq!(system.commit_checked(tx, &["k"]), need_changes(tx));
@@ -214,7 +212,7 @@ fn repeated_keys_count_against_the_limit<S: System>() {
     assert_eq!(system.abort(tx), Status::Aborted, "still open");
 }
 
-/// Everything that is excluded, and that each part is in ascending order.
+/// The in-progress and invalid pointers. Asserts that both are ascending.
 fn excluded(snapshot: &Snapshot) -> [Vec<WritePointer>; 2] {
     let ascending = |set: &PointerSet| {
         let all: Vec<WritePointer> = set.iter().collect();
@@ -232,7 +230,7 @@ fn five_commits(system: &impl System) {
     }
 }
 
-fn checkpoints_of_open_transactions_are_seen_by_nobody<S: System>() {
+fn checkpoints_of_open_transactions_are_invisible<S: System>() {
     let system: S = in_memory();
     let t: Vec<WritePointer> = (0..3).map(|_| system.begin().tx).collect();
     five_commits(&system);
@@ -283,7 +281,7 @@ fn a_checkpoint_pointer_is_no_transaction<S: System>() {
 }
 
 /// Tephra's client repeats a checkpoint whose answer was lost, and each repetition adds a pointer.
-fn the_number_of_a_checkpoint_makes_it_happen_once<S: System>() {
+fn numbered_checkpoint_is_idempotent<S: System>() {
     let system: S = in_memory();
     let tx = system.begin().tx;
     let first = system.checkpoint(tx, 1).unwrap();
@@ -291,7 +289,7 @@ fn the_number_of_a_checkpoint_makes_it_happen_once<S: System>() {
     let second = system.checkpoint(tx, 2).unwrap();
     assert!(tx < first && first < second);
     assert_eq!((system.checkpoint(tx, 1), system.checkpoint(tx, 2)), (Ok(first), Ok(second)));
-    // The number names those that the client has already.
+    // The number implies how many checkpoints the client already has.
     for number in [0, 4, u32::MAX] {
         let named = number.saturating_sub(1);
         assert_eq!(system.checkpoint(tx, number), Err(CommitError::CheckpointMismatch { tx, known: 2, named }));
@@ -301,7 +299,7 @@ fn the_number_of_a_checkpoint_makes_it_happen_once<S: System>() {
     assert_eq!(system.checkpoint(tx, 3), Err(CommitError::NotInProgress { tx, ended }));
 }
 
-fn a_commit_names_as_many_checkpoints_as_there_are<S: System>() {
+fn commit_with_wrong_checkpoint_count_is_refused<S: System>() {
     let system: S = in_memory();
     let tx = system.begin().tx;
     system.checkpoint(tx, 1).unwrap();
@@ -312,7 +310,7 @@ fn a_commit_names_as_many_checkpoints_as_there_are<S: System>() {
     }
 }
 
-/// A read pointer that stays below the last pointer of what has committed hides the end of it.
+/// A read pointer below the last checkpoint of a committed transaction would hide its last writes.
 fn the_newest_checkpoint_of_a_committed_transaction_is_visible<S: System>() {
     let system: S = in_memory();
     let tx = system.begin().tx;
@@ -336,8 +334,8 @@ fn a_long_with_a_checkpoint_pins_nothing<S: System>() {
     system.commit_after(long, &[], 1).unwrap();
 }
 
-/// Tephra takes the pointers from the caller's object, and what that does not know of stays in progress.
-fn an_abort_ends_checkpoints_that_its_client_never_heard_of<S: System>() {
+/// Tephra takes the pointers from the caller's object, so pointers unknown to the caller stay in progress.
+fn abort_ends_checkpoints_unknown_to_the_client<S: System>() {
     let system: S = in_memory();
     let (short, invalid) = (system.begin().tx, system.begin().tx);
     for tx in [short, invalid] {
@@ -352,7 +350,7 @@ fn an_abort_ends_checkpoints_that_its_client_never_heard_of<S: System>() {
     assert_eq!(invalid, []);
 }
 
-fn a_conflict_names_a_label_as_retention_says<S: System>() {
+fn conflict_label_follows_the_retention_setting<S: System>() {
     let told = [(LabelRetention::Off, None), (LabelRetention::Active, None), (LabelRetention::Committed, Some("A"))];
     for (retention, expected) in told {
         let mut options = small();
@@ -396,10 +394,10 @@ fn winners_at_the_same_time_are_not_mixed_up<S: System>() {
 const NOT_AT_ALL: Duration = Duration::ZERO;
 const A_MINUTE: Duration = Duration::from_secs(60);
 
-fn a_fence_waits_for_those_who_were_open<S: System>() {
+fn fence_waits_for_open_transactions<S: System>() {
     let system: S = in_memory();
     let (r1, r2) = (system.begin().tx, system.begin_long().tx);
-    // Open, and above the read pointer of everybody: such a one counts as well.
+    // An open transaction above every read pointer counts too.
     assert!(system.snapshot().read_pointer < r1);
     assert_eq!(system.fence(NOT_AT_ALL), Fenced::TimedOut(2));
     system.commit(r1, &["k"]).unwrap();
@@ -417,14 +415,14 @@ fn a_fence_passes_when_the_readers_have_ended<S: System>() {
     for reader in [readers[0], readers[2]] {
         assert!(matches!(system.status(reader), Status::Invalid(_)));
     }
-    assert_eq!(system.fence(NOT_AT_ALL), Fenced::Passed, "a second one has nobody to wait for");
+    assert_eq!(system.fence(NOT_AT_ALL), Fenced::Passed, "no transaction is left to wait for");
 }
 
 fn timeout(timeout_ms: u64) -> BeginOptions {
     BeginOptions { timeout_ms: Some(timeout_ms), ..BeginOptions::default() }
 }
 
-/// Commits in two steps as a client does that kept its changes: where the set is not kept any more, in one.
+/// Commits the checked set, and like a client resends the changes if the server no longer has them.
 fn commit_in_two(system: &impl System, tx: WritePointer, keys: &[&str]) -> Result<CommitNumber, CommitError> {
     match system.commit_checked(tx, keys) {
         Err(CommitError::NeedChanges { .. }) => system.commit(tx, keys),
@@ -432,7 +430,7 @@ fn commit_in_two(system: &impl System, tx: WritePointer, keys: &[&str]) -> Resul
     }
 }
 
-/// One that was invalidated, one that committed `a`, one that was checked for `b`, one that is open.
+/// Four transactions: invalidated, committed with `a`, checked for `b`, and open.
 fn four_kinds(system: &impl System) -> [WritePointer; 4] {
     let invalid = system.begin().tx;
     assert!(system.invalidate(invalid));
@@ -442,7 +440,7 @@ fn four_kinds(system: &impl System) -> [WritePointer; 4] {
     [invalid, t1, t2, t3]
 }
 
-/// And what is asked of them later.
+/// Continues the transactions of [`four_kinds`] after a restart, and checks their behaviour.
 fn go_on_with(system: &impl System, [invalid, t1, t2, t3]: [WritePointer; 4]) {
     let check = system.begin();
     assert_eq!(excluded(&check.snapshot)[1][0], invalid);
@@ -479,7 +477,7 @@ fn a_crash_changes_nothing_that_was_durable<S: System>() {
     let system: S = on_disk(directory.path());
     let four = four_kinds(&system);
     let open: Vec<WritePointer> = (0..50).map(|_| system.begin().tx).collect();
-    // Begins are answered before they are durable; whoever waits for a later decision has them durable.
+    // Begins are answered before they are durable. A later commit makes them durable.
     let flush = system.begin().tx;
     system.commit(flush, &[]).unwrap();
     let before = system.snapshot();
@@ -494,7 +492,7 @@ fn a_crash_changes_nothing_that_was_durable<S: System>() {
     go_on_with(&system, four);
 }
 
-fn a_long_and_its_checkpoint_go_on_after_a_restart<S: System>() {
+fn long_and_its_checkpoint_survive_a_restart<S: System>() {
     let directory = tempfile::tempdir().unwrap();
     let system: S = on_disk(directory.path());
     let long = system.begin_long().tx;

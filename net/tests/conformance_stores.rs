@@ -1,8 +1,7 @@
-//! What registered stores, and operators who forget by hand, are promised. Each case runs in process and over TCP.
+//! Conformance tests of store registration, pruning and manual truncation, in process and over TCP.
 //!
-//! Apache Tephra prunes from inside the manager: a service there asks plug-ins for bounds every few hours and takes the
-//! least. Here stores come by themselves, and the least of what they have cleaned is what is forgotten; the cases about
-//! bounds follow Tephra's in everything else.
+//! In Apache Tephra, a service in the manager polls plug-ins for bounds every few hours and takes the minimum. Here the
+//! stores report their bounds, and the invalid set is pruned up to the minimum. Otherwise the cases follow Tephra's.
 
 use crate::common::{OverTcp, System, cases_that_start, small};
 use seriatim_core::{BeginOptions, InvalidCause, Kind, RegisteredStore, STORES_MAX, Status, StoreName, WritePointer};
@@ -12,23 +11,23 @@ use seriatim_wire::{
 };
 
 cases_that_start! {
-    a_store_registers_once_and_is_taken_out_once
-    no_more_stores_register_than_may
-    the_clean_bound_stops_before_who_is_open_and_the_report_names_it
-    the_clean_bound_stops_before_an_invalid_one_whose_client_may_still_write
-    an_acknowledgement_of_what_nobody_was_told_is_refused
+    store_registration_and_removal_are_idempotent
+    store_over_the_limit_is_refused
+    open_transaction_holds_the_clean_bound
+    possible_late_writer_holds_the_clean_bound
+    acknowledging_an_unissued_bound_is_refused
     an_acknowledged_bound_does_not_go_back
-    what_every_store_has_cleaned_is_forgotten
-    a_transaction_is_forgotten_with_all_of_its_pointers_or_not_at_all
+    invalid_set_is_pruned_to_the_lowest_store_bound
+    transaction_is_pruned_only_with_all_its_pointers
     without_a_store_nothing_is_forgotten
-    a_new_store_holds_everything_back_and_lets_go_when_it_is_taken_out
-    the_invalid_are_counted_when_they_are_and_not_before
-    truncation_by_name_forgets_those_and_no_others
-    truncation_before_a_time_waits_for_who_is_open
+    new_store_blocks_pruning_until_removed
+    prune_report_counts_only_invalid_transactions
+    truncation_by_id_removes_only_those_listed
+    truncation_by_time_is_blocked_by_open_transactions
 }
 
-/// What a store and an operator ask.
-trait Upkeep: System {
+/// The operations of stores and operators.
+trait AdminOperations: System {
     fn register(&self, name: &str) -> Result<bool, StoreRefusal>;
     fn remove(&self, name: &str) -> bool;
     fn clean_bound(&self) -> CleanBound;
@@ -42,7 +41,7 @@ trait Upkeep: System {
         self.pruning().stores.into_iter().find(|(there, _)| there.as_str() == name).map(|(_, store)| store)
     }
 
-    /// One that is invalid, and whose client no longer writes.
+    /// Creates an expired transaction, whose client can no longer write.
     fn one_invalid(&self) -> WritePointer {
         let tx = self.begin_with(&BeginOptions { timeout_ms: Some(1), ..BeginOptions::default() }).unwrap().tx;
         while self.status(tx) != Status::Invalid(InvalidCause::Expired) {
@@ -51,7 +50,8 @@ trait Upkeep: System {
         tx
     }
 
-    /// Waits until stores may clean up to a transaction. Somebody ends above it, so that it can be below what is finished.
+    /// Waits until the clean bound reaches `tx`. Ends a newer transaction first, since the bound never exceeds the
+    /// newest ended one.
     fn may_clean(&self, tx: WritePointer) -> CleanBound {
         let newer = self.begin().tx;
         self.abort(newer);
@@ -80,7 +80,7 @@ fn or_refusal<T>(said: Result<T, EmbeddedError<StoreReportError>>) -> Result<T, 
     })
 }
 
-impl Upkeep for Embedded {
+impl AdminOperations for Embedded {
     fn register(&self, store: &str) -> Result<bool, StoreRefusal> {
         or_refusal(self.register_store(&name(store)))
     }
@@ -123,7 +123,7 @@ impl OverTcp {
     }
 }
 
-impl Upkeep for OverTcp {
+impl AdminOperations for OverTcp {
     fn register(&self, name: &str) -> Result<bool, StoreRefusal> {
         let StoreReply::Registered(said) = self.ask_store(StoreRequest::Register { name }) else { panic!() };
         said
@@ -172,12 +172,12 @@ impl Upkeep for OverTcp {
     }
 }
 
-/// A system in which no write is on its way any more when its transaction's deadline has passed.
+/// A system that allows no time for late writes after a transaction's deadline.
 fn start<S: System>() -> S {
     S::start(StorageKind::Memory, &Options { write_delay_ms: 0, ..small() })
 }
 
-fn a_store_registers_once_and_is_taken_out_once<S: Upkeep>() {
+fn store_registration_and_removal_are_idempotent<S: AdminOperations>() {
     let system: S = start();
     assert_eq!([system.register("a"), system.register("a"), system.register("b")], [Ok(true), Ok(false), Ok(true)]);
     let report = system.pruning();
@@ -189,7 +189,7 @@ fn a_store_registers_once_and_is_taken_out_once<S: Upkeep>() {
     assert_eq!(system.pruning().stores.len(), 1);
 }
 
-fn no_more_stores_register_than_may<S: Upkeep>() {
+fn store_over_the_limit_is_refused<S: AdminOperations>() {
     let system: S = start();
     for store in 0..STORES_MAX {
         assert_eq!(system.register(&format!("store {store}")), Ok(true));
@@ -200,7 +200,7 @@ fn no_more_stores_register_than_may<S: Upkeep>() {
     assert_eq!(system.register("one more"), Ok(true));
 }
 
-fn the_clean_bound_stops_before_who_is_open_and_the_report_names_it<S: Upkeep>() {
+fn open_transaction_holds_the_clean_bound<S: AdminOperations>() {
     let system: S = start();
     let open = system.begin_labelled("nightly").tx;
     let newer = system.begin().tx;
@@ -215,7 +215,7 @@ fn the_clean_bound_stops_before_who_is_open_and_the_report_names_it<S: Upkeep>()
     assert_eq!(system.pruning().holder, CleanHolder::Nothing);
 }
 
-fn the_clean_bound_stops_before_an_invalid_one_whose_client_may_still_write<S: Upkeep>() {
+fn possible_late_writer_holds_the_clean_bound<S: AdminOperations>() {
     let system: S = start();
     let zombie =
         system.begin_with(&BeginOptions { timeout_ms: Some(3_600_000), ..BeginOptions::default() }).unwrap().tx;
@@ -229,30 +229,30 @@ fn the_clean_bound_stops_before_an_invalid_one_whose_client_may_still_write<S: U
         }
         other => panic!("{other:?}"),
     }
-    // Its client's word that it was rolled back, and writes no more, ends that.
+    // An abort confirms that the client has rolled back and stopped writing.
     assert_eq!(system.abort(zombie), Status::Aborted);
     assert_eq!(system.clean_bound().clean, newer);
 }
 
-fn an_acknowledgement_of_what_nobody_was_told_is_refused<S: Upkeep>() {
+fn acknowledging_an_unissued_bound_is_refused<S: AdminOperations>() {
     let system: S = start();
     let tx = system.begin().tx;
     system.commit(tx, &[]).unwrap();
     assert_eq!(system.cleaned("a", WritePointer(0)), Err(StoreRefusal::Unknown));
     system.register("a").unwrap();
     let refusal = StoreRefusal::NotHandedOut { bound: tx, greatest: WritePointer(0) };
-    assert_eq!(system.cleaned("a", tx), Err(refusal), "nobody has asked");
+    assert_eq!(system.cleaned("a", tx), Err(refusal), "no bound was issued yet");
     assert_eq!(system.clean_bound().clean, tx);
     let bound = WritePointer(tx.0 + 1);
     assert_eq!(system.cleaned("a", bound), Err(StoreRefusal::NotHandedOut { bound, greatest: tx }));
     assert_eq!(system.cleaned("a", tx), Ok(()));
     assert!(system.remove("a"));
-    assert_eq!(system.cleaned("a", tx), Err(StoreRefusal::Unknown), "taken out while it cleaned");
+    assert_eq!(system.cleaned("a", tx), Err(StoreRefusal::Unknown), "removed while it cleaned");
     system.register("a").unwrap();
-    assert_eq!(system.registered("a").unwrap().bound, WritePointer(0), "its data may be another now");
+    assert_eq!(system.registered("a").unwrap().bound, WritePointer(0), "it may have different data now");
 }
 
-fn an_acknowledged_bound_does_not_go_back<S: Upkeep>() {
+fn an_acknowledged_bound_does_not_go_back<S: AdminOperations>() {
     let system: S = start();
     system.register("a").unwrap();
     let tx = system.begin().tx;
@@ -266,9 +266,8 @@ fn an_acknowledged_bound_does_not_go_back<S: Upkeep>() {
     }
 }
 
-/// Two stores, three runs: the least bound decides, what lies above stays, and a store that has not cleaned as far as the
-/// first invalid transaction keeps all of them.
-fn what_every_store_has_cleaned_is_forgotten<S: Upkeep>() {
+/// Two stores, three rounds: the lowest bound decides, and invalid transactions above it remain.
+fn invalid_set_is_pruned_to_the_lowest_store_bound<S: AdminOperations>() {
     let system: S = start();
     for store in ["a", "b"] {
         system.register(store).unwrap();
@@ -287,7 +286,7 @@ fn what_every_store_has_cleaned_is_forgotten<S: Upkeep>() {
     // A bound need not be a transaction's pointer.
     system.cleaned("b", WritePointer(second[1].0 - 1)).unwrap();
     assert_eq!(system.invalid(), second[1..]);
-    // One that is behind everything invalid changes nothing, however far the others are.
+    // A store whose bound is below all invalid transactions blocks pruning.
     system.cleaned("a", bounds.clean).unwrap();
     assert_eq!(system.invalid(), second[1..]);
     assert_eq!(system.pruning().slowest().unwrap().0.as_str(), "b");
@@ -296,7 +295,7 @@ fn what_every_store_has_cleaned_is_forgotten<S: Upkeep>() {
     assert_eq!(system.pruning().invalid, 0);
 }
 
-fn a_transaction_is_forgotten_with_all_of_its_pointers_or_not_at_all<S: Upkeep>() {
+fn transaction_is_pruned_only_with_all_its_pointers<S: AdminOperations>() {
     let system: S = start();
     system.register("a").unwrap();
     let tx = system.begin_with(&BeginOptions { timeout_ms: Some(300), ..BeginOptions::default() }).unwrap().tx;
@@ -308,21 +307,21 @@ fn a_transaction_is_forgotten_with_all_of_its_pointers_or_not_at_all<S: Upkeep>(
     }
     system.may_clean(further);
     system.cleaned("a", between).unwrap();
-    assert_eq!(system.invalid(), [tx, further], "a version under its further pointer may still stand");
+    assert_eq!(system.invalid(), [tx, further], "a version under its checkpoint may remain");
     system.cleaned("a", further).unwrap();
     assert_eq!(system.invalid(), []);
 }
 
-fn without_a_store_nothing_is_forgotten<S: Upkeep>() {
+fn without_a_store_nothing_is_forgotten<S: AdminOperations>() {
     let system: S = start();
     let tx = system.one_invalid();
     let bounds = system.may_clean(tx);
     assert_eq!(system.cleaned("a", bounds.clean), Err(StoreRefusal::Unknown));
     assert!(system.register("a").unwrap() && system.remove("a"));
-    assert_eq!(system.invalid(), [tx], "nobody has said that it is clean");
+    assert_eq!(system.invalid(), [tx], "no store has reported a clean bound");
 }
 
-fn a_new_store_holds_everything_back_and_lets_go_when_it_is_taken_out<S: Upkeep>() {
+fn new_store_blocks_pruning_until_removed<S: AdminOperations>() {
     let system: S = start();
     system.register("old").unwrap();
     let tx = system.one_invalid();
@@ -335,7 +334,7 @@ fn a_new_store_holds_everything_back_and_lets_go_when_it_is_taken_out<S: Upkeep>
     assert_eq!(system.invalid(), []);
 }
 
-fn the_invalid_are_counted_when_they_are_and_not_before<S: Upkeep>() {
+fn prune_report_counts_only_invalid_transactions<S: AdminOperations>() {
     let system: S = start();
     let open = [system.begin_long().tx, system.begin().tx, system.begin_long().tx];
     assert_eq!(system.pruning().invalid, 0);
@@ -345,7 +344,7 @@ fn the_invalid_are_counted_when_they_are_and_not_before<S: Upkeep>() {
     assert_eq!(system.pruning().invalid, 3);
 }
 
-fn truncation_by_name_forgets_those_and_no_others<S: Upkeep>() {
+fn truncation_by_id_removes_only_those_listed<S: AdminOperations>() {
     let system: S = start();
     let [l1, s2, l3] = [system.begin_long().tx, system.begin().tx, system.begin_long().tx];
     assert!(!system.truncate(s2), "it is open");
@@ -359,7 +358,7 @@ fn truncation_by_name_forgets_those_and_no_others<S: Upkeep>() {
     assert_eq!(system.status(s2), Status::Forgotten);
 }
 
-fn truncation_before_a_time_waits_for_who_is_open<S: Upkeep>() {
+fn truncation_by_time_is_blocked_by_open_transactions<S: AdminOperations>() {
     let system: S = start();
     let [l1, s2] = [system.begin_long().tx, system.begin().tx];
     let l3 = system.begin_long().tx;

@@ -1,4 +1,4 @@
-//! The embedded sequencer: what differs from the server is how it waits, and who carries the log.
+//! The embedded sequencer. Unlike in a server, its callers block and take turns as log writer.
 
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -10,7 +10,7 @@ use seriatim_net::{Embedded, EmbeddedError, SavedState, StoreReportError};
 use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage};
 
 #[test]
-fn a_full_disk_refuses_what_is_new_keeps_what_was_decided_and_passes() {
+fn full_disk_refuses_new_work_and_recovers() {
     let disk = MemoryStorage::new();
     let (embedded, _) = Embedded::over(Box::new(disk.clone()), &small()).unwrap();
     disk.set_capacity_bytes(disk.used_bytes());
@@ -29,12 +29,12 @@ fn a_full_disk_refuses_what_is_new_keeps_what_was_decided_and_passes() {
         assert!(committed.len() < 10_000, "the disk never filled up");
     };
     assert!(refused);
-    // So are stores and forgetting, while a fence asks nothing of the disk.
+    // Store operations and truncation are refused too. A fence needs no disk.
     let name = StoreName::new("orders").unwrap();
-    let no_room = EmbeddedError::Refused(StoreReportError::Overloaded(Full::Disk)).to_string();
-    assert_eq!(embedded.register_store(&name).unwrap_err().to_string(), no_room);
-    assert_eq!(embedded.remove_store(&name).unwrap_err().to_string(), no_room);
-    assert_eq!(embedded.store_cleaned(&name, WritePointer(0)).unwrap_err().to_string(), no_room);
+    let disk_full = EmbeddedError::Refused(StoreReportError::Overloaded(Full::Disk)).to_string();
+    assert_eq!(embedded.register_store(&name).unwrap_err().to_string(), disk_full);
+    assert_eq!(embedded.remove_store(&name).unwrap_err().to_string(), disk_full);
+    assert_eq!(embedded.store_cleaned(&name, WritePointer(0)).unwrap_err().to_string(), disk_full);
     assert!(matches!(embedded.truncate(WritePointer(1)), Err(EmbeddedError::Refused(Full::Disk))));
     assert!(matches!(embedded.truncate_before(WritePointer(1)), Err(EmbeddedError::Refused(Full::Disk))));
     assert!(embedded.fence(Duration::ZERO).is_ok());
@@ -46,16 +46,16 @@ fn a_full_disk_refuses_what_is_new_keeps_what_was_decided_and_passes() {
             Err(_) => std::thread::yield_now(),
         }
     };
-    embedded.commit(tx, &change_set(&["k"])).expect("there is room again");
+    embedded.commit(tx, &change_set(&["k"])).expect("disk space is available again");
     drop(embedded);
     let (embedded, report) = Embedded::over(Box::new(disk), &small()).unwrap();
     assert!(report.clean);
     assert!(committed.iter().all(|(tx, csn)| embedded.status(*tx) == Status::Committed(*csn)));
 }
 
-/// What an idle one writes, it writes for ever.
+/// Any periodic write of an idle sequencer would go on for ever.
 #[test]
-fn an_idle_one_takes_its_pointers_from_the_clock_and_writes_next_to_nothing() {
+fn idle_sequencer_tracks_the_clock_and_rarely_writes() {
     let embedded = Embedded::in_memory(&small()).unwrap();
     let first = embedded.begin(&BeginOptions::default()).unwrap().first;
     embedded.commit(first, &change_set(&["k"])).unwrap();
@@ -64,20 +64,20 @@ fn an_idle_one_takes_its_pointers_from_the_clock_and_writes_next_to_nothing() {
         embedded.dump_image(&mut image).unwrap();
         SavedState::read(&image).unwrap().lsn
     };
-    // The keeper looks ten times a tenth of a second. What is tested is that time passes and nothing happens: there is no
-    // condition to wait for, and a longer wait changes nothing that is asserted.
+    // The maintenance thread runs every 10 ms. The test is that nothing happens while time passes, so there is no
+    // condition to wait for, and a longer sleep does not affect the assertions.
     let wait = |ms| std::thread::sleep(Duration::from_millis(ms));
     wait(100);
     let before = records(&embedded);
     wait(300);
     let after = records(&embedded);
-    assert!(after - before <= 3, "{} records for nobody", after - before);
+    assert!(after - before <= 3, "{} records while idle", after - before);
     let begun = embedded.begin(&BeginOptions::default()).unwrap().first;
     assert!(begun.ms_since_epoch() >= first.ms_since_epoch() + 400, "a pointer says when it was taken");
 }
 
 #[test]
-fn threads_share_groups_and_every_commit_is_there_after_reopening() {
+fn concurrent_commits_survive_reopening() {
     const THREADS: u64 = 4;
     const EACH: u64 = 50;
     let directory = tempfile::tempdir().unwrap();
@@ -93,7 +93,7 @@ fn threads_share_groups_and_every_commit_is_there_after_reopening() {
                     let mut committed = Vec::new();
                     for n in 0..EACH {
                         let tx = embedded.begin(&BeginOptions::default()).unwrap().first;
-                        // Every tenth key is everybody's.
+                        // Every tenth key is shared by all threads.
                         let key = if n % 10 == 0 { "shared".to_owned() } else { format!("{thread} {n}") };
                         match embedded.commit(tx, &change_set(&[&key])) {
                             Ok(csn) => {
@@ -121,7 +121,7 @@ fn threads_share_groups_and_every_commit_is_there_after_reopening() {
 }
 
 #[test]
-fn dropping_it_with_transactions_open_leaves_them_open() {
+fn open_transactions_survive_reopening() {
     let disk = MemoryStorage::new();
     let (embedded, _) = Embedded::over(Box::new(disk.clone()), &small()).unwrap();
     let open = embedded.begin(&BeginOptions::default()).unwrap().first;
@@ -132,7 +132,7 @@ fn dropping_it_with_transactions_open_leaves_them_open() {
 }
 
 #[test]
-fn it_tells_how_it_is_and_which_ids_conflict() {
+fn statistics_and_hot_ids_reflect_the_workload() {
     let directory = tempfile::tempdir().unwrap();
     let (embedded, _) =
         Embedded::over(Box::new(DiskStorage::new(directory.path(), DiskOptions::default())), &small()).unwrap();
@@ -145,18 +145,18 @@ fn it_tells_how_it_is_and_which_ids_conflict() {
     embedded.commit(loser, &changes).unwrap_err();
     embedded.abort(aborted).unwrap();
     assert!(embedded.invalidate(invalid).unwrap());
-    let told = embedded.statistics().unwrap();
-    assert_eq!((told.begun, told.commits, told.refused, told.aborted), (5, 1, 1, 1), "{told:?}");
-    // Who was refused is open until it has rolled back.
-    assert_eq!((told.invalidated, told.expired, told.open, told.invalid), (1, 0, 2, 1), "{told:?}");
-    // Each of the four ends was waited for alone; begins that were neighbours may share a record.
-    let syncs: u64 = told.sync_time.buckets().map(|(_, count)| count).sum();
-    assert!(told.groups >= 4 && told.group_records >= 5 && syncs >= 4, "{told:?}");
-    assert!(told.group_bytes >= told.group_records && told.log_written_bytes >= 4 * 4096, "{told:?}");
+    let stats = embedded.statistics().unwrap();
+    assert_eq!((stats.begun, stats.commits, stats.refused, stats.aborted), (5, 1, 1, 1), "{stats:?}");
+    // A refused transaction stays open until it is aborted.
+    assert_eq!((stats.invalidated, stats.expired, stats.open, stats.invalid), (1, 0, 2, 1), "{stats:?}");
+    // Each of the four endings had its own sync. Adjacent begins may share a record.
+    let syncs: u64 = stats.sync_time.buckets().map(|(_, count)| count).sum();
+    assert!(stats.groups >= 4 && stats.group_records >= 5 && syncs >= 4, "{stats:?}");
+    assert!(stats.group_bytes >= stats.group_records && stats.log_written_bytes >= 4 * 4096, "{stats:?}");
 
     let hot = HotId { id: changes.writes[0], conflicts: 1, overestimate: 0, label: Some("nightly".into()) };
     assert_eq!(embedded.hot_ids(), [hot]);
     embedded.abort(open).unwrap();
-    let told = embedded.statistics().unwrap();
-    assert_eq!((told.aborted, told.open), (2, 1), "{told:?}");
+    let stats = embedded.statistics().unwrap();
+    assert_eq!((stats.aborted, stats.open), (2, 1), "{stats:?}");
 }

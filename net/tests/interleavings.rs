@@ -1,7 +1,7 @@
-//! Orders of events that break the naive form of a promise, each with the rule that prevents it.
+//! Event orders that would break a guarantee in a naive implementation, each with the rule that prevents it.
 //!
-//! A pipeline runs turn by turn over a network, a clock and a disk that do what the test says. Orders that concern the
-//! decided state alone are tested, and modelled, in `core/tests`; damaged logs in `wal/tests`.
+//! The test drives a pipeline turn by turn, and controls its network, clock and disk. `core/tests` tests and models
+//! orders within the decided state; `wal/tests` covers damaged logs.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -22,21 +22,21 @@ fn refused_begin(harness: &mut Harness, connection: ConnectionId, id: u64) -> Be
         .expect("a begin waits for nothing")
 }
 
-/// A client writes into the store and dies. Were its transaction counted as rolled back, everybody would read the write.
+/// A client writes to the store and crashes. If its transaction counted as rolled back, the write would become visible.
 #[test]
-fn a_disconnect_invalidates_after_the_grace_and_aborts_only_what_was_deferred() {
+fn disconnect_invalidates_after_grace_and_aborts_deferred() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let (client, other) = (harness.connect(7), harness.connect(8));
     let (dirty, _) = harness.begin(client);
     let deferred = harness.begin_as(client, BeginOptions { deferred: true, ..BeginOptions::default() }).0;
     let detached = harness.begin_as(client, BeginOptions { detached: true, ..BeginOptions::default() }).0;
-    // What was sent whole before the end is executed first.
+    // Complete requests sent before the disconnect are still executed.
     let (committed, _) = harness.begin(client);
     let late = harness.send_commit(client, committed, &["k"]);
     harness.disconnect(client);
     harness.settle_down();
-    assert!(!harness.has_reply(client, late), "nobody is there to hear it");
+    assert!(!harness.has_reply(client, late), "the client is gone");
     assert!(matches!(harness.status_by(other, Op::Status, committed), Status::Committed(_)));
     harness.pass(Duration::from_millis(4_800));
     assert_eq!(harness.status_by(other, Op::Status, dirty), Status::Open, "the grace is not over");
@@ -48,7 +48,7 @@ fn a_disconnect_invalidates_after_the_grace_and_aborts_only_what_was_deferred() 
 }
 
 #[test]
-fn a_session_that_comes_back_within_the_grace_keeps_its_transactions() {
+fn reconnect_within_grace_keeps_transactions() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -67,9 +67,9 @@ impl BugHooks for AbortOnDisconnect {
     }
 }
 
-/// The planted bug shows that the test above could fail.
+/// The injected bug shows that the disconnect test can fail.
 #[test]
-fn the_plant_that_aborts_on_disconnect_shows_half_written_transactions() {
+fn injected_abort_on_disconnect_exposes_dirty_writes() {
     let machine = Machine::new();
     let mut harness = machine.try_start::<AbortOnDisconnect>().expect("starts");
     let (client, other) = (harness.connect(7), harness.connect(8));
@@ -82,7 +82,7 @@ fn the_plant_that_aborts_on_disconnect_shows_half_written_transactions() {
 /// Pointers kept for later begins would lie below the read pointer of their snapshots, and a store that orders versions
 /// by pointer would lose the update.
 #[test]
-fn pointers_of_one_turn_are_greater_than_the_snapshot_they_share() {
+fn pointers_exceed_the_read_pointer_of_their_snapshot() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -136,10 +136,10 @@ fn a_million_refused_begins_leave_nothing_in_progress() {
     assert_eq!(harness.snapshot(client).excluded_len(), 0);
 }
 
-/// A begin never waits for the disk, and never takes a pointer beyond what is durable: when a stalled disk has used up
-/// the window, it is told so at once.
+/// A begin never waits for the disk, and never takes a pointer beyond the durable window. If a stalled disk exhausts
+/// the window, the begin is refused at once.
 #[test]
-fn a_begin_is_refused_and_not_delayed_when_the_window_is_used_up() {
+fn exhausted_window_refuses_begins_at_once() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -159,8 +159,8 @@ fn a_begin_is_refused_and_not_delayed_when_the_window_is_used_up() {
     assert!(harness.snapshot(client).excluded_len() <= 2, "the two that were begun");
 }
 
-/// The window of a run is made durable before anybody is served. A disk that takes longer over that than the window lasts
-/// makes the start slower, and nobody is refused for it.
+/// The pointer window is made durable before serving starts. A write that outlasts the window delays the start, but
+/// causes no refusals.
 #[test]
 fn a_slow_start_uses_up_no_window() {
     let machine = Machine::new();
@@ -171,9 +171,9 @@ fn a_slow_start_uses_up_no_window() {
     harness.begin(client);
 }
 
-/// A begin that is refused late has taken a place in the order of events and leaves it empty. Nobody may wait for it.
+/// A begin that is refused late leaves an empty slot in the event order. Later requests must not wait for that slot.
 #[test]
-fn nobody_waits_for_a_refused_begin() {
+fn refused_begin_blocks_no_later_request() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -199,9 +199,9 @@ fn nobody_waits_for_a_refused_begin() {
     harness.pipeline.stop().expect("stops at once");
 }
 
-/// What a crash may have lost track of is excluded as one interval, and pointers go on above everything handed out.
+/// Pointers that a crash left unaccounted for are excluded as one interval, and new pointers start above it.
 #[test]
-fn after_a_crash_pointers_start_above_the_window_and_the_rest_is_one_interval() {
+fn crash_excludes_the_unaccounted_window_as_one_interval() {
     let machine = Machine::new();
     let mut greatest = WritePointer(0);
     for crashes in 1..=5 {
@@ -228,8 +228,7 @@ fn after_a_crash_pointers_start_above_the_window_and_the_rest_is_one_interval() 
     }
 }
 
-/// A commit waits for one write: its begin was not written for itself. And a begin that nobody waits for is written
-/// after a moment all the same.
+/// A begin causes no write of its own, so a commit waits for one write only. A lone begin is still written after 10 ms.
 #[test]
 fn a_begin_is_written_with_its_commit_or_after_ten_milliseconds() {
     let machine = Machine::new();
@@ -239,7 +238,7 @@ fn a_begin_is_written_with_its_commit_or_after_ten_milliseconds() {
     let before = harness.lsn(client);
     let (tx, _) = harness.begin(client);
     (0..5).for_each(|_| harness.turn());
-    assert_eq!(harness.lsn(client), before, "nobody waits for it");
+    assert_eq!(harness.lsn(client), before, "a begin causes no write");
     harness.commit(client, tx, &["k"]).unwrap();
     let after = harness.lsn(client);
     assert!(after >= before + 2, "the begin went with the commit");
@@ -252,7 +251,7 @@ fn a_begin_is_written_with_its_commit_or_after_ten_milliseconds() {
     assert_eq!(harness.status_by(client, Op::Status, alone), Status::Open, "it survives a crash from then on");
 }
 
-/// An idle sequencer does not write for ever because time passes.
+/// The passing of time alone must cause few writes.
 #[test]
 fn an_idle_sequencer_writes_a_few_groups_a_minute() {
     let machine = Machine::new();
@@ -266,9 +265,9 @@ fn an_idle_sequencer_writes_a_few_groups_a_minute() {
     assert!((1..=6).contains(&records), "{records} records in an idle minute");
 }
 
-/// A refusal that a crash takes back is no refusal: the client has rolled back, and a delayed duplicate would commit.
+/// If a crash undid a refusal after the client had rolled back, a delayed duplicate would commit.
 #[test]
-fn a_refusal_is_answered_when_it_is_durable_and_stands_after_a_crash() {
+fn refusal_is_durable_before_its_reply() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -295,9 +294,9 @@ fn a_refusal_is_answered_when_it_is_durable_and_stands_after_a_crash() {
     assert_eq!(harness.status_by(client, Op::Status, loser), Status::Aborted);
 }
 
-/// A loser that heard of its conflict before the winner is visible would begin again on the same snapshot and lose again.
+/// A loser that got its conflict before the winner is visible would retry on the same snapshot and lose again.
 #[test]
-fn the_loser_of_a_conflict_retries_on_a_snapshot_that_holds_the_winner() {
+fn conflict_retry_sees_the_winner() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -312,12 +311,12 @@ fn the_loser_of_a_conflict_retries_on_a_snapshot_that_holds_the_winner() {
         let csn = harness.outcome(client, won).expect("the winner is answered no later").unwrap();
         let (retry, snapshot) = harness.begin(client);
         assert!(snapshot.csn >= csn);
-        harness.commit(client, retry, &["k"]).expect("nobody else wrote");
+        harness.commit(client, retry, &["k"]).expect("there is no other writer");
         harness.status_by(client, Op::Abort, loser);
     }
 }
 
-/// Commit, abort and expiry of one transaction at one moment have one outcome, and everybody hears the same.
+/// Concurrent commit, abort and expiry of a transaction have one outcome, which all clients receive.
 #[test]
 fn a_commit_under_way_wins_over_abort_and_expiry() {
     let machine = Machine::new();
@@ -344,7 +343,7 @@ fn a_commit_under_way_wins_over_abort_and_expiry() {
 
 /// A recovered state is a prefix of what was decided: never a commit without the one before it, nor one without its begin.
 #[test]
-fn what_survives_a_crash_is_a_prefix_of_the_decisions() {
+fn recovery_yields_a_prefix_of_the_decisions() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let (a, b) = (harness.connect(7), harness.connect(8));
@@ -374,7 +373,7 @@ fn what_survives_a_crash_is_a_prefix_of_the_decisions() {
     for tx in &sent[numbers.len()..] {
         assert!(
             !matches!(harness.status_by(client, Op::Status, *tx), Status::Committed(_)),
-            "{tx} without its forerunners"
+            "{tx} without its predecessors"
         );
     }
 }
@@ -399,9 +398,9 @@ fn a_begin_sent_after_an_acknowledgement_sees_the_commit() {
     }
 }
 
-/// Deadlines are measured on a clock that only runs while somebody serves.
+/// Deadlines use sequencer time, which advances only while a server runs.
 #[test]
-fn downtime_and_clock_steps_end_no_transaction_and_survivors_have_five_seconds() {
+fn deadlines_ignore_downtime_and_clock_steps() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -425,10 +424,10 @@ fn downtime_and_clock_steps_end_no_transaction_and_survivors_have_five_seconds()
     assert_eq!(harness.status_by(client, Op::Status, thirty), Status::Invalid(InvalidCause::Expired));
 }
 
-/// A server that idled before it was stopped has a window that reaches beyond the first one of the next run. That one must
-/// go on renewing its own all the same.
+/// An idle server leaves a pointer window that extends beyond the next run's first window. The next run must still
+/// renew its own.
 #[test]
-fn a_window_that_was_left_over_keeps_no_begin_of_the_next_run_waiting() {
+fn leftover_window_does_not_block_the_next_run() {
     for back_ms in [0, 40_000, 12 * 3_600_000] {
         let machine = Machine::new();
         let mut harness = machine.start();
@@ -448,9 +447,9 @@ fn a_window_that_was_left_over_keeps_no_begin_of_the_next_run_waiting() {
     }
 }
 
-/// The conflict index is no part of an image: recovery refuses what it cannot check, and loses no update.
+/// An image does not contain the conflict index. Commits that cannot be checked are refused, so no update is lost.
 #[test]
-fn an_older_transaction_is_too_old_after_recovery_from_an_image_and_never_loses_an_update() {
+fn transaction_older_than_the_image_is_too_old() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -472,18 +471,18 @@ fn an_older_transaction_is_too_old_after_recovery_from_an_image_and_never_loses_
         matches!(harness.commit(client, old, &["k"]), Err(CommitError::TooOld { .. })),
         "the update of k is not lost"
     );
-    // Whoever began after the image's last commit is checked against what was replayed.
-    harness.commit(client, young, &["k"]).expect("nobody wrote k since");
+    // A transaction that began after the image's last commit is checked against the replayed commits.
+    harness.commit(client, young, &["k"]).expect("k is unchanged since its begin");
 }
 
-/// To look does not settle: the delayed commit of a client that gave up must be refused, durably.
+/// A status query settles nothing. After a settle, the client's delayed commit must be refused, also after a crash.
 #[test]
-fn a_settled_doubt_stays_settled_even_after_a_crash() {
+fn settled_transaction_stays_settled_after_a_crash() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let (client, other) = (harness.connect(7), harness.connect(8));
     let (tx, _) = harness.begin(client);
-    assert_eq!(harness.status_by(other, Op::Status, tx), Status::Open, "looking changes nothing");
+    assert_eq!(harness.status_by(other, Op::Status, tx), Status::Open, "a status query changes nothing");
     let settled = harness.send_pointers(other, Op::Settle, tx);
     harness.stall_disk(true);
     harness.settle_down();
@@ -500,7 +499,7 @@ fn a_settled_doubt_stays_settled_even_after_a_crash() {
 
 /// The decided state has forgotten the transaction already, the published state still holds it.
 #[test]
-fn a_doubt_settled_behind_a_reset_is_answered_when_the_reset_is_durable() {
+fn settle_behind_a_reset_waits_for_its_sync() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -523,19 +522,19 @@ fn a_doubt_settled_behind_a_reset_is_answered_when_the_reset_is_durable() {
 
 /// Not even its begin is durable, so the published state has never seen it; after a crash it might be open all the same.
 #[test]
-fn what_a_reset_drops_is_not_said_to_be_forgotten_before_the_reset_is_durable() {
+fn reset_is_durable_before_status_says_forgotten() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
     let store = harness.state(client).store;
     harness.stall_disk(true);
-    // Something is under way to the disk, so that what follows is in the ring.
+    // With a write in flight, the following events stay in the ring.
     harness.begin(client);
     harness.settle_down();
     let (tx, _) = harness.begin(client);
     harness.send(client, |out, id| request::reset(out, id, store));
     let waiting = [Op::Settle, Op::Abort].map(|op| harness.send_pointers(client, op, tx));
-    assert_eq!(harness.status_by(client, Op::Status, tx), Status::Deciding, "a look waits for nothing");
+    assert_eq!(harness.status_by(client, Op::Status, tx), Status::Deciding, "a status query waits for nothing");
     for id in waiting {
         assert!(!harness.has_reply(client, id), "whether it is forgotten is not durable");
     }
@@ -551,7 +550,7 @@ fn what_a_reset_drops_is_not_said_to_be_forgotten_before_the_reset_is_durable() 
     assert_eq!(harness.status_by(client, Op::Status, tx), Status::Forgotten);
 }
 
-/// The reply to a commit is lost with the server; the same commit again, and a settle, say what became of it.
+/// A commit's reply is lost in a crash. Repeating the commit, or settling it, returns the outcome.
 #[test]
 fn a_commit_repeated_after_a_crash_answers_how_the_first_ended() {
     let machine = Machine::new();
@@ -569,7 +568,7 @@ fn a_commit_repeated_after_a_crash_answers_how_the_first_ended() {
 }
 
 #[test]
-fn a_full_disk_is_answered_and_passes_when_there_is_room_again() {
+fn full_disk_is_reported_and_clears_when_space_returns() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -591,7 +590,7 @@ fn a_full_disk_is_answered_and_passes_when_there_is_room_again() {
         let keys: Vec<&str> = keys.iter().map(String::as_str).collect();
         let commit = harness.send_commit(client, tx, &keys);
         harness.settle_down();
-        // What was begun before the disk was full is decided and answered: room is kept for it.
+        // A transaction begun before the disk filled up is still answered, from reserved space.
         match harness.reply(client, commit, |reply| matches!(reply, Reply::Error(_))).expect("answered") {
             true => break ErrorCode::DiskFull,
             false => committed.push(tx),
@@ -603,11 +602,14 @@ fn a_full_disk_is_answered_and_passes_when_there_is_room_again() {
     let mut harness = machine.start();
     let client = harness.connect(7);
     let snapshot = harness.snapshot(client);
-    assert!(committed.iter().all(|tx| snapshot.is_visible(*tx)), "a store on a full disk starts, and has lost nothing");
+    assert!(
+        committed.iter().all(|tx| snapshot.is_visible(*tx)),
+        "a server on a full disk starts, and has lost nothing"
+    );
     machine.disk.set_capacity_bytes(u64::MAX);
     harness.pass(Duration::from_secs(2));
     let (tx, snapshot) = harness.begin(client);
-    harness.commit(client, tx, &["k"]).expect("there is room again");
+    harness.commit(client, tx, &["k"]).expect("disk space is available again");
     assert!(committed.iter().all(|tx| snapshot.is_visible(*tx)), "nothing acknowledged was lost");
     drop(harness);
     let mut harness = machine.start();
@@ -617,7 +619,7 @@ fn a_full_disk_is_answered_and_passes_when_there_is_room_again() {
 }
 
 #[test]
-fn pointers_tell_the_time_and_many_begins_share_a_frame() {
+fn pointers_encode_the_time_and_come_in_blocks() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -636,9 +638,9 @@ fn pointers_tell_the_time_and_many_begins_share_a_frame() {
     assert_eq!(count, Some(64));
 }
 
-/// A list walks over everything that is open. Many of them, sent at once, must not make the others wait for all.
+/// A list request scans all open transactions. A burst of them must not delay other clients by more than one scan.
 #[test]
-fn many_lists_delay_the_others_by_one_walk_and_lose_nothing() {
+fn list_burst_delays_other_clients_by_one_scan() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let (curious, other) = (harness.connect(7), harness.connect(8));
@@ -665,9 +667,9 @@ fn many_lists_delay_the_others_by_one_walk_and_lose_nothing() {
     }
 }
 
-/// One client's walks, sent without end, must not keep those of others away for ever, nor pile up in memory unread.
+/// An endless stream of list requests must neither starve other clients' lists nor pile up in memory.
 #[test]
-fn a_flood_of_lists_starves_nobody_and_is_not_read_ahead() {
+fn list_flood_starves_no_client_and_is_not_buffered() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let (flooder, other) = (harness.connect(7), harness.connect(8));
@@ -685,18 +687,18 @@ fn a_flood_of_lists_starves_nobody_and_is_not_read_ahead() {
         flood(&mut harness);
         harness.turn();
     }
-    assert!(harness.has_reply(other, list), "every second walk is its own");
+    assert!(harness.has_reply(other, list), "scans alternate between clients");
     assert!(harness.has_reply(other, begin), "and what it sent behind that");
     let unread = harness.unread(flooder);
     flood(&mut harness);
     harness.turn();
-    assert!(harness.unread(flooder) > unread, "what waits for its walk is enough to have in memory");
+    assert!(harness.unread(flooder) > unread, "input behind a queued scan is not read");
 }
 
-/// A client that asks and does not read is not read either, and costs no turns; nothing that it asked is lost, not even if
-/// it has ended its half meanwhile.
+/// The server stops reading from a client that does not read, without busy-waiting. No request is lost, even if the
+/// client has half-closed meanwhile.
 #[test]
-fn a_client_that_does_not_read_costs_nothing_and_loses_nothing() {
+fn non_reading_client_causes_no_spin_and_loses_no_reply() {
     const ASKED: usize = 100_000;
     let machine = Machine::new();
     let mut harness = machine.start();
@@ -704,13 +706,26 @@ fn a_client_that_does_not_read_costs_nothing_and_loses_nothing() {
     harness.block(client, true);
     let asked: Vec<u64> = (0..ASKED).map(|_| harness.send(client, request::state)).collect();
     (0..20).for_each(|_| harness.turn());
-    assert!(harness.unread(client) > 0, "there is no room for so many answers");
+    assert!(harness.unread(client) > 0, "the output limit stops reading");
     assert!(harness.waits() > Some(Duration::ZERO), "nothing can be done before the client reads");
     harness.shut(client);
     harness.block(client, false);
     (0..40).for_each(|_| harness.turn());
     assert_eq!(asked.iter().filter(|id| harness.has_reply(client, **id)).count(), ASKED);
     assert!(harness.is_closed(client));
+}
+
+/// Two connections, and a transaction of the first whose refusal waits for the stalled disk.
+fn with_unsynced_refusal() -> (Harness, [ConnectionId; 2], WritePointer) {
+    let machine = Machine::new();
+    let mut harness = machine.start();
+    let (client, other) = (harness.connect(7), harness.connect(8));
+    let ((winner, _), (loser, _)) = (harness.begin(client), harness.begin(client));
+    harness.commit(client, winner, &["k"]).unwrap();
+    harness.stall_disk(true);
+    harness.send_commit(client, loser, &["k"]);
+    harness.turn();
+    (harness, [client, other], loser)
 }
 
 fn status_now(harness: &mut Harness, connection: ConnectionId, id: u64) -> Option<Status> {
@@ -720,18 +735,11 @@ fn status_now(harness: &mut Harness, connection: ConnectionId, id: u64) -> Optio
     })
 }
 
-/// Whoever is told of a refusal rolls its writes back. Were it told before that is durable, a crash would open the
-/// transaction again, and a late commit of it would succeed.
+/// A client that learns of a refusal rolls back. If the refusal were not durable, a crash would reopen the transaction,
+/// and a delayed commit would succeed.
 #[test]
-fn a_look_tells_of_a_refusal_only_when_it_is_durable() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let (client, other) = (harness.connect(7), harness.connect(8));
-    let ((winner, _), (loser, _)) = (harness.begin(client), harness.begin(client));
-    harness.commit(client, winner, &["k"]).unwrap();
-    harness.stall_disk(true);
-    harness.send_commit(client, loser, &["k"]);
-    harness.turn();
+fn status_reports_a_refusal_only_once_durable() {
+    let (mut harness, [_, other], loser) = with_unsynced_refusal();
     let look = harness.send_pointers(other, Op::Status, loser);
     harness.turn();
     assert_eq!(status_now(&mut harness, other, look), Some(Status::Deciding));
@@ -739,17 +747,10 @@ fn a_look_tells_of_a_refusal_only_when_it_is_durable() {
     assert_eq!(harness.status_by(other, Op::Status, loser), Status::Refused);
 }
 
-/// A doubt about a refused transaction is settled by its refusal, though its client is just aborting it.
+/// Settling a refused transaction returns a durable status, even while its client's abort is in flight.
 #[test]
-fn a_doubt_is_never_settled_by_what_is_not_durable() {
-    let machine = Machine::new();
-    let mut harness = machine.start();
-    let (client, other) = (harness.connect(7), harness.connect(8));
-    let ((winner, _), (loser, _)) = (harness.begin(client), harness.begin(client));
-    harness.commit(client, winner, &["k"]).unwrap();
-    harness.stall_disk(true);
-    harness.send_commit(client, loser, &["k"]);
-    harness.turn();
+fn settle_returns_only_durable_outcomes() {
+    let (mut harness, [client, other], loser) = with_unsynced_refusal();
     let settle = harness.send_pointers(other, Op::Settle, loser);
     harness.turn();
     harness.send_pointers(client, Op::Abort, loser);

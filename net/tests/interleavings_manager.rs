@@ -1,5 +1,5 @@
-//! Orders of events around checkpoints, checked change sets, deadlines, truncation and fences that break the naive form of
-//! a promise, each with the rule that prevents it. As in `interleavings.rs` the test's own thread runs everything.
+//! Event orders that would break a naive implementation of checkpoints, checked change sets, deadlines, truncation and
+//! fences. As in `interleavings.rs`, everything runs on the test's thread.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -87,10 +87,10 @@ fn invalid(harness: &mut Harness, connection: ConnectionId) -> Vec<WritePointer>
     harness.snapshot(connection).invalid.pointers.iter().collect()
 }
 
-/// A checkpoint that a crash takes back would leave what was written under it excluded, with the rest of its transaction
-/// committed: so it is answered when it is durable, and a commit that counts others than the sequencer is refused.
+/// If a crash undid a checkpoint, its writes would stay excluded while the rest of the transaction commits. So the
+/// reply waits for the sync, and a commit with a different checkpoint count is refused.
 #[test]
-fn a_checkpoint_is_answered_when_it_is_durable_and_one_that_was_lost_stops_the_commit() {
+fn checkpoint_waits_for_sync_and_its_loss_stops_the_commit() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -104,7 +104,7 @@ fn a_checkpoint_is_answered_when_it_is_durable_and_one_that_was_lost_stops_the_c
     machine.stalled.store(false, Ordering::Relaxed);
     let mut harness = machine.start();
     let client = harness.connect(7);
-    // A client that was answered against the rule would name two.
+    // A client that had got an early reply would commit with two checkpoints.
     let survived = harness.state(client).open == 1;
     assert!(survived);
     let changes = change_set(&["k"]);
@@ -117,9 +117,9 @@ fn a_checkpoint_is_answered_when_it_is_durable_and_one_that_was_lost_stops_the_c
     assert!([tx, kept, again].iter().all(|pointer| snapshot.is_visible(*pointer)));
 }
 
-/// What was checked is not durable. A commit that relies on it after a crash would pass without any check.
+/// A checked set is not durable. A commit that relied on it after a crash would pass without any check.
 #[test]
-fn a_checked_set_that_a_crash_has_dropped_is_asked_for_and_checked_again() {
+fn checked_set_lost_in_a_crash_is_requested_again() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -138,9 +138,9 @@ fn a_checked_set_that_a_crash_has_dropped_is_asked_for_and_checked_again() {
     assert!(matches!(harness.commit(client, t2, &["k"]), Err(CommitError::Conflict { .. })));
 }
 
-/// A LONG that nobody remembers would hold the visibility bound for ever.
+/// An abandoned LONG would hold the visibility bound for ever.
 #[test]
-fn a_long_expires_after_its_time_and_its_abort_leaves_it_invalid() {
+fn expired_long_stays_invalid_after_abort() {
     let mut machine = Machine::new();
     machine.options.limits.long_timeout_ms = 2_000;
     let mut harness = machine.start();
@@ -157,14 +157,14 @@ fn a_long_expires_after_its_time_and_its_abort_leaves_it_invalid() {
     );
     assert_eq!(harness.status_by(client, Op::Abort, forgotten), ended);
     assert_eq!(invalid(&mut harness, client), [forgotten]);
-    // One without a deadline stays, for those who say so.
+    // A LONG that explicitly has no deadline stays open.
     harness.pass(100_000 * MS);
     assert_eq!(harness.status_by(client, Op::Status, kept), Status::Open);
 }
 
-/// The cleanup of what has timed out, checkpoints included, and how its clients clean it further.
+/// Expiry invalidates a transaction with its checkpoints. The client's abort removes them from the invalid set.
 #[test]
-fn what_has_expired_is_invalid_with_its_checkpoints_until_its_client_has_rolled_back() {
+fn expired_checkpoints_stay_invalid_until_abort() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -200,9 +200,9 @@ fn what_has_expired_is_invalid_with_its_checkpoints_until_its_client_has_rolled_
     assert_eq!(invalid(&mut harness, client), [l2]);
 }
 
-/// A checkpoint whose record follows the end of its transaction is a log that cannot be replayed.
+/// A checkpoint record after the end of its transaction could not be replayed.
 #[test]
-fn a_checkpoint_never_follows_the_end_of_its_transaction_in_the_log() {
+fn checkpoint_is_never_logged_after_the_end() {
     for end in [Op::Abort, Op::Invalidate, Op::Settle] {
         let machine = Machine::new();
         let mut harness = machine.start();
@@ -229,7 +229,7 @@ fn a_checkpoint_never_follows_the_end_of_its_transaction_in_the_log() {
     }
 }
 
-/// A truncation that is logged before the end that made it legal is a log that cannot be replayed.
+/// A truncation logged before the transaction end that permits it could not be replayed.
 #[test]
 fn a_truncation_follows_the_ends_that_it_relies_on() {
     let machine = Machine::new();
@@ -263,9 +263,9 @@ fn a_truncation_follows_the_ends_that_it_relies_on() {
     assert!(matches!(harness.status_by(client, Op::Status, open), Status::Committed(_)));
 }
 
-/// After the end of a transaction nothing of it is kept: what it had checked goes with it, whoever ended it.
+/// A transaction's checked set is dropped when the transaction ends, however it ends.
 #[test]
-fn an_expired_transaction_leaves_nothing_behind_that_would_be_replayed() {
+fn expiry_drops_the_checked_set_and_replays_equally() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -287,9 +287,9 @@ fn an_expired_transaction_leaves_nothing_behind_that_would_be_replayed() {
     assert_eq!(invalid(&mut harness, client), []);
 }
 
-/// The first decision of a log and those that others carry to the disk wait for their sync as all others do.
+/// This includes the first decision in a log, and those that join another client's group.
 #[test]
-fn nobody_is_answered_before_the_sync_whoever_was_first() {
+fn replies_wait_for_the_sync() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let clients: Vec<ConnectionId> = (1..=8).map(|session| harness.connect(session)).collect();
@@ -309,10 +309,10 @@ fn nobody_is_answered_before_the_sync_whoever_was_first() {
     }
 }
 
-/// A fence that looks at what a snapshot excludes misses who holds a pointer above everybody's read pointer, and a stale
-/// reader commits after it has passed.
+/// A fence based on a snapshot's exclusions would miss transactions above the read pointer, and a stale reader could
+/// commit after it.
 #[test]
-fn a_fence_counts_everybody_who_was_open_and_nobody_who_came_later() {
+fn fence_waits_only_for_earlier_transactions() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let (client, operator) = (harness.connect(7), harness.connect(8));
@@ -332,9 +332,9 @@ fn a_fence_counts_everybody_who_was_open_and_nobody_who_came_later() {
     }
 }
 
-/// A reader that begins while a fence waits does not hold it up, however many attempts it takes; one that was there does.
+/// A timed-out fence reports the number of open transactions, and a retry waits for them.
 #[test]
-fn a_fence_that_runs_out_says_who_is_open_and_can_be_asked_again() {
+fn timed_out_fence_reports_a_count_and_can_be_retried() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let (client, operator) = (harness.connect(7), harness.connect(8));
@@ -351,7 +351,7 @@ fn a_fence_that_runs_out_says_who_is_open_and_can_be_asked_again() {
     assert_eq!(fenced(&mut harness, operator, second), Some(Fenced::Passed));
 }
 
-/// A begin may be answered before a fence and on its way to the log while the fence is counted.
+/// A begin may be answered before a fence, and not be durable yet when the fence counts open transactions.
 #[test]
 fn a_fence_waits_for_begins_that_are_not_durable_yet() {
     let machine = Machine::new();
@@ -363,7 +363,7 @@ fn a_fence_waits_for_begins_that_are_not_durable_yet() {
     let (patient, hasty) =
         (send_fence(&mut harness, operator, 60_000 * MS), send_fence(&mut harness, operator, 100 * MS));
     harness.pass(200 * MS);
-    assert!(!harness.has_reply(operator, patient), "nobody can say that it has ended");
+    assert!(!harness.has_reply(operator, patient), "the transaction is still open");
     assert_eq!(fenced(&mut harness, operator, hasty), Some(Fenced::TimedOut(1)), "and a slow disk delays no timeout");
     harness.stall_disk(false);
     harness.settle_down();
@@ -372,10 +372,10 @@ fn a_fence_waits_for_begins_that_are_not_durable_yet() {
     assert_eq!(fenced(&mut harness, operator, patient), Some(Fenced::Passed));
 }
 
-/// With a read pointer of zero everything old would be hidden until the next commit; with one that is too low, what
-/// commits next shows writes of transactions that the reset has dropped.
+/// A read pointer of zero would hide all old data until the next commit. With one that is too low, the next commit
+/// would expose writes of transactions that the reset dropped.
 #[test]
-fn a_reset_hides_nothing_that_was_committed_and_pointers_go_on() {
+fn reset_keeps_commits_visible_and_pointers_increasing() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -410,9 +410,9 @@ fn a_reset_hides_nothing_that_was_committed_and_pointers_go_on() {
     }
 }
 
-/// Labels are not written down. After a restart a conflict still names its winner where that is known, without a label.
+/// Labels are not logged. After a restart a conflict still names its winner, if known, but without a label.
 #[test]
-fn a_winner_from_before_a_crash_is_refused_against_and_has_no_label() {
+fn winner_before_a_crash_conflicts_without_a_label() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -429,10 +429,10 @@ fn a_winner_from_before_a_crash_is_refused_against_and_has_no_label() {
     }
 }
 
-/// A write that has failed says nothing about what is on the disk. Nobody hears of a decision in it, nothing is taken on
-/// any more, and the process is to end; the next one finds what the disk has.
+/// After a failed write the disk's content is unknown. The server sends no reply for that group, accepts no more work
+/// and stops. The next start recovers whatever is on disk.
 #[test]
-fn a_failed_write_answers_nobody_and_ends_the_server() {
+fn failed_write_stops_the_server_without_a_reply() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -454,10 +454,10 @@ fn a_failed_write_answers_nobody_and_ends_the_server() {
     harness.commit(client, other, &["j"]).unwrap();
 }
 
-/// Whoever hears that it was refused, or is too late, rolls back. A crash that takes the refusal back would let a delayed
-/// commit pass: so checks and checkpoints, which end nothing themselves, say so no earlier than the refusal is durable.
+/// A client that learns of a refusal or expiry rolls back. If a crash undid that event, a delayed commit could succeed.
+/// So checks and checkpoints, which end no transaction themselves, also report it only once it is durable.
 #[test]
-fn a_check_or_checkpoint_tells_of_a_refusal_only_when_it_is_durable() {
+fn check_and_checkpoint_report_only_durable_refusals() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);

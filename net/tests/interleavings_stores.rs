@@ -1,4 +1,4 @@
-//! Orders of events around the bounds of garbage collection, pruning and restarts that break the naive form of a promise.
+//! Event orders that would break a naive implementation of garbage-collection bounds, pruning and their recovery.
 
 use std::time::Duration;
 
@@ -67,17 +67,17 @@ fn invalidate(harness: &mut Harness, client: ConnectionId, tx: WritePointer) {
     assert!(matches!(harness.status_by(client, Op::Status, tx), Status::Invalid(_)));
 }
 
-/// Somebody begins and commits: the greatest finished pointer.
+/// Begins and commits a transaction, which becomes the greatest finished pointer.
 fn finish(harness: &mut Harness, client: ConnectionId) -> WritePointer {
     let (tx, _) = harness.begin(client);
     harness.commit(client, tx, &[]).expect("commits");
     tx
 }
 
-/// A client is told too late that its transaction is invalid, and a last write of it arrives later still. Were the
-/// transaction forgotten by then, that write would be read by everybody.
+/// A client learns late that its transaction is invalid, and its last write arrives later still. If the transaction
+/// were pruned by then, that write would become visible.
 #[test]
-fn nobody_is_forgotten_while_a_late_write_of_its_client_may_arrive() {
+fn pruning_waits_for_possible_late_writes() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -102,16 +102,17 @@ fn nobody_is_forgotten_while_a_late_write_of_its_client_may_arrive() {
     assert_eq!(invalid(&mut harness, client), []);
 }
 
-/// The least of three: what is finished, who has not ended, who may still write. Tephra's bound for a compaction is one
-/// less where nobody is in progress, and asks for no deadline: a client that is told late writes below it.
+/// The clean bound is limited by the newest finished transaction, the oldest open one, and the oldest that may still
+/// write. Tephra's compaction bound is one lower when none is in progress, and ignores deadlines, so a late client can
+/// write below it.
 #[test]
-fn the_clean_bound_is_below_whoever_may_write_and_at_most_what_is_finished() {
+fn clean_bound_stays_below_every_possible_writer() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
     let below = |tx: WritePointer| WritePointer(tx.0 - 1);
     let first = finish(&mut harness, client);
-    assert_eq!(harness.clean_bound(client).clean, first, "nobody is in the way");
+    assert_eq!(harness.clean_bound(client).clean, first, "no transaction holds the bound");
     let past = begin_for(&mut harness, client, 1);
     harness.pass(302 * SECOND);
     let newest = finish(&mut harness, client);
@@ -130,10 +131,10 @@ fn the_clean_bound_is_below_whoever_may_write_and_at_most_what_is_finished() {
     assert_eq!(harness.clean_bound(client).clean, newest);
 }
 
-/// What a crash left unaccounted is nobody's known transaction: whoever holds a pointer of it may write as long as one
-/// without a deadline, and no client speaks for it.
+/// The pointers that a crash left unaccounted for belong to no known transaction. Their holders may write for as long
+/// as a transaction without a deadline, and no client's abort can clear them.
 #[test]
-fn an_interval_goes_by_the_clock_and_by_bounds_and_by_nobodys_name() {
+fn crash_interval_is_pruned_by_bounds_but_not_by_id() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -170,7 +171,7 @@ fn an_interval_goes_by_the_clock_and_by_bounds_and_by_nobodys_name() {
     assert_eq!(cleaned(&mut harness, client, "a", middle), Ok(()));
     assert_eq!(invalid(&mut harness, client), [(WritePointer(middle.0 + 1), length - length / 2 - 1)], "cut");
     let mid_ms = WritePointer(middle.0 + POINTERS_PER_MS);
-    assert_eq!(truncate_before(&mut harness, client, mid_ms), Truncated::Done(1), "an operator's word");
+    assert_eq!(truncate_before(&mut harness, client, mid_ms), Truncated::Done(1), "manual truncation");
     assert_eq!(invalid(&mut harness, client)[0].0, mid_ms);
     assert_eq!(cleaned(&mut harness, client, "a", finished), Ok(()));
     assert_eq!(invalid(&mut harness, client), []);
@@ -179,12 +180,12 @@ fn an_interval_goes_by_the_clock_and_by_bounds_and_by_nobodys_name() {
 /// T1 loads its snapshot, U commits over what T1 reads, T2 begins, and only then T1 takes its pointer: pointers are in
 /// another order than snapshots. A bound made of open pointers lets U's predecessor be collected under T1.
 #[test]
-fn the_visibility_bound_is_what_every_reader_has_settled() {
+fn visibility_bound_respects_every_open_snapshot() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
     let visible = |harness: &mut Harness| {
-        // It is found once for each moment.
+        // The bound is computed once per clock reading.
         harness.pass(Duration::from_millis(1));
         harness.clean_bound(client).visible
     };
@@ -198,19 +199,19 @@ fn the_visibility_bound_is_what_every_reader_has_settled() {
     harness.pass(62 * SECOND);
     assert!(k50 > reader && !snapshot.is_visible(k50));
     assert_eq!(visible(&mut harness), k40, "the reader needs what k50 replaced");
-    assert_eq!(harness.state(client).visibility_bound, k40, "the same for those who ask for the state");
+    assert_eq!(harness.state(client).visibility_bound, k40, "the state reports the same bound");
     harness.commit(client, reader, &[]).unwrap();
     assert_eq!(visible(&mut harness), WritePointer(reader.0 - 1), "the second reader began while the first was open");
     harness.commit(client, later, &[]).unwrap();
     let settled = WritePointer(reader.0 - 1);
-    assert_eq!(visible(&mut harness), settled, "whoever reads without a transaction may have a snapshot of before");
+    assert_eq!(visible(&mut harness), settled, "a reader without a transaction may hold an older snapshot");
     harness.pass(62 * SECOND);
     assert_eq!(visible(&mut harness), later);
 }
 
-/// Nobody knows who reads through a snapshot without a transaction, so what counts is how long that is allowed.
+/// The server does not track readers without a transaction, so the bound lags by the time they are allowed to read.
 #[test]
-fn a_reader_without_a_transaction_keeps_what_it_needs_for_as_long_as_it_may_read() {
+fn visibility_bound_protects_snapshot_only_readers() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -233,10 +234,9 @@ fn a_reader_without_a_transaction_keeps_what_it_needs_for_as_long_as_it_may_read
     assert!(harness.clean_bound(client).visible >= long_ago, "it follows");
 }
 
-/// Pruning is applied with the event that made it right, so a log that is replayed, an image, and an image with the log
-/// behind it come to the same.
+/// Pruning is part of the event that permits it, so recovery from the log, an image or both gives the same state.
 #[test]
-fn pruning_and_stores_survive_a_crash_whatever_recovery_starts_from() {
+fn pruning_and_stores_recover_from_log_or_image() {
     for image_after in [None, Some(0), Some(1), Some(2)] {
         let machine = Machine::new();
         let mut harness = machine.start();
@@ -269,14 +269,15 @@ fn pruning_and_stores_survive_a_crash_whatever_recovery_starts_from() {
         let mut harness = machine.start();
         let client = harness.connect(7);
         assert_eq!(harness.report.image.is_some(), image_after.is_some());
-        // The crash left its own.
+        // Ignore the interval left by the crash.
         let left: Vec<_> = invalid(&mut harness, client).into_iter().filter(|(_, count)| *count == 1).collect();
         assert_eq!(left, [(kept, 1)], "image {image_after:?}");
         assert_eq!(harness.status_by(client, Op::Status, kept), Status::Invalid(InvalidCause::Expired));
         assert_eq!(harness.status_by(client, Op::Status, gone), Status::Forgotten);
         let after = harness.pruning(client);
         assert_eq!(after.stores, before.stores);
-        // What was acknowledged by anybody may be acknowledged again, and by the others; what was only told may not.
+        // After a restart, any store may acknowledge a bound that one store has acknowledged, but not one that was only
+        // issued.
         let bound = WritePointer(finished.0 + 1);
         let refused = Err(StoreRefusal::NotHandedOut { bound, greatest: finished });
         assert_eq!(cleaned(&mut harness, client, "b", bound), refused);
@@ -286,10 +287,9 @@ fn pruning_and_stores_survive_a_crash_whatever_recovery_starts_from() {
     }
 }
 
-/// A store is removed, or acknowledges, while the other's word is not durable: nothing is forgotten on a word that a crash
-/// takes back.
+/// Pruning must not rely on a store's acknowledgement that a crash could undo.
 #[test]
-fn nothing_is_forgotten_on_a_word_that_is_not_durable() {
+fn pruning_waits_for_a_durable_acknowledgement() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -313,7 +313,7 @@ fn nothing_is_forgotten_on_a_word_that_is_not_durable() {
 
 /// A LONG that was aborted, one that was invalidated, one that was both: all invalid, over a restart too.
 #[test]
-fn a_long_that_ended_without_a_commit_stays_invalid_over_a_restart() {
+fn uncommitted_long_stays_invalid_after_restart() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -336,9 +336,9 @@ fn a_long_that_ended_without_a_commit_stays_invalid_over_a_restart() {
     assert_eq!(harness.state(client).open, 0);
 }
 
-/// Truncations by name and before a time are replayed as they were done.
+/// Truncations by ID and by time are both replayed.
 #[test]
-fn what_was_truncated_stays_forgotten_over_a_restart() {
+fn truncation_survives_a_restart() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);

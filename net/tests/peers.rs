@@ -1,4 +1,4 @@
-//! Members of a cluster talk over real sockets, beside strangers, wrong ones and broken lines.
+//! The peer transport over real sockets, with unauthenticated connections, wrong members and network faults.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -10,10 +10,10 @@ use mio::unix::SourceFd;
 use mio::{Events, Interest, Poll, Token};
 use seriatim_net::{MemberId, PeerFault, PeerOptions, PeerRefusal, PeerSecret, PeerSockets, Peers};
 
-const STORE: u128 = 7 << 100;
-/// Longer than anything here takes: a test that waits for ever would say nothing.
+const SEQUENCER_ID: u128 = 7 << 100;
+/// Turns a hang into a failure. No test needs this long.
 const LONG: Duration = Duration::from_secs(30);
-/// What the server's loop does at least: 50 ms.
+/// Maximum time between two turns of a server: 50 ms.
 const TURN: Duration = Duration::from_millis(50);
 /// Bytes that a caller writes before its first frame: hello and proof.
 const HELLO_BYTES: usize = 72 + 32;
@@ -26,7 +26,7 @@ struct Member {
 
 impl Member {
     fn new(id: MemberId) -> Member {
-        Member::with(id, STORE, None, 0)
+        Member::with(id, SEQUENCER_ID, None, 0)
     }
 
     fn with(id: MemberId, store: u128, secret: Option<&str>, port: u16) -> Member {
@@ -68,7 +68,7 @@ fn watch(fds: impl IntoIterator<Item = RawFd>) -> Poll {
     poll
 }
 
-/// Has these members look after their sockets until something is so.
+/// Drives the members' sockets until the condition holds.
 fn until<const COUNT: usize>(
     mut members: [&mut Member; COUNT],
     what: &str,
@@ -96,15 +96,15 @@ fn connect(one: &mut Member, two: &mut Member) {
     until([one, two], "connected", |[one, two]| one.sockets.is_connected(two.id) && two.sockets.is_connected(one.id));
 }
 
-/// Sends and has it arrive.
+/// Sends a message and waits for its arrival.
 fn exchange(from: &mut Member, to: &mut Member, message: &[u8]) {
     assert!(from.sockets.send(to.id, message.to_vec()));
     let expected = (from.id, message.to_vec());
     until([from, to], "arrived", |[_, to]| to.heard.contains(&expected));
 }
 
-/// Stands for the line to an address. The first connection over it goes as `mishap` says, a later one well.
-fn line(to: u16, mishap: impl Fn(&mut Vec<u8>, usize) -> bool + Send + 'static) -> u16 {
+/// Starts a TCP proxy to port `to`, and returns its port. `fault` affects the first connection only.
+fn proxy(to: u16, fault: impl Fn(&mut Vec<u8>, usize) -> bool + Send + 'static) -> u16 {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let port = listener.local_addr().unwrap().port();
     thread::spawn(move || {
@@ -119,7 +119,7 @@ fn line(to: u16, mishap: impl Fn(&mut Vec<u8>, usize) -> bool + Send + 'static) 
             let (mut bytes, mut total) = (vec![0; 64 << 10], 0);
             while let Ok(count @ 1..) = caller.read(&mut bytes) {
                 let mut passed = bytes[..count].to_vec();
-                let goes_on = !is_broken || mishap(&mut passed, total);
+                let goes_on = !is_broken || fault(&mut passed, total);
                 total += count;
                 if called.write_all(&passed).is_err() || !goes_on {
                     break;
@@ -135,7 +135,7 @@ fn line(to: u16, mishap: impl Fn(&mut Vec<u8>, usize) -> bool + Send + 'static) 
 #[test]
 fn messages_arrive_whole_and_in_order_both_ways() {
     let (mut one, mut two) = (Member::new(1), Member::new(2));
-    // A name is as good as an address.
+    // Host names work too.
     one.sockets.set_members(&[(2, format!("localhost:{}", two.port()))]);
     two.sockets.set_members(&[one.address()]);
     assert!(!one.sockets.send(2, b"too early".to_vec()), "there is no connection");
@@ -149,7 +149,7 @@ fn messages_arrive_whole_and_in_order_both_ways() {
     until([&mut one, &mut two], "all", |[one, two]| one.heard.len() == 2000 && two.heard.len() == 2000);
     assert!(two.heard.into_iter().eq(messages(1).into_iter().map(|message| (1, message))));
     assert!(one.heard.into_iter().eq(messages(2).into_iter().map(|message| (2, message))));
-    assert!(!one.sockets.send(3, b"who?".to_vec()), "nobody is called so");
+    assert!(!one.sockets.send(3, b"who?".to_vec()), "unknown member");
 }
 
 #[test]
@@ -165,13 +165,13 @@ fn a_heartbeat_overtakes_an_image() {
 }
 
 #[test]
-fn a_member_that_starts_again_is_found_again() {
+fn restarted_member_is_reconnected() {
     let (mut one, two) = pair();
     let port = two.port();
     drop(two);
     until([&mut one], "noticed", |[one]| one.sockets.fault(2).is_some());
     assert!(!one.sockets.send(2, b"lost".to_vec()));
-    let mut two = Member::with(2, STORE, None, port);
+    let mut two = Member::with(2, SEQUENCER_ID, None, port);
     two.sockets.set_members(&[one.address()]);
     connect(&mut one, &mut two);
     exchange(&mut one, &mut two, b"welcome back");
@@ -182,9 +182,9 @@ fn a_member_that_starts_again_is_found_again() {
 }
 
 #[test]
-fn who_does_not_belong_is_told_why_and_disturbs_nobody() {
-    let secret = Some("a secret of the house");
-    let (mut one, mut two) = (Member::with(1, STORE, secret, 0), Member::with(2, STORE, secret, 0));
+fn wrong_id_or_secret_is_refused_with_the_reason() {
+    let secret = Some("a secret of this cluster");
+    let (mut one, mut two) = (Member::with(1, SEQUENCER_ID, secret, 0), Member::with(2, SEQUENCER_ID, secret, 0));
     one.sockets.set_members(&[two.address()]);
     two.sockets.set_members(&[one.address()]);
     connect(&mut one, &mut two);
@@ -196,10 +196,10 @@ fn who_does_not_belong_is_told_why_and_disturbs_nobody() {
         caller.sockets.fault(wanted).unwrap()
     };
     let cases = [
-        (Member::with(3, STORE + 1, secret, 0), 2, PeerRefusal::Store),
-        (Member::with(3, STORE, secret, 0), 4, PeerRefusal::Member),
-        (Member::with(3, STORE, Some("a secret of another house"), 0), 2, PeerRefusal::Secret),
-        (Member::with(3, STORE, None, 0), 2, PeerRefusal::Secret),
+        (Member::with(3, SEQUENCER_ID + 1, secret, 0), 2, PeerRefusal::Store),
+        (Member::with(3, SEQUENCER_ID, secret, 0), 4, PeerRefusal::Member),
+        (Member::with(3, SEQUENCER_ID, Some("a secret of another cluster"), 0), 2, PeerRefusal::Secret),
+        (Member::with(3, SEQUENCER_ID, None, 0), 2, PeerRefusal::Secret),
     ];
     for (caller, wanted, refusal) in cases {
         assert_eq!(refusal_of(caller, wanted), PeerFault::Refused(refusal));
@@ -209,16 +209,16 @@ fn who_does_not_belong_is_told_why_and_disturbs_nobody() {
 }
 
 #[test]
-fn who_comes_back_without_its_directory_is_not_taken_for_who_was_there() {
+fn wiped_member_is_not_taken_for_its_predecessor() {
     let (mut one, two) = pair();
     let port = two.port();
     drop(two);
-    // An empty directory gives it another name, at the same address.
-    let mut three = Member::with(3, STORE, None, port);
+    // With an empty directory it has a new ID at the same address.
+    let mut three = Member::with(3, SEQUENCER_ID, None, port);
     let refused = Some(PeerFault::Refused(PeerRefusal::Member));
     until([&mut one, &mut three], "refused", |[one, _]| one.sockets.fault(2) == refused);
     assert!(!one.sockets.send(2, b"you have promised".to_vec()));
-    // It is heard when it was taken in as who it is now.
+    // It is accepted once it has been added under its new ID.
     one.sockets.set_members(&[three.address()]);
     three.sockets.set_members(&[one.address()]);
     connect(&mut one, &mut three);
@@ -227,20 +227,20 @@ fn who_comes_back_without_its_directory_is_not_taken_for_who_was_there() {
 }
 
 #[test]
-fn a_member_without_a_store_says_so() {
+fn member_without_sequencer_id_refuses_as_unready() {
     let mut one = Member::new(1);
     let sockets = PeerSockets::listen(SocketAddr::from(([127, 0, 0, 1], 0)), PeerOptions::default()).unwrap();
     let mut two = Member { id: 2, sockets, heard: Vec::new() };
     one.sockets.set_members(&[two.address()]);
     until([&mut one, &mut two], "refused", |[one, _]| one.sockets.fault(2).is_some());
     assert_eq!(one.sockets.fault(2), Some(PeerFault::Refused(PeerRefusal::Unready)));
-    two.sockets.introduce(STORE, 2);
+    two.sockets.introduce(SEQUENCER_ID, 2);
     until([&mut one, &mut two], "connected", |[one, _]| one.sockets.is_connected(2));
     assert_eq!(one.sockets.fault(2), None);
 }
 
 #[test]
-fn a_name_without_an_address_is_no_member_yet() {
+fn unresolvable_address_is_reported() {
     let mut one = Member::new(1);
     one.sockets.set_members(&[(2, "a host without a port".to_owned())]);
     until([&mut one], "looked up", |[one]| one.sockets.fault(2).is_some());
@@ -248,7 +248,7 @@ fn a_name_without_an_address_is_no_member_yet() {
 }
 
 #[test]
-fn strangers_are_sent_away_or_pushed_out() {
+fn unauthenticated_connections_are_closed_or_evicted() {
     let (mut one, mut two) = pair();
     let connect = || TcpStream::connect(("127.0.0.1", two.port())).unwrap();
     let mut loud = connect();
@@ -263,17 +263,17 @@ fn strangers_are_sent_away_or_pushed_out() {
     assert!(!is_closed(&mut silent[64]), "the last one has time left");
 }
 
-/// The third message breaks on its way: what came before stays, and the next connection is good.
-fn breaks(mishap: impl Fn(&mut Vec<u8>, usize) -> bool + Send + 'static) {
+/// Damages the third message. The first two must arrive, and the next connection must work.
+fn breaks(fault: impl Fn(&mut Vec<u8>, usize) -> bool + Send + 'static) {
     let (mut one, mut two, mut three) = (Member::new(1), Member::new(2), Member::new(3));
-    let port = line(two.port(), mishap);
+    let port = proxy(two.port(), fault);
     one.sockets.set_members(&[(2, format!("127.0.0.1:{port}"))]);
     three.sockets.set_members(&[two.address()]);
     until([&mut one, &mut two, &mut three], "connected", |[one, _, three]| {
         one.sockets.is_connected(2) && three.sockets.is_connected(2)
     });
     for n in 0..5 {
-        // What follows the third may find the connection broken already.
+        // Later messages may find the connection already broken.
         assert!(one.sockets.send(2, vec![n; 1000]) || n > 2, "message {n}");
     }
     until([&mut one, &mut two], "broken", |[one, _]| one.sockets.fault(2).is_some());
@@ -288,7 +288,7 @@ fn breaks(mishap: impl Fn(&mut Vec<u8>, usize) -> bool + Send + 'static) {
     );
 }
 
-/// A place in the third message.
+/// A stream offset within the third message.
 const THERE: usize = HELLO_BYTES + 2 * 1016 + 500;
 
 #[test]
@@ -302,7 +302,7 @@ fn a_flipped_bit_ends_the_connection() {
 }
 
 #[test]
-fn a_message_that_is_cut_off_is_not_heard() {
+fn truncated_message_is_not_delivered() {
     breaks(|bytes, before| {
         bytes.truncate(THERE.saturating_sub(before));
         before + bytes.len() < THERE
@@ -310,7 +310,7 @@ fn a_message_that_is_cut_off_is_not_heard() {
 }
 
 #[test]
-fn what_waits_for_a_member_that_does_not_read_is_bounded() {
+fn queue_for_a_non_reading_member_is_bounded() {
     let (mut one, mut two) = pair();
     let message = |n: u32| n.to_le_bytes().repeat(64 << 10);
     let sent = (0..).find(|n| !one.sockets.send(2, message(*n))).unwrap();
@@ -318,12 +318,12 @@ fn what_waits_for_a_member_that_does_not_read_is_bounded() {
     assert!((250..400).contains(&sent), "{sent} messages of 256 KiB");
     until([&mut one, &mut two], "the rest", |[_, two]| two.heard.len() == sent as usize);
     assert!((0..sent).zip(&two.heard).all(|(n, (_, heard))| *heard == message(n)));
-    exchange(&mut one, &mut two, b"there is room again");
+    exchange(&mut one, &mut two, b"the queue has drained");
 }
 
-/// Both sleep until the descriptor wakes them, and never look otherwise: one lost wake-up and they sleep for ever.
+/// Both members run only when their descriptor wakes them, so one lost wake-up would stop them for ever.
 #[test]
-fn every_message_wakes_the_one_who_watches() {
+fn every_message_wakes_an_edge_triggered_poller() {
     const ROUNDS: u32 = 2000;
     let (one, two) = pair();
     let play = |mut member: Member, other: MemberId, opens: bool| {
@@ -367,11 +367,11 @@ mod encrypted {
     fn member(id: MemberId, shown: &str, trusted: &str) -> Member {
         let identity = Identity::read(&file(shown), &file("key.pem")).unwrap();
         let tls = Some(PeerTls::new(identity, &file(trusted)).unwrap());
-        Member::by(id, STORE, PeerOptions { tls, ..PeerOptions::default() }, 0)
+        Member::by(id, SEQUENCER_ID, PeerOptions { tls, ..PeerOptions::default() }, 0)
     }
 
     #[test]
-    fn messages_pass_as_without() {
+    fn messages_arrive_over_tls() {
         let (mut one, mut two) = (member(1, "first.pem", "second.pem"), member(2, "second.pem", "first.pem"));
         one.sockets.set_members(&[two.address()]);
         two.sockets.set_members(&[one.address()]);
@@ -387,7 +387,7 @@ mod encrypted {
     }
 
     #[test]
-    fn who_cannot_prove_its_host_is_told_nothing() {
+    fn untrusted_certificate_or_plain_peer_is_refused() {
         let (mut one, mut two) = (member(1, "first.pem", "first.pem"), member(2, "second.pem", "first.pem"));
         let mut plain = Member::new(3);
         one.sockets.set_members(&[two.address(), plain.address()]);

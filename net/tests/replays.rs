@@ -1,4 +1,4 @@
-//! What comes again changes nothing: a log that is replayed over and over, and requests that arrive more than once.
+//! Idempotence of log replay and of duplicate requests.
 
 use crate::common::harness::{Harness, Machine};
 use crate::common::{change_set, small};
@@ -7,10 +7,10 @@ use seriatim_net::{ConnectionId, SavedState};
 use seriatim_wal::Log;
 use seriatim_wire::{ImageRequest, Op, Reply, StoreRequest, request};
 
-/// How often each thing comes.
+/// Numbers of repetitions.
 const TIMES: [usize; 2] = [2, 5];
 
-/// What writes a request, and its name.
+/// A request's name and encoder.
 type Named<'r> = (&'static str, &'r dyn Fn(&mut Vec<u8>));
 
 /// The published state as the server would save it: equal states have equal bytes.
@@ -24,7 +24,7 @@ fn image(harness: &mut Harness, client: ConnectionId) -> SavedState {
     SavedState::read(&file.expect("an image waits for nothing")).expect("an image")
 }
 
-/// Some transactions, each of which has come to something else.
+/// Transactions in different states.
 struct Transactions {
     committed: WritePointer,
     refused: WritePointer,
@@ -47,7 +47,7 @@ fn run_some(harness: &mut Harness, client: ConnectionId) -> Transactions {
 }
 
 #[test]
-fn a_log_that_is_replayed_again_and_again_gives_the_same_state() {
+fn repeated_replay_gives_the_same_state() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -61,9 +61,9 @@ fn a_log_that_is_replayed_again_and_again_gives_the_same_state() {
     }
 }
 
-/// Every start leaves a mark in the log, and excludes what the run before may have handed out. Nothing else comes of it.
+/// Each start logs a record and excludes the pointers that the previous run may have issued. It has no other effect.
 #[test]
-fn a_server_that_is_started_again_and_again_has_the_same_transactions() {
+fn repeated_restarts_keep_the_same_transactions() {
     let machine = Machine::new();
     let mut harness = machine.start();
     let client = harness.connect(7);
@@ -84,10 +84,10 @@ fn a_server_that_is_started_again_and_again_has_the_same_transactions() {
     starts.for_each(|again| assert_eq!(again, first));
 }
 
-/// All that name what they change. A begin does not: one that comes again begins others, of which nobody hears, and which
-/// end by their deadline. Nor does a reset, which drops whatever there is.
+/// Covers every request that names its target. A duplicate begin is not idempotent: it starts more transactions, which
+/// expire unused. Nor is a reset, which drops whatever exists.
 #[test]
-fn a_request_that_comes_again_changes_nothing() {
+fn duplicate_requests_change_nothing() {
     for times in TIMES {
         let machine = Machine::new();
         let mut harness = machine.start();

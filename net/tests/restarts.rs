@@ -1,4 +1,4 @@
-//! The log stays bounded over many short lives of a server.
+//! The log stays bounded over many short runs of a server.
 
 use seriatim_core::CommitNumber;
 use seriatim_wal::Files;

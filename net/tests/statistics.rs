@@ -1,4 +1,4 @@
-//! What a sequencer says of itself. The logger is one for the process, so the tests take turns.
+//! Statistics and warnings in a sequencer's log output. The logger is global, so the tests run one at a time.
 
 mod common;
 
@@ -13,7 +13,7 @@ use seriatim_net::Embedded;
 use seriatim_wal::{MemoryStorage, Stallable};
 use seriatim_wire::{BeginRequest, request};
 
-static SAID: Mutex<Vec<String>> = Mutex::new(Vec::new());
+static LOGGED: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 struct Listener;
 
@@ -22,13 +22,13 @@ impl log::Log for Listener {
         true
     }
     fn log(&self, record: &log::Record<'_>) {
-        SAID.lock().unwrap().push(record.args().to_string());
+        LOGGED.lock().unwrap().push(record.args().to_string());
     }
     fn flush(&self) {}
 }
 
-fn said(word: &str) -> Vec<String> {
-    SAID.lock().unwrap().extract_if(.., |line| line.contains(word)).collect()
+fn logged(word: &str) -> Vec<String> {
+    LOGGED.lock().unwrap().extract_if(.., |line| line.contains(word)).collect()
 }
 
 /// Starts to record the log. Tests run one at a time while they hold the guard.
@@ -37,7 +37,7 @@ fn listen() -> MutexGuard<'static, ()> {
     let turn = TURN.lock().unwrap_or_else(PoisonError::into_inner);
     let _ = log::set_logger(&Listener);
     log::set_max_level(log::LevelFilter::Info);
-    SAID.lock().unwrap().clear();
+    LOGGED.lock().unwrap().clear();
     turn
 }
 
@@ -46,10 +46,10 @@ fn listen() -> MutexGuard<'static, ()> {
 fn embedded_sequencer_warns_while_its_disk_hangs() {
     static HANGS: AtomicBool = AtomicBool::new(false);
     let _turn = listen();
-    let is_said = |word| {
+    let is_logged = |word| {
         (0..6_000).any(|_| {
             thread::sleep(Duration::from_millis(10));
-            !said(word).is_empty()
+            !logged(word).is_empty()
         })
     };
     let storage = Stallable::new(MemoryStorage::new(), |_, _| {
@@ -61,15 +61,15 @@ fn embedded_sequencer_warns_while_its_disk_hangs() {
     HANGS.store(true, Ordering::Relaxed);
     thread::scope(|scope| {
         scope.spawn(|| sequencer.commit(tx, &common::change_set(&["k"])).unwrap());
-        let has_warned = is_said("the disk hangs or is slow");
+        let has_warned = is_logged("the disk hangs or is slow");
         HANGS.store(false, Ordering::Relaxed);
         assert!(has_warned);
     });
-    assert!(is_said("the stall is over"));
+    assert!(is_logged("the stall is over"));
 }
 
 #[test]
-fn statistics_come_every_ten_seconds_while_anything_happens_and_large_sets_are_warned_of() {
+fn busy_server_logs_statistics_and_limited_warnings() {
     let _turn = listen();
     let mut machine = Machine::new();
     (machine.options.limits.change_ids_warn, machine.options.limits.change_ids_max) = (3, 5);
@@ -80,17 +80,17 @@ fn statistics_come_every_ten_seconds_while_anything_happens_and_large_sets_are_w
         harness.commit(client, tx, &["k"]).unwrap();
         harness.pass(Duration::from_secs(1));
     }
-    let lines = said("statistics: ");
+    let lines = logged("statistics: ");
     assert_eq!(lines.len(), 3, "{lines:?}");
     assert!(lines[1].contains(" 1/s; open 0, invalid 0"), "{lines:?}");
     harness.pass(Duration::from_secs(60));
-    assert!(said("statistics: ").len() <= 1, "nothing happens");
+    assert!(logged("statistics: ").len() <= 1, "nothing happens");
     for keys in [&["a", "b"][..], &["a", "b", "c"], &["a", "b", "c", "d"]] {
         let (tx, _) = harness.begin(client);
         harness.commit(client, tx, keys).unwrap();
     }
-    let warnings = said("brings");
-    assert!(matches!(&warnings[..], [one] if one.contains("brings 3 change ids of 5 allowed")), "{warnings:?}");
+    let warnings = logged("more large sets");
+    assert!(matches!(&warnings[..], [one] if one.contains("has 3 change IDs of 5 allowed")), "{warnings:?}");
     for label in 0..LABELS_MAX {
         harness.send(client, |out, id| {
             let label = label.to_string();
@@ -99,6 +99,6 @@ fn statistics_come_every_ten_seconds_while_anything_happens_and_large_sets_are_w
         });
     }
     harness.pass(Duration::from_secs(30));
-    let warnings = said("65535 different labels");
+    let warnings = logged("65535 different labels");
     assert_eq!(warnings.len(), 1, "once is enough: {warnings:?}");
 }

@@ -1,4 +1,4 @@
-//! The tests of this room in one program: each of its own would build the room once more.
+//! The crate's integration tests, in one binary to save build time.
 
 mod backpressure;
 mod bad_input;

@@ -1,4 +1,4 @@
-//! Who is let in by which token, what each role may ask, and what a stranger costs.
+//! Authentication, authorization, and limits for unauthenticated connections.
 
 use std::io;
 use std::sync::Arc;
@@ -26,7 +26,7 @@ fn tokens(lines: &[String]) -> Tokens {
     Tokens::parse(&lines.concat()).unwrap()
 }
 
-/// A server that takes the tokens `orders` and `billing` of clients and `boss` of an admin.
+/// A server with the client tokens `orders` and `billing`, and the admin token `boss`.
 fn guarded() -> (Running, Authenticator) {
     let gate = Authenticator::new(tokens(&[
         line(Role::Client, "orders"),
@@ -57,7 +57,7 @@ fn connect_as(server: &Running, session: u64, token: &str) -> Raw {
     raw
 }
 
-/// Asks what takes another role, and is told which.
+/// Asserts that a request is denied for lack of the role admin.
 #[track_caller]
 fn is_denied(raw: &mut Raw, write: impl FnOnce(&mut Vec<u8>, u64)) {
     let refused = raw.ask(write, |reply| panic!("{reply:?}")).unwrap_err();
@@ -85,7 +85,7 @@ fn long_list_may_not_name_future_pointers() {
 }
 
 #[test]
-fn nobody_comes_in_without_a_token_of_the_server() {
+fn unknown_token_is_refused() {
     let (server, _) = guarded();
     for token in ["", "order", "orders ", "Orders"] {
         let mut raw = Raw::silent(server.address);
@@ -100,7 +100,7 @@ fn nobody_comes_in_without_a_token_of_the_server() {
 }
 
 #[test]
-fn a_client_runs_its_own_transactions_and_what_is_an_admins_is_denied() {
+fn client_role_is_denied_admin_operations() {
     let (server, _) = guarded();
     let (mut client, mut admin) = (connect_as(&server, 7, "orders"), connect_as(&server, 8, "boss"));
     let (open, _) = client.begin_as(&BeginOptions::default(), 1).unwrap();
@@ -136,7 +136,7 @@ fn a_transaction_is_ended_by_its_own_session_or_an_admin() {
     is_denied(&mut other, |out, id| request::commit(out, id, [(first, &change_set(&["k"]))]));
     is_denied(&mut other, |out, id| request::can_commit(out, id, [(first, &change_set(&["k"]))]));
     is_denied(&mut other, |out, id| request::checkpoint(out, id, [(first, 1)]));
-    assert_eq!(other.statuses(Op::Status, first), Status::Open, "whoever knows its pointer may look");
+    assert_eq!(other.statuses(Op::Status, first), Status::Open, "any client may query a status");
     owner.commit_changes(first, &change_set(&["k"])).expect("its own");
     let mut back = connect_as(&server, 7, "orders");
     back.commit_changes(second, &change_set(&["l"])).expect("its own, over another connection");
@@ -144,7 +144,7 @@ fn a_transaction_is_ended_by_its_own_session_or_an_admin() {
 }
 
 #[test]
-fn who_came_by_a_token_that_is_gone_goes_and_the_others_stay() {
+fn token_reload_closes_revoked_and_updates_roles() {
     let (server, gate) = guarded();
     let (mut revoked, mut promoted) = (connect_as(&server, 1, "orders"), connect_as(&server, 2, "billing"));
     let (tx, _) = revoked.begin_as(&BeginOptions::default(), 1).unwrap();
@@ -156,14 +156,14 @@ fn who_came_by_a_token_that_is_gone_goes_and_the_others_stay() {
 }
 
 #[test]
-fn who_does_not_say_hello_in_time_goes() {
+fn connection_without_hello_times_out() {
     let limits = ServerLimits { hello_within: Duration::from_millis(1), ..ServerLimits::default() };
     let server = Running::start(ServerOptions { limits, pipeline: small(), ..ServerOptions::new(StorageKind::Memory) });
     assert!(Raw::silent(server.address).is_closed());
 }
 
 #[test]
-fn strangers_do_not_take_the_places_of_those_who_speak() {
+fn connection_limit_evicts_the_oldest_unauthenticated() {
     let limits = ServerLimits { connections_max: 3, ..ServerLimits::default() };
     let server = Running::start(ServerOptions { limits, pipeline: small(), ..ServerOptions::new(StorageKind::Memory) });
     let mut known = server.connect();
@@ -173,7 +173,7 @@ fn strangers_do_not_take_the_places_of_those_who_speak() {
     assert_eq!((refused.code, refused.closes), (ErrorCode::TooManyConnections, true));
     say_hello(&mut younger, 0, "").expect("its place was not taken");
     for raw in [&mut known, &mut younger, &mut late] {
-        raw.begin_as(&BeginOptions::default(), 1).expect("who is in stays in");
+        raw.begin_as(&BeginOptions::default(), 1).expect("established connections stay");
     }
 }
 
@@ -182,7 +182,7 @@ fn strangers_do_not_take_the_places_of_those_who_speak() {
 struct Crowd {
     has_come: bool,
     read_in_this_turn: usize,
-    /// Reads of all turns, and of the turn with most.
+    /// Total reads, and the maximum in one turn.
     reads: Arc<[AtomicUsize; 2]>,
 }
 
@@ -209,9 +209,9 @@ impl Network for Crowd {
     fn close(&mut self, _: ConnectionId) {}
 }
 
-/// Under TLS each of them may take a handshake.
+/// With TLS, each read may cost a handshake.
 #[test]
-fn a_crowd_of_strangers_is_heard_a_few_in_a_turn() {
+fn unauthenticated_reads_are_limited_per_turn() {
     let crowd = Crowd::default();
     let reads = crowd.reads.clone();
     let (storage, limits) = (MemoryStorage::new(), ServerLimits::default());
@@ -224,7 +224,7 @@ fn a_crowd_of_strangers_is_heard_a_few_in_a_turn() {
 
 /// One connection that sends without end, read as a socket is.
 struct Flood {
-    /// What it sends first; after that, zeros.
+    /// The first bytes it sends. Zeros follow.
     start: Vec<u8>,
     /// Bytes that come at once.
     step: usize,
@@ -243,11 +243,11 @@ impl Network for Flood {
     fn read(&mut self, _: ConnectionId, into: &mut FrameBuffer, max: usize) -> ReadOutcome {
         let mut total = 0;
         while total < max {
-            let room = into.room();
-            let count = self.step.min(room.len());
+            let buffer = into.room();
+            let count = self.step.min(buffer.len());
             let said = count.min(self.start.len());
-            room[..count].fill(0);
-            room[..said].copy_from_slice(&self.start[..said]);
+            buffer[..count].fill(0);
+            buffer[..said].copy_from_slice(&self.start[..said]);
             self.start.drain(..said);
             into.filled(count);
             total += count;
@@ -266,7 +266,7 @@ impl Network for Flood {
 }
 
 #[test]
-fn a_stranger_is_lent_no_more_than_64_kib_whatever_it_sends() {
+fn unauthenticated_buffer_is_at_most_64_kib() {
     let mut wrong = Vec::new();
     Hello { credentials: b"wrong", ..Hello::new(1) }.encode(&mut wrong, 1);
     let header = |len: u32| [&len.to_le_bytes()[..], &[Op::Hello as u8, 0, 0, 0, 1, 0, 0, 0, 0, 0, 0, 0]].concat();
@@ -282,7 +282,7 @@ fn a_stranger_is_lent_no_more_than_64_kib_whatever_it_sends() {
                 pipeline.turn().unwrap();
                 held.load(Ordering::Relaxed) >> 63 == 1
             });
-            assert!(is_closed, "it is sent away");
+            assert!(is_closed, "the connection is closed");
             let held = held.load(Ordering::Relaxed) & !(1 << 63);
             assert!((1..=64 << 10).contains(&held), "{held} bytes in steps of {step}");
         }

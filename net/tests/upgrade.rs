@@ -1,4 +1,4 @@
-//! A directory that an earlier version wrote is opened, goes on, and loses nothing.
+//! A data directory written by an earlier version opens without loss and stays usable.
 //!
 //! `golden/store-1` was written by the first version: an image, the log from the beginning, and no clean stop. Zeros at
 //! the end of the segment are left out. It holds, in ms 1 800 000 000 000 and as pointers 0 to 7 of it: a commit of `a` and
@@ -39,7 +39,7 @@ fn machine(with_image: bool) -> Machine {
 }
 
 #[test]
-fn a_store_of_the_first_version_goes_on_where_it_was() {
+fn first_version_directory_opens_with_its_state() {
     for with_image in [true, false] {
         let machine = machine(with_image);
         let mut harness = machine.start();
@@ -65,7 +65,7 @@ fn a_store_of_the_first_version_goes_on_where_it_was() {
             let seen = matches!(status, Status::Committed(_) | Status::Aborted);
             assert_eq!(snapshot.is_visible(tx), seen, "{tx}");
         }
-        // Kinds and promises are kept, and so is what the conflict index knew.
+        // Transaction kinds and options survive, and so does conflict detection.
         match harness.commit(client, SHORT, &["k"]) {
             Err(CommitError::Conflict { csn: CommitNumber(2), .. }) => assert!(!with_image),
             Err(CommitError::TooOld { mark: CommitNumber(2), .. }) => assert!(with_image, "an image holds no index"),
@@ -76,7 +76,7 @@ fn a_store_of_the_first_version_goes_on_where_it_was() {
         assert_eq!(harness.status_by(client, Op::Abort, LATE), Status::Invalid(InvalidCause::Asked), "a LONG");
         let (next, _) = harness.begin(client);
         assert!(next > LATE);
-        // What this version writes over it is read again.
+        // Data that this version adds is recovered too.
         harness.pipeline.save_image_now();
         harness.settle_down();
         drop(harness);
@@ -88,7 +88,7 @@ fn a_store_of_the_first_version_goes_on_where_it_was() {
 }
 
 #[test]
-fn an_image_of_the_first_version_can_be_looked_into() {
+fn first_version_image_is_readable() {
     let image = SavedState::read(&golden(FileName::Image(15))).unwrap();
     let published = image.published;
     assert_eq!((image.lsn, published.csn(), published.stopped_cleanly()), (15, CommitNumber(2), false));

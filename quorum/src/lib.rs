@@ -10,7 +10,7 @@
 //! `token`), and one with a stale term has no effect.
 //!
 //! A sequencer writes to a [`Quorum`]. On a standalone server that is the log itself ([`Solo`]), at no extra cost. In a
-//! cluster it is [`Raft`](raft::Raft) over the same log. The caller drives both: this crate does not block, open
+//! cluster it is [`Raft`](raft::Raft) over the same log. The caller drives both: replication does not block, open
 //! sockets, read a clock or start threads.
 //!
 //! # Commit of a group

@@ -1,11 +1,11 @@
-//! Members that agree, and what may happen to them.
+//! Replication, elections, leases and membership changes under crashes and partitions.
 
 mod members;
 mod stalls;
 
 use std::time::Duration;
 
-use members::{Cluster, STORE, options, remembered, who};
+use members::{Cluster, SEQUENCER_ID, member_with_id, options, remembered};
 use seriatim_quorum::raft::{
     Change, ChangeRefusal, Forgetful, LEASE, MemberId, MemberRecord, Members, Memory, Raft, RaftBug, RaftOptions,
     Reach, Standing, TICK,
@@ -14,7 +14,7 @@ use seriatim_quorum::{AbortEffect, CommitError, Outcome, Prepared, QuorumCommit,
 use seriatim_wal::{Digest, FileName, Log, Stamp};
 
 #[test]
-fn three_members_agree_and_one_that_was_away_catches_up() {
+fn restarted_follower_catches_up() {
     let mut cluster = Cluster::of(3, RaftOptions::default());
     cluster.commit(b"a");
     cluster.until_all_have(b"a");
@@ -26,7 +26,7 @@ fn three_members_agree_and_one_that_was_away_catches_up() {
 }
 
 #[test]
-fn all_at_once_are_killed_and_nothing_is_lost() {
+fn crash_of_all_members_loses_nothing() {
     let mut cluster = Cluster::of(3, RaftOptions::default());
     cluster.commit(b"a");
     cluster.commit(b"b");
@@ -55,7 +55,7 @@ fn a_group_that_a_majority_has_outlives_its_leader() {
 }
 
 #[test]
-fn a_leader_that_died_before_anybody_heard_takes_its_group_along() {
+fn unreplicated_group_is_lost_with_its_leader() {
     let mut cluster = Cluster::of(3, RaftOptions::default());
     let leader = cluster.leader().unwrap();
     cluster.prepare(leader, b"x");
@@ -66,7 +66,7 @@ fn a_leader_that_died_before_anybody_heard_takes_its_group_along() {
 }
 
 #[test]
-fn a_leader_that_lost_its_token_does_not_know_what_became_of_its_group() {
+fn deposed_leader_reports_an_unknown_outcome() {
     let mut cluster = Cluster::of(3, RaftOptions::default());
     let old = cluster.leader().unwrap();
     let others: Vec<_> = (1..=3).filter(|id| *id != old).collect();
@@ -81,7 +81,7 @@ fn a_leader_that_lost_its_token_does_not_know_what_became_of_its_group() {
 }
 
 #[test]
-fn without_a_majority_nothing_is_committed_and_the_leader_steps_down() {
+fn leader_without_majority_commits_nothing_and_steps_down() {
     let mut cluster = Cluster::of(3, RaftOptions::default());
     let leader = cluster.leader().unwrap();
     (1..=3).filter(|id| *id != leader).for_each(|id| cluster.kill(id));
@@ -95,10 +95,10 @@ fn without_a_majority_nothing_is_committed_and_the_leader_steps_down() {
 }
 
 #[test]
-fn a_commit_has_to_name_what_was_prepared() {
+fn commit_must_match_the_prepared_group() {
     let mut cluster = Cluster::of(1, RaftOptions::default());
-    let token = cluster.raft(1).leader_term().unwrap();
-    let nothing = Prepared { token, commit_time_ms: 0, digest: Digest(0) };
+    let term = cluster.raft(1).leader_term().unwrap();
+    let nothing = Prepared { token: term, commit_time_ms: 0, digest: Digest(0) };
     assert!(matches!(cluster.raft(1).commit_2phase(&nothing), Err(CommitError::NotPrepared)));
     let prepared = cluster.prepare(1, b"x");
     let other = Prepared { commit_time_ms: prepared.commit_time_ms + 1, ..prepared };
@@ -108,21 +108,21 @@ fn a_commit_has_to_name_what_was_prepared() {
 }
 
 #[test]
-fn an_abort_reaches_what_nobody_has_seen_and_no_more() {
+fn abort_discards_only_the_open_group() {
     let mut cluster = Cluster::of(1, RaftOptions::default());
-    let token = cluster.raft(1).leader_term().unwrap();
-    assert_eq!(cluster.raft(1).abort_2phase(token), AbortEffect::IgnoredUnseen);
+    let term = cluster.raft(1).leader_term().unwrap();
+    assert_eq!(cluster.raft(1).abort_2phase(term), AbortEffect::IgnoredUnseen);
     cluster.raft(1).append(1, b"x").unwrap();
-    assert_eq!(cluster.raft(1).abort_2phase(Term(token.0 - 1)), AbortEffect::IgnoredStale);
+    assert_eq!(cluster.raft(1).abort_2phase(Term(term.0 - 1)), AbortEffect::IgnoredStale);
     assert_eq!(cluster.raft(1).open_len(), 1);
-    assert_eq!(cluster.raft(1).abort_2phase(token), AbortEffect::Discarded(1));
+    assert_eq!(cluster.raft(1).abort_2phase(term), AbortEffect::Discarded(1));
     let prepared = cluster.prepare(1, b"y");
-    assert_eq!(cluster.raft(1).abort_2phase(token), AbortEffect::TooLate);
+    assert_eq!(cluster.raft(1).abort_2phase(term), AbortEffect::TooLate);
     assert_eq!(cluster.raft(1).commit_2phase(&prepared).unwrap(), Outcome::Committed);
 }
 
 #[test]
-fn commit_times_never_go_back_whatever_the_clock_of_a_new_leader_says() {
+fn commit_times_never_go_back() {
     let mut cluster = Cluster::of(1, RaftOptions::default());
     for (says, stands) in [(9_000, 9_000), (5, 9_000), (9_001, 9_001)] {
         let raft = cluster.raft(1);
@@ -135,12 +135,12 @@ fn commit_times_never_go_back_whatever_the_clock_of_a_new_leader_says() {
 }
 
 #[test]
-fn a_member_that_lacks_too_much_is_sent_the_state_even_if_the_first_one_is_lost() {
+fn lagging_member_gets_the_image_despite_message_loss() {
     let mut cluster = Cluster::of(1, RaftOptions::default());
     cluster.commit(b"old");
     cluster.found(2, Members::default());
     cluster.cut = vec![(1, 2)];
-    cluster.raft(1).change(&Change::Add(who(2))).unwrap();
+    cluster.raft(1).change(&Change::Add(member_with_id(2))).unwrap();
     for _ in 0..100 {
         cluster.step();
     }
@@ -152,14 +152,14 @@ fn a_member_that_lacks_too_much_is_sent_the_state_even_if_the_first_one_is_lost(
 }
 
 #[test]
-fn who_joins_while_another_one_is_sent_the_state_is_sent_one_that_knows_it() {
+fn second_joiner_gets_an_image_that_lists_it() {
     let mut cluster = Cluster::of(1, RaftOptions::default());
     cluster.commit(b"a");
     cluster.found(2, Members::default());
     cluster.found(3, Members::default());
     cluster.cut = vec![(1, 2)];
     for id in [2, 3] {
-        cluster.raft(1).change(&Change::Add(who(id))).unwrap();
+        cluster.raft(1).change(&Change::Add(member_with_id(id))).unwrap();
         for _ in 0..100 {
             cluster.step();
         }
@@ -168,7 +168,7 @@ fn who_joins_while_another_one_is_sent_the_state_is_sent_one_that_knows_it() {
 }
 
 #[test]
-fn who_is_left_of_two_leads_alone_after_a_crash_though_the_other_one_is_gone() {
+fn last_member_leads_after_removal_and_crash() {
     let mut cluster = Cluster::of(2, RaftOptions::default());
     let left = cluster.leader().unwrap();
     let gone = 3 - left;
@@ -185,11 +185,11 @@ fn who_is_left_of_two_leads_alone_after_a_crash_though_the_other_one_is_gone() {
 }
 
 #[test]
-fn a_member_that_comes_back_from_a_partition_does_not_end_the_epoch() {
+fn healed_partition_does_not_change_the_term() {
     let mut cluster = Cluster::of(3, RaftOptions::default());
     let leader = cluster.leader().unwrap();
     let away = (1..=3).find(|id| *id != leader).unwrap();
-    let token = cluster.raft(leader).leader_term();
+    let term = cluster.raft(leader).leader_term();
     cluster.cut = (1..=3).flat_map(|other| [(away, other), (other, away)]).collect();
     for _ in 0..1_000 {
         cluster.step();
@@ -197,11 +197,11 @@ fn a_member_that_comes_back_from_a_partition_does_not_end_the_epoch() {
     cluster.cut.clear();
     cluster.commit(b"a");
     cluster.until_all_have(b"a");
-    assert_eq!(cluster.raft(leader).leader_term(), token);
+    assert_eq!(cluster.raft(leader).leader_term(), term);
 }
 
 #[test]
-fn a_lease_holds_while_members_answer_and_ends_before_anybody_else_leads() {
+fn lease_expires_before_another_leader_serves() {
     let mut cluster = Cluster::of(3, RaftOptions::default());
     let old = cluster.leader().unwrap();
     cluster.until("it has a lease", |cluster| {
@@ -217,11 +217,11 @@ fn a_lease_holds_while_members_answer_and_ends_before_anybody_else_leads() {
 }
 
 #[test]
-fn who_hands_over_has_no_lease_from_then_on_and_can_still_ask_who_leads() {
+fn failed_transfer_ends_the_lease_but_not_confirmation() {
     let mut cluster = Cluster::of(3, RaftOptions::default());
     let old = cluster.leader().unwrap();
     let to = (1..=3).find(|id| *id != old).unwrap();
-    // The one that is to take over hears nothing, so the hand-over fails.
+    // The target receives nothing, so the transfer fails.
     cluster.cut = vec![(old, to)];
     assert_eq!(cluster.raft(old).hand_over(Some(to)), Ok(to));
     for _ in 0..200 {
@@ -258,17 +258,17 @@ fn members_change_one_at_a_time_and_the_last_voter_stays() {
 }
 
 #[test]
-fn a_leader_that_was_taken_out_by_the_one_before_it_lets_another_one_lead() {
+fn leader_removed_by_its_predecessor_steps_down() {
     let mut chosen = 0;
     for wait in 0..12 {
         let mut cluster = Cluster::of(3, RaftOptions::default());
         let old = cluster.leader().unwrap();
         (0..wait).for_each(|_| cluster.step());
-        // One of the two others is chosen, so that in half of the cases it is the one that is out.
+        // Either of the two others may be elected, so in half of the runs it is the removed one.
         let out = (1..=3).filter(|id| *id != old).nth(wait % 2).unwrap();
         let third = 6 - old - out;
         cluster.raft(old).change(&Change::Remove(out)).unwrap();
-        // Both others have it, and its leader dies before it knows that.
+        // Both followers have the removal, and the leader crashes before their acknowledgements arrive.
         cluster.step();
         cluster.step();
         cluster.kill(old);
@@ -276,7 +276,7 @@ fn a_leader_that_was_taken_out_by_the_one_before_it_lets_another_one_lead() {
             cluster.step();
             chosen += u32::from(cluster.raft(third).standing() == Standing::Follows(Some(out)));
         });
-        // Of the two that are left one is dead until now.
+        // The two remaining members need the old leader for a majority.
         cluster.restart(old);
         cluster.until("another one leads", |cluster| {
             cluster.raft(out).members().get(out).is_none() && cluster.leader().is_some_and(|leader| leader != out)
@@ -286,11 +286,11 @@ fn a_leader_that_was_taken_out_by_the_one_before_it_lets_another_one_lead() {
         cluster.commit(b"a");
         cluster.until_all_have(b"a");
     }
-    assert!(chosen > 0, "the one that was taken out was never chosen");
+    assert!(chosen > 0, "the removed member was never elected");
 }
 
 #[test]
-fn with_two_racks_asked_for_one_rack_alone_commits_nothing() {
+fn two_racks_blocks_commits_in_one_rack() {
     let mut cluster = Cluster::of(3, RaftOptions { two_racks: true, plant: None });
     cluster.commit(b"a");
     // Members 1 and 3 are in one rack, 2 in the other.
@@ -325,7 +325,7 @@ fn turns_of_commits(cluster: &mut Cluster) -> Vec<u32> {
 }
 
 #[test]
-fn no_commit_waits_for_a_member_that_is_slow_or_stands_still() {
+fn slow_or_dead_follower_delays_no_commit() {
     let mut cluster = Cluster::of(3, RaftOptions::default());
     assert_eq!(cluster.leader(), Some(1));
     let with_all = turns_of_commits(&mut cluster);
@@ -336,13 +336,13 @@ fn no_commit_waits_for_a_member_that_is_slow_or_stands_still() {
 }
 
 #[test]
-fn who_lost_its_token_with_groups_in_flight_has_the_state_of_the_others_again_and_so_has_its_log() {
+fn deposed_leader_discards_uncommitted_groups() {
     let mut cluster = Cluster::of(3, RaftOptions::default());
     cluster.commit(b"a");
     let old = cluster.leader().unwrap();
     let others: Vec<_> = (1..=3).filter(|id| *id != old).collect();
-    cluster.part(&[old], &others);
-    // One is with the members, as far as it knows, and two wait.
+    cluster.partition(&[old], &others);
+    // One record is in flight, and two are in the open group.
     cluster.prepare(old, b"x");
     cluster.raft(old).append(1, b"y").unwrap();
     cluster.raft(old).append(1, b"z").unwrap();
@@ -357,7 +357,7 @@ fn who_lost_its_token_with_groups_in_flight_has_the_state_of_the_others_again_an
 }
 
 #[test]
-fn who_asks_for_two_racks_no_more_goes_on_with_what_one_rack_has() {
+fn disabling_two_racks_resumes_with_one_rack() {
     let mut cluster = Cluster::of(3, RaftOptions { two_racks: true, plant: None });
     cluster.commit(b"a");
     cluster.until_all_have(b"a");
@@ -379,7 +379,7 @@ fn who_asks_for_two_racks_no_more_goes_on_with_what_one_rack_has() {
 }
 
 #[test]
-fn two_racks_in_one_rack_are_known_to_be_none() {
+fn lacks_racks_detects_a_single_rack() {
     let mut cluster = Cluster::of(1, RaftOptions { two_racks: true, plant: None });
     assert!(cluster.raft(1).lacks_racks());
     cluster.join(3);
@@ -389,11 +389,11 @@ fn two_racks_in_one_rack_are_known_to_be_none() {
     assert!(!cluster.raft(1).lacks_racks());
     cluster.options.two_racks = false;
     cluster.restart(1);
-    assert!(!cluster.raft(1).lacks_racks(), "nobody asks for them");
+    assert!(!cluster.raft(1).lacks_racks(), "two racks are not required");
 }
 
 #[test]
-fn a_member_alone_goes_on_after_the_others_are_lost_for_good() {
+fn force_new_continues_with_the_only_survivor() {
     let mut cluster = Cluster::of(3, RaftOptions::default());
     cluster.commit(b"a");
     cluster.until_all_have(b"a");
@@ -404,7 +404,7 @@ fn a_member_alone_goes_on_after_the_others_are_lost_for_good() {
     let (mut log, recovered) = Log::open(node.disk.clone(), options()).unwrap();
     let (memory, mut state) = remembered(&recovered);
     drop(recovered);
-    let stands = memory.replay(STORE, Reach::Everything, |group| {
+    let stands = memory.replay(SEQUENCER_ID, Reach::Everything, |group| {
         group.records().for_each(|record| state.extend_from_slice(record.payload));
         Ok::<_, Box<dyn std::error::Error>>(())
     });
@@ -436,7 +436,7 @@ fn a_large_group_is_the_same_on_every_member() {
 }
 
 #[test]
-fn a_member_says_that_it_has_a_group_when_it_is_on_its_disk_and_not_before() {
+fn follower_acknowledges_only_durable_groups() {
     let mut cluster = Cluster::of(3, RaftOptions::default());
     let leader = cluster.leader().unwrap();
     let (one, other) = match leader {
@@ -456,7 +456,7 @@ fn a_member_says_that_it_has_a_group_when_it_is_on_its_disk_and_not_before() {
     for message in messages {
         cluster.raft(one).receive(leader, &message, now);
     }
-    // The member has it in memory and has not been driven: nothing is written, and it has nothing to say.
+    // The member has the entry only in memory, since it has not been driven. It must not reply yet.
     let mut said = Vec::new();
     cluster.raft(one).send(|_, message| {
         said.push(message);
@@ -484,13 +484,13 @@ fn a_group_that_one_survivor_has_is_committed_by_all_or_by_none() {
         cluster.cut.clear();
         cluster.commit(b"y");
         cluster.restart(leader);
-        // Who has more of the log is chosen, so what one survivor has is kept.
+        // The member with the longer log wins the election, so one survivor's copy is enough.
         cluster.until_all_have(if survivor_has_it { b"xy" } else { b"y" });
     }
 }
 
 #[test]
-fn a_leader_serves_when_what_was_agreed_before_is_published() {
+fn new_leader_publishes_earlier_commits_before_serving() {
     let mut cluster = Cluster::of(3, RaftOptions::default());
     let old = cluster.leader().unwrap();
     cluster.prepare(old, b"x");
@@ -503,7 +503,7 @@ fn a_leader_serves_when_what_was_agreed_before_is_published() {
 }
 
 #[test]
-fn a_member_that_lost_the_end_of_its_log_is_sent_it_again_by_the_one_that_leads() {
+fn leader_resends_a_lost_log_tail() {
     let mut cluster = Cluster::of(3, RaftOptions::default());
     cluster.commit(b"a");
     cluster.until_all_have(b"a");
@@ -540,15 +540,15 @@ fn a_directory_that_has_lost_its_images_does_not_vote() {
 }
 
 impl Cluster {
-    /// The second member leads, and may answer without asking anybody.
-    fn led_by_the_second(count: u64, plant: Option<RaftBug>) -> Cluster {
-        let mut cluster = Cluster::of(count, RaftOptions { plant, ..RaftOptions::default() });
+    /// A cluster in which member 2 is the leader and holds a lease.
+    fn led_by_the_second(count: u64, bug: Option<RaftBug>) -> Cluster {
+        let mut cluster = Cluster::of(count, RaftOptions { plant: bug, ..RaftOptions::default() });
         cluster.until("another one than the founder leads", |cluster| match cluster.leader() {
             Some(2) => true,
             Some(leader) => cluster.raft(leader).hand_over(Some(2)).is_err(),
             None => false,
         });
-        // The founder's image knows nobody else, as it was saved before they came.
+        // The founder's image lists no other member, because it was saved before they joined.
         cluster.commit(b"a");
         cluster.until("it has a lease", |cluster| {
             let now = cluster.now;
@@ -557,8 +557,8 @@ impl Cluster {
         cluster
     }
 
-    /// Some do not hear each other any more.
-    fn part(&mut self, some: &[MemberId], others: &[MemberId]) {
+    /// Partitions two sets of members from each other.
+    fn partition(&mut self, some: &[MemberId], others: &[MemberId]) {
         self.cut.extend(some.iter().flat_map(|one| others.iter().flat_map(|other| [(*one, *other), (*other, *one)])));
     }
 
@@ -569,8 +569,8 @@ impl Cluster {
         }
     }
 
-    /// True if within two seconds the second may answer by its lease while another one leads.
-    fn two_answer(&mut self) -> bool {
+    /// Whether, within two seconds, member 2 holds a lease while another member is the leader.
+    fn has_split_brain(&mut self) -> bool {
         (0..400).any(|_| {
             self.step();
             let (now, leader) = (self.now, self.leader());
@@ -579,83 +579,85 @@ impl Cluster {
     }
 }
 
-/// Whether there can be two who answer, in a mishap that begins at any of many moments.
-fn two_answer(count: u64, plant: Option<RaftBug>, mishap: fn(&mut Cluster, Duration)) -> bool {
+/// Whether a fault causes a split brain at any of 20 timings.
+fn has_split_brain(count: u64, bug: Option<RaftBug>, fault: fn(&mut Cluster, Duration)) -> bool {
     (0..80).step_by(4).any(|steps| {
-        let mut cluster = Cluster::led_by_the_second(count, plant);
-        mishap(&mut cluster, Duration::from_millis(500 + steps * 5));
-        cluster.two_answer()
+        let mut cluster = Cluster::led_by_the_second(count, bug);
+        fault(&mut cluster, Duration::from_millis(500 + steps * 5));
+        cluster.has_split_brain()
     })
 }
 
-/// A member does not hear the leader and wants to lead itself; then the leader hears nobody any more.
-fn leader_is_left(cluster: &mut Cluster, after: Duration) {
-    cluster.part(&[2], &[3]);
+/// Cuts the leader off from member 3, which starts to campaign, and later from member 1.
+fn isolate_leader(cluster: &mut Cluster, after: Duration) {
+    cluster.partition(&[2], &[3]);
     cluster.pass(after);
-    cluster.part(&[2], &[1]);
+    cluster.partition(&[2], &[1]);
 }
 
 #[test]
-fn a_promise_keeps_a_second_one_from_answering() {
-    assert!(!two_answer(3, None, leader_is_left));
-    assert!(two_answer(3, Some(RaftBug::PromiseBroken), leader_is_left));
+fn vote_promise_prevents_split_brain() {
+    assert!(!has_split_brain(3, None, isolate_leader));
+    assert!(has_split_brain(3, Some(RaftBug::PromiseBroken), isolate_leader));
 }
 
 #[test]
-fn a_member_that_was_restarted_keeps_the_promise_that_it_has_forgotten() {
-    let mishap = |cluster: &mut Cluster, after| {
-        leader_is_left(cluster, after);
+fn restarted_member_honours_its_vote_promise() {
+    let fault = |cluster: &mut Cluster, after| {
+        isolate_leader(cluster, after);
         cluster.restart(1);
     };
-    assert!(!two_answer(3, None, mishap));
-    assert!(two_answer(3, Some(RaftBug::NoPromiseAfterStart), mishap));
+    assert!(!has_split_brain(3, None, fault));
+    assert!(has_split_brain(3, Some(RaftBug::NoPromiseAfterStart), fault));
 }
 
 #[test]
-fn a_lease_runs_from_before_the_question_however_late_the_answers_are() {
-    let mishap = |cluster: &mut Cluster, after| {
+fn late_answers_do_not_extend_the_lease() {
+    let fault = |cluster: &mut Cluster, after| {
         cluster.slow = Some((2, Duration::from_millis(450)));
         cluster.pass(after);
         cluster.cut = (1..=3).map(|other| (2, other)).collect();
     };
-    assert!(!two_answer(3, None, mishap));
-    assert!(two_answer(3, Some(RaftBug::LeaseFromAnswer), mishap));
+    assert!(!has_split_brain(3, None, fault));
+    assert!(has_split_brain(3, Some(RaftBug::LeaseFromAnswer), fault));
 }
 
 #[test]
-fn a_lease_takes_the_answers_of_a_majority() {
-    let mishap = |cluster: &mut Cluster, after| {
+fn lease_needs_a_majority() {
+    let fault = |cluster: &mut Cluster, after| {
         cluster.pass(after);
-        cluster.part(&[2, 3], &[1, 4, 5]);
+        cluster.partition(&[2, 3], &[1, 4, 5]);
     };
-    assert!(!two_answer(5, None, mishap));
-    assert!(two_answer(5, Some(RaftBug::LeaseByOne), mishap));
+    assert!(!has_split_brain(5, None, fault));
+    assert!(has_split_brain(5, Some(RaftBug::LeaseByOne), fault));
 }
 
 #[test]
-fn a_lease_takes_the_answers_of_those_who_vote() {
-    let mishap = |cluster: &mut Cluster, after| {
+fn lease_ignores_learners() {
+    let fault = |cluster: &mut Cluster, after| {
         for id in [4, 5] {
             cluster.found(id, Members::default());
-            cluster.until("a learner is known", |cluster| cluster.raft(2).change(&Change::Add(who(id))).is_ok());
+            cluster.until("a learner is known", |cluster| {
+                cluster.raft(2).change(&Change::Add(member_with_id(id))).is_ok()
+            });
         }
         cluster.pass(after);
-        cluster.part(&[2, 4, 5], &[1, 3]);
+        cluster.partition(&[2, 4, 5], &[1, 3]);
     };
-    assert!(!two_answer(3, None, mishap));
-    assert!(two_answer(3, Some(RaftBug::LearnersCount), mishap));
+    assert!(!has_split_brain(3, None, fault));
+    assert!(has_split_brain(3, Some(RaftBug::LearnersCount), fault));
 }
 
 #[test]
-fn for_whom_a_member_voted_is_in_its_log() {
-    let voted_for = |plant| {
-        let mut cluster = Cluster::led_by_the_second(3, plant);
-        let token = cluster.raft(2).leader_term().unwrap();
+fn vote_is_persisted() {
+    let voted_for = |bug| {
+        let mut cluster = Cluster::led_by_the_second(3, bug);
+        let term = cluster.raft(2).leader_term().unwrap();
         cluster.kill(1);
         let (_log, recovered) = Log::open(cluster.nodes[&1].disk.clone(), options()).unwrap();
         let records = recovered.groups().flat_map(|group| group.records().collect::<Vec<_>>());
         let votes = records.filter_map(|record| match MemberRecord::read(record.kind, record.payload) {
-            Some(MemberRecord::Vote { term, vote, .. }) if term == token.0 => Some(vote),
+            Some(MemberRecord::Vote { term: voted_in, vote, .. }) if voted_in == term.0 => Some(vote),
             _ => None,
         });
         votes.last()
@@ -665,7 +667,7 @@ fn for_whom_a_member_voted_is_in_its_log() {
 }
 
 #[test]
-fn a_change_of_the_members_counts_when_a_majority_knows_that_it_was_agreed_on() {
+fn membership_is_saved_once_a_majority_knows_its_commit() {
     let mut cluster = Cluster::of(3, RaftOptions::default());
     let leader = cluster.leader().unwrap();
     let out = (1..=3).find(|id| *id != leader).unwrap();
@@ -680,7 +682,7 @@ fn unreachable_learner_is_not_promoted() {
     let mut cluster = Cluster::of(1, RaftOptions::default());
     cluster.found(2, Members::default());
     cluster.kill(2);
-    cluster.raft(1).change(&Change::Add(who(2))).unwrap();
+    cluster.raft(1).change(&Change::Add(member_with_id(2))).unwrap();
     cluster.commit(b"a");
     // First it has never answered; then it has all entries, and is gone.
     for _ in 0..2 {

@@ -24,7 +24,7 @@ pub struct Links {
 }
 
 impl Links {
-    /// Cuts a member off, with what is on its way to it.
+    /// Isolates a member and drops the messages in flight to it.
     pub fn cut(&mut self, member: MemberId) {
         self.cut_off = Some(member);
         self.messages.retain(|(_, to, _)| *to != member);
@@ -94,7 +94,7 @@ impl Cluster {
             let mut machine = Machine::of_member(birth);
             machine.options.log.store = Some(SequencerId(7));
             machine.options.limits.conflict_index_bytes = 16 << 20;
-            // Members draw their names from their storage.
+            // Member IDs come from the storage's random number generator, which must differ between members.
             (0..100 * place).for_each(|_| _ = seriatim_wal::Storage::random(&mut machine.disk));
             machine.start_member(&links)
         };

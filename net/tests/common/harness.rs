@@ -1,4 +1,4 @@
-//! A pipeline on the test's own thread: network, clock and storage are in memory and do what the test says.
+//! A pipeline on the test's thread, with an in-memory network, clock and storage that the test controls.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -20,7 +20,7 @@ use seriatim_wire::{
     request,
 };
 
-/// Two clocks that move when they are told to.
+/// A wall clock and a monotonic clock that only the test advances.
 #[derive(Clone)]
 pub struct FakeClock {
     wall_ms: Arc<AtomicU64>,
@@ -39,7 +39,7 @@ impl FakeClock {
         }
     }
 
-    /// Time passes.
+    /// Advances both clocks.
     pub fn pass(&self, time: Duration) {
         if !self.frozen.load(Ordering::Relaxed) {
             self.step_wall_ms(time.as_millis() as i64);
@@ -47,17 +47,17 @@ impl FakeClock {
         self.step_monotonic_ns(time.as_nanos() as i64);
     }
 
-    /// The wall clock stands still from now on, or goes on.
+    /// Freezes or unfreezes the wall clock.
     pub fn freeze_wall(&self, frozen: bool) {
         self.frozen.store(frozen, Ordering::Relaxed);
     }
 
-    /// The monotonic clock alone steps, which it never should.
+    /// Steps only the monotonic clock.
     pub fn step_monotonic_ns(&self, ns: i64) {
         self.monotonic_ns.fetch_add(ns as u64, Ordering::Relaxed);
     }
 
-    /// The wall clock alone steps.
+    /// Steps only the wall clock.
     pub fn step_wall_ms(&self, ms: i64) {
         self.wall_ms.fetch_add(ms as u64, Ordering::Relaxed);
     }
@@ -79,7 +79,7 @@ pub struct FakeNetwork {
     events: Vec<NetworkEvent>,
     next: u64,
     pipes: BTreeMap<ConnectionId, Pipe>,
-    /// How long the server last wanted to wait.
+    /// The timeout of the server's last poll.
     waits: Option<Duration>,
 }
 
@@ -131,7 +131,7 @@ impl Network for FakeNetwork {
     }
 }
 
-/// What a medium says that has failed.
+/// The error code of a failed disk.
 const EIO: i32 = 5;
 
 /// Storage in memory whose writes can be held up, or fail.
@@ -140,7 +140,7 @@ pub struct Gated {
     stalled: Arc<AtomicBool>,
     stalls_after_next: Arc<AtomicBool>,
     broken: Arc<AtomicBool>,
-    /// For how long the next write goes on, in ms, by this clock.
+    /// Duration of the next write, in ms on `clock`.
     next_takes_ms: Arc<AtomicU64>,
     clock: FakeClock,
 }
@@ -225,7 +225,7 @@ impl Storage for Gated {
     }
 }
 
-/// A machine: what survives a crash, and the clock.
+/// The disk, clock and settings, which survive a crash.
 pub struct Machine {
     pub disk: MemoryStorage,
     pub clock: FakeClock,
@@ -234,9 +234,9 @@ pub struct Machine {
     pub stalled: Arc<AtomicBool>,
     /// The disk stalls as soon as one more write has ended.
     pub stalls_after_next: Arc<AtomicBool>,
-    /// Every write that ends from now on has failed.
+    /// While set, every write fails.
     pub broken: Arc<AtomicBool>,
-    /// For how long the next write of the log goes on.
+    /// Duration of the next log write.
     pub next_takes_ms: Arc<AtomicU64>,
 }
 
@@ -298,7 +298,7 @@ impl<P: BugHooks> Harness<P> {
         Ok(())
     }
 
-    /// Turns until nothing is under way any more, begins that nobody waits for included.
+    /// Runs turns until all work is durable, including lazily written begins.
     pub fn settle_down(&mut self) {
         self.turn();
         self.clock.pass(Duration::from_millis(10));
@@ -307,7 +307,7 @@ impl<P: BugHooks> Harness<P> {
         }
     }
 
-    /// Time passes, with turns as often as a server has them.
+    /// Advances time, with a turn every 50 ms.
     pub fn pass(&mut self, time: Duration) {
         let step = Duration::from_millis(50);
         let mut left = time;
@@ -319,7 +319,7 @@ impl<P: BugHooks> Harness<P> {
         }
     }
 
-    /// Time passes in one step: the server was busy, or asleep, all the while.
+    /// Advances time in one step, as if the server had been paused, and runs a turn.
     pub fn clock_only(&mut self, time: Duration) {
         self.clock.pass(time);
         self.turn();
@@ -330,7 +330,7 @@ impl<P: BugHooks> Harness<P> {
         self.clock.monotonic()
     }
 
-    /// No write of the log ends from now on, or all do again.
+    /// Stalls or resumes log writes.
     pub fn stall_disk(&self, stalled: bool) {
         self.stalled.store(stalled, Ordering::Relaxed);
     }
@@ -354,14 +354,14 @@ impl<P: BugHooks> Harness<P> {
         id
     }
 
-    /// The client is gone.
+    /// Closes the client's end.
     pub fn disconnect(&mut self, id: ConnectionId) {
         let network = self.pipeline.network();
         network.pipes.get_mut(&id).expect("connected").ended = true;
         network.events.push(NetworkEvent::Readable(id));
     }
 
-    /// The client reads nothing from now on, or all again.
+    /// Stops or resumes the client's reading.
     pub fn block(&mut self, id: ConnectionId, is_blocked: bool) {
         let network = self.pipeline.network();
         network.pipes.get_mut(&id).expect("connected").is_blocked = is_blocked;
@@ -382,7 +382,7 @@ impl<P: BugHooks> Harness<P> {
         self.pipeline.network().pipes[&id].closed
     }
 
-    /// How long the server last wanted to wait.
+    /// The timeout of the server's last poll.
     pub fn waits(&mut self) -> Option<Duration> {
         self.pipeline.network().waits
     }
@@ -392,7 +392,7 @@ impl<P: BugHooks> Harness<P> {
         self.pipeline.network().pipes[&connection].to_server.len()
     }
 
-    /// Sends a request without waiting for anything; its id.
+    /// Sends a request without running a turn, and returns its ID.
     pub fn send(&mut self, connection: ConnectionId, write: impl FnOnce(&mut Vec<u8>, u64)) -> u64 {
         let id = self.next_id;
         self.next_id += 1;
@@ -424,7 +424,7 @@ impl<P: BugHooks> Harness<P> {
         *report
     }
 
-    /// The reply to a request, if it has left.
+    /// Takes the reply to a request, if the server has sent it.
     pub fn reply<T>(&mut self, connection: ConnectionId, id: u64, read: impl FnOnce(Reply<'_>) -> T) -> Option<T> {
         let bytes = self.replies.remove(&(connection, id))?;
         let mut frames = Frames::new(&bytes, seriatim_wire::BODY_BYTES_MAX);

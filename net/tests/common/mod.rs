@@ -1,4 +1,4 @@
-//! What the tests of this room share: one face for a sequencer in process and one behind TCP, and a raw connection.
+//! Shared test code: one interface to an embedded sequencer and a TCP server, and a raw protocol connection.
 #![allow(dead_code, unused_macros, unused_imports)]
 
 #[cfg(feature = "cluster")]
@@ -59,7 +59,7 @@ pub(crate) use cases_that_start;
 
 /// A sequencer as the conformance cases see it.
 pub trait System: Sized {
-    /// A new one. It is stopped cleanly when it goes.
+    /// Starts a sequencer, which stops cleanly when dropped.
     fn start(storage: StorageKind, options: &Options) -> Self;
     /// Begins with a label of its own.
     fn begin_labelled(&self, label: &str) -> Begun;
@@ -92,7 +92,7 @@ pub trait System: Sized {
         self.submit(tx, Submission { checkpoints, ..Submission::from(&change_set(keys)) })
     }
 
-    /// The second step of a commit in two.
+    /// The second step of a two-step commit.
     fn commit_checked(&self, tx: WritePointer, keys: &[&str]) -> Result<CommitNumber, CommitError> {
         self.commit_checked_after(tx, keys, 0)
     }
@@ -116,7 +116,7 @@ pub fn change_set(keys: &[&str]) -> ChangeSet {
     ChangeSet::of_writes(keys.iter().map(|key| key.as_bytes()))
 }
 
-/// What was refused; a failure is a failed test.
+/// Unwraps a refusal, and panics on a failure.
 fn or_refused<T, E: std::error::Error>(said: Result<T, EmbeddedError<E>>) -> Result<T, E> {
     said.map_err(|error| match error {
         EmbeddedError::Refused(error) => error,
@@ -196,7 +196,7 @@ pub fn small() -> Options {
     options
 }
 
-/// A server on a thread of its own; stopped when it goes.
+/// A server on its own thread; stopped when dropped.
 pub struct Running {
     pub address: SocketAddr,
     stop: Stop,
@@ -215,7 +215,7 @@ impl Running {
         Running::start(ServerOptions { pipeline: small(), ..ServerOptions::new(StorageKind::Memory) })
     }
 
-    /// One that reads and writes its sockets itself, and one that has threads for it.
+    /// One server without I/O threads and one with them.
     pub fn both_ways() -> [Running; 2] {
         [0, 2].map(|io_threads| {
             Running::start(ServerOptions { io_threads, pipeline: small(), ..ServerOptions::new(StorageKind::Memory) })
@@ -241,7 +241,7 @@ impl Drop for Running {
     }
 }
 
-/// A connection that speaks the protocol by hand, one request at a time.
+/// A blocking connection that sends raw protocol frames.
 pub struct Raw {
     pub stream: TcpStream,
     pub input: FrameBuffer,
@@ -260,11 +260,11 @@ pub struct Refused {
 }
 
 impl Raw {
-    /// Connects without a word.
+    /// Connects without sending a hello.
     pub fn silent(address: SocketAddr) -> Raw {
         let stream = TcpStream::connect(address).expect("connects");
         stream.set_nodelay(true).unwrap();
-        // A test that waits for ever would say nothing; this long nothing here takes.
+        // Turns a hang into a failure. No test needs this long.
         stream.set_read_timeout(Some(Duration::from_secs(60))).unwrap();
         Raw { stream, input: FrameBuffer::new(seriatim_wire::BODY_BYTES_MAX), next_id: 1, hello: None }
     }
@@ -424,7 +424,7 @@ impl OverTcp {
 
 impl System for OverTcp {
     fn start(storage: StorageKind, options: &Options) -> OverTcp {
-        // One that does not sleep at once has more ways through a turn.
+        // Busy-polling exercises more paths through a turn.
         let spin = Duration::from_micros(100);
         let server = Running::start(ServerOptions { pipeline: options.clone(), spin, ..ServerOptions::new(storage) });
         let raw = std::cell::RefCell::new(server.connect());

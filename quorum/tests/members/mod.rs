@@ -1,4 +1,4 @@
-//! Members over logs in memory, and a network that this file is.
+//! Test harness: members with in-memory logs and a simulated network.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex};
@@ -8,19 +8,19 @@ use seriatim_quorum::raft::{Change, Member, MemberId, Members, Memory, Raft, Raf
 use seriatim_quorum::{Outcome, Prepared, QuorumCommit, QuorumMember, ReplicatedLog};
 use seriatim_wal::{Log, MemoryStorage, Options, Recovered, SequencerId, Stall, Stallable, Stamp};
 
-pub const STORE: SequencerId = SequencerId(1);
+pub const SEQUENCER_ID: SequencerId = SequencerId(1);
 /// The sync time of a disk that hangs.
 pub const HANGS: Duration = Duration::MAX;
 
 pub fn options() -> Options {
-    Options { segment_bytes: 1 << 20, store: Some(STORE), ..Options::default() }
+    Options { segment_bytes: 1 << 20, store: Some(SEQUENCER_ID), ..Options::default() }
 }
 
-pub fn who(id: MemberId) -> Member {
+pub fn member_with_id(id: MemberId) -> Member {
     Member { id, peers: format!("p{id}:1"), clients: format!("c{id}:1"), rack: format!("r{}", id % 2), votes: false }
 }
 
-/// A member and what its caller keeps: here the state is the list of all records.
+/// A member with its disk and state machine. The state is the concatenation of all records.
 pub struct Node {
     pub disk: MemoryStorage,
     pub raft: Option<Raft<Stallable<MemoryStorage>>>,
@@ -47,11 +47,11 @@ pub struct Cluster {
     pub now: Duration,
     pub nodes: BTreeMap<MemberId, Node>,
     /// Messages on their way.
-    wires: VecDeque<(MemberId, MemberId, Vec<u8>)>,
-    /// What is said to a member arrives so late, and when each message is due.
+    in_flight: VecDeque<(MemberId, MemberId, Vec<u8>)>,
+    /// A member whose incoming messages are delayed, and the delay.
     pub slow: Option<(MemberId, Duration)>,
     late: VecDeque<(Duration, MemberId, MemberId, Vec<u8>)>,
-    /// Who does not hear whom.
+    /// Sender and receiver pairs whose messages are dropped.
     pub cut: Vec<(MemberId, MemberId)>,
     pub options: RaftOptions,
 }
@@ -63,13 +63,13 @@ impl Cluster {
             timing: Arc::default(),
             now: Duration::ZERO,
             nodes: BTreeMap::new(),
-            wires: VecDeque::new(),
+            in_flight: VecDeque::new(),
             slow: None,
             late: VecDeque::new(),
             cut: Vec::new(),
             options,
         };
-        cluster.found(1, Members::founder(who(1)));
+        cluster.found(1, Members::founder(member_with_id(1)));
         cluster.until("a founder leads", |cluster| cluster.leader() == Some(1));
         for id in 2..=count {
             cluster.join(id);
@@ -102,7 +102,7 @@ impl Cluster {
     pub fn join(&mut self, id: MemberId) {
         self.found(id, Members::default());
         let leader = self.leader().unwrap();
-        self.raft(leader).change(&Change::Add(who(id))).unwrap();
+        self.raft(leader).change(&Change::Add(member_with_id(id))).unwrap();
         self.until("a learner may vote", |cluster| {
             let Some(leader) = cluster.leader() else { return false };
             matches!(cluster.raft(leader).change(&Change::Promote(id)), Ok(()))
@@ -116,13 +116,13 @@ impl Cluster {
 
     pub fn leader(&self) -> Option<MemberId> {
         let leads = |node: &Node| node.raft.as_ref().is_some_and(|raft| raft.leader_term().is_some());
-        let token = |node: &Node| node.raft.as_ref().and_then(QuorumCommit::token);
-        self.nodes.iter().filter(|(_, node)| leads(node)).max_by_key(|(_, node)| token(node)).map(|(id, _)| *id)
+        let term = |node: &Node| node.raft.as_ref().and_then(QuorumCommit::leader_term);
+        self.nodes.iter().filter(|(_, node)| leads(node)).max_by_key(|(_, node)| term(node)).map(|(id, _)| *id)
     }
 
     pub fn kill(&mut self, id: MemberId) {
         self.nodes.get_mut(&id).unwrap().raft = None;
-        self.wires.retain(|(from, to, _)| *from != id && *to != id);
+        self.in_flight.retain(|(from, to, _)| *from != id && *to != id);
     }
 
     pub fn restart(&mut self, id: MemberId) {
@@ -137,12 +137,12 @@ impl Cluster {
         node.raft = Some(Raft::start(log, memory, options, now).unwrap());
     }
 
-    /// Time passes, and messages arrive.
+    /// Advances time by 5 ms, delivers messages and drives all members.
     pub fn step(&mut self) {
         self.now += Duration::from_millis(5);
         self.timing.lock().unwrap().now = self.now;
         let (now, cut) = (self.now, self.cut.clone());
-        let mut arrived = std::mem::take(&mut self.wires);
+        let mut arrived = std::mem::take(&mut self.in_flight);
         if let Some((to, takes)) = self.slow {
             let (slow, quick) = arrived.into_iter().partition(|(_, receiver, _)| *receiver == to);
             arrived = quick;
@@ -162,7 +162,7 @@ impl Cluster {
             let Some(raft) = &mut node.raft else { continue };
             raft.drive(now).unwrap();
             raft.hand_over_if_stalled();
-            // What a leader has prepared is committed by the test.
+            // The test itself commits a leader's prepared group.
             while !raft.is_prepared() && raft.on_commit().unwrap() {
                 match raft.take_state() {
                     Some(image) => node.state = Memory::of_image(&image).unwrap().1.to_vec(),
@@ -176,7 +176,7 @@ impl Cluster {
             }
             raft.drive(now).unwrap();
             raft.send(|to, message| {
-                self.wires.push_back((*id, to, message));
+                self.in_flight.push_back((*id, to, message));
                 true
             });
         }
@@ -199,9 +199,9 @@ impl Cluster {
         raft.prepare_2phase(&stamp).unwrap().unwrap()
     }
 
-    /// Commits a record on whoever leads.
+    /// Commits a record on the current leader.
     pub fn commit(&mut self, record: &[u8]) {
-        self.until("somebody leads", |cluster| cluster.leader().is_some());
+        self.until("there is a leader", |cluster| cluster.leader().is_some());
         let leader = self.leader().unwrap();
         let prepared = self.prepare(leader, record);
         self.until("a majority has it", |cluster| {
