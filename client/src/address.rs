@@ -1,4 +1,4 @@
-//! Where a server listens, and the socket to it.
+//! Server addresses, and conversions from the types in which programs hold them.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -11,12 +11,12 @@ use crate::options::ClientOptions;
 #[cfg(feature = "tls")]
 use crate::tls::TlsStream;
 
-/// Bytes read at once.
+/// Size of a read buffer.
 pub(crate) const READ_BYTES: usize = 64 << 10;
 
-/// Where a server listens.
+/// The address of one server.
 ///
-/// As text: `host:port`, or `unix:` and a path. A host is looked up at every connect.
+/// As text: `host:port`, or `unix:` and a path. A host name is resolved at every connect.
 #[derive(Clone, PartialEq, Eq, Debug, Hash)]
 pub enum Address {
     /// `host:port`.
@@ -61,15 +61,15 @@ impl fmt::Display for Address {
     }
 }
 
-/// Where the servers of one store listen: a server of its own, or the members of a cluster.
+/// The addresses of one sequencer: a standalone server, or members of a cluster.
 ///
-/// As text: as of one [`Address`], with commas between them. The path of a Unix socket that has a comma in it is given as an
-/// [`Address`].
+/// As text: addresses separated by commas. Pass a socket path that contains a comma as an [`Address`]. Arrays, slices
+/// and borrowed vectors convert too, with one address in each element.
 #[derive(Clone, PartialEq, Eq, Debug, Hash)]
 pub struct Addresses(Vec<Address>);
 
 impl From<Vec<Address>> for Addresses {
-    /// None at all is an address at which nobody can listen.
+    /// An empty list becomes one empty address, to which every connect fails.
     fn from(mut addresses: Vec<Address>) -> Addresses {
         if addresses.is_empty() {
             addresses.push(Address::Tcp(String::new()));
@@ -79,7 +79,7 @@ impl From<Vec<Address>> for Addresses {
 }
 
 impl From<Addresses> for Vec<Address> {
-    /// At least one.
+    /// The result is never empty.
     fn from(addresses: Addresses) -> Vec<Address> {
         addresses.0
     }
@@ -189,9 +189,9 @@ impl Stream {
         }
     }
 
-    /// Ends the connection for whoever reads or writes at this moment.
+    /// Shuts the connection down, which wakes threads that are blocked on it.
     pub fn shutdown(&self) {
-        // It may have ended already, which is as good.
+        // An error means that it is closed already.
         let _ = match self {
             Stream::Tcp(stream) => stream.shutdown(Shutdown::Both),
             #[cfg(feature = "tls")]
@@ -201,7 +201,7 @@ impl Stream {
     }
 }
 
-/// True if a read or write gave up because its time was over.
+/// True if a read or write timed out.
 pub(crate) fn is_timeout(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut)
 }
@@ -215,7 +215,7 @@ fn connect_tcp(address: &str, timeout: Duration) -> io::Result<TcpStream> {
         match TcpStream::connect_timeout(&address, left) {
             Ok(stream) if is_connected_to_itself(&stream) => last = Some(undo_self_connection(stream)),
             Ok(stream) => {
-                // Frames are gathered before they are written; holding one back would only cost time.
+                // Requests are batched before they are written, so Nagle's algorithm would only add latency.
                 stream.set_nodelay(true)?;
                 return Ok(stream);
             }
@@ -229,9 +229,9 @@ fn is_connected_to_itself(stream: &TcpStream) -> bool {
     matches!((stream.local_addr(), stream.peer_addr()), (Ok(here), Ok(there)) if here == there)
 }
 
-/// Where nobody listens on a port that the system also hands out to clients, a connect may by chance be given the very
-/// port that it connects to, and then TCP connects the socket to itself. Kept, or closed in the ordinary way, it would
-/// keep the server from listening there again. Closed with a byte unread it is reset and leaves nothing behind.
+/// Resets a TCP self-connection. A connect to an unused port in the ephemeral range may get that same port as its
+/// source, and the socket then connects to itself. Kept open or closed normally, it would stop the server from binding
+/// the port. Closing it with one unread byte resets it and frees the port.
 fn undo_self_connection(stream: TcpStream) -> io::Error {
     let _ = (&stream).write_all(&[0]);
     let _ = stream.peek(&mut [0]);
@@ -243,7 +243,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_socket_that_is_connected_to_itself_is_no_server_and_leaves_its_port_free() {
+    fn self_connection_is_refused_and_frees_its_port() {
         let socket = socket2::Socket::new(socket2::Domain::IPV4, socket2::Type::STREAM, None).unwrap();
         socket.bind(&SocketAddr::from(([127, 0, 0, 1], 0)).into()).unwrap();
         let address = socket.local_addr().unwrap();
@@ -256,7 +256,7 @@ mod tests {
     }
 
     #[test]
-    fn an_address_is_what_its_text_says() {
+    fn addresses_parse_and_print() {
         assert_eq!(Address::from("db:7600"), Address::Tcp("db:7600".into()));
         assert_eq!(Address::from("unix:/run/s.sock"), Address::Unix("/run/s.sock".into()));
         for text in ["[::1]:7600", "unix:/run/s.sock"] {

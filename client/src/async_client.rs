@@ -1,4 +1,4 @@
-//! The client of tasks: the blocking one's calls as futures, on the same connection.
+//! The async client: the calls of the blocking client as futures, on the same connection.
 
 use std::io;
 use std::time::{Duration, Instant};
@@ -8,10 +8,10 @@ use seriatim_wire::{Block, HelloReply, Op};
 
 use crate::address::Addresses;
 use crate::async_tx::AsyncTx;
-use crate::call_retry::{self, Answer, Line};
+use crate::call_retry::{self, Answer, Caller};
 use crate::client::Client;
 use crate::error::{Error, Outcome};
-use crate::io_threads::Asking;
+use crate::io_threads::PendingCalls;
 use crate::link::{Call, Link};
 use crate::options::ClientOptions;
 use crate::pipeline::{Pipeline, Pipelined};
@@ -20,13 +20,15 @@ use crate::retry::Retries;
 use crate::tx::Tx;
 use crate::waiters::Done;
 
-/// Asks a sequencer, from tasks. Clones are the same client: share one among all tasks, for calls that come together share
-/// frames.
+/// An async client of a sequencer. Clones share one connection. Use one client for all tasks, because concurrent calls
+/// share frames.
 ///
-/// Its promises are those of [`Client`]: every call has [`ClientOptions::request_timeout`], a lost connection is made again,
-/// and a commit in doubt is repeated and settled before anybody hears of [`Error::Unknown`]. Futures need a tokio runtime
-/// with its timers on. They may be dropped at any time: a call that was made may still be done, and a transaction that
-/// begins for nobody is aborted. One whose begin was lost together with its connection is left to its deadline.
+/// It gives the guarantees of [`Client`]: each call is limited by [`ClientOptions::request_timeout`], the client
+/// reconnects by itself, and it resends and settles an in-doubt commit before it returns [`Error::Unknown`].
+///
+/// Futures need a tokio runtime with timers enabled, and may be dropped at any time. The server may still execute a
+/// cancelled call. The transaction of a cancelled begin is aborted; if the reply is lost with the connection, it
+/// expires at its deadline.
 ///
 /// ```no_run
 /// use seriatim_client::{AsyncClient, AsyncTx, ClientOptions, Error};
@@ -49,10 +51,10 @@ pub struct AsyncClient {
     client: Client,
 }
 
-/// Tasks wait in the future of the call.
-struct TaskLine<'l>(&'l Link);
+/// An async caller: it awaits the reply while the I/O threads use the socket.
+struct AsyncCaller<'l>(&'l Link);
 
-impl Line for TaskLine<'_> {
+impl Caller for AsyncCaller<'_> {
     fn link(&self) -> &Link {
         self.0
     }
@@ -62,10 +64,10 @@ impl Line for TaskLine<'_> {
     }
 
     async fn call_all(&self, calls: &[Call<'_>], deadline: Instant) -> Vec<Answer> {
-        let mut asking = Asking::new(self.0, calls);
-        match tokio::time::timeout_at(deadline.into(), &mut asking).await {
+        let mut pending = PendingCalls::new(self.0, calls);
+        match tokio::time::timeout_at(deadline.into(), &mut pending).await {
             Ok(answers) => answers,
-            Err(_) => asking.give_up(),
+            Err(_) => pending.give_up(),
         }
     }
 }
@@ -85,23 +87,23 @@ impl AsyncClient {
         }
     }
 
-    /// The connection of a blocking client, for tasks as well. Its threads then seldom read for themselves: a lone one waits
-    /// twice as long for an answer as without tasks.
+    /// Shares the connection of a blocking client. Blocking callers then seldom read the socket themselves, which
+    /// doubles the latency of a single caller.
     ///
     /// # Errors
-    /// [`Error::Connect`] if the system has no two threads more.
+    /// [`Error::Connect`] if the two I/O threads cannot be started.
     pub fn sharing(client: Client) -> Result<AsyncClient, Error> {
-        let hired = client.serve_tasks();
-        hired.map_err(|error| Error::Connect { addresses: client.link().addresses(), cause: error.into() })?;
+        let started = client.serve_tasks();
+        started.map_err(|error| Error::Connect { addresses: client.link().addresses(), cause: error.into() })?;
         Ok(AsyncClient { client })
     }
 
-    /// The same client for threads that may block, with everything that an operator can ask.
+    /// The blocking client on the same connection. It also has the admin operations.
     pub fn blocking(&self) -> &Client {
         &self.client
     }
 
-    /// What the server said when the newest connection was made: its store, its limits.
+    /// As [`Client::hello`].
     pub fn hello(&self) -> HelloReply {
         self.client.hello()
     }
@@ -111,7 +113,7 @@ impl AsyncClient {
     /// # Errors
     /// As [`Client::begin`].
     pub async fn begin(&self, options: BeginOptions) -> Result<AsyncTx, Error> {
-        // No await stands between the answer and the guard.
+        // There is no await between the reply and the guard, so cancellation cannot leak the transaction.
         self.ask(Call::Begin(options, None)).await?.begun(&self.client, options).map(|tx| self.guard(tx))
     }
 
@@ -124,8 +126,8 @@ impl AsyncClient {
         self.ask(Call::Begin(options, Some(&label))).await?.begun(&self.client, options).map(|tx| self.guard(tx))
     }
 
-    /// Runs a closure in a transaction and commits the changes that it returns beside its value, again while it loses races or
-    /// meets what passes: up to 20 times more, with pauses of 5 to 500 ms. See [`AsyncClient::run_with`].
+    /// Runs a closure in a transaction and commits the change set that it returns with its value. Conflicts and
+    /// transient errors are retried at most 20 times, with pauses of 5 to 500 ms. See [`AsyncClient::run_with`].
     ///
     /// # Errors
     /// As [`AsyncClient::run_with`].
@@ -139,17 +141,16 @@ impl AsyncClient {
         self.run_with(BeginOptions::default(), retries, closure).await
     }
 
-    /// Runs a closure in a transaction that begins like this, again by these rules, and commits the changes that it returns
-    /// beside its value. `Ok` means committed, durably.
+    /// As [`AsyncClient::run`], with begin options and a retry policy. `Ok` means that the commit is durable.
     ///
-    /// Each attempt has a transaction of its own. One that came to nothing is dropped as [`Tx`](crate::Tx) says: what it
-    /// wrote into a store stays excluded from every snapshot. The closure is an `async |tx: AsyncTx| …` that borrows what it
-    /// needs, or an `|tx| { let mine = mine.clone(); async move { … } }`; it returns what it found out instead of changing what
-    /// is outside, for it may run several times.
+    /// Each attempt is a new transaction. A failed attempt is dropped like a [`Tx`](crate::Tx), so its writes stay
+    /// excluded from every snapshot. The closure is either `async |tx: AsyncTx| …`, which borrows, or `|tx| { let mine
+    /// = mine.clone(); async move { … } }`. It may run several times, so it should return its results and have no side
+    /// effects.
     ///
     /// # Errors
-    /// The closure's own, at once. Those of begin and commit when they do not pass, or not soon enough; where
-    /// [`Error::outcome`] is unknown the transaction is not run again.
+    /// The closure's error, without a retry. An error of begin or commit that is permanent or outlasts the retries. If
+    /// [`Error::outcome`] is unknown, the transaction is not retried.
     pub async fn run_with<T, E, F, Fut>(&self, options: BeginOptions, retries: Retries, mut closure: F) -> Result<T, E>
     where
         F: FnMut(AsyncTx) -> Fut,
@@ -162,7 +163,7 @@ impl AsyncClient {
                     let (value, changes) = closure(tx.clone()).await?;
                     match tx.commit(&changes).await {
                         Ok(_) => return Ok(value),
-                        // An earlier word of the same commit had arrived already.
+                        // An earlier copy of this commit succeeded.
                         Err(error) if matches!(error.outcome(), Outcome::Committed(_)) => return Ok(value),
                         Err(error) => error,
                     }
@@ -186,8 +187,8 @@ impl AsyncClient {
         tx: WritePointer,
         submission: impl Into<Submission<'c>>,
     ) -> Result<CommitNumber, Error> {
-        let line = self.line();
-        call_retry::commit(&line, tx, submission.into(), None, line.link().deadline(), None).await
+        let caller = self.caller();
+        call_retry::commit(&caller, tx, submission.into(), None, caller.link().deadline(), None).await
     }
 
     /// As [`Client::can_commit`].
@@ -275,12 +276,12 @@ impl AsyncClient {
     }
 
     async fn ask(&self, call: Call<'_>) -> Result<Done, Error> {
-        let line = self.line();
-        call_retry::ask(&line, call, line.link().deadline(), None).await
+        let caller = self.caller();
+        call_retry::ask(&caller, call, caller.link().deadline(), None).await
     }
 
-    fn line(&self) -> TaskLine<'_> {
-        TaskLine(self.client.link())
+    fn caller(&self) -> AsyncCaller<'_> {
+        AsyncCaller(self.client.link())
     }
 
     fn guard(&self, tx: Tx) -> AsyncTx {
@@ -290,7 +291,7 @@ impl AsyncClient {
 
 /// As [`Pipeline`], for tasks.
 #[derive(Debug)]
-#[must_use = "nothing leaves before it is sent"]
+#[must_use = "a pipeline does nothing until `send` is called"]
 pub struct AsyncPipeline<'p> {
     client: AsyncClient,
     pipeline: Pipeline<'p>,
@@ -309,13 +310,13 @@ impl<'p> AsyncPipeline<'p> {
         self.pipeline.commit(tx.inner(), changes);
     }
 
-    /// Sends everything, and waits for all answers. Dropped before they are there, it leaves no transaction open that began
-    /// for it.
+    /// Sends all requests and waits for their replies. If the future is dropped, the transactions that it began are
+    /// aborted.
     pub async fn send(self) -> Pipelined<AsyncTx> {
         for tx in self.committing {
             tx.finish_checkpoint().await;
         }
-        let Pipelined { begun, committed } = self.pipeline.send_by(&self.client.line()).await;
+        let Pipelined { begun, committed } = self.pipeline.send_by(&self.client.caller()).await;
         let begun = begun.into_iter().map(|tx| tx.map(|tx| self.client.guard(tx))).collect();
         Pipelined { begun, committed }
     }

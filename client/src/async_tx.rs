@@ -1,4 +1,4 @@
-//! One transaction in the hands of tasks.
+//! The transaction handle of the async client.
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
@@ -9,10 +9,10 @@ use crate::async_client::AsyncClient;
 use crate::error::Error;
 use crate::tx::Tx;
 
-/// A transaction that has begun, for tasks. Clones are the same transaction: it ends at the latest when the last one is
-/// dropped, as [`Tx`] says, which neither blocks nor panics.
+/// An open transaction, for async callers. Clones share it. Dropping the last clone ends it like a [`Tx`], without
+/// blocking or panicking.
 ///
-/// A commit whose future is dropped may still be decided, once and for good; [`AsyncClient::settle`] tells how.
+/// The server may still decide a commit whose future was dropped. [`AsyncClient::settle`] returns the outcome.
 #[derive(Clone, Debug)]
 pub struct AsyncTx {
     client: AsyncClient,
@@ -70,7 +70,7 @@ impl AsyncTx {
             self.tx.checkpoint_asked.fetch_max(known as u32 + 1, Ordering::Relaxed);
             let pointer = self.client.checkpoint(self.id(), known as u32 + 1).await?;
             let mut checkpoints = self.tx.checkpoints();
-            // Another task may have asked for the same number, and has been given the same pointer. It is that task's.
+            // Another task may have requested the same number and received this pointer first. Then take the next.
             if checkpoints.len() == known {
                 checkpoints.push(pointer);
                 return Ok(pointer);

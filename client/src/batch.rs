@@ -1,4 +1,5 @@
-//! Writes to several stores that all happen, or none: recorded first, then applied, by whoever is there to do it.
+//! Atomic batches: writes to several stores are recorded in the sequencer's log, then applied by the client or by any
+//! applier.
 //!
 //! ```no_run
 //! use seriatim_client::{Client, ClientOptions, Writes};
@@ -15,8 +16,8 @@
 //! # Ok(()) }
 //! ```
 //!
-//! A write is a whole value or a removal. What cannot be done twice, as adding to a number, is no write of a batch, and the version
-//! is the sequencer's: neither can be said here.
+//! A write is a whole value or a deletion. The API has no increments, because a batch may be applied twice, and no
+//! client timestamps, because the sequencer assigns the version.
 
 use seriatim_core::{
     BATCH_PARTS_MAX, BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, Kind, Status, WritePointer,
@@ -24,14 +25,14 @@ use seriatim_core::{
 };
 use seriatim_wire::{BatchAction, BatchInfo, BatchReply, BatchRequest, RecordRequest, Recorded, put_write};
 
-use crate::call_retry::{self, at_once};
+use crate::call_retry::{self, poll_once};
 use crate::client::Client;
 use crate::error::{Error, Outcome};
 use crate::link::Call;
 use crate::tx::Tx;
 use crate::waiters::Done;
 
-/// Writes to one or more stores, by their names; see the head of this file.
+/// The writes of an atomic batch, by store name. Each is a whole value or a deletion, so applying it twice is safe.
 #[derive(Clone, Debug, Default)]
 pub struct Writes {
     parts: Vec<(String, Vec<u8>)>,
@@ -44,15 +45,15 @@ impl Writes {
         Writes::default()
     }
 
-    /// The key's value from the commit on.
+    /// Sets the value of a key.
     ///
-    /// Conflicts are found by the key's bytes alone, whichever store it is in: where stores hold different things under the same
-    /// keys, put the store's name into them.
+    /// Conflict detection uses only the key, not the store. If stores use the same keys for different data, include the
+    /// store's name in the key.
     pub fn put(&mut self, store: &str, key: &[u8], value: &[u8]) -> &mut Writes {
         self.write(store, key, Some(value))
     }
 
-    /// The key has no value from the commit on.
+    /// Deletes a key.
     pub fn delete(&mut self, store: &str, key: &[u8]) -> &mut Writes {
         self.write(store, key, None)
     }
@@ -73,51 +74,53 @@ impl Writes {
         ChangeId::of(&sums).0
     }
 
-    /// What a serializable transaction has read, and marks for those that read ranges; its writes are there already.
+    /// The change set, for adding the reads and range marks of a serializable transaction. It already contains the
+    /// writes.
     pub fn changes_mut(&mut self) -> &mut ChangeSet {
         &mut self.changes
     }
 
-    /// The stores, and what is written to each, as [`seriatim_wire::Writes`] reads it.
+    /// Each store's name and encoded writes, which [`seriatim_wire::Writes`] decodes.
     pub fn parts(&self) -> impl ExactSizeIterator<Item = (&str, &[u8])> {
         self.parts.iter().map(|(store, writes)| (store.as_str(), writes.as_slice()))
     }
 }
 
-/// A batch that is recorded: it will be written, whatever happens.
+/// An atomic batch that is durable in the log. It will be applied even if the client fails.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecordedBatch {
     /// The transaction, for [`Client::status`] and [`Client::batch_applied`].
     pub tx: WritePointer,
-    /// What its writes are put under.
+    /// The version to write under.
     pub version: WritePointer,
-    /// For how long nobody else applies it, in ms from before it was recorded; 0 if somebody else may have it already.
+    /// Duration of this client's exclusive lease in ms, counted from before the request. 0 if another applier may have
+    /// the batch already.
     pub lease_ms: u64,
-    /// It is applied and committed already: an answer was lost, and others were quicker. The version means nothing then.
+    /// Set if a reply was lost and another applier has committed the batch meanwhile. `version` is then meaningless.
     pub committed: Option<CommitNumber>,
     parts: usize,
 }
 
 impl RecordedBatch {
-    /// All of its parts, for [`Client::batch_applied`].
+    /// The bit mask of all parts, for [`Client::batch_applied`].
     pub fn all_parts(&self) -> u64 {
         all_parts(self.parts)
     }
 }
 
 impl Client {
-    /// Records writes that depend on nothing that was read. They conflict with nobody, but with a batch that writes one of the same
-    /// keys and is still being applied. Durable when it returns.
+    /// Records blind writes, which depend on no reads, as an atomic batch. They conflict only with an unapplied batch
+    /// that writes one of the same keys. Durable when it returns.
     ///
     /// # Errors
-    /// [`Error::Commit`] if they were refused: nothing is written. [`Error::Unknown`] if there was no answer in time:
-    /// [`Client::settle`] tells whether they are recorded.
+    /// [`Error::Commit`] if the batch was refused: nothing is written. [`Error::Unknown`] if no reply came in time:
+    /// [`Client::settle`] shows whether the batch is recorded.
     pub fn record(&self, writes: &Writes) -> Result<RecordedBatch, Error> {
         let tx = self.begin(BeginOptions { deferred: true, ..BeginOptions::default() })?;
         tx.record(writes, true)
     }
 
-    /// Records a transaction of anybody's, by its pointer, with writes that are there as bytes.
+    /// Records encoded writes for any transaction, identified by its write pointer.
     ///
     /// # Errors
     /// As [`Client::record`].
@@ -128,7 +131,7 @@ impl Client {
     fn send_record(&self, request: RecordRequest<'_>, was_unanswered: &mut bool) -> Result<Recorded, Error> {
         let (tx, link) = (request.tx, self.link());
         let (parts, request) = (request.parts.len(), BatchRequest::Record(Box::new(request)));
-        // Its names, its lengths and its item come on top.
+        // Allow for store names, length fields and the item header.
         let bytes = request.recorded_bytes() + 128 * (parts + 1);
         let max = self.hello().limits.body_bytes as usize;
         if parts > BATCH_PARTS_MAX || bytes > max {
@@ -136,14 +139,14 @@ impl Client {
             return Err(Error::Commit(CommitError::BatchSize { bytes, parts, max }));
         }
         request.check().map_err(Error::InvalidArgument)?;
-        at_once(call_retry::record(&**link, tx, &request, link.deadline(), was_unanswered))
+        poll_once(call_retry::record(&**link, tx, &request, link.deadline(), was_unanswered))
     }
 
-    /// Says that parts of a batch are written, and on their stores' disks: a bit for each, the lowest for the first. The last ones
-    /// commit it: from then on snapshots hold all of it. `None` while some are missing. With no bit it is given back untried.
+    /// Reports parts of a batch as durable in their stores; bit 0 is the first part. The last part commits the batch
+    /// and makes all of it visible. Returns `None` while parts are missing. A mask of 0 returns the batch untried.
     ///
     /// # Errors
-    /// Those of the connection, and the server's. [`Error::NotCommitted`] if an operator has given it up.
+    /// Connection and server errors. [`Error::NotCommitted`] if an operator has discarded the batch.
     pub fn batch_applied(&self, tx: WritePointer, parts: u64) -> Result<Option<CommitNumber>, Error> {
         match self.ask_of_batch(&BatchRequest::Applied { tx, parts })? {
             BatchReply::Applied(Status::Committed(csn)) => Ok(Some(csn)),
@@ -153,10 +156,11 @@ impl Client {
         }
     }
 
-    /// Gives a batch back that could not be applied; how it stands. If its writes do not read, an operator has to look.
+    /// Reports that a batch could not be applied, and returns its status. An `unreadable` batch is set aside for an
+    /// operator.
     ///
     /// # Errors
-    /// Those of the connection, and the server's.
+    /// Connection and server errors.
     pub fn batch_failed(&self, tx: WritePointer, unreadable: bool) -> Result<Status, Error> {
         match self.ask_of_batch(&BatchRequest::Failed { tx, unreadable })? {
             BatchReply::Failed(status) => Ok(status),
@@ -164,34 +168,34 @@ impl Client {
         }
     }
 
-    /// Takes up to `max` batches that write to one of these stores and that nobody has, for `lease_ms`, at most 30 s: from old to new,
-    /// beginning behind those of the last time. Write their parts, say [`Client::batch_applied`], and write nothing more when the time is over, counted from before
-    /// this call.
+    /// Leases at most `max` unleased batches that write to one of `stores`, for `lease_ms` (at most 30 s). They come
+    /// oldest first, starting after those of the previous lease. Write their parts, then call
+    /// [`Client::batch_applied`]. Stop writing when the lease expires, counted from before this call.
     ///
     /// # Errors
-    /// Those of the connection, and the server's.
+    /// Connection and server errors.
     pub fn lease_batches(&self, stores: &[&str], max: u32, lease_ms: u64) -> Result<Vec<BatchInfo>, Error> {
         match self.ask_of_batch(&BatchRequest::Lease { stores: stores.to_vec(), max, lease_ms })? {
-            BatchReply::Leased(lines) => Ok(lines),
+            BatchReply::Leased(batches) => Ok(batches),
             other => Err(unexpected(other)),
         }
     }
 
-    /// The batches that are recorded and not committed, after this one, in the order of their transactions: at most 1000, and 4 MiB.
+    /// Lists uncommitted batches after `after`, in transaction order: at most 1000 batches and 4 MiB.
     ///
     /// # Errors
-    /// Those of the connection, and the server's.
+    /// Connection and server errors.
     pub fn list_batches(&self, after: WritePointer, max: u32, with_writes: bool) -> Result<Vec<BatchInfo>, Error> {
         match self.ask_of_batch(&BatchRequest::List { after, max, with_writes })? {
-            BatchReply::Listed(lines) => Ok(lines),
+            BatchReply::Listed(batches) => Ok(batches),
             other => Err(unexpected(other)),
         }
     }
 
-    /// Sets a batch aside, takes it up again, or gives it up; how it stands then.
+    /// Sets a batch aside, retries it or discards it. Returns its new status.
     ///
     /// # Errors
-    /// Those of the connection, and the server's.
+    /// Connection and server errors.
     pub fn manage_batch(&self, tx: WritePointer, act: BatchAction) -> Result<Status, Error> {
         match self.ask_of_batch(&BatchRequest::Manage { tx, act })? {
             BatchReply::Managed(status) => Ok(status),
@@ -209,8 +213,8 @@ impl Client {
 }
 
 impl Tx {
-    /// Commits with writes that are in no store yet. When it returns they are going to be written, even if nobody hears of this
-    /// process again; others see them, all at once, when all are. Begin [`deferred`](BeginOptions::deferred).
+    /// Commits as an atomic batch, with writes that are in no store yet. After it returns, they will be applied even if
+    /// this process dies, and become visible together. Begin the transaction as [`deferred`](BeginOptions::deferred).
     ///
     /// # Errors
     /// As [`Client::record`]. It may be repeated with the same writes; others are [`Error::OtherWrites`].
@@ -249,20 +253,20 @@ fn unexpected(reply: BatchReply) -> Error {
     Done::Batch(reply).unexpected()
 }
 
-/// Done twice it would be another value, and whoever replays a batch may do it twice.
+/// A batch may be applied twice, so it cannot hold an increment.
 ///
 /// ```compile_fail,E0599
 /// # let mut writes = seriatim_client::Writes::new();
 /// writes.increment("bern", b"alice", 5);
 /// ```
 #[cfg(doctest)]
-fn what_cannot_be_repeated_is_no_write() {}
+fn batch_has_no_increment() {}
 
-/// By a clock of the client's a batch could lie below what was committed before it.
+/// A client's timestamp could order a batch below earlier commits.
 ///
 /// ```compile_fail,E0599
 /// # let mut writes = seriatim_client::Writes::new();
 /// writes.put_at(1_700_000_000, "bern", b"alice", b"70");
 /// ```
 #[cfg(doctest)]
-fn a_write_takes_no_time_of_the_clients() {}
+fn batch_takes_no_client_timestamp() {}

@@ -1,4 +1,4 @@
-//! Many requests under way from one thread, over a connection of its own.
+//! A dedicated connection on which one thread keeps many requests in flight.
 
 use std::time::Instant;
 
@@ -11,12 +11,12 @@ use crate::options::ClientOptions;
 use crate::route::Route;
 use crate::session::{Answer, Session};
 
-/// A connection for bulk use: ask through [`session`](BulkConnection::session) as often as you like,
-/// [`send`](BulkConnection::send) when it is time, and take answers as they come.
+/// A connection for bulk use. Queue requests on [`session`](BulkConnection::session), [`send`](BulkConnection::send)
+/// them, and take the replies as they arrive.
 ///
-/// Nothing is done for you here: a lost connection is an error and ends this one, and every transaction that was
-/// being committed is in doubt then ([`Client::settle`](crate::Client::settle) ends it). Keep the requests under way
-/// within some thousands: a server that cannot send its answers stops reading.
+/// It neither reconnects nor retries. After a lost connection every commit in flight is in doubt; resolve each with
+/// [`Client::settle`](crate::Client::settle). Keep at most a few thousand requests in flight: a server that cannot send
+/// its replies stops reading.
 ///
 /// ```no_run
 /// # use seriatim_client::{Answer, ClientOptions, BulkConnection};
@@ -47,7 +47,7 @@ pub struct BulkConnection {
 }
 
 impl BulkConnection {
-    /// Connects and says hello. Of several addresses, those of the members of a cluster, it takes that of the one that leads.
+    /// Connects and completes the handshake. Given several members of a cluster, it connects to the leader.
     ///
     /// # Errors
     /// [`Error::Connect`].
@@ -71,7 +71,7 @@ impl BulkConnection {
         })
     }
 
-    /// In a forked process, replaces the parent's connection, unless it has requests under way.
+    /// In a forked process, replaces the parent's connection, unless it has requests in flight.
     fn check_process(&mut self) -> Result<(), Error> {
         if self.creator.is_other_process() && self.failure.is_none() {
             let options = ClientOptions { store: Some(self.hello.store), ..self.options.with_new_session() };
@@ -87,24 +87,24 @@ impl BulkConnection {
         self.failure.clone().map_or(Ok(()), Err)
     }
 
-    /// Where the server listens.
+    /// The server's address.
     pub fn address(&self) -> &Address {
         &self.address
     }
 
-    /// What the server said first.
+    /// The server's handshake reply.
     pub fn hello(&self) -> HelloReply {
         self.hello
     }
 
-    /// Where to ask.
+    /// The session, for queueing requests.
     pub fn session(&mut self) -> &mut Session {
         // `send` reports a failure.
         let _ = self.check_process();
         &mut self.session
     }
 
-    /// Sends what was asked.
+    /// Sends the queued requests.
     ///
     /// # Errors
     /// [`Error::Lost`].
@@ -117,10 +117,10 @@ impl BulkConnection {
         Ok(())
     }
 
-    /// Sends what was asked and waits for the next answer, whichever it is.
+    /// Sends the queued requests and waits for the next reply to any request.
     ///
     /// # Errors
-    /// [`Error::Lost`], and [`Error::TimedOut`] if nothing came within the options' time of a request.
+    /// [`Error::Lost`], or [`Error::TimedOut`] after [`ClientOptions::request_timeout`].
     pub fn next_answer(&mut self) -> Result<(u64, Answer<'_>), Error> {
         self.send()?;
         self.wait()?;
@@ -131,7 +131,7 @@ impl BulkConnection {
         }
     }
 
-    /// The next answer if it has come already, without sending or waiting.
+    /// The next reply if it has been received. Neither sends nor waits.
     ///
     /// # Errors
     /// [`Error::Lost`].

@@ -1,15 +1,14 @@
-//! Keys for the conflict check of table-like participants: what counts as the same thing, and bytes that never collide.
+//! Conflict keys for table-like participants, at row or column granularity.
 //!
 //! ```text
 //! key = level  len table  len row                                Row: 1
 //!     = level  len table  len row  len family  len qualifier     Column: 2
 //! ```
 //!
-//! Every part has its length in front, in groups of seven bits, the lowest first. So what differs in any part has different
-//! bytes: family `b` with qualifier `cd` is not family `bc` with qualifier `d`, as it would be if the parts were only put
-//! end to end.
+//! Each part is prefixed with its length as a LEB128 varint, so different cells have different keys. Plain
+//! concatenation would confuse family `b`, qualifier `cd` with family `bc`, qualifier `d`.
 
-/// What two transactions have to share to be in conflict. All who write to a table have to use the same.
+/// The granularity of conflict detection. All writers of a table must use the same level.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
 pub enum ConflictLevel {
     /// A row.
@@ -17,14 +16,14 @@ pub enum ConflictLevel {
     /// A column of a row.
     #[default]
     Column,
-    /// Nothing: whoever writes last wins, and an abort rolls back all the same.
+    /// No detection: the last writer wins. An abort still rolls back.
     None,
 }
 
-/// A place in a table. Tables without families or qualifiers leave them empty.
+/// The coordinates of a cell. Tables without families or qualifiers leave them empty.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
 pub struct Cell<'c> {
-    /// The table's name; unique among all that share a sequencer.
+    /// The table's name, unique among the tables that share a sequencer.
     pub table: &'c [u8],
     /// The row's key.
     pub row: &'c [u8],
@@ -38,7 +37,7 @@ const ROW: u8 = 1;
 const COLUMN: u8 = 2;
 
 impl ConflictLevel {
-    /// The key under which a write to this cell is [told](crate::KeyedChanges::write); `None` if it is not.
+    /// The key to [report](crate::KeyedChanges::write) for a write to this cell; `None` for [`ConflictLevel::None`].
     pub fn key(self, cell: Cell<'_>) -> Option<Vec<u8>> {
         let Cell { table, row, family, qualifier } = cell;
         match self {
@@ -50,8 +49,8 @@ impl ConflictLevel {
 }
 
 impl<'c> Cell<'c> {
-    /// The cell that a key stands for, without its column if it stands for a row: what a conflict was about. `None` if a
-    /// [`ConflictLevel`] has not made it.
+    /// Decodes a key, such as that of a conflict. A row key has an empty family and qualifier. Returns `None` if
+    /// [`ConflictLevel::key`] did not produce the key.
     pub fn of_key(key: &'c [u8]) -> Option<Cell<'c>> {
         let (level, mut rest) = key.split_first()?;
         let mut next = || {
@@ -85,7 +84,7 @@ fn key_of(level: u8, parts: &[&[u8]]) -> Vec<u8> {
     key
 }
 
-/// A part from the front, and what comes after it.
+/// Splits off the first part.
 fn take_part(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
     let last = bytes.iter().position(|byte| byte & 0x80 == 0)?;
     let (prefix, rest) = bytes.split_at(last + 1);
@@ -105,9 +104,9 @@ mod tests {
     }
 
     #[test]
-    fn parts_that_run_together_make_different_keys() {
+    fn keys_differ_when_only_part_boundaries_do() {
         let column = |row, family, qualifier| ConflictLevel::Column.key(cell(row, family, qualifier)).unwrap();
-        // End to end, the first two would be the same.
+        // Plain concatenation would make these equal.
         assert_ne!(column("e", "bc", "d"), column("e", "b", "cd"));
         assert_ne!(column("ab", "c", ""), column("a", "bc", ""));
         let row = |table: &[u8], row: &[u8]| ConflictLevel::Row.key(Cell { table, row, ..Cell::default() }).unwrap();
@@ -116,7 +115,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_share_a_key_columns_do_not_and_none_has_none() {
+    fn level_sets_key_granularity() {
         let key = |level: ConflictLevel, qualifier| level.key(cell("r", "f", qualifier));
         assert_eq!(key(ConflictLevel::Row, "a"), key(ConflictLevel::Row, "b"));
         assert_ne!(key(ConflictLevel::Column, "a"), key(ConflictLevel::Column, "b"));
@@ -125,7 +124,7 @@ mod tests {
     }
 
     #[test]
-    fn a_key_leads_back_to_its_cell_whatever_its_lengths() {
+    fn key_decodes_to_its_cell_at_any_length() {
         let long = "x".repeat(40_000);
         for part in ["", "a", "\0\u{1}\u{7f}", &long[..127], &long[..128], &long[..16_384], &long] {
             for cell in [cell(part, "f", "q"), cell("r", part, "q"), cell("r", "f", part)] {

@@ -15,7 +15,7 @@ use seriatim_wire::{
 use crate::address::{Address, Addresses};
 use crate::background::BackgroundQueue;
 use crate::bulk_connection::BulkConnection;
-use crate::call_retry::{self, at_once, error_of};
+use crate::call_retry::{self, error_of, poll_once};
 use crate::clock::{Clock, SystemClock, deadline_after};
 use crate::error::Error;
 use crate::link::{Call, Link};
@@ -26,11 +26,11 @@ use crate::timestamp_cache::{self, TimestampCache};
 use crate::tx::Tx;
 use crate::waiters::Done;
 
-/// Asks a sequencer. Clones are the same client: share one among all threads, for callers that come together share
-/// frames.
+/// A blocking client of a sequencer. Clones share one connection. Use one client for all threads, because concurrent
+/// calls share frames.
 ///
-/// A call blocks until its answer is there, for at most [`ClientOptions::request_timeout`]. A lost connection is made
-/// again by the next call, and by the calls that were under way, as far as asking twice does no harm.
+/// A call blocks for at most [`ClientOptions::request_timeout`]. After a lost connection the client reconnects, and
+/// resends the calls in flight that are safe to repeat.
 ///
 /// In a process made by `fork()` the client connects again by itself, with a session of its own.
 #[derive(Clone, Debug)]
@@ -53,7 +53,7 @@ impl Inner {
     fn start(link: Link, serves_tasks: bool) -> (Arc<Inner>, io::Result<()>) {
         let (link, numbers) = (Arc::new(link), TimestampCache::default());
         let inner = Arc::new(Inner { link, numbers, serves_tasks: serves_tasks.into(), replacement: OnceBox::new() });
-        let started = inner.link.endings().start(Arc::downgrade(&inner));
+        let started = inner.link.background().start(Arc::downgrade(&inner));
         let started = started.and_then(|()| if serves_tasks { inner.link.start_io_threads() } else { Ok(()) });
         (inner, started)
     }
@@ -84,11 +84,11 @@ pub struct Page {
 }
 
 impl Client {
-    /// Connects and says hello, once; if that fails nothing is tried again. Given several addresses, those of the members of a
-    /// cluster, it takes the first that answers, and follows whoever leads from then on.
+    /// Connects and completes the handshake, without retries. Given several members of a cluster, it uses the first
+    /// that answers, and follows the leader from then on.
     ///
     /// # Errors
-    /// [`Error::Connect`], with the server's words if it refused the hello.
+    /// [`Error::Connect`], with the server's reason if it refused the handshake.
     pub fn connect(addresses: impl Into<Addresses>, options: ClientOptions) -> Result<Client, Error> {
         let addresses = addresses.into();
         let failed = |cause| Error::Connect { addresses: addresses.clone(), cause };
@@ -124,22 +124,22 @@ impl Client {
         self.link().start_io_threads()
     }
 
-    /// What the server said when the newest connection was made: its store, its limits.
+    /// The server's reply to the latest handshake, with its sequencer ID and limits.
     pub fn hello(&self) -> HelloReply {
         self.link().hello()
     }
 
-    /// Where the server listens that it asks at this moment.
+    /// The address of the current server.
     pub fn address(&self) -> Address {
         self.link().address()
     }
 
-    /// Calls under way at this moment.
+    /// The number of calls in flight.
     pub fn in_flight(&self) -> usize {
         self.link().in_flight()
     }
 
-    /// Begins a transaction, on a snapshot that holds every commit that was acknowledged to anybody before this call.
+    /// Begins a transaction. Its snapshot includes every commit that was acknowledged to any client before this call.
     ///
     /// # Errors
     /// [`Error::Begin`] if it was refused.
@@ -147,7 +147,7 @@ impl Client {
         self.begin_by(options, None)
     }
 
-    /// As [`Client::begin`], with a label of its own instead of [`ClientOptions::label`]. 64 bytes count.
+    /// As [`Client::begin`], with `label` instead of [`ClientOptions::label`]. A label is cut to 64 bytes.
     ///
     /// # Errors
     /// As [`Client::begin`].
@@ -159,17 +159,17 @@ impl Client {
         self.ask(Call::Begin(options, label))?.begun(self, options)
     }
 
-    /// The newest snapshot, to read through without a transaction.
+    /// The newest snapshot, for reading without a transaction.
     ///
     /// # Errors
-    /// Those of the connection.
+    /// Connection errors.
     pub fn snapshot(&self) -> Result<ReadSnapshot, Error> {
         let asked = SystemClock.now();
         self.ask(Call::Snapshot)?.snapshot(asked, &self.hello())
     }
 
-    /// `count` numbers, neighbours, that nobody else ever gets and that are greater than all handed out before. They
-    /// are no versions of transactional tables.
+    /// Allocates `count` consecutive unique timestamps, greater than all issued before. Do not use them as versions in
+    /// transactional tables.
     ///
     /// # Errors
     /// [`Error::Begin`] if they were refused.
@@ -177,14 +177,14 @@ impl Client {
         self.ask(Call::Timestamps(count))?.timestamps(count)
     }
 
-    /// One number that nobody else ever gets and that is greater than all that this client had from here before. It mostly
-    /// costs no way to the server: blocks are fetched ahead.
+    /// A unique timestamp, greater than all that this method has returned for this client. Blocks are prefetched, so
+    /// most calls need no round trip.
     ///
-    /// So it says less than [`Client::timestamps`]: it may be below what others were given up to a second ago. And it is a
-    /// number, no version: nothing is read or written under it.
+    /// The guarantee is weaker than that of [`Client::timestamps`]: the result may be below timestamps that other
+    /// clients received up to a second ago. Do not read or write under it as a version.
     ///
     /// # Errors
-    /// As [`Client::timestamps`], if there is no block and none can be had.
+    /// As [`Client::timestamps`], if the cache is empty and cannot be refilled.
     pub fn timestamp(&self) -> Result<WritePointer, Error> {
         loop {
             match self.next_number() {
@@ -198,7 +198,7 @@ impl Client {
     pub(crate) fn next_number(&self) -> Option<WritePointer> {
         let taken = self.numbers().take(Instant::now())?;
         if taken.renew {
-            self.endings().fetch_numbers(self);
+            self.background().fetch_numbers(self);
         }
         Some(taken.number)
     }
@@ -218,20 +218,20 @@ impl Client {
         &self.local().numbers
     }
 
-    /// Commits a transaction; durable when it returns. See [`Tx::commit`], which is the same for one begun here.
+    /// Commits a transaction by its write pointer; durable when it returns. For a [`Tx`], use [`Tx::commit`].
     ///
-    /// If the connection is lost meanwhile, the same commit is sent again over a new one: it is decided once, so the
-    /// second answer tells how the first went. If that leaves a doubt the transaction is settled.
+    /// If the connection is lost, the client resends the commit. A transaction is decided only once, so the second
+    /// reply shows the outcome of the first attempt. If doubt remains, the client settles the transaction.
     ///
     /// # Errors
-    /// [`Error::Commit`] if it was refused, [`Error::NotCommitted`] if that was found out after a lost connection,
-    /// [`Error::Unknown`] if nothing could be found out within the time. Others tell that nothing was decided.
+    /// [`Error::Commit`] if the commit was refused, [`Error::NotCommitted`] if that emerged after a lost connection,
+    /// and [`Error::Unknown`] if the outcome was not resolved in time. After any other error nothing was decided.
     pub fn commit<'c>(&self, tx: WritePointer, submission: impl Into<Submission<'c>>) -> Result<CommitNumber, Error> {
         self.commit_by(tx, submission.into(), None)
     }
 
-    /// The second step of a commit in two: as [`Client::commit`] of the changes that [`Client::can_commit`] was given, but
-    /// names them where the server still has them, and brings them along where it has not.
+    /// The second step of a two-step commit, after [`Client::can_commit`] of the same changes. Sends only their digest,
+    /// and the full set if the server no longer has it.
     ///
     /// # Errors
     /// As [`Client::commit`].
@@ -252,11 +252,11 @@ impl Client {
         submission: Submission<'c>,
         changes: Option<&'c ChangeSet>,
     ) -> Result<CommitNumber, Error> {
-        at_once(call_retry::commit(&**self.link(), tx, submission, changes, self.link().deadline(), None))
+        poll_once(call_retry::commit(&**self.link(), tx, submission, changes, self.link().deadline(), None))
     }
 
-    /// Checks what a commit of these changes would come to now. Advice: it reserves nothing, and the commit is checked
-    /// again. The server keeps the set for [`Client::commit_checked`].
+    /// Checks whether these changes could commit now. The check reserves nothing, and the commit checks again. The
+    /// server keeps the set for [`Client::commit_checked`].
     ///
     /// # Errors
     /// [`Error::Commit`] if it would be refused; the transaction stays as it is.
@@ -264,34 +264,36 @@ impl Client {
         self.ask(Call::CanCommit(tx, changes))?.checked()
     }
 
-    /// A further pointer for a transaction to write under, the one with this number, counted from 1. Durable when it
-    /// returns. To ask again for the same number gives the same pointer. See [`Tx::checkpoint`].
+    /// Takes checkpoint `number` of a transaction, counted from 1, and returns its new write pointer. Durable when it
+    /// returns. The same number always returns the same pointer. See [`Tx::checkpoint`].
     ///
     /// # Errors
-    /// [`Error::Commit`] if the transaction is not open, or has fewer than `number - 1` or too many.
+    /// [`Error::Commit`] if the transaction is not open, or has fewer than `number - 1` checkpoints, or too many.
     pub fn checkpoint(&self, tx: WritePointer, number: u32) -> Result<WritePointer, Error> {
         self.ask(Call::Checkpoint(tx, number))?.checkpoint()
     }
 
-    /// Forgets an invalid transaction with all of its pointers: it is excluded no more. Whoever asks says that nothing of it
-    /// stands in any store. False if it was not invalid, or if a crash left it
-    /// [unaccounted](seriatim_core::InvalidCause::Unaccounted): that goes by [`Client::truncate_before`], or when every
-    /// registered store is clean of it. Durable when it returns.
+    /// Removes a transaction and all its pointers from the invalid set. Call it only if no store holds any of its
+    /// writes. Durable when it returns.
+    ///
+    /// Returns false if the transaction was not invalid, or is [unaccounted](seriatim_core::InvalidCause::Unaccounted)
+    /// after a crash. Unaccounted pointers are removed by [`Client::truncate_before`], or once every registered store
+    /// has cleaned them.
     ///
     /// This overrides the registered stores, with a warning in the server's log: writes that one has not cleaned become visible.
     /// [`Client::pruning`] lists the stores.
     ///
     /// # Errors
-    /// Those of the connection, and the server's.
+    /// Connection and server errors.
     pub fn truncate(&self, tx: WritePointer) -> Result<bool, Error> {
         self.ask(Call::Name(Op::Truncate, &[tx]))?.ended()
     }
 
-    /// Forgets every invalid transaction below a pointer, as [`Client::truncate`] does; refused while one that began below
-    /// it is open. [`WritePointer::at_ms`] makes a pointer of a time.
+    /// As [`Client::truncate`], for every invalid transaction below `bound`. Refused while a transaction below `bound`
+    /// is open. [`WritePointer::at_ms`] converts a time to a pointer.
     ///
     /// # Errors
-    /// Those of the connection, and the server's.
+    /// Connection and server errors.
     pub fn truncate_before(&self, bound: WritePointer) -> Result<Truncated, Error> {
         match self.ask(Call::TruncateBefore(bound))? {
             Done::TruncatedBefore(truncated) => Ok(truncated),
@@ -299,11 +301,11 @@ impl Client {
         }
     }
 
-    /// Waits until every transaction that was open at this call has ended: what was committed before it has then been
-    /// seen by everybody who goes on. At most for `timeout`, which the server cuts to 24 h.
+    /// Waits until every transaction that is open now has ended. All remaining transactions then see what was committed
+    /// before this call. Waits for at most `timeout`, which the server limits to 24 h.
     ///
     /// # Errors
-    /// Those of the connection, and the server's.
+    /// Connection and server errors.
     pub fn fence(&self, timeout: Duration) -> Result<Fenced, Error> {
         let deadline = deadline_after(self.link().deadline(), timeout);
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
@@ -313,16 +315,17 @@ impl Client {
         }
     }
 
-    /// Writes an image of the published state to `out`, byte for byte as the log's image files are; how many bytes.
+    /// Writes an image of the published state to `out`, in the format of the log's image files. Returns its size in
+    /// bytes.
     ///
     /// # Errors
-    /// Those of the connection, the server's, and [`Error::Write`] for what `out` says.
+    /// Connection and server errors. [`Error::Write`] if `out` fails.
     pub fn dump_image(&self, out: &mut dyn Write) -> Result<u64, Error> {
         let mut image = ImageRequest { number: 0, offset: 0 };
         loop {
             match self.ask(Call::Image(image))? {
                 Done::Image { number, total, bytes } => {
-                    // The server has forgotten the image, or is another run, and sends another one.
+                    // The server has dropped the image or restarted, and is sending a different image.
                     let is_another = image.offset > 0 && number != image.number;
                     if is_another || (bytes.is_empty() && image.offset < total) {
                         return Err(Error::ImageGone { read: image.offset });
@@ -338,40 +341,41 @@ impl Client {
         }
     }
 
-    /// Ends a transaction of which no write stands in any store, and says how it ended: `Aborted`, or as it had before.
-    /// An invalid SHORT is `Aborted` by it and no longer invalid; a LONG becomes invalid. Durable when it returns.
+    /// Aborts a transaction. Call it only if no store holds any of its writes. Returns `Aborted`, or the status with
+    /// which it ended earlier. An invalid SHORT transaction becomes `Aborted`; a LONG one becomes invalid. Durable when
+    /// it returns.
     ///
     /// # Errors
-    /// Those of the connection, and the server's.
+    /// Connection and server errors.
     pub fn abort(&self, tx: WritePointer) -> Result<Status, Error> {
         self.status_of(Op::Abort, tx)
     }
 
-    /// Ends a transaction whose writes may stand somewhere: it stays excluded from every snapshot. False if it had
-    /// ended. Durable when it returns.
+    /// Ends a transaction whose writes may remain in a store: every snapshot keeps excluding it. Returns false if it
+    /// had already ended. Durable when it returns.
     ///
-    /// If the connection is lost meanwhile it is asked again, and false may then mean that the first time did it.
+    /// The request is resent after a lost connection, so false can also mean that the first attempt succeeded.
     ///
     /// # Errors
-    /// Those of the connection, and the server's.
+    /// Connection and server errors.
     pub fn invalidate(&self, tx: WritePointer) -> Result<bool, Error> {
         self.ask(Call::Name(Op::Invalidate, &[tx]))?.ended()
     }
 
-    /// Where a transaction stands. Changes nothing, so `Open` may have become anything meanwhile; see
+    /// The status of a transaction. This changes nothing, so `Open` may be out of date on return; see
     /// [`Client::settle`].
     ///
     /// # Errors
-    /// Those of the connection, and the server's.
+    /// Connection and server errors.
     pub fn status(&self, tx: WritePointer) -> Result<Status, Error> {
         self.status_of(Op::Status, tx)
     }
 
-    /// Ends the doubt about a transaction, durably: a decision under way is waited for, an open one becomes invalid, so
-    /// that a commit that is still on its way will be refused.
+    /// Resolves an in-doubt commit, durably. The server waits for a decision in progress. If the transaction is still
+    /// open, it becomes invalid, so that a delayed commit is refused.
     ///
     /// # Errors
-    /// Those of the connection, and the server's.
+    /// Connection and server errors.
     pub fn settle(&self, tx: WritePointer) -> Result<Status, Error> {
         self.status_of(Op::Settle, tx)
     }
@@ -379,7 +383,7 @@ impl Client {
     /// The server's counters.
     ///
     /// # Errors
-    /// Those of the connection, and the server's.
+    /// Connection and server errors.
     pub fn state(&self) -> Result<State, Error> {
         match self.ask(Call::State)? {
             Done::State(state) => Ok(*state),
@@ -387,10 +391,10 @@ impl Client {
         }
     }
 
-    /// The change ids that most conflicts are about, the surest first: see [`HotId`].
+    /// The change IDs with the most conflicts, the most certain first. See [`HotId`].
     ///
     /// # Errors
-    /// Those of the connection, and the server's.
+    /// Connection and server errors.
     pub fn hot_ids(&self) -> Result<Vec<HotId>, Error> {
         match self.ask(Call::HotIds)? {
             Done::HotIds(hot) => Ok(hot),
@@ -398,10 +402,10 @@ impl Client {
         }
     }
 
-    /// What the member of a cluster that this client is connected to knows of it; a server of its own has the id 0.
+    /// The cluster as the connected member sees it. A standalone server has the ID 0.
     ///
     /// # Errors
-    /// Those of the connection, and the server's.
+    /// Connection and server errors.
     pub fn members(&self) -> Result<Members, Error> {
         match self.ask(Call::Members)? {
             Done::Members(members) => Ok(members),
@@ -409,13 +413,13 @@ impl Client {
         }
     }
 
-    /// Changes who the members of a cluster are, or who leads them. The members have agreed on it when it returns.
+    /// Changes the membership or the leader of a cluster. Returns after the members have agreed.
     ///
-    /// If the connection is lost meanwhile it is asked again, and a member may not be found then because the first time has
-    /// removed it.
+    /// The request is resent after a lost connection, so a removal may fail to find a member that the first attempt
+    /// removed.
     ///
     /// # Errors
-    /// [`Error::Members`] if it was refused. Those of the connection, and the server's.
+    /// [`Error::Members`] if it was refused. Connection and server errors.
     pub fn change_members(&self, change: MembersChange<'_>) -> Result<(), Error> {
         change.check()?;
         match self.ask(Call::ChangeMembers(change))? {
@@ -427,7 +431,7 @@ impl Client {
     /// One page of the transactions that are open or invalid.
     ///
     /// # Errors
-    /// Those of the connection, and the server's.
+    /// Connection and server errors.
     pub fn list(&self, list: ListRequest) -> Result<Page, Error> {
         match self.ask(Call::List(list))? {
             Done::Page(page) => Ok(page),
@@ -435,29 +439,29 @@ impl Client {
         }
     }
 
-    /// Drops everything that is open and invalid in this store, whose name has to be given; the pointer below which
-    /// transactions are refused from here on. Writes of dropped transactions become visible: for operators only. Not
-    /// asked again if the connection is lost.
+    /// Discards all open and invalid transactions, which makes their writes visible. For operators only. `store` must
+    /// be the server's sequencer ID. Returns the pointer below which transactions are refused from now on. The request
+    /// is not resent after a lost connection.
     ///
     /// # Errors
-    /// [`Error::Server`] if another store is served or the client may not.
+    /// [`Error::Server`] if the sequencer ID differs or the client lacks the role.
     pub fn reset(&self, store: SequencerId) -> Result<WritePointer, Error> {
         let link = self.link();
         let deadline = link.deadline();
         loop {
             match link.call(Call::Reset(store), deadline).map_err(|failure| error_of(link, failure))? {
                 Done::Reset { floor } => return Ok(floor),
-                // Who does not lead has done nothing.
+                // A member that is not the leader did nothing.
                 Done::Server(error) if error.leader().is_some() => {}
                 other => return Err(other.unexpected()),
             }
         }
     }
 
-    /// Goes to the server and back.
+    /// Makes a round trip to the server.
     ///
     /// # Errors
-    /// Those of the connection.
+    /// Connection errors.
     pub fn ping(&self) -> Result<(), Error> {
         match self.ask(Call::Ping)? {
             Done::Pong => Ok(()),
@@ -465,12 +469,12 @@ impl Client {
         }
     }
 
-    /// Begins and commits that are sent in one go and awaited together.
+    /// Starts a pipeline: begins and commits that are sent and awaited together.
     pub fn pipeline<'p>(&self) -> Pipeline<'p> {
         Pipeline::new(self.clone())
     }
 
-    /// A connection of its own to the same server, for many requests under way at once from one thread.
+    /// Opens a [`BulkConnection`] to the same sequencer.
     ///
     /// # Errors
     /// [`Error::Connect`].
@@ -479,14 +483,14 @@ impl Client {
         BulkConnection::connect(self.link().addresses(), &own)
     }
 
-    /// Waits until the ends of all transactions dropped so far have been sent and answered; false if they were not
-    /// within the time. Worth a call before a process ends.
+    /// Waits until the aborts and invalidations of all dropped transactions have been sent and answered. Returns false
+    /// on timeout. Call it before the process exits.
     pub fn flush(&self, time: Duration) -> bool {
-        self.link().endings().flush(deadline_after(Instant::now(), time))
+        self.link().background().flush(deadline_after(Instant::now(), time))
     }
 
-    pub(crate) fn endings(&self) -> &BackgroundQueue {
-        self.link().endings()
+    pub(crate) fn background(&self) -> &BackgroundQueue {
+        self.link().background()
     }
 
     /// Aborts or invalidates many at once, for the ends of dropped transactions.
@@ -507,6 +511,6 @@ impl Client {
     }
 
     fn ask_until(&self, call: Call<'_>, deadline: Instant) -> Result<Done, Error> {
-        at_once(call_retry::ask(&**self.link(), call, deadline, None))
+        poll_once(call_retry::ask(&**self.link(), call, deadline, None))
     }
 }

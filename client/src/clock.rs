@@ -1,13 +1,13 @@
-//! Time as whoever waits or counts sees it, so that a test can stand in for it.
+//! A clock that tests can replace, and deadlines that cannot overflow.
 
 use std::time::{Duration, Instant};
 
-/// Tells the time and lets it pass.
+/// A monotonic clock.
 pub trait Clock: Send + Sync {
-    /// Now; never goes back.
+    /// The current time. It never goes back.
     fn now(&self) -> Instant;
 
-    /// Returns when so much time has passed.
+    /// Blocks for `time`.
     fn sleep(&self, time: Duration);
 }
 

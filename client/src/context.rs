@@ -1,4 +1,4 @@
-//! A transaction over several participants: one begin, one commit, and everybody hears of both.
+//! Runs one transaction over several participants, with one begin and one commit.
 //!
 //! ```text
 //!  start ─▶ each start ─▶ (work, checkpoints) ─▶ finish
@@ -28,7 +28,7 @@ use crate::participants::Participants;
 use crate::service::TransactionService;
 use crate::start_options::StartOptions;
 
-/// How long a lost outcome is asked for by default: 30 s, in which a sequencer can be started again.
+/// The default time limit for settling an in-doubt commit: 30 s, enough to restart a sequencer.
 pub const SETTLE_FOR_DEFAULT: Duration = Duration::from_secs(30);
 
 /// A transaction that has committed, durably.
@@ -36,23 +36,23 @@ pub const SETTLE_FOR_DEFAULT: Duration = Duration::from_secs(30);
 pub struct Committed {
     /// The transaction.
     pub tx: WritePointer,
-    /// Its place in the order of commits.
+    /// Its commit number.
     pub csn: CommitNumber,
-    /// True if the commit's answer was lost and the outcome was learned by asking.
+    /// True if the reply to the commit was lost and the outcome was resolved afterwards.
     pub settled: bool,
 }
 
-/// Runs transactions over its participants, one at a time; see the head of this file for what happens when.
+/// Runs transactions over its participants, one at a time. [`Participant`] shows the order of the calls.
 ///
-/// Dropped with an active transaction, it lets go of it without waiting: the participants hear nothing, and the
-/// transaction becomes invalid, unless nobody took part. Finish or abort it.
+/// Finish or abort each transaction. Dropping the context abandons an active transaction without waiting or calling the
+/// participants. The transaction becomes invalid, or is aborted if there were no participants.
 pub struct TransactionContext {
     service: Arc<dyn TransactionService>,
     participants: Participants,
     clock: Arc<dyn Clock>,
     settle_for: Duration,
     active: Option<Active>,
-    /// How the last transaction stands that has committed here or may have.
+    /// The state of the last transaction that committed or may have committed.
     irrevocable: Option<TransactionState>,
 }
 
@@ -60,12 +60,12 @@ struct Active {
     open: Open,
     view: TransactionView,
     options: StartOptions,
-    /// When nothing may be written any more; counted from before the begin was sent, so that this side gives up no later
+    /// Nothing may be written after this time. It counts from before the begin was sent, so the client stops no later
     /// than the sequencer.
     deadline: Option<Instant>,
 }
 
-/// A transaction that has not ended, as far as is known here. Dropped, it is let go of.
+/// Guard of a transaction that is not known to have ended. Dropping it abandons the transaction.
 struct Open {
     service: Arc<dyn TransactionService>,
     tx: WritePointer,
@@ -83,7 +83,7 @@ impl Drop for Open {
 }
 
 impl TransactionContext {
-    /// A context that asks this service, with these participants, in this order.
+    /// A context on `service`. Participants are called in the given order.
     pub fn new(
         service: Arc<dyn TransactionService>,
         participants: impl IntoIterator<Item = Arc<dyn Participant>>,
@@ -98,14 +98,14 @@ impl TransactionContext {
         }
     }
 
-    /// Waits by this clock.
+    /// Sets the clock for deadlines and pauses.
     #[must_use]
     pub fn with_clock(self, clock: Arc<dyn Clock>) -> TransactionContext {
         TransactionContext { clock, ..self }
     }
 
-    /// Asks for a lost outcome for so long before it is given up as unknown; the last question may take its own time besides.
-    /// Default [`SETTLE_FOR_DEFAULT`].
+    /// Sets how long to try settling an in-doubt commit before reporting an unknown outcome. The last request may run
+    /// past this time. Default [`SETTLE_FOR_DEFAULT`].
     #[must_use]
     pub fn with_settle_for(self, settle_for: Duration) -> TransactionContext {
         TransactionContext { settle_for, ..self }
@@ -116,7 +116,7 @@ impl TransactionContext {
         self.active.as_ref().map(|active| &active.view)
     }
 
-    /// Adds a participant, at the end; false if it takes part already. If a transaction is active it is started at once.
+    /// Appends a participant, and starts it if a transaction is active. Returns false if it was already added.
     ///
     /// # Errors
     /// If it cannot be started. It is not added then, and the transaction stays active.
@@ -135,10 +135,10 @@ impl TransactionContext {
         Err(error(Some(active.open.tx), TransactionState::Active, failures))
     }
 
-    /// Removes a participant; false if it was none.
+    /// Removes a participant. Returns false if the context did not have it.
     ///
     /// # Errors
-    /// [`Failure::Active`] while a transaction is active, for it may have written in it.
+    /// [`Failure::Active`] while a transaction is active, because the participant may have written.
     pub fn remove(&mut self, participant: &Arc<dyn Participant>) -> Result<bool, ContextError> {
         self.refuse_if_active()?;
         Ok(self.participants.remove(participant))
@@ -147,8 +147,8 @@ impl TransactionContext {
     /// Begins a transaction and starts every participant.
     ///
     /// # Errors
-    /// [`Failure::Active`] if there is one already, which stays as it is. If a participant fails the transaction is
-    /// aborted; nobody is rolled back, for nobody has written.
+    /// [`Failure::Active`] if a transaction is active; it is not affected. If a participant fails, the transaction is
+    /// aborted without a rollback, because nothing is written yet.
     pub fn start(&mut self, options: StartOptions) -> Result<&TransactionView, ContextError> {
         self.refuse_if_active()?;
         let deadline = options.deadline(self.clock.now());
@@ -166,12 +166,12 @@ impl TransactionContext {
             open.may_have_written = self.participants.len() > 0;
             return Ok(&self.active.insert(Active { open, view, options, deadline }).view);
         }
-        let (tx, standing) = (open.tx, self.end_clean(open, &mut failures));
-        Err(error(Some(tx), standing, failures))
+        let (tx, state) = (open.tx, self.end_clean(open, &mut failures));
+        Err(error(Some(tx), state, failures))
     }
 
-    /// Flushes every participant, takes a further write pointer and hands it to them. What was written before can be told
-    /// from what is written after; see [`Visibility`].
+    /// Flushes every participant, then gives each a new write pointer. Reads can then distinguish earlier from later
+    /// writes; see [`Visibility`].
     ///
     /// # Errors
     /// [`Failure::NotActive`] if there is no transaction. Any other failure ends it as [`abort`](TransactionContext::abort)
@@ -195,7 +195,7 @@ impl TransactionContext {
         })
     }
 
-    /// Gives the active transaction another level of visibility, and tells every participant.
+    /// Changes the visibility level of the active transaction, and updates every participant.
     ///
     /// # Errors
     /// As [`checkpoint`](TransactionContext::checkpoint).
@@ -203,44 +203,44 @@ impl TransactionContext {
         self.update_with(|_, active, _| Ok(active.view.clone().with_visibility(visibility)))
     }
 
-    /// Commits the active transaction. Whatever comes of it, it is active no more.
+    /// Commits the active transaction. Afterwards no transaction is active, whatever the outcome.
     ///
     /// # Errors
-    /// [`Failure::NotActive`] if there is none. Otherwise [`ContextError::standing`] says how the transaction stands:
+    /// [`Failure::NotActive`] if there is no transaction. Otherwise see [`ContextError::state`]:
     ///
-    /// - `Aborted`, `Invalidated` or `Unfinished`: it has not committed, and everybody was rolled back;
-    /// - `Committed`: it has, and somebody failed in hearing of it, or somebody else had committed it;
-    /// - `Unknown`: nobody could say, within the time. Nobody was rolled back.
+    /// - `Aborted`, `Invalidated` or `Unfinished`: not committed, and every participant was rolled back.
+    /// - `Committed`: a participant failed in `after_commit`, or another client committed the transaction.
+    /// - `Unknown`: the outcome was not resolved in time. No participant was rolled back.
     pub fn finish(&mut self) -> Result<Committed, ContextError> {
         let mut active = self.take_active()?.ok_or_else(not_active)?;
         let (tx, mut failures) = (active.open.tx, Vec::new());
         match self.decide(&active, &mut failures) {
             Decision::Committed { csn, settled } => {
                 active.open.ended = true;
-                let standing = self.remember(TransactionState::Committed(csn));
+                let state = self.remember(TransactionState::Committed(csn));
                 self.participants.all(Step::AfterCommit, &mut failures, |one| one.after_commit(csn));
                 match failures.is_empty() {
                     true => Ok(Committed { tx, csn, settled }),
-                    false => Err(error(Some(tx), standing, failures)),
+                    false => Err(error(Some(tx), state, failures)),
                 }
             }
             undecided => Err(self.give_up(active, undecided, failures)),
         }
     }
 
-    /// Rolls every participant back and ends the active transaction: as aborted if all are clean, as invalid if not. A
-    /// LONG one becomes invalid anyhow. Without one it does nothing and says [`TransactionState::None`].
+    /// Rolls back every participant. The transaction is aborted if all rollbacks are clean, and otherwise invalidated.
+    /// A LONG transaction always becomes invalid. Returns [`TransactionState::None`] if no transaction is active.
     ///
     /// # Errors
-    /// What failed on the way; the transaction is active no more all the same.
+    /// If a rollback or the sequencer failed. The transaction is no longer active.
     pub fn abort(&mut self) -> Result<TransactionState, ContextError> {
         let Some(active) = self.take_active()? else { return Ok(TransactionState::None) };
         let (tx, mut failures) = (active.open.tx, Vec::new());
-        let standing = self.undo(active, &mut failures);
-        if failures.is_empty() { Ok(standing) } else { Err(error(Some(tx), standing, failures)) }
+        let state = self.undo(active, &mut failures);
+        if failures.is_empty() { Ok(state) } else { Err(error(Some(tx), state, failures)) }
     }
 
-    /// As [`abort`](TransactionContext::abort), for a reason: the error that says so, with what failed on the way attached.
+    /// As [`abort`](TransactionContext::abort). Returns an error for `reason`, with any failures of the abort attached.
     pub fn abort_because(&mut self, reason: impl Into<BoxError>) -> ContextError {
         let mut failures = vec![Failure::Caller(reason.into())];
         let active = match self.take_active() {
@@ -248,11 +248,11 @@ impl TransactionContext {
             Ok(None) => return error(None, TransactionState::None, failures),
             Err(forked) => return forked,
         };
-        let (tx, standing) = (active.open.tx, self.undo(active, &mut failures));
-        error(Some(tx), standing, failures)
+        let (tx, state) = (active.open.tx, self.undo(active, &mut failures));
+        error(Some(tx), state, failures)
     }
 
-    /// Makes a view that takes the place of the active transaction's, and tells it to every participant.
+    /// Replaces the view of the active transaction, and updates every participant.
     fn update_with(
         &mut self,
         make: impl FnOnce(&TransactionContext, &Active, &mut Vec<Failure>) -> Result<TransactionView, Decision>,
@@ -272,14 +272,14 @@ impl TransactionContext {
         Err(self.give_up(active, decision, failures))
     }
 
-    /// How a transaction stands that has committed here or may have, if there was one: what it did is not to be done again.
+    /// The state of the last transaction that committed or may have committed. Its work must not be repeated.
     pub(crate) fn irrevocable(&self) -> Option<TransactionState> {
         self.irrevocable
     }
 
-    /// Nothing is active, though the caller of [`TransactionExecutor`](crate::TransactionExecutor) has not failed: it has
-    /// ended its transaction itself.
-    pub(crate) fn ended_by_hand(&self) -> ContextError {
+    /// The error for a closure of a [`TransactionExecutor`](crate::TransactionExecutor) that ended its transaction
+    /// itself.
+    pub(crate) fn ended_by_closure(&self) -> ContextError {
         error(None, self.irrevocable.unwrap_or(TransactionState::None), vec![Failure::NotActive])
     }
 
@@ -317,8 +317,8 @@ fn not_active() -> ContextError {
 }
 
 /// The first failure, with the others attached.
-fn error(tx: Option<WritePointer>, standing: TransactionState, failures: Vec<Failure>) -> ContextError {
+fn error(tx: Option<WritePointer>, state: TransactionState, failures: Vec<Failure>) -> ContextError {
     let mut failures = failures.into_iter();
     let first = failures.next().expect("an error has a reason");
-    ContextError::new(tx, standing, first, failures.collect())
+    ContextError::new(tx, state, first, failures.collect())
 }

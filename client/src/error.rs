@@ -1,4 +1,4 @@
-//! What can come of a call, by what the caller can do about it.
+//! Errors of client calls, and what they imply for retries and for the outcome of a commit.
 
 use std::fmt;
 use std::io;
@@ -12,21 +12,21 @@ use seriatim_wire::{DecodeError, ErrorCode, ErrorReply, MembersRefusal, Role, St
 use crate::address::Addresses;
 use crate::session::ProtocolError;
 
-/// Why a call did not do what it was asked.
+/// The error of a client call.
 ///
-/// Two questions matter: [`is_retryable`](Error::is_retryable), may the transaction be run again from its begin; and
-/// [`outcome`](Error::outcome), what is known of the transaction that was to be committed.
+/// [`is_retryable`](Error::is_retryable) shows whether to run the transaction again, and [`outcome`](Error::outcome)
+/// whether it committed. The message includes all causes; `source()` returns them for downcasts.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// No begin, and no timestamps.
+    /// The server refused a begin or a request for timestamps.
     #[error(transparent)]
     Begin(#[from] BeginError),
     /// The commit was refused; the error says why.
     #[error(transparent)]
     Commit(#[from] CommitError),
-    /// The transaction did not commit: the connection was lost while it did, and the answer to the repeated commit, or
-    /// to the doubt about it, is this. Roll back, abort, begin again.
+    /// The connection was lost during the commit, and resending or settling showed that it failed. Roll back, abort and
+    /// begin again.
     #[error("transaction {tx} did not commit, as was found out after a lost connection: {ended:?}")]
     NotCommitted {
         /// The transaction.
@@ -34,8 +34,8 @@ pub enum Error {
         /// How it ended.
         ended: Status,
     },
-    /// The transaction may have committed and may not: no server would say within the time. Do not run it again before
-    /// [`Client::settle`](crate::Client::settle) has said which.
+    /// The commit is in doubt: no server reported its outcome in time. Do not retry before
+    /// [`Client::settle`](crate::Client::settle) has resolved it.
     #[error("it is not known whether transaction {tx} committed")]
     Unknown {
         /// The transaction.
@@ -44,39 +44,39 @@ pub enum Error {
         #[source]
         cause: Cause,
     },
-    /// The server did not do it, and says why. Nothing happened.
+    /// The server rejected the request. Nothing happened.
     #[error(transparent)]
     Server(#[from] ServerError),
-    /// No connection could be made, or none to a server that leads. Nothing was sent.
+    /// The client could not connect, or found no leader. Nothing was sent.
     #[error("connect to {addresses}")]
     Connect {
-        /// Where to.
+        /// The known addresses.
         addresses: Addresses,
-        /// Why not; of several, the one that was tried last.
+        /// The failure of the last attempt.
         #[source]
         cause: Cause,
     },
-    /// The connection was lost before the answer came; what was asked may have been done.
+    /// The connection was lost before the reply. The request may have been executed.
     #[error("the connection was lost before the answer came")]
     Lost(#[source] Cause),
-    /// No answer within the time; what was asked may still be done if it was sent.
+    /// No reply came in time. If the request was sent, it may still be executed.
     #[error("no answer within {after:?}")]
     TimedOut {
-        /// The time that the call had.
+        /// The timeout.
         after: Duration,
-        /// False if it never left.
+        /// False if the request was never sent.
         sent: bool,
     },
-    /// As many calls are under way as may be. Nothing was sent.
+    /// Too many calls are in flight. Nothing was sent.
     #[error("{max} calls are under way, which is the limit")]
     QueueFull {
         /// The limit.
         max: usize,
     },
-    /// The keys that a transaction's participants told take more bytes than they may. Nothing was sent.
+    /// The keys that the participants reported exceed the size limit. Nothing was sent.
     #[error("the keys of one commit take {bytes} bytes, over the limit of {max}")]
     KeysTooLarge {
-        /// Bytes of all keys, each counted as often as it was told.
+        /// Total size of the keys, including duplicates.
         bytes: u64,
         /// The limit.
         max: u64,
@@ -89,20 +89,20 @@ pub enum Error {
         /// The server's limit.
         max: Duration,
     },
-    /// The server did not do what a registered store asked; the refusal says why, and what to do.
+    /// The server refused a request about a registered store.
     #[error(transparent)]
     Store(#[from] StoreRefusal),
-    /// The members of the cluster were not changed; the refusal says why, and what to do.
+    /// The cluster refused a membership change.
     #[error(transparent)]
     Members(#[from] MembersRefusal),
-    /// A sequencer that is no server failed for good, and says how. What was asked for may have been done; only its next
-    /// start will tell.
+    /// An embedded sequencer failed permanently. Only its next start shows whether the request was executed.
     #[error("the sequencer failed")]
     Service(#[source] Arc<dyn std::error::Error + Send + Sync>),
-    /// What was asked for could not be written where the caller wants it.
+    /// Writing to the caller's output failed.
     #[error("write")]
     Write(#[source] Arc<io::Error>),
-    /// The image being read is gone: the server was started again, or waited a minute for the next page. Start over.
+    /// The image is no longer available: the server restarted, or waited a minute for the next page request. Start
+    /// over.
     #[error("the image is gone after {read} bytes of it were read")]
     ImageGone {
         /// Bytes that were read.
@@ -129,28 +129,28 @@ pub enum Error {
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Cause {
-    /// The system said so.
+    /// A socket operation failed.
     #[error("socket")]
     Io(#[source] Arc<io::Error>),
     /// The server closed it.
     #[error("the server closed the connection")]
     Closed,
-    /// The server said why it would not go on.
+    /// The server rejected or closed the connection, with a reason.
     #[error(transparent)]
     Server(#[from] ServerError),
     /// The server broke the protocol.
     #[error(transparent)]
     Protocol(#[from] ProtocolError),
-    /// Nothing came in time.
+    /// The server did not answer in time.
     #[error("nothing came in time")]
     Silent,
-    /// The server's store is not the one that was served here before, or that the options name.
+    /// The server's sequencer ID differs from that of the previous connection, or from the one in the options.
     #[error("the server serves another store")]
     OtherStore,
     /// The server has forgotten how the transaction ended.
     #[error("the server has forgotten the transaction")]
     Forgotten,
-    /// The request was under way when this process was forked.
+    /// The request was in flight when this process was forked.
     #[error("the request was made before this process was forked, and its answer goes to the parent")]
     Forked,
 }
@@ -163,7 +163,7 @@ impl From<io::Error> for Cause {
 
 impl Cause {
     /// True if connecting again may help.
-    pub(crate) fn is_passing(&self) -> bool {
+    pub(crate) fn is_transient(&self) -> bool {
         match self {
             Cause::Io(_) | Cause::Closed | Cause::Silent => true,
             Cause::Server(error) => error.code.is_retryable(),
@@ -177,16 +177,16 @@ impl Cause {
     }
 }
 
-/// A server's own words on why it did not do something.
+/// An error reply from a server.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ServerError {
-    /// Why.
+    /// The error code.
     pub code: ErrorCode,
-    /// What was asked for or met, where that is a number.
+    /// The requested or observed value, if the error is about a number.
     pub asked: u64,
-    /// What would have been right, where that is a number.
+    /// The limit or expected value, if the error is about a number.
     pub limit: u64,
-    /// For people; of [`ErrorCode::NotLeader`] the address of the server that leads, if one is known to.
+    /// A readable explanation. For [`ErrorCode::NotLeader`], the leader's address if it is known.
     pub message: String,
 }
 
@@ -209,14 +209,14 @@ impl ServerError {
         Role::from_number(self.asked).filter(|_| self.code == ErrorCode::Unauthorized)
     }
 
-    /// If this server does not lead, and so has done nothing: the address of the one that does, empty if none is known to.
+    /// For a `NotLeader` reply, which has no effect: the leader's address, empty if unknown.
     pub(crate) fn leader(&self) -> Option<&str> {
         (self.code == ErrorCode::NotLeader).then_some(&self.message)
     }
 
-    /// True if this server goes away, so that the same request is one for the next connection. What it was doing when
-    /// its log failed may have been done.
-    pub(crate) fn is_farewell(&self) -> bool {
+    /// True if the server is stopping, so the request can be resent on a new connection. A request that was in progress
+    /// when the log failed may have been executed.
+    pub(crate) fn is_shutdown(&self) -> bool {
         matches!(self.code, ErrorCode::ShuttingDown | ErrorCode::LogFailed)
     }
 }
@@ -228,27 +228,27 @@ impl From<ErrorReply<'_>> for ServerError {
     }
 }
 
-/// What is known of a transaction after its commit gave an error.
+/// The known outcome of a transaction whose commit returned an error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
-    /// Nothing was decided by this call: the transaction stands where it stood, and may be committed again or ended.
+    /// This call decided nothing. The transaction can be committed again or ended.
     Undecided,
     /// It did not commit and never will.
     NotCommitted,
-    /// It had committed, by an earlier call than this.
+    /// An earlier call committed it.
     Committed(CommitNumber),
     /// Not known.
     Unknown,
 }
 
 impl Error {
-    /// True if running the whole transaction again, from its begin, is safe and may go better.
+    /// True if running the whole transaction again is safe and may succeed.
     pub fn is_retryable(&self) -> bool {
         match self {
             Error::Begin(error) => matches!(error, BeginError::Overloaded(_)),
             Error::Commit(error) => error.is_retryable(),
             Error::Server(error) => error.code.is_retryable(),
-            Error::Connect { cause, .. } | Error::Lost(cause) => cause.is_passing(),
+            Error::Connect { cause, .. } | Error::Lost(cause) => cause.is_transient(),
             Error::NotCommitted { .. } | Error::TimedOut { .. } | Error::QueueFull { .. } => true,
             Error::SnapshotTooOld { .. } => true,
             Error::ImageGone { .. } => true,
@@ -258,8 +258,8 @@ impl Error {
         }
     }
 
-    /// How long to wait, at the least, before asking an overloaded server again; `None` if it was something else.
-    /// [`Retries`](crate::Retries) wait as long of themselves.
+    /// The minimum pause before retrying on an overloaded server; `None` for other errors. [`Retries`](crate::Retries)
+    /// respects it.
     pub fn retry_after(&self) -> Option<Duration> {
         match self {
             Error::Begin(BeginError::Overloaded(full)) | Error::Commit(CommitError::Overloaded(full)) => {
@@ -273,17 +273,17 @@ impl Error {
         }
     }
 
-    /// True if the transaction lost a race, or was too old for that to be told.
+    /// True if the transaction lost a conflict, or was too old to be checked.
     pub(crate) fn is_conflict(&self) -> bool {
         matches!(
             self,
             Error::Commit(CommitError::Conflict { .. } | CommitError::Held { .. } | CommitError::TooOld { .. })
-                // Refused for one of the two, in a reply that got lost.
+                // The reply with the exact reason was lost.
                 | Error::NotCommitted { ended: Status::Refused, .. }
         )
     }
 
-    /// What is known of the transaction whose commit gave this error.
+    /// The known outcome of the transaction whose commit returned this error.
     pub fn outcome(&self) -> Outcome {
         match self {
             Error::Commit(CommitError::NotInProgress { ended, .. }) => match ended {

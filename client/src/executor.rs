@@ -1,4 +1,4 @@
-//! Runs a closure as a transaction, again and again while that is worth it.
+//! Runs a closure as a transaction over participants, with retries.
 
 use std::fmt;
 use std::sync::Arc;
@@ -15,10 +15,9 @@ use crate::start_options::StartOptions;
 
 /// Runs closures as transactions over its participants, each attempt in a context of its own.
 ///
-/// The closure may run several times, so it should have no effects outside of the transaction; and it leaves starting and
-/// finishing to the executor. If it fails, or has ended its transaction itself, the transaction is aborted, and whether it
-/// is run again is for the policy to say: [`Retries`] runs again what was refused for a conflict, and nothing else. If it
-/// panics the transaction is aborted and the panic goes on.
+/// The closure may run several times, so it should have no side effects. It must leave starting and finishing to the
+/// executor. If it fails or ends the transaction itself, the attempt fails, and the policy decides about a retry. By
+/// default [`Retries`] retries only conflicts. If the closure panics, the transaction is aborted and the panic resumes.
 pub struct TransactionExecutor {
     service: Arc<dyn TransactionService>,
     participants: Vec<Arc<dyn Participant>>,
@@ -28,30 +27,30 @@ pub struct TransactionExecutor {
     settle_for: Duration,
 }
 
-/// A closure that has run, and its transaction, which has committed.
+/// The result of a committed transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Executed<T> {
-    /// What the closure returned.
+    /// The closure's return value.
     pub value: T,
     /// The transaction.
     pub committed: Committed,
-    /// How often the closure was to run, this time included.
+    /// The number of attempts, including this one.
     pub attempts: u32,
 }
 
-/// The executor has given up; this is why.
+/// The error with which an executor stopped retrying.
 #[derive(Debug, thiserror::Error)]
 #[error("gave up after {attempts} attempt{}: {last}", if *attempts == 1 { "" } else { "s" })]
 pub struct ExecuteError {
     /// How many attempts were made.
     pub attempts: u32,
-    /// What ended the last one. Where its [`standing`](ContextError::standing) is `Unknown` the transaction may have committed, and
-    /// where it is `Committed` it has.
+    /// The error of the last attempt. If its [`state`](ContextError::state) is `Unknown`, the transaction may have
+    /// committed; if `Committed`, it has.
     pub last: ContextError,
 }
 
 impl TransactionExecutor {
-    /// An executor that asks this service, with these participants, in this order.
+    /// An executor on `service`. Participants are called in the given order.
     pub fn new(
         service: Arc<dyn TransactionService>,
         participants: impl IntoIterator<Item = Arc<dyn Participant>>,
@@ -66,19 +65,19 @@ impl TransactionExecutor {
         }
     }
 
-    /// Starts every transaction like this. Default [`StartOptions::default`].
+    /// Sets the options of every transaction. Default [`StartOptions::default`].
     #[must_use]
     pub fn with_options(self, options: StartOptions) -> TransactionExecutor {
         TransactionExecutor { options, ..self }
     }
 
-    /// Runs transactions again by this policy. Default [`Retries::default`].
+    /// Sets the retry policy. Default [`Retries::default`].
     #[must_use]
     pub fn with_retries(self, retries: impl RetryPolicy + 'static) -> TransactionExecutor {
         TransactionExecutor { retries: Box::new(retries), ..self }
     }
 
-    /// Waits by this clock.
+    /// Sets the clock for deadlines and pauses.
     #[must_use]
     pub fn with_clock(self, clock: Arc<dyn Clock>) -> TransactionExecutor {
         TransactionExecutor { clock, ..self }
@@ -93,7 +92,7 @@ impl TransactionExecutor {
     /// Runs a closure as a transaction. `Ok` means that it has committed, durably.
     ///
     /// # Errors
-    /// [`ExecuteError`], when the policy says so, or at once where the transaction has committed or may have.
+    /// [`ExecuteError`] when the policy stops retrying, or at once if the transaction committed or may have.
     ///
     /// # Panics
     /// If the closure does.
@@ -111,7 +110,7 @@ impl TransactionExecutor {
                 Err(error) => error,
             };
             // The closure may have finished a transaction itself, and failed in another one.
-            let may_again = last.has_come_to_nothing() && context.irrevocable().is_none();
+            let may_again = last.ended_without_commit() && context.irrevocable().is_none();
             let pause = may_again.then(|| self.retries.pause(&last, attempts)).flatten();
             match pause {
                 None => return Err(ExecuteError { attempts, last }),
@@ -128,11 +127,11 @@ impl TransactionExecutor {
     ) -> Result<(T, Committed), ContextError> {
         context.start(self.options.clone())?;
         match caught(|| closure(context)) {
-            Ok(Ok(_)) if context.current().is_none() => Err(context.ended_by_hand()),
+            Ok(Ok(_)) if context.current().is_none() => Err(context.ended_by_closure()),
             Ok(Ok(value)) => context.finish().map(|committed| (value, committed)),
             Ok(Err(reason)) => Err(failed(context, reason)),
             Err(panic) => {
-                // What fails now fails behind a panic that says more.
+                // The panic matters more than a failure of the abort.
                 let _ = context.abort();
                 panic.resume()
             }
@@ -140,11 +139,11 @@ impl TransactionExecutor {
     }
 }
 
-/// Ends what a closure has failed in. If the context has ended it already, and the closure only hands on why, that is the
-/// reason.
+/// Aborts after a closure failed. If the closure only passed on the error that ended its transaction, returns that
+/// error.
 fn failed(context: &mut TransactionContext, reason: BoxError) -> ContextError {
     match reason.downcast::<ContextError>() {
-        Ok(error) if error.standing() != TransactionState::Active && context.current().is_none() => *error,
+        Ok(error) if error.state() != TransactionState::Active && context.current().is_none() => *error,
         Ok(error) => context.abort_because(error),
         Err(reason) => context.abort_because(reason),
     }

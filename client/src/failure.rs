@@ -1,4 +1,4 @@
-//! What can go wrong with a transaction in a context: what failed, where, and how the transaction ended.
+//! Errors of a transaction context: the step that failed, the cause, and the resulting state of the transaction.
 
 use std::fmt;
 use std::sync::Arc;
@@ -14,33 +14,33 @@ use crate::participant::BoxError;
 /// A step in the life of a transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Step {
-    /// The sequencer began it.
+    /// The sequencer begins the transaction.
     Begin,
-    /// A participant heard of it.
+    /// A participant starts.
     Start,
-    /// A participant was told of a further pointer, or of another level of visibility.
+    /// A participant receives a new write pointer or visibility level.
     Update,
-    /// The sequencer gave a further pointer.
+    /// The sequencer issues a new write pointer.
     Checkpoint,
-    /// A participant told what it changed.
+    /// A participant reports its changes.
     Changes,
-    /// The sequencer looked at the changes.
+    /// The sequencer checks the changes for conflicts.
     CanCommit,
-    /// A participant wrote what it had buffered.
+    /// A participant writes its buffer to its store.
     Flush,
-    /// The sequencer decided.
+    /// The sequencer decides the commit.
     Commit,
-    /// The sequencer was asked what it had decided.
+    /// The sequencer resolves an in-doubt commit.
     Settle,
-    /// A participant heard of the commit.
+    /// A participant is notified of the commit.
     AfterCommit,
-    /// A participant undid its writes.
+    /// A participant undoes its writes.
     Rollback,
-    /// The sequencer was told that nothing is left of it.
+    /// The sequencer aborts the transaction, after a clean rollback.
     Abort,
-    /// The sequencer was told that something may be left of it.
+    /// The sequencer invalidates the transaction, because writes may remain.
     Invalidate,
-    /// A participant was asked for its name.
+    /// A participant returns its name.
     Name,
 }
 
@@ -51,66 +51,66 @@ impl fmt::Display for Step {
             Step::Start => "start of the transaction",
             Step::Update => "update of the transaction",
             Step::Checkpoint => "checkpoint",
-            Step::Changes => "asking for its changes",
-            Step::CanCommit => "check of its changes",
+            Step::Changes => "collecting changes",
+            Step::CanCommit => "conflict check",
             Step::Flush => "flush",
             Step::Commit => "commit",
-            Step::Settle => "finding out how it ended",
-            Step::AfterCommit => "telling of the commit",
+            Step::Settle => "settling the commit",
+            Step::AfterCommit => "commit notification",
             Step::Rollback => "rollback",
             Step::Abort => "abort",
             Step::Invalidate => "invalidation",
-            Step::Name => "asking for its name",
+            Step::Name => "reading its name",
         })
     }
 }
 
-/// One thing that went wrong.
+/// A single failure in a transaction context.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Failure {
-    /// A transaction is active, which this cannot be done with. It stays as it is.
+    /// The call is not allowed while a transaction is active. The transaction is not affected.
     #[error("transaction {tx} is active")]
     Active {
-        /// The active one.
+        /// The active transaction.
         tx: WritePointer,
     },
-    /// No transaction is active, which this cannot be done without.
+    /// The call needs an active transaction.
     #[error("no transaction is active")]
     NotActive,
     /// The caller's own reason to abort.
     #[error("the transaction was given up")]
     Caller(#[source] BoxError),
-    /// Somebody who committed after the transaction's snapshot touched one of its keys. Run it again.
+    /// A transaction that committed after this one's snapshot changed one of its keys. Retry.
     #[error("{0}")]
     Conflict(Box<Conflict>),
     /// The sequencer refused, or did not answer.
     #[error("{step} failed")]
     Sequencer {
-        /// What it was asked for.
+        /// The step that failed.
         step: Step,
-        /// What came of it.
+        /// The cause.
         #[source]
         source: Error,
     },
     /// A participant failed.
     #[error("participant {name}: {step} failed")]
     Participant {
-        /// Its name, or its place if it has not told its name.
+        /// The participant's name, or its position if `name` panicked.
         name: String,
-        /// What it was asked for.
+        /// The step that failed.
         step: Step,
-        /// What it said; a [`Panic`] if it panicked.
+        /// The participant's error, or its [`Panic`].
         #[source]
         source: BoxError,
     },
-    /// A participant could not undo its writes, and said so.
+    /// A participant reported that it could not undo all its writes.
     #[error("{name} could not undo all of its writes")]
     Dirty {
-        /// Its name, or its place if it has not told its name.
+        /// The participant's name, or its position if `name` panicked.
         name: String,
     },
-    /// Nobody could say whether the transaction committed. What was flushed was left as it is.
+    /// The commit is in doubt. Flushed writes were left in place.
     #[error("it is not known whether transaction {tx} committed")]
     Unknown {
         /// The transaction.
@@ -119,7 +119,7 @@ pub enum Failure {
         #[source]
         source: Error,
     },
-    /// Somebody else ended the transaction, and otherwise than its own context was about to.
+    /// Another client ended the transaction, with a different outcome than this context intended.
     #[error("transaction {tx} was ended by somebody else: {ended:?}")]
     EndedByOther {
         /// The transaction.
@@ -127,10 +127,11 @@ pub enum Failure {
         /// How it ended.
         ended: Status,
     },
-    /// The sequencer gave a further pointer that is not above the others, under which nothing may be written.
+    /// The sequencer issued a checkpoint pointer that is not above the transaction's other pointers. Nothing may be
+    /// written under it.
     #[error("checkpoint {pointer} is not above pointer {newest} of the same transaction")]
     StaleCheckpoint {
-        /// What was given.
+        /// The issued pointer.
         pointer: WritePointer,
         /// The newest pointer before.
         newest: WritePointer,
@@ -138,7 +139,7 @@ pub enum Failure {
 }
 
 impl Failure {
-    /// The panic that it comes from, if it does.
+    /// The participant's panic, if that is the cause.
     pub fn panic(&self) -> Option<&Panic> {
         match self {
             Failure::Participant { source, .. } => source.downcast_ref(),
@@ -146,7 +147,7 @@ impl Failure {
         }
     }
 
-    /// True if the transaction lost to another one, or was too old for that to be told.
+    /// True if the transaction lost a conflict, or was too old to be checked.
     fn is_conflict(&self) -> bool {
         match self {
             Failure::Conflict(_) => true,
@@ -164,16 +165,16 @@ impl Failure {
     }
 }
 
-/// A lost race, by its key, its winner, and the winner's label.
+/// A conflict, with its key, the winning transaction and the winner's label.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct Conflict {
     /// The transaction that was refused.
     pub tx: WritePointer,
-    /// Whether it was refused already by the check, or by the commit.
+    /// The step that found the conflict: the check or the commit.
     pub step: Step,
-    /// The first common change id that was found.
+    /// The first common change ID that was found.
     pub change_id: ChangeId,
-    /// The key that has this hash here. The winner's may be another one, if two have the same hash.
+    /// This transaction's key with that change ID. After a hash collision, the winner's key differs.
     pub key: Option<ConflictKey>,
     /// Commit number of the winner.
     pub csn: CommitNumber,
@@ -186,9 +187,9 @@ pub struct Conflict {
 /// The key of a conflict.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct ConflictKey {
-    /// Name of the participant that told it, or its place.
+    /// The name or position of the participant that reported the key.
     pub participant: String,
-    /// The key, as it was told.
+    /// The key as reported.
     pub key: Vec<u8>,
     /// How the refused transaction touched it.
     pub access: Access,
@@ -205,29 +206,29 @@ impl fmt::Display for Conflict {
     }
 }
 
-/// How a transaction stands after an error.
+/// The state of a transaction after an error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum TransactionState {
-    /// There was none: none was begun, or none was active.
+    /// No transaction was begun or active.
     None,
-    /// It is active still; the call that failed has left it as it was.
+    /// Still active: the failed call did not affect it.
     Active,
-    /// Committed; what failed, failed afterwards.
+    /// Committed. The failure came afterwards.
     Committed(CommitNumber),
     /// Aborted: none of its writes is left.
     Aborted,
-    /// Invalid: whatever is left of its writes, nobody reads it.
+    /// Invalid: snapshots exclude any writes that remain.
     Invalidated,
-    /// Not committed, and it never will be; but the sequencer did not say how it ended. It is excluded from every
-    /// snapshot, and becomes invalid at its deadline at the latest.
+    /// It will never commit, but the sequencer has not confirmed its end. Every snapshot excludes it, and it becomes
+    /// invalid at its deadline at the latest.
     Unfinished,
-    /// Nobody could say. Running it again may do its work twice.
+    /// In doubt. A retry may do the work twice.
     Unknown,
 }
 
 impl TransactionState {
-    /// True if it did not commit and never will, and is over.
-    pub(crate) fn is_nothing(self) -> bool {
+    /// True if the transaction is over and will never commit.
+    pub(crate) fn ended_without_commit(self) -> bool {
         match self {
             TransactionState::None
             | TransactionState::Aborted
@@ -238,16 +239,15 @@ impl TransactionState {
     }
 }
 
-/// Why a transaction came to nothing, or what failed after its commit.
+/// The error of a transaction context.
 ///
-/// It reads as the first failure that was met, with all that is known of its cause; the failure itself, to match on, is at
-/// [`failure`](ContextError::failure). Those that came after it, while the transaction was being ended, are
-/// [attached](ContextError::suppressed), in their order.
+/// The message describes the first failure with all its causes. Match on [`failure`](ContextError::failure) for
+/// details. [`suppressed`](ContextError::suppressed) lists later failures from ending the transaction.
 pub struct ContextError(Box<Parts>);
 
 struct Parts {
     tx: Option<WritePointer>,
-    standing: TransactionState,
+    state: TransactionState,
     first: Failure,
     suppressed: Vec<Failure>,
 }
@@ -255,11 +255,11 @@ struct Parts {
 impl ContextError {
     pub(crate) fn new(
         tx: Option<WritePointer>,
-        standing: TransactionState,
+        state: TransactionState,
         first: Failure,
         suppressed: Vec<Failure>,
     ) -> ContextError {
-        ContextError(Box::new(Parts { tx, standing, first, suppressed }))
+        ContextError(Box::new(Parts { tx, state, first, suppressed }))
     }
 
     /// The transaction, if there was one.
@@ -267,22 +267,22 @@ impl ContextError {
         self.0.tx
     }
 
-    /// How it stands.
-    pub fn standing(&self) -> TransactionState {
-        self.0.standing
+    /// The state of the transaction.
+    pub fn state(&self) -> TransactionState {
+        self.0.state
     }
 
-    /// What went wrong first.
+    /// The first failure.
     pub fn failure(&self) -> &Failure {
         &self.0.first
     }
 
-    /// What went wrong after that.
+    /// The later failures, in order.
     pub fn suppressed(&self) -> &[Failure] {
         &self.0.suppressed
     }
 
-    /// The lost race, if it was one that can be told.
+    /// The conflict, if that was the first failure and its details are known.
     pub fn conflict(&self) -> Option<&Conflict> {
         match &self.0.first {
             Failure::Conflict(conflict) => Some(conflict),
@@ -290,17 +290,17 @@ impl ContextError {
         }
     }
 
-    /// True if the transaction lost to another one, or was too old for that to be told. It did not commit.
+    /// True if the transaction lost a conflict, or was too old to be checked. It did not commit.
     pub fn is_conflict(&self) -> bool {
-        self.has_come_to_nothing() && self.0.first.is_conflict()
+        self.ended_without_commit() && self.0.first.is_conflict()
     }
 
-    /// True if running the whole transaction again is safe and may go better.
+    /// True if running the whole transaction again is safe and may succeed.
     pub fn is_retryable(&self) -> bool {
-        self.has_come_to_nothing() && self.0.first.is_retryable()
+        self.ended_without_commit() && self.0.first.is_retryable()
     }
 
-    /// How long to wait, at the least, before running it again, if an overloaded server was the reason.
+    /// The minimum pause before a retry, if the server was overloaded.
     pub fn retry_after(&self) -> Option<Duration> {
         match &self.0.first {
             Failure::Sequencer { source, .. } => source.retry_after(),
@@ -308,15 +308,15 @@ impl ContextError {
         }
     }
 
-    /// True if it did not commit and never will, and is over.
-    pub fn has_come_to_nothing(&self) -> bool {
-        self.0.standing.is_nothing()
+    /// True if the transaction is over and will never commit.
+    pub fn ended_without_commit(&self) -> bool {
+        self.0.state.ended_without_commit()
     }
 
-    /// Goes on with the panic of a participant if that was the first failure; hands itself back if not.
+    /// Resumes a participant's panic if that was the first failure. Otherwise returns `self`.
     #[must_use]
     pub fn resume_panic(self) -> ContextError {
-        let Parts { tx, standing, first, suppressed } = *self.0;
+        let Parts { tx, state, first, suppressed } = *self.0;
         let first = match first {
             Failure::Participant { name, step, source } => match source.downcast::<Panic>() {
                 Ok(panic) => panic.resume(),
@@ -324,7 +324,7 @@ impl ContextError {
             },
             other => other,
         };
-        ContextError::new(tx, standing, first, suppressed)
+        ContextError::new(tx, state, first, suppressed)
     }
 }
 
@@ -342,15 +342,14 @@ impl fmt::Display for ContextError {
 
 impl fmt::Debug for ContextError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Parts { tx, standing, first, suppressed } = &*self.0;
+        let Parts { tx, state, first, suppressed } = &*self.0;
         f.debug_struct("ContextError")
             .field("tx", tx)
-            .field("standing", standing)
+            .field("state", state)
             .field("failure", first)
             .field("suppressed", suppressed)
             .finish()
     }
 }
 
-// It has told its causes itself, so it names no source.
 impl std::error::Error for ContextError {}

@@ -1,18 +1,16 @@
-//! Tasks on a connection of threads: they call as threads do, but must not block, so others lend them a hand.
+//! I/O threads for async callers, which must not block on the shared connection.
 //!
-//! Two threads take the roles of `link.rs` for them: one writes, and connects again where there is no connection; one
-//! reads. A task puts its calls into the session under the lock, leaves its waker beside them, and is woken when the
-//! answers are there. All that is hard stays where it was, once: the session gathers and decodes, the link loses a
-//! connection and makes it again, `call_retry.rs` repeats and settles.
+//! Two threads take the roles of [`super::link`]: one writes and reconnects, the other reads. A task queues its calls
+//! and its waker under the link's lock, and is woken when the replies arrive. Batching, decoding, reconnecting and
+//! retrying use the same code as for blocking callers.
 //!
-//! Why not a socket of the runtime's: it would be a second way for every byte, with an encryption of its own, and would
-//! die with the runtime that it was made in. In return a lone task pays for waking two threads: 50 µs a call where a
-//! thread needs 17. Among many, most find both at work: a thousand tasks commit 130 000 transactions a second on two cores,
-//! the server's work included.
+//! A tokio socket would need a second I/O path with its own TLS, and would die with its runtime. The price of threads
+//! is two wake-ups for a single task: 50 µs a call, against 17 µs for a blocking caller. Under load both threads stay
+//! awake: 1000 tasks commit 130 000 transactions a second on two cores, including the server's work.
 //!
-//! Threads that block may share the connection. Whoever of them finds a role free takes it, and gives it back when it
-//! leaves. Without tasks there are no such threads, and nobody pays for them.
-#![cfg_attr(not(feature = "tokio"), allow(dead_code, reason = "only tasks call for these"))]
+//! Blocking callers may share the connection. They take a role when it is free and release it when they return. The
+//! threads start only for an async client.
+#![cfg_attr(not(feature = "tokio"), allow(dead_code, reason = "only the async client uses these"))]
 
 use std::io;
 use std::mem::take;
@@ -27,55 +25,55 @@ use crate::error::Cause;
 use crate::link::{Call, Link, State};
 use crate::waiters::{Done, Failure};
 
-/// The server may be silent for as long as nobody waits; who does has a deadline of its own.
+/// Read timeout of the reader thread. An idle server may stay silent, and each caller has its own deadline.
 const READ_FOR: Duration = Duration::from_secs(3600);
 
-/// What a link knows of the threads that work for tasks; guarded by its lock.
+/// State of the I/O threads, guarded by the link's lock.
 #[derive(Debug, Default)]
 pub(crate) struct IoThreads {
-    hired: bool,
-    pub dismissed: bool,
+    started: bool,
+    pub stopped: bool,
     writer_sleeps: bool,
     reader_sleeps: bool,
-    /// Tasks that wait for a connection, by the number of their calls.
+    /// Tasks that wait for a connection, by an ID taken from `next`.
     pub unconnected: FxHashMap<u64, Waker>,
     next: u64,
 }
 
 impl Link {
-    /// Starts the two threads, unless they are there.
+    /// Starts the two threads if they are not running.
     pub fn start_io_threads(self: &Arc<Self>) -> io::Result<()> {
         let mut state = self.lock();
-        if !state.io_threads.hired {
+        if !state.io_threads.started {
             let (writer, reader) = (Arc::clone(self), Arc::clone(self));
             std::thread::Builder::new().name("seriatim-writes".into()).spawn(move || writer.write_for_tasks())?;
-            // Already, so that the first is dismissed where the system gives no second.
-            state.io_threads.hired = true;
+            // Set now, so that the writer is stopped even if the reader fails to start.
+            state.io_threads.started = true;
             std::thread::Builder::new().name("seriatim-reads".into()).spawn(move || reader.read_for_tasks())?;
         }
         Ok(())
     }
 
-    /// Ends them.
+    /// Stops the I/O threads.
     pub fn stop_io_threads(&self) {
         let mut state = self.lock();
-        state.io_threads.dismissed = true;
+        state.io_threads.stopped = true;
         // A thread may be reading, and a forked process may hold the socket open.
         state.stream.iter().for_each(|stream| stream.shutdown());
-        if state.io_threads.hired {
+        if state.io_threads.started {
             [&self.connected, &self.writer_wake, &self.reader_wake].iter().for_each(|wake| wake.notify_all());
         }
     }
 
-    /// Has the writing thread look for work; false if there is none.
+    /// Wakes the writer thread. Returns false if there are no I/O threads.
     pub fn wake_writer(&self, state: &mut State) -> bool {
         if take(&mut state.io_threads.writer_sleeps) {
             self.writer_wake.notify_one();
         }
-        state.io_threads.hired
+        state.io_threads.started
     }
 
-    /// Has the reading thread look for work.
+    /// Wakes the reader thread.
     pub fn wake_reader(&self, state: &mut State) {
         if take(&mut state.io_threads.reader_sleeps) {
             self.reader_wake.notify_one();
@@ -84,12 +82,12 @@ impl Link {
 
     fn write_for_tasks(&self) {
         let mut state = self.lock();
-        while !state.io_threads.dismissed {
+        while !state.io_threads.stopped {
             if state.stream.is_some() && !state.writing && state.session.has_output() {
                 state = self.write(state);
             } else if state.stream.is_none() && !state.io_threads.unconnected.is_empty() {
                 drop(state);
-                // However it goes, the tasks are told by whoever tried.
+                // The thread that attempts the connect wakes the tasks, on success and on failure.
                 state = self.ready(self.deadline()).unwrap_or_else(|_| self.lock());
             } else {
                 state.io_threads.writer_sleeps = true;
@@ -100,7 +98,7 @@ impl Link {
 
     fn read_for_tasks(&self) {
         let mut state = self.lock();
-        while !state.io_threads.dismissed {
+        while !state.io_threads.stopped {
             if state.stream.is_some() && !state.reading {
                 state = self.read(state, READ_FOR);
             } else {
@@ -111,27 +109,27 @@ impl Link {
     }
 }
 
-/// Calls of a task, put into the session together. Done when all have their answers, in their order.
+/// A future that queues a task's calls together, and returns their replies in order.
 ///
-/// Dropped before, it leaves nobody behind who waits; a transaction that begins for it all the same is aborted.
-pub(crate) struct Asking<'l, 'c> {
+/// Dropping it removes its waiters. A transaction that still begins for it is aborted.
+pub(crate) struct PendingCalls<'l, 'c> {
     link: &'l Link,
     calls: &'c [Call<'c>],
-    /// While there is no connection: its number, and how many attempts had failed when it came.
+    /// While disconnected: its ID in `unconnected`, and the number of failed connects when it began to wait.
     unconnected: Option<(u64, u64)>,
-    /// Who waits for each answer, once the calls are made.
+    /// The waiter ID of each queued call.
     callers: Vec<Result<u64, Failure>>,
-    /// So many of them have theirs, at least.
+    /// The number of leading calls that are known to have a reply.
     answered: usize,
     asked: Instant,
 }
 
-impl<'l, 'c> Asking<'l, 'c> {
-    pub fn new(link: &'l Link, calls: &'c [Call<'c>]) -> Asking<'l, 'c> {
-        Asking { link, calls, unconnected: None, callers: Vec::new(), answered: 0, asked: Instant::now() }
+impl<'l, 'c> PendingCalls<'l, 'c> {
+    pub fn new(link: &'l Link, calls: &'c [Call<'c>]) -> PendingCalls<'l, 'c> {
+        PendingCalls { link, calls, unconnected: None, callers: Vec::new(), answered: 0, asked: Instant::now() }
     }
 
-    /// The time is over: the answers that are there, and why there are no others.
+    /// After a timeout: returns the replies that have arrived, and failures for the other calls.
     pub fn give_up(mut self) -> Vec<Result<Done, Failure>> {
         if self.callers.is_empty() {
             return self.calls.iter().map(|_| Err(Failure::TimedOut { sent: false })).collect();
@@ -152,7 +150,7 @@ impl<'l, 'c> Asking<'l, 'c> {
     }
 }
 
-impl Future for Asking<'_, '_> {
+impl Future for PendingCalls<'_, '_> {
     type Output = Vec<Result<Done, Failure>>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
@@ -164,14 +162,14 @@ impl Future for Asking<'_, '_> {
         let mut state = this.link.lock();
         if this.callers.is_empty() {
             state.time_out_cancelled(this.link.options().request_timeout);
-            state = this.link.tell(state);
+            state = this.link.notify(state);
             if state.stream.is_none() {
-                let State { io_threads, refusals, refusal, .. } = &mut *state;
+                let State { io_threads, connect_failures, connect_failure, .. } = &mut *state;
                 let (number, refused_before) = *this.unconnected.get_or_insert_with(|| {
                     io_threads.next += 1;
-                    (io_threads.next, *refusals)
+                    (io_threads.next, *connect_failures)
                 });
-                if let Some(cause) = refusal.as_ref().filter(|_| *refusals != refused_before) {
+                if let Some(cause) = connect_failure.as_ref().filter(|_| *connect_failures != refused_before) {
                     return Poll::Ready(this.calls.iter().map(|_| Err(Failure::Connect(cause.clone()))).collect());
                 }
                 io_threads.unconnected.insert(number, task.clone());
@@ -198,7 +196,7 @@ impl Future for Asking<'_, '_> {
     }
 }
 
-impl Drop for Asking<'_, '_> {
+impl Drop for PendingCalls<'_, '_> {
     fn drop(&mut self) {
         if (self.unconnected.is_none() && self.callers.is_empty()) || self.link.is_inherited() {
             return;
@@ -211,6 +209,6 @@ impl Drop for Asking<'_, '_> {
             state.waiters.leave(me);
             state.note_cancelled(self.asked);
         }
-        drop(self.link.tell(state));
+        drop(self.link.notify(state));
     }
 }

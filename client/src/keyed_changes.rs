@@ -1,38 +1,38 @@
-//! What the participants of a transaction changed, by key: hashed for the sequencer, remembered for people.
+//! Collects the keys that participants changed: hashes for the sequencer, and the keys for conflict messages.
 
 use seriatim_core::{CHANGE_IDS_MAX, ChangeId, ChangeSet, CommitError, Isolation};
 
 use crate::error::Error;
 
-/// Bytes that the keys of one commit may take by default: 64 MiB.
+/// The default size limit for the keys of one commit: 64 MiB.
 pub const KEY_BYTES_MAX_DEFAULT: u64 = 64 << 20;
 
 /// How a transaction touched a key.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Access {
-    /// It wrote it.
+    /// The transaction wrote the key.
     Written,
-    /// It read it, and is serializable.
+    /// The transaction is serializable and read the key.
     Read,
 }
 
 /// Collects the keys of one commit from its participants. The sequencer gets their hashes; the keys stay here, so that a
 /// conflict can name its key.
 ///
-/// Keys of all participants share one space: what belongs to different tables has to differ, as the keys that
-/// [`Cell`](crate::Cell) makes do. A key may be named more than once.
+/// All participants share one key space, so keys of different tables must differ, as those of a [`Cell`](crate::Cell)
+/// do. A key may be reported more than once.
 #[derive(Debug)]
 pub struct KeyedChanges {
     isolation: Isolation,
     ids: ChangeSet,
-    /// The keys, end to end, and where each ends.
+    /// All keys, concatenated. `keys` has their end offsets.
     bytes: Vec<u8>,
     keys: Vec<Key>,
-    /// Who is being asked.
+    /// Index of the participant that is reporting.
     participant: usize,
-    /// Ids that found no room.
+    /// The number of IDs over the limit.
     left_out: u64,
-    /// Bytes of all keys that were told, whether they found room or not.
+    /// Total size of the reported keys, including those over the limit.
     key_bytes: u64,
     key_bytes_max: u64,
 }
@@ -45,7 +45,7 @@ struct Key {
     access: Access,
 }
 
-/// A change id's key, as it was told.
+/// The reported key of a change ID.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Found<'k> {
     pub key: &'k [u8],
@@ -54,7 +54,7 @@ pub(crate) struct Found<'k> {
 }
 
 impl KeyedChanges {
-    /// An empty collection for a transaction of this isolation, of keys that may take [`KEY_BYTES_MAX_DEFAULT`].
+    /// An empty collection, with the size limit [`KEY_BYTES_MAX_DEFAULT`].
     pub fn new(isolation: Isolation) -> KeyedChanges {
         KeyedChanges {
             isolation,
@@ -68,42 +68,42 @@ impl KeyedChanges {
         }
     }
 
-    /// The keys may take so many bytes, each counted as often as it is told.
+    /// Sets the size limit for all keys, including duplicates.
     #[must_use]
     pub fn with_key_bytes_max(self, key_bytes_max: u64) -> KeyedChanges {
         KeyedChanges { key_bytes_max, ..self }
     }
 
-    /// A key that was written: nobody else may have written it, nor, if they are serializable, have read it.
+    /// Reports a written key. It conflicts with concurrent writes, and with reads of serializable transactions.
     pub fn write(&mut self, key: &[u8]) {
-        if self.has_room(key) {
+        if self.admit(key) {
             let id = ChangeId::of(key);
             self.ids.writes.push(id);
             self.remember(id, key, Access::Written);
         }
     }
 
-    /// As [`write`](KeyedChanges::write), for who has no key but its hash. A conflict on it names no key.
+    /// As [`write`](KeyedChanges::write), by hash. A conflict on it names no key.
     pub fn write_id(&mut self, id: ChangeId) {
-        if self.has_room(&[]) {
+        if self.admit(&[]) {
             self.ids.writes.push(id);
         }
     }
 
-    /// A key, or a [mark](KeyedChanges::mark) that stands for many, that was read. Ignored unless the transaction is
+    /// Reports a read of a key, or of the range behind a [mark](KeyedChanges::mark). Ignored unless the transaction is
     /// serializable.
     pub fn read(&mut self, key: &[u8]) {
-        if self.wants_reads() && self.has_room(key) {
+        if self.wants_reads() && self.admit(key) {
             let id = ChangeId::of(key);
             self.ids.reads.push(id);
             self.remember(id, key, Access::Read);
         }
     }
 
-    /// What stands for the written keys with those who read ranges, such as a prefix or a whole table. It meets their
-    /// reads, and no writes. Ignored unless the transaction is serializable.
+    /// Reports a range that contains a written key, such as a prefix or a table. A mark conflicts with reads of that
+    /// range, never with writes. Ignored unless the transaction is serializable.
     pub fn mark(&mut self, key: &[u8]) {
-        if self.wants_reads() && self.has_room(key) {
+        if self.wants_reads() && self.admit(key) {
             self.ids.marks.push(ChangeId::of(key));
         }
     }
@@ -113,11 +113,11 @@ impl KeyedChanges {
         self.isolation == Isolation::Serializable
     }
 
-    /// What the sequencer gets: every id once, in order.
+    /// The change set for the sequencer, sorted and without duplicates.
     ///
     /// # Errors
-    /// [`CommitError::ChangeSetTooLarge`] if more were named than one commit may bring, [`Error::KeysTooLarge`] if the keys
-    /// take more bytes than they may.
+    /// [`CommitError::ChangeSetTooLarge`] if there are too many IDs, [`Error::KeysTooLarge`] if the keys exceed the
+    /// size limit.
     pub fn to_change_set(&self) -> Result<ChangeSet, Error> {
         let max = CHANGE_IDS_MAX as u64;
         if self.left_out > 0 {
@@ -135,12 +135,12 @@ impl KeyedChanges {
         Ok(once)
     }
 
-    /// Names the participant, by its place, whose keys come next.
-    pub(crate) fn ask(&mut self, participant: usize) {
+    /// Sets the index of the participant whose keys follow.
+    pub(crate) fn set_participant(&mut self, participant: usize) {
         self.participant = participant;
     }
 
-    /// The key with this hash, if it was told.
+    /// The reported key with this hash.
     pub(crate) fn find(&self, id: ChangeId) -> Option<Found<'_>> {
         let at = self.keys.iter().position(|key| key.id == id)?;
         let start = at.checked_sub(1).map_or(0, |before| self.keys[before].end);
@@ -153,12 +153,12 @@ impl KeyedChanges {
         self.keys.push(Key { id, end: self.bytes.len(), participant: self.participant, access });
     }
 
-    /// False, and counted, if one more id would be too many, or its key too long.
-    fn has_room(&mut self, key: &[u8]) -> bool {
-        let room = self.ids.len() < CHANGE_IDS_MAX;
-        self.left_out += u64::from(!room);
+    /// Counts a key against both limits. Returns false if it exceeds one.
+    fn admit(&mut self, key: &[u8]) -> bool {
+        let fits = self.ids.len() < CHANGE_IDS_MAX;
+        self.left_out += u64::from(!fits);
         self.key_bytes += key.len() as u64;
-        room && self.key_bytes <= self.key_bytes_max
+        fits && self.key_bytes <= self.key_bytes_max
     }
 }
 
@@ -166,10 +166,10 @@ impl KeyedChanges {
 mod tests {
     use super::*;
 
-    fn told(isolation: Isolation) -> KeyedChanges {
+    fn reported(isolation: Isolation) -> KeyedChanges {
         let mut changes = KeyedChanges::new(isolation);
         changes.write(b"b");
-        changes.ask(1);
+        changes.set_participant(1);
         for key in [b"a", b"b", b"b"] {
             changes.write(key);
         }
@@ -185,19 +185,19 @@ mod tests {
     }
 
     #[test]
-    fn reads_and_marks_are_sent_under_serializable_alone() {
-        let snapshot = told(Isolation::Snapshot).to_change_set().unwrap();
+    fn reads_and_marks_are_sent_only_if_serializable() {
+        let snapshot = reported(Isolation::Snapshot).to_change_set().unwrap();
         assert_eq!(snapshot.writes.to_vec(), ids(&[b"a", b"b"]), "every id once, in order");
         assert!(snapshot.reads.is_empty() && snapshot.marks.is_empty());
-        let serializable = told(Isolation::Serializable).to_change_set().unwrap();
+        let serializable = reported(Isolation::Serializable).to_change_set().unwrap();
         assert_eq!(serializable.writes, snapshot.writes);
         assert_eq!(serializable.reads.to_vec(), ids(&[b"r"]));
         assert_eq!(serializable.marks.to_vec(), ids(&[b"m"]));
     }
 
     #[test]
-    fn a_hash_leads_back_to_its_key_and_who_told_it() {
-        let mut changes = told(Isolation::Serializable);
+    fn change_id_maps_to_key_and_participant() {
+        let mut changes = reported(Isolation::Serializable);
         changes.write_id(ChangeId(7));
         let found = |key: &[u8]| changes.find(ChangeId::of(key)).map(|f| (f.key.to_vec(), f.participant, f.access));
         assert_eq!(found(b"b"), Some((b"b".to_vec(), 0, Access::Written)));
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn more_ids_than_a_commit_may_bring_are_counted_and_not_kept() {
+    fn ids_over_the_limit_are_counted_but_not_kept() {
         let mut changes = KeyedChanges::new(Isolation::Snapshot);
         let max = CHANGE_IDS_MAX as u64;
         (0..max).for_each(|id| changes.write_id(ChangeId(id)));
@@ -220,10 +220,10 @@ mod tests {
     }
 
     #[test]
-    fn bytes_are_counted_as_they_come_and_the_limit_is_inclusive() {
+    fn key_size_limit_is_inclusive_and_counts_duplicates() {
         for isolation in [Isolation::Snapshot, Isolation::Serializable] {
             let mut changes = KeyedChanges::new(isolation).with_key_bytes_max(2048);
-            // Twice the same counts twice, and a hash without its key not at all.
+            // A duplicate counts twice. A hash without a key does not count.
             (0..4).for_each(|n| changes.write(&[n; 256]));
             (0..2).for_each(|_| changes.write(&[9; 256]));
             changes.read(&[1; 256]);
@@ -236,9 +236,9 @@ mod tests {
             assert!(changes.to_change_set().is_ok(), "2048 bytes under {isolation:?}");
             changes.write(b"1");
             changes.write(b"and one more");
-            let (told, kept) = (2048 + 1 + 12, changes.bytes.len());
+            let (reported, kept) = (2048 + 1 + 12, changes.bytes.len());
             assert!(
-                matches!(changes.to_change_set(), Err(Error::KeysTooLarge { bytes, max: 2048 }) if bytes == told),
+                matches!(changes.to_change_set(), Err(Error::KeysTooLarge { bytes, max: 2048 }) if bytes == reported),
                 "under {isolation:?}"
             );
             assert!(kept <= 2048, "what is too much is counted and not kept");

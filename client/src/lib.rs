@@ -1,9 +1,9 @@
-//! Asks: the Rust client.
+//! The Rust client of a Seriatim sequencer, blocking and async.
 //!
 //! ```text
 //!       Tx ──▶ Client ──▶ Link ──▶ Session ──▶ bytes     many callers, one connection, frames shared
 //!  AsyncTx ──▶ AsyncClient ─┘                            the same for tasks, with the feature `tokio`
-//!           BulkConnection ──────▶ Session ──▶ bytes     one caller, many requests under way
+//!           BulkConnection ──────▶ Session ──▶ bytes     one caller, many requests in flight
 //!            your own loop ──────▶ Session ──▶ bytes     no socket at all
 //! ```
 //!
@@ -24,9 +24,9 @@
 //! # Ok(()) }
 //! ```
 //!
-//! Several stores in one transaction: each takes part by a [`Participant`], and a [`TransactionContext`] sees to it that
-//! all of them write under one pointer, that nothing is undone before the outcome is known, and that what cannot be
-//! undone is read by nobody. A [`TransactionExecutor`] runs a closure so, again and again while it loses races.
+//! For a transaction over several stores, implement [`Participant`] for each. A [`TransactionContext`] makes them write
+//! under one pointer, rolls back only once the outcome is known, and invalidates the transaction if a rollback fails. A
+//! [`TransactionExecutor`] runs a closure in a context and retries conflicts.
 //!
 //! ```no_run
 //! use std::borrow::Cow;
@@ -67,7 +67,7 @@
 //!     }
 //!
 //!     fn changes(&self, changes: &mut KeyedChanges) -> Result<(), BoxError> {
-//!         // Whatever shares a sequencer shares a space of keys.
+//!         // All stores of a sequencer share one key space.
 //!         let key = |key: &str| format!("{}/{key}", self.city).into_bytes();
 //!         self.buffer.lock().unwrap().keys().for_each(|(written, _)| changes.write(&key(written)));
 //!         Ok(())
@@ -103,20 +103,36 @@
 //!     Err(error) => match error.conflict() {
 //!         // Its key, its winner, and the winner's label.
 //!         Some(conflict) => println!("{conflict}"),
-//!         None => println!("{error}: {:?}", error.standing()),
+//!         None => println!("{error}: {:?}", error.state()),
 //!     },
 //! }
 //! # Ok(()) }
 //! ```
 //!
-//! **Trade-offs.** Whoever waits for an answer moves the bytes, for itself and for the others: a lone caller pays for
-//! two system calls and no thread switch, and callers that come while one writes share the next frame. In return a
-//! caller may have to read for others while its own answer is there already in the same read. Ends of dropped
-//! transactions leave through a thread of their own, the only one a client has; tasks, which must not block, have two more
-//! that move the bytes for them.
+//! # Layers
 //!
-//! **Not goals**: no retries of whole transactions but by an executor or `AsyncClient::run` (only the caller can run them
-//! again), no pool of connections.
+//! Each module uses only modules below it.
+//!
+//! | module | contents |
+//! |---|---|
+//! | `tasks` | the async client |
+//! | `context` | transactions over participants, retry policies |
+//! | `blocking` | the blocking client, its transactions, pipelines and atomic batches |
+//! | `connection` | sockets, leader discovery, connection sharing, retries of single calls |
+//! | `error` | errors of calls |
+//! | `protocol` | the protocol state machine, without I/O |
+//! | `config` | addresses, options, tokens, TLS settings |
+//! | `util` | backoff, clock, fork detection, caught panics |
+//!
+//! # Trade-offs
+//!
+//! Waiting callers do the socket I/O for each other. A single caller pays two system calls and no thread switch, and
+//! calls that arrive during a write share the next frame. In return, a caller may have to dispatch other replies from
+//! the read that brought its own. A client has one background thread, which ends dropped transactions. An async client
+//! adds two I/O threads.
+//!
+//! There is no connection pool. Only an executor and `AsyncClient::run` retry whole transactions, because that needs
+//! the caller's code.
 #![forbid(unsafe_code)]
 
 mod address;

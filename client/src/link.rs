@@ -1,22 +1,20 @@
-//! One connection for many callers. Whoever waits does the work: there is no thread behind it.
+//! One connection for many callers. The waiting callers do the socket I/O themselves.
 //!
-//! A caller puts its call into the session under the lock, and then, until its answer is there, takes whichever of two
-//! roles is free: the *writer* sends what the session has gathered, the *reader* reads and hands answers out. Both
-//! work on the socket without the lock. Who finds both roles taken sleeps; who leaves a role with work in it wakes a
-//! sleeper.
+//! A caller queues its request in the session under the lock. Until its reply arrives it takes a free role: the
+//! *writer* sends the queued requests, and the *reader* receives and dispatches replies. Both use the socket without
+//! the lock. A caller sleeps if both roles are taken. A caller that leaves a role with pending work wakes a sleeper.
 //!
-//! Why not a thread that reads: waking a sleeping thread costs about 27 µs one way, twice per call, as much as the
-//! server needs to decide and store a commit. A lone caller here makes two system calls and switches to nobody. Why
-//! not a timer that gathers calls: while one caller writes, those who come join the next frame, so frames grow by
-//! themselves as the load does, and nobody waits for others to come.
+//! A dedicated reader thread would cost two wake-ups of about 27 µs for each call, as much as the server needs to
+//! decide and log a commit. Here a single caller makes two system calls and no thread switch. Batching needs no timer:
+//! calls that arrive during a write join the next frame, so frames grow with the load and no call waits for others.
 //!
-//! | role taken by | does | then |
+//! | caller | action | then |
 //! |---|---|---|
-//! | writer | takes the output, writes it | again, while there is more and its answer is not there |
-//! | reader | reads once, hands out answers | again, while its own answer is not among them |
-//! | who has an answer | leaves | wakes a sleeper if a role is free and has work; if none sleeps, writes first |
+//! | writer | writes the queued requests | repeats while there are more and its reply has not arrived |
+//! | reader | reads once, dispatches replies | repeats until its own reply arrives |
+//! | answered | returns | wakes a sleeper if a free role has work; without a sleeper, writes first |
 //!
-//! Tasks must not block, so they take no role: two threads do it for them, see `io_threads.rs`.
+//! Async callers must not block, so [`super::io_threads`] take the roles for them.
 
 use std::mem::take;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
@@ -40,14 +38,14 @@ use crate::route::Route;
 use crate::session::{Answer, AnswerPlace, Session};
 use crate::waiters::{Done, Failure, Waiters};
 
-/// What a caller wants.
+/// A request from one caller.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Call<'c> {
     Begin(BeginOptions, Option<&'c Arc<str>>),
     Commit(WritePointer, Submission<'c>),
     CanCommit(WritePointer, &'c ChangeSet),
     Checkpoint(WritePointer, u32),
-    /// Abort, invalidate, status, settle or truncate. Of several, the last one's answer is handed out.
+    /// Abort, invalidate, status, settle or truncate. With several pointers, the caller gets the reply for the last.
     Name(Op, &'c [WritePointer]),
     Snapshot,
     Timestamps(u64),
@@ -65,18 +63,18 @@ pub(crate) enum Call<'c> {
     Ping,
 }
 
-/// One connection for many callers; see the head of this file.
+/// A connection that many callers share, and that reconnects on demand.
 #[derive(Debug)]
 pub(crate) struct Link {
     options: ClientOptions,
     /// The addresses and the hello that it started with, for a forked process that cannot take the lock.
     origin: (Addresses, HelloReply),
     creator: Creator,
-    endings: Arc<BackgroundQueue>,
+    background: Arc<BackgroundQueue>,
     state: Mutex<State>,
-    /// A connection was made, or could not be.
+    /// Notified when a connect succeeds or fails.
     pub(crate) connected: Condvar,
-    /// What the threads that work for tasks sleep on.
+    /// The I/O threads sleep on these.
     pub(crate) writer_wake: Condvar,
     pub(crate) reader_wake: Condvar,
 }
@@ -85,33 +83,33 @@ pub(crate) struct Link {
 pub(crate) struct State {
     pub session: Session,
     pub stream: Option<Arc<Stream>>,
-    /// Counts connections, so that who comes back from the socket of an old one keeps its hands off the new one.
+    /// Changes with the connection, so that a caller returning from an old socket leaves the new state alone.
     generation: u64,
     hello: HelloReply,
     pub writing: bool,
     pub reading: bool,
     connecting: bool,
-    /// Attempts to connect again that failed, and why the last one did: who waited for it has failed with it.
-    pub refusals: u64,
-    pub refusal: Option<Cause>,
+    /// The number of failed reconnects, and the last cause. Callers that waited for an attempt share its failure.
+    pub connect_failures: u64,
+    pub connect_failure: Option<Cause>,
     pub waiters: Waiters,
     pub io_threads: IoThreads,
-    /// Where the next connection is made,
+    /// Selects the server for the next connect.
     pub route: Route,
-    /// not before this time,
+    /// The earliest time for the next connect.
     retry_at: Instant,
-    /// and why the last one ended, or was not made.
+    /// Why the last connection was lost or could not be made.
     ended: Option<Cause>,
     last_received: Instant,
     /// When the first call was made that was cancelled since the server last sent anything.
     cancelled_at: Option<Instant>,
-    /// Where there are other servers: since when this one owes an answer and says nothing,
+    /// With several servers: since when this one has been silent while a reply is due.
     silent_since: Instant,
-    /// and whether it was asked if it is there.
-    is_doubted: bool,
-    /// Of the socket; the greatest there is makes the next reader set its own.
+    /// True after the silent server was pinged.
+    is_probed: bool,
+    /// The socket's read timeout. `Duration::MAX` makes the next reader set it.
     read_timeout: Duration,
-    /// Memory for the writer and the reader.
+    /// Buffers that the writer and the reader reuse.
     write_buffer: Vec<u8>,
     read_buffer: Vec<u8>,
 }
@@ -119,7 +117,7 @@ pub(crate) struct State {
 pub(crate) type Guard<'l> = MutexGuard<'l, State>;
 
 impl Link {
-    /// Connects and says hello.
+    /// Connects and completes the handshake.
     pub fn connect(addresses: Addresses, options: ClientOptions) -> Result<Link, Cause> {
         let mut route = Route::new(addresses);
         let (session, stream, hello) = route.open(&options, false)?;
@@ -158,8 +156,8 @@ impl Link {
             writing: false,
             reading: false,
             connecting: false,
-            refusals: 0,
-            refusal: None,
+            connect_failures: 0,
+            connect_failure: None,
             waiters: Waiters::default(),
             io_threads: IoThreads::default(),
             route,
@@ -168,34 +166,34 @@ impl Link {
             last_received: now,
             cancelled_at: None,
             silent_since: now,
-            is_doubted: false,
+            is_probed: false,
             read_timeout: Duration::MAX,
             write_buffer: Vec::new(),
             read_buffer: Vec::new(),
         };
-        let endings = BackgroundQueue::new(options.calls_max);
+        let background = BackgroundQueue::new(options.calls_max);
         let [connected, writer_wake, reader_wake] = Default::default();
         let creator = Creator::default();
-        Link { options, origin, creator, endings, state: Mutex::new(state), connected, writer_wake, reader_wake }
+        Link { options, origin, creator, background, state: Mutex::new(state), connected, writer_wake, reader_wake }
     }
 
-    /// Where the server at hand listens.
+    /// The address of the current server.
     pub fn address(&self) -> Address {
         self.lock().route.current().clone()
     }
 
-    /// Where the servers listen that it knows, the one at hand first.
+    /// All known addresses, the current server first.
     pub fn addresses(&self) -> Addresses {
         self.lock().route.addresses()
     }
 
-    /// Connections that one call may lose or fail to make.
+    /// The maximum number of connection failures for one call.
     pub fn attempts_max(&self) -> u32 {
         self.options.attempts_max.saturating_mul(self.lock().route.count() as u32)
     }
 
-    /// Why none of several servers is there to ask, if so.
-    pub fn astray(&self) -> Option<Cause> {
+    /// The last failure, while the link is disconnected from a cluster.
+    pub fn cluster_failure(&self) -> Option<Cause> {
         let state = self.lock();
         state
             .ended
@@ -207,28 +205,26 @@ impl Link {
         &self.options
     }
 
-    /// The ends of its dropped transactions.
-    pub fn endings(&self) -> &Arc<BackgroundQueue> {
-        &self.endings
+    pub fn background(&self) -> &Arc<BackgroundQueue> {
+        &self.background
     }
 
-    /// When the time of a call that starts now is over.
+    /// The deadline of a call that starts now.
     pub fn deadline(&self) -> Instant {
         Instant::now() + self.options.request_timeout
     }
 
-    /// Nobody will call any more.
+    /// Stops the background and I/O threads. No calls may follow.
     pub fn close(&self) {
-        self.endings.close();
+        self.background.close();
         self.stop_io_threads();
     }
 
-    /// What the server said when the newest connection was made.
+    /// The server's reply to the latest handshake.
     pub fn hello(&self) -> HelloReply {
         self.lock().hello
     }
 
-    /// Calls under way.
     pub fn in_flight(&self) -> usize {
         self.lock().waiters.len()
     }
@@ -264,7 +260,7 @@ impl Link {
         answers
     }
 
-    /// Works on the socket, or sleeps, until a caller has its answer or its time is over.
+    /// Does socket I/O or sleeps until the caller has its reply or times out.
     fn wait<'l>(
         &'l self,
         mut state: Guard<'l>,
@@ -291,14 +287,14 @@ impl Link {
         }
     }
 
-    /// Puts a call into the session; the caller's number.
+    /// Queues a call in the session and returns its waiter ID.
     pub(crate) fn put(&self, state: &mut State, call: Call<'_>) -> Result<u64, Failure> {
         let State { session, waiters, .. } = state;
         if waiters.len().max(session.in_flight()) >= self.options.calls_max {
             return Err(Failure::QueueFull);
         }
         if state.route.has_others() && !waiters.expect_answers() {
-            (state.silent_since, state.is_doubted) = (Instant::now(), false);
+            (state.silent_since, state.is_probed) = (Instant::now(), false);
         }
         Ok(waiters.add(call.put(session).map_err(Failure::Refused)?))
     }
@@ -308,26 +304,26 @@ impl Link {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The lock with a connection; made by this caller if there is none and nobody is making one.
+    /// Locks the state once there is a connection. Connects, unless another caller is already connecting.
     pub(crate) fn ready(&self, deadline: Instant) -> Result<Guard<'_>, Failure> {
         let mut state = self.lock();
-        let refusals = state.refusals;
+        let connect_failures = state.connect_failures;
         loop {
             if state.stream.is_some() {
                 return Ok(state);
             }
-            if let Some(cause) = state.refusal.clone().filter(|_| state.refusals != refusals) {
+            if let Some(cause) = state.connect_failure.clone().filter(|_| state.connect_failures != connect_failures) {
                 return Err(Failure::Connect(cause));
             }
             let now = Instant::now();
-            if now >= deadline || state.io_threads.dismissed {
+            if now >= deadline || state.io_threads.stopped {
                 return Err(Failure::TimedOut { sent: false });
             }
             if !state.connecting && now >= state.retry_at {
                 state = self.connect_again(state, deadline - now)?;
                 continue;
             }
-            // The end of another's attempt wakes everybody, so only a pause needs a time.
+            // The end of another caller's attempt notifies all waiters; only a backoff pause needs a timer.
             let until = if state.connecting { deadline } else { deadline.min(state.retry_at) };
             state = self.connected.wait_timeout(state, until - now).unwrap_or_else(PoisonError::into_inner).0;
         }
@@ -356,19 +352,19 @@ impl Link {
                 state.last_received = Instant::now();
                 state.read_timeout = Duration::MAX;
                 self.wake_reader(&mut state);
-                Ok(self.tell(state))
+                Ok(self.notify(state))
             }
             Err(cause) => {
                 state.count_failure(&cause);
-                state.refusals += 1;
-                state.refusal = Some(cause.clone());
-                drop(self.tell(state));
+                state.connect_failures += 1;
+                state.connect_failure = Some(cause.clone());
+                drop(self.notify(state));
                 Err(Failure::Connect(cause))
             }
         }
     }
 
-    /// In the writer's role: sends what has been gathered.
+    /// The writer's role: sends the queued requests.
     pub(crate) fn write<'l>(&'l self, mut state: Guard<'l>) -> Guard<'l> {
         let Some(stream) = state.stream.clone() else { return state };
         let generation = state.generation;
@@ -388,17 +384,17 @@ impl Link {
                 state.lose(cause);
             }
         }
-        self.tell(state)
+        self.notify(state)
     }
 
-    /// In the reader's role: reads once, and hands out what came.
+    /// The reader's role: reads once and dispatches the replies.
     pub(crate) fn read<'l>(&'l self, mut state: Guard<'l>, time: Duration) -> Guard<'l> {
         let Some(stream) = state.stream.clone() else { return state };
         let generation = state.generation;
-        let time = state.patience(time, self.options.silence_max);
+        let time = state.read_time_max(time, self.options.silence_max);
         let mut buffer = std::mem::take(&mut state.read_buffer);
         buffer.resize(READ_BYTES, 0);
-        // A system call for each small difference would cost more than waking an eighth too late.
+        // Tolerate a timeout that is up to an eighth too long, to save a system call.
         let timeout = if state.read_timeout > time + time / 8 { Some(time) } else { None };
         state.read_timeout = timeout.unwrap_or(state.read_timeout);
         state.reading = true;
@@ -411,10 +407,10 @@ impl Link {
             match result {
                 Ok(0) => state.lose(Cause::Closed),
                 Ok(count) => state.receive(&buffer[..count]),
-                // Whose time it was will find out; the next reader sets its own.
+                // Each caller checks its own deadline. The next reader sets a new timeout.
                 Err(error) if is_timeout(&error) => {
                     state.read_timeout = Duration::MAX;
-                    if state.doubt_silence(self.options.silence_max) {
+                    if state.probe_if_silent(self.options.silence_max) {
                         self.wake_writer(&mut state);
                     }
                 }
@@ -423,12 +419,12 @@ impl Link {
             }
         }
         state.read_buffer = buffer;
-        self.tell(state)
+        self.notify(state)
     }
 
-    /// Wakes the tasks that have their answers, and has transactions ended that nobody waits for any more: without the
-    /// lock, for both lead elsewhere. Whatever was known of the state has to be looked at again.
-    pub(crate) fn tell<'l>(&'l self, mut state: Guard<'l>) -> Guard<'l> {
+    /// Wakes answered tasks and queues aborts for orphaned transactions. Both call out of this module, so the lock is
+    /// released meanwhile: callers must check the state again.
+    pub(crate) fn notify<'l>(&'l self, mut state: Guard<'l>) -> Guard<'l> {
         if state.waiters.woken.is_empty() && state.waiters.orphans.is_empty() {
             return state;
         }
@@ -436,11 +432,11 @@ impl Link {
         drop(state);
         // A waker is foreign code: its panic must not end the thread that reads for all other tasks.
         woken.into_iter().for_each(|task| drop(caught(|| task.wake())));
-        orphans.into_iter().for_each(|tx| self.endings.push_orphan(tx));
+        orphans.into_iter().for_each(|tx| self.background.push_orphan(tx));
         self.lock()
     }
 
-    /// The caller's time is over. If the server has been silent since it asked, the connection is taken for dead.
+    /// Times out a call. If the server has sent nothing since the call began, the connection counts as dead.
     pub(crate) fn give_up<'l>(
         &'l self,
         mut state: Guard<'l>,
@@ -451,13 +447,13 @@ impl Link {
         if !is_unsent && state.last_received < asked {
             state.lose(Cause::Silent);
         }
-        // What was asked cannot be taken back: whoever writes next sends it, so it may be done yet.
-        (self.tell(state), Err(Failure::TimedOut { sent: true }))
+        // A queued request cannot be withdrawn. The next writer sends it, so it may still be executed.
+        (self.notify(state), Err(Failure::TimedOut { sent: true }))
     }
 
-    /// Called by whoever goes. A free role with work in it goes to a sleeper, or to the thread that takes it for tasks. If
-    /// nobody sleeps, the others are all at work: whoever writes now will look for a reader's work before it sleeps, but
-    /// whoever reads now may wait for the answer to what nobody has sent, so that is sent before leaving.
+    /// Hands pending work to a sleeping caller or an I/O thread before a caller returns. If no caller sleeps, all
+    /// others are in socket I/O. A writer will look for read work before it sleeps, but a reader could wait for the
+    /// reply to an unsent request. So the leaving caller sends such requests itself.
     pub(crate) fn leave<'l>(&'l self, mut state: Guard<'l>) {
         while state.stream.is_some() && !state.writing && state.session.has_output() {
             if state.waiters.wake_one() {
@@ -535,30 +531,30 @@ impl State {
     fn receive(&mut self, bytes: &[u8]) {
         let State { session, waiters, .. } = self;
         session.receive(bytes);
-        let mut said = None;
+        let mut reply = None;
         let broken = loop {
             match session.next_answer() {
                 Ok(Some((request, answer))) => {
                     if let Answer::Error(error) = &answer
                         && (error.closes || error.code == ErrorCode::NotLeader)
                     {
-                        said = Some(Cause::Server((*error).into()));
+                        reply = Some(Cause::Server((*error).into()));
                     }
                     waiters.answer(request, answer);
                 }
-                Ok(None) => break said,
+                Ok(None) => break reply,
                 Err(error) => break Some(error.into()),
             }
         };
         (self.last_received, self.cancelled_at) = (Instant::now(), None);
-        (self.silent_since, self.is_doubted) = (self.last_received, false);
+        (self.silent_since, self.is_probed) = (self.last_received, false);
         match broken {
             None => self.route.answered(),
             Some(cause) => self.lose(cause),
         }
     }
 
-    /// Ends the connection: every call on it fails, and who is at work on its socket is woken.
+    /// Closes the connection, fails every call on it, and wakes threads that are blocked on its socket.
     fn lose(&mut self, cause: Cause) {
         let Some(stream) = self.stream.take() else { return };
         stream.shutdown();
@@ -571,12 +567,12 @@ impl State {
     }
 
     fn count_failure(&mut self, cause: &Cause) {
-        self.retry_at = Instant::now() + self.route.go_on(cause, random());
+        self.retry_at = Instant::now() + self.route.advance(cause, random());
         self.ended = Some(cause.clone());
     }
 
-    /// How long to read at most for who has this time: where there are other servers, until it is time to doubt this one.
-    fn patience(&self, time: Duration, silence_max: Duration) -> Duration {
+    /// The read timeout for a caller with `time` left. With several servers, it ends when the silence needs a check.
+    fn read_time_max(&self, time: Duration, silence_max: Duration) -> Duration {
         if !self.route.has_others() {
             return time;
         }
@@ -584,27 +580,27 @@ impl State {
         time.min(silence_max.saturating_sub(silent).max(Duration::from_millis(1)))
     }
 
-    /// Nothing came for a while. Where there are other servers, one that owes an answer is asked whether it is there, and given
-    /// up if it does not say so. True if there is something to send for that.
-    fn doubt_silence(&mut self, silence_max: Duration) -> bool {
+    /// Handles a read timeout. With several servers, pings a server whose reply is overdue, and disconnects if the ping
+    /// is not answered either. Returns true if it queued a ping.
+    fn probe_if_silent(&mut self, silence_max: Duration) -> bool {
         let is_late = self.silent_since.elapsed() >= silence_max;
         if !is_late || !self.route.has_others() || !self.waiters.expect_answers() {
             return false;
         }
-        if self.is_doubted {
+        if self.is_probed {
             self.lose(Cause::Silent);
             return false;
         }
         self.session.ping(&[]);
-        (self.silent_since, self.is_doubted) = (Instant::now(), true);
+        (self.silent_since, self.is_probed) = (Instant::now(), true);
         true
     }
 }
 
-/// A connection after both have said hello.
+/// A connection whose handshake is complete.
 pub(crate) type Opened = (Session, Stream, HelloReply);
 
-/// Connects, says hello, and hears it; from a server that leads, if that is wanted.
+/// Connects and completes the handshake. With `wants_leader`, fails unless the server is the leader or standalone.
 pub(crate) fn open(
     address: &Address,
     options: &ClientOptions,
@@ -648,10 +644,10 @@ pub(crate) fn open(
                     return Err(ServerError::from(ErrorReply::new(ErrorCode::NotLeader, leader)).into());
                 }
                 Answer::Members(_) => may_lead = true,
-                // It knows nothing of clusters, so it is a server of its own.
+                // A server without cluster support is standalone.
                 Answer::Error(error) if error.code == ErrorCode::UnknownOp => may_lead = true,
                 Answer::Error(error) => return Err(Cause::Server(error.into())),
-                // Nothing else was asked, so the session takes nothing else for an answer.
+                // The session rejects replies to requests that were not sent.
                 _ => {}
             }
         }

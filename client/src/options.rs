@@ -1,4 +1,4 @@
-//! What can be set about a client.
+//! Client options.
 
 use std::time::Duration;
 
@@ -10,33 +10,33 @@ use crate::clock::finite;
 use crate::tls::Tls;
 use crate::token::Token;
 
-/// How a client connects, waits and comes back.
+/// Timeouts, limits, identity and credentials of a client.
 #[derive(Clone, Debug)]
 pub struct ClientOptions {
-    /// Time for one attempt to connect and say hello. Default 5 s.
+    /// Time limit for one connect, including the handshake. Default 5 s.
     pub connect_timeout: Duration,
-    /// Time for one call in all, with every attempt to connect again that it takes. Default 30 s.
+    /// Time limit for one call, including reconnects. Default 30 s.
     pub request_timeout: Duration,
-    /// Connections that one call may lose or fail to make before it gives up, within its time. Default 16, which with
-    /// the pauses between them takes some 5 s if the server refuses at once. Of a cluster each member has as many; while
-    /// they have no leader nothing but the time counts.
+    /// The maximum number of connection failures for one call. Default 16, which takes about 5 s with backoff if the
+    /// server refuses at once. In a cluster the limit is multiplied by the number of known members; while there is no
+    /// leader, only the timeout applies.
     pub attempts_max: u32,
-    /// Where several servers are known: so long one may take a connection to be made, and so long it may owe an answer and say
-    /// nothing before it is asked whether it is there, and again to answer that. Then the next is tried. Default 1 s.
+    /// With several servers: the time limit for a connect, for silence while a reply is due, and for the ping that
+    /// follows such silence. Then the client tries the next server. Default 1 s.
     pub silence_max: Duration,
-    /// Calls under way at once; more are answered [`Error::QueueFull`](crate::Error::QueueFull). Default 65 536. As
-    /// many ends of dropped transactions may wait besides; further ones are left to the server's deadline.
+    /// The maximum number of calls in flight; more fail with [`Error::QueueFull`](crate::Error::QueueFull). Default 65
+    /// 536. It also limits the queue of dropped transactions; those over the limit expire at their deadline.
     pub calls_max: usize,
-    /// Names this client to the server over all its connections, and owns its transactions. Default random. A forked
-    /// process takes a random one.
+    /// The session ID, which identifies the client across connections and owns its transactions. Default random. A
+    /// forked process takes a new random ID.
     pub session: u64,
-    /// The store to insist on; a server of another one is an error. Default none: the first one's is kept.
+    /// The sequencer ID that the server must have. Default none: that of the first connection.
     pub store: Option<SequencerId>,
-    /// Name for people, shown by the server where it lists transactions. 64 bytes count. Default empty.
+    /// A name for this client in transaction lists and conflict errors, cut to 64 bytes. Default empty.
     pub label: String,
-    /// Shown to a server that asks for one. Default none.
+    /// The authentication token. Default none.
     pub token: Option<Token>,
-    /// Connect over TCP under TLS, to a server that these certificates vouch for. Default none: nothing is encrypted.
+    /// Enables TLS on TCP connections, with these trusted certificates. Default none: no encryption.
     #[cfg(feature = "tls")]
     pub tls: Option<Tls>,
 }
@@ -60,7 +60,7 @@ impl Default for ClientOptions {
 }
 
 impl ClientOptions {
-    /// The same options with times that no deadline overflows with.
+    /// Caps the timeouts so that deadlines cannot overflow.
     pub(crate) fn with_finite_times(mut self) -> ClientOptions {
         for time in [&mut self.connect_timeout, &mut self.request_timeout, &mut self.silence_max] {
             *time = finite(*time);
@@ -68,7 +68,7 @@ impl ClientOptions {
         self
     }
 
-    /// The same options for a connection that owns its transactions by itself.
+    /// A copy with a new session ID.
     pub(crate) fn with_new_session(&self) -> ClientOptions {
         ClientOptions { session: random(), ..self.clone() }
     }

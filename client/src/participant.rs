@@ -1,4 +1,4 @@
-//! Those who take part in a transaction: a table, a queue, a cache; whoever writes under its pointer.
+//! The interface of a participant: a table, queue, cache or other store that writes under a transaction's pointer.
 
 use std::borrow::Cow;
 
@@ -9,13 +9,13 @@ use crate::keyed_changes::KeyedChanges;
 /// Any error that may cross threads.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync + 'static>;
 
-/// What is left of a transaction's writes after a rollback.
+/// The result of a participant's rollback.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum Rollback {
-    /// None of them stands in any store, or ever will: nothing is under way any more.
+    /// No write remains in any store, and none is in flight.
     Clean,
-    /// Some may. The transaction becomes invalid, so that nobody reads them.
+    /// Writes may remain. The transaction becomes invalid, so snapshots exclude them.
     Dirty,
 }
 
@@ -28,42 +28,42 @@ pub enum Rollback {
 ///           flush ─▶ update   for each checkpoint
 /// ```
 ///
-/// All calls come from the thread that calls the context. The methods take `&self`, since the participant is shared with
-/// those who read and write through it: keep what changes under a lock.
+/// All calls come from the thread that calls the context. The methods take `&self` because the application also reads
+/// and writes through the participant: keep mutable state under a lock.
 ///
-/// **Panics.** A call that panics has failed like one that returns an error (a rollback is dirty then). The panic is the
-/// [`Failure`](crate::Failure)'s source, as a [`Panic`](crate::Panic), once the transaction has been ended; such a
-/// transaction is not run again, and [`ContextError::resume_panic`](crate::ContextError::resume_panic) goes on with it.
+/// **Panics.** A panic counts as an error, and makes a rollback dirty. The context ends the transaction and returns the
+/// [`Panic`](crate::Panic) as the source of a [`Failure`](crate::Failure). The transaction is not retried.
+/// [`ContextError::resume_panic`](crate::ContextError::resume_panic) resumes the panic.
 ///
-/// **Doubt.** If the outcome of a commit cannot be learned, neither `after_commit` nor `rollback` is called: what was
-/// flushed has to stay as it is. The next `start` resets whatever is left in memory.
+/// **In-doubt commits.** If the outcome stays unknown, neither `after_commit` nor `rollback` is called, and flushed
+/// writes must stay. The next `start` resets the state in memory.
 pub trait Participant: Send + Sync {
-    /// A name for messages, unique among the participants of a context if messages are to tell them apart.
+    /// A name for error messages. It should be unique within a context.
     fn name(&self) -> Cow<'_, str>;
 
-    /// A transaction has begun. Drop what is left of an earlier one and remember this one; write nothing yet, for if
-    /// this fails the transaction is aborted and not rolled back.
+    /// Starts a transaction: discard the state of the previous one and keep the view. Write nothing yet, because a
+    /// failed start aborts without a rollback.
     ///
     /// # Errors
-    /// Ends the transaction; of a participant that is added to one that is active, keeps it out and leaves the transaction
-    /// active.
+    /// Ends the transaction. If the participant is being added to an active transaction, it is left out and the
+    /// transaction continues.
     fn start(&self, view: &TransactionView) -> Result<(), BoxError>;
 
-    /// The transaction has a further write pointer, or another level of visibility: replace the view, keep the rest.
+    /// Replaces the view after a checkpoint or a change of the visibility level. Keep all other state.
     ///
     /// # Errors
     /// Ends the transaction.
     fn update(&self, view: &TransactionView) -> Result<(), BoxError>;
 
-    /// Tells everything that was written and, if [they are asked for](KeyedChanges::wants_reads), what was read, since
-    /// the start. Not called for LONG transactions, which take no part in conflict detection.
+    /// Reports all keys written since the start and, [if wanted](KeyedChanges::wants_reads), all keys read. Not called
+    /// for LONG transactions, which have no conflict detection.
     ///
     /// # Errors
     /// Ends the transaction.
     fn changes(&self, changes: &mut KeyedChanges) -> Result<(), BoxError>;
 
-    /// Writes what is buffered to the store, each under the write pointer that was current when it was written, and
-    /// makes it durable: a commit must not outlive its writes. Called at every checkpoint and before the commit.
+    /// Makes the buffered writes durable in the store, each under the pointer that was current when it was buffered. A
+    /// durable commit must never lack its writes. Called at every checkpoint and before the commit.
     ///
     /// # Errors
     /// Ends the transaction.
@@ -76,10 +76,10 @@ pub trait Participant: Send + Sync {
     /// Counts as [`Rollback::Dirty`].
     fn rollback(&self) -> Result<Rollback, BoxError>;
 
-    /// The transaction has committed, as this number. Release what it held; nothing changes the outcome any more.
+    /// Called after the commit, to release resources. It cannot change the outcome.
     ///
     /// # Errors
-    /// Is reported, after all others have been called.
+    /// Reported after all other participants have been called.
     fn after_commit(&self, csn: CommitNumber) -> Result<(), BoxError> {
         let _ = csn;
         Ok(())

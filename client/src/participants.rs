@@ -6,14 +6,14 @@ use crate::failure::{Failure, Step};
 use crate::panic::caught;
 use crate::participant::{BoxError, Participant, Rollback};
 
-/// In the order in which they were added, each once.
+/// Participants in insertion order, without duplicates.
 #[derive(Clone, Default)]
 pub(crate) struct Participants {
     list: Vec<Arc<dyn Participant>>,
 }
 
 impl Participants {
-    /// False if it is among them already.
+    /// Returns false for a duplicate.
     pub fn add(&mut self, participant: Arc<dyn Participant>) -> bool {
         let new = self.place_of(&participant).is_none();
         if new {
@@ -22,7 +22,7 @@ impl Participants {
         new
     }
 
-    /// False if it is not among them.
+    /// Returns false if the participant is not in the list.
     pub fn remove(&mut self, participant: &Arc<dyn Participant>) -> bool {
         let place = self.place_of(participant);
         place.map(|place| self.list.remove(place)).is_some()
@@ -32,7 +32,7 @@ impl Participants {
         self.list.len()
     }
 
-    /// Calls one; what it failed with, a panic included, is added to the failures.
+    /// Calls one participant, and adds its error or panic to `failures`.
     pub fn call<T>(
         &self,
         place: usize,
@@ -50,7 +50,7 @@ impl Participants {
             .ok()
     }
 
-    /// Calls one after the other until one fails; true if none has.
+    /// Calls the participants in order until one fails. Returns true if all succeed.
     pub fn each(
         &self,
         step: Step,
@@ -60,7 +60,7 @@ impl Participants {
         (0..self.len()).all(|place| self.call(place, step, failures, |one| call(place, one)).is_some())
     }
 
-    /// Calls every one, whatever became of those before.
+    /// Calls every participant, even after a failure.
     pub fn all(
         &self,
         step: Step,
@@ -72,7 +72,7 @@ impl Participants {
         }
     }
 
-    /// Rolls every one back, whatever became of those before. Clean if all of them are.
+    /// Rolls back every participant, even after a failure. Clean only if all rollbacks are.
     pub fn roll_back(&self, failures: &mut Vec<Failure>) -> Rollback {
         let mut outcome = Rollback::Clean;
         for place in 0..self.len() {
@@ -90,7 +90,7 @@ impl Participants {
         outcome
     }
 
-    /// The name of the participant at a place, counted from 0; its place counted from 1 if it cannot tell, and why not.
+    /// The name of the participant at an index. If `name` panics, returns its position from 1 and the failure.
     pub fn name(&self, place: usize) -> (String, Option<Failure>) {
         match caught(|| self.list[place].name().into_owned()) {
             Ok(name) => (name, None),
@@ -103,7 +103,7 @@ impl Participants {
     }
 
     fn place_of(&self, participant: &Arc<dyn Participant>) -> Option<usize> {
-        // The same one, not an equal one; and two pointers to one object may have different tables of methods.
+        // Compare addresses only: two pointers to one object may have different vtables.
         self.list.iter().position(|one| std::ptr::addr_eq(Arc::as_ptr(one), Arc::as_ptr(participant)))
     }
 }

@@ -1,19 +1,18 @@
-//! Many begins and commits that leave together and are awaited together.
+//! Pipelines: many begins and commits in one round trip.
 
 use seriatim_core::{BeginOptions, ChangeSet, CommitNumber};
 
-use crate::call_retry::{self, Answer, Line};
+use crate::call_retry::{self, Answer, Caller};
 use crate::client::Client;
 use crate::error::Error;
 use crate::link::Call;
 use crate::tx::Tx;
 use crate::waiters::Done;
 
-/// Begins and commits to be sent in one go. One by one each takes its own way to the server and back; together they take
-/// one.
+/// Begins and commits that share one round trip.
 ///
-/// They are in no order among each other: a begin need not see the commits of its own pipeline. What is over
-/// [`ClientOptions::calls_max`](crate::ClientOptions::calls_max) is answered [`Error::QueueFull`].
+/// The requests are unordered: a begin need not see the commits of its own pipeline. Requests over
+/// [`ClientOptions::calls_max`](crate::ClientOptions::calls_max) fail with [`Error::QueueFull`].
 ///
 /// ```no_run
 /// use seriatim_client::{Client, ClientOptions};
@@ -32,17 +31,17 @@ use crate::waiters::Done;
 /// # Ok(()) }
 /// ```
 #[derive(Debug)]
-#[must_use = "nothing leaves before it is sent"]
+#[must_use = "a pipeline does nothing until `send` is called"]
 pub struct Pipeline<'p> {
     client: Client,
     begins: Vec<BeginOptions>,
     commits: Vec<(&'p Tx, &'p ChangeSet)>,
 }
 
-/// What came of a pipeline, each in the order in which it was asked for.
+/// The results of a pipeline, in request order.
 #[derive(Debug)]
 pub struct Pipelined<T> {
-    /// The transactions that began, or why not.
+    /// The results of the begins.
     pub begun: Vec<Result<T, Error>>,
     /// The outcomes of commits, as [`Client::commit`] gives them.
     pub committed: Vec<Result<CommitNumber, Error>>,
@@ -66,13 +65,13 @@ impl<'p> Pipeline<'p> {
     /// Sends everything, and waits for all answers.
     pub fn send(self) -> Pipelined<Tx> {
         let client = self.client.clone();
-        call_retry::at_once(self.send_by(&**client.link()))
+        call_retry::poll_once(self.send_by(&**client.link()))
     }
 
-    /// The first attempt is made together. Whatever it leaves without an answer goes on alone, by the rules for one call.
-    pub(crate) async fn send_by(self, line: &impl Line) -> Pipelined<Tx> {
+    /// Sends the first attempts together, then retries each unanswered request as a single call.
+    pub(crate) async fn send_by(self, caller: &impl Caller) -> Pipelined<Tx> {
         let Pipeline { client, begins, commits } = self;
-        let deadline = line.link().deadline();
+        let deadline = caller.link().deadline();
         let submissions: Vec<_> = commits.iter().map(|(tx, changes)| tx.submission(changes)).collect();
         let begin_calls = begins.iter().map(|options| Call::Begin(*options, None));
         let commit_calls = commits.iter().zip(&submissions).filter_map(|((tx, _), submission)| {
@@ -80,8 +79,8 @@ impl<'p> Pipeline<'p> {
             Some(Call::Commit(tx.id(), *submission))
         });
         let calls: Vec<_> = begin_calls.chain(commit_calls).collect();
-        let mut answers = line.call_all(&calls, deadline).await.into_iter();
-        // What has begun has its guard before anything else is waited for.
+        let mut answers = caller.call_all(&calls, deadline).await.into_iter();
+        // Guard every new transaction before the next await, so that cancellation leaks none.
         let begun: Vec<(BeginOptions, Result<Tx, Answer>)> = begins
             .into_iter()
             .zip(answers.by_ref())
@@ -96,14 +95,14 @@ impl<'p> Pipeline<'p> {
         for (options, begun) in begun {
             pipelined.begun.push(match begun {
                 Ok(tx) => Ok(tx),
-                Err(first) => call_retry::ask(line, Call::Begin(options, None), deadline, Some(first))
+                Err(first) => call_retry::ask(caller, Call::Begin(options, None), deadline, Some(first))
                     .await
                     .and_then(|done| done.begun(&client, options)),
             });
         }
         for ((tx, _), submission) in commits.into_iter().zip(submissions) {
             let outcome = match submission {
-                Ok(submission) => call_retry::commit(line, tx.id(), submission, None, deadline, answers.next()).await,
+                Ok(submission) => call_retry::commit(caller, tx.id(), submission, None, deadline, answers.next()).await,
                 Err(error) => Err(error),
             };
             tx.learn_outcome(&outcome);

@@ -1,4 +1,4 @@
-//! A snapshot to read through without a transaction, for as long as it is good.
+//! Snapshots for reading without a transaction.
 
 use std::fmt;
 use std::sync::Arc;
@@ -9,10 +9,10 @@ use seriatim_core::{CommitNumber, Snapshot, WritePointer};
 use crate::clock::Clock;
 use crate::error::Error;
 
-/// A snapshot to read through without a transaction: nothing to end, and nothing that holds its versions, so it is
-/// good only for the time that the server grants (60 s by default).
+/// A snapshot for reading without a transaction. It needs no commit or abort. It does not hold back garbage collection,
+/// so it expires after a time that the server sets (60 s by default).
 ///
-/// It has no versions of its own, so [levels of visibility](seriatim_core::Visibility) would make no difference to it.
+/// It has no writes of its own, so [visibility levels](seriatim_core::Visibility) do not apply.
 #[derive(Clone)]
 pub struct ReadSnapshot {
     snapshot: Arc<Snapshot>,
@@ -22,8 +22,8 @@ pub struct ReadSnapshot {
 }
 
 impl ReadSnapshot {
-    /// A snapshot that was asked for at a time of this clock, and is good from then on for so long. The time is that
-    /// before the question, so that it is never younger than it looks.
+    /// A snapshot that expires `age_max` after `asked`. Read `asked` from `clock` before the request, so that the age
+    /// is never underestimated.
     pub fn new(snapshot: Arc<Snapshot>, asked: Instant, age_max: Duration, clock: Arc<dyn Clock>) -> ReadSnapshot {
         ReadSnapshot { snapshot, asked, age_max, clock }
     }
@@ -31,32 +31,32 @@ impl ReadSnapshot {
     /// The snapshot.
     ///
     /// # Errors
-    /// [`Error::SnapshotTooOld`] past its time, for versions that it needs may be gone.
+    /// [`Error::SnapshotTooOld`] after it has expired, because versions that it needs may be gone.
     pub fn get(&self) -> Result<&Arc<Snapshot>, Error> {
         let (age, max) = (self.age(), self.age_max);
         if age <= max { Ok(&self.snapshot) } else { Err(Error::SnapshotTooOld { age, max }) }
     }
 
-    /// True if a version written under this pointer is part of the snapshot. Ask after the version was read: what was
-    /// read before the snapshot's time was over was there.
+    /// True if the snapshot includes this version. Call it after reading the store: success then proves that the read
+    /// came before the expiry.
     ///
     /// # Errors
-    /// [`Error::SnapshotTooOld`] past its time.
+    /// [`Error::SnapshotTooOld`] after it has expired.
     pub fn is_visible(&self, version: WritePointer) -> Result<bool, Error> {
         Ok(self.get()?.is_visible(version))
     }
 
-    /// Place in the order of commits: the snapshot holds exactly the commits up to this one. Known at any age.
+    /// The number of the last commit that the snapshot includes. Available after expiry too.
     pub fn csn(&self) -> CommitNumber {
         self.snapshot.csn
     }
 
-    /// How old it is.
+    /// The time since the snapshot was requested.
     pub fn age(&self) -> Duration {
         self.clock.now().saturating_duration_since(self.asked)
     }
 
-    /// How long it may still be read through; zero if no more.
+    /// The time until it expires, or zero.
     pub fn time_left(&self) -> Duration {
         self.age_max.saturating_sub(self.age())
     }

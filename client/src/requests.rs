@@ -1,4 +1,4 @@
-//! The half of a session that asks: calls are gathered into frames, and remembered until they are answered.
+//! The sending side of a session: batches calls into frames and tracks them until their replies arrive.
 
 use std::sync::Arc;
 
@@ -10,10 +10,10 @@ use seriatim_wire::{
 
 use crate::session::AnswerPlace;
 
-/// Joined requests for timestamps ask for at most so many together.
+/// The maximum number of timestamps in a request that merges several calls.
 const TIMESTAMPS_JOINED_MAX: u64 = 1 << 16;
 
-/// What a spare body keeps of its memory at most.
+/// The maximum capacity of a buffer that is kept for reuse.
 const KEEP_BYTES: usize = 64 << 10;
 
 /// A request that was not answered yet.
@@ -21,29 +21,29 @@ const KEEP_BYTES: usize = 64 << 10;
 pub(crate) struct Pending {
     pub op: Op,
     pub items: u64,
-    /// What its reply's snapshot may be a difference from. Held here, so that with many begins under way each finds
-    /// the base that it named, and no longer than one of them needs it.
+    /// The base of the snapshot delta in the reply. Each request holds its own base, so a base lives exactly as long as
+    /// a request in flight needs it.
     pub base: Option<Arc<Snapshot>>,
-    /// The greatest pointer that was heard of before it was sent: what it is given is greater.
+    /// The greatest pointer received before the request was sent. New pointers must be greater.
     pub above: WritePointer,
-    /// The greatest commit number that was heard of before it was sent: its snapshot holds that commit.
+    /// The greatest commit number received before the request was sent. The new snapshot must include it.
     pub holds: CommitNumber,
 }
 
-/// What a frame asks for, and whether anybody waits for the answer.
+/// The operation of a frame, and whether the server may defer its sync.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-struct Sort {
+struct FrameKind {
     op: Op,
-    is_patient: bool,
+    defers_sync: bool,
 }
 
-impl From<Op> for Sort {
-    fn from(op: Op) -> Sort {
-        Sort { op, is_patient: false }
+impl From<Op> for FrameKind {
+    fn from(op: Op) -> FrameKind {
+        FrameKind { op, defers_sync: false }
     }
 }
 
-/// A frame that calls still join.
+/// A frame that still accepts calls.
 #[derive(Debug)]
 struct Open {
     id: u64,
@@ -58,7 +58,7 @@ impl Open {
     }
 }
 
-/// Begins that others with the same wishes still join.
+/// A begin request that still accepts calls with the same options and label.
 #[derive(Debug)]
 struct OpenBegin {
     id: u64,
@@ -67,25 +67,25 @@ struct OpenBegin {
     count: u32,
 }
 
-/// Requests that are gathered, or closed to be sent, or sent and not answered.
+/// All unanswered requests: open, ready to send, or sent.
 #[derive(Debug, Default)]
 pub(crate) struct Requests {
-    /// Closed frames, and the ids of what is in them.
+    /// Encoded frames that are ready to send, and their request IDs.
     out: Vec<u8>,
     closed: Vec<u64>,
-    /// Open frames, at most one of each kind but for begins, of which there is one for each kind of options.
+    /// Open begin frames, one for each combination of options and label.
     begins: Vec<OpenBegin>,
-    /// Commits, checks, checkpoints, and whatever names pointers.
-    items: Vec<(Sort, Open)>,
+    /// Open frames of commits, checks, checkpoints and pointer lists, at most one of each kind.
+    items: Vec<(FrameKind, Open)>,
     snapshot: Option<u64>,
     timestamps: Option<(u64, u64)>,
     pending: FxHashMap<u64, Pending>,
     last_id: u64,
-    /// The greatest pointer that any answer gave.
+    /// The greatest pointer received.
     pub greatest: WritePointer,
-    /// The greatest commit number that any answer gave, be it of a commit or of a snapshot.
+    /// The greatest commit number received, in a commit reply or a snapshot.
     pub greatest_commit: CommitNumber,
-    /// Memory of closed frames, for the next ones.
+    /// Buffers for reuse.
     spare: Vec<Vec<u8>>,
 }
 
@@ -95,14 +95,14 @@ impl Requests {
         self.pending.len()
     }
 
-    /// The request with this id, which is answered now.
+    /// Removes and returns the request that a reply answers.
     pub fn answered(&mut self, id: u64) -> Option<Pending> {
         self.pending.remove(&id)
     }
 
-    /// A request that shares its frame with nobody; `put` writes it.
+    /// Queues a request in a frame of its own, which `put` encodes.
     pub fn alone(&mut self, op: Op, put: impl FnOnce(&mut Vec<u8>, u64)) -> AnswerPlace {
-        let id = self.ask(op, 1);
+        let id = self.register(op, 1);
         put(&mut self.out, id);
         self.closed.push(id);
         AnswerPlace { request: id, index: 0 }
@@ -127,7 +127,7 @@ impl Requests {
             let open = self.begins.swap_remove(at);
             self.close_begin(&open, current);
         }
-        let id = self.ask(Op::Begin, 0);
+        let id = self.register(Op::Begin, 0);
         self.begins.push(OpenBegin { id, options, label: label.cloned(), count });
         AnswerPlace { request: id, index: 0 }
     }
@@ -153,33 +153,33 @@ impl Requests {
         self.item(op, 8, limits, |body| body.extend_from_slice(&tx.0.to_le_bytes()))
     }
 
-    /// As [`Requests::name`], where nobody waits for the answer.
-    pub fn name_patiently(&mut self, op: Op, tx: WritePointer, limits: &HelloLimits) -> AnswerPlace {
-        let sort = Sort { op, is_patient: true };
-        self.item(sort, 8, limits, |body| body.extend_from_slice(&tx.0.to_le_bytes()))
+    /// As [`Requests::name`], and the server may defer the sync.
+    pub fn name_deferring_sync(&mut self, op: Op, tx: WritePointer, limits: &HelloLimits) -> AnswerPlace {
+        let kind = FrameKind { op, defers_sync: true };
+        self.item(kind, 8, limits, |body| body.extend_from_slice(&tx.0.to_le_bytes()))
     }
 
     /// Adds an item of at most `bytes` to the open frame of its kind.
     fn item(
         &mut self,
-        sort: impl Into<Sort>,
+        kind: impl Into<FrameKind>,
         bytes: usize,
         limits: &HelloLimits,
         put: impl FnOnce(&mut Vec<u8>),
     ) -> AnswerPlace {
-        let sort = sort.into();
+        let kind = kind.into();
         let body_bytes = limits.body_bytes.min(BODY_BYTES_MAX) as usize;
-        let at = match self.items.iter().position(|(open, _)| *open == sort) {
+        let at = match self.items.iter().position(|(open, _)| *open == kind) {
             Some(at) if self.items[at].1.body.len() + bytes > body_bytes => {
-                let (sort, open) = self.items.swap_remove(at);
-                self.close(sort, open);
+                let (kind, open) = self.items.swap_remove(at);
+                self.close(kind, open);
                 None
             }
             at => at,
         };
         let at = at.unwrap_or_else(|| {
-            let open = self.open_frame(sort.op);
-            self.items.push((sort, open));
+            let open = self.open_frame(kind.op);
+            self.items.push((kind, open));
             self.items.len() - 1
         });
         let open = &mut self.items[at].1;
@@ -191,7 +191,7 @@ impl Requests {
         let id = match self.snapshot {
             Some(id) => id,
             None => {
-                let id = self.ask(Op::Snapshot, 1);
+                let id = self.register(Op::Snapshot, 1);
                 *self.snapshot.insert(id)
             }
         };
@@ -207,7 +207,7 @@ impl Requests {
             return place;
         }
         self.close_timestamps();
-        let id = self.ask(Op::Timestamps, 0);
+        let id = self.register(Op::Timestamps, 0);
         self.timestamps = Some((id, count));
         AnswerPlace { request: id, index: 0 }
     }
@@ -228,11 +228,11 @@ impl Requests {
             || self.timestamps.is_some_and(|(id, _)| id == request)
     }
 
-    /// Closes all frames and hands out what is to be sent. Snapshots will be differences from the current one.
+    /// Closes all frames and moves them to `into`. Snapshots are requested as deltas from `current`.
     pub fn take_output(&mut self, into: &mut Vec<u8>, current: Option<&Arc<Snapshot>>) {
-        // What makes room comes before what takes it, and begins come last, to see as much as they can.
-        while let Some((sort, open)) = self.items.pop() {
-            self.close(sort, open);
+        // Requests that free server capacity go first. Begins go last, to get the newest snapshot.
+        while let Some((kind, open)) = self.items.pop() {
+            self.close(kind, open);
         }
         self.close_timestamps();
         if let Some(id) = self.snapshot.take() {
@@ -247,8 +247,8 @@ impl Requests {
         std::mem::swap(into, &mut self.out);
     }
 
-    /// Numbers a request.
-    fn ask(&mut self, op: Op, items: u64) -> u64 {
+    /// Registers a request and returns its ID.
+    fn register(&mut self, op: Op, items: u64) -> u64 {
         self.last_id += 1;
         self.pending
             .insert(self.last_id, Pending { op, items, base: None, above: WritePointer(0), holds: CommitNumber(0) });
@@ -256,13 +256,13 @@ impl Requests {
     }
 
     fn open_frame(&mut self, op: Op) -> Open {
-        Open { id: self.ask(op, 0), items: 0, body: self.spare.pop().unwrap_or_default() }
+        Open { id: self.register(op, 0), items: 0, body: self.spare.pop().unwrap_or_default() }
     }
 
-    fn close(&mut self, sort: Sort, mut open: Open) {
+    fn close(&mut self, kind: FrameKind, mut open: Open) {
         self.set_items(open.id, open.items);
-        let write = if sort.is_patient { request::patient_with_body } else { request::with_body };
-        write(&mut self.out, sort.op, open.id, &open.body);
+        let write = if kind.defers_sync { request::patient_with_body } else { request::with_body };
+        write(&mut self.out, kind.op, open.id, &open.body);
         self.closed.push(open.id);
         if open.body.capacity() <= KEEP_BYTES && self.spare.len() < 8 {
             open.body.clear();
@@ -300,7 +300,7 @@ impl Requests {
         }
     }
 
-    /// Names the newest snapshot as the base of a request's reply, and keeps it until the reply is there.
+    /// Makes `current` the delta base of a request, and holds it until the reply arrives.
     fn name_base(&mut self, id: u64, items: u64, current: Option<&Arc<Snapshot>>) -> Option<SnapshotId> {
         let pending = self.pending.get_mut(&id)?;
         pending.items = items;

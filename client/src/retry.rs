@@ -1,4 +1,4 @@
-//! Whether, and when, a transaction that came to nothing is run again.
+//! Retry policies for whole transactions.
 
 use std::time::Duration;
 
@@ -6,12 +6,12 @@ use crate::backoff::random;
 use crate::error::Error;
 use crate::failure::ContextError;
 
-/// Decides about running a transaction again. Closures `|error, failures| …` are policies too.
+/// Decides whether and when to retry a transaction. Closures `|error, failures| …` implement it.
 ///
-/// It is asked only about transactions that have come to nothing: one that has committed, or may have, is never run again.
+/// The policy is not consulted for a transaction that committed or may have: that is never retried.
 pub trait RetryPolicy: Send + Sync {
-    /// How long to wait before the next attempt, after this many have failed, the last one with this error; `None` to give
-    /// up.
+    /// The pause before the next attempt, given the last error and the number of failed attempts. `None` stops
+    /// retrying.
     fn pause(&self, error: &ContextError, failures: u32) -> Option<Duration>;
 }
 
@@ -21,26 +21,26 @@ impl<F: Fn(&ContextError, u32) -> Option<Duration> + Send + Sync> RetryPolicy fo
     }
 }
 
-/// Which failures are worth another attempt.
+/// The failures to retry.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum RetryOn {
-    /// Lost races, and transactions too old for their races to be told.
+    /// Conflicts, and transactions that are too old to be checked.
     Conflicts,
-    /// Those, and whatever else passes: an overload, a lost connection, a deadline.
+    /// Also transient failures: overload, a lost connection, an expired deadline.
     Retryable,
 }
 
-/// A bounded number of attempts, with pauses that stay or double. Each is taken at random from its upper half, so that
-/// those who met once do not meet again.
+/// A limited number of retries, with fixed or doubling pauses. Each pause is a random 50 to 100 % of its nominal
+/// length, so that conflicting transactions drift apart.
 ///
-/// The default is for lost races: 20 more attempts, with 100 ms between them.
+/// The default retries conflicts 20 times, with a pause of 100 ms.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Retries {
     /// Attempts after the first. Default 20.
     pub retries_max: u32,
     /// The longest pause before the second attempt; it doubles from there. Default 100 ms.
     pub pause_first: Duration,
-    /// No pause is longer. Default 100 ms, so that pauses stay as they are.
+    /// The longest pause. Default 100 ms, which keeps pauses constant.
     pub pause_max: Duration,
     /// Default [`RetryOn::Conflicts`].
     pub on: RetryOn,
@@ -58,24 +58,24 @@ impl Retries {
         Retries::fixed(0, Duration::ZERO)
     }
 
-    /// So many more attempts after lost races, with such a pause before each.
+    /// Retries conflicts at most `retries_max` times, with a fixed pause.
     pub fn fixed(retries_max: u32, pause: Duration) -> Retries {
         Retries::exponential(retries_max, pause, pause)
     }
 
-    /// So many more attempts after lost races, with pauses that double from the first up to the longest.
+    /// Retries conflicts at most `retries_max` times, with pauses that double up to `pause_max`.
     pub fn exponential(retries_max: u32, pause_first: Duration, pause_max: Duration) -> Retries {
         Retries { retries_max, pause_first, pause_max, on: RetryOn::Conflicts }
     }
 
-    /// The same after all failures that pass.
+    /// Retries all transient failures too.
     #[must_use]
     pub fn on_retryable(self) -> Retries {
         Retries { on: RetryOn::Retryable, ..self }
     }
 
-    /// The pause after so many failures, the last one of this kind; `None` to give up.
-    pub(crate) fn pause_after(&self, last: Setback, failures: u32) -> Option<Duration> {
+    /// The pause after `failures` failed attempts; `None` stops retrying.
+    pub(crate) fn pause_after(&self, last: FailureClass, failures: u32) -> Option<Duration> {
         let passes = last.is_conflict || (last.is_retryable && self.on == RetryOn::Retryable);
         let share = 0.5 + random() as f64 / u64::MAX as f64 / 2.0;
         let pause = self.pause_at_most(failures).mul_f64(share);
@@ -91,22 +91,22 @@ impl Retries {
 impl RetryPolicy for Retries {
     fn pause(&self, error: &ContextError, failures: u32) -> Option<Duration> {
         let (is_conflict, is_retryable) = (error.is_conflict(), error.is_retryable());
-        self.pause_after(Setback { is_conflict, is_retryable, retry_after: error.retry_after() }, failures)
+        self.pause_after(FailureClass { is_conflict, is_retryable, retry_after: error.retry_after() }, failures)
     }
 }
 
-/// What a policy asks of a failure.
+/// The properties of a failure that decide about a retry.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Setback {
+pub(crate) struct FailureClass {
     pub is_conflict: bool,
     pub is_retryable: bool,
     pub retry_after: Option<Duration>,
 }
 
-impl From<&Error> for Setback {
-    fn from(error: &Error) -> Setback {
+impl From<&Error> for FailureClass {
+    fn from(error: &Error) -> FailureClass {
         let (is_conflict, is_retryable) = (error.is_conflict(), error.is_retryable());
-        Setback { is_conflict, is_retryable, retry_after: error.retry_after() }
+        FailureClass { is_conflict, is_retryable, retry_after: error.retry_after() }
     }
 }
 
@@ -117,7 +117,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn an_overloaded_server_is_given_the_time_it_needs() {
+    fn pause_respects_retry_after_of_overloaded_server() {
         let retries = Retries::fixed(3, Duration::from_millis(1)).on_retryable();
         let pause = |full| retries.pause_after((&Error::Begin(BeginError::Overloaded(full))).into(), 1).unwrap();
         assert_eq!(pause(Full::Invalid), Duration::from_secs(1));

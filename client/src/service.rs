@@ -1,4 +1,4 @@
-//! What transactions ask of a sequencer, whoever answers: a server behind a connection, or a test's double.
+//! The sequencer interface of a transaction context, and its implementation by the blocking client.
 
 use std::sync::Arc;
 
@@ -10,33 +10,32 @@ use crate::background::Ending;
 use crate::client::Client;
 use crate::error::Error;
 
-/// A sequencer, by the questions of a [`TransactionContext`](crate::TransactionContext).
+/// The sequencer operations that a [`TransactionContext`](crate::TransactionContext) needs.
 ///
-/// Calls may come from many threads at once and block until they are answered or given up. What an error leaves is told
-/// by [`Error::outcome`]; an answer that is lost on the way is an error with an unknown outcome, and never a guess.
+/// Calls may be concurrent, and block until they have a reply or fail. [`Error::outcome`] describes the effect of an
+/// error. A lost reply must be reported as an unknown outcome, never guessed.
 pub trait TransactionService: Send + Sync {
     /// Begins a transaction, on a snapshot that holds every commit acknowledged before this call. Without a label it
     /// carries the service's own.
     ///
     /// # Errors
-    /// If none was begun, or none that reached this side; the sequencer ends such a one by itself.
+    /// If the begin failed or its reply was lost. In the second case the sequencer ends the transaction itself.
     fn begin(&self, options: BeginOptions, label: Option<&str>) -> Result<TransactionView, Error>;
 
-    /// What a commit of these changes would come to now. Advice: it reserves nothing.
+    /// Checks whether these changes could commit now. Reserves nothing.
     ///
     /// # Errors
     /// If it would be refused; the transaction stays as it is.
     fn can_commit(&self, tx: WritePointer, changes: &ChangeSet) -> Result<(), Error>;
 
-    /// Decides a transaction in one step; durable when it returns. The count of checkpoints is held against the
-    /// sequencer's own.
+    /// Commits in one step; durable when it returns. `checkpoints` must match the sequencer's count.
     ///
     /// # Errors
     /// As [`Client::commit`]: a refusal, or an unknown outcome, which only [`settle`](TransactionService::settle) ends.
     fn commit(&self, tx: WritePointer, changes: &ChangeSet, checkpoints: u32) -> Result<CommitNumber, Error>;
 
-    /// As [`commit`](TransactionService::commit), of changes that passed
-    /// [`can_commit`](TransactionService::can_commit) before, which a service may name instead of repeating them.
+    /// As [`commit`](TransactionService::commit), for changes that passed
+    /// [`can_commit`](TransactionService::can_commit). A service may send only their digest.
     ///
     /// # Errors
     /// As [`commit`](TransactionService::commit).
@@ -44,34 +43,34 @@ pub trait TransactionService: Send + Sync {
         self.commit(tx, changes, checkpoints)
     }
 
-    /// A further pointer, the one with this number, counted from 1; durable when it returns. The same number gives the
-    /// same pointer.
+    /// Takes checkpoint `number`, counted from 1, and returns its write pointer; durable when it returns. The same
+    /// number returns the same pointer.
     ///
     /// # Errors
-    /// If the transaction is not open, or has too many or too few.
+    /// If the transaction is not open, or has too many or too few checkpoints.
     fn checkpoint(&self, tx: WritePointer, number: u32) -> Result<WritePointer, Error>;
 
-    /// Ends a transaction of which no write stands in any store, and says how it ended.
+    /// Aborts a transaction that has no writes in any store, and returns its final status.
     ///
     /// # Errors
     /// If there was no answer: it may have ended or not.
     fn abort(&self, tx: WritePointer) -> Result<Status, Error>;
 
-    /// Ends a transaction whose writes may stand somewhere. False if it had ended.
+    /// Invalidates a transaction whose writes may remain. Returns false if it had already ended.
     ///
     /// # Errors
     /// If there was no answer: it may have ended or not.
     fn invalidate(&self, tx: WritePointer) -> Result<bool, Error>;
 
-    /// Ends a doubt: a decision under way is waited for, an open transaction becomes invalid, durably, so that a commit
-    /// still on its way is refused. How it ended.
+    /// Resolves an in-doubt commit and returns the outcome. Waits for a decision in progress. Durably invalidates an
+    /// open transaction, so that a delayed commit is refused.
     ///
     /// # Errors
     /// If there was no answer. Ask again.
     fn settle(&self, tx: WritePointer) -> Result<Status, Error>;
 
-    /// Ends a transaction that its owner has let go of: as an abort if it wrote nothing anywhere, else as invalid. Must
-    /// neither block nor panic where it can be helped; what cannot be told is left to the deadline.
+    /// Ends a dropped transaction: invalidates it if it may have written, and otherwise aborts it. Should neither block
+    /// nor panic. If the request fails, the transaction expires at its deadline.
     fn abandon(&self, tx: WritePointer, may_have_written: bool);
 }
 
@@ -82,7 +81,7 @@ impl TransactionService for Client {
             Some(label) => Client::begin_as(self, options, label),
         }?;
         let snapshot = Arc::clone(tx.snapshot());
-        // From here on whoever asked knows what was written, and ends the transaction by its pointer.
+        // The caller now tracks the writes, and ends the transaction by its pointer.
         Ok(TransactionView::new(tx.leave_open(), snapshot))
     }
 
@@ -116,6 +115,6 @@ impl TransactionService for Client {
 
     fn abandon(&self, tx: WritePointer, may_have_written: bool) {
         let ending = if may_have_written { Ending::Invalidate } else { Ending::Abort };
-        self.endings().push(self, tx, ending);
+        self.background().push(self, tx, ending);
     }
 }

@@ -1,13 +1,12 @@
-//! One conversation with a server, without a socket: calls in, bytes out; bytes in, answers out.
+//! The client's protocol state machine. It encodes calls and decodes replies, and does no I/O.
 //!
-//! A [`Session`] owns what is hard about the protocol: it gathers calls into frames, numbers them, remembers which
-//! snapshot each request named, and applies each difference to exactly that one. The blocking client, the
-//! bulk connection and load generators move the bytes, each in its own way.
+//! A [`Session`] batches calls into frames, assigns request IDs, and applies each snapshot delta to the base that its
+//! request named. The blocking client, the bulk connection and the load generators each do their own I/O.
 //!
-//! **Frames stay open until they are sent.** A call joins the open frame of its kind, and opens one if there is none;
-//! [`Session::take_output`] closes them all. So callers share a frame without a timer, and only one that has not
-//! left: what a begin joins is sent after the begin was asked for, and a commit acknowledged before is visible to it.
-//! Calls between two `take_output`s are in no particular order.
+//! **Frames stay open until they are sent.** A call joins the open frame of its kind or opens one, and
+//! [`Session::take_output`] closes all frames. So calls share frames without a timer. A begin never joins a frame that
+//! was already sent, so it sees every commit that was acknowledged before the call. Calls between two `take_output`s
+//! are unordered.
 
 use std::sync::Arc;
 
@@ -23,42 +22,42 @@ use seriatim_wire::{
 
 use crate::requests::{Pending, Requests};
 
-/// The most bytes that a reply in many frames may join to: 1 GiB, a snapshot of some hundred million exclusions.
+/// The maximum size of a multi-frame reply: 1 GiB, a snapshot with a few hundred million exclusions.
 const REPLY_BYTES_MAX: usize = 1 << 30;
 
-/// A server broke the protocol, or something between has. The connection is of no use any more.
+/// The server or a proxy violated the protocol. The connection is unusable.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum ProtocolError {
-    /// Bytes that are no reply, or a snapshot that does not fit its base or its digest.
+    /// A malformed reply, or a snapshot that does not match its base or digest.
     #[error(transparent)]
     Decode(#[from] DecodeError),
-    /// A reply to nothing that was asked and not answered.
-    #[error("a reply with op {op:#04x} to request {id}, which is not in flight")]
+    /// A reply to a request that is not in flight.
+    #[error("the server sent a reply with op {op:#04x} to request {id}, which is not in flight")]
     UnknownRequest {
-        /// Id of the reply.
+        /// ID of the reply.
         id: u64,
         /// Its op.
         op: u8,
     },
-    /// A reply to something else than what was asked.
-    #[error("a reply with op {op:#04x} to request {id}, which was {asked:?}")]
+    /// A reply whose operation differs from that of its request.
+    #[error("the server sent a reply with op {op:#04x} to request {id}, which was {asked:?}")]
     WrongReply {
-        /// Id of the request.
+        /// ID of the request.
         id: u64,
-        /// What was asked.
+        /// Op of the request.
         asked: Op,
         /// Op of the reply.
         op: u8,
     },
     /// More or fewer items in the reply than in its request.
-    #[error("a reply with {got} items to request {id}, which had {asked}")]
+    #[error("the server sent a reply with {got} items to request {id}, which had {asked}")]
     WrongCount {
-        /// Id of the request.
+        /// ID of the request.
         id: u64,
-        /// Items asked about.
+        /// Items in the request.
         asked: u64,
-        /// Items answered.
+        /// Items in the reply.
         got: u64,
     },
     /// A write pointer that its own snapshot may already hold: versions written under it could be lost.
@@ -69,38 +68,38 @@ pub enum ProtocolError {
         /// Read pointer of the snapshot that came with it.
         read_pointer: WritePointer,
     },
-    /// A pointer or timestamp that is not above one that was given before it was asked for. The server has lost what it knew,
-    /// or is another one with the same name: whatever is written under it may be taken for something older.
-    #[error("pointer {pointer} was handed out after {greatest}")]
+    /// A pointer or timestamp that is not above one received before the request. The server has lost state, or is a
+    /// different server with the same sequencer ID. Writes under this pointer could be mistaken for older ones.
+    #[error("the server has lost state: it issued pointer {pointer} after {greatest}")]
     PointerWentBack {
         /// The pointer handed out.
         pointer: WritePointer,
-        /// The greatest one known when it was asked for.
+        /// The greatest pointer received before the request.
         greatest: WritePointer,
     },
-    /// A snapshot that lacks a commit which was acknowledged, or seen, before it was asked for. The server has lost what it knew,
-    /// or is another one with the same name: who reads through it misses what was committed.
-    #[error("a snapshot ends with commit {csn}, after commit {known} was known")]
+    /// A snapshot lacks a commit that was acknowledged or seen before the request. The server has lost state, or is a
+    /// different server with the same sequencer ID. Reads would miss committed data.
+    #[error("the server has lost state: a snapshot ends with commit {csn}, after commit {known} was known")]
     SnapshotWentBack {
         /// The last commit that the snapshot holds.
         csn: CommitNumber,
-        /// The greatest one known when it was asked for.
+        /// The greatest commit number received before the request.
         known: CommitNumber,
     },
-    /// A reply in parts goes on for ever, or another reply stands between its parts.
-    #[error("a reply in parts to request {id} is not continued as one")]
+    /// A multi-frame reply is too large, or another reply interrupts it.
+    #[error("the multi-frame reply to request {id} is interrupted or too large")]
     BrokenParts {
-        /// Id of the request.
+        /// ID of the request.
         id: u64,
     },
 }
 
-/// Where the answer to a call will be found: in which request's reply, and where in it.
+/// The position of a call's result: a request ID and an index in the reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub struct AnswerPlace {
-    /// Id of the request; [`Session::next_answer`] says which one it answers.
+    /// The request ID, as [`Session::next_answer`] returns it.
     pub request: u64,
-    /// Place among the request's items; for begins and timestamps the distance from the block's first pointer.
+    /// Index among the request's items. For begins and timestamps, the offset from the block's first pointer.
     pub index: u32,
 }
 
@@ -113,22 +112,22 @@ pub struct Begun {
     pub snapshot: Arc<Snapshot>,
 }
 
-/// The reply to a request. Items are in the order of the indices of its places.
+/// The reply to a request. Items are ordered by [`AnswerPlace::index`].
 #[derive(Debug)]
 pub enum Answer<'a> {
-    /// The server said hello.
+    /// The handshake reply.
     Hello(HelloReply),
-    /// To begins.
+    /// The result of begins.
     Begun(Result<Begun, BeginError>),
-    /// To commits.
+    /// The outcomes of commits.
     Committed(Outcomes<'a>),
-    /// To aborts: how each transaction ended.
+    /// The final status of each transaction in an abort request.
     Aborted(Statuses<'a>),
-    /// To invalidates: whether each transaction was ended by it.
+    /// For each transaction, whether this request invalidated it.
     Invalidated(Bools<'a>),
-    /// To looks at transactions.
+    /// The reply to [`Session::status`].
     Status(Statuses<'a>),
-    /// To doubts about transactions.
+    /// The reply to [`Session::settle`].
     Settled(Statuses<'a>),
     /// The newest snapshot.
     Snapshot(Arc<Snapshot>),
@@ -136,39 +135,41 @@ pub enum Answer<'a> {
     Timestamps(Result<Block, BeginError>),
     /// The server's counters.
     State(State),
-    /// The change ids that conflict most.
+    /// The change IDs that conflict most.
     HotIds(Vec<HotId>),
-    /// To [`Session::members`].
+    /// The reply to [`Session::members`].
     Members(Members),
-    /// To [`Session::batch`].
+    /// The reply to [`Session::batch`].
     Batch(BatchReply),
-    /// To [`Session::change_members`].
+    /// The reply to [`Session::change_members`].
     MembersChanged(Result<(), MembersRefusal>),
     /// A page of transactions.
     List(Listing<'a>),
     /// Transactions below this pointer are refused from here on.
     Reset(WritePointer),
-    /// What commits would come to.
+    /// The reply to [`Session::can_commit`].
     Checked(Results<'a, ()>),
-    /// Further pointers.
+    /// The write pointers of checkpoints.
     Checkpoints(Results<'a, WritePointer>),
     /// Whether each transaction was invalid and is forgotten.
     Truncated(Bools<'a>),
-    /// What came of forgetting everything invalid before a pointer.
+    /// The reply to [`Session::truncate_before`].
     TruncatedBefore(Truncated),
-    /// What came of a fence.
+    /// The reply to [`Session::fence`].
     Fenced(Fenced),
     /// A page of an image.
     Image(ImagePage<'a>),
-    /// What a registered store hears.
+    /// The reply to [`Session::store`].
     Store(StoreReply),
     /// The bytes of a ping.
     Pong(&'a [u8]),
-    /// The request was not done; with request 0, the server has something to say about the connection.
+    /// The request was rejected. With request ID 0, the error concerns the connection.
     Error(ErrorReply<'a>),
 }
 
-/// One conversation with a server; see the head of this file.
+/// The protocol state of one connection, without I/O. Queue calls, send the bytes from [`Session::take_output`], pass
+/// received bytes to [`Session::receive`], and read [`Session::next_answer`]. Calls between two `take_output`s share
+/// frames and are unordered.
 #[derive(Debug)]
 pub struct Session {
     requests: Requests,
@@ -195,32 +196,32 @@ impl Session {
         }
     }
 
-    /// The newest snapshot that any answer brought. Old by as much as the answer is; begin to have a fresh one.
+    /// The newest snapshot received. It is as old as its reply; begin a transaction for a fresh one.
     pub fn current_snapshot(&self) -> Option<&Arc<Snapshot>> {
         self.current.as_ref()
     }
 
-    /// Starts from a snapshot that an earlier connection of the same client brought: differences may be made from it.
+    /// Sets the base for snapshot deltas, from an earlier connection of the same client.
     pub fn set_current_snapshot(&mut self, snapshot: Option<Arc<Snapshot>>) {
         self.current = snapshot;
     }
 
-    /// The greatest pointer or timestamp that any answer gave.
+    /// The greatest pointer or timestamp received.
     pub fn greatest_pointer(&self) -> WritePointer {
         self.requests.greatest
     }
 
-    /// Takes nothing for a new pointer that is not above this one, which an earlier connection of the same client brought.
+    /// Rejects new pointers at or below `greatest`, which an earlier connection of the same client received.
     pub fn set_greatest_pointer(&mut self, greatest: WritePointer) {
         self.requests.greatest = greatest;
     }
 
-    /// The greatest commit number that any answer gave.
+    /// The greatest commit number received.
     pub fn greatest_commit(&self) -> CommitNumber {
         self.requests.greatest_commit
     }
 
-    /// Takes no snapshot that lacks this commit, of which an earlier connection of the same client brought word.
+    /// Rejects snapshots that lack commit `greatest`, which an earlier connection of the same client received.
     pub fn set_greatest_commit(&mut self, greatest: CommitNumber) {
         self.requests.greatest_commit = greatest;
     }
@@ -235,7 +236,7 @@ impl Session {
         self.requests.in_flight()
     }
 
-    /// Begins `count` transactions, with neighbouring pointers from the place's index on.
+    /// Begins `count` transactions. Their pointers are consecutive, starting at the returned index.
     pub fn begin(&mut self, options: BeginOptions, count: u32) -> AnswerPlace {
         self.begin_as(options, None, count)
     }
@@ -245,7 +246,7 @@ impl Session {
         self.requests.begin(options, label, count, &self.limits, self.current.as_ref())
     }
 
-    /// Checks what a commit would come to; the server keeps the set for a commit that names it.
+    /// Checks whether these changes could commit. The server keeps the set for a commit by digest.
     ///
     /// # Errors
     /// As [`Session::commit`].
@@ -254,7 +255,7 @@ impl Session {
         Ok(self.requests.commit(Op::CanCommit, tx, changes.into(), &self.limits))
     }
 
-    /// Asks for a transaction's further pointer with this number, counted from 1.
+    /// Takes checkpoint `number` of a transaction, counted from 1.
     pub fn checkpoint(&mut self, tx: WritePointer, number: u32) -> AnswerPlace {
         self.requests.checkpoint(tx, number, &self.limits)
     }
@@ -262,7 +263,7 @@ impl Session {
     /// Commits a transaction.
     ///
     /// # Errors
-    /// [`CommitError::ChangeSetTooLarge`] if the server would say so, or no frame could hold it. Nothing is sent then.
+    /// [`CommitError::ChangeSetTooLarge`] if the set exceeds the server's limit or the frame size. Nothing is sent.
     pub fn commit<'c>(
         &mut self,
         tx: WritePointer,
@@ -286,28 +287,28 @@ impl Session {
         Ok(())
     }
 
-    /// Ends a transaction of which no write stands in any store.
+    /// Aborts a transaction that has no writes in any store.
     pub fn abort(&mut self, tx: WritePointer) -> AnswerPlace {
         self.requests.name(Op::Abort, tx, &self.limits)
     }
 
-    /// As [`Session::abort`], where nobody waits for the answer: it costs the server no write of its own, and comes some
+    /// As [`Session::abort`], if the reply is not urgent. It causes no log write of its own, and the reply comes a few
     /// milliseconds later.
     pub fn abort_patiently(&mut self, tx: WritePointer) -> AnswerPlace {
-        self.requests.name_patiently(Op::Abort, tx, &self.limits)
+        self.requests.name_deferring_sync(Op::Abort, tx, &self.limits)
     }
 
-    /// Ends a transaction whose writes may stand.
+    /// Invalidates a transaction whose writes may remain.
     pub fn invalidate(&mut self, tx: WritePointer) -> AnswerPlace {
         self.requests.name(Op::Invalidate, tx, &self.limits)
     }
 
-    /// Looks where a transaction stands.
+    /// Requests the status of a transaction.
     pub fn status(&mut self, tx: WritePointer) -> AnswerPlace {
         self.requests.name(Op::Status, tx, &self.limits)
     }
 
-    /// Ends a doubt about a transaction: an open one becomes invalid.
+    /// Resolves an in-doubt commit. An open transaction becomes invalid.
     pub fn settle(&mut self, tx: WritePointer) -> AnswerPlace {
         self.requests.name(Op::Settle, tx, &self.limits)
     }
@@ -317,7 +318,7 @@ impl Session {
         self.requests.snapshot()
     }
 
-    /// Takes `count` numbers that are unique and grow, neighbours from the place's index on.
+    /// Allocates `count` unique, increasing timestamps. They are consecutive, starting at the returned index.
     pub fn timestamps(&mut self, count: u64) -> AnswerPlace {
         self.requests.timestamps(count)
     }
@@ -327,22 +328,22 @@ impl Session {
         self.requests.alone(Op::State, request::state)
     }
 
-    /// Asks which change ids conflict most.
+    /// Asks which change IDs conflict most.
     pub fn hot_ids(&mut self) -> AnswerPlace {
         self.requests.alone(Op::HotIds, request::hot_ids)
     }
 
-    /// Asks a member what it knows of its cluster.
+    /// Requests a member's view of its cluster.
     pub fn members(&mut self) -> AnswerPlace {
         self.requests.alone(Op::Members, request::members)
     }
 
-    /// Changes who the members of a cluster are, or who leads them.
+    /// Changes the membership or the leader of a cluster.
     pub fn change_members(&mut self, change: &MembersChange<'_>) -> AnswerPlace {
         self.requests.alone(Op::ChangeMembers, |out, id| request::change_members(out, id, change))
     }
 
-    /// Records writes, or applies what was recorded.
+    /// Sends a request about atomic batches.
     pub fn batch(&mut self, asked: &BatchRequest<'_>) -> AnswerPlace {
         self.requests.alone(asked.op(), |out, id| request::batch(out, id, asked))
     }
@@ -352,17 +353,17 @@ impl Session {
         self.requests.alone(Op::List, |out, id| request::list(out, id, list))
     }
 
-    /// Drops everything that is open and invalid in this store.
+    /// Discards all open and invalid transactions of the sequencer with this ID.
     pub fn reset(&mut self, store: SequencerId) -> AnswerPlace {
         self.requests.alone(Op::Reset, |out, id| request::reset(out, id, store))
     }
 
-    /// Forgets an invalid transaction of which nothing stands in any store.
+    /// Removes a transaction from the invalid set. No store may hold its writes.
     pub fn truncate(&mut self, tx: WritePointer) -> AnswerPlace {
         self.requests.name(Op::Truncate, tx, &self.limits)
     }
 
-    /// Forgets every invalid transaction below a pointer, of which nothing stands in any store.
+    /// As [`Session::truncate`], for every invalid transaction below `bound`.
     pub fn truncate_before(&mut self, bound: WritePointer) -> AnswerPlace {
         self.requests.alone(Op::TruncateBefore, |out, id| request::truncate_before(out, id, bound))
     }
@@ -377,7 +378,7 @@ impl Session {
         self.requests.alone(Op::Image, |out, id| request::image(out, id, image))
     }
 
-    /// Says something for a registered store, or asks how far stores may clean.
+    /// Sends a request about registered stores or the clean bound.
     pub fn store(&mut self, store: StoreRequest<'_>) -> AnswerPlace {
         self.requests.alone(store.op(), |out, id| request::store(out, id, store))
     }
@@ -392,12 +393,12 @@ impl Session {
         self.requests.has_output()
     }
 
-    /// True if the request has not been handed out to be sent.
+    /// True if [`Session::take_output`] has not returned this request yet.
     pub fn is_unsent(&self, request: u64) -> bool {
         self.requests.is_unsent(request)
     }
 
-    /// Closes all frames and hands out what is to be sent, in `into`, which is emptied first.
+    /// Closes all frames and replaces the contents of `into` with the bytes to send.
     pub fn take_output(&mut self, into: &mut Vec<u8>) {
         self.requests.take_output(into, self.current.as_ref());
     }
@@ -407,7 +408,7 @@ impl Session {
         self.incoming.extend(bytes);
     }
 
-    /// Where to read bytes into that the server sends, as [`FrameBuffer::read_from`] does.
+    /// The receive buffer, for reading directly with [`FrameBuffer::read_from`].
     pub fn incoming(&mut self) -> &mut FrameBuffer {
         &mut self.incoming
     }
@@ -432,7 +433,7 @@ impl Session {
         if !self.gather_parts()? {
             return Ok(None);
         }
-        // Both are borrowed for the answer; what is changed meanwhile are the other fields.
+        // The answer borrows `incoming` and `parts` while the other fields change.
         let Session { requests, incoming, parts, parts_of, current, limits } = self;
         let Some(frame) = incoming.next_frame()? else { return Ok(None) };
         let body = match parts_of.take() {
@@ -510,14 +511,14 @@ impl Session {
             Reply::TruncateBefore(truncated) => Answer::TruncatedBefore(truncated),
             Reply::Fence(fenced) => Answer::Fenced(fenced),
             Reply::Image(page) => Answer::Image(page),
-            Reply::Store(said) => Answer::Store(said),
+            Reply::Store(reply) => Answer::Store(reply),
             Reply::Ping(bytes) => Answer::Pong(bytes),
             Reply::Error(error) => Answer::Error(error),
         };
         Ok(Some((id, answer)))
     }
 
-    /// Moves the leading parts of a reply in many frames out of the way; false if its last part has not come.
+    /// Collects the leading frames of a multi-frame reply. Returns false until the last frame has arrived.
     fn gather_parts(&mut self) -> Result<bool, ProtocolError> {
         if self.parts_of.is_none() && !self.parts.is_empty() {
             self.parts = Vec::new();
@@ -543,7 +544,7 @@ fn check_count(id: u64, asked: u64, got: u64) -> Result<(), ProtocolError> {
     if asked == got { Ok(()) } else { Err(ProtocolError::WrongCount { id, asked, got }) }
 }
 
-/// Pointers never go back. Of requests that were under way together, either may have been answered first.
+/// Checks that pointers increase. Requests that were in flight together may be answered in any order.
 fn check_above(block: Block, above: WritePointer, greatest: &mut WritePointer) -> Result<(), ProtocolError> {
     if block.first <= above {
         return Err(ProtocolError::PointerWentBack { pointer: block.first, greatest: above });
@@ -552,8 +553,8 @@ fn check_above(block: Block, above: WritePointer, greatest: &mut WritePointer) -
     Ok(())
 }
 
-/// Reads a snapshot against the base that its request named; the newest of all becomes the current one. It holds all that was
-/// known to be committed when it was asked for.
+/// Decodes a snapshot against its request's base, and checks that it includes all commits known at the time of the
+/// request. The newest snapshot becomes `current`.
 fn decode_newest(
     current: &mut Option<Arc<Snapshot>>,
     bytes: SnapshotBytes<'_>,

@@ -1,4 +1,4 @@
-//! What can be chosen about one transaction of a context.
+//! Options of one transaction in a context.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -10,28 +10,26 @@ use crate::keyed_changes::KEY_BYTES_MAX_DEFAULT;
 /// How a transaction commits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
 pub enum CommitForm {
-    /// The changes are looked at before anything is flushed, so that most conflicts cost no write to a store; then the
-    /// commit names them. One question more.
+    /// Check, flush, then commit by digest. It takes one more round trip, but most conflicts cost no store writes.
     #[default]
     TwoSteps,
-    /// Flush, then commit: one question less, and a lost race has its writes undone.
+    /// Flush, then commit. It saves a round trip, but a conflict has to roll back the writes.
     OneStep,
 }
 
-/// How a transaction of a context is started. There is no `deferred` among these: participants flush before the commit is
-/// decided.
+/// Options of a transaction in a context. There is no `deferred`, because participants flush before the commit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct StartOptions {
-    /// SHORT or LONG. A LONG one tells no changes, and becomes invalid if it is aborted. Default SHORT.
+    /// SHORT or LONG. A LONG transaction reports no changes, and becomes invalid if it is aborted. Default SHORT.
     pub kind: Kind,
-    /// Deadline in ms from now; `None` takes the sequencer's default for the kind. Limits as in [`BeginOptions`]. Past
-    /// the deadline nothing is flushed any more; of a default that the sequencer was given otherwise, the context does not
-    /// know, and goes by 30 s for SHORT and 24 h for LONG.
+    /// Timeout in ms, with the limits of [`BeginOptions`]. Nothing is flushed after the deadline. `None` uses the
+    /// sequencer's default for the kind; the context does not know that setting, and assumes 30 s for SHORT and 24 h
+    /// for LONG.
     pub timeout_ms: Option<u64>,
     /// Stays open when the client disconnects, until its deadline. Default false.
     pub detached: bool,
-    /// Shown where transactions are listed, and to those who lose a race to this one. 64 bytes count. Default: that of
-    /// the client.
+    /// Shown in transaction lists, and in the errors of transactions that lose a conflict to this one. Cut to 64 bytes.
+    /// Default: the client's label.
     pub label: Option<Arc<str>>,
     /// Whether reads and marks are sent and checked as well. Default [`Isolation::Snapshot`]: they are not.
     pub isolation: Isolation,
@@ -39,10 +37,10 @@ pub struct StartOptions {
     pub visibility: Visibility,
     /// Default [`CommitForm::TwoSteps`].
     pub form: CommitForm,
-    /// Bytes that the keys told by the participants may take, each counted as often as it is told; they are kept until the
-    /// commit is decided, so that a conflict can name its key. More are refused as
-    /// [`Error::KeysTooLarge`](crate::Error::KeysTooLarge), before anything is flushed. Default
-    /// [`KEY_BYTES_MAX_DEFAULT`], 64 MiB.
+    /// Size limit for the keys that participants report, including duplicates. Keys are kept until the commit is
+    /// decided, so that a conflict can name its key. Over the limit, the commit fails with
+    /// [`Error::KeysTooLarge`](crate::Error::KeysTooLarge) before it flushes. Default [`KEY_BYTES_MAX_DEFAULT`], 64
+    /// MiB.
     pub key_bytes_max: u64,
 }
 
@@ -62,12 +60,12 @@ impl Default for StartOptions {
 }
 
 impl StartOptions {
-    /// What the sequencer is asked for.
+    /// The options to send to the sequencer.
     pub(crate) fn begin(&self) -> BeginOptions {
         BeginOptions { kind: self.kind, timeout_ms: self.timeout_ms, detached: self.detached, deferred: false }
     }
 
-    /// When a transaction begun now is over; `None` if never.
+    /// The deadline of a transaction that begins now, if it has one.
     pub(crate) fn deadline(&self, now: Instant) -> Option<Instant> {
         let timeout_ms = match (self.kind, self.timeout_ms) {
             (Kind::Long, Some(0)) => return None,
@@ -75,7 +73,7 @@ impl StartOptions {
             (Kind::Long, None) => LONG_TIMEOUT_MS_DEFAULT,
             (_, Some(timeout_ms)) => timeout_ms,
         };
-        // A time that the clock cannot tell does not come.
+        // A deadline that overflows the clock never arrives.
         now.checked_add(Duration::from_millis(timeout_ms))
     }
 }

@@ -1,4 +1,4 @@
-//! What a client says for a registered store: how far it may clean, how far it has, who blocks.
+//! Client calls for garbage collection: registering stores, reading the clean bound and reporting progress.
 
 use seriatim_core::{StoreName, WritePointer};
 use seriatim_wire::{CleanBound, PruneReport, StoreReply, StoreRequest};
@@ -9,13 +9,13 @@ use crate::link::Call;
 use crate::waiters::Done;
 
 impl Client {
-    /// Registers a store, which says from then on what it has cleaned: while it is registered, the server forgets nothing
-    /// that it may still hold. False if it was registered before. Durable when it returns.
+    /// Registers a store. The server then keeps each invalid transaction until this store reports it as cleaned.
+    /// Returns false if the store was already registered. Durable when it returns.
     ///
-    /// If the connection is lost meanwhile it is asked again, and false may then mean that the first time did it.
+    /// The request is resent after a lost connection, so false can also mean that the first attempt succeeded.
     ///
     /// # Errors
-    /// [`Error::Store`] if as many stores are registered as may be.
+    /// [`Error::Store`] if the limit of registered stores is reached.
     pub fn register_store(&self, name: &StoreName) -> Result<bool, Error> {
         match self.ask_store(StoreRequest::Register { name: name.as_str() })? {
             StoreReply::Registered(registered) => Ok(registered?),
@@ -23,11 +23,11 @@ impl Client {
         }
     }
 
-    /// Takes a store out: its data is gone, or nobody reads it under transactions any more. False if it was not
+    /// Unregisters a store whose data is gone or no longer read by transactions. Returns false if it was not
     /// registered. Durable when it returns.
     ///
     /// # Errors
-    /// Those of the connection, and the server's.
+    /// Connection and server errors.
     pub fn remove_store(&self, name: &StoreName) -> Result<bool, Error> {
         match self.ask_store(StoreRequest::Remove { name: name.as_str() })? {
             StoreReply::Removed(was_there) => Ok(was_there),
@@ -35,11 +35,11 @@ impl Client {
         }
     }
 
-    /// How far a store may clean now. Take a snapshot after this call, and clean by that: what it holds invalid up to the
-    /// bound may be taken out of the store.
+    /// The current clean bound. Take a snapshot after this call: a store may remove the versions up to the bound that
+    /// the snapshot lists as invalid.
     ///
     /// # Errors
-    /// Those of the connection, and the server's.
+    /// Connection and server errors.
     pub fn clean_bound(&self) -> Result<CleanBound, Error> {
         match self.ask_store(StoreRequest::CleanBound)? {
             StoreReply::CleanBound(bounds) => Ok(bounds),
@@ -47,13 +47,12 @@ impl Client {
         }
     }
 
-    /// Says that a registered store holds no version of an invalid transaction at or below `bound`, and that this is
-    /// durable. What is true of every registered store is forgotten. A lower bound than before changes nothing. Durable when
-    /// it returns.
+    /// Reports that a registered store has durably removed all invalid versions at or below `bound`. The server forgets
+    /// invalid transactions that every registered store has cleaned. A lower bound than before has no effect. Durable
+    /// when it returns.
     ///
     /// # Errors
-    /// [`Error::Store`] if the store is not registered, or nobody was told in this run of the server that it may clean so
-    /// far.
+    /// [`Error::Store`] if the store is not registered, or the server has issued no such bound since it started.
     pub fn store_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), Error> {
         match self.ask_store(StoreRequest::Cleaned { name: name.as_str(), bound })? {
             StoreReply::Cleaned(cleaned) => Ok(cleaned?),
@@ -61,10 +60,10 @@ impl Client {
         }
     }
 
-    /// Who keeps the invalid set from becoming smaller.
+    /// Reports what keeps the invalid set from shrinking.
     ///
     /// # Errors
-    /// Those of the connection, and the server's.
+    /// Connection and server errors.
     pub fn pruning(&self) -> Result<PruneReport, Error> {
         match self.ask_store(StoreRequest::Pruning)? {
             StoreReply::Pruning(report) => Ok(*report),
@@ -74,7 +73,7 @@ impl Client {
 
     fn ask_store(&self, request: StoreRequest<'_>) -> Result<StoreReply, Error> {
         match self.ask(Call::Store(request))? {
-            Done::Store(said) => Ok(said),
+            Done::Store(reply) => Ok(reply),
             other => Err(other.unexpected()),
         }
     }

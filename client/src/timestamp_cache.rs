@@ -1,7 +1,7 @@
-//! Timestamps one at a time, out of blocks that are fetched ahead.
+//! A cache of prefetched timestamp blocks.
 //!
-//! A caller takes the next number under a lock that is held for nothing else. When less than half a block is left the next
-//! one is fetched by the client's own thread, so only who comes first, or after a pause, waits for the server.
+//! Callers take single timestamps under a dedicated lock. When half a block is left, the background thread fetches the
+//! next. Only the first caller, or the first after an idle period, waits for the server.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, PoisonError};
@@ -10,12 +10,12 @@ use std::time::{Duration, Instant};
 use seriatim_core::WritePointer;
 use seriatim_wire::Block;
 
-/// Numbers of one block, if the server gives so many at once.
+/// Timestamps in one block, unless the server's limit is lower.
 pub(crate) const BLOCK: u32 = 4096;
-/// Older blocks are thrown away, so that no number is much older than it looks.
+/// Older blocks are discarded, which limits how stale a timestamp can be.
 const AGE_MAX: Duration = Duration::from_secs(1);
 
-/// Numbers to be handed out, ascending.
+/// Unused timestamps, ascending.
 #[derive(Debug, Default)]
 pub(crate) struct TimestampCache {
     state: Mutex<State>,
@@ -23,13 +23,13 @@ pub(crate) struct TimestampCache {
 
 #[derive(Debug, Default)]
 struct State {
-    /// What is left of each block, and when it came.
+    /// The rest of each block, and its arrival time.
     blocks: VecDeque<(Block, Instant)>,
     last: WritePointer,
     renewing: bool,
 }
 
-/// The next number, and whether its caller has to have a block fetched.
+/// A timestamp, and whether the caller must start a prefetch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct Taken {
     pub number: WritePointer,
@@ -37,7 +37,7 @@ pub(crate) struct Taken {
 }
 
 impl TimestampCache {
-    /// The next number; `None` if there is none that is young enough.
+    /// The next timestamp; `None` if no fresh block is left.
     pub fn take(&self, now: Instant) -> Option<Taken> {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         while state.blocks.front().is_some_and(|(_, came)| now.saturating_duration_since(*came) > AGE_MAX) {
@@ -56,13 +56,13 @@ impl TimestampCache {
         Some(Taken { number, renew })
     }
 
-    /// Takes in a block that came at this time; `None` if it could not be had. Were its age counted from when it was asked for, a
-    /// slow network would bring none that is young enough.
+    /// Adds a block, or records a failed fetch with `None`. Age counts from the arrival: counted from the request,
+    /// every block could be stale on a slow network.
     pub fn put(&self, block: Option<Block>, came: Instant) {
         let mut state = self.state.lock().unwrap_or_else(PoisonError::into_inner);
         state.renewing = false;
         let newest = state.blocks.back().map_or(state.last, |(block, _)| block.first);
-        // Several may have fetched one at once, and the answers may come in any order. What is late is never used.
+        // Concurrent fetches may finish in any order. An overtaken block is discarded.
         if let Some(block) = block.filter(|block| block.first > newest) {
             state.blocks.push_back((block, came));
         }
@@ -78,7 +78,7 @@ mod tests {
     }
 
     #[test]
-    fn numbers_only_grow_whatever_blocks_come_in_which_order() {
+    fn timestamps_increase_when_blocks_are_reordered() {
         let (numbers, now) = (TimestampCache::default(), Instant::now());
         assert_eq!(numbers.take(now), None);
         for (first, count) in [(100, 2), (50, 9), (300, 1), (200, 5)] {
@@ -91,13 +91,13 @@ mod tests {
     }
 
     #[test]
-    fn one_caller_has_a_block_fetched_when_half_a_block_is_left() {
+    fn one_prefetch_starts_when_half_a_block_is_left() {
         let (numbers, now) = (TimestampCache::default(), Instant::now());
         let renewals = |count: u32| (0..count).filter(|_| numbers.take(now).unwrap().renew).count();
         numbers.put(block(1, u64::from(BLOCK)), now);
         assert_eq!(renewals(BLOCK / 2 - 1), 0);
         assert_eq!(renewals(BLOCK / 2 - 1), 1);
-        // It could not be had, so the next one tries again.
+        // The fetch failed, so the next caller tries again.
         numbers.put(None, now);
         assert_eq!(renewals(1), 1);
         numbers.put(block(10_000, u64::from(BLOCK)), now);
@@ -105,7 +105,7 @@ mod tests {
     }
 
     #[test]
-    fn a_block_is_thrown_away_when_it_is_old() {
+    fn old_block_is_discarded() {
         let (numbers, now) = (TimestampCache::default(), Instant::now());
         numbers.put(block(1, 10), now);
         assert!(numbers.take(now + AGE_MAX).is_some());

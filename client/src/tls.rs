@@ -1,7 +1,7 @@
-//! TLS on the client's side, over a socket on which one thread may read while another writes.
+//! A TLS stream on which one thread may read while another writes.
 //!
-//! Neither holds the lock while it waits for the socket. The reader never writes: what TLS itself wants to say after the
-//! handshake goes with the next request.
+//! Neither thread holds the lock while it waits for the socket. The reader never writes: TLS control messages after the
+//! handshake go out with the next request.
 
 use std::fmt;
 use std::io::{self, Read, Write};
@@ -15,23 +15,23 @@ use seriatim_files::tls;
 
 use crate::address::READ_BYTES;
 
-/// The most that a record takes on the wire.
+/// The maximum size of a TLS record on the wire.
 const RECORD_BYTES: usize = 18 << 10;
-// One that came in part before, and one read.
+// One read can complete a partial record and deliver another.
 const _: () = assert!(READ_BYTES > 2 * RECORD_BYTES);
 
-/// Whom a client takes for its server.
+/// TLS settings: the certificates that the client trusts.
 #[derive(Clone)]
 pub struct Tls(Arc<ClientConfig>);
 
-/// Why certificates are of no use.
+/// The trusted certificates could not be loaded.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum TlsError {
-    /// They are damaged, or there are none. The error never quotes the input.
+    /// The input is damaged or holds no certificate. The error never quotes the input.
     #[error("read certificates")]
     Pem(#[from] pem::Error),
-    /// One of them is no certificate.
+    /// A certificate is invalid.
     #[error(transparent)]
     Certificate(#[from] rustls::Error),
 }
@@ -40,16 +40,16 @@ impl Tls {
     /// Trusts servers whose certificate is signed by one of these, or is one of these and signed by itself. PEM or DER.
     ///
     /// # Errors
-    /// If there is none among them.
+    /// If the input holds no valid certificate.
     pub fn trusting(certificates: &[u8]) -> Result<Tls, TlsError> {
         Ok(Tls(Arc::new(tls::client_config(tls::certificates(certificates)?)?)))
     }
 
-    /// What encrypts a connection to the server of this address, `host:port`, whose certificate has to name the host. For those
-    /// who bring a [`Session`](crate::Session) over sockets of their own.
+    /// A TLS session for `host:port`, whose certificate must name the host. For programs that run a
+    /// [`Session`](crate::Session) over their own sockets.
     ///
     /// # Errors
-    /// If the host has no name that a certificate can hold.
+    /// If the host is not a valid server name.
     pub fn session(&self, address: &str) -> io::Result<ClientConnection> {
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host).trim_matches(['[', ']']);
         let name = ServerName::try_from(host.to_owned()).map_err(invalid)?;
@@ -71,7 +71,7 @@ pub(crate) struct TlsStream {
 }
 
 impl TlsStream {
-    /// Shakes hands with the server of this address, `host:port`, whose certificate has to name the host.
+    /// Completes the TLS handshake with `host:port`, whose certificate must name the host.
     pub fn connect(mut socket: TcpStream, address: &str, tls: &Tls, timeout: Duration) -> io::Result<TlsStream> {
         let deadline = Instant::now() + timeout;
         let mut session = tls.session(address)?;
@@ -90,7 +90,7 @@ impl TlsStream {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }
             if let Err(error) = session.process_new_packets() {
-                // The server learns why; the caller learns it whether or not that arrives.
+                // Try to send the alert. The caller gets the error either way.
                 let _ = session.write_tls(&mut socket);
                 return Err(invalid(error));
             }
@@ -100,9 +100,9 @@ impl TlsStream {
         Ok(TlsStream { socket, session: Mutex::new(session) })
     }
 
-    /// Reads once, into room for [`READ_BYTES`].
+    /// Reads once, into a buffer of at least [`READ_BYTES`].
     pub fn read(&self, into: &mut [u8]) -> io::Result<usize> {
-        assert!(into.len() >= READ_BYTES, "room for {} bytes may not hold what two records do", into.len());
+        assert!(into.len() >= READ_BYTES, "a buffer of {} bytes is too small for two TLS records", into.len());
         let mut record = [0; RECORD_BYTES];
         loop {
             let count = (&self.socket).read(&mut record)?;
@@ -113,7 +113,7 @@ impl TlsStream {
             while !arrived.is_empty() {
                 session.read_tls(&mut arrived)?;
                 session.process_new_packets().map_err(invalid)?;
-                // It takes nothing more in before this was taken out.
+                // rustls accepts no more input until the plaintext is drained.
                 loop {
                     match session.reader().read(&mut into[total..]) {
                         Ok(0) => return Ok(total),

@@ -1,11 +1,11 @@
-//! What a client shows a server that asks who it is.
+//! Authentication tokens.
 
 use std::fmt;
 use std::sync::Arc;
 
 use seriatim_files::text::BOM;
 
-/// A secret by which a server knows a client and its role. It is not in its `Debug` output.
+/// The secret that authenticates a client and determines its role. `Debug` output omits it.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Token(Arc<str>);
 
@@ -16,7 +16,7 @@ impl Token {
     }
 }
 
-/// Space around it, as at the end of a file, does not count, nor does a byte-order mark.
+/// Strips a byte-order mark and surrounding whitespace, such as the newline at the end of a file.
 impl From<&str> for Token {
     fn from(text: &str) -> Token {
         Token(text.trim_start_matches(BOM).trim().into())

@@ -1,4 +1,4 @@
-//! One transaction in the hands of its caller.
+//! The transaction handle of the blocking client.
 
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -13,11 +13,11 @@ use crate::client::Client;
 use crate::error::{Error, Outcome};
 use crate::fork::Creator;
 
-/// A transaction that has begun. Ends at the latest when it is dropped:
+/// An open transaction. If it is dropped before it has ended:
 ///
-/// - as an abort, if it was begun [`deferred`](BeginOptions::deferred) or its write pointer was never asked for, since
-///   then no write of it stands in any store;
-/// - otherwise as invalid, since nobody has said that its writes were rolled back.
+/// - it is aborted if it is [`deferred`](BeginOptions::deferred) or its write pointer was never read, because no store
+///   can hold its writes;
+/// - otherwise it is invalidated, because its writes may not have been rolled back.
 ///
 /// Dropping neither blocks nor panics: the end is queued and sent by another thread. A forked process can neither
 /// change nor end it: see [`Error::Forked`].
@@ -26,16 +26,16 @@ pub struct Tx {
     pointer: WritePointer,
     snapshot: Arc<Snapshot>,
     options: BeginOptions,
-    /// The write pointer was asked for, so something may have been written under it.
+    /// The write pointer was read, so stores may hold writes.
     dirty: AtomicBool,
-    /// It has ended, as far as is known here.
+    /// The transaction is known to have ended.
     ended: AtomicBool,
-    /// Its further pointers, ascending.
+    /// The checkpoint pointers, ascending.
     checkpoints: Mutex<Vec<WritePointer>>,
     /// The highest number of a checkpoint that a task has asked for.
     #[cfg(feature = "tokio")]
     pub(crate) checkpoint_asked: std::sync::atomic::AtomicU32,
-    /// What the server may have accepted: [`NOTHING`], [`PLAIN_COMMIT`] or the digest of recorded writes. Relaxed: it guards
+    /// What the server may have accepted: [`NOTHING`], [`PLAIN_COMMIT`] or the digest of an atomic batch. Relaxed: it guards
     /// no other memory.
     submitted: AtomicU64,
     creator: Creator,
@@ -61,15 +61,15 @@ impl Tx {
         }
     }
 
-    /// The version to write under: its newest pointer. Asking for it marks the transaction as one that may have written.
+    /// The version to write under: the newest pointer. Calling this marks the transaction as having possibly written.
     pub fn write_pointer(&self) -> WritePointer {
-        // Relaxed: whoever drops the transaction has been handed it by all who asked, which orders the two.
+        // Relaxed: the drop needs exclusive access, which orders it after this store.
         self.dirty.store(true, Ordering::Relaxed);
         self.checkpoints().last().copied().unwrap_or(self.pointer)
     }
 
-    /// Takes a further pointer, which is the version to write under from now on. What was written before can be told from
-    /// what is written after, and both commit or end together. Durable when it returns.
+    /// Takes a new write pointer for all further writes. Reads can distinguish earlier from later writes, and all
+    /// commit or abort together. Durable when it returns.
     ///
     /// # Errors
     /// As [`Client::checkpoint`]. After a lost reply it may be called again.
@@ -82,7 +82,7 @@ impl Tx {
         Ok(pointer)
     }
 
-    /// Its further pointers, ascending.
+    /// The checkpoint pointers, ascending.
     pub fn checkpoint_pointers(&self) -> Vec<WritePointer> {
         self.checkpoints().clone()
     }
@@ -91,8 +91,8 @@ impl Tx {
         self.checkpoints.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Which transaction this is, for logs and for [`Client::status`]. Never write under it: use
-    /// [`write_pointer`](Tx::write_pointer), which remembers.
+    /// The transaction ID, for logs and [`Client::status`]. For writing use [`write_pointer`](Tx::write_pointer), which
+    /// records that there may be writes.
     pub fn id(&self) -> WritePointer {
         self.pointer
     }
@@ -105,24 +105,24 @@ impl Tx {
         &self.client
     }
 
-    /// What others had committed when it began.
+    /// The commits that were visible at the begin.
     pub fn snapshot(&self) -> &Arc<Snapshot> {
         &self.snapshot
     }
 
-    /// How it was begun.
+    /// The options of the begin.
     pub fn options(&self) -> BeginOptions {
         self.options
     }
 
-    /// True if it may read a version written under this pointer: its own, or one of its snapshot.
+    /// True if the version is the transaction's own or in its snapshot.
     pub fn is_visible(&self, version: WritePointer) -> bool {
         version == self.pointer
             || self.snapshot.is_visible(version)
             || self.checkpoints().binary_search(&version).is_ok()
     }
 
-    /// Checks what a commit of these changes would come to now; see [`Client::can_commit`].
+    /// Checks whether these changes could commit now. See [`Client::can_commit`].
     ///
     /// # Errors
     /// As [`Client::can_commit`].
@@ -143,7 +143,7 @@ impl Tx {
         result
     }
 
-    /// What its commit says.
+    /// The contents of the commit request.
     pub(crate) fn submission<'c>(&self, changes: &'c ChangeSet) -> Result<Submission<'c>, Error> {
         self.check_process()?;
         if self.options.kind == Kind::Long && !changes.is_empty() {
@@ -181,7 +181,7 @@ impl Tx {
         result
     }
 
-    /// Remembers whether it has ended, by the answer to its commit.
+    /// Updates the local state from the result of a commit.
     pub(crate) fn learn_outcome(&self, result: &Result<CommitNumber, Error>) {
         if may_have_committed(result) {
             self.submitted.fetch_max(PLAIN_COMMIT, Ordering::Relaxed);
@@ -190,8 +190,8 @@ impl Tx {
             Ok(_) => self.set_ended(),
             Err(error) => match (error.outcome(), error) {
                 (Outcome::Committed(_), _) => self.set_ended(),
-                // Expired is invalid, and so may an ended one be: an abort still says that it was rolled back, but
-                // there is nothing left that dropping it would have to say.
+                // An expired transaction is invalid, and an ended one may be. An abort can still report the rollback,
+                // but a drop has nothing to add.
                 (_, Error::Commit(CommitError::Expired { .. })) => self.set_ended(),
                 (
                     Outcome::NotCommitted,
@@ -202,8 +202,8 @@ impl Tx {
         }
     }
 
-    /// Ends it, with the word that none of its writes stands in any store; how it ended. `Committed` means that the
-    /// word came too late: roll nothing back before it is known.
+    /// Aborts, and returns the final status. Call it only if no store holds any of the writes. `Committed` means that
+    /// the abort came too late, so never roll back while a commit is in doubt.
     ///
     /// # Errors
     /// As [`Client::abort`].
@@ -214,14 +214,15 @@ impl Tx {
         Ok(status)
     }
 
-    /// Remembers whether it has ended, by the answer to its abort.
+    /// Updates the local state from the result of an abort.
     pub(crate) fn learn_status(&self, status: Status) {
         if !matches!(status, Status::Open | Status::Deciding | Status::Refused) {
             self.set_ended();
         }
     }
 
-    /// Ends it without that word: it stays excluded from every snapshot. False if it had ended.
+    /// Ends the transaction although writes may remain: every snapshot keeps excluding it. Returns false if it had
+    /// already ended.
     ///
     /// # Errors
     /// As [`Client::invalidate`].
@@ -232,8 +233,8 @@ impl Tx {
         Ok(ended)
     }
 
-    /// Lets go of it without ending it: from here on it is known by its pointer only, to
-    /// [`Client::commit`], [`Client::abort`] and their like, and whoever ends it has to know whether it wrote.
+    /// Releases the handle and leaves the transaction open. End it by its pointer, for example with [`Client::commit`]
+    /// or [`Client::abort`]. The caller must then track whether it wrote.
     pub fn leave_open(self) -> WritePointer {
         self.set_ended();
         self.write_pointer()
@@ -254,7 +255,7 @@ impl Drop for Tx {
         if !*self.ended.get_mut() && !self.creator.is_other_process() {
             let clean = self.options.deferred || !*self.dirty.get_mut();
             let ending = if clean { Ending::Abort } else { Ending::Invalidate };
-            self.client.endings().push(&self.client, self.pointer, ending);
+            self.client.background().push(&self.client, self.pointer, ending);
         }
     }
 }

@@ -1,4 +1,4 @@
-//! Callers that wait for answers, and the way of an answer to its callers.
+//! Tracks the callers that wait on a link, and dispatches replies to them.
 
 use std::collections::hash_map::Entry;
 use std::sync::{Arc, Condvar};
@@ -19,7 +19,7 @@ use crate::read_snapshot::ReadSnapshot;
 use crate::session::{Answer, AnswerPlace, Begun};
 use crate::tx::Tx;
 
-/// What one caller gets of an answer.
+/// One caller's part of a reply.
 #[derive(Debug)]
 pub(crate) enum Done {
     Begun { pointer: WritePointer, snapshot: Arc<Snapshot> },
@@ -46,7 +46,7 @@ pub(crate) enum Done {
     Server(ServerError),
 }
 
-/// What it was asked for, or the error that it is instead.
+/// Each accessor returns the expected reply, or the error that came instead.
 impl Done {
     pub fn begun(self, client: &Client, options: BeginOptions) -> Result<Tx, Error> {
         match self {
@@ -85,7 +85,7 @@ impl Done {
         if let Done::Checkpoint(pointer) = self { Ok(pointer?) } else { Err(self.unexpected()) }
     }
 
-    /// An answer that is no success; the session has checked already that it is of the right kind.
+    /// Converts an unsuccessful reply. The session has already checked that it matches the request.
     pub fn unexpected(self) -> Error {
         match self {
             Done::Server(error) => Error::Server(error),
@@ -96,18 +96,18 @@ impl Done {
     }
 }
 
-/// Why one caller gets no answer.
+/// The reason why a call got no reply.
 #[derive(Clone, Debug)]
 pub(crate) enum Failure {
     /// The connection ended. `sent` tells whether the request may have reached the server.
     Lost { cause: Cause, sent: bool },
     /// No connection could be made.
     Connect(Cause),
-    /// The caller's time was over.
+    /// The call timed out.
     TimedOut { sent: bool },
-    /// As many calls are under way as may be.
+    /// Too many calls are in flight.
     QueueFull,
-    /// Refused here, as the server would have.
+    /// Refused locally, as the server would have done.
     Refused(CommitError),
 }
 
@@ -115,10 +115,10 @@ pub(crate) enum Failure {
 struct Waiter {
     request: u64,
     done: Option<Result<Done, Failure>>,
-    /// Asleep, as opposed to at work on the socket for all.
+    /// True while the caller sleeps, false while it does socket I/O.
     asleep: bool,
     wake: Arc<Condvar>,
-    /// Whom to wake, if it is a task.
+    /// The waker of an async caller.
     task: Option<Waker>,
 }
 
@@ -126,14 +126,14 @@ struct Waiter {
 #[derive(Debug, Default)]
 pub(crate) struct Waiters {
     waiters: FxHashMap<u64, Waiter>,
-    /// By request, who waits for which item of its reply, ascending.
+    /// For each request ID: item indices and their waiter IDs, ascending.
     by_request: FxHashMap<u64, SmallVec<[(u32, u64); 4]>>,
     next: u64,
-    /// Of callers that have gone.
+    /// Condition variables for reuse.
     spare: Vec<Arc<Condvar>>,
     /// Tasks to be woken when the lock is free.
     pub woken: Vec<Waker>,
-    /// Transactions that began after their caller had gone: somebody has to end them.
+    /// Transactions that began after their caller left. They must be aborted.
     pub orphans: Vec<WritePointer>,
 }
 
@@ -142,13 +142,12 @@ impl Waiters {
         self.waiters.len()
     }
 
-    /// True if an answer is due to somebody, if only to one that has gone.
+    /// True if any reply is due, even to a caller that has left.
     pub fn expect_answers(&self) -> bool {
         !self.by_request.is_empty()
     }
 
-    /// A new caller, who waits for this place. Its number is never used again, so an answer that comes after its
-    /// caller has gone finds nobody.
+    /// Adds a waiter and returns its ID. IDs are never reused, so a late reply cannot reach another caller.
     pub fn add(&mut self, place: AnswerPlace) -> u64 {
         let me = self.next;
         self.next += 1;
@@ -158,7 +157,7 @@ impl Waiters {
         me
     }
 
-    /// What has become of this caller's call, once; the caller is gone afterwards.
+    /// Removes the waiter and returns its result, if it has one.
     pub fn take_done(&mut self, me: u64) -> Option<Result<Done, Failure>> {
         match self.waiters.entry(me) {
             Entry::Occupied(mut waiter) => {
@@ -170,7 +169,7 @@ impl Waiters {
         }
     }
 
-    /// The caller goes without an answer; its request, if it is still here.
+    /// Removes a waiter that no longer wants its reply. Returns its request ID.
     pub fn leave(&mut self, me: u64) -> Option<u64> {
         let waiter = self.waiters.remove(&me)?;
         self.spare.push(waiter.wake);
@@ -180,7 +179,7 @@ impl Waiters {
         Some(waiter.request)
     }
 
-    /// True if [`take_done`](Waiters::take_done) has something for this caller; else its task is woken when it has.
+    /// True if the waiter has a result. Otherwise registers the task's waker.
     pub fn is_done(&mut self, me: u64, task: &Waker) -> bool {
         match self.waiters.get_mut(&me) {
             Some(Waiter { done: None, task: waiting, .. }) => {
@@ -194,7 +193,7 @@ impl Waiters {
         }
     }
 
-    /// What to sleep on.
+    /// Marks the waiter as sleeping and returns its condition variable.
     pub fn fall_asleep(&mut self, me: u64) -> Option<Arc<Condvar>> {
         let waiter = self.waiters.get_mut(&me)?;
         waiter.asleep = true;
@@ -207,7 +206,7 @@ impl Waiters {
         }
     }
 
-    /// Wakes one caller that sleeps without an answer, to do what has to be done on the socket; false if nobody sleeps.
+    /// Wakes one unanswered caller to do socket I/O. Returns false if none sleeps.
     pub fn wake_one(&mut self) -> bool {
         let Some(waiter) = self.waiters.values_mut().find(|waiter| waiter.asleep && waiter.done.is_none()) else {
             return false;
@@ -217,7 +216,7 @@ impl Waiters {
         true
     }
 
-    /// Ends every call: the connection is lost. `is_unsent` knows the requests that never left.
+    /// Fails every call after a lost connection. `is_unsent` identifies requests that were never sent.
     pub fn fail_all(&mut self, cause: &Cause, is_unsent: impl Fn(u64) -> bool) {
         self.by_request.clear();
         for waiter in self.waiters.values_mut().filter(|waiter| waiter.done.is_none()) {
@@ -226,7 +225,7 @@ impl Waiters {
         }
     }
 
-    /// Hands an answer to those who wait for it.
+    /// Dispatches a reply to its waiters.
     pub fn answer(&mut self, request: u64, answer: Answer<'_>) {
         let Some(waiting) = self.by_request.remove(&request) else { return };
         match answer {
@@ -241,7 +240,7 @@ impl Waiters {
             }
             Answer::Checked(checks) => self.in_order(waiting, checks, Done::Checked),
             Answer::Checkpoints(pointers) => self.in_order(waiting, pointers, Done::Checkpoint),
-            Answer::Store(said) => self.each(waiting, |_| Done::Store(said.clone())),
+            Answer::Store(reply) => self.each(waiting, |_| Done::Store(reply.clone())),
             Answer::TruncatedBefore(truncated) => self.each(waiting, |_| Done::TruncatedBefore(truncated)),
             Answer::Fenced(fenced) => self.each(waiting, |_| Done::Fenced(fenced)),
             Answer::Image(ImagePage { number, total, bytes }) => {
@@ -273,7 +272,7 @@ impl Waiters {
         }
     }
 
-    /// Walks the items of an answer along those who wait for some of them, both ascending.
+    /// Matches the items of a reply with their waiters. Both are in ascending order.
     fn in_order<I>(
         &mut self,
         waiting: SmallVec<[(u32, u64); 4]>,
@@ -294,7 +293,7 @@ impl Waiters {
                 waiter.done = Some(Ok(done));
                 waiter.wake(&mut self.woken);
             }
-            // Nobody is there if its time was over, or its task has given it up.
+            // The caller timed out or was cancelled.
             (None, Done::Begun { pointer, .. }) => self.orphans.push(pointer),
             (None, _) => {}
         }
@@ -302,7 +301,7 @@ impl Waiters {
 }
 
 impl Waiter {
-    /// Wakes a thread if it sleeps; a task later, for whatever a waker does, it should not do it under the lock.
+    /// Wakes a sleeping thread. A task is only queued, because wakers must not run under the lock.
     fn wake(&mut self, woken: &mut Vec<Waker>) {
         woken.extend(self.task.take());
         if self.asleep {

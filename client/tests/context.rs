@@ -73,8 +73,8 @@ fn a_failure_after_the_commit_reaches_the_caller_and_undoes_nothing() {
     assert_eq!(told(error.failure()), (Step::AfterCommit, "after".into()));
     assert_eq!(error.suppressed().iter().map(told).collect::<Vec<_>>(), [(Step::AfterCommit, "after, too".into())]);
     assert!(stage.journal.told().ends_with("commit checked, d1 after, d2 after"));
-    assert!(matches!(error.standing(), TransactionState::Committed(_)) && is_committed(stage.service.last_status()));
-    assert!(!error.is_retryable() && !error.has_come_to_nothing());
+    assert!(matches!(error.state(), TransactionState::Committed(_)) && is_committed(stage.service.last_status()));
+    assert!(!error.is_retryable() && !error.ended_without_commit());
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn a_failed_flush_stops_there_rolls_everybody_back_and_aborts() {
     let error = finish(&stage).unwrap_err();
     assert_eq!(told(error.failure()), (Step::Flush, "flush".into()));
     assert_eq!(stage.journal.told(), format!("{STARTED}, {CHECKED}, d1 flush, {ROLLED_BACK}, abort"));
-    assert_eq!((error.standing(), stage.service.last_status()), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!((error.state(), stage.service.last_status()), (TransactionState::Aborted, Status::Aborted));
     assert!(error.suppressed().is_empty() && !error.is_retryable());
     assert_eq!(error.to_string(), "participant d1: flush failed: flush");
     assert_eq!(error.failure().source().unwrap().to_string(), "flush");
@@ -95,7 +95,7 @@ fn a_flush_that_fails_without_a_word_aborts_as_well() {
     let error = finish(&stage).unwrap_err();
     assert!(error.failure().source().unwrap().is::<Declined>());
     assert_eq!(stage.journal.told(), format!("{STARTED}, {CHECKED}, d1 flush, {ROLLED_BACK}, abort"));
-    assert_eq!((error.standing(), stage.service.last_status()), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!((error.state(), stage.service.last_status()), (TransactionState::Aborted, Status::Aborted));
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn a_failed_flush_and_a_failed_rollback_invalidate_and_the_flush_is_the_reason()
     assert_eq!(error.suppressed().iter().map(told).collect::<Vec<_>>(), [(Step::Rollback, "rollback".into())]);
     assert_eq!(stage.journal.told(), format!("{STARTED}, {CHECKED}, d1 flush, {ROLLED_BACK}, invalidate"));
     assert_eq!(
-        (error.standing(), stage.service.last_status()),
+        (error.state(), stage.service.last_status()),
         (TransactionState::Invalidated, Status::Invalid(InvalidCause::Asked))
     );
 }
@@ -118,7 +118,7 @@ fn a_flush_and_a_rollback_that_fail_without_a_word_invalidate() {
     assert!(error.failure().source().unwrap().is::<Declined>());
     assert!(matches!(error.suppressed(), [Failure::Dirty { name }] if name == "d1"));
     assert!(stage.journal.told().ends_with(&format!("{ROLLED_BACK}, invalidate")));
-    assert_eq!(error.standing(), TransactionState::Invalidated);
+    assert_eq!(error.state(), TransactionState::Invalidated);
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn a_conflict_at_the_commit_rolls_everybody_back_and_aborts() {
     assert!(error.is_conflict() && error.is_retryable() && error.source().is_none());
     assert_eq!(error.conflict().unwrap().step, Step::Commit);
     assert_eq!(stage.journal.told(), format!("{STARTED}, {CHECKED}, {FLUSHED}, commit checked, {ROLLED_BACK}, abort"));
-    assert_eq!((error.standing(), stage.service.last_status()), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!((error.state(), stage.service.last_status()), (TransactionState::Aborted, Status::Aborted));
 }
 
 #[test]
@@ -140,7 +140,7 @@ fn a_conflict_at_the_check_comes_before_any_flush() {
     assert_eq!(error.conflict().unwrap().step, Step::CanCommit);
     assert!(error.is_conflict());
     assert_eq!(stage.journal.told(), format!("{STARTED}, {CHECKED}, {ROLLED_BACK}, abort"));
-    assert_eq!((error.standing(), stage.service.last_status()), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!((error.state(), stage.service.last_status()), (TransactionState::Aborted, Status::Aborted));
 }
 
 #[test]
@@ -149,7 +149,7 @@ fn failed_changes_and_a_failed_rollback_invalidate_and_the_changes_are_the_reaso
     let error = finish(&stage).unwrap_err();
     assert_eq!(told(error.failure()), (Step::Changes, "changes".into()));
     assert_eq!(stage.journal.told(), format!("{STARTED}, d1 changes, {ROLLED_BACK}, invalidate"));
-    assert_eq!(error.standing(), TransactionState::Invalidated);
+    assert_eq!(error.state(), TransactionState::Invalidated);
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn a_failed_start_aborts_and_rolls_nobody_back() {
     assert_eq!(told(error.failure()), (Step::Start, "start".into()));
     assert!(context.current().is_none());
     assert_eq!(stage.journal.told(), "begin, d1 start, abort");
-    assert_eq!((error.standing(), stage.service.last_status()), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!((error.state(), stage.service.last_status()), (TransactionState::Aborted, Status::Aborted));
 }
 
 #[test]
@@ -186,7 +186,7 @@ fn one_added_while_active_can_fail_the_transaction() {
     let error = context.finish().unwrap_err();
     assert_eq!(told(error.failure()), (Step::Flush, "flush".into()));
     assert!(stage.journal.told().ends_with(&format!("{FLUSHED}, {ROLLED_BACK}, abort")));
-    assert_eq!(error.standing(), TransactionState::Aborted);
+    assert_eq!(error.state(), TransactionState::Aborted);
 }
 
 #[test]
@@ -197,7 +197,7 @@ fn nobody_is_removed_while_active_and_strangers_never() {
     let tx = context.start(StartOptions::default()).unwrap().id();
     let error = context.remove(&d1).unwrap_err();
     assert!(matches!(error.failure(), Failure::Active { tx: active } if *active == tx));
-    assert_eq!((error.standing(), context.current().map(TransactionView::id)), (TransactionState::Active, Some(tx)));
+    assert_eq!((error.state(), context.current().map(TransactionView::id)), (TransactionState::Active, Some(tx)));
     context.finish().unwrap();
     assert!(context.remove(&d1).unwrap() && !context.remove(&d1).unwrap());
     assert!(!context.remove(&d2).unwrap());

@@ -64,7 +64,7 @@ fn a_failure_after_the_commit_is_told_and_never_run_again() {
     let eager = |_: &ContextError, _| Some(Duration::ZERO);
     let gave_up = square_with(stage.executor().with_retries(eager)).unwrap_err();
     assert_eq!((gave_up.attempts, told(gave_up.last.failure())), (1, (Step::AfterCommit, "after".into())));
-    assert!(matches!(gave_up.last.standing(), TransactionState::Committed(_)));
+    assert!(matches!(gave_up.last.state(), TransactionState::Committed(_)));
     assert_eq!(stage.journal.told(), format!("{ONCE}, {AFTER}"));
 }
 
@@ -73,7 +73,7 @@ fn a_failed_flush_aborts_and_is_not_run_again() {
     let stage = Stage::planned(Plan { flush: Act::Fail("flush"), ..plan() });
     let gave_up = square(&stage).unwrap_err();
     assert_eq!((gave_up.attempts, told(gave_up.last.failure())), (1, (Step::Flush, "flush".into())));
-    assert_eq!(gave_up.last.standing(), TransactionState::Aborted);
+    assert_eq!(gave_up.last.state(), TransactionState::Aborted);
     assert_eq!(stage.journal.told(), format!("{CHECKED}, d1 flush, {ROLLED_BACK}, abort"));
 }
 
@@ -81,7 +81,7 @@ fn a_failed_flush_aborts_and_is_not_run_again() {
 fn a_flush_that_fails_without_a_word_is_not_run_again() {
     let stage = Stage::planned(Plan { flush: Act::Decline, ..plan() });
     let gave_up = square(&stage).unwrap_err();
-    assert_eq!((gave_up.attempts, gave_up.last.standing()), (1, TransactionState::Aborted));
+    assert_eq!((gave_up.attempts, gave_up.last.state()), (1, TransactionState::Aborted));
     assert!(gave_up.last.failure().source().unwrap().is::<Declined>());
     assert_eq!(stage.journal.told(), format!("{CHECKED}, d1 flush, {ROLLED_BACK}, abort"));
 }
@@ -91,7 +91,7 @@ fn a_failed_flush_and_a_failed_rollback_invalidate() {
     let stage = Stage::planned(Plan { flush: Act::Fail("flush"), rollback: Act::Fail("rollback"), ..plan() });
     let gave_up = square(&stage).unwrap_err();
     assert_eq!(told(gave_up.last.failure()), (Step::Flush, "flush".into()));
-    assert_eq!(gave_up.last.standing(), TransactionState::Invalidated);
+    assert_eq!(gave_up.last.state(), TransactionState::Invalidated);
     assert_eq!(stage.journal.told(), format!("{CHECKED}, d1 flush, {ROLLED_BACK}, invalidate"));
 }
 
@@ -99,7 +99,7 @@ fn a_failed_flush_and_a_failed_rollback_invalidate() {
 fn a_flush_and_a_rollback_that_fail_without_a_word_invalidate() {
     let stage = Stage::planned(Plan { flush: Act::Decline, rollback: Act::Decline, ..plan() });
     let gave_up = square(&stage).unwrap_err();
-    assert_eq!((gave_up.attempts, gave_up.last.standing()), (1, TransactionState::Invalidated));
+    assert_eq!((gave_up.attempts, gave_up.last.state()), (1, TransactionState::Invalidated));
     assert!(gave_up.last.failure().source().unwrap().is::<Declined>());
     assert_eq!(stage.journal.told(), format!("{CHECKED}, d1 flush, {ROLLED_BACK}, invalidate"));
 }
@@ -112,7 +112,7 @@ fn conflicts_without_end_are_given_up_after_twenty_retries() {
     assert_eq!(gave_up.attempts, 21);
     // The last failure is there, typed, with its own transaction.
     assert_eq!(gave_up.last.conflict().unwrap().tx, WritePointer(120));
-    assert_eq!((gave_up.last.standing(), stage.service.last_status()), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!((gave_up.last.state(), stage.service.last_status()), (TransactionState::Aborted, Status::Aborted));
     assert_eq!(
         gave_up.to_string(),
         "gave up after 21 attempts: transaction 120 conflicts on change id 0x0000000000000001 with 50, number 7"
@@ -161,7 +161,7 @@ fn failed_changes_and_a_failed_rollback_invalidate() {
     let stage = Stage::planned(Plan { changes: Act::Fail("changes"), rollback: Act::Fail("rollback"), ..plan() });
     let gave_up = square(&stage).unwrap_err();
     assert_eq!(told(gave_up.last.failure()), (Step::Changes, "changes".into()));
-    assert_eq!(gave_up.last.standing(), TransactionState::Invalidated);
+    assert_eq!(gave_up.last.state(), TransactionState::Invalidated);
     assert_eq!(stage.journal.told(), format!("begin, d1 start, d2 start, d1 changes, {ROLLED_BACK}, invalidate"));
 }
 
@@ -172,7 +172,7 @@ fn a_failed_closure_and_a_dirty_rollback_invalidate() {
     let Failure::Caller(reason) = gave_up.last.failure() else { panic!("{gave_up:?}") };
     assert_eq!((reason.to_string().as_str(), gave_up.attempts), ("function failed", 1));
     assert_eq!(stage.journal.told(), format!("begin, d1 start, d2 start, {ROLLED_BACK}, invalidate"));
-    assert_eq!(gave_up.last.standing(), TransactionState::Invalidated);
+    assert_eq!(gave_up.last.state(), TransactionState::Invalidated);
 }
 
 #[test]
@@ -201,7 +201,7 @@ fn other_passing_failures_are_retried_where_that_is_asked_for() {
     stage.service.script("begin", overloaded());
     let gave_up = square(&stage).unwrap_err();
     assert!(gave_up.last.is_retryable() && !gave_up.last.is_conflict());
-    assert_eq!((gave_up.attempts, gave_up.last.standing()), (1, TransactionState::None));
+    assert_eq!((gave_up.attempts, gave_up.last.state()), (1, TransactionState::None));
     stage.service.script("begin", overloaded());
     let patient = stage.executor().with_retries(Retries::default().on_retryable());
     assert_eq!(square_with(patient).unwrap().attempts, 2);
@@ -245,7 +245,7 @@ fn an_outcome_that_nobody_knows_is_never_run_again() {
     let eager = |_: &ContextError, _| Some(Duration::ZERO);
     let executor = stage.executor().with_retries(eager).with_settle_for(Duration::from_secs(1));
     let gave_up = square_with(executor).unwrap_err();
-    assert_eq!((gave_up.attempts, gave_up.last.standing()), (1, TransactionState::Unknown));
+    assert_eq!((gave_up.attempts, gave_up.last.state()), (1, TransactionState::Unknown));
     assert!(!stage.journal.told().contains("rollback"));
 }
 
@@ -269,7 +269,7 @@ fn a_closure_that_has_finished_its_transaction_itself_is_never_run_again() {
     });
     let gave_up = gave_up.unwrap_err();
     assert!(matches!(gave_up.last.failure(), Failure::NotActive));
-    assert_eq!((gave_up.attempts, gave_up.last.standing()), (1, TransactionState::Committed(committed.unwrap().csn)));
+    assert_eq!((gave_up.attempts, gave_up.last.state()), (1, TransactionState::Committed(committed.unwrap().csn)));
     // Not even if it then fails in a transaction of its own making.
     let gave_up = executor.execute(|context| {
         context.finish()?;
@@ -277,7 +277,7 @@ fn a_closure_that_has_finished_its_transaction_itself_is_never_run_again() {
         Err::<(), _>("later".into())
     });
     let gave_up = gave_up.unwrap_err();
-    assert_eq!((gave_up.attempts, gave_up.last.standing()), (1, TransactionState::Aborted));
+    assert_eq!((gave_up.attempts, gave_up.last.state()), (1, TransactionState::Aborted));
     // Nor if it keeps to itself that nobody knows.
     stage.service.script("commit checked", Script::Lost(lost()));
     (0..100)
@@ -287,7 +287,7 @@ fn a_closure_that_has_finished_its_transaction_itself_is_never_run_again() {
         Ok(())
     });
     let gave_up = gave_up.unwrap_err();
-    assert_eq!((gave_up.attempts, gave_up.last.standing()), (1, TransactionState::Unknown));
+    assert_eq!((gave_up.attempts, gave_up.last.state()), (1, TransactionState::Unknown));
     // One that was aborted has done nothing, and is for the policy to decide about.
     let mut runs = 0;
     let executed = executor.execute(|context| {

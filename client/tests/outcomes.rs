@@ -49,7 +49,7 @@ fn a_commit_that_was_lost_on_its_way_is_settled_first_and_rolled_back_then() {
     let error = context.finish().unwrap_err();
     // Settling made it invalid, so that the commit would be refused if it came now; a clean rollback makes it aborted.
     assert_eq!(from_commit(&stage), format!("settle, {ROLLED_BACK}, abort"));
-    assert_eq!((error.standing(), stage.service.status(TX)), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!((error.state(), stage.service.status(TX)), (TransactionState::Aborted, Status::Aborted));
     assert!(matches!(
         error.failure(),
         Failure::Sequencer { source: Error::NotCommitted { ended: Status::Invalid(InvalidCause::Settled), .. }, .. }
@@ -78,8 +78,8 @@ fn an_outcome_that_nobody_tells_in_time_leaves_everything_as_it_is() {
     let error = context.finish().unwrap_err();
     assert!(matches!(error.failure(), Failure::Unknown { tx: TX, source: Error::Lost(_) }));
     assert!(matches!(error.suppressed(), [Failure::Sequencer { step: Step::Settle, .. }]));
-    assert_eq!(error.standing(), TransactionState::Unknown);
-    assert!(!error.is_retryable() && !error.has_come_to_nothing());
+    assert_eq!(error.state(), TransactionState::Unknown);
+    assert!(!error.is_retryable() && !error.ended_without_commit());
     // It took its time and no more than that and one pause; then it was let go of, which at most makes it invalid.
     let waited: Duration = stage.clock.slept().iter().sum();
     assert!((10..=11).contains(&waited.as_secs()), "{waited:?}");
@@ -104,13 +104,13 @@ fn a_sequencer_that_has_failed_for_good_is_asked_once_and_the_outcome_is_unknown
     stage.service.script("settle", failed());
     let error = context.finish().unwrap_err();
     assert!(matches!(error.failure(), Failure::Unknown { tx: TX, source: Error::Service(_) }), "{error:?}");
-    assert_eq!((error.standing(), error.is_retryable()), (TransactionState::Unknown, false));
+    assert_eq!((error.state(), error.is_retryable()), (TransactionState::Unknown, false));
     assert_eq!(from_commit(&stage), "settle, abandon written");
     assert!(stage.clock.slept().is_empty());
     // Where nothing was under way, nothing is in doubt.
     stage.service.script("begin", failed());
     let error = context.start(StartOptions::default()).unwrap_err();
-    assert!(error.has_come_to_nothing() && !error.is_retryable());
+    assert!(error.ended_without_commit() && !error.is_retryable());
 }
 
 #[test]
@@ -122,7 +122,7 @@ fn a_forgotten_outcome_is_unknown_at_once() {
     stage.service.another_ends(TX, Status::Forgotten);
     let error = context.finish().unwrap_err();
     assert!(matches!(error.failure(), Failure::Unknown { .. }) && error.suppressed().is_empty());
-    assert_eq!(error.standing(), TransactionState::Unknown);
+    assert_eq!(error.state(), TransactionState::Unknown);
     assert!(stage.clock.slept().is_empty());
 }
 
@@ -145,7 +145,7 @@ fn an_expired_transaction_is_rolled_back_and_cleaned() {
     stage.service.another_ends(TX, Status::Invalid(InvalidCause::Expired));
     let error = context.finish().unwrap_err();
     assert!(matches!(error.failure(), Failure::Sequencer { step: Step::CanCommit, .. }));
-    assert_eq!((error.standing(), stage.service.status(TX)), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!((error.state(), stage.service.status(TX)), (TransactionState::Aborted, Status::Aborted));
 }
 
 #[test]
@@ -160,7 +160,7 @@ fn nothing_is_flushed_past_the_deadline() {
         error.failure(),
         Failure::Sequencer { step: Step::Flush, source: Error::Commit(CommitError::Expired { tx: TX }) }
     ));
-    assert!(error.is_retryable() && error.standing() == TransactionState::Aborted);
+    assert!(error.is_retryable() && error.state() == TransactionState::Aborted);
     assert_eq!(stage.journal.told(), format!("d1 changes, d2 changes, can commit, {ROLLED_BACK}, abort"));
     // By default after 30 s, and never if the deadline is none.
     context.start(StartOptions::default()).unwrap();
@@ -180,7 +180,7 @@ fn a_refusal_that_leaves_it_open_is_no_doubt() {
     stage.service.script("commit checked", Script::Instead(CommitError::Overloaded(Full::EventRing).into()));
     let error = context.finish().unwrap_err();
     assert_eq!(from_commit(&stage), format!("{ROLLED_BACK}, abort"));
-    assert!(error.is_retryable() && error.standing() == TransactionState::Aborted);
+    assert!(error.is_retryable() && error.state() == TransactionState::Aborted);
 }
 
 #[test]
@@ -191,14 +191,14 @@ fn a_transaction_that_somebody_else_commits_is_not_rolled_back() {
     stage.service.another_ends(TX, ended);
     let error = context.finish().unwrap_err();
     assert!(matches!(error.failure(), Failure::EndedByOther { tx: TX, ended: by } if *by == ended));
-    assert_eq!(error.standing(), TransactionState::Committed(CommitNumber(9)));
+    assert_eq!(error.state(), TransactionState::Committed(CommitNumber(9)));
     assert!(!stage.journal.told().contains("rollback"));
     // An abort learns of it too late, and says so.
     let tx = context.start(StartOptions::default()).unwrap().id();
     stage.service.another_ends(tx, ended);
     let error = context.abort().unwrap_err();
     assert!(matches!(error.failure(), Failure::EndedByOther { .. }));
-    assert_eq!(error.standing(), TransactionState::Committed(CommitNumber(9)));
+    assert_eq!(error.state(), TransactionState::Committed(CommitNumber(9)));
 }
 
 #[test]
@@ -209,7 +209,7 @@ fn an_abort_that_is_not_answered_is_attached_and_told_again_in_the_background() 
     let error = context.finish().unwrap_err();
     assert_eq!(told(error.failure()), (Step::Flush, "flush".into()));
     assert!(matches!(error.suppressed(), [Failure::Sequencer { step: Step::Abort, .. }]));
-    assert_eq!(error.standing(), TransactionState::Unfinished);
+    assert_eq!(error.state(), TransactionState::Unfinished);
     // All were rolled back cleanly, so letting go of it is an abort.
     assert!(stage.journal.told().ends_with(&format!("{ROLLED_BACK}, abort, abandon unwritten")));
 }
@@ -221,14 +221,14 @@ fn an_invalidate_that_is_not_answered_is_told_again_as_one() {
     stage.service.script("invalidate", Script::Instead(lost()));
     let error = context.abort().unwrap_err();
     assert_eq!(told(error.failure()), (Step::Rollback, "it panicked: rollback".into()));
-    assert_eq!(error.standing(), TransactionState::Unfinished);
+    assert_eq!(error.state(), TransactionState::Unfinished);
     assert_eq!(stage.journal.told(), format!("{ROLLED_BACK}, invalidate, abandon written"));
 }
 
 #[test]
 fn a_dirty_transaction_that_has_ended_before_says_how() {
     let stage = Stage::planned(Plan { rollback: Act::Decline, ..plan() });
-    for (ended, standing, told) in [
+    for (ended, state, told) in [
         (Status::Invalid(InvalidCause::Expired), TransactionState::Invalidated, false),
         // Whoever said that nothing of it is left was wrong.
         (Status::Aborted, TransactionState::Aborted, true),
@@ -240,7 +240,7 @@ fn a_dirty_transaction_that_has_ended_before_says_how() {
         let error = context.abort().unwrap_err();
         assert!(matches!(error.failure(), Failure::Dirty { name } if name == "d1"));
         let by_other = error.suppressed().iter().any(|f| matches!(f, Failure::EndedByOther { .. }));
-        assert_eq!((error.standing(), by_other), (standing, told), "{ended:?}");
+        assert_eq!((error.state(), by_other), (state, told), "{ended:?}");
     }
 }
 
@@ -284,7 +284,7 @@ fn a_rollback_that_panics_is_dirty_and_the_others_are_rolled_back_all_the_same()
     assert!(matches!(error.failure(), Failure::Caller(_)));
     assert_eq!(error.suppressed()[0].panic().unwrap().message(), "rollback");
     assert_eq!(stage.journal.told(), format!("{ROLLED_BACK}, invalidate"));
-    assert_eq!(error.standing(), TransactionState::Invalidated);
+    assert_eq!(error.state(), TransactionState::Invalidated);
 }
 
 #[test]
@@ -293,8 +293,8 @@ fn starting_twice_is_an_error_and_leaks_nothing() {
     let mut context = started(&stage);
     let error = context.start(StartOptions::default()).unwrap_err();
     assert!(matches!(error.failure(), Failure::Active { tx: TX }));
-    assert_eq!(error.standing(), TransactionState::Active);
-    assert!(!error.is_retryable() && !error.has_come_to_nothing());
+    assert_eq!(error.state(), TransactionState::Active);
+    assert!(!error.is_retryable() && !error.ended_without_commit());
     assert!(stage.journal.take().is_empty(), "the sequencer was not asked");
     assert_eq!(context.finish().unwrap().tx, TX);
 }
@@ -308,7 +308,7 @@ fn without_a_transaction_there_is_nothing_to_finish_and_an_abort_does_nothing() 
     assert_eq!(context.abort().unwrap(), TransactionState::None);
     let error = context.abort_because("a reason");
     assert!(matches!(error.failure(), Failure::Caller(_)));
-    assert_eq!((error.standing(), error.tx()), (TransactionState::None, None));
+    assert_eq!((error.state(), error.tx()), (TransactionState::None, None));
     stage.service.script("begin", Script::Instead(BeginError::Overloaded(Full::Window).into()));
     let error = context.start(StartOptions::default()).unwrap_err();
     assert!(matches!(error.failure(), Failure::Sequencer { step: Step::Begin, .. }) && error.is_retryable());
@@ -343,7 +343,7 @@ fn one_that_cannot_be_started_is_not_added_and_the_transaction_goes_on() {
     let failing = Dummy::new("d3", &stage.journal, Plan { start: Act::Fail("start"), ..plan() });
     let mut context = started(&stage);
     let error = context.add(failing.clone()).unwrap_err();
-    assert_eq!((told(error.failure()), error.standing()), ((Step::Start, "start".into()), TransactionState::Active));
+    assert_eq!((told(error.failure()), error.state()), ((Step::Start, "start".into()), TransactionState::Active));
     context.finish().unwrap();
     assert!(!stage.journal.told().contains("d3 changes"));
     assert!(!context.remove(&(failing as Arc<dyn Participant>)).unwrap());

@@ -75,7 +75,7 @@ fn a_checkpoint_that_fails_anywhere_aborts() {
             matches!(error.failure(), Failure::Participant { step: at, .. } | Failure::Sequencer { step: at, .. } if *at == step)
         );
         assert_eq!(stage.journal.told(), format!("{STARTED}, {told}, {ROLLED_BACK}, abort"));
-        assert_eq!((error.standing(), stage.service.last_status()), (TransactionState::Aborted, Status::Aborted));
+        assert_eq!((error.state(), stage.service.last_status()), (TransactionState::Aborted, Status::Aborted));
         assert!(context.current().is_none());
     }
 }
@@ -89,7 +89,7 @@ fn a_pointer_that_goes_back_is_never_written_under() {
     let error = context.checkpoint().unwrap_err();
     assert!(matches!(error.failure(), Failure::StaleCheckpoint { pointer, newest } if (*pointer, *newest) == (tx, tx)));
     assert!(!stage.journal.told().contains("update"));
-    assert_eq!(error.standing(), TransactionState::Aborted);
+    assert_eq!(error.state(), TransactionState::Aborted);
 }
 
 #[test]
@@ -275,7 +275,7 @@ fn too_many_changes_are_refused_before_anything_is_flushed() {
         Failure::Sequencer { step: Step::Changes, source: Error::Commit(CommitError::ChangeSetTooLarge { len, .. }) }
             if *len == max + 1
     ));
-    assert_eq!((error.standing(), stage.journal.told().as_str()), (TransactionState::Aborted, "begin, abort"));
+    assert_eq!((error.state(), stage.journal.told().as_str()), (TransactionState::Aborted, "begin, abort"));
 }
 
 #[test]
@@ -289,7 +289,7 @@ fn keys_over_their_bytes_are_refused_before_anything_is_flushed() {
         match context.finish() {
             Ok(_) => assert!(fits),
             Err(error) => {
-                assert!(!fits && error.standing() == TransactionState::Aborted && !error.is_retryable());
+                assert!(!fits && error.state() == TransactionState::Aborted && !error.is_retryable());
                 assert!(matches!(
                     error.failure(),
                     Failure::Sequencer { step: Step::Changes, source: Error::KeysTooLarge { bytes: 10, max: 9 } }

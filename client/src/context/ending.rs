@@ -1,8 +1,7 @@
-//! The end of a transaction: flush, commit, and if that fails take back.
+//! The commit protocol of a context: check, flush, commit, and roll back on failure.
 //!
-//! What may be undone depends on what is known: nothing is rolled back before it is certain that the transaction has not
-//! committed and never will. That is certain before the commit is sent, after a refusal, and after an open transaction has
-//! been settled, which makes it invalid so that a commit still on its way is refused.
+//! Participants are rolled back only when the transaction certainly cannot commit: before the commit is sent, after a
+//! refusal, or after settling. Settling invalidates an open transaction, so a delayed commit is refused.
 
 use seriatim_core::{ChangeId, CommitError, CommitNumber, Kind, Status, WritePointer};
 
@@ -15,36 +14,36 @@ use crate::keyed_changes::KeyedChanges;
 use crate::participant::{Participant, Rollback};
 use crate::start_options::CommitForm;
 
-/// What is known about a transaction that was to be finished.
+/// The known outcome of a commit.
 pub(super) enum Decision {
     Committed {
         csn: CommitNumber,
         settled: bool,
     },
-    /// And it never will.
+    /// The transaction can no longer commit.
     NotCommitted,
-    /// It ended without this side, or nobody could say how: nothing may be undone.
-    OutOfHand(TransactionState),
+    /// Another client ended the transaction, or the outcome is unknown. Nothing may be rolled back.
+    Irrevocable(TransactionState),
 }
 
 impl TransactionContext {
-    /// The way of a commit, up to where its outcome is known or given up.
+    /// Runs the commit until its outcome is known or settling times out.
     pub(super) fn decide(&self, active: &Active, failures: &mut Vec<Failure>) -> Decision {
         let Active { open: Open { tx, .. }, view, options, .. } = active;
         let (tx, checkpoints) = (*tx, view.checkpoints().len() as u32);
         let mut keyed = KeyedChanges::new(options.isolation).with_key_bytes_max(options.key_bytes_max);
-        let tell = |place, one: &dyn Participant| {
-            keyed.ask(place);
+        let collect = |place, one: &dyn Participant| {
+            keyed.set_participant(place);
             one.changes(&mut keyed)
         };
-        if options.kind == Kind::Short && !self.participants.each(Step::Changes, failures, tell) {
+        if options.kind == Kind::Short && !self.participants.each(Step::Changes, failures, collect) {
             return Decision::NotCommitted;
         }
         let changes = match keyed.to_change_set() {
             Ok(changes) => changes,
             Err(refusal) => return self.refused(Step::Changes, refusal, None, tx, failures),
         };
-        // Nothing can be said against no changes, so there is nothing to ask.
+        // An empty change set cannot conflict, so it needs no check.
         let two_steps = options.form == CommitForm::TwoSteps && !changes.is_empty();
         if two_steps && let Err(refusal) = self.service.can_commit(tx, &changes) {
             return self.refused(Step::CanCommit, refusal, Some(&keyed), tx, failures);
@@ -59,7 +58,7 @@ impl TransactionContext {
         match answer {
             Ok(csn) => Decision::Committed { csn, settled: false },
             Err(refusal) => match refusal.outcome() {
-                // Our own commit came through, and the answer to its first sending was lost.
+                // An earlier attempt of this commit succeeded, and its reply was lost.
                 Outcome::Committed(csn) => Decision::Committed { csn, settled: true },
                 Outcome::NotCommitted | Outcome::Undecided => {
                     self.refused(Step::Commit, refusal, Some(&keyed), tx, failures)
@@ -69,8 +68,8 @@ impl TransactionContext {
         }
     }
 
-    /// Flushes one after the other until one fails, or the time is over: an invalid transaction is forgotten some time
-    /// after its deadline, and what was written later would count.
+    /// Flushes the participants in order, and stops at a failure or at the deadline. An invalid transaction is
+    /// forgotten some time after its deadline, and later writes would then look committed.
     pub(super) fn flush(&self, active: &Active, failures: &mut Vec<Failure>) -> bool {
         (0..self.participants.len()).all(|place| {
             if active.deadline.is_some_and(|deadline| self.clock.now() >= deadline) {
@@ -82,7 +81,7 @@ impl TransactionContext {
         })
     }
 
-    /// A refusal by the sequencer becomes a failure; what it leaves of the transaction.
+    /// Records the sequencer's refusal as a failure, with the key of a conflict, and returns the outcome.
     pub(super) fn refused(
         &self,
         step: Step,
@@ -93,7 +92,7 @@ impl TransactionContext {
     ) -> Decision {
         if let Outcome::Committed(csn) = refusal.outcome() {
             failures.push(Failure::EndedByOther { tx, ended: Status::Committed(csn) });
-            return Decision::OutOfHand(TransactionState::Committed(csn));
+            return Decision::Irrevocable(TransactionState::Committed(csn));
         }
         let Error::Commit(CommitError::Conflict { tx, change_id, csn, winner, label }) = refusal else {
             failures.push(Failure::Sequencer { step, source: refusal });
@@ -111,7 +110,7 @@ impl TransactionContext {
         Decision::NotCommitted
     }
 
-    /// Asks how a commit without an answer ended, for as long as it may.
+    /// Settles an in-doubt commit, retrying for `settle_for`.
     fn settle(&self, tx: WritePointer, unanswered: Error, failures: &mut Vec<Failure>) -> Decision {
         let give_up = deadline_after(self.clock.now(), self.settle_for);
         let mut asked = 0;
@@ -137,34 +136,34 @@ impl TransactionContext {
         };
         failures.push(Failure::Unknown { tx, source: unanswered });
         failures.extend(last.map(|source| Failure::Sequencer { step: Step::Settle, source }));
-        Decision::OutOfHand(TransactionState::Unknown)
+        Decision::Irrevocable(TransactionState::Unknown)
     }
 
-    /// Ends a transaction that came to nothing; if it is out of hand it is let go of, which at most makes it invalid.
+    /// Ends a failed transaction. If it must not be rolled back it is abandoned, which at most invalidates it.
     pub(super) fn give_up(&mut self, active: Active, decision: Decision, mut failures: Vec<Failure>) -> ContextError {
         let tx = Some(active.open.tx);
-        let standing = match decision {
-            Decision::OutOfHand(standing) => self.remember(standing),
+        let state = match decision {
+            Decision::Irrevocable(state) => self.remember(state),
             Decision::NotCommitted | Decision::Committed { .. } => self.undo(active, &mut failures),
         };
-        error(tx, standing, failures)
+        error(tx, state, failures)
     }
 
-    /// Rolls everybody back, and tells the sequencer what is left.
+    /// Rolls back every participant, then aborts or invalidates.
     pub(super) fn undo(&mut self, active: Active, failures: &mut Vec<Failure>) -> TransactionState {
-        let standing = match self.participants.roll_back(failures) {
+        let state = match self.participants.roll_back(failures) {
             Rollback::Clean => self.end_clean(active.open, failures),
             Rollback::Dirty => self.end_dirty(active.open, failures),
         };
-        self.remember(standing)
+        self.remember(state)
     }
 
-    /// Remembers an end that is not to come twice.
-    pub(super) fn remember(&mut self, standing: TransactionState) -> TransactionState {
-        if !standing.is_nothing() {
-            self.irrevocable = Some(standing);
+    /// Remembers a state that forbids a retry.
+    pub(super) fn remember(&mut self, state: TransactionState) -> TransactionState {
+        if !state.ended_without_commit() {
+            self.irrevocable = Some(state);
         }
-        standing
+        state
     }
 
     pub(super) fn end_clean(&self, mut open: Open, failures: &mut Vec<Failure>) -> TransactionState {
@@ -181,7 +180,7 @@ impl TransactionContext {
 
     fn end_dirty(&self, mut open: Open, failures: &mut Vec<Failure>) -> TransactionState {
         let tx = open.tx;
-        // It may have ended before: by its deadline as invalid, which is as good, or by somebody who knew better.
+        // The transaction may have ended already: by expiry, which also invalidates it, or through another client.
         let status = match self.service.invalidate(tx) {
             Ok(true) => {
                 open.ended = true;
@@ -204,7 +203,7 @@ impl TransactionContext {
         }
     }
 
-    /// What the sequencer says about a transaction that was rolled back.
+    /// Interprets the sequencer's status of a transaction that was rolled back.
     fn ended(&self, mut open: Open, status: Status, failures: &mut Vec<Failure>) -> TransactionState {
         open.ended = true;
         match status {
@@ -215,7 +214,7 @@ impl TransactionContext {
                 TransactionState::Committed(csn)
             }
             Status::Open | Status::Deciding | Status::Refused => {
-                // It did not do what it was asked: ask once more, behind everybody's back.
+                // The transaction has not ended: dropping the guard tries again in the background.
                 open.ended = false;
                 TransactionState::Unfinished
             }

@@ -81,7 +81,7 @@ fn a_conflict_names_key_winner_and_label_in_either_form(rig: &Rig) {
         assert_eq!(conflict.step, if form == CommitForm::TwoSteps { Step::CanCommit } else { Step::Commit });
         // By the time it is told of the winner, its next snapshot has it.
         assert!(rig.snapshot().csn >= won.csn);
-        assert_eq!((error.standing(), rig.status(tx)), (TransactionState::Aborted, Status::Aborted));
+        assert_eq!((error.state(), rig.status(tx)), (TransactionState::Aborted, Status::Aborted));
         assert_eq!((rig.versions(), error.suppressed().len()), ([0, 0], 0));
     }
     assert_eq!([rig.left.rollbacks(), rig.right.rollbacks()], [2, 2]);
@@ -100,7 +100,7 @@ fn a_race_lost_after_the_check_is_lost_at_the_commit_and_undone(rig: &Rig) {
     let conflict = error.conflict().unwrap_or_else(|| panic!("{error:?}"));
     assert_eq!((conflict.step, conflict.label.as_deref()), (Step::Commit, Some("quick")));
     assert_eq!(conflict.key.as_ref().unwrap().key, b"left/k");
-    assert_eq!((error.standing(), rig.status(tx)), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!((error.state(), rig.status(tx)), (TransactionState::Aborted, Status::Aborted));
     assert_eq!(rig.versions(), [0, 0], "both had flushed, and took it back");
 }
 
@@ -167,7 +167,7 @@ fn a_rollback_that_leaves_something_makes_all_pointers_invalid(rig: &Rig) {
     let pointers: Vec<WritePointer> = context.checkpoint().unwrap().pointers().collect();
     let error = context.abort().unwrap_err();
     assert_eq!(
-        (error.standing(), error.to_string().as_str()),
+        (error.state(), error.to_string().as_str()),
         (TransactionState::Invalidated, "right could not undo all of its writes")
     );
     assert_eq!(rig.status(pointers[0]), Status::Invalid(InvalidCause::Asked));
@@ -308,7 +308,7 @@ fn an_expired_transaction_is_rolled_back_and_ends_as_aborted(rig: &Rig) {
     until("it has expired", || rig.status(tx) == Status::Invalid(InvalidCause::Expired));
     let error = context.finish().unwrap_err();
     // A clean rollback lets it go from the invalid ones.
-    assert_eq!((error.standing(), rig.status(tx)), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!((error.state(), rig.status(tx)), (TransactionState::Aborted, Status::Aborted));
     assert!(!error.is_conflict());
     assert_eq!((rig.versions(), rig.left.rollbacks(), rig.right.rollbacks()), ([0, 0], 1, 1));
 }

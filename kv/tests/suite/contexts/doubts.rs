@@ -45,7 +45,7 @@ fn a_commit_that_never_arrived_is_settled_as_invalid_before_anything_is_rolled_b
         "{error:?}"
     );
     // A clean rollback makes an abort of it.
-    assert_eq!((error.standing(), far.status(tx)), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!((error.state(), far.status(tx)), (TransactionState::Aborted, Status::Aborted));
     assert_eq!((far.now(), far.rollbacks()), ([None, None], [1, 1]));
     assert_eq!([&far.left, &far.right].map(|shelf| shelf.store.version_count()), [0, 0]);
     // A commit that comes late after all is refused.
@@ -71,7 +71,7 @@ fn an_outcome_that_cannot_be_asked_for_is_unknown_and_nothing_is_undone() {
     let error = context.finish().unwrap_err();
     assert!(matches!(error.failure(), Failure::Unknown { .. }), "{error:?}");
     assert!(matches!(error.suppressed(), [Failure::Sequencer { step: Step::Settle, .. }]), "{error:?}");
-    assert_eq!((error.standing(), error.is_retryable()), (TransactionState::Unknown, false));
+    assert_eq!((error.state(), error.is_retryable()), (TransactionState::Unknown, false));
     assert_eq!((far.rollbacks(), far.left.committed()), ([0, 0], vec![]));
     // It had committed, and stands.
     far.line.mend();
@@ -111,7 +111,7 @@ fn an_end_whose_reply_was_lost_is_told_again() {
     far.right.keeps(true);
     let (mut context, tx) = far.about_to_commit(Fault::None);
     far.line.fault(Fault::LoseReply);
-    assert_eq!(context.abort().unwrap_err().standing(), TransactionState::Invalidated);
+    assert_eq!(context.abort().unwrap_err().state(), TransactionState::Invalidated);
     assert_eq!((far.status(tx), far.line.connections()), (Status::Invalid(InvalidCause::Asked), 3));
 }
 
@@ -135,7 +135,7 @@ fn an_executor_runs_nothing_again_that_has_committed_or_may_have() {
     assert_eq!((executed.attempts, executed.committed.settled), (1, true));
     // Not known at all.
     let gave_up = add_one(Duration::ZERO, vec![Fault::LoseReplyForGood]).unwrap_err();
-    assert_eq!((gave_up.attempts, gave_up.last.standing()), (1, TransactionState::Unknown));
+    assert_eq!((gave_up.attempts, gave_up.last.state()), (1, TransactionState::Unknown));
     far.line.mend();
     // Known not to have committed: that alone is run again.
     let executed = add_one(SETTLE_FOR_DEFAULT, vec![Fault::None, Fault::LoseRequest]).unwrap();

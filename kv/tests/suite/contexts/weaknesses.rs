@@ -203,7 +203,7 @@ fn the_cause_of_an_abort_reaches_the_caller(rig: &Rig) {
     assert_eq!(reason.to_string(), "the card was refused");
     // What failed on the way does not hide it.
     assert!(matches!(error.suppressed(), [Failure::Dirty { .. }]));
-    assert_eq!((error.standing(), context.current().is_none()), (TransactionState::Invalidated, true));
+    assert_eq!((error.state(), context.current().is_none()), (TransactionState::Invalidated, true));
 }
 
 fn checkpoints_taken_in_any_order_hide_what_is_not_committed(rig: &Rig) {
