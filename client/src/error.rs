@@ -9,8 +9,8 @@ use seriatim_core::text::escape;
 use seriatim_core::{BeginError, CommitError, CommitNumber, Full, Status, WritePointer};
 use seriatim_wire::{DecodeError, ErrorCode, ErrorReply, MembersRefusal, Role, StoreRefusal};
 
-use crate::address::Addresses;
-use crate::session::ProtocolError;
+use crate::config::address::Addresses;
+use crate::protocol::session::ProtocolError;
 
 /// The error of a client call.
 ///

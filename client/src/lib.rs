@@ -135,75 +135,44 @@
 //! the caller's code.
 #![forbid(unsafe_code)]
 
-mod address;
-#[cfg(feature = "tokio")]
-mod async_client;
-#[cfg(feature = "tokio")]
-mod async_tx;
-mod background;
-mod backoff;
-mod batch;
-mod bulk_connection;
-mod call_retry;
-mod change_key;
-mod client;
-mod clock;
+mod blocking;
+mod config;
+mod connection;
 mod context;
 mod deprecated;
 mod error;
-mod executor;
-mod failure;
-mod fork;
-mod io_threads;
-mod keyed_changes;
-mod link;
-mod options;
-mod panic;
-mod participant;
-mod participants;
-mod pipeline;
-mod read_snapshot;
-mod requests;
-mod retry;
-mod route;
-mod service;
-mod session;
-mod start_options;
-mod stores;
-mod timestamp_cache;
-#[cfg(feature = "tls")]
-mod tls;
-mod token;
-mod tx;
-mod waiters;
+mod protocol;
+#[cfg(feature = "tokio")]
+mod tasks;
+mod util;
 
-pub use address::{Address, Addresses};
-#[cfg(feature = "tokio")]
-pub use async_client::{AsyncClient, AsyncPipeline};
-#[cfg(feature = "tokio")]
-pub use async_tx::AsyncTx;
-pub use batch::{RecordedBatch, Writes};
-pub use bulk_connection::BulkConnection;
-pub use change_key::{Cell, ConflictLevel};
-pub use client::{Client, Page};
-pub use clock::{Clock, SystemClock};
-pub use context::{Committed, SETTLE_FOR_DEFAULT, TransactionContext};
+pub use blocking::batch::{RecordedBatch, Writes};
+pub use blocking::client::{Client, Page};
+pub use blocking::pipeline::{Pipeline, Pipelined};
+pub use blocking::read_snapshot::ReadSnapshot;
+pub use blocking::tx::Tx;
+pub use config::address::{Address, Addresses};
+pub use config::options::ClientOptions;
+#[cfg(feature = "tls")]
+pub use config::tls::{Tls, TlsError};
+pub use config::token::Token;
+pub use connection::bulk_connection::BulkConnection;
+pub use context::change_key::{Cell, ConflictLevel};
+pub use context::executor::{ExecuteError, Executed, TransactionExecutor};
+pub use context::failure::{Conflict, ConflictKey, ContextError, Failure, Step, TransactionState};
+pub use context::keyed_changes::{Access, KEY_BYTES_MAX_DEFAULT, KeyedChanges};
+pub use context::participant::{BoxError, Participant, Rollback};
+pub use context::retry::{Retries, RetryOn, RetryPolicy};
+pub use context::service::TransactionService;
+pub use context::start_options::{CommitForm, StartOptions};
+pub use context::transaction_context::{Committed, SETTLE_FOR_DEFAULT, TransactionContext};
 #[doc(hidden)]
 pub use deprecated::*;
 pub use error::{Cause, Error, Outcome, ServerError};
-pub use executor::{ExecuteError, Executed, TransactionExecutor};
-pub use failure::{Conflict, ConflictKey, ContextError, Failure, Step, TransactionState};
-pub use keyed_changes::{Access, KEY_BYTES_MAX_DEFAULT, KeyedChanges};
-pub use options::ClientOptions;
-pub use panic::Panic;
-pub use participant::{BoxError, Participant, Rollback};
-pub use pipeline::{Pipeline, Pipelined};
-pub use read_snapshot::ReadSnapshot;
-pub use retry::{Retries, RetryOn, RetryPolicy};
-pub use service::TransactionService;
-pub use session::{Answer, AnswerPlace, Begun, ProtocolError, Session};
-pub use start_options::{CommitForm, StartOptions};
-#[cfg(feature = "tls")]
-pub use tls::{Tls, TlsError};
-pub use token::Token;
-pub use tx::Tx;
+pub use protocol::session::{Answer, AnswerPlace, Begun, ProtocolError, Session};
+#[cfg(feature = "tokio")]
+pub use tasks::async_client::{AsyncClient, AsyncPipeline};
+#[cfg(feature = "tokio")]
+pub use tasks::async_tx::AsyncTx;
+pub use util::clock::{Clock, SystemClock};
+pub use util::panic::Panic;

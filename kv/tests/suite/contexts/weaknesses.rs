@@ -27,7 +27,7 @@
 //! | TEPHRA-228, -240: a conflict names neither key nor client | `contexts/commits.rs`: `a_conflict_names_key_winner_and_label_in_either_form` |
 //! | TEPHRA-241: change sets without a bound | `client/tests/views.rs`: `too_many_changes_are_refused_before_anything_is_flushed`, `keys_over_their_bytes_are_refused_before_anything_is_flushed` |
 //! | TEPHRA-279: a participant that cannot tell its name hides the reason | `client/tests/context.rs`: `a_name_that_panics_hides_no_reason` |
-//! | TEPHRA-287: change keys collide | `client/src/change_key.rs`: `parts_that_run_together_make_different_keys` |
+//! | TEPHRA-287: change keys collide | `client/src/context/change_key.rs`: `parts_that_run_together_make_different_keys` |
 //! | a lost connection while finishing is an untyped error | `client/tests/outcomes.rs`: `an_outcome_that_nobody_tells_in_time_leaves_everything_as_it_is` |
 //!
 //! Kept as it is there: a begin whose answer was lost is asked for again, and the one that nobody knows of ends at its

@@ -1,0 +1,8 @@
+//! The blocking client, with its transactions, pipelines and atomic batches.
+
+pub(crate) mod batch;
+pub(crate) mod client;
+pub(crate) mod pipeline;
+pub(crate) mod read_snapshot;
+pub(crate) mod stores;
+pub(crate) mod tx;

@@ -1,0 +1,516 @@
+//! The blocking client: one connection, any number of callers.
+
+use std::io::{self, Write};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
+use std::time::{Duration, Instant};
+
+use once_cell::race::OnceBox;
+use seriatim_core::{BeginOptions, ChangeSet, Changes, CommitNumber, HotId, Status, Submission, WritePointer};
+use seriatim_wire::{
+    Block, Fenced, HelloReply, ImageRequest, ListRequest, Members, MembersChange, Op, SequencerId, State,
+    TransactionInfo, Truncated,
+};
+
+use crate::blocking::pipeline::Pipeline;
+use crate::blocking::read_snapshot::ReadSnapshot;
+use crate::blocking::tx::Tx;
+use crate::config::address::{Address, Addresses};
+use crate::config::options::ClientOptions;
+use crate::connection::background::BackgroundQueue;
+use crate::connection::bulk_connection::BulkConnection;
+use crate::connection::call_retry::{self, error_of, poll_once};
+use crate::connection::link::{Call, Link};
+use crate::connection::timestamp_cache::{self, TimestampCache};
+use crate::connection::waiters::Done;
+use crate::error::Error;
+use crate::util::clock::{Clock, SystemClock, deadline_after};
+
+/// A blocking client of a sequencer. Clones share one connection. Use one client for all threads, because concurrent
+/// calls share frames.
+///
+/// A call blocks for at most [`ClientOptions::request_timeout`]. After a lost connection the client reconnects, and
+/// resends the calls in flight that are safe to repeat.
+///
+/// In a process made by `fork()` the client connects again by itself, with a session of its own.
+#[derive(Clone, Debug)]
+pub struct Client {
+    inner: Arc<Inner>,
+}
+
+#[derive(Debug)]
+pub(crate) struct Inner {
+    link: Arc<Link>,
+    numbers: TimestampCache,
+    /// Tasks share the link. Relaxed: read only by a process that was forked later.
+    serves_tasks: AtomicBool,
+    /// In a forked process: the state that replaces this one.
+    replacement: OnceBox<Arc<Inner>>,
+}
+
+impl Inner {
+    /// The state of one process, and whether its background threads have started.
+    fn start(link: Link, serves_tasks: bool) -> (Arc<Inner>, io::Result<()>) {
+        let (link, numbers) = (Arc::new(link), TimestampCache::default());
+        let inner = Arc::new(Inner { link, numbers, serves_tasks: serves_tasks.into(), replacement: OnceBox::new() });
+        let started = inner.link.background().start(Arc::downgrade(&inner));
+        let started = started.and_then(|()| if serves_tasks { inner.link.start_io_threads() } else { Ok(()) });
+        (inner, started)
+    }
+
+    #[cold]
+    fn replacement(&self) -> &Inner {
+        // Without threads, blocking calls still work, and dropped transactions are left to their deadlines.
+        let start = || Inner::start(self.link.for_forked_process(), self.serves_tasks.load(Ordering::Relaxed)).0;
+        self.replacement.get_or_init(|| Box::new(start()))
+    }
+}
+
+impl Drop for Inner {
+    fn drop(&mut self) {
+        if !self.link.is_inherited() {
+            self.link.close();
+        }
+    }
+}
+
+/// One page of a list of transactions, in the order of their pointers.
+#[derive(Clone, Debug)]
+pub struct Page {
+    /// True if there is at least one more page, after the last entry of this one.
+    pub more: bool,
+    /// The transactions.
+    pub entries: Vec<TransactionInfo>,
+}
+
+impl Client {
+    /// Connects and completes the handshake, without retries. Given several members of a cluster, it uses the first
+    /// that answers, and follows the leader from then on.
+    ///
+    /// # Errors
+    /// [`Error::Connect`], with the server's reason if it refused the handshake.
+    pub fn connect(addresses: impl Into<Addresses>, options: ClientOptions) -> Result<Client, Error> {
+        let addresses = addresses.into();
+        let failed = |cause| Error::Connect { addresses: addresses.clone(), cause };
+        let link = Link::connect(addresses.clone(), options.with_finite_times()).map_err(failed)?;
+        let (inner, started) = Inner::start(link, false);
+        started.map_err(|error| failed(error.into()))?;
+        Ok(Client { inner })
+    }
+
+    /// The client that owns its connection, unless it has gone.
+    pub(crate) fn of(inner: &Weak<Inner>) -> Option<Client> {
+        inner.upgrade().map(|inner| Client { inner })
+    }
+
+    pub(crate) fn link(&self) -> &Arc<Link> {
+        &self.local().link
+    }
+
+    /// The state that belongs to this process.
+    #[inline]
+    fn local(&self) -> &Inner {
+        let mut inner = &*self.inner;
+        while inner.link.is_inherited() {
+            inner = inner.replacement();
+        }
+        inner
+    }
+
+    /// Starts the threads that read and write for tasks, here and in processes forked from here on.
+    #[cfg(feature = "tokio")]
+    pub(crate) fn serve_tasks(&self) -> io::Result<()> {
+        self.local().serves_tasks.store(true, Ordering::Relaxed);
+        self.link().start_io_threads()
+    }
+
+    /// The server's reply to the latest handshake, with its sequencer ID and limits.
+    pub fn hello(&self) -> HelloReply {
+        self.link().hello()
+    }
+
+    /// The address of the current server.
+    pub fn address(&self) -> Address {
+        self.link().address()
+    }
+
+    /// The number of calls in flight.
+    pub fn in_flight(&self) -> usize {
+        self.link().in_flight()
+    }
+
+    /// Begins a transaction. Its snapshot includes every commit that was acknowledged to any client before this call.
+    ///
+    /// # Errors
+    /// [`Error::Begin`] if it was refused.
+    pub fn begin(&self, options: BeginOptions) -> Result<Tx, Error> {
+        self.begin_by(options, None)
+    }
+
+    /// As [`Client::begin`], with `label` instead of [`ClientOptions::label`]. A label is cut to 64 bytes.
+    ///
+    /// # Errors
+    /// As [`Client::begin`].
+    pub fn begin_as(&self, options: BeginOptions, label: &str) -> Result<Tx, Error> {
+        self.begin_by(options, Some(&label.into()))
+    }
+
+    fn begin_by(&self, options: BeginOptions, label: Option<&Arc<str>>) -> Result<Tx, Error> {
+        self.ask(Call::Begin(options, label))?.begun(self, options)
+    }
+
+    /// The newest snapshot, for reading without a transaction.
+    ///
+    /// # Errors
+    /// Connection errors.
+    pub fn snapshot(&self) -> Result<ReadSnapshot, Error> {
+        let asked = SystemClock.now();
+        self.ask(Call::Snapshot)?.snapshot(asked, &self.hello())
+    }
+
+    /// Allocates `count` consecutive unique timestamps, greater than all issued before. Do not use them as versions in
+    /// transactional tables.
+    ///
+    /// # Errors
+    /// [`Error::Begin`] if they were refused.
+    pub fn timestamps(&self, count: u64) -> Result<Block, Error> {
+        self.ask(Call::Timestamps(count))?.timestamps(count)
+    }
+
+    /// A unique timestamp, greater than all that this method has returned for this client. Blocks are prefetched, so
+    /// most calls need no round trip.
+    ///
+    /// The guarantee is weaker than that of [`Client::timestamps`]: the result may be below timestamps that other
+    /// clients received up to a second ago. Do not read or write under it as a version.
+    ///
+    /// # Errors
+    /// As [`Client::timestamps`], if the cache is empty and cannot be refilled.
+    pub fn timestamp(&self) -> Result<WritePointer, Error> {
+        loop {
+            match self.next_number() {
+                Some(number) => return Ok(number),
+                None => self.fetch_numbers()?,
+            }
+        }
+    }
+
+    /// The next number of a block that is there.
+    pub(crate) fn next_number(&self) -> Option<WritePointer> {
+        let taken = self.numbers().take(Instant::now())?;
+        if taken.renew {
+            self.background().fetch_numbers(self);
+        }
+        Some(taken.number)
+    }
+
+    pub(crate) fn fetch_numbers(&self) -> Result<(), Error> {
+        let block = self.timestamps(self.numbers_wanted());
+        self.numbers().put(block.as_ref().ok().copied(), Instant::now());
+        block.map(drop)
+    }
+
+    /// How many numbers to fetch at once.
+    pub(crate) fn numbers_wanted(&self) -> u64 {
+        u64::from(self.hello().limits.block.clamp(1, timestamp_cache::BLOCK))
+    }
+
+    pub(crate) fn numbers(&self) -> &TimestampCache {
+        &self.local().numbers
+    }
+
+    /// Commits a transaction by its write pointer; durable when it returns. For a [`Tx`], use [`Tx::commit`].
+    ///
+    /// If the connection is lost, the client resends the commit. A transaction is decided only once, so the second
+    /// reply shows the outcome of the first attempt. If doubt remains, the client settles the transaction.
+    ///
+    /// # Errors
+    /// [`Error::Commit`] if the commit was refused, [`Error::NotCommitted`] if that emerged after a lost connection,
+    /// and [`Error::Unknown`] if the outcome was not resolved in time. After any other error nothing was decided.
+    pub fn commit<'c>(&self, tx: WritePointer, submission: impl Into<Submission<'c>>) -> Result<CommitNumber, Error> {
+        self.commit_by(tx, submission.into(), None)
+    }
+
+    /// The second step of a two-step commit, after [`Client::can_commit`] of the same changes. Sends only their digest,
+    /// and the full set if the server no longer has it.
+    ///
+    /// # Errors
+    /// As [`Client::commit`].
+    pub fn commit_checked(
+        &self,
+        tx: WritePointer,
+        changes: &ChangeSet,
+        checkpoints: u32,
+    ) -> Result<CommitNumber, Error> {
+        let submission = Submission { changes: Changes::Checked(changes.digest()), checkpoints };
+        self.commit_by(tx, submission, Some(changes))
+    }
+
+    /// `changes` are those that the submission names, if it does.
+    fn commit_by<'c>(
+        &self,
+        tx: WritePointer,
+        submission: Submission<'c>,
+        changes: Option<&'c ChangeSet>,
+    ) -> Result<CommitNumber, Error> {
+        poll_once(call_retry::commit(&**self.link(), tx, submission, changes, self.link().deadline(), None))
+    }
+
+    /// Checks whether these changes could commit now. The check reserves nothing, and the commit checks again. The
+    /// server keeps the set for [`Client::commit_checked`].
+    ///
+    /// # Errors
+    /// [`Error::Commit`] if it would be refused; the transaction stays as it is.
+    pub fn can_commit(&self, tx: WritePointer, changes: &ChangeSet) -> Result<(), Error> {
+        self.ask(Call::CanCommit(tx, changes))?.checked()
+    }
+
+    /// Takes checkpoint `number` of a transaction, counted from 1, and returns its new write pointer. Durable when it
+    /// returns. The same number always returns the same pointer. See [`Tx::checkpoint`].
+    ///
+    /// # Errors
+    /// [`Error::Commit`] if the transaction is not open, or has fewer than `number - 1` checkpoints, or too many.
+    pub fn checkpoint(&self, tx: WritePointer, number: u32) -> Result<WritePointer, Error> {
+        self.ask(Call::Checkpoint(tx, number))?.checkpoint()
+    }
+
+    /// Removes a transaction and all its pointers from the invalid set. Call it only if no store holds any of its
+    /// writes. Durable when it returns.
+    ///
+    /// Returns false if the transaction was not invalid, or is [unaccounted](seriatim_core::InvalidCause::Unaccounted)
+    /// after a crash. Unaccounted pointers are removed by [`Client::truncate_before`], or once every registered store
+    /// has cleaned them.
+    ///
+    /// This overrides the registered stores, with a warning in the server's log: writes that one has not cleaned become visible.
+    /// [`Client::pruning`] lists the stores.
+    ///
+    /// # Errors
+    /// Connection and server errors.
+    pub fn truncate(&self, tx: WritePointer) -> Result<bool, Error> {
+        self.ask(Call::Name(Op::Truncate, &[tx]))?.ended()
+    }
+
+    /// As [`Client::truncate`], for every invalid transaction below `bound`. Refused while a transaction below `bound`
+    /// is open. [`WritePointer::at_ms`] converts a time to a pointer.
+    ///
+    /// # Errors
+    /// Connection and server errors.
+    pub fn truncate_before(&self, bound: WritePointer) -> Result<Truncated, Error> {
+        match self.ask(Call::TruncateBefore(bound))? {
+            Done::TruncatedBefore(truncated) => Ok(truncated),
+            other => Err(other.unexpected()),
+        }
+    }
+
+    /// Waits until every transaction that is open now has ended. All remaining transactions then see what was committed
+    /// before this call. Waits for at most `timeout`, which the server limits to 24 h.
+    ///
+    /// # Errors
+    /// Connection and server errors.
+    pub fn fence(&self, timeout: Duration) -> Result<Fenced, Error> {
+        let deadline = deadline_after(self.link().deadline(), timeout);
+        let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
+        match self.ask_until(Call::Fence(timeout_ms), deadline)? {
+            Done::Fenced(fenced) => Ok(fenced),
+            other => Err(other.unexpected()),
+        }
+    }
+
+    /// Writes an image of the published state to `out`, in the format of the log's image files. Returns its size in
+    /// bytes.
+    ///
+    /// # Errors
+    /// Connection and server errors. [`Error::Write`] if `out` fails.
+    pub fn dump_image(&self, out: &mut dyn Write) -> Result<u64, Error> {
+        let mut image = ImageRequest { number: 0, offset: 0 };
+        loop {
+            match self.ask(Call::Image(image))? {
+                Done::Image { number, total, bytes } => {
+                    // The server has dropped the image or restarted, and is sending a different image.
+                    let is_another = image.offset > 0 && number != image.number;
+                    if is_another || (bytes.is_empty() && image.offset < total) {
+                        return Err(Error::ImageGone { read: image.offset });
+                    }
+                    out.write_all(&bytes).map_err(|error| Error::Write(Arc::new(error)))?;
+                    image = ImageRequest { number, offset: image.offset + bytes.len() as u64 };
+                    if image.offset >= total {
+                        return Ok(image.offset);
+                    }
+                }
+                other => return Err(other.unexpected()),
+            }
+        }
+    }
+
+    /// Aborts a transaction. Call it only if no store holds any of its writes. Returns `Aborted`, or the status with
+    /// which it ended earlier. An invalid SHORT transaction becomes `Aborted`; a LONG one becomes invalid. Durable when
+    /// it returns.
+    ///
+    /// # Errors
+    /// Connection and server errors.
+    pub fn abort(&self, tx: WritePointer) -> Result<Status, Error> {
+        self.status_of(Op::Abort, tx)
+    }
+
+    /// Ends a transaction whose writes may remain in a store: every snapshot keeps excluding it. Returns false if it
+    /// had already ended. Durable when it returns.
+    ///
+    /// The request is resent after a lost connection, so false can also mean that the first attempt succeeded.
+    ///
+    /// # Errors
+    /// Connection and server errors.
+    pub fn invalidate(&self, tx: WritePointer) -> Result<bool, Error> {
+        self.ask(Call::Name(Op::Invalidate, &[tx]))?.ended()
+    }
+
+    /// The status of a transaction. This changes nothing, so `Open` may be out of date on return; see
+    /// [`Client::settle`].
+    ///
+    /// # Errors
+    /// Connection and server errors.
+    pub fn status(&self, tx: WritePointer) -> Result<Status, Error> {
+        self.status_of(Op::Status, tx)
+    }
+
+    /// Resolves an in-doubt commit, durably. The server waits for a decision in progress. If the transaction is still
+    /// open, it becomes invalid, so that a delayed commit is refused.
+    ///
+    /// # Errors
+    /// Connection and server errors.
+    pub fn settle(&self, tx: WritePointer) -> Result<Status, Error> {
+        self.status_of(Op::Settle, tx)
+    }
+
+    /// The server's counters.
+    ///
+    /// # Errors
+    /// Connection and server errors.
+    pub fn state(&self) -> Result<State, Error> {
+        match self.ask(Call::State)? {
+            Done::State(state) => Ok(*state),
+            other => Err(other.unexpected()),
+        }
+    }
+
+    /// The change IDs with the most conflicts, the most certain first. See [`HotId`].
+    ///
+    /// # Errors
+    /// Connection and server errors.
+    pub fn hot_ids(&self) -> Result<Vec<HotId>, Error> {
+        match self.ask(Call::HotIds)? {
+            Done::HotIds(hot) => Ok(hot),
+            other => Err(other.unexpected()),
+        }
+    }
+
+    /// The cluster as the connected member sees it. A standalone server has the ID 0.
+    ///
+    /// # Errors
+    /// Connection and server errors.
+    pub fn members(&self) -> Result<Members, Error> {
+        match self.ask(Call::Members)? {
+            Done::Members(members) => Ok(members),
+            other => Err(other.unexpected()),
+        }
+    }
+
+    /// Changes the membership or the leader of a cluster. Returns after the members have agreed.
+    ///
+    /// The request is resent after a lost connection, so a removal may fail to find a member that the first attempt
+    /// removed.
+    ///
+    /// # Errors
+    /// [`Error::Members`] if it was refused. Connection and server errors.
+    pub fn change_members(&self, change: MembersChange<'_>) -> Result<(), Error> {
+        change.check()?;
+        match self.ask(Call::ChangeMembers(change))? {
+            Done::MembersChanged(changed) => Ok(changed?),
+            other => Err(other.unexpected()),
+        }
+    }
+
+    /// One page of the transactions that are open or invalid.
+    ///
+    /// # Errors
+    /// Connection and server errors.
+    pub fn list(&self, list: ListRequest) -> Result<Page, Error> {
+        match self.ask(Call::List(list))? {
+            Done::Page(page) => Ok(page),
+            other => Err(other.unexpected()),
+        }
+    }
+
+    /// Discards all open and invalid transactions, which makes their writes visible. For operators only. `store` must
+    /// be the server's sequencer ID. Returns the pointer below which transactions are refused from now on. The request
+    /// is not resent after a lost connection.
+    ///
+    /// # Errors
+    /// [`Error::Server`] if the sequencer ID differs or the client lacks the role.
+    pub fn reset(&self, store: SequencerId) -> Result<WritePointer, Error> {
+        let link = self.link();
+        let deadline = link.deadline();
+        loop {
+            match link.call(Call::Reset(store), deadline).map_err(|failure| error_of(link, failure))? {
+                Done::Reset { floor } => return Ok(floor),
+                // A member that is not the leader did nothing.
+                Done::Server(error) if error.leader().is_some() => {}
+                other => return Err(other.unexpected()),
+            }
+        }
+    }
+
+    /// Makes a round trip to the server.
+    ///
+    /// # Errors
+    /// Connection errors.
+    pub fn ping(&self) -> Result<(), Error> {
+        match self.ask(Call::Ping)? {
+            Done::Pong => Ok(()),
+            other => Err(other.unexpected()),
+        }
+    }
+
+    /// Starts a pipeline: begins and commits that are sent and awaited together.
+    pub fn pipeline<'p>(&self) -> Pipeline<'p> {
+        Pipeline::new(self.clone())
+    }
+
+    /// Opens a [`BulkConnection`] to the same sequencer.
+    ///
+    /// # Errors
+    /// [`Error::Connect`].
+    pub fn bulk_connection(&self) -> Result<BulkConnection, Error> {
+        let own = self.link().options().with_new_session();
+        BulkConnection::connect(self.link().addresses(), &own)
+    }
+
+    /// Waits until the aborts and invalidations of all dropped transactions have been sent and answered. Returns false
+    /// on timeout. Call it before the process exits.
+    pub fn flush(&self, time: Duration) -> bool {
+        self.link().background().flush(deadline_after(Instant::now(), time))
+    }
+
+    pub(crate) fn background(&self) -> &BackgroundQueue {
+        self.link().background()
+    }
+
+    /// Aborts or invalidates many at once, for the ends of dropped transactions.
+    pub(crate) fn end_many(&self, op: Op, transactions: &[WritePointer]) -> Result<(), Error> {
+        if !transactions.is_empty() {
+            self.ask(Call::Name(op, transactions))?;
+        }
+        Ok(())
+    }
+
+    fn status_of(&self, op: Op, tx: WritePointer) -> Result<Status, Error> {
+        self.ask(Call::Name(op, &[tx]))?.status()
+    }
+
+    /// Makes a call that may be made twice without harm, and makes it again if the connection is lost.
+    pub(crate) fn ask(&self, call: Call<'_>) -> Result<Done, Error> {
+        self.ask_until(call, self.link().deadline())
+    }
+
+    fn ask_until(&self, call: Call<'_>, deadline: Instant) -> Result<Done, Error> {
+        poll_once(call_retry::ask(&**self.link(), call, deadline, None))
+    }
+}

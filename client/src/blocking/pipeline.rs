@@ -1,0 +1,113 @@
+//! Pipelines: many begins and commits in one round trip.
+
+use seriatim_core::{BeginOptions, ChangeSet, CommitNumber};
+
+use crate::blocking::client::Client;
+use crate::blocking::tx::Tx;
+use crate::connection::call_retry::{self, Answer, Caller};
+use crate::connection::link::Call;
+use crate::connection::waiters::Done;
+use crate::error::Error;
+
+/// Begins and commits that share one round trip.
+///
+/// The requests are unordered: a begin need not see the commits of its own pipeline. Requests over
+/// [`ClientOptions::calls_max`](crate::ClientOptions::calls_max) fail with [`Error::QueueFull`].
+///
+/// ```no_run
+/// use seriatim_client::{Client, ClientOptions};
+/// use seriatim_core::{BeginOptions, ChangeSet};
+///
+/// # fn main() -> Result<(), seriatim_client::Error> {
+/// let client = Client::connect("127.0.0.1:7600", ClientOptions::default())?;
+/// let mut begins = client.pipeline();
+/// (0..100).for_each(|_| begins.begin(BeginOptions::default()));
+/// let transactions = begins.send().begun.into_iter().collect::<Result<Vec<_>, _>>()?;
+/// let changes = ChangeSet::of_writes([b"k".as_slice()]);
+/// let mut commits = client.pipeline();
+/// transactions.iter().for_each(|tx| commits.commit(tx, &changes));
+/// let committed = commits.send().committed.iter().filter(|outcome| outcome.is_ok()).count();
+/// println!("{committed} of 100 won the key");
+/// # Ok(()) }
+/// ```
+#[derive(Debug)]
+#[must_use = "a pipeline does nothing until `send` is called"]
+pub struct Pipeline<'p> {
+    client: Client,
+    begins: Vec<BeginOptions>,
+    commits: Vec<(&'p Tx, &'p ChangeSet)>,
+}
+
+/// The results of a pipeline, in request order.
+#[derive(Debug)]
+pub struct Pipelined<T> {
+    /// The results of the begins.
+    pub begun: Vec<Result<T, Error>>,
+    /// The outcomes of commits, as [`Client::commit`] gives them.
+    pub committed: Vec<Result<CommitNumber, Error>>,
+}
+
+impl<'p> Pipeline<'p> {
+    pub(crate) fn new(client: Client) -> Pipeline<'p> {
+        Pipeline { client, begins: Vec::new(), commits: Vec::new() }
+    }
+
+    /// Begins a transaction, as [`Client::begin`].
+    pub fn begin(&mut self, options: BeginOptions) {
+        self.begins.push(options);
+    }
+
+    /// Commits a transaction, as [`Tx::commit`].
+    pub fn commit(&mut self, tx: &'p Tx, changes: &'p ChangeSet) {
+        self.commits.push((tx, changes));
+    }
+
+    /// Sends everything, and waits for all answers.
+    pub fn send(self) -> Pipelined<Tx> {
+        let client = self.client.clone();
+        call_retry::poll_once(self.send_by(&**client.link()))
+    }
+
+    /// Sends the first attempts together, then retries each unanswered request as a single call.
+    pub(crate) async fn send_by(self, caller: &impl Caller) -> Pipelined<Tx> {
+        let Pipeline { client, begins, commits } = self;
+        let deadline = caller.link().deadline();
+        let submissions: Vec<_> = commits.iter().map(|(tx, changes)| tx.submission(changes)).collect();
+        let begin_calls = begins.iter().map(|options| Call::Begin(*options, None));
+        let commit_calls = commits.iter().zip(&submissions).filter_map(|((tx, _), submission)| {
+            let submission = submission.as_ref().ok()?;
+            Some(Call::Commit(tx.id(), *submission))
+        });
+        let calls: Vec<_> = begin_calls.chain(commit_calls).collect();
+        let mut answers = caller.call_all(&calls, deadline).await.into_iter();
+        // Guard every new transaction before the next await, so that cancellation leaks none.
+        let begun: Vec<(BeginOptions, Result<Tx, Answer>)> = begins
+            .into_iter()
+            .zip(answers.by_ref())
+            .map(|(options, answer)| match answer {
+                Ok(Done::Begun { pointer, snapshot }) => {
+                    (options, Ok(Tx::new(client.clone(), pointer, snapshot, options)))
+                }
+                other => (options, Err(other)),
+            })
+            .collect();
+        let mut pipelined = Pipelined { begun: Vec::with_capacity(begun.len()), committed: Vec::new() };
+        for (options, begun) in begun {
+            pipelined.begun.push(match begun {
+                Ok(tx) => Ok(tx),
+                Err(first) => call_retry::ask(caller, Call::Begin(options, None), deadline, Some(first))
+                    .await
+                    .and_then(|done| done.begun(&client, options)),
+            });
+        }
+        for ((tx, _), submission) in commits.into_iter().zip(submissions) {
+            let outcome = match submission {
+                Ok(submission) => call_retry::commit(caller, tx.id(), submission, None, deadline, answers.next()).await,
+                Err(error) => Err(error),
+            };
+            tx.learn_outcome(&outcome);
+            pipelined.committed.push(outcome);
+        }
+        pipelined
+    }
+}

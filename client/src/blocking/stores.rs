@@ -1,0 +1,80 @@
+//! Client calls for garbage collection: registering stores, reading the clean bound and reporting progress.
+
+use seriatim_core::{StoreName, WritePointer};
+use seriatim_wire::{CleanBound, PruneReport, StoreReply, StoreRequest};
+
+use crate::blocking::client::Client;
+use crate::connection::link::Call;
+use crate::connection::waiters::Done;
+use crate::error::Error;
+
+impl Client {
+    /// Registers a store. The server then keeps each invalid transaction until this store reports it as cleaned.
+    /// Returns false if the store was already registered. Durable when it returns.
+    ///
+    /// The request is resent after a lost connection, so false can also mean that the first attempt succeeded.
+    ///
+    /// # Errors
+    /// [`Error::Store`] if the limit of registered stores is reached.
+    pub fn register_store(&self, name: &StoreName) -> Result<bool, Error> {
+        match self.ask_store(StoreRequest::Register { name: name.as_str() })? {
+            StoreReply::Registered(registered) => Ok(registered?),
+            other => unreachable!("a session answers a request with its own kind of reply, not {other:?}"),
+        }
+    }
+
+    /// Unregisters a store whose data is gone or no longer read by transactions. Returns false if it was not
+    /// registered. Durable when it returns.
+    ///
+    /// # Errors
+    /// Connection and server errors.
+    pub fn remove_store(&self, name: &StoreName) -> Result<bool, Error> {
+        match self.ask_store(StoreRequest::Remove { name: name.as_str() })? {
+            StoreReply::Removed(was_there) => Ok(was_there),
+            other => unreachable!("a session answers a request with its own kind of reply, not {other:?}"),
+        }
+    }
+
+    /// The current clean bound. Take a snapshot after this call: a store may remove the versions up to the bound that
+    /// the snapshot lists as invalid.
+    ///
+    /// # Errors
+    /// Connection and server errors.
+    pub fn clean_bound(&self) -> Result<CleanBound, Error> {
+        match self.ask_store(StoreRequest::CleanBound)? {
+            StoreReply::CleanBound(bounds) => Ok(bounds),
+            other => unreachable!("a session answers a request with its own kind of reply, not {other:?}"),
+        }
+    }
+
+    /// Reports that a registered store has durably removed all invalid versions at or below `bound`. The server forgets
+    /// invalid transactions that every registered store has cleaned. A lower bound than before has no effect. Durable
+    /// when it returns.
+    ///
+    /// # Errors
+    /// [`Error::Store`] if the store is not registered, or the server has issued no such bound since it started.
+    pub fn store_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), Error> {
+        match self.ask_store(StoreRequest::Cleaned { name: name.as_str(), bound })? {
+            StoreReply::Cleaned(cleaned) => Ok(cleaned?),
+            other => unreachable!("a session answers a request with its own kind of reply, not {other:?}"),
+        }
+    }
+
+    /// Reports what keeps the invalid set from shrinking.
+    ///
+    /// # Errors
+    /// Connection and server errors.
+    pub fn pruning(&self) -> Result<PruneReport, Error> {
+        match self.ask_store(StoreRequest::Pruning)? {
+            StoreReply::Pruning(report) => Ok(*report),
+            other => unreachable!("a session answers a request with its own kind of reply, not {other:?}"),
+        }
+    }
+
+    fn ask_store(&self, request: StoreRequest<'_>) -> Result<StoreReply, Error> {
+        match self.ask(Call::Store(request))? {
+            Done::Store(reply) => Ok(reply),
+            other => Err(other.unexpected()),
+        }
+    }
+}

@@ -1,0 +1,273 @@
+//! The transaction handle of the blocking client.
+
+use std::fmt;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+use seriatim_core::{
+    BeginOptions, ChangeSet, Changes, CommitError, CommitNumber, Kind, Snapshot, Status, Submission, WritePointer,
+};
+
+use crate::blocking::client::Client;
+use crate::connection::background::Ending;
+use crate::error::{Error, Outcome};
+use crate::util::fork::Creator;
+
+/// An open transaction. If it is dropped before it has ended:
+///
+/// - it is aborted if it is [`deferred`](BeginOptions::deferred) or its write pointer was never read, because no store
+///   can hold its writes;
+/// - otherwise it is invalidated, because its writes may not have been rolled back.
+///
+/// Dropping neither blocks nor panics: the end is queued and sent by another thread. A forked process can neither
+/// change nor end it: see [`Error::Forked`].
+pub struct Tx {
+    client: Client,
+    pointer: WritePointer,
+    snapshot: Arc<Snapshot>,
+    options: BeginOptions,
+    /// The write pointer was read, so stores may hold writes.
+    dirty: AtomicBool,
+    /// The transaction is known to have ended.
+    ended: AtomicBool,
+    /// The checkpoint pointers, ascending.
+    checkpoints: Mutex<Vec<WritePointer>>,
+    /// The highest number of a checkpoint that a task has asked for.
+    #[cfg(feature = "tokio")]
+    pub(crate) checkpoint_asked: std::sync::atomic::AtomicU32,
+    /// What the server may have accepted: [`NOTHING`], [`PLAIN_COMMIT`] or the digest of an atomic batch. Relaxed: it guards
+    /// no other memory.
+    submitted: AtomicU64,
+    creator: Creator,
+}
+
+const NOTHING: u64 = 0;
+const PLAIN_COMMIT: u64 = 1;
+
+impl Tx {
+    pub(crate) fn new(client: Client, pointer: WritePointer, snapshot: Arc<Snapshot>, options: BeginOptions) -> Tx {
+        Tx {
+            client,
+            pointer,
+            snapshot,
+            options,
+            dirty: AtomicBool::new(false),
+            ended: AtomicBool::new(false),
+            checkpoints: Mutex::default(),
+            #[cfg(feature = "tokio")]
+            checkpoint_asked: 0.into(),
+            submitted: NOTHING.into(),
+            creator: Creator::default(),
+        }
+    }
+
+    /// The version to write under: the newest pointer. Calling this marks the transaction as having possibly written.
+    pub fn write_pointer(&self) -> WritePointer {
+        // Relaxed: the drop needs exclusive access, which orders it after this store.
+        self.dirty.store(true, Ordering::Relaxed);
+        self.checkpoints().last().copied().unwrap_or(self.pointer)
+    }
+
+    /// Takes a new write pointer for all further writes. Reads can distinguish earlier from later writes, and all
+    /// commit or abort together. Durable when it returns.
+    ///
+    /// # Errors
+    /// As [`Client::checkpoint`]. After a lost reply it may be called again.
+    pub fn checkpoint(&self) -> Result<WritePointer, Error> {
+        self.check_process()?;
+        // Held over the call: two checkpoints at once would ask for the same number.
+        let mut checkpoints = self.checkpoints();
+        let pointer = self.client.checkpoint(self.pointer, checkpoints.len() as u32 + 1)?;
+        checkpoints.push(pointer);
+        Ok(pointer)
+    }
+
+    /// The checkpoint pointers, ascending.
+    pub fn checkpoint_pointers(&self) -> Vec<WritePointer> {
+        self.checkpoints().clone()
+    }
+
+    pub(crate) fn checkpoints(&self) -> MutexGuard<'_, Vec<WritePointer>> {
+        self.checkpoints.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The transaction ID, for logs and [`Client::status`]. For writing use [`write_pointer`](Tx::write_pointer), which
+    /// records that there may be writes.
+    pub fn id(&self) -> WritePointer {
+        self.pointer
+    }
+
+    pub(crate) fn check_process(&self) -> Result<(), Error> {
+        if self.creator.is_other_process() { Err(Error::Forked { tx: self.pointer }) } else { Ok(()) }
+    }
+
+    pub(crate) fn client(&self) -> &Client {
+        &self.client
+    }
+
+    /// The commits that were visible at the begin.
+    pub fn snapshot(&self) -> &Arc<Snapshot> {
+        &self.snapshot
+    }
+
+    /// The options of the begin.
+    pub fn options(&self) -> BeginOptions {
+        self.options
+    }
+
+    /// True if the version is the transaction's own or in its snapshot.
+    pub fn is_visible(&self, version: WritePointer) -> bool {
+        version == self.pointer
+            || self.snapshot.is_visible(version)
+            || self.checkpoints().binary_search(&version).is_ok()
+    }
+
+    /// Checks whether these changes could commit now. See [`Client::can_commit`].
+    ///
+    /// # Errors
+    /// As [`Client::can_commit`].
+    pub fn can_commit(&self, changes: &ChangeSet) -> Result<(), Error> {
+        self.client.can_commit(self.pointer, changes)
+    }
+
+    /// Commits; durable when it returns.
+    ///
+    /// After an error with [`Outcome::NotCommitted`] roll the writes back and [`abort`](Tx::abort). After one with
+    /// [`Outcome::Undecided`] it may be committed again.
+    ///
+    /// # Errors
+    /// As [`Client::commit`].
+    pub fn commit(&self, changes: &ChangeSet) -> Result<CommitNumber, Error> {
+        let result = self.client.commit(self.pointer, self.submission(changes)?);
+        self.learn_outcome(&result);
+        result
+    }
+
+    /// The contents of the commit request.
+    pub(crate) fn submission<'c>(&self, changes: &'c ChangeSet) -> Result<Submission<'c>, Error> {
+        self.check_process()?;
+        if self.options.kind == Kind::Long && !changes.is_empty() {
+            return Err(Error::Commit(CommitError::LongWithChanges { tx: self.pointer }));
+        }
+        Ok(Submission { changes: Changes::Given(changes), checkpoints: self.checkpoints().len() as u32 })
+    }
+
+    /// Runs `record`, unless the server may have accepted other writes than those with this digest. Once a batch is committed
+    /// the server no longer knows its writes, and answers any repetition with the commit. `record` sets its argument if an attempt
+    /// had no answer.
+    pub(crate) fn record_once<T>(
+        &self,
+        digest: u64,
+        record: impl FnOnce(&mut bool) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let digest = digest.max(PLAIN_COMMIT + 1);
+        let claimed = self.submitted.compare_exchange(NOTHING, digest, Ordering::Relaxed, Ordering::Relaxed);
+        if claimed.is_err_and(|earlier| earlier != digest) {
+            return Err(Error::OtherWrites { tx: self.pointer });
+        }
+        let mut was_sent_before = claimed.is_err();
+        let result = record(&mut was_sent_before);
+        let is_others = |error: &Error| match error {
+            Error::Commit(CommitError::NotInProgress { ended: Status::Recorded, .. }) => true,
+            error => !was_sent_before && matches!(error.outcome(), Outcome::Committed(_)),
+        };
+        if result.as_ref().is_err_and(is_others) {
+            self.submitted.store(PLAIN_COMMIT, Ordering::Relaxed);
+            return Err(Error::OtherWrites { tx: self.pointer });
+        }
+        if claimed.is_ok() && !may_have_committed(&result) {
+            self.submitted.store(NOTHING, Ordering::Relaxed);
+        }
+        result
+    }
+
+    /// Updates the local state from the result of a commit.
+    pub(crate) fn learn_outcome(&self, result: &Result<CommitNumber, Error>) {
+        if may_have_committed(result) {
+            self.submitted.fetch_max(PLAIN_COMMIT, Ordering::Relaxed);
+        }
+        match result {
+            Ok(_) => self.set_ended(),
+            Err(error) => match (error.outcome(), error) {
+                (Outcome::Committed(_), _) => self.set_ended(),
+                // An expired transaction is invalid, and an ended one may be. An abort can still report the rollback,
+                // but a drop has nothing to add.
+                (_, Error::Commit(CommitError::Expired { .. })) => self.set_ended(),
+                (
+                    Outcome::NotCommitted,
+                    Error::NotCommitted { ended, .. } | Error::Commit(CommitError::NotInProgress { ended, .. }),
+                ) if *ended != Status::Refused => self.set_ended(),
+                _ => {}
+            },
+        }
+    }
+
+    /// Aborts, and returns the final status. Call it only if no store holds any of the writes. `Committed` means that
+    /// the abort came too late, so never roll back while a commit is in doubt.
+    ///
+    /// # Errors
+    /// As [`Client::abort`].
+    pub fn abort(&self) -> Result<Status, Error> {
+        self.check_process()?;
+        let status = self.client.abort(self.pointer)?;
+        self.learn_status(status);
+        Ok(status)
+    }
+
+    /// Updates the local state from the result of an abort.
+    pub(crate) fn learn_status(&self, status: Status) {
+        if !matches!(status, Status::Open | Status::Deciding | Status::Refused) {
+            self.set_ended();
+        }
+    }
+
+    /// Ends the transaction although writes may remain: every snapshot keeps excluding it. Returns false if it had
+    /// already ended.
+    ///
+    /// # Errors
+    /// As [`Client::invalidate`].
+    pub fn invalidate(&self) -> Result<bool, Error> {
+        self.check_process()?;
+        let ended = self.client.invalidate(self.pointer)?;
+        self.set_ended();
+        Ok(ended)
+    }
+
+    /// Releases the handle and leaves the transaction open. End it by its pointer, for example with [`Client::commit`]
+    /// or [`Client::abort`]. The caller must then track whether it wrote.
+    pub fn leave_open(self) -> WritePointer {
+        self.set_ended();
+        self.write_pointer()
+    }
+
+    pub(crate) fn set_ended(&self) {
+        // Relaxed: as in `write_pointer`.
+        self.ended.store(true, Ordering::Relaxed);
+    }
+}
+
+fn may_have_committed<T>(result: &Result<T, Error>) -> bool {
+    !result.as_ref().is_err_and(|error| matches!(error.outcome(), Outcome::Undecided | Outcome::NotCommitted))
+}
+
+impl Drop for Tx {
+    fn drop(&mut self) {
+        if !*self.ended.get_mut() && !self.creator.is_other_process() {
+            let clean = self.options.deferred || !*self.dirty.get_mut();
+            let ending = if clean { Ending::Abort } else { Ending::Invalidate };
+            self.client.background().push(&self.client, self.pointer, ending);
+        }
+    }
+}
+
+impl fmt::Debug for Tx {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Tx")
+            .field("pointer", &self.pointer)
+            .field("snapshot", &self.snapshot.id)
+            .field("options", &self.options)
+            .field("dirty", &self.dirty)
+            .field("ended", &self.ended)
+            .finish_non_exhaustive()
+    }
+}

@@ -1,0 +1,81 @@
+//! Client options.
+
+use std::time::Duration;
+
+use seriatim_wire::{Hello, SequencerId};
+
+#[cfg(feature = "tls")]
+use crate::config::tls::Tls;
+use crate::config::token::Token;
+use crate::util::backoff::random;
+use crate::util::clock::finite;
+
+/// Timeouts, limits, identity and credentials of a client.
+#[derive(Clone, Debug)]
+pub struct ClientOptions {
+    /// Time limit for one connect, including the handshake. Default 5 s.
+    pub connect_timeout: Duration,
+    /// Time limit for one call, including reconnects. Default 30 s.
+    pub request_timeout: Duration,
+    /// The maximum number of connection failures for one call. Default 16, which takes about 5 s with backoff if the
+    /// server refuses at once. In a cluster the limit is multiplied by the number of known members; while there is no
+    /// leader, only the timeout applies.
+    pub attempts_max: u32,
+    /// With several servers: the time limit for a connect, for silence while a reply is due, and for the ping that
+    /// follows such silence. Then the client tries the next server. Default 1 s.
+    pub silence_max: Duration,
+    /// The maximum number of calls in flight; more fail with [`Error::QueueFull`](crate::Error::QueueFull). Default 65
+    /// 536. It also limits the queue of dropped transactions; those over the limit expire at their deadline.
+    pub calls_max: usize,
+    /// The session ID, which identifies the client across connections and owns its transactions. Default random. A
+    /// forked process takes a new random ID.
+    pub session: u64,
+    /// The sequencer ID that the server must have. Default none: that of the first connection.
+    pub store: Option<SequencerId>,
+    /// A name for this client in transaction lists and conflict errors, cut to 64 bytes. Default empty.
+    pub label: String,
+    /// The authentication token. Default none.
+    pub token: Option<Token>,
+    /// Enables TLS on TCP connections, with these trusted certificates. Default none: no encryption.
+    #[cfg(feature = "tls")]
+    pub tls: Option<Tls>,
+}
+
+impl Default for ClientOptions {
+    fn default() -> ClientOptions {
+        ClientOptions {
+            connect_timeout: Duration::from_secs(5),
+            request_timeout: Duration::from_secs(30),
+            attempts_max: 16,
+            silence_max: Duration::from_secs(1),
+            calls_max: 1 << 16,
+            session: random(),
+            store: None,
+            label: String::new(),
+            token: None,
+            #[cfg(feature = "tls")]
+            tls: None,
+        }
+    }
+}
+
+impl ClientOptions {
+    /// Caps the timeouts so that deadlines cannot overflow.
+    pub(crate) fn with_finite_times(mut self) -> ClientOptions {
+        for time in [&mut self.connect_timeout, &mut self.request_timeout, &mut self.silence_max] {
+            *time = finite(*time);
+        }
+        self
+    }
+
+    /// A copy with a new session ID.
+    pub(crate) fn with_new_session(&self) -> ClientOptions {
+        ClientOptions { session: random(), ..self.clone() }
+    }
+
+    /// The hello of a connection with these options.
+    pub(crate) fn hello(&self, store: Option<SequencerId>) -> Hello<'_> {
+        let credentials = self.token.as_ref().map_or(&[][..], Token::bytes);
+        Hello { store: self.store.or(store), label: &self.label, credentials, ..Hello::new(self.session) }
+    }
+}

@@ -1,0 +1,13 @@
+//! Connections to a sequencer.
+//!
+//! A call goes from [`shared`] through [`call_retry`] to the [`link`], which multiplexes callers on one [`stream`].
+//! [`route`] selects the server, and [`waiters`] returns each reply to its caller.
+
+pub(crate) mod background;
+pub(crate) mod bulk_connection;
+pub(crate) mod call_retry;
+pub(crate) mod io_threads;
+pub(crate) mod link;
+pub(crate) mod route;
+pub(crate) mod timestamp_cache;
+pub(crate) mod waiters;

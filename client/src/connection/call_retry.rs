@@ -1,0 +1,278 @@
+//! Retries of single calls after a lost connection, and resolution of in-doubt commits.
+//!
+//! The rules are written once, as futures over a [`Caller`], so the blocking and the async client cannot disagree about
+//! a lost reply. A blocking caller has the reply when its call returns, so its futures are ready at the first poll.
+//! [`poll_once`] takes the result without an executor, at a negligible cost next to a system call.
+
+use std::pin::pin;
+use std::task::{Context, Poll, Waker};
+use std::time::Instant;
+
+use seriatim_core::{ChangeSet, Changes, CommitError, CommitNumber, Status, Submission, WritePointer};
+use seriatim_wire::{BatchReply, BatchRequest, Op, Recorded};
+
+use crate::connection::link::{Call, Link};
+use crate::connection::waiters::{Done, Failure};
+use crate::error::{Cause, Error};
+
+/// A way to wait for replies: blocking or async.
+pub(crate) trait Caller: Sync {
+    fn link(&self) -> &Link;
+
+    /// One attempt at one call.
+    fn call(&self, call: Call<'_>, deadline: Instant) -> impl Future<Output = Answer> + Send;
+
+    /// One attempt at several calls, sent together. The replies are in the order of the calls.
+    fn call_all(&self, calls: &[Call<'_>], deadline: Instant) -> impl Future<Output = Vec<Answer>> + Send;
+}
+
+/// The result of one attempt.
+pub(crate) type Answer = Result<Done, Failure>;
+
+/// A blocking caller.
+impl Caller for Link {
+    fn link(&self) -> &Link {
+        self
+    }
+
+    fn call(&self, call: Call<'_>, deadline: Instant) -> impl Future<Output = Answer> + Send {
+        std::future::ready(Link::call(self, call, deadline))
+    }
+
+    fn call_all(&self, calls: &[Call<'_>], deadline: Instant) -> impl Future<Output = Vec<Answer>> + Send {
+        std::future::ready(Link::call_all(self, calls, deadline))
+    }
+}
+
+/// Runs a future of a blocking caller.
+pub(crate) fn poll_once<F: Future>(future: F) -> F::Output {
+    match pin!(future).poll(&mut Context::from_waker(Waker::noop())) {
+        Poll::Ready(output) => output,
+        Poll::Pending => unreachable!("the futures of a blocking caller are always ready"),
+    }
+}
+
+/// Counts the failed attempts of one call.
+struct Attempts<'l> {
+    link: &'l Link,
+    failed: u32,
+}
+
+impl Attempts<'_> {
+    /// Counts a failure and returns whether to retry. Redirects and "no leader" replies (`leader` is `Some`) do not
+    /// count: the link pauses between them, and the call's deadline limits them.
+    fn again(&mut self, leader: Option<&str>) -> bool {
+        self.failed += u32::from(leader.is_none());
+        leader.is_some() || self.failed < self.link.attempts_max()
+    }
+}
+
+/// Makes an idempotent call, and retries it after a lost connection. `first` is the result of an attempt that was
+/// already made.
+pub(crate) async fn ask(
+    caller: &impl Caller,
+    call: Call<'_>,
+    deadline: Instant,
+    mut first: Option<Answer>,
+) -> Result<Done, Error> {
+    let mut attempts = Attempts { link: caller.link(), failed: 0 };
+    loop {
+        let answer = match first.take() {
+            Some(answer) => answer,
+            None => caller.call(call, deadline).await,
+        };
+        match answer {
+            Ok(Done::Server(error)) if error.leader().is_some() => {}
+            Ok(Done::Server(error)) if error.is_shutdown() && attempts.again(None) => {}
+            Ok(done) => return Ok(done),
+            Err(Failure::Lost { cause, .. } | Failure::Connect(cause))
+                if cause.is_transient() && attempts.again(cause.leader()) => {}
+            Err(failure) => return Err(error_of(caller.link(), failure)),
+        }
+    }
+}
+
+/// Commits, and resolves the outcome if a reply is lost. If `submission` holds only a digest, `changes` is the full
+/// set. `first` is as in [`ask`].
+pub(crate) async fn commit<'c>(
+    caller: &impl Caller,
+    tx: WritePointer,
+    mut submission: Submission<'c>,
+    mut changes: Option<&'c ChangeSet>,
+    deadline: Instant,
+    mut first: Option<Answer>,
+) -> Result<CommitNumber, Error> {
+    let link = caller.link();
+    // Set if an earlier attempt may have reached the server: the reason why it got no reply.
+    let mut doubt: Option<Cause> = None;
+    let mut attempts = Attempts { link, failed: 0 };
+    loop {
+        let answer = match first.take() {
+            Some(answer) => answer,
+            None => caller.call(Call::Commit(tx, submission), deadline).await,
+        };
+        match (answer, doubt.take()) {
+            (Ok(Done::Outcome(Ok(csn))), _) => return Ok(csn),
+            // The transaction is still open, and all attempts carry the same changes.
+            (Ok(Done::Outcome(Err(CommitError::NeedChanges { .. }))), earlier)
+                if let Some(changes) = changes.take() =>
+            {
+                submission.changes = Changes::Given(changes);
+                doubt = earlier;
+            }
+            (Ok(Done::Outcome(Err(error))), None) => return Err(error.into()),
+            (Ok(Done::Outcome(Err(error))), Some(cause)) => {
+                return outcome_of_repeated(caller, tx, error, cause, deadline).await;
+            }
+            // A member that is not the leader did nothing, so this attempt adds no doubt.
+            (Ok(Done::Server(error)), earlier) if error.leader().is_some() => doubt = earlier,
+            (Ok(Done::Server(error)), _) if error.is_shutdown() => {
+                if !attempts.again(None) {
+                    return Err(Error::Unknown { tx, cause: error.into() });
+                }
+                doubt = Some(error.into());
+            }
+            (Ok(Done::Server(error)), None) => return Err(error.into()),
+            (Ok(Done::Server(_)), Some(cause)) => return settle_doubt(caller, tx, cause, deadline).await,
+            (Ok(other), _) => return Err(other.unexpected()),
+            (Err(Failure::Lost { cause, sent: true }), _) => {
+                if matches!(cause, Cause::Forked) || !attempts.again(cause.leader()) {
+                    return Err(Error::Unknown { tx, cause });
+                }
+                doubt = Some(cause);
+            }
+            (Err(Failure::TimedOut { sent: true }), None) => {
+                return Err(Error::Unknown { tx, cause: Cause::Silent });
+            }
+            // An attempt that was never sent adds no doubt either.
+            (Err(Failure::Lost { cause, sent: false } | Failure::Connect(cause)), earlier) => {
+                let again = attempts.again(cause.leader()) && cause.is_transient();
+                match earlier {
+                    earlier if again => doubt = earlier,
+                    Some(earlier) => return Err(Error::Unknown { tx, cause: earlier }),
+                    None => return Err(not_connected(link, cause)),
+                }
+            }
+            (Err(_), Some(cause)) => return Err(Error::Unknown { tx, cause }),
+            (Err(failure), None) => return Err(error_of(link, failure)),
+        }
+    }
+}
+
+/// Interprets the refusal of a resent commit whose earlier attempt got no reply.
+async fn outcome_of_repeated(
+    caller: &impl Caller,
+    tx: WritePointer,
+    error: CommitError,
+    cause: Cause,
+    deadline: Instant,
+) -> Result<CommitNumber, Error> {
+    match error {
+        CommitError::NotInProgress { ended, .. } => match ended {
+            Status::Committed(csn) => Ok(csn),
+            Status::Refused | Status::Aborted | Status::Invalid(_) => Err(Error::NotCommitted { tx, ended }),
+            Status::Forgotten => Err(Error::Unknown { tx, cause: Cause::Forgotten }),
+            // `Recorded` means an atomic batch, which commits when it is applied and not by this request.
+            Status::Open | Status::Deciding | Status::Recorded => settle_doubt(caller, tx, cause, deadline).await,
+        },
+        // These decide the transaction, and a transaction is decided only once.
+        CommitError::Conflict { .. }
+        | CommitError::Held { .. }
+        | CommitError::TooOld { .. }
+        | CommitError::Expired { .. } => Err(error.into()),
+        // These decide nothing: the first attempt may still arrive.
+        CommitError::ChangeSetTooLarge { .. }
+        | CommitError::BatchSize { .. }
+        | CommitError::LongWithChanges { .. }
+        | CommitError::NeedChanges { .. }
+        | CommitError::CheckpointMismatch { .. }
+        | CommitError::TooManyCheckpoints { .. }
+        | CommitError::Overloaded(_) => settle_doubt(caller, tx, cause, deadline).await,
+    }
+}
+
+/// Records an atomic batch. The request is idempotent. Once an attempt may have arrived, only a reply that decides the
+/// transaction resolves the doubt.
+pub(crate) async fn record(
+    caller: &impl Caller,
+    tx: WritePointer,
+    request: &BatchRequest<'_>,
+    deadline: Instant,
+    was_unanswered: &mut bool,
+) -> Result<Recorded, Error> {
+    let link = caller.link();
+    let (mut attempts, mut doubt) = (Attempts { link, failed: 0 }, None);
+    loop {
+        let (cause, sent, is_transient) = match caller.call(Call::Batch(request), deadline).await {
+            Ok(Done::Batch(BatchReply::Recorded(Ok(recorded)))) => return Ok(recorded),
+            Ok(Done::Batch(BatchReply::Recorded(Err(error)))) => {
+                return Err(match doubt {
+                    Some(cause) if !is_decision(&error) => Error::Unknown { tx, cause },
+                    _ => error.into(),
+                });
+            }
+            Ok(Done::Server(error)) if error.leader().is_some() => (Cause::Server(error), false, true),
+            Ok(Done::Server(error)) if error.is_shutdown() => (Cause::Server(error), true, true),
+            Ok(Done::Server(error)) => {
+                return Err(doubt.map_or_else(|| error.into(), |cause| Error::Unknown { tx, cause }));
+            }
+            Ok(other) => return Err(other.unexpected()),
+            Err(Failure::Lost { cause, sent }) => (cause.clone(), sent, cause.is_transient()),
+            Err(Failure::Connect(cause)) => (cause.clone(), false, cause.is_transient()),
+            Err(Failure::TimedOut { sent: true }) => return Err(Error::Unknown { tx, cause: Cause::Silent }),
+            Err(failure) => {
+                return Err(doubt.map_or_else(|| error_of(link, failure), |cause| Error::Unknown { tx, cause }));
+            }
+        };
+        if sent {
+            (doubt, *was_unanswered) = (Some(cause.clone()), true);
+        }
+        if !(is_transient && attempts.again(cause.leader())) {
+            return Err(match doubt {
+                Some(cause) => Error::Unknown { tx, cause },
+                None => not_connected(link, cause),
+            });
+        }
+    }
+}
+
+/// True if the error is final for the transaction, whichever attempt it answers.
+fn is_decision(error: &CommitError) -> bool {
+    use CommitError::*;
+    match error {
+        Conflict { .. } | Held { .. } | TooOld { .. } | Expired { .. } => true,
+        NotInProgress { ended, .. } => !matches!(ended, Status::Open | Status::Deciding),
+        _ => false,
+    }
+}
+
+async fn settle_doubt(
+    caller: &impl Caller,
+    tx: WritePointer,
+    cause: Cause,
+    deadline: Instant,
+) -> Result<CommitNumber, Error> {
+    match ask(caller, Call::Name(Op::Settle, &[tx]), deadline, None).await {
+        Ok(Done::Status(Status::Committed(csn))) => Ok(csn),
+        Ok(Done::Status(ended @ (Status::Refused | Status::Aborted | Status::Invalid(_)))) => {
+            Err(Error::NotCommitted { tx, ended })
+        }
+        Ok(Done::Status(Status::Forgotten)) => Err(Error::Unknown { tx, cause: Cause::Forgotten }),
+        _ => Err(Error::Unknown { tx, cause }),
+    }
+}
+
+fn not_connected(link: &Link, cause: Cause) -> Error {
+    Error::Connect { addresses: link.addresses(), cause }
+}
+
+pub(crate) fn error_of(link: &Link, failure: Failure) -> Error {
+    match failure {
+        Failure::Lost { cause, .. } => Error::Lost(cause),
+        Failure::Connect(cause) => not_connected(link, cause),
+        Failure::TimedOut { sent: false } if let Some(cause) = link.cluster_failure() => not_connected(link, cause),
+        Failure::TimedOut { sent } => Error::TimedOut { after: link.options().request_timeout, sent },
+        Failure::QueueFull => Error::QueueFull { max: link.options().calls_max },
+        Failure::Refused(error) => Error::Commit(error),
+    }
+}

@@ -1,0 +1,659 @@
+//! One connection for many callers. The waiting callers do the socket I/O themselves.
+//!
+//! A caller queues its request in the session under the lock. Until its reply arrives it takes a free role: the
+//! *writer* sends the queued requests, and the *reader* receives and dispatches replies. Both use the socket without
+//! the lock. A caller sleeps if both roles are taken. A caller that leaves a role with pending work wakes a sleeper.
+//!
+//! A dedicated reader thread would cost two wake-ups of about 27 µs for each call, as much as the server needs to
+//! decide and log a commit. Here a single caller makes two system calls and no thread switch. Batching needs no timer:
+//! calls that arrive during a write join the next frame, so frames grow with the load and no call waits for others.
+//!
+//! | caller | action | then |
+//! |---|---|---|
+//! | writer | writes the queued requests | repeats while there are more and its reply has not arrived |
+//! | reader | reads once, dispatches replies | repeats until its own reply arrives |
+//! | answered | returns | wakes a sleeper if a free role has work; without a sleeper, writes first |
+//!
+//! Async callers must not block, so [`super::io_threads`] take the roles for them.
+
+use std::mem::take;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::time::{Duration, Instant};
+
+use seriatim_core::{BeginOptions, ChangeSet, CommitError, Submission, WritePointer};
+use seriatim_wire::{
+    BatchRequest, ErrorCode, ErrorReply, HelloReply, ImageRequest, ListRequest, MembersChange, Op, SequencerId,
+    StoreRequest,
+};
+
+use crate::config::address::{Address, Addresses, READ_BYTES, Stream, is_timeout};
+use crate::config::options::ClientOptions;
+use crate::connection::background::BackgroundQueue;
+use crate::connection::io_threads::IoThreads;
+use crate::connection::route::Route;
+use crate::connection::waiters::{Done, Failure, Waiters};
+use crate::error::{Cause, ServerError};
+use crate::protocol::session::{Answer, AnswerPlace, Session};
+use crate::util::backoff::random;
+use crate::util::fork::Creator;
+use crate::util::panic::caught;
+
+/// A request from one caller.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Call<'c> {
+    Begin(BeginOptions, Option<&'c Arc<str>>),
+    Commit(WritePointer, Submission<'c>),
+    CanCommit(WritePointer, &'c ChangeSet),
+    Checkpoint(WritePointer, u32),
+    /// Abort, invalidate, status, settle or truncate. With several pointers, the caller gets the reply for the last.
+    Name(Op, &'c [WritePointer]),
+    Snapshot,
+    Timestamps(u64),
+    State,
+    HotIds,
+    Members,
+    ChangeMembers(MembersChange<'c>),
+    List(ListRequest),
+    Reset(SequencerId),
+    TruncateBefore(WritePointer),
+    Fence(u64),
+    Image(ImageRequest),
+    Store(StoreRequest<'c>),
+    Batch(&'c BatchRequest<'c>),
+    Ping,
+}
+
+/// A connection that many callers share, and that reconnects on demand.
+#[derive(Debug)]
+pub(crate) struct Link {
+    options: ClientOptions,
+    /// The addresses and the hello that it started with, for a forked process that cannot take the lock.
+    origin: (Addresses, HelloReply),
+    creator: Creator,
+    background: Arc<BackgroundQueue>,
+    state: Mutex<State>,
+    /// Notified when a connect succeeds or fails.
+    pub(crate) connected: Condvar,
+    /// The I/O threads sleep on these.
+    pub(crate) writer_wake: Condvar,
+    pub(crate) reader_wake: Condvar,
+}
+
+#[derive(Debug)]
+pub(crate) struct State {
+    pub session: Session,
+    pub stream: Option<Arc<Stream>>,
+    /// Changes with the connection, so that a caller returning from an old socket leaves the new state alone.
+    generation: u64,
+    hello: HelloReply,
+    pub writing: bool,
+    pub reading: bool,
+    connecting: bool,
+    /// The number of failed reconnects, and the last cause. Callers that waited for an attempt share its failure.
+    pub connect_failures: u64,
+    pub connect_failure: Option<Cause>,
+    pub waiters: Waiters,
+    pub io_threads: IoThreads,
+    /// Selects the server for the next connect.
+    pub route: Route,
+    /// The earliest time for the next connect.
+    retry_at: Instant,
+    /// Why the last connection was lost or could not be made.
+    ended: Option<Cause>,
+    last_received: Instant,
+    /// When the first call was made that was cancelled since the server last sent anything.
+    cancelled_at: Option<Instant>,
+    /// With several servers: since when this one has been silent while a reply is due.
+    silent_since: Instant,
+    /// True after the silent server was pinged.
+    is_probed: bool,
+    /// The socket's read timeout. `Duration::MAX` makes the next reader set it.
+    read_timeout: Duration,
+    /// Buffers that the writer and the reader reuse.
+    write_buffer: Vec<u8>,
+    read_buffer: Vec<u8>,
+}
+
+pub(crate) type Guard<'l> = MutexGuard<'l, State>;
+
+impl Link {
+    /// Connects and completes the handshake.
+    pub fn connect(addresses: Addresses, options: ClientOptions) -> Result<Link, Cause> {
+        let mut route = Route::new(addresses);
+        let (session, stream, hello) = route.open(&options, false)?;
+        Ok(Link::new(route, options, session, Some(stream), hello))
+    }
+
+    /// True if it belongs to a process that this one was forked from.
+    #[inline]
+    pub fn is_inherited(&self) -> bool {
+        self.creator.is_other_process()
+    }
+
+    /// In a forked process: a link to the same sequencer, with a session of its own, that connects on first use.
+    pub fn for_forked_process(&self) -> Link {
+        let (addresses, hello) = match self.state.try_lock() {
+            Ok(mut state) => {
+                // Closed, not shut down: the parent keeps its connection, and the server notices when the parent dies.
+                state.stream = None;
+                (state.route.addresses(), state.hello)
+            }
+            Err(_) => self.origin.clone(),
+        };
+        let options = self.options.with_new_session();
+        let session = Session::new(&options.hello(Some(hello.store)));
+        Link::new(Route::new(addresses), options, session, None, hello)
+    }
+
+    fn new(route: Route, options: ClientOptions, session: Session, stream: Option<Stream>, hello: HelloReply) -> Link {
+        let origin = (route.addresses(), hello);
+        let now = Instant::now();
+        let state = State {
+            session,
+            stream: stream.map(Arc::new),
+            generation: 1,
+            hello,
+            writing: false,
+            reading: false,
+            connecting: false,
+            connect_failures: 0,
+            connect_failure: None,
+            waiters: Waiters::default(),
+            io_threads: IoThreads::default(),
+            route,
+            retry_at: now,
+            ended: None,
+            last_received: now,
+            cancelled_at: None,
+            silent_since: now,
+            is_probed: false,
+            read_timeout: Duration::MAX,
+            write_buffer: Vec::new(),
+            read_buffer: Vec::new(),
+        };
+        let background = BackgroundQueue::new(options.calls_max);
+        let [connected, writer_wake, reader_wake] = Default::default();
+        let creator = Creator::default();
+        Link { options, origin, creator, background, state: Mutex::new(state), connected, writer_wake, reader_wake }
+    }
+
+    /// The address of the current server.
+    pub fn address(&self) -> Address {
+        self.lock().route.current().clone()
+    }
+
+    /// All known addresses, the current server first.
+    pub fn addresses(&self) -> Addresses {
+        self.lock().route.addresses()
+    }
+
+    /// The maximum number of connection failures for one call.
+    pub fn attempts_max(&self) -> u32 {
+        self.options.attempts_max.saturating_mul(self.lock().route.count() as u32)
+    }
+
+    /// The last failure, while the link is disconnected from a cluster.
+    pub fn cluster_failure(&self) -> Option<Cause> {
+        let state = self.lock();
+        state
+            .ended
+            .clone()
+            .filter(|cause| state.stream.is_none() && (state.route.has_others() || cause.leader().is_some()))
+    }
+
+    pub fn options(&self) -> &ClientOptions {
+        &self.options
+    }
+
+    pub fn background(&self) -> &Arc<BackgroundQueue> {
+        &self.background
+    }
+
+    /// The deadline of a call that starts now.
+    pub fn deadline(&self) -> Instant {
+        Instant::now() + self.options.request_timeout
+    }
+
+    /// Stops the background and I/O threads. No calls may follow.
+    pub fn close(&self) {
+        self.background.close();
+        self.stop_io_threads();
+    }
+
+    /// The server's reply to the latest handshake.
+    pub fn hello(&self) -> HelloReply {
+        self.lock().hello
+    }
+
+    pub fn in_flight(&self) -> usize {
+        self.lock().waiters.len()
+    }
+
+    /// Makes one call and waits for its answer.
+    pub fn call(&self, call: Call<'_>, deadline: Instant) -> Result<Done, Failure> {
+        let mut state = self.ready(deadline)?;
+        let asked = Instant::now();
+        let me = self.put(&mut state, call)?;
+        let (state, done) = self.wait(state, me, asked, deadline);
+        self.leave(state);
+        done
+    }
+
+    /// Makes many calls at once and waits for all answers.
+    pub fn call_all(&self, calls: &[Call<'_>], deadline: Instant) -> Vec<Result<Done, Failure>> {
+        let mut state = match self.ready(deadline) {
+            Ok(state) => state,
+            Err(failure) => return calls.iter().map(|_| Err(failure.clone())).collect(),
+        };
+        let asked = Instant::now();
+        let callers: Vec<_> = calls.iter().map(|call| self.put(&mut state, *call)).collect();
+        let mut answers = Vec::with_capacity(callers.len());
+        for caller in callers {
+            let answer;
+            match caller {
+                Ok(me) => (state, answer) = self.wait(state, me, asked, deadline),
+                Err(failure) => answer = Err(failure),
+            }
+            answers.push(answer);
+        }
+        self.leave(state);
+        answers
+    }
+
+    /// Does socket I/O or sleeps until the caller has its reply or times out.
+    fn wait<'l>(
+        &'l self,
+        mut state: Guard<'l>,
+        me: u64,
+        asked: Instant,
+        deadline: Instant,
+    ) -> (Guard<'l>, Result<Done, Failure>) {
+        loop {
+            if let Some(done) = state.waiters.take_done(me) {
+                return (state, done);
+            }
+            let now = Instant::now();
+            if now >= deadline {
+                return self.give_up(state, me, asked);
+            }
+            if !state.writing && state.session.has_output() {
+                state = self.write(state);
+            } else if !state.reading {
+                state = self.read(state, deadline - now);
+            } else if let Some(wake) = state.waiters.fall_asleep(me) {
+                state = wake.wait_timeout(state, deadline - now).unwrap_or_else(PoisonError::into_inner).0;
+                state.waiters.wake_up(me);
+            }
+        }
+    }
+
+    /// Queues a call in the session and returns its waiter ID.
+    pub(crate) fn put(&self, state: &mut State, call: Call<'_>) -> Result<u64, Failure> {
+        let State { session, waiters, .. } = state;
+        if waiters.len().max(session.in_flight()) >= self.options.calls_max {
+            return Err(Failure::QueueFull);
+        }
+        if state.route.has_others() && !waiters.expect_answers() {
+            (state.silent_since, state.is_probed) = (Instant::now(), false);
+        }
+        Ok(waiters.add(call.put(session).map_err(Failure::Refused)?))
+    }
+
+    pub(crate) fn lock(&self) -> Guard<'_> {
+        // Nothing that can panic leaves the state half changed.
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Locks the state once there is a connection. Connects, unless another caller is already connecting.
+    pub(crate) fn ready(&self, deadline: Instant) -> Result<Guard<'_>, Failure> {
+        let mut state = self.lock();
+        let connect_failures = state.connect_failures;
+        loop {
+            if state.stream.is_some() {
+                return Ok(state);
+            }
+            if let Some(cause) = state.connect_failure.clone().filter(|_| state.connect_failures != connect_failures) {
+                return Err(Failure::Connect(cause));
+            }
+            let now = Instant::now();
+            if now >= deadline || state.io_threads.stopped {
+                return Err(Failure::TimedOut { sent: false });
+            }
+            if !state.connecting && now >= state.retry_at {
+                state = self.connect_again(state, deadline - now)?;
+                continue;
+            }
+            // The end of another caller's attempt notifies all waiters; only a backoff pause needs a timer.
+            let until = if state.connecting { deadline } else { deadline.min(state.retry_at) };
+            state = self.connected.wait_timeout(state, until - now).unwrap_or_else(PoisonError::into_inner).0;
+        }
+    }
+
+    fn connect_again<'l>(&'l self, mut state: Guard<'l>, time: Duration) -> Result<Guard<'l>, Failure> {
+        state.connecting = true;
+        let (store, address) = (state.hello.store, state.route.current().clone());
+        let options = state.route.attempt(&self.options, time);
+        drop(state);
+        let opened = open(&address, &options, Some(store), false);
+        let mut state = self.lock();
+        state.connecting = false;
+        self.connected.notify_all();
+        let State { io_threads, waiters, .. } = &mut *state;
+        waiters.woken.extend(io_threads.unconnected.drain().map(|(_, task)| task));
+        match opened {
+            Ok((mut session, stream, hello)) => {
+                let snapshot = state.session.current_snapshot().filter(|old| old.id.boot == hello.boot).cloned();
+                session.set_current_snapshot(snapshot);
+                session.set_greatest_pointer(state.session.greatest_pointer());
+                session.set_greatest_commit(state.session.greatest_commit());
+                (state.session, state.hello, state.stream) = (session, hello, Some(Arc::new(stream)));
+                (state.writing, state.reading) = (false, false);
+                state.generation += 1;
+                state.last_received = Instant::now();
+                state.read_timeout = Duration::MAX;
+                self.wake_reader(&mut state);
+                Ok(self.notify(state))
+            }
+            Err(cause) => {
+                state.count_failure(&cause);
+                state.connect_failures += 1;
+                state.connect_failure = Some(cause.clone());
+                drop(self.notify(state));
+                Err(Failure::Connect(cause))
+            }
+        }
+    }
+
+    /// The writer's role: sends the queued requests.
+    pub(crate) fn write<'l>(&'l self, mut state: Guard<'l>) -> Guard<'l> {
+        let Some(stream) = state.stream.clone() else { return state };
+        let generation = state.generation;
+        let mut buffer = std::mem::take(&mut state.write_buffer);
+        state.session.take_output(&mut buffer);
+        state.writing = true;
+        drop(state);
+        let result = stream.write_all(&buffer);
+        let mut state = self.lock();
+        if buffer.capacity() <= 16 * READ_BYTES {
+            state.write_buffer = buffer;
+        }
+        if state.generation == generation {
+            state.writing = false;
+            if let Err(error) = result {
+                let cause = if is_timeout(&error) { Cause::Silent } else { error.into() };
+                state.lose(cause);
+            }
+        }
+        self.notify(state)
+    }
+
+    /// The reader's role: reads once and dispatches the replies.
+    pub(crate) fn read<'l>(&'l self, mut state: Guard<'l>, time: Duration) -> Guard<'l> {
+        let Some(stream) = state.stream.clone() else { return state };
+        let generation = state.generation;
+        let time = state.read_time_max(time, self.options.silence_max);
+        let mut buffer = std::mem::take(&mut state.read_buffer);
+        buffer.resize(READ_BYTES, 0);
+        // Tolerate a timeout that is up to an eighth too long, to save a system call.
+        let timeout = if state.read_timeout > time + time / 8 { Some(time) } else { None };
+        state.read_timeout = timeout.unwrap_or(state.read_timeout);
+        state.reading = true;
+        drop(state);
+        let result =
+            timeout.map_or(Ok(()), |time| stream.set_read_timeout(time)).and_then(|()| stream.read(&mut buffer));
+        let mut state = self.lock();
+        if state.generation == generation {
+            state.reading = false;
+            match result {
+                Ok(0) => state.lose(Cause::Closed),
+                Ok(count) => state.receive(&buffer[..count]),
+                // Each caller checks its own deadline. The next reader sets a new timeout.
+                Err(error) if is_timeout(&error) => {
+                    state.read_timeout = Duration::MAX;
+                    if state.probe_if_silent(self.options.silence_max) {
+                        self.wake_writer(&mut state);
+                    }
+                }
+                Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+                Err(error) => state.lose(error.into()),
+            }
+        }
+        state.read_buffer = buffer;
+        self.notify(state)
+    }
+
+    /// Wakes answered tasks and queues aborts for orphaned transactions. Both call out of this module, so the lock is
+    /// released meanwhile: callers must check the state again.
+    pub(crate) fn notify<'l>(&'l self, mut state: Guard<'l>) -> Guard<'l> {
+        if state.waiters.woken.is_empty() && state.waiters.orphans.is_empty() {
+            return state;
+        }
+        let (woken, orphans) = (take(&mut state.waiters.woken), take(&mut state.waiters.orphans));
+        drop(state);
+        // A waker is foreign code: its panic must not end the thread that reads for all other tasks.
+        woken.into_iter().for_each(|task| drop(caught(|| task.wake())));
+        orphans.into_iter().for_each(|tx| self.background.push_orphan(tx));
+        self.lock()
+    }
+
+    /// Times out a call. If the server has sent nothing since the call began, the connection counts as dead.
+    pub(crate) fn give_up<'l>(
+        &'l self,
+        mut state: Guard<'l>,
+        me: u64,
+        asked: Instant,
+    ) -> (Guard<'l>, Result<Done, Failure>) {
+        let is_unsent = state.waiters.leave(me).is_some_and(|request| state.session.is_unsent(request));
+        if !is_unsent && state.last_received < asked {
+            state.lose(Cause::Silent);
+        }
+        // A queued request cannot be withdrawn. The next writer sends it, so it may still be executed.
+        (self.notify(state), Err(Failure::TimedOut { sent: true }))
+    }
+
+    /// Hands pending work to a sleeping caller or an I/O thread before a caller returns. If no caller sleeps, all
+    /// others are in socket I/O. A writer will look for read work before it sleeps, but a reader could wait for the
+    /// reply to an unsent request. So the leaving caller sends such requests itself.
+    pub(crate) fn leave<'l>(&'l self, mut state: Guard<'l>) {
+        while state.stream.is_some() && !state.writing && state.session.has_output() {
+            if state.waiters.wake_one() {
+                return;
+            }
+            if self.wake_writer(&mut state) {
+                break;
+            }
+            state = self.write(state);
+        }
+        if state.stream.is_some() && !state.reading {
+            let taken = state.waiters.expect_answers() && state.waiters.wake_one();
+            if !taken {
+                self.wake_reader(&mut state);
+            }
+        }
+    }
+}
+
+impl Call<'_> {
+    fn put(self, session: &mut Session) -> Result<AnswerPlace, CommitError> {
+        Ok(match self {
+            Call::Begin(options, label) => session.begin_as(options, label, 1),
+            Call::Commit(tx, submission) => session.commit(tx, submission)?,
+            Call::CanCommit(tx, changes) => session.can_commit(tx, changes)?,
+            Call::Checkpoint(tx, number) => session.checkpoint(tx, number),
+            Call::Name(op, pointers) => {
+                let name = match op {
+                    Op::Abort => Session::abort,
+                    Op::Invalidate => Session::invalidate,
+                    Op::Status => Session::status,
+                    Op::Truncate => Session::truncate,
+                    _ => Session::settle,
+                };
+                let mut place = None;
+                for pointer in pointers {
+                    place = Some(name(session, *pointer));
+                }
+                place.unwrap_or_else(|| session.ping(&[]))
+            }
+            Call::Snapshot => session.snapshot(),
+            Call::Timestamps(count) => session.timestamps(count),
+            Call::State => session.state(),
+            Call::HotIds => session.hot_ids(),
+            Call::Members => session.members(),
+            Call::ChangeMembers(change) => session.change_members(&change),
+            Call::List(list) => session.list(&list),
+            Call::Reset(store) => session.reset(store),
+            Call::TruncateBefore(bound) => session.truncate_before(bound),
+            Call::Fence(timeout_ms) => session.fence(timeout_ms),
+            Call::Image(image) => session.image(image),
+            Call::Store(store) => session.store(store),
+            Call::Batch(batch) => session.batch(batch),
+            Call::Ping => session.ping(&[]),
+        })
+    }
+}
+
+impl State {
+    /// A task has dropped a call that it made at this time.
+    pub(crate) fn note_cancelled(&mut self, asked: Instant) {
+        if self.stream.is_some() && self.last_received < asked && self.waiters.expect_answers() {
+            self.cancelled_at.get_or_insert(asked);
+        }
+    }
+
+    /// Drops the connection if a cancelled call would have timed out by now. Tasks with shorter timeouts of their own would
+    /// otherwise stay on a dead connection for ever.
+    pub(crate) fn time_out_cancelled(&mut self, request_timeout: Duration) {
+        if self.cancelled_at.is_some_and(|asked| asked.elapsed() >= request_timeout) {
+            self.lose(Cause::Silent);
+        }
+    }
+
+    fn receive(&mut self, bytes: &[u8]) {
+        let State { session, waiters, .. } = self;
+        session.receive(bytes);
+        let mut reply = None;
+        let broken = loop {
+            match session.next_answer() {
+                Ok(Some((request, answer))) => {
+                    if let Answer::Error(error) = &answer
+                        && (error.closes || error.code == ErrorCode::NotLeader)
+                    {
+                        reply = Some(Cause::Server((*error).into()));
+                    }
+                    waiters.answer(request, answer);
+                }
+                Ok(None) => break reply,
+                Err(error) => break Some(error.into()),
+            }
+        };
+        (self.last_received, self.cancelled_at) = (Instant::now(), None);
+        (self.silent_since, self.is_probed) = (self.last_received, false);
+        match broken {
+            None => self.route.answered(),
+            Some(cause) => self.lose(cause),
+        }
+    }
+
+    /// Closes the connection, fails every call on it, and wakes threads that are blocked on its socket.
+    fn lose(&mut self, cause: Cause) {
+        let Some(stream) = self.stream.take() else { return };
+        stream.shutdown();
+        self.generation += 1;
+        self.cancelled_at = None;
+        (self.writing, self.reading) = (false, false);
+        let State { session, waiters, .. } = self;
+        waiters.fail_all(&cause, |request| session.is_unsent(request));
+        self.count_failure(&cause);
+    }
+
+    fn count_failure(&mut self, cause: &Cause) {
+        self.retry_at = Instant::now() + self.route.advance(cause, random());
+        self.ended = Some(cause.clone());
+    }
+
+    /// The read timeout for a caller with `time` left. With several servers, it ends when the silence needs a check.
+    fn read_time_max(&self, time: Duration, silence_max: Duration) -> Duration {
+        if !self.route.has_others() {
+            return time;
+        }
+        let silent = if self.waiters.expect_answers() { self.silent_since.elapsed() } else { Duration::ZERO };
+        time.min(silence_max.saturating_sub(silent).max(Duration::from_millis(1)))
+    }
+
+    /// Handles a read timeout. With several servers, pings a server whose reply is overdue, and disconnects if the ping
+    /// is not answered either. Returns true if it queued a ping.
+    fn probe_if_silent(&mut self, silence_max: Duration) -> bool {
+        let is_late = self.silent_since.elapsed() >= silence_max;
+        if !is_late || !self.route.has_others() || !self.waiters.expect_answers() {
+            return false;
+        }
+        if self.is_probed {
+            self.lose(Cause::Silent);
+            return false;
+        }
+        self.session.ping(&[]);
+        (self.silent_since, self.is_probed) = (Instant::now(), true);
+        true
+    }
+}
+
+/// A connection whose handshake is complete.
+pub(crate) type Opened = (Session, Stream, HelloReply);
+
+/// Connects and completes the handshake. With `wants_leader`, fails unless the server is the leader or standalone.
+pub(crate) fn open(
+    address: &Address,
+    options: &ClientOptions,
+    store: Option<SequencerId>,
+    wants_leader: bool,
+) -> Result<Opened, Cause> {
+    let deadline = Instant::now() + options.connect_timeout;
+    let stream = Stream::connect(address, options)?;
+    stream.set_write_timeout(options.request_timeout)?;
+    let wanted = options.hello(store);
+    let mut session = Session::new(&wanted);
+    let (mut welcome, mut may_lead) = (None, !wants_leader);
+    if wants_leader {
+        session.members();
+    }
+    let mut bytes = Vec::new();
+    session.take_output(&mut bytes);
+    stream.write_all(&bytes)?;
+    bytes.resize(READ_BYTES, 0);
+    loop {
+        let left = deadline.saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            return Err(Cause::Silent);
+        }
+        stream.set_read_timeout(left)?;
+        match stream.read(&mut bytes) {
+            Ok(0) => return Err(Cause::Closed),
+            Ok(count) => session.receive(&bytes[..count]),
+            Err(error) if is_timeout(&error) => return Err(Cause::Silent),
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error.into()),
+        }
+        while let Some((_, answer)) = session.next_answer()? {
+            match answer {
+                Answer::Hello(hello) if wanted.store.is_some_and(|store| store != hello.store) => {
+                    return Err(Cause::OtherStore);
+                }
+                Answer::Hello(hello) => welcome = Some(hello),
+                Answer::Members(members) if members.leader != members.me => {
+                    let leader = members.leading().map_or("", |leader| &leader.client);
+                    return Err(ServerError::from(ErrorReply::new(ErrorCode::NotLeader, leader)).into());
+                }
+                Answer::Members(_) => may_lead = true,
+                // A server without cluster support is standalone.
+                Answer::Error(error) if error.code == ErrorCode::UnknownOp => may_lead = true,
+                Answer::Error(error) => return Err(Cause::Server(error.into())),
+                // The session rejects replies to requests that were not sent.
+                _ => {}
+            }
+        }
+        if let Some(hello) = welcome.filter(|_| may_lead) {
+            stream.set_read_timeout(options.connect_timeout)?;
+            return Ok((session, stream, hello));
+        }
+    }
+}

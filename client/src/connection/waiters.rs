@@ -1,0 +1,312 @@
+//! Tracks the callers that wait on a link, and dispatches replies to them.
+
+use std::collections::hash_map::Entry;
+use std::sync::{Arc, Condvar};
+use std::task::Waker;
+use std::time::{Duration, Instant};
+
+use rustc_hash::FxHashMap;
+use seriatim_core::{BeginError, BeginOptions, CommitError, CommitNumber, HotId, Snapshot, Status, WritePointer};
+use seriatim_wire::{
+    BatchReply, Block, Fenced, HelloReply, ImagePage, Members, MembersRefusal, State, StoreReply, Truncated,
+};
+use smallvec::SmallVec;
+
+use crate::blocking::client::{Client, Page};
+use crate::blocking::read_snapshot::ReadSnapshot;
+use crate::blocking::tx::Tx;
+use crate::error::{Cause, Error, ServerError};
+use crate::protocol::session::{Answer, AnswerPlace, Begun};
+use crate::util::clock::SystemClock;
+
+/// One caller's part of a reply.
+#[derive(Debug)]
+pub(crate) enum Done {
+    Begun { pointer: WritePointer, snapshot: Arc<Snapshot> },
+    Refused(BeginError),
+    Outcome(Result<CommitNumber, CommitError>),
+    Status(Status),
+    Ended(bool),
+    Snapshot(Arc<Snapshot>),
+    Timestamps { first: WritePointer },
+    State(Box<State>),
+    HotIds(Vec<HotId>),
+    Members(Members),
+    MembersChanged(Result<(), MembersRefusal>),
+    Page(Page),
+    Reset { floor: WritePointer },
+    Checked(Result<(), CommitError>),
+    Checkpoint(Result<WritePointer, CommitError>),
+    TruncatedBefore(Truncated),
+    Fenced(Fenced),
+    Image { number: u64, total: u64, bytes: Vec<u8> },
+    Store(StoreReply),
+    Batch(BatchReply),
+    Pong,
+    Server(ServerError),
+}
+
+/// Each accessor returns the expected reply, or the error that came instead.
+impl Done {
+    pub fn begun(self, client: &Client, options: BeginOptions) -> Result<Tx, Error> {
+        match self {
+            Done::Begun { pointer, snapshot } => Ok(Tx::new(client.clone(), pointer, snapshot, options)),
+            other => Err(other.unexpected()),
+        }
+    }
+
+    pub fn status(self) -> Result<Status, Error> {
+        if let Done::Status(status) = self { Ok(status) } else { Err(self.unexpected()) }
+    }
+
+    pub fn ended(self) -> Result<bool, Error> {
+        if let Done::Ended(ended) = self { Ok(ended) } else { Err(self.unexpected()) }
+    }
+
+    pub fn snapshot(self, asked: Instant, hello: &HelloReply) -> Result<ReadSnapshot, Error> {
+        match self {
+            Done::Snapshot(snapshot) => {
+                let age_max = Duration::from_millis(u64::from(hello.limits.snapshot_age_ms));
+                Ok(ReadSnapshot::new(snapshot, asked, age_max, Arc::new(SystemClock)))
+            }
+            other => Err(other.unexpected()),
+        }
+    }
+
+    pub fn timestamps(self, count: u64) -> Result<Block, Error> {
+        if let Done::Timestamps { first } = self { Ok(Block { first, count }) } else { Err(self.unexpected()) }
+    }
+
+    pub fn checked(self) -> Result<(), Error> {
+        if let Done::Checked(checked) = self { Ok(checked?) } else { Err(self.unexpected()) }
+    }
+
+    pub fn checkpoint(self) -> Result<WritePointer, Error> {
+        if let Done::Checkpoint(pointer) = self { Ok(pointer?) } else { Err(self.unexpected()) }
+    }
+
+    /// Converts an unsuccessful reply. The session has already checked that it matches the request.
+    pub fn unexpected(self) -> Error {
+        match self {
+            Done::Server(error) => Error::Server(error),
+            Done::Refused(error) => Error::Begin(error),
+            Done::Outcome(Err(error)) => Error::Commit(error),
+            other => unreachable!("a session answers a request with its own kind of reply, not {other:?}"),
+        }
+    }
+}
+
+/// The reason why a call got no reply.
+#[derive(Clone, Debug)]
+pub(crate) enum Failure {
+    /// The connection ended. `sent` tells whether the request may have reached the server.
+    Lost { cause: Cause, sent: bool },
+    /// No connection could be made.
+    Connect(Cause),
+    /// The call timed out.
+    TimedOut { sent: bool },
+    /// Too many calls are in flight.
+    QueueFull,
+    /// Refused locally, as the server would have done.
+    Refused(CommitError),
+}
+
+#[derive(Debug)]
+struct Waiter {
+    request: u64,
+    done: Option<Result<Done, Failure>>,
+    /// True while the caller sleeps, false while it does socket I/O.
+    asleep: bool,
+    wake: Arc<Condvar>,
+    /// The waker of an async caller.
+    task: Option<Waker>,
+}
+
+/// The callers of one client; guarded by its lock.
+#[derive(Debug, Default)]
+pub(crate) struct Waiters {
+    waiters: FxHashMap<u64, Waiter>,
+    /// For each request ID: item indices and their waiter IDs, ascending.
+    by_request: FxHashMap<u64, SmallVec<[(u32, u64); 4]>>,
+    next: u64,
+    /// Condition variables for reuse.
+    spare: Vec<Arc<Condvar>>,
+    /// Tasks to be woken when the lock is free.
+    pub woken: Vec<Waker>,
+    /// Transactions that began after their caller left. They must be aborted.
+    pub orphans: Vec<WritePointer>,
+}
+
+impl Waiters {
+    pub fn len(&self) -> usize {
+        self.waiters.len()
+    }
+
+    /// True if any reply is due, even to a caller that has left.
+    pub fn expect_answers(&self) -> bool {
+        !self.by_request.is_empty()
+    }
+
+    /// Adds a waiter and returns its ID. IDs are never reused, so a late reply cannot reach another caller.
+    pub fn add(&mut self, place: AnswerPlace) -> u64 {
+        let me = self.next;
+        self.next += 1;
+        let wake = self.spare.pop().unwrap_or_default();
+        self.waiters.insert(me, Waiter { request: place.request, done: None, asleep: false, wake, task: None });
+        self.by_request.entry(place.request).or_default().push((place.index, me));
+        me
+    }
+
+    /// Removes the waiter and returns its result, if it has one.
+    pub fn take_done(&mut self, me: u64) -> Option<Result<Done, Failure>> {
+        match self.waiters.entry(me) {
+            Entry::Occupied(mut waiter) => {
+                let done = waiter.get_mut().done.take()?;
+                self.spare.push(waiter.remove().wake);
+                Some(done)
+            }
+            Entry::Vacant(_) => None,
+        }
+    }
+
+    /// Removes a waiter that no longer wants its reply. Returns its request ID.
+    pub fn leave(&mut self, me: u64) -> Option<u64> {
+        let waiter = self.waiters.remove(&me)?;
+        self.spare.push(waiter.wake);
+        if let Some(Ok(Done::Begun { pointer, .. })) = waiter.done {
+            self.orphans.push(pointer);
+        }
+        Some(waiter.request)
+    }
+
+    /// True if the waiter has a result. Otherwise registers the task's waker.
+    pub fn is_done(&mut self, me: u64, task: &Waker) -> bool {
+        match self.waiters.get_mut(&me) {
+            Some(Waiter { done: None, task: waiting, .. }) => {
+                match waiting {
+                    Some(waiting) => waiting.clone_from(task),
+                    None => *waiting = Some(task.clone()),
+                }
+                false
+            }
+            _ => true,
+        }
+    }
+
+    /// Marks the waiter as sleeping and returns its condition variable.
+    pub fn fall_asleep(&mut self, me: u64) -> Option<Arc<Condvar>> {
+        let waiter = self.waiters.get_mut(&me)?;
+        waiter.asleep = true;
+        Some(Arc::clone(&waiter.wake))
+    }
+
+    pub fn wake_up(&mut self, me: u64) {
+        if let Some(waiter) = self.waiters.get_mut(&me) {
+            waiter.asleep = false;
+        }
+    }
+
+    /// Wakes one unanswered caller to do socket I/O. Returns false if none sleeps.
+    pub fn wake_one(&mut self) -> bool {
+        let Some(waiter) = self.waiters.values_mut().find(|waiter| waiter.asleep && waiter.done.is_none()) else {
+            return false;
+        };
+        waiter.asleep = false;
+        waiter.wake.notify_one();
+        true
+    }
+
+    /// Fails every call after a lost connection. `is_unsent` identifies requests that were never sent.
+    pub fn fail_all(&mut self, cause: &Cause, is_unsent: impl Fn(u64) -> bool) {
+        self.by_request.clear();
+        for waiter in self.waiters.values_mut().filter(|waiter| waiter.done.is_none()) {
+            waiter.done = Some(Err(Failure::Lost { cause: cause.clone(), sent: !is_unsent(waiter.request) }));
+            waiter.wake(&mut self.woken);
+        }
+    }
+
+    /// Dispatches a reply to its waiters.
+    pub fn answer(&mut self, request: u64, answer: Answer<'_>) {
+        let Some(waiting) = self.by_request.remove(&request) else { return };
+        match answer {
+            Answer::Begun(Ok(Begun { block, snapshot })) => self.each(waiting, |index| Done::Begun {
+                pointer: WritePointer(block.first.0 + u64::from(index)),
+                snapshot: Arc::clone(&snapshot),
+            }),
+            Answer::Begun(Err(error)) | Answer::Timestamps(Err(error)) => self.each(waiting, |_| Done::Refused(error)),
+            Answer::Committed(outcomes) => self.in_order(waiting, outcomes, Done::Outcome),
+            Answer::Aborted(statuses) | Answer::Status(statuses) | Answer::Settled(statuses) => {
+                self.in_order(waiting, statuses, Done::Status)
+            }
+            Answer::Checked(checks) => self.in_order(waiting, checks, Done::Checked),
+            Answer::Checkpoints(pointers) => self.in_order(waiting, pointers, Done::Checkpoint),
+            Answer::Store(reply) => self.each(waiting, |_| Done::Store(reply.clone())),
+            Answer::TruncatedBefore(truncated) => self.each(waiting, |_| Done::TruncatedBefore(truncated)),
+            Answer::Fenced(fenced) => self.each(waiting, |_| Done::Fenced(fenced)),
+            Answer::Image(ImagePage { number, total, bytes }) => {
+                self.each(waiting, |_| Done::Image { number, total, bytes: bytes.to_vec() })
+            }
+            Answer::Invalidated(ended) | Answer::Truncated(ended) => self.in_order(waiting, ended.iter(), Done::Ended),
+            Answer::Snapshot(snapshot) => self.each(waiting, |_| Done::Snapshot(Arc::clone(&snapshot))),
+            Answer::Timestamps(Ok(block)) => {
+                self.each(waiting, |index| Done::Timestamps { first: WritePointer(block.first.0 + u64::from(index)) })
+            }
+            Answer::State(state) => self.each(waiting, |_| Done::State(Box::new(state.clone()))),
+            Answer::HotIds(hot) => self.each(waiting, |_| Done::HotIds(hot.clone())),
+            Answer::Batch(reply) => self.each(waiting, |_| Done::Batch(reply.clone())),
+            Answer::Members(members) => self.each(waiting, |_| Done::Members(members.clone())),
+            Answer::MembersChanged(changed) => self.each(waiting, |_| Done::MembersChanged(changed)),
+            Answer::List(listing) => {
+                let page = Page { more: listing.more, entries: listing.collect() };
+                self.each(waiting, |_| Done::Page(page.clone()));
+            }
+            Answer::Reset(floor) => self.each(waiting, |_| Done::Reset { floor }),
+            Answer::Hello(_) | Answer::Pong(_) => self.each(waiting, |_| Done::Pong),
+            Answer::Error(error) => self.each(waiting, |_| Done::Server(error.into())),
+        }
+    }
+
+    fn each(&mut self, waiting: SmallVec<[(u32, u64); 4]>, done: impl Fn(u32) -> Done) {
+        for (index, waiter) in waiting {
+            self.finish(waiter, done(index));
+        }
+    }
+
+    /// Matches the items of a reply with their waiters. Both are in ascending order.
+    fn in_order<I>(
+        &mut self,
+        waiting: SmallVec<[(u32, u64); 4]>,
+        items: impl Iterator<Item = I>,
+        done: impl Fn(I) -> Done,
+    ) {
+        let mut waiting = waiting.into_iter().peekable();
+        for (at, item) in items.enumerate() {
+            if let Some((_, waiter)) = waiting.next_if(|(index, _)| *index as usize == at) {
+                self.finish(waiter, done(item));
+            }
+        }
+    }
+
+    fn finish(&mut self, waiter: u64, done: Done) {
+        match (self.waiters.get_mut(&waiter), done) {
+            (Some(waiter), done) => {
+                waiter.done = Some(Ok(done));
+                waiter.wake(&mut self.woken);
+            }
+            // The caller timed out or was cancelled.
+            (None, Done::Begun { pointer, .. }) => self.orphans.push(pointer),
+            (None, _) => {}
+        }
+    }
+}
+
+impl Waiter {
+    /// Wakes a sleeping thread. A task is only queued, because wakers must not run under the lock.
+    fn wake(&mut self, woken: &mut Vec<Waker>) {
+        woken.extend(self.task.take());
+        if self.asleep {
+            self.asleep = false;
+            self.wake.notify_one();
+        }
+    }
+}

@@ -1,0 +1,224 @@
+//! The commit protocol of a context: check, flush, commit, and roll back on failure.
+//!
+//! Participants are rolled back only when the transaction certainly cannot commit: before the commit is sent, after a
+//! refusal, or after settling. Settling invalidates an open transaction, so a delayed commit is refused.
+
+use seriatim_core::{ChangeId, CommitError, CommitNumber, Kind, Status, WritePointer};
+
+use super::{Active, Open, TransactionContext, error};
+use crate::context::failure::{Conflict, ConflictKey, ContextError, Failure, Step, TransactionState};
+use crate::context::keyed_changes::KeyedChanges;
+use crate::context::participant::{Participant, Rollback};
+use crate::context::start_options::CommitForm;
+use crate::error::{Error, Outcome};
+use crate::util::backoff::{pause, random};
+use crate::util::clock::deadline_after;
+
+/// The known outcome of a commit.
+pub(super) enum Decision {
+    Committed {
+        csn: CommitNumber,
+        settled: bool,
+    },
+    /// The transaction can no longer commit.
+    NotCommitted,
+    /// Another client ended the transaction, or the outcome is unknown. Nothing may be rolled back.
+    Irrevocable(TransactionState),
+}
+
+impl TransactionContext {
+    /// Runs the commit until its outcome is known or settling times out.
+    pub(super) fn decide(&self, active: &Active, failures: &mut Vec<Failure>) -> Decision {
+        let Active { open: Open { tx, .. }, view, options, .. } = active;
+        let (tx, checkpoints) = (*tx, view.checkpoints().len() as u32);
+        let mut keyed = KeyedChanges::new(options.isolation).with_key_bytes_max(options.key_bytes_max);
+        let collect = |place, one: &dyn Participant| {
+            keyed.set_participant(place);
+            one.changes(&mut keyed)
+        };
+        if options.kind == Kind::Short && !self.participants.each(Step::Changes, failures, collect) {
+            return Decision::NotCommitted;
+        }
+        let changes = match keyed.to_change_set() {
+            Ok(changes) => changes,
+            Err(refusal) => return self.refused(Step::Changes, refusal, None, tx, failures),
+        };
+        // An empty change set cannot conflict, so it needs no check.
+        let two_steps = options.form == CommitForm::TwoSteps && !changes.is_empty();
+        if two_steps && let Err(refusal) = self.service.can_commit(tx, &changes) {
+            return self.refused(Step::CanCommit, refusal, Some(&keyed), tx, failures);
+        }
+        if !self.flush(active, failures) {
+            return Decision::NotCommitted;
+        }
+        let answer = match two_steps {
+            true => self.service.commit_checked(tx, &changes, checkpoints),
+            false => self.service.commit(tx, &changes, checkpoints),
+        };
+        match answer {
+            Ok(csn) => Decision::Committed { csn, settled: false },
+            Err(refusal) => match refusal.outcome() {
+                // An earlier attempt of this commit succeeded, and its reply was lost.
+                Outcome::Committed(csn) => Decision::Committed { csn, settled: true },
+                Outcome::NotCommitted | Outcome::Undecided => {
+                    self.refused(Step::Commit, refusal, Some(&keyed), tx, failures)
+                }
+                Outcome::Unknown => self.settle(tx, refusal, failures),
+            },
+        }
+    }
+
+    /// Flushes the participants in order, and stops at a failure or at the deadline. An invalid transaction is
+    /// forgotten some time after its deadline, and later writes would then look committed.
+    pub(super) fn flush(&self, active: &Active, failures: &mut Vec<Failure>) -> bool {
+        (0..self.participants.len()).all(|place| {
+            if active.deadline.is_some_and(|deadline| self.clock.now() >= deadline) {
+                let source = CommitError::Expired { tx: active.open.tx }.into();
+                failures.push(Failure::Sequencer { step: Step::Flush, source });
+                return false;
+            }
+            self.participants.call(place, Step::Flush, failures, |one| one.flush()).is_some()
+        })
+    }
+
+    /// Records the sequencer's refusal as a failure, with the key of a conflict, and returns the outcome.
+    pub(super) fn refused(
+        &self,
+        step: Step,
+        refusal: Error,
+        keyed: Option<&KeyedChanges>,
+        tx: WritePointer,
+        failures: &mut Vec<Failure>,
+    ) -> Decision {
+        if let Outcome::Committed(csn) = refusal.outcome() {
+            failures.push(Failure::EndedByOther { tx, ended: Status::Committed(csn) });
+            return Decision::Irrevocable(TransactionState::Committed(csn));
+        }
+        let Error::Commit(CommitError::Conflict { tx, change_id, csn, winner, label }) = refusal else {
+            failures.push(Failure::Sequencer { step, source: refusal });
+            return Decision::NotCommitted;
+        };
+        let change_id = ChangeId(change_id);
+        let mut lost = None;
+        let key = keyed.and_then(|keyed| keyed.find(change_id)).map(|found| {
+            let participant;
+            (participant, lost) = self.participants.name(found.participant);
+            ConflictKey { participant, key: found.key.to_vec(), access: found.access }
+        });
+        failures.push(Failure::Conflict(Box::new(Conflict { tx, step, change_id, key, csn, winner, label })));
+        failures.extend(lost);
+        Decision::NotCommitted
+    }
+
+    /// Settles an in-doubt commit, retrying for `settle_for`.
+    fn settle(&self, tx: WritePointer, unanswered: Error, failures: &mut Vec<Failure>) -> Decision {
+        let give_up = deadline_after(self.clock.now(), self.settle_for);
+        let mut asked = 0;
+        let last = loop {
+            asked += 1;
+            let last = match self.service.settle(tx) {
+                Ok(Status::Committed(csn)) => return Decision::Committed { csn, settled: true },
+                Ok(ended @ (Status::Refused | Status::Aborted | Status::Invalid(_))) => {
+                    let source = Error::NotCommitted { tx, ended };
+                    failures.push(Failure::Sequencer { step: Step::Commit, source });
+                    failures.push(Failure::Sequencer { step: Step::Commit, source: unanswered });
+                    return Decision::NotCommitted;
+                }
+                Ok(Status::Forgotten | Status::Recorded) => break None,
+                Ok(Status::Open | Status::Deciding) => None,
+                Err(error) if error.is_retryable() => Some(error),
+                Err(error) => break Some(error),
+            };
+            if self.clock.now() >= give_up {
+                break last;
+            }
+            self.clock.sleep(pause(asked, random()));
+        };
+        failures.push(Failure::Unknown { tx, source: unanswered });
+        failures.extend(last.map(|source| Failure::Sequencer { step: Step::Settle, source }));
+        Decision::Irrevocable(TransactionState::Unknown)
+    }
+
+    /// Ends a failed transaction. If it must not be rolled back it is abandoned, which at most invalidates it.
+    pub(super) fn give_up(&mut self, active: Active, decision: Decision, mut failures: Vec<Failure>) -> ContextError {
+        let tx = Some(active.open.tx);
+        let state = match decision {
+            Decision::Irrevocable(state) => self.remember(state),
+            Decision::NotCommitted | Decision::Committed { .. } => self.undo(active, &mut failures),
+        };
+        error(tx, state, failures)
+    }
+
+    /// Rolls back every participant, then aborts or invalidates.
+    pub(super) fn undo(&mut self, active: Active, failures: &mut Vec<Failure>) -> TransactionState {
+        let state = match self.participants.roll_back(failures) {
+            Rollback::Clean => self.end_clean(active.open, failures),
+            Rollback::Dirty => self.end_dirty(active.open, failures),
+        };
+        self.remember(state)
+    }
+
+    /// Remembers a state that forbids a retry.
+    pub(super) fn remember(&mut self, state: TransactionState) -> TransactionState {
+        if !state.ended_without_commit() {
+            self.irrevocable = Some(state);
+        }
+        state
+    }
+
+    pub(super) fn end_clean(&self, mut open: Open, failures: &mut Vec<Failure>) -> TransactionState {
+        open.may_have_written = false;
+        let tx = open.tx;
+        match self.service.abort(tx) {
+            Ok(status) => self.ended(open, status, failures),
+            Err(source) => {
+                failures.push(Failure::Sequencer { step: Step::Abort, source });
+                TransactionState::Unfinished
+            }
+        }
+    }
+
+    fn end_dirty(&self, mut open: Open, failures: &mut Vec<Failure>) -> TransactionState {
+        let tx = open.tx;
+        // The transaction may have ended already: by expiry, which also invalidates it, or through another client.
+        let status = match self.service.invalidate(tx) {
+            Ok(true) => {
+                open.ended = true;
+                return TransactionState::Invalidated;
+            }
+            Ok(false) => self.service.settle(tx),
+            Err(error) => Err(error),
+        };
+        match status {
+            Ok(Status::Aborted) => {
+                open.ended = true;
+                failures.push(Failure::EndedByOther { tx, ended: Status::Aborted });
+                TransactionState::Aborted
+            }
+            Ok(status) => self.ended(open, status, failures),
+            Err(source) => {
+                failures.push(Failure::Sequencer { step: Step::Invalidate, source });
+                TransactionState::Unfinished
+            }
+        }
+    }
+
+    /// Interprets the sequencer's status of a transaction that was rolled back.
+    fn ended(&self, mut open: Open, status: Status, failures: &mut Vec<Failure>) -> TransactionState {
+        open.ended = true;
+        match status {
+            Status::Aborted => TransactionState::Aborted,
+            Status::Invalid(_) => TransactionState::Invalidated,
+            Status::Committed(csn) => {
+                failures.push(Failure::EndedByOther { tx: open.tx, ended: status });
+                TransactionState::Committed(csn)
+            }
+            Status::Open | Status::Deciding | Status::Refused => {
+                // The transaction has not ended: dropping the guard tries again in the background.
+                open.ended = false;
+                TransactionState::Unfinished
+            }
+            Status::Forgotten | Status::Recorded => TransactionState::Unfinished,
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! The sequencer interface of a transaction context, and its implementation by the blocking client.
+
+use std::sync::Arc;
+
+use seriatim_core::{
+    BeginOptions, ChangeSet, Changes, CommitNumber, Status, Submission, TransactionView, WritePointer,
+};
+
+use crate::blocking::client::Client;
+use crate::connection::background::Ending;
+use crate::error::Error;
+
+/// The sequencer operations that a [`TransactionContext`](crate::TransactionContext) needs.
+///
+/// Calls may be concurrent, and block until they have a reply or fail. [`Error::outcome`] describes the effect of an
+/// error. A lost reply must be reported as an unknown outcome, never guessed.
+pub trait TransactionService: Send + Sync {
+    /// Begins a transaction, on a snapshot that holds every commit acknowledged before this call. Without a label it
+    /// carries the service's own.
+    ///
+    /// # Errors
+    /// If the begin failed or its reply was lost. In the second case the sequencer ends the transaction itself.
+    fn begin(&self, options: BeginOptions, label: Option<&str>) -> Result<TransactionView, Error>;
+
+    /// Checks whether these changes could commit now. Reserves nothing.
+    ///
+    /// # Errors
+    /// If it would be refused; the transaction stays as it is.
+    fn can_commit(&self, tx: WritePointer, changes: &ChangeSet) -> Result<(), Error>;
+
+    /// Commits in one step; durable when it returns. `checkpoints` must match the sequencer's count.
+    ///
+    /// # Errors
+    /// As [`Client::commit`]: a refusal, or an unknown outcome, which only [`settle`](TransactionService::settle) ends.
+    fn commit(&self, tx: WritePointer, changes: &ChangeSet, checkpoints: u32) -> Result<CommitNumber, Error>;
+
+    /// As [`commit`](TransactionService::commit), for changes that passed
+    /// [`can_commit`](TransactionService::can_commit). A service may send only their digest.
+    ///
+    /// # Errors
+    /// As [`commit`](TransactionService::commit).
+    fn commit_checked(&self, tx: WritePointer, changes: &ChangeSet, checkpoints: u32) -> Result<CommitNumber, Error> {
+        self.commit(tx, changes, checkpoints)
+    }
+
+    /// Takes checkpoint `number`, counted from 1, and returns its write pointer; durable when it returns. The same
+    /// number returns the same pointer.
+    ///
+    /// # Errors
+    /// If the transaction is not open, or has too many or too few checkpoints.
+    fn checkpoint(&self, tx: WritePointer, number: u32) -> Result<WritePointer, Error>;
+
+    /// Aborts a transaction that has no writes in any store, and returns its final status.
+    ///
+    /// # Errors
+    /// If there was no answer: it may have ended or not.
+    fn abort(&self, tx: WritePointer) -> Result<Status, Error>;
+
+    /// Invalidates a transaction whose writes may remain. Returns false if it had already ended.
+    ///
+    /// # Errors
+    /// If there was no answer: it may have ended or not.
+    fn invalidate(&self, tx: WritePointer) -> Result<bool, Error>;
+
+    /// Resolves an in-doubt commit and returns the outcome. Waits for a decision in progress. Durably invalidates an
+    /// open transaction, so that a delayed commit is refused.
+    ///
+    /// # Errors
+    /// If there was no answer. Ask again.
+    fn settle(&self, tx: WritePointer) -> Result<Status, Error>;
+
+    /// Ends a dropped transaction: invalidates it if it may have written, and otherwise aborts it. Should neither block
+    /// nor panic. If the request fails, the transaction expires at its deadline.
+    fn abandon(&self, tx: WritePointer, may_have_written: bool);
+}
+
+impl TransactionService for Client {
+    fn begin(&self, options: BeginOptions, label: Option<&str>) -> Result<TransactionView, Error> {
+        let tx = match label {
+            None => Client::begin(self, options),
+            Some(label) => Client::begin_as(self, options, label),
+        }?;
+        let snapshot = Arc::clone(tx.snapshot());
+        // The caller now tracks the writes, and ends the transaction by its pointer.
+        Ok(TransactionView::new(tx.leave_open(), snapshot))
+    }
+
+    fn can_commit(&self, tx: WritePointer, changes: &ChangeSet) -> Result<(), Error> {
+        Client::can_commit(self, tx, changes)
+    }
+
+    fn commit(&self, tx: WritePointer, changes: &ChangeSet, checkpoints: u32) -> Result<CommitNumber, Error> {
+        Client::commit(self, tx, Submission { changes: Changes::Given(changes), checkpoints })
+    }
+
+    fn commit_checked(&self, tx: WritePointer, changes: &ChangeSet, checkpoints: u32) -> Result<CommitNumber, Error> {
+        Client::commit_checked(self, tx, changes, checkpoints)
+    }
+
+    fn checkpoint(&self, tx: WritePointer, number: u32) -> Result<WritePointer, Error> {
+        Client::checkpoint(self, tx, number)
+    }
+
+    fn abort(&self, tx: WritePointer) -> Result<Status, Error> {
+        Client::abort(self, tx)
+    }
+
+    fn invalidate(&self, tx: WritePointer) -> Result<bool, Error> {
+        Client::invalidate(self, tx)
+    }
+
+    fn settle(&self, tx: WritePointer) -> Result<Status, Error> {
+        Client::settle(self, tx)
+    }
+
+    fn abandon(&self, tx: WritePointer, may_have_written: bool) {
+        let ending = if may_have_written { Ending::Invalidate } else { Ending::Abort };
+        self.background().push(self, tx, ending);
+    }
+}

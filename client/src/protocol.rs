@@ -1,0 +1,4 @@
+//! The client side of the wire protocol, without I/O.
+
+pub(crate) mod requests;
+pub(crate) mod session;

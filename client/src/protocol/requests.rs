@@ -1,0 +1,311 @@
+//! The sending side of a session: batches calls into frames and tracks them until their replies arrive.
+
+use std::sync::Arc;
+
+use rustc_hash::FxHashMap;
+use seriatim_core::{BeginOptions, CommitNumber, Snapshot, SnapshotId, Submission, WritePointer};
+use seriatim_wire::{
+    BODY_BYTES_MAX, BeginRequest, HelloLimits, Op, commit_item_bytes, put_checkpoint_item, put_commit_item, request,
+};
+
+use crate::protocol::session::AnswerPlace;
+
+/// The maximum number of timestamps in a request that merges several calls.
+const TIMESTAMPS_JOINED_MAX: u64 = 1 << 16;
+
+/// The maximum capacity of a buffer that is kept for reuse.
+const KEEP_BYTES: usize = 64 << 10;
+
+/// A request that was not answered yet.
+#[derive(Debug)]
+pub(crate) struct Pending {
+    pub op: Op,
+    pub items: u64,
+    /// The base of the snapshot delta in the reply. Each request holds its own base, so a base lives exactly as long as
+    /// a request in flight needs it.
+    pub base: Option<Arc<Snapshot>>,
+    /// The greatest pointer received before the request was sent. New pointers must be greater.
+    pub above: WritePointer,
+    /// The greatest commit number received before the request was sent. The new snapshot must include it.
+    pub holds: CommitNumber,
+}
+
+/// The operation of a frame, and whether the server may defer its sync.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+struct FrameKind {
+    op: Op,
+    defers_sync: bool,
+}
+
+impl From<Op> for FrameKind {
+    fn from(op: Op) -> FrameKind {
+        FrameKind { op, defers_sync: false }
+    }
+}
+
+/// A frame that still accepts calls.
+#[derive(Debug)]
+struct Open {
+    id: u64,
+    items: u64,
+    body: Vec<u8>,
+}
+
+impl Open {
+    fn add(&mut self) -> AnswerPlace {
+        self.items += 1;
+        AnswerPlace { request: self.id, index: (self.items - 1) as u32 }
+    }
+}
+
+/// A begin request that still accepts calls with the same options and label.
+#[derive(Debug)]
+struct OpenBegin {
+    id: u64,
+    options: BeginOptions,
+    label: Option<Arc<str>>,
+    count: u32,
+}
+
+/// All unanswered requests: open, ready to send, or sent.
+#[derive(Debug, Default)]
+pub(crate) struct Requests {
+    /// Encoded frames that are ready to send, and their request IDs.
+    out: Vec<u8>,
+    closed: Vec<u64>,
+    /// Open begin frames, one for each combination of options and label.
+    begins: Vec<OpenBegin>,
+    /// Open frames of commits, checks, checkpoints and pointer lists, at most one of each kind.
+    items: Vec<(FrameKind, Open)>,
+    snapshot: Option<u64>,
+    timestamps: Option<(u64, u64)>,
+    pending: FxHashMap<u64, Pending>,
+    last_id: u64,
+    /// The greatest pointer received.
+    pub greatest: WritePointer,
+    /// The greatest commit number received, in a commit reply or a snapshot.
+    pub greatest_commit: CommitNumber,
+    /// Buffers for reuse.
+    spare: Vec<Vec<u8>>,
+}
+
+impl Requests {
+    /// Requests that were made and not answered, those in open frames included.
+    pub fn in_flight(&self) -> usize {
+        self.pending.len()
+    }
+
+    /// Removes and returns the request that a reply answers.
+    pub fn answered(&mut self, id: u64) -> Option<Pending> {
+        self.pending.remove(&id)
+    }
+
+    /// Queues a request in a frame of its own, which `put` encodes.
+    pub fn alone(&mut self, op: Op, put: impl FnOnce(&mut Vec<u8>, u64)) -> AnswerPlace {
+        let id = self.register(op, 1);
+        put(&mut self.out, id);
+        self.closed.push(id);
+        AnswerPlace { request: id, index: 0 }
+    }
+
+    pub fn begin(
+        &mut self,
+        options: BeginOptions,
+        label: Option<&Arc<str>>,
+        count: u32,
+        limits: &HelloLimits,
+        current: Option<&Arc<Snapshot>>,
+    ) -> AnswerPlace {
+        let is_same = |open: &OpenBegin| open.options == options && open.label.as_ref() == label;
+        if let Some(at) = self.begins.iter().position(is_same) {
+            let open = &mut self.begins[at];
+            if open.count.checked_add(count).is_some_and(|total| total <= limits.block) {
+                let place = AnswerPlace { request: open.id, index: open.count };
+                open.count += count;
+                return place;
+            }
+            let open = self.begins.swap_remove(at);
+            self.close_begin(&open, current);
+        }
+        let id = self.register(Op::Begin, 0);
+        self.begins.push(OpenBegin { id, options, label: label.cloned(), count });
+        AnswerPlace { request: id, index: 0 }
+    }
+
+    /// Commit, or a check of one.
+    pub fn commit(
+        &mut self,
+        op: Op,
+        tx: WritePointer,
+        submission: Submission<'_>,
+        limits: &HelloLimits,
+    ) -> AnswerPlace {
+        let bytes = commit_item_bytes(submission);
+        self.item(op, bytes, limits, |body| put_commit_item(body, tx, submission))
+    }
+
+    pub fn checkpoint(&mut self, tx: WritePointer, number: u32, limits: &HelloLimits) -> AnswerPlace {
+        self.item(Op::Checkpoint, 13, limits, |body| put_checkpoint_item(body, tx, number))
+    }
+
+    /// Abort, invalidate, status, settle or truncate.
+    pub fn name(&mut self, op: Op, tx: WritePointer, limits: &HelloLimits) -> AnswerPlace {
+        self.item(op, 8, limits, |body| body.extend_from_slice(&tx.0.to_le_bytes()))
+    }
+
+    /// As [`Requests::name`], and the server may defer the sync.
+    pub fn name_deferring_sync(&mut self, op: Op, tx: WritePointer, limits: &HelloLimits) -> AnswerPlace {
+        let kind = FrameKind { op, defers_sync: true };
+        self.item(kind, 8, limits, |body| body.extend_from_slice(&tx.0.to_le_bytes()))
+    }
+
+    /// Adds an item of at most `bytes` to the open frame of its kind.
+    fn item(
+        &mut self,
+        kind: impl Into<FrameKind>,
+        bytes: usize,
+        limits: &HelloLimits,
+        put: impl FnOnce(&mut Vec<u8>),
+    ) -> AnswerPlace {
+        let kind = kind.into();
+        let body_bytes = limits.body_bytes.min(BODY_BYTES_MAX) as usize;
+        let at = match self.items.iter().position(|(open, _)| *open == kind) {
+            Some(at) if self.items[at].1.body.len() + bytes > body_bytes => {
+                let (kind, open) = self.items.swap_remove(at);
+                self.close(kind, open);
+                None
+            }
+            at => at,
+        };
+        let at = at.unwrap_or_else(|| {
+            let open = self.open_frame(kind.op);
+            self.items.push((kind, open));
+            self.items.len() - 1
+        });
+        let open = &mut self.items[at].1;
+        put(&mut open.body);
+        open.add()
+    }
+
+    pub fn snapshot(&mut self) -> AnswerPlace {
+        let id = match self.snapshot {
+            Some(id) => id,
+            None => {
+                let id = self.register(Op::Snapshot, 1);
+                *self.snapshot.insert(id)
+            }
+        };
+        AnswerPlace { request: id, index: 0 }
+    }
+
+    pub fn timestamps(&mut self, count: u64) -> AnswerPlace {
+        if let Some((id, total)) = &mut self.timestamps
+            && count <= TIMESTAMPS_JOINED_MAX - (*total).min(TIMESTAMPS_JOINED_MAX)
+        {
+            let place = AnswerPlace { request: *id, index: *total as u32 };
+            *total += count;
+            return place;
+        }
+        self.close_timestamps();
+        let id = self.register(Op::Timestamps, 0);
+        self.timestamps = Some((id, count));
+        AnswerPlace { request: id, index: 0 }
+    }
+
+    pub fn has_output(&self) -> bool {
+        !self.out.is_empty()
+            || !self.begins.is_empty()
+            || !self.items.is_empty()
+            || self.snapshot.is_some()
+            || self.timestamps.is_some()
+    }
+
+    pub fn is_unsent(&self, request: u64) -> bool {
+        self.closed.contains(&request)
+            || self.begins.iter().any(|open| open.id == request)
+            || self.items.iter().any(|(_, open)| open.id == request)
+            || self.snapshot == Some(request)
+            || self.timestamps.is_some_and(|(id, _)| id == request)
+    }
+
+    /// Closes all frames and moves them to `into`. Snapshots are requested as deltas from `current`.
+    pub fn take_output(&mut self, into: &mut Vec<u8>, current: Option<&Arc<Snapshot>>) {
+        // Requests that free server capacity go first. Begins go last, to get the newest snapshot.
+        while let Some((kind, open)) = self.items.pop() {
+            self.close(kind, open);
+        }
+        self.close_timestamps();
+        if let Some(id) = self.snapshot.take() {
+            let base = self.name_base(id, 1, current);
+            request::snapshot(&mut self.out, id, base);
+        }
+        while let Some(open) = self.begins.pop() {
+            self.close_begin(&open, current);
+        }
+        self.closed.clear();
+        into.clear();
+        std::mem::swap(into, &mut self.out);
+    }
+
+    /// Registers a request and returns its ID.
+    fn register(&mut self, op: Op, items: u64) -> u64 {
+        self.last_id += 1;
+        self.pending
+            .insert(self.last_id, Pending { op, items, base: None, above: WritePointer(0), holds: CommitNumber(0) });
+        self.last_id
+    }
+
+    fn open_frame(&mut self, op: Op) -> Open {
+        Open { id: self.register(op, 0), items: 0, body: self.spare.pop().unwrap_or_default() }
+    }
+
+    fn close(&mut self, kind: FrameKind, mut open: Open) {
+        self.set_items(open.id, open.items);
+        let write = if kind.defers_sync { request::patient_with_body } else { request::with_body };
+        write(&mut self.out, kind.op, open.id, &open.body);
+        self.closed.push(open.id);
+        if open.body.capacity() <= KEEP_BYTES && self.spare.len() < 8 {
+            open.body.clear();
+            self.spare.push(open.body);
+        }
+    }
+
+    fn close_begin(&mut self, open: &OpenBegin, current: Option<&Arc<Snapshot>>) {
+        let OpenBegin { id, options, ref label, count } = *open;
+        let base = self.name_base(id, u64::from(count), current);
+        self.expect_above(id);
+        let label = label.as_deref();
+        request::begin(&mut self.out, id, &BeginRequest { options, count, base, label });
+        self.closed.push(id);
+    }
+
+    fn close_timestamps(&mut self) {
+        if let Some((id, count)) = self.timestamps.take() {
+            self.set_items(id, count);
+            self.expect_above(id);
+            request::timestamps(&mut self.out, id, count);
+            self.closed.push(id);
+        }
+    }
+
+    fn expect_above(&mut self, id: u64) {
+        if let Some(pending) = self.pending.get_mut(&id) {
+            pending.above = self.greatest;
+        }
+    }
+
+    fn set_items(&mut self, id: u64, items: u64) {
+        if let Some(pending) = self.pending.get_mut(&id) {
+            pending.items = items;
+        }
+    }
+
+    /// Makes `current` the delta base of a request, and holds it until the reply arrives.
+    fn name_base(&mut self, id: u64, items: u64, current: Option<&Arc<Snapshot>>) -> Option<SnapshotId> {
+        let pending = self.pending.get_mut(&id)?;
+        pending.items = items;
+        pending.holds = self.greatest_commit;
+        pending.base = current.cloned();
+        pending.base.as_ref().map(|base| base.id)
+    }
+}

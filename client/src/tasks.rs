@@ -1,0 +1,4 @@
+//! The async client, for tokio tasks.
+
+pub(crate) mod async_client;
+pub(crate) mod async_tx;

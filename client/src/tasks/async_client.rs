@@ -1,0 +1,323 @@
+//! The async client: the calls of the blocking client as futures, on the same connection.
+
+use std::io;
+use std::time::{Duration, Instant};
+
+use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Status, Submission, WritePointer};
+use seriatim_wire::{Block, HelloReply, Op};
+
+use crate::blocking::client::Client;
+use crate::blocking::pipeline::{Pipeline, Pipelined};
+use crate::blocking::read_snapshot::ReadSnapshot;
+use crate::blocking::tx::Tx;
+use crate::config::address::Addresses;
+use crate::config::options::ClientOptions;
+use crate::connection::call_retry::{self, Answer, Caller};
+use crate::connection::io_threads::PendingCalls;
+use crate::connection::link::{Call, Link};
+use crate::connection::waiters::Done;
+use crate::context::retry::Retries;
+use crate::error::{Error, Outcome};
+use crate::tasks::async_tx::AsyncTx;
+
+/// An async client of a sequencer. Clones share one connection. Use one client for all tasks, because concurrent calls
+/// share frames.
+///
+/// It gives the guarantees of [`Client`]: each call is limited by [`ClientOptions::request_timeout`], the client
+/// reconnects by itself, and it resends and settles an in-doubt commit before it returns [`Error::Unknown`].
+///
+/// Futures need a tokio runtime with timers enabled, and may be dropped at any time. The server may still execute a
+/// cancelled call. The transaction of a cancelled begin is aborted; if the reply is lost with the connection, it
+/// expires at its deadline.
+///
+/// ```no_run
+/// use seriatim_client::{AsyncClient, AsyncTx, ClientOptions, Error};
+/// use seriatim_core::ChangeSet;
+///
+/// # async fn example() -> Result<(), Error> {
+/// let client = AsyncClient::connect("127.0.0.1:7600", ClientOptions::default()).await?;
+/// let coins = client
+///     .run(async |tx: AsyncTx| {
+///         // Read what `tx.is_visible(version)`, write under `tx.write_pointer()`, and say which keys.
+///         println!("writes as {}", tx.write_pointer());
+///         Ok::<_, Error>((70, ChangeSet::of_writes([b"accounts/7".as_slice()])))
+///     })
+///     .await?;
+/// println!("committed, and {coins} coins are left");
+/// # Ok(()) }
+/// ```
+#[derive(Clone, Debug)]
+pub struct AsyncClient {
+    client: Client,
+}
+
+/// An async caller: it awaits the reply while the I/O threads use the socket.
+struct AsyncCaller<'l>(&'l Link);
+
+impl Caller for AsyncCaller<'_> {
+    fn link(&self) -> &Link {
+        self.0
+    }
+
+    async fn call(&self, call: Call<'_>, deadline: Instant) -> Answer {
+        self.call_all(&[call], deadline).await.pop().expect("one call has one answer")
+    }
+
+    async fn call_all(&self, calls: &[Call<'_>], deadline: Instant) -> Vec<Answer> {
+        let mut pending = PendingCalls::new(self.0, calls);
+        match tokio::time::timeout_at(deadline.into(), &mut pending).await {
+            Ok(answers) => answers,
+            Err(_) => pending.give_up(),
+        }
+    }
+}
+
+impl AsyncClient {
+    /// As [`Client::connect`].
+    ///
+    /// # Errors
+    /// As [`Client::connect`].
+    pub async fn connect(addresses: impl Into<Addresses>, options: ClientOptions) -> Result<AsyncClient, Error> {
+        let addresses = addresses.into();
+        let to = addresses.clone();
+        match tokio::task::spawn_blocking(move || Client::connect(to, options)).await {
+            Ok(client) => AsyncClient::sharing(client?),
+            Err(ended) if ended.is_panic() => std::panic::resume_unwind(ended.into_panic()),
+            Err(ended) => Err(Error::Connect { addresses, cause: io::Error::other(ended).into() }),
+        }
+    }
+
+    /// Shares the connection of a blocking client. Blocking callers then seldom read the socket themselves, which
+    /// doubles the latency of a single caller.
+    ///
+    /// # Errors
+    /// [`Error::Connect`] if the two I/O threads cannot be started.
+    pub fn sharing(client: Client) -> Result<AsyncClient, Error> {
+        let started = client.serve_tasks();
+        started.map_err(|error| Error::Connect { addresses: client.link().addresses(), cause: error.into() })?;
+        Ok(AsyncClient { client })
+    }
+
+    /// The blocking client on the same connection. It also has the admin operations.
+    pub fn blocking(&self) -> &Client {
+        &self.client
+    }
+
+    /// As [`Client::hello`].
+    pub fn hello(&self) -> HelloReply {
+        self.client.hello()
+    }
+
+    /// As [`Client::begin`].
+    ///
+    /// # Errors
+    /// As [`Client::begin`].
+    pub async fn begin(&self, options: BeginOptions) -> Result<AsyncTx, Error> {
+        // There is no await between the reply and the guard, so cancellation cannot leak the transaction.
+        self.ask(Call::Begin(options, None)).await?.begun(&self.client, options).map(|tx| self.guard(tx))
+    }
+
+    /// As [`Client::begin_as`].
+    ///
+    /// # Errors
+    /// As [`Client::begin`].
+    pub async fn begin_as(&self, options: BeginOptions, label: &str) -> Result<AsyncTx, Error> {
+        let label = label.into();
+        self.ask(Call::Begin(options, Some(&label))).await?.begun(&self.client, options).map(|tx| self.guard(tx))
+    }
+
+    /// Runs a closure in a transaction and commits the change set that it returns with its value. Conflicts and
+    /// transient errors are retried at most 20 times, with pauses of 5 to 500 ms. See [`AsyncClient::run_with`].
+    ///
+    /// # Errors
+    /// As [`AsyncClient::run_with`].
+    pub async fn run<T, E, F, Fut>(&self, closure: F) -> Result<T, E>
+    where
+        F: FnMut(AsyncTx) -> Fut,
+        Fut: Future<Output = Result<(T, ChangeSet), E>>,
+        E: From<Error>,
+    {
+        let retries = Retries::exponential(20, Duration::from_millis(5), Duration::from_millis(500)).on_retryable();
+        self.run_with(BeginOptions::default(), retries, closure).await
+    }
+
+    /// As [`AsyncClient::run`], with begin options and a retry policy. `Ok` means that the commit is durable.
+    ///
+    /// Each attempt is a new transaction. A failed attempt is dropped like a [`Tx`](crate::Tx), so its writes stay
+    /// excluded from every snapshot. The closure is either `async |tx: AsyncTx| …`, which borrows, or `|tx| { let mine
+    /// = mine.clone(); async move { … } }`. It may run several times, so it should return its results and have no side
+    /// effects.
+    ///
+    /// # Errors
+    /// The closure's error, without a retry. An error of begin or commit that is permanent or outlasts the retries. If
+    /// [`Error::outcome`] is unknown, the transaction is not retried.
+    pub async fn run_with<T, E, F, Fut>(&self, options: BeginOptions, retries: Retries, mut closure: F) -> Result<T, E>
+    where
+        F: FnMut(AsyncTx) -> Fut,
+        Fut: Future<Output = Result<(T, ChangeSet), E>>,
+        E: From<Error>,
+    {
+        for failures in 1.. {
+            let error = match self.begin(options).await {
+                Ok(tx) => {
+                    let (value, changes) = closure(tx.clone()).await?;
+                    match tx.commit(&changes).await {
+                        Ok(_) => return Ok(value),
+                        // An earlier copy of this commit succeeded.
+                        Err(error) if matches!(error.outcome(), Outcome::Committed(_)) => return Ok(value),
+                        Err(error) => error,
+                    }
+                }
+                Err(error) => error,
+            };
+            match retries.pause_after((&error).into(), failures) {
+                Some(pause) => tokio::time::sleep(pause).await,
+                None => return Err(error.into()),
+            }
+        }
+        unreachable!("retries are bounded")
+    }
+
+    /// As [`Client::commit`].
+    ///
+    /// # Errors
+    /// As [`Client::commit`].
+    pub async fn commit<'c>(
+        &self,
+        tx: WritePointer,
+        submission: impl Into<Submission<'c>>,
+    ) -> Result<CommitNumber, Error> {
+        let caller = self.caller();
+        call_retry::commit(&caller, tx, submission.into(), None, caller.link().deadline(), None).await
+    }
+
+    /// As [`Client::can_commit`].
+    ///
+    /// # Errors
+    /// As [`Client::can_commit`].
+    pub async fn can_commit(&self, tx: WritePointer, changes: &ChangeSet) -> Result<(), Error> {
+        self.ask(Call::CanCommit(tx, changes)).await?.checked()
+    }
+
+    /// As [`Client::checkpoint`].
+    ///
+    /// # Errors
+    /// As [`Client::checkpoint`].
+    pub async fn checkpoint(&self, tx: WritePointer, number: u32) -> Result<WritePointer, Error> {
+        self.ask(Call::Checkpoint(tx, number)).await?.checkpoint()
+    }
+
+    /// As [`Client::abort`].
+    ///
+    /// # Errors
+    /// As [`Client::abort`].
+    pub async fn abort(&self, tx: WritePointer) -> Result<Status, Error> {
+        self.ask(Call::Name(Op::Abort, &[tx])).await?.status()
+    }
+
+    /// As [`Client::invalidate`].
+    ///
+    /// # Errors
+    /// As [`Client::invalidate`].
+    pub async fn invalidate(&self, tx: WritePointer) -> Result<bool, Error> {
+        self.ask(Call::Name(Op::Invalidate, &[tx])).await?.ended()
+    }
+
+    /// As [`Client::status`].
+    ///
+    /// # Errors
+    /// As [`Client::status`].
+    pub async fn status(&self, tx: WritePointer) -> Result<Status, Error> {
+        self.ask(Call::Name(Op::Status, &[tx])).await?.status()
+    }
+
+    /// As [`Client::settle`].
+    ///
+    /// # Errors
+    /// As [`Client::settle`].
+    pub async fn settle(&self, tx: WritePointer) -> Result<Status, Error> {
+        self.ask(Call::Name(Op::Settle, &[tx])).await?.status()
+    }
+
+    /// As [`Client::snapshot`].
+    ///
+    /// # Errors
+    /// As [`Client::snapshot`].
+    pub async fn snapshot(&self) -> Result<ReadSnapshot, Error> {
+        let asked = Instant::now();
+        self.ask(Call::Snapshot).await?.snapshot(asked, &self.hello())
+    }
+
+    /// As [`Client::timestamps`].
+    ///
+    /// # Errors
+    /// As [`Client::timestamps`].
+    pub async fn timestamps(&self, count: u64) -> Result<Block, Error> {
+        self.ask(Call::Timestamps(count)).await?.timestamps(count)
+    }
+
+    /// As [`Client::timestamp`].
+    ///
+    /// # Errors
+    /// As [`Client::timestamp`].
+    pub async fn timestamp(&self) -> Result<WritePointer, Error> {
+        loop {
+            if let Some(number) = self.client.next_number() {
+                return Ok(number);
+            }
+            let block = self.timestamps(self.client.numbers_wanted()).await?;
+            self.client.numbers().put(Some(block), Instant::now());
+        }
+    }
+
+    /// As [`Client::pipeline`].
+    pub fn pipeline<'p>(&self) -> AsyncPipeline<'p> {
+        AsyncPipeline { client: self.clone(), pipeline: self.client.pipeline(), committing: Vec::new() }
+    }
+
+    async fn ask(&self, call: Call<'_>) -> Result<Done, Error> {
+        let caller = self.caller();
+        call_retry::ask(&caller, call, caller.link().deadline(), None).await
+    }
+
+    fn caller(&self) -> AsyncCaller<'_> {
+        AsyncCaller(self.client.link())
+    }
+
+    fn guard(&self, tx: Tx) -> AsyncTx {
+        AsyncTx::new(self.clone(), tx)
+    }
+}
+
+/// As [`Pipeline`], for tasks.
+#[derive(Debug)]
+#[must_use = "a pipeline does nothing until `send` is called"]
+pub struct AsyncPipeline<'p> {
+    client: AsyncClient,
+    pipeline: Pipeline<'p>,
+    committing: Vec<&'p AsyncTx>,
+}
+
+impl<'p> AsyncPipeline<'p> {
+    /// Begins a transaction, as [`AsyncClient::begin`].
+    pub fn begin(&mut self, options: BeginOptions) {
+        self.pipeline.begin(options);
+    }
+
+    /// Commits a transaction, as [`AsyncTx::commit`].
+    pub fn commit(&mut self, tx: &'p AsyncTx, changes: &'p ChangeSet) {
+        self.committing.push(tx);
+        self.pipeline.commit(tx.inner(), changes);
+    }
+
+    /// Sends all requests and waits for their replies. If the future is dropped, the transactions that it began are
+    /// aborted.
+    pub async fn send(self) -> Pipelined<AsyncTx> {
+        for tx in self.committing {
+            tx.finish_checkpoint().await;
+        }
+        let Pipelined { begun, committed } = self.pipeline.send_by(&self.client.caller()).await;
+        let begun = begun.into_iter().map(|tx| tx.map(|tx| self.client.guard(tx))).collect();
+        Pipelined { begun, committed }
+    }
+}

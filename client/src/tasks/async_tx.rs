@@ -1,0 +1,136 @@
+//! The transaction handle of the async client.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+
+use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Snapshot, Status, WritePointer};
+
+use crate::blocking::tx::Tx;
+use crate::error::Error;
+use crate::tasks::async_client::AsyncClient;
+
+/// An open transaction, for async callers. Clones share it. Dropping the last clone ends it like a [`Tx`], without
+/// blocking or panicking.
+///
+/// The server may still decide a commit whose future was dropped. [`AsyncClient::settle`] returns the outcome.
+#[derive(Clone, Debug)]
+pub struct AsyncTx {
+    client: AsyncClient,
+    tx: Arc<Tx>,
+}
+
+impl AsyncTx {
+    pub(crate) fn new(client: AsyncClient, tx: Tx) -> AsyncTx {
+        AsyncTx { client, tx: Arc::new(tx) }
+    }
+
+    pub(crate) fn inner(&self) -> &Tx {
+        &self.tx
+    }
+
+    /// As [`Tx::write_pointer`].
+    pub fn write_pointer(&self) -> WritePointer {
+        self.tx.write_pointer()
+    }
+
+    /// As [`Tx::id`].
+    pub fn id(&self) -> WritePointer {
+        self.tx.id()
+    }
+
+    /// As [`Tx::snapshot`].
+    pub fn snapshot(&self) -> &Arc<Snapshot> {
+        self.tx.snapshot()
+    }
+
+    /// As [`Tx::options`].
+    pub fn options(&self) -> BeginOptions {
+        self.tx.options()
+    }
+
+    /// As [`Tx::is_visible`].
+    pub fn is_visible(&self, version: WritePointer) -> bool {
+        self.tx.is_visible(version)
+    }
+
+    /// As [`Tx::checkpoint_pointers`].
+    pub fn checkpoint_pointers(&self) -> Vec<WritePointer> {
+        self.tx.checkpoint_pointers()
+    }
+
+    /// As [`Tx::checkpoint`].
+    ///
+    /// # Errors
+    /// As [`Tx::checkpoint`].
+    pub async fn checkpoint(&self) -> Result<WritePointer, Error> {
+        self.tx.check_process()?;
+        loop {
+            let known = self.tx.checkpoints().len();
+            // Relaxed: a commit that has to see this is ordered after it by whatever dropped this future.
+            self.tx.checkpoint_asked.fetch_max(known as u32 + 1, Ordering::Relaxed);
+            let pointer = self.client.checkpoint(self.id(), known as u32 + 1).await?;
+            let mut checkpoints = self.tx.checkpoints();
+            // Another task may have requested the same number and received this pointer first. Then take the next.
+            if checkpoints.len() == known {
+                checkpoints.push(pointer);
+                return Ok(pointer);
+            }
+        }
+    }
+
+    /// Completes a checkpoint whose future was dropped: the server may have counted it, and would refuse the commit.
+    pub(crate) async fn finish_checkpoint(&self) {
+        let asked = self.tx.checkpoint_asked.load(Ordering::Relaxed) as usize;
+        if asked > 0 && asked > self.tx.checkpoints().len() {
+            // The commit reports what is wrong.
+            let _ = self.checkpoint().await;
+        }
+    }
+
+    /// As [`Tx::can_commit`].
+    ///
+    /// # Errors
+    /// As [`Tx::can_commit`].
+    pub async fn can_commit(&self, changes: &ChangeSet) -> Result<(), Error> {
+        self.client.can_commit(self.id(), changes).await
+    }
+
+    /// As [`Tx::commit`].
+    ///
+    /// # Errors
+    /// As [`Tx::commit`].
+    pub async fn commit(&self, changes: &ChangeSet) -> Result<CommitNumber, Error> {
+        self.finish_checkpoint().await;
+        let result = self.client.commit(self.id(), self.tx.submission(changes)?).await;
+        self.tx.learn_outcome(&result);
+        result
+    }
+
+    /// As [`Tx::abort`].
+    ///
+    /// # Errors
+    /// As [`Tx::abort`].
+    pub async fn abort(&self) -> Result<Status, Error> {
+        self.tx.check_process()?;
+        let status = self.client.abort(self.id()).await?;
+        self.tx.learn_status(status);
+        Ok(status)
+    }
+
+    /// As [`Tx::invalidate`].
+    ///
+    /// # Errors
+    /// As [`Tx::invalidate`].
+    pub async fn invalidate(&self) -> Result<bool, Error> {
+        self.tx.check_process()?;
+        let ended = self.client.invalidate(self.id()).await?;
+        self.tx.set_ended();
+        Ok(ended)
+    }
+
+    /// As [`Tx::leave_open`], for all clones.
+    pub fn leave_open(self) -> WritePointer {
+        self.tx.set_ended();
+        self.tx.write_pointer()
+    }
+}

@@ -1,0 +1,6 @@
+//! Helpers that depend on nothing else in this crate.
+
+pub(crate) mod backoff;
+pub(crate) mod clock;
+pub(crate) mod fork;
+pub(crate) mod panic;
