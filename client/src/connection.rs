@@ -5,9 +5,15 @@
 
 pub(crate) mod background;
 pub(crate) mod bulk_connection;
+pub(crate) mod call;
 pub(crate) mod call_retry;
+pub(crate) mod handshake;
 pub(crate) mod io_threads;
 pub(crate) mod link;
 pub(crate) mod route;
+pub(crate) mod shared;
+pub(crate) mod stream;
 pub(crate) mod timestamp_cache;
+#[cfg(feature = "tls")]
+pub(crate) mod tls_stream;
 pub(crate) mod waiters;

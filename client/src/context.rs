@@ -1,6 +1,7 @@
 //! Transactions over several participants, and their retries. Start reading at [`transaction_context`].
 
 pub(crate) mod change_key;
+pub(crate) mod committer;
 pub(crate) mod executor;
 pub(crate) mod failure;
 pub(crate) mod keyed_changes;

@@ -147,7 +147,7 @@ mod tasks;
 mod util;
 
 pub use blocking::batch::{RecordedBatch, Writes};
-pub use blocking::client::{Client, Page};
+pub use blocking::client::Client;
 pub use blocking::pipeline::{Pipeline, Pipelined};
 pub use blocking::read_snapshot::ReadSnapshot;
 pub use blocking::tx::Tx;
@@ -157,6 +157,7 @@ pub use config::options::ClientOptions;
 pub use config::tls::{Tls, TlsError};
 pub use config::token::Token;
 pub use connection::bulk_connection::BulkConnection;
+pub use connection::call::Page;
 pub use context::change_key::{Cell, ConflictLevel};
 pub use context::executor::{ExecuteError, Executed, TransactionExecutor};
 pub use context::failure::{Conflict, ConflictKey, ContextError, Failure, Step, TransactionState};
@@ -169,7 +170,8 @@ pub use context::transaction_context::{Committed, SETTLE_FOR_DEFAULT, Transactio
 #[doc(hidden)]
 pub use deprecated::*;
 pub use error::{Cause, Error, Outcome, ServerError};
-pub use protocol::session::{Answer, AnswerPlace, Begun, ProtocolError, Session};
+pub use protocol::requests::AnswerPlace;
+pub use protocol::session::{Answer, Begun, ProtocolError, Session};
 #[cfg(feature = "tokio")]
 pub use tasks::async_client::{AsyncClient, AsyncPipeline};
 #[cfg(feature = "tokio")]

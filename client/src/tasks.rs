@@ -1,4 +1,5 @@
 //! The async client, for tokio tasks.
 
+pub(crate) mod async_caller;
 pub(crate) mod async_client;
 pub(crate) mod async_tx;

@@ -27,9 +27,9 @@ use seriatim_wire::{BatchAction, BatchInfo, BatchReply, BatchRequest, RecordRequ
 
 use crate::blocking::client::Client;
 use crate::blocking::tx::Tx;
+use crate::connection::call::{Call, Done};
 use crate::connection::call_retry::{self, poll_once};
-use crate::connection::link::Call;
-use crate::connection::waiters::Done;
+use crate::connection::link::Link;
 use crate::error::{Error, Outcome};
 
 /// The writes of an atomic batch, by store name. Each is a whole value or a deletion, so applying it twice is safe.
@@ -125,21 +125,7 @@ impl Client {
     /// # Errors
     /// As [`Client::record`].
     pub fn record_as(&self, request: RecordRequest<'_>) -> Result<Recorded, Error> {
-        self.send_record(request, &mut false)
-    }
-
-    fn send_record(&self, request: RecordRequest<'_>, was_unanswered: &mut bool) -> Result<Recorded, Error> {
-        let (tx, link) = (request.tx, self.link());
-        let (parts, request) = (request.parts.len(), BatchRequest::Record(Box::new(request)));
-        // Allow for store names, length fields and the item header.
-        let bytes = request.recorded_bytes() + 128 * (parts + 1);
-        let max = self.hello().limits.body_bytes as usize;
-        if parts > BATCH_PARTS_MAX || bytes > max {
-            let (bytes, parts, max) = (bytes as u64, parts as u64, max as u64);
-            return Err(Error::Commit(CommitError::BatchSize { bytes, parts, max }));
-        }
-        request.check().map_err(Error::InvalidArgument)?;
-        poll_once(call_retry::record(&**link, tx, &request, link.deadline(), was_unanswered))
+        send_record(self.link(), request, &mut false)
     }
 
     /// Reports parts of a batch as durable in their stores; bit 0 is the first part. The last part commits the batch
@@ -224,14 +210,14 @@ impl Tx {
 
     fn record(&self, writes: &Writes, blind: bool) -> Result<RecordedBatch, Error> {
         self.check_process()?;
-        let (tx, client) = (self.id(), self.client());
+        let tx = self.id();
         if self.options().kind == Kind::Long {
             return Err(Error::Commit(CommitError::LongWithChanges { tx }));
         }
         let checkpoints = self.checkpoints().len() as u32;
         let (changes, parts) = (writes.changes.clone(), writes.parts().collect());
         let request = RecordRequest { tx, blind, checkpoints, changes, parts };
-        match self.record_once(writes.digest(), |was_sent| client.send_record(request, was_sent)) {
+        match self.record_once(writes.digest(), |was_sent| send_record(self.link(), request, was_sent)) {
             Ok(recorded) => {
                 self.set_ended();
                 let (version, lease_ms) = (recorded.version, recorded.lease_ms);
@@ -247,6 +233,20 @@ impl Tx {
             }
         }
     }
+}
+
+fn send_record(link: &Link, request: RecordRequest<'_>, was_unanswered: &mut bool) -> Result<Recorded, Error> {
+    let tx = request.tx;
+    let (parts, request) = (request.parts.len(), BatchRequest::Record(Box::new(request)));
+    // Allow for store names, length fields and the item header.
+    let bytes = request.recorded_bytes() + 128 * (parts + 1);
+    let max = link.hello().limits.body_bytes as usize;
+    if parts > BATCH_PARTS_MAX || bytes > max {
+        let (bytes, parts, max) = (bytes as u64, parts as u64, max as u64);
+        return Err(Error::Commit(CommitError::BatchSize { bytes, parts, max }));
+    }
+    request.check().map_err(Error::InvalidArgument)?;
+    poll_once(call_retry::record(link, tx, &request, link.deadline(), was_unanswered))
 }
 
 fn unexpected(reply: BatchReply) -> Error {

@@ -1,15 +1,12 @@
 //! The blocking client: one connection, any number of callers.
 
-use std::io::{self, Write};
-use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Weak};
+use std::io::Write;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use once_cell::race::OnceBox;
 use seriatim_core::{BeginOptions, ChangeSet, Changes, CommitNumber, HotId, Status, Submission, WritePointer};
 use seriatim_wire::{
-    Block, Fenced, HelloReply, ImageRequest, ListRequest, Members, MembersChange, Op, SequencerId, State,
-    TransactionInfo, Truncated,
+    Block, Fenced, HelloReply, ImageRequest, ListRequest, Members, MembersChange, Op, SequencerId, State, Truncated,
 };
 
 use crate::blocking::pipeline::Pipeline;
@@ -17,12 +14,11 @@ use crate::blocking::read_snapshot::ReadSnapshot;
 use crate::blocking::tx::Tx;
 use crate::config::address::{Address, Addresses};
 use crate::config::options::ClientOptions;
-use crate::connection::background::BackgroundQueue;
 use crate::connection::bulk_connection::BulkConnection;
-use crate::connection::call_retry::{self, error_of, poll_once};
-use crate::connection::link::{Call, Link};
-use crate::connection::timestamp_cache::{self, TimestampCache};
-use crate::connection::waiters::Done;
+use crate::connection::call::{Call, Done, Page};
+use crate::connection::call_retry::error_of;
+use crate::connection::link::Link;
+use crate::connection::shared::SharedConnection;
 use crate::error::Error;
 use crate::util::clock::{Clock, SystemClock, deadline_after};
 
@@ -35,52 +31,7 @@ use crate::util::clock::{Clock, SystemClock, deadline_after};
 /// In a process made by `fork()` the client connects again by itself, with a session of its own.
 #[derive(Clone, Debug)]
 pub struct Client {
-    inner: Arc<Inner>,
-}
-
-#[derive(Debug)]
-pub(crate) struct Inner {
-    link: Arc<Link>,
-    numbers: TimestampCache,
-    /// Tasks share the link. Relaxed: read only by a process that was forked later.
-    serves_tasks: AtomicBool,
-    /// In a forked process: the state that replaces this one.
-    replacement: OnceBox<Arc<Inner>>,
-}
-
-impl Inner {
-    /// The state of one process, and whether its background threads have started.
-    fn start(link: Link, serves_tasks: bool) -> (Arc<Inner>, io::Result<()>) {
-        let (link, numbers) = (Arc::new(link), TimestampCache::default());
-        let inner = Arc::new(Inner { link, numbers, serves_tasks: serves_tasks.into(), replacement: OnceBox::new() });
-        let started = inner.link.background().start(Arc::downgrade(&inner));
-        let started = started.and_then(|()| if serves_tasks { inner.link.start_io_threads() } else { Ok(()) });
-        (inner, started)
-    }
-
-    #[cold]
-    fn replacement(&self) -> &Inner {
-        // Without threads, blocking calls still work, and dropped transactions are left to their deadlines.
-        let start = || Inner::start(self.link.for_forked_process(), self.serves_tasks.load(Ordering::Relaxed)).0;
-        self.replacement.get_or_init(|| Box::new(start()))
-    }
-}
-
-impl Drop for Inner {
-    fn drop(&mut self) {
-        if !self.link.is_inherited() {
-            self.link.close();
-        }
-    }
-}
-
-/// One page of a list of transactions, in the order of their pointers.
-#[derive(Clone, Debug)]
-pub struct Page {
-    /// True if there is at least one more page, after the last entry of this one.
-    pub more: bool,
-    /// The transactions.
-    pub entries: Vec<TransactionInfo>,
+    connection: Arc<SharedConnection>,
 }
 
 impl Client {
@@ -91,37 +42,17 @@ impl Client {
     /// [`Error::Connect`], with the server's reason if it refused the handshake.
     pub fn connect(addresses: impl Into<Addresses>, options: ClientOptions) -> Result<Client, Error> {
         let addresses = addresses.into();
-        let failed = |cause| Error::Connect { addresses: addresses.clone(), cause };
-        let link = Link::connect(addresses.clone(), options.with_finite_times()).map_err(failed)?;
-        let (inner, started) = Inner::start(link, false);
-        started.map_err(|error| failed(error.into()))?;
-        Ok(Client { inner })
+        let connection = SharedConnection::connect(addresses.clone(), options)
+            .map_err(|cause| Error::Connect { addresses, cause })?;
+        Ok(Client { connection })
     }
 
-    /// The client that owns its connection, unless it has gone.
-    pub(crate) fn of(inner: &Weak<Inner>) -> Option<Client> {
-        inner.upgrade().map(|inner| Client { inner })
+    pub(crate) fn connection(&self) -> &Arc<SharedConnection> {
+        &self.connection
     }
 
-    pub(crate) fn link(&self) -> &Arc<Link> {
-        &self.local().link
-    }
-
-    /// The state that belongs to this process.
-    #[inline]
-    fn local(&self) -> &Inner {
-        let mut inner = &*self.inner;
-        while inner.link.is_inherited() {
-            inner = inner.replacement();
-        }
-        inner
-    }
-
-    /// Starts the threads that read and write for tasks, here and in processes forked from here on.
-    #[cfg(feature = "tokio")]
-    pub(crate) fn serve_tasks(&self) -> io::Result<()> {
-        self.local().serves_tasks.store(true, Ordering::Relaxed);
-        self.link().start_io_threads()
+    pub(crate) fn link(&self) -> &Link {
+        self.connection.link()
     }
 
     /// The server's reply to the latest handshake, with its sequencer ID and limits.
@@ -156,7 +87,7 @@ impl Client {
     }
 
     fn begin_by(&self, options: BeginOptions, label: Option<&Arc<str>>) -> Result<Tx, Error> {
-        self.ask(Call::Begin(options, label))?.begun(self, options)
+        Tx::from_reply(self.ask(Call::Begin(options, label))?, &self.connection, options)
     }
 
     /// The newest snapshot, for reading without a transaction.
@@ -165,7 +96,7 @@ impl Client {
     /// Connection errors.
     pub fn snapshot(&self) -> Result<ReadSnapshot, Error> {
         let asked = SystemClock.now();
-        self.ask(Call::Snapshot)?.snapshot(asked, &self.hello())
+        ReadSnapshot::from_reply(self.ask(Call::Snapshot)?, asked, &self.hello())
     }
 
     /// Allocates `count` consecutive unique timestamps, greater than all issued before. Do not use them as versions in
@@ -187,35 +118,11 @@ impl Client {
     /// As [`Client::timestamps`], if the cache is empty and cannot be refilled.
     pub fn timestamp(&self) -> Result<WritePointer, Error> {
         loop {
-            match self.next_number() {
+            match self.connection.cached_timestamp() {
                 Some(number) => return Ok(number),
-                None => self.fetch_numbers()?,
+                None => self.connection.fetch_timestamps()?,
             }
         }
-    }
-
-    /// The next number of a block that is there.
-    pub(crate) fn next_number(&self) -> Option<WritePointer> {
-        let taken = self.numbers().take(Instant::now())?;
-        if taken.renew {
-            self.background().fetch_numbers(self);
-        }
-        Some(taken.number)
-    }
-
-    pub(crate) fn fetch_numbers(&self) -> Result<(), Error> {
-        let block = self.timestamps(self.numbers_wanted());
-        self.numbers().put(block.as_ref().ok().copied(), Instant::now());
-        block.map(drop)
-    }
-
-    /// How many numbers to fetch at once.
-    pub(crate) fn numbers_wanted(&self) -> u64 {
-        u64::from(self.hello().limits.block.clamp(1, timestamp_cache::BLOCK))
-    }
-
-    pub(crate) fn numbers(&self) -> &TimestampCache {
-        &self.local().numbers
     }
 
     /// Commits a transaction by its write pointer; durable when it returns. For a [`Tx`], use [`Tx::commit`].
@@ -227,7 +134,7 @@ impl Client {
     /// [`Error::Commit`] if the commit was refused, [`Error::NotCommitted`] if that emerged after a lost connection,
     /// and [`Error::Unknown`] if the outcome was not resolved in time. After any other error nothing was decided.
     pub fn commit<'c>(&self, tx: WritePointer, submission: impl Into<Submission<'c>>) -> Result<CommitNumber, Error> {
-        self.commit_by(tx, submission.into(), None)
+        self.connection.commit(tx, submission.into(), None)
     }
 
     /// The second step of a two-step commit, after [`Client::can_commit`] of the same changes. Sends only their digest,
@@ -242,17 +149,7 @@ impl Client {
         checkpoints: u32,
     ) -> Result<CommitNumber, Error> {
         let submission = Submission { changes: Changes::Checked(changes.digest()), checkpoints };
-        self.commit_by(tx, submission, Some(changes))
-    }
-
-    /// `changes` are those that the submission names, if it does.
-    fn commit_by<'c>(
-        &self,
-        tx: WritePointer,
-        submission: Submission<'c>,
-        changes: Option<&'c ChangeSet>,
-    ) -> Result<CommitNumber, Error> {
-        poll_once(call_retry::commit(&**self.link(), tx, submission, changes, self.link().deadline(), None))
+        self.connection.commit(tx, submission, Some(changes))
     }
 
     /// Checks whether these changes could commit now. The check reserves nothing, and the commit checks again. The
@@ -309,7 +206,7 @@ impl Client {
     pub fn fence(&self, timeout: Duration) -> Result<Fenced, Error> {
         let deadline = deadline_after(self.link().deadline(), timeout);
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
-        match self.ask_until(Call::Fence(timeout_ms), deadline)? {
+        match self.connection.ask_until(Call::Fence(timeout_ms), deadline)? {
             Done::Fenced(fenced) => Ok(fenced),
             other => Err(other.unexpected()),
         }
@@ -471,7 +368,7 @@ impl Client {
 
     /// Starts a pipeline: begins and commits that are sent and awaited together.
     pub fn pipeline<'p>(&self) -> Pipeline<'p> {
-        Pipeline::new(self.clone())
+        Pipeline::new(Arc::clone(&self.connection))
     }
 
     /// Opens a [`BulkConnection`] to the same sequencer.
@@ -489,28 +386,11 @@ impl Client {
         self.link().background().flush(deadline_after(Instant::now(), time))
     }
 
-    pub(crate) fn background(&self) -> &BackgroundQueue {
-        self.link().background()
-    }
-
-    /// Aborts or invalidates many at once, for the ends of dropped transactions.
-    pub(crate) fn end_many(&self, op: Op, transactions: &[WritePointer]) -> Result<(), Error> {
-        if !transactions.is_empty() {
-            self.ask(Call::Name(op, transactions))?;
-        }
-        Ok(())
-    }
-
     fn status_of(&self, op: Op, tx: WritePointer) -> Result<Status, Error> {
         self.ask(Call::Name(op, &[tx]))?.status()
     }
 
-    /// Makes a call that may be made twice without harm, and makes it again if the connection is lost.
     pub(crate) fn ask(&self, call: Call<'_>) -> Result<Done, Error> {
-        self.ask_until(call, self.link().deadline())
-    }
-
-    fn ask_until(&self, call: Call<'_>, deadline: Instant) -> Result<Done, Error> {
-        poll_once(call_retry::ask(&**self.link(), call, deadline, None))
+        self.connection.ask(call)
     }
 }

@@ -1,12 +1,13 @@
 //! Pipelines: many begins and commits in one round trip.
 
+use std::sync::Arc;
+
 use seriatim_core::{BeginOptions, ChangeSet, CommitNumber};
 
-use crate::blocking::client::Client;
 use crate::blocking::tx::Tx;
+use crate::connection::call::{Call, Done};
 use crate::connection::call_retry::{self, Answer, Caller};
-use crate::connection::link::Call;
-use crate::connection::waiters::Done;
+use crate::connection::shared::SharedConnection;
 use crate::error::Error;
 
 /// Begins and commits that share one round trip.
@@ -33,7 +34,7 @@ use crate::error::Error;
 #[derive(Debug)]
 #[must_use = "a pipeline does nothing until `send` is called"]
 pub struct Pipeline<'p> {
-    client: Client,
+    connection: Arc<SharedConnection>,
     begins: Vec<BeginOptions>,
     commits: Vec<(&'p Tx, &'p ChangeSet)>,
 }
@@ -43,16 +44,16 @@ pub struct Pipeline<'p> {
 pub struct Pipelined<T> {
     /// The results of the begins.
     pub begun: Vec<Result<T, Error>>,
-    /// The outcomes of commits, as [`Client::commit`] gives them.
+    /// The outcomes of commits, as [`Client::commit`](crate::Client::commit) gives them.
     pub committed: Vec<Result<CommitNumber, Error>>,
 }
 
 impl<'p> Pipeline<'p> {
-    pub(crate) fn new(client: Client) -> Pipeline<'p> {
-        Pipeline { client, begins: Vec::new(), commits: Vec::new() }
+    pub(crate) fn new(connection: Arc<SharedConnection>) -> Pipeline<'p> {
+        Pipeline { connection, begins: Vec::new(), commits: Vec::new() }
     }
 
-    /// Begins a transaction, as [`Client::begin`].
+    /// Begins a transaction, as [`Client::begin`](crate::Client::begin).
     pub fn begin(&mut self, options: BeginOptions) {
         self.begins.push(options);
     }
@@ -64,13 +65,13 @@ impl<'p> Pipeline<'p> {
 
     /// Sends everything, and waits for all answers.
     pub fn send(self) -> Pipelined<Tx> {
-        let client = self.client.clone();
-        call_retry::poll_once(self.send_by(&**client.link()))
+        let connection = Arc::clone(&self.connection);
+        call_retry::poll_once(self.send_by(connection.link()))
     }
 
     /// Sends the first attempts together, then retries each unanswered request as a single call.
     pub(crate) async fn send_by(self, caller: &impl Caller) -> Pipelined<Tx> {
-        let Pipeline { client, begins, commits } = self;
+        let Pipeline { connection, begins, commits } = self;
         let deadline = caller.link().deadline();
         let submissions: Vec<_> = commits.iter().map(|(tx, changes)| tx.submission(changes)).collect();
         let begin_calls = begins.iter().map(|options| Call::Begin(*options, None));
@@ -86,7 +87,7 @@ impl<'p> Pipeline<'p> {
             .zip(answers.by_ref())
             .map(|(options, answer)| match answer {
                 Ok(Done::Begun { pointer, snapshot }) => {
-                    (options, Ok(Tx::new(client.clone(), pointer, snapshot, options)))
+                    (options, Ok(Tx::new(Arc::clone(&connection), pointer, snapshot, options)))
                 }
                 other => (options, Err(other)),
             })
@@ -97,7 +98,7 @@ impl<'p> Pipeline<'p> {
                 Ok(tx) => Ok(tx),
                 Err(first) => call_retry::ask(caller, Call::Begin(options, None), deadline, Some(first))
                     .await
-                    .and_then(|done| done.begun(&client, options)),
+                    .and_then(|done| Tx::from_reply(done, &connection, options)),
             });
         }
         for ((tx, _), submission) in commits.into_iter().zip(submissions) {

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use seriatim_core::{CommitNumber, Snapshot, WritePointer};
+use seriatim_wire::HelloReply;
 
+use crate::connection::call::Done;
 use crate::error::Error;
-use crate::util::clock::Clock;
+use crate::util::clock::{Clock, SystemClock};
 
 /// A snapshot for reading without a transaction. It needs no commit or abort. It does not hold back garbage collection,
 /// so it expires after a time that the server sets (60 s by default).
@@ -26,6 +28,12 @@ impl ReadSnapshot {
     /// is never underestimated.
     pub fn new(snapshot: Arc<Snapshot>, asked: Instant, age_max: Duration, clock: Arc<dyn Clock>) -> ReadSnapshot {
         ReadSnapshot { snapshot, asked, age_max, clock }
+    }
+
+    pub(crate) fn from_reply(reply: Done, asked: Instant, hello: &HelloReply) -> Result<ReadSnapshot, Error> {
+        let Done::Snapshot(snapshot) = reply else { return Err(reply.unexpected()) };
+        let age_max = Duration::from_millis(u64::from(hello.limits.snapshot_age_ms));
+        Ok(ReadSnapshot::new(snapshot, asked, age_max, Arc::new(SystemClock)))
     }
 
     /// The snapshot.

@@ -4,8 +4,7 @@ use seriatim_core::{StoreName, WritePointer};
 use seriatim_wire::{CleanBound, PruneReport, StoreReply, StoreRequest};
 
 use crate::blocking::client::Client;
-use crate::connection::link::Call;
-use crate::connection::waiters::Done;
+use crate::connection::call::{Call, Done};
 use crate::error::Error;
 
 impl Client {

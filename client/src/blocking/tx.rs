@@ -7,9 +7,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use seriatim_core::{
     BeginOptions, ChangeSet, Changes, CommitError, CommitNumber, Kind, Snapshot, Status, Submission, WritePointer,
 };
+use seriatim_wire::Op;
 
-use crate::blocking::client::Client;
 use crate::connection::background::Ending;
+use crate::connection::call::{Call, Done};
+use crate::connection::link::Link;
+use crate::connection::shared::SharedConnection;
 use crate::error::{Error, Outcome};
 use crate::util::fork::Creator;
 
@@ -22,7 +25,7 @@ use crate::util::fork::Creator;
 /// Dropping neither blocks nor panics: the end is queued and sent by another thread. A forked process can neither
 /// change nor end it: see [`Error::Forked`].
 pub struct Tx {
-    client: Client,
+    connection: Arc<SharedConnection>,
     pointer: WritePointer,
     snapshot: Arc<Snapshot>,
     options: BeginOptions,
@@ -45,9 +48,14 @@ const NOTHING: u64 = 0;
 const PLAIN_COMMIT: u64 = 1;
 
 impl Tx {
-    pub(crate) fn new(client: Client, pointer: WritePointer, snapshot: Arc<Snapshot>, options: BeginOptions) -> Tx {
+    pub(crate) fn new(
+        connection: Arc<SharedConnection>,
+        pointer: WritePointer,
+        snapshot: Arc<Snapshot>,
+        options: BeginOptions,
+    ) -> Tx {
         Tx {
-            client,
+            connection,
             pointer,
             snapshot,
             options,
@@ -61,6 +69,15 @@ impl Tx {
         }
     }
 
+    pub(crate) fn from_reply(
+        reply: Done,
+        connection: &Arc<SharedConnection>,
+        options: BeginOptions,
+    ) -> Result<Tx, Error> {
+        let Done::Begun { pointer, snapshot } = reply else { return Err(reply.unexpected()) };
+        Ok(Tx::new(Arc::clone(connection), pointer, snapshot, options))
+    }
+
     /// The version to write under: the newest pointer. Calling this marks the transaction as having possibly written.
     pub fn write_pointer(&self) -> WritePointer {
         // Relaxed: the drop needs exclusive access, which orders it after this store.
@@ -72,12 +89,13 @@ impl Tx {
     /// commit or abort together. Durable when it returns.
     ///
     /// # Errors
-    /// As [`Client::checkpoint`]. After a lost reply it may be called again.
+    /// As [`Client::checkpoint`](crate::Client::checkpoint). After a lost reply it may be called again.
     pub fn checkpoint(&self) -> Result<WritePointer, Error> {
         self.check_process()?;
         // Held over the call: two checkpoints at once would ask for the same number.
         let mut checkpoints = self.checkpoints();
-        let pointer = self.client.checkpoint(self.pointer, checkpoints.len() as u32 + 1)?;
+        let pointer =
+            self.connection.ask(Call::Checkpoint(self.pointer, checkpoints.len() as u32 + 1))?.checkpoint()?;
         checkpoints.push(pointer);
         Ok(pointer)
     }
@@ -91,7 +109,7 @@ impl Tx {
         self.checkpoints.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The transaction ID, for logs and [`Client::status`]. For writing use [`write_pointer`](Tx::write_pointer), which
+    /// The transaction ID, for logs and [`Client::status`](crate::Client::status). For writing use [`write_pointer`](Tx::write_pointer), which
     /// records that there may be writes.
     pub fn id(&self) -> WritePointer {
         self.pointer
@@ -101,8 +119,8 @@ impl Tx {
         if self.creator.is_other_process() { Err(Error::Forked { tx: self.pointer }) } else { Ok(()) }
     }
 
-    pub(crate) fn client(&self) -> &Client {
-        &self.client
+    pub(crate) fn link(&self) -> &Link {
+        self.connection.link()
     }
 
     /// The commits that were visible at the begin.
@@ -122,12 +140,12 @@ impl Tx {
             || self.checkpoints().binary_search(&version).is_ok()
     }
 
-    /// Checks whether these changes could commit now. See [`Client::can_commit`].
+    /// Checks whether these changes could commit now. See [`Client::can_commit`](crate::Client::can_commit).
     ///
     /// # Errors
-    /// As [`Client::can_commit`].
+    /// As [`Client::can_commit`](crate::Client::can_commit).
     pub fn can_commit(&self, changes: &ChangeSet) -> Result<(), Error> {
-        self.client.can_commit(self.pointer, changes)
+        self.connection.ask(Call::CanCommit(self.pointer, changes))?.checked()
     }
 
     /// Commits; durable when it returns.
@@ -136,9 +154,9 @@ impl Tx {
     /// [`Outcome::Undecided`] it may be committed again.
     ///
     /// # Errors
-    /// As [`Client::commit`].
+    /// As [`Client::commit`](crate::Client::commit).
     pub fn commit(&self, changes: &ChangeSet) -> Result<CommitNumber, Error> {
-        let result = self.client.commit(self.pointer, self.submission(changes)?);
+        let result = self.connection.commit(self.pointer, self.submission(changes)?, None);
         self.learn_outcome(&result);
         result
     }
@@ -206,10 +224,10 @@ impl Tx {
     /// the abort came too late, so never roll back while a commit is in doubt.
     ///
     /// # Errors
-    /// As [`Client::abort`].
+    /// As [`Client::abort`](crate::Client::abort).
     pub fn abort(&self) -> Result<Status, Error> {
         self.check_process()?;
-        let status = self.client.abort(self.pointer)?;
+        let status = self.connection.ask(Call::Name(Op::Abort, &[self.pointer]))?.status()?;
         self.learn_status(status);
         Ok(status)
     }
@@ -225,16 +243,16 @@ impl Tx {
     /// already ended.
     ///
     /// # Errors
-    /// As [`Client::invalidate`].
+    /// As [`Client::invalidate`](crate::Client::invalidate).
     pub fn invalidate(&self) -> Result<bool, Error> {
         self.check_process()?;
-        let ended = self.client.invalidate(self.pointer)?;
+        let ended = self.connection.ask(Call::Name(Op::Invalidate, &[self.pointer]))?.ended()?;
         self.set_ended();
         Ok(ended)
     }
 
-    /// Releases the handle and leaves the transaction open. End it by its pointer, for example with [`Client::commit`]
-    /// or [`Client::abort`]. The caller must then track whether it wrote.
+    /// Releases the handle and leaves the transaction open. End it by its pointer, for example with [`Client::commit`](crate::Client::commit)
+    /// or [`Client::abort`](crate::Client::abort). The caller must then track whether it wrote.
     pub fn leave_open(self) -> WritePointer {
         self.set_ended();
         self.write_pointer()
@@ -255,7 +273,7 @@ impl Drop for Tx {
         if !*self.ended.get_mut() && !self.creator.is_other_process() {
             let clean = self.options.deferred || !*self.dirty.get_mut();
             let ending = if clean { Ending::Abort } else { Ending::Invalidate };
-            self.client.background().push(&self.client, self.pointer, ending);
+            self.link().background().push(self.pointer, ending);
         }
     }
 }

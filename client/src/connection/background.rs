@@ -1,111 +1,110 @@
-//! The ends of transactions that were dropped: queued without waiting, sent by a thread of their own.
+//! The queue and thread for requests that no caller waits for: ending dropped transactions, and prefetching timestamps.
 //!
-//! A drop may happen anywhere, in a panic or under somebody's lock, so it neither writes to a socket nor waits for
-//! the lock that guards one: it pushes under a lock that is never held for longer than a push or a swap.
-//!
-//! The same thread fetches numbers ahead, see `timestamp_cache.rs`, for nobody waits for those either.
+//! A drop can happen anywhere, even in a panic or under a lock. So it neither writes to a socket nor takes the link's
+//! lock. It takes only the queue's lock, which is never held for longer than a push or a swap.
 
-use std::sync::{Arc, Condvar, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
+use std::fmt::Debug;
+use std::mem::take;
+use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Instant;
 
 use seriatim_core::WritePointer;
-use seriatim_wire::Op;
 
-use crate::blocking::client::{Client, Inner};
-
-/// How a dropped transaction ends.
+/// How to end a dropped transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Ending {
-    /// None of its writes stands anywhere.
+    /// No store holds any of its writes.
     Abort,
-    /// Some may.
+    /// Stores may hold its writes.
     Invalidate,
 }
 
-/// The queue; shared by the client and its thread.
+/// The queued requests.
+#[derive(Debug, Default)]
+pub(crate) struct Work {
+    pub aborts: Vec<WritePointer>,
+    pub invalidates: Vec<WritePointer>,
+    pub prefetch_timestamps: bool,
+}
+
+impl Work {
+    fn transactions(&self) -> usize {
+        self.aborts.len() + self.invalidates.len()
+    }
+}
+
+/// The owner of a queue, which sends its requests on the background thread.
+pub(crate) trait Owner: Debug + Send + Sync {
+    fn send(&self, work: Work);
+}
+
 #[derive(Debug)]
 pub(crate) struct BackgroundQueue {
     state: Mutex<State>,
     changed: Condvar,
     max: usize,
-    owner: OnceLock<Weak<Inner>>,
 }
 
 #[derive(Debug, Default)]
 struct State {
-    aborts: Vec<WritePointer>,
-    invalidates: Vec<WritePointer>,
-    /// Timestamps are to be fetched.
-    numbers: bool,
-    /// Keeps the client alive while its ends are not sent.
-    client: Option<Client>,
+    work: Work,
+    owner: Option<Weak<dyn Owner>>,
+    /// Set while there is work, so that the connection outlives the last client until the work is sent. Never dropped
+    /// under the lock: dropping the owner closes this queue.
+    keep_alive: Option<Arc<dyn Owner>>,
     sending: bool,
     closed: bool,
 }
 
-impl State {
-    fn len(&self) -> usize {
-        self.aborts.len() + self.invalidates.len()
-    }
-}
-
 impl BackgroundQueue {
-    /// A queue of at most `max` ends.
+    /// A queue for at most `max` transactions.
     pub fn new(max: usize) -> Arc<BackgroundQueue> {
-        Arc::new(BackgroundQueue { state: Mutex::default(), changed: Condvar::new(), max, owner: OnceLock::new() })
+        Arc::new(BackgroundQueue { state: Mutex::default(), changed: Condvar::new(), max })
     }
 
-    /// Starts the thread that sends them, for this client.
-    pub fn start(self: &Arc<Self>, owner: Weak<Inner>) -> std::io::Result<()> {
-        self.owner.get_or_init(|| owner);
+    /// Starts the background thread.
+    pub fn start(self: &Arc<Self>, owner: Weak<impl Owner + 'static>) -> std::io::Result<()> {
+        self.lock().owner = Some(owner);
         let queue = Arc::clone(self);
         std::thread::Builder::new().name("seriatim-ends".into()).spawn(move || queue.run())?;
         Ok(())
     }
 
-    /// Queues the end of a transaction that began when nobody waited for it any more: nobody knows its pointer, so nothing
-    /// was written under it.
-    pub fn push_orphan(&self, tx: WritePointer) {
-        // If the client has gone the server ends what its session has left.
-        if let Some(client) = self.owner.get().and_then(Client::of) {
-            self.push(&client, tx, Ending::Abort);
-        }
+    /// Queues the end of a transaction. If the queue is full, the transaction expires at its deadline.
+    pub fn push(&self, tx: WritePointer, ending: Ending) {
+        self.add(|work| match ending {
+            _ if work.transactions() >= self.max => {}
+            Ending::Abort => work.aborts.push(tx),
+            Ending::Invalidate => work.invalidates.push(tx),
+        });
     }
 
-    /// Queues one end. If the queue is full it is left to the transaction's deadline.
-    pub fn push(&self, client: &Client, tx: WritePointer, ending: Ending) {
+    pub fn prefetch_timestamps(&self) {
+        self.add(|work| work.prefetch_timestamps = true);
+    }
+
+    fn add(&self, change: impl FnOnce(&mut Work)) {
         let mut state = self.lock();
-        if state.len() >= self.max {
-            return;
+        if state.keep_alive.is_none() {
+            // If the owner is gone, the server ends the remaining transactions of its session.
+            let Some(owner) = state.owner.as_ref().and_then(Weak::upgrade) else { return };
+            state.keep_alive = Some(owner);
         }
-        match ending {
-            Ending::Abort => state.aborts.push(tx),
-            Ending::Invalidate => state.invalidates.push(tx),
-        }
-        state.client.get_or_insert_with(|| client.clone());
+        change(&mut state.work);
         drop(state);
         self.changed.notify_all();
     }
 
-    /// Has timestamps fetched ahead.
-    pub fn fetch_numbers(&self, client: &Client) {
-        let mut state = self.lock();
-        state.numbers = true;
-        state.client.get_or_insert_with(|| client.clone());
-        drop(state);
-        self.changed.notify_all();
-    }
-
-    /// The client has gone, and the thread goes when it has nothing to send.
+    /// Makes the thread exit once the queue is empty.
     pub fn close(&self) {
         self.lock().closed = true;
         self.changed.notify_all();
     }
 
-    /// Waits until every end queued so far was sent and answered, or given up; false if the time was over before.
+    /// Waits until the request for every queued transaction has been answered or has failed. Returns false on timeout.
     pub fn flush(&self, deadline: Instant) -> bool {
         let mut state = self.lock();
-        while state.sending || state.len() > 0 {
+        while state.sending || state.work.transactions() > 0 {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
                 return false;
@@ -121,28 +120,15 @@ impl BackgroundQueue {
 
     fn run(&self) {
         loop {
-            let mut state = self.lock();
-            while state.len() == 0 && !state.numbers {
-                if state.closed {
-                    return;
-                }
-                state = self.changed.wait(state).unwrap_or_else(PoisonError::into_inner);
-            }
-            let State { aborts, invalidates, numbers, client, .. } = std::mem::take(&mut *state);
+            let is_idle = |state: &mut State| state.keep_alive.is_none() && !state.closed;
+            let mut state = self.changed.wait_while(self.lock(), is_idle).unwrap_or_else(PoisonError::into_inner);
+            let Some(owner) = state.keep_alive.take() else { return };
+            let work = take(&mut state.work);
             state.sending = true;
             drop(state);
-            if let Some(client) = client {
-                // What cannot be sent within the time of a call is left to the server: the grace of a lost connection
-                // or the transaction's deadline ends it the same way, if later.
-                let _ = client.end_many(Op::Abort, &aborts);
-                let _ = client.end_many(Op::Invalidate, &invalidates);
-                if numbers {
-                    // Whoever needs them then hears why there are none.
-                    let _ = client.fetch_numbers();
-                }
-                // The last client may go right here, and close this queue: the lock is free.
-                drop(client);
-            }
+            owner.send(work);
+            // This may be the last reference, which closes the queue and so needs the lock.
+            drop(owner);
             self.lock().sending = false;
             self.changed.notify_all();
         }

@@ -4,9 +4,10 @@ use std::time::Instant;
 
 use seriatim_wire::HelloReply;
 
-use crate::config::address::{Address, Addresses, READ_BYTES, Stream, is_timeout};
+use crate::config::address::{Address, Addresses};
 use crate::config::options::ClientOptions;
 use crate::connection::route::Route;
+use crate::connection::stream::{READ_BYTES, Stream, is_timeout};
 use crate::error::{Cause, Error};
 use crate::protocol::session::{Answer, Session};
 use crate::util::fork::Creator;

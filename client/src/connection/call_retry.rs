@@ -11,8 +11,8 @@ use std::time::Instant;
 use seriatim_core::{ChangeSet, Changes, CommitError, CommitNumber, Status, Submission, WritePointer};
 use seriatim_wire::{BatchReply, BatchRequest, Op, Recorded};
 
-use crate::connection::link::{Call, Link};
-use crate::connection::waiters::{Done, Failure};
+use crate::connection::call::{Call, Done, Failure};
+use crate::connection::link::Link;
 use crate::error::{Cause, Error};
 
 /// A way to wait for replies: blocking or async.

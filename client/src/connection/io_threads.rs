@@ -16,29 +16,15 @@ use std::io;
 use std::mem::take;
 use std::pin::Pin;
 use std::sync::{Arc, PoisonError};
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
 
-use rustc_hash::FxHashMap;
-
-use crate::connection::link::{Call, Link, State};
-use crate::connection::waiters::{Done, Failure};
+use crate::connection::call::{Call, Done, Failure};
+use crate::connection::link::{Link, State};
 use crate::error::Cause;
 
 /// Read timeout of the reader thread. An idle server may stay silent, and each caller has its own deadline.
 const READ_FOR: Duration = Duration::from_secs(3600);
-
-/// State of the I/O threads, guarded by the link's lock.
-#[derive(Debug, Default)]
-pub(crate) struct IoThreads {
-    started: bool,
-    pub stopped: bool,
-    writer_sleeps: bool,
-    reader_sleeps: bool,
-    /// Tasks that wait for a connection, by an ID taken from `next`.
-    pub unconnected: FxHashMap<u64, Waker>,
-    next: u64,
-}
 
 impl Link {
     /// Starts the two threads if they are not running.
@@ -52,32 +38,6 @@ impl Link {
             std::thread::Builder::new().name("seriatim-reads".into()).spawn(move || reader.read_for_tasks())?;
         }
         Ok(())
-    }
-
-    /// Stops the I/O threads.
-    pub fn stop_io_threads(&self) {
-        let mut state = self.lock();
-        state.io_threads.stopped = true;
-        // A thread may be reading, and a forked process may hold the socket open.
-        state.stream.iter().for_each(|stream| stream.shutdown());
-        if state.io_threads.started {
-            [&self.connected, &self.writer_wake, &self.reader_wake].iter().for_each(|wake| wake.notify_all());
-        }
-    }
-
-    /// Wakes the writer thread. Returns false if there are no I/O threads.
-    pub fn wake_writer(&self, state: &mut State) -> bool {
-        if take(&mut state.io_threads.writer_sleeps) {
-            self.writer_wake.notify_one();
-        }
-        state.io_threads.started
-    }
-
-    /// Wakes the reader thread.
-    pub fn wake_reader(&self, state: &mut State) {
-        if take(&mut state.io_threads.reader_sleeps) {
-            self.reader_wake.notify_one();
-        }
     }
 
     fn write_for_tasks(&self) {

@@ -18,50 +18,25 @@
 
 use std::mem::take;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
+use std::task::Waker;
 use std::time::{Duration, Instant};
 
-use seriatim_core::{BeginOptions, ChangeSet, CommitError, Submission, WritePointer};
-use seriatim_wire::{
-    BatchRequest, ErrorCode, ErrorReply, HelloReply, ImageRequest, ListRequest, MembersChange, Op, SequencerId,
-    StoreRequest,
-};
+use rustc_hash::FxHashMap;
+use seriatim_wire::{ErrorCode, HelloReply};
 
-use crate::config::address::{Address, Addresses, READ_BYTES, Stream, is_timeout};
+use crate::config::address::{Address, Addresses};
 use crate::config::options::ClientOptions;
-use crate::connection::background::BackgroundQueue;
-use crate::connection::io_threads::IoThreads;
+use crate::connection::background::{BackgroundQueue, Ending};
+use crate::connection::call::{Call, Done, Failure};
+use crate::connection::handshake::open;
 use crate::connection::route::Route;
-use crate::connection::waiters::{Done, Failure, Waiters};
-use crate::error::{Cause, ServerError};
-use crate::protocol::session::{Answer, AnswerPlace, Session};
+use crate::connection::stream::{READ_BYTES, Stream, is_timeout};
+use crate::connection::waiters::Waiters;
+use crate::error::Cause;
+use crate::protocol::session::{Answer, Session};
 use crate::util::backoff::random;
 use crate::util::fork::Creator;
 use crate::util::panic::caught;
-
-/// A request from one caller.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum Call<'c> {
-    Begin(BeginOptions, Option<&'c Arc<str>>),
-    Commit(WritePointer, Submission<'c>),
-    CanCommit(WritePointer, &'c ChangeSet),
-    Checkpoint(WritePointer, u32),
-    /// Abort, invalidate, status, settle or truncate. With several pointers, the caller gets the reply for the last.
-    Name(Op, &'c [WritePointer]),
-    Snapshot,
-    Timestamps(u64),
-    State,
-    HotIds,
-    Members,
-    ChangeMembers(MembersChange<'c>),
-    List(ListRequest),
-    Reset(SequencerId),
-    TruncateBefore(WritePointer),
-    Fence(u64),
-    Image(ImageRequest),
-    Store(StoreRequest<'c>),
-    Batch(&'c BatchRequest<'c>),
-    Ping,
-}
 
 /// A connection that many callers share, and that reconnects on demand.
 #[derive(Debug)]
@@ -112,6 +87,18 @@ pub(crate) struct State {
     /// Buffers that the writer and the reader reuse.
     write_buffer: Vec<u8>,
     read_buffer: Vec<u8>,
+}
+
+/// State of the I/O threads, guarded by the link's lock.
+#[derive(Debug, Default)]
+pub(crate) struct IoThreads {
+    pub started: bool,
+    pub stopped: bool,
+    pub writer_sleeps: bool,
+    pub reader_sleeps: bool,
+    /// Tasks that wait for a connection, by an ID taken from `next`.
+    pub unconnected: FxHashMap<u64, Waker>,
+    pub next: u64,
 }
 
 pub(crate) type Guard<'l> = MutexGuard<'l, State>;
@@ -218,6 +205,32 @@ impl Link {
     pub fn close(&self) {
         self.background.close();
         self.stop_io_threads();
+    }
+
+    /// Stops the I/O threads.
+    fn stop_io_threads(&self) {
+        let mut state = self.lock();
+        state.io_threads.stopped = true;
+        // A thread may be reading, and a forked process may hold the socket open.
+        state.stream.iter().for_each(|stream| stream.shutdown());
+        if state.io_threads.started {
+            [&self.connected, &self.writer_wake, &self.reader_wake].iter().for_each(|wake| wake.notify_all());
+        }
+    }
+
+    /// Wakes the writer thread. Returns false if there are no I/O threads.
+    pub fn wake_writer(&self, state: &mut State) -> bool {
+        if take(&mut state.io_threads.writer_sleeps) {
+            self.writer_wake.notify_one();
+        }
+        state.io_threads.started
+    }
+
+    /// Wakes the reader thread.
+    fn wake_reader(&self, state: &mut State) {
+        if take(&mut state.io_threads.reader_sleeps) {
+            self.reader_wake.notify_one();
+        }
     }
 
     /// The server's reply to the latest handshake.
@@ -432,7 +445,8 @@ impl Link {
         drop(state);
         // A waker is foreign code: its panic must not end the thread that reads for all other tasks.
         woken.into_iter().for_each(|task| drop(caught(|| task.wake())));
-        orphans.into_iter().for_each(|tx| self.background.push_orphan(tx));
+        // No caller has seen an orphan's pointer, so nothing was written under it.
+        orphans.into_iter().for_each(|tx| self.background.push(tx, Ending::Abort));
         self.lock()
     }
 
@@ -470,45 +484,6 @@ impl Link {
                 self.wake_reader(&mut state);
             }
         }
-    }
-}
-
-impl Call<'_> {
-    fn put(self, session: &mut Session) -> Result<AnswerPlace, CommitError> {
-        Ok(match self {
-            Call::Begin(options, label) => session.begin_as(options, label, 1),
-            Call::Commit(tx, submission) => session.commit(tx, submission)?,
-            Call::CanCommit(tx, changes) => session.can_commit(tx, changes)?,
-            Call::Checkpoint(tx, number) => session.checkpoint(tx, number),
-            Call::Name(op, pointers) => {
-                let name = match op {
-                    Op::Abort => Session::abort,
-                    Op::Invalidate => Session::invalidate,
-                    Op::Status => Session::status,
-                    Op::Truncate => Session::truncate,
-                    _ => Session::settle,
-                };
-                let mut place = None;
-                for pointer in pointers {
-                    place = Some(name(session, *pointer));
-                }
-                place.unwrap_or_else(|| session.ping(&[]))
-            }
-            Call::Snapshot => session.snapshot(),
-            Call::Timestamps(count) => session.timestamps(count),
-            Call::State => session.state(),
-            Call::HotIds => session.hot_ids(),
-            Call::Members => session.members(),
-            Call::ChangeMembers(change) => session.change_members(&change),
-            Call::List(list) => session.list(&list),
-            Call::Reset(store) => session.reset(store),
-            Call::TruncateBefore(bound) => session.truncate_before(bound),
-            Call::Fence(timeout_ms) => session.fence(timeout_ms),
-            Call::Image(image) => session.image(image),
-            Call::Store(store) => session.store(store),
-            Call::Batch(batch) => session.batch(batch),
-            Call::Ping => session.ping(&[]),
-        })
     }
 }
 
@@ -594,66 +569,5 @@ impl State {
         self.session.ping(&[]);
         (self.silent_since, self.is_probed) = (Instant::now(), true);
         true
-    }
-}
-
-/// A connection whose handshake is complete.
-pub(crate) type Opened = (Session, Stream, HelloReply);
-
-/// Connects and completes the handshake. With `wants_leader`, fails unless the server is the leader or standalone.
-pub(crate) fn open(
-    address: &Address,
-    options: &ClientOptions,
-    store: Option<SequencerId>,
-    wants_leader: bool,
-) -> Result<Opened, Cause> {
-    let deadline = Instant::now() + options.connect_timeout;
-    let stream = Stream::connect(address, options)?;
-    stream.set_write_timeout(options.request_timeout)?;
-    let wanted = options.hello(store);
-    let mut session = Session::new(&wanted);
-    let (mut welcome, mut may_lead) = (None, !wants_leader);
-    if wants_leader {
-        session.members();
-    }
-    let mut bytes = Vec::new();
-    session.take_output(&mut bytes);
-    stream.write_all(&bytes)?;
-    bytes.resize(READ_BYTES, 0);
-    loop {
-        let left = deadline.saturating_duration_since(Instant::now());
-        if left.is_zero() {
-            return Err(Cause::Silent);
-        }
-        stream.set_read_timeout(left)?;
-        match stream.read(&mut bytes) {
-            Ok(0) => return Err(Cause::Closed),
-            Ok(count) => session.receive(&bytes[..count]),
-            Err(error) if is_timeout(&error) => return Err(Cause::Silent),
-            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
-            Err(error) => return Err(error.into()),
-        }
-        while let Some((_, answer)) = session.next_answer()? {
-            match answer {
-                Answer::Hello(hello) if wanted.store.is_some_and(|store| store != hello.store) => {
-                    return Err(Cause::OtherStore);
-                }
-                Answer::Hello(hello) => welcome = Some(hello),
-                Answer::Members(members) if members.leader != members.me => {
-                    let leader = members.leading().map_or("", |leader| &leader.client);
-                    return Err(ServerError::from(ErrorReply::new(ErrorCode::NotLeader, leader)).into());
-                }
-                Answer::Members(_) => may_lead = true,
-                // A server without cluster support is standalone.
-                Answer::Error(error) if error.code == ErrorCode::UnknownOp => may_lead = true,
-                Answer::Error(error) => return Err(Cause::Server(error.into())),
-                // The session rejects replies to requests that were not sent.
-                _ => {}
-            }
-        }
-        if let Some(hello) = welcome.filter(|_| may_lead) {
-            stream.set_read_timeout(options.connect_timeout)?;
-            return Ok((session, stream, hello));
-        }
     }
 }

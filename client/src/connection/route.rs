@@ -10,7 +10,7 @@ use seriatim_wire::is_member_address;
 
 use crate::config::address::{Address, Addresses};
 use crate::config::options::ClientOptions;
-use crate::connection::link::{Opened, open};
+use crate::connection::handshake::{Opened, open};
 use crate::error::Cause;
 use crate::util::backoff::{growing, pause, random};
 

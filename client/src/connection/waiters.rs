@@ -3,113 +3,16 @@
 use std::collections::hash_map::Entry;
 use std::sync::{Arc, Condvar};
 use std::task::Waker;
-use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashMap;
-use seriatim_core::{BeginError, BeginOptions, CommitError, CommitNumber, HotId, Snapshot, Status, WritePointer};
-use seriatim_wire::{
-    BatchReply, Block, Fenced, HelloReply, ImagePage, Members, MembersRefusal, State, StoreReply, Truncated,
-};
+use seriatim_core::WritePointer;
+use seriatim_wire::ImagePage;
 use smallvec::SmallVec;
 
-use crate::blocking::client::{Client, Page};
-use crate::blocking::read_snapshot::ReadSnapshot;
-use crate::blocking::tx::Tx;
-use crate::error::{Cause, Error, ServerError};
-use crate::protocol::session::{Answer, AnswerPlace, Begun};
-use crate::util::clock::SystemClock;
-
-/// One caller's part of a reply.
-#[derive(Debug)]
-pub(crate) enum Done {
-    Begun { pointer: WritePointer, snapshot: Arc<Snapshot> },
-    Refused(BeginError),
-    Outcome(Result<CommitNumber, CommitError>),
-    Status(Status),
-    Ended(bool),
-    Snapshot(Arc<Snapshot>),
-    Timestamps { first: WritePointer },
-    State(Box<State>),
-    HotIds(Vec<HotId>),
-    Members(Members),
-    MembersChanged(Result<(), MembersRefusal>),
-    Page(Page),
-    Reset { floor: WritePointer },
-    Checked(Result<(), CommitError>),
-    Checkpoint(Result<WritePointer, CommitError>),
-    TruncatedBefore(Truncated),
-    Fenced(Fenced),
-    Image { number: u64, total: u64, bytes: Vec<u8> },
-    Store(StoreReply),
-    Batch(BatchReply),
-    Pong,
-    Server(ServerError),
-}
-
-/// Each accessor returns the expected reply, or the error that came instead.
-impl Done {
-    pub fn begun(self, client: &Client, options: BeginOptions) -> Result<Tx, Error> {
-        match self {
-            Done::Begun { pointer, snapshot } => Ok(Tx::new(client.clone(), pointer, snapshot, options)),
-            other => Err(other.unexpected()),
-        }
-    }
-
-    pub fn status(self) -> Result<Status, Error> {
-        if let Done::Status(status) = self { Ok(status) } else { Err(self.unexpected()) }
-    }
-
-    pub fn ended(self) -> Result<bool, Error> {
-        if let Done::Ended(ended) = self { Ok(ended) } else { Err(self.unexpected()) }
-    }
-
-    pub fn snapshot(self, asked: Instant, hello: &HelloReply) -> Result<ReadSnapshot, Error> {
-        match self {
-            Done::Snapshot(snapshot) => {
-                let age_max = Duration::from_millis(u64::from(hello.limits.snapshot_age_ms));
-                Ok(ReadSnapshot::new(snapshot, asked, age_max, Arc::new(SystemClock)))
-            }
-            other => Err(other.unexpected()),
-        }
-    }
-
-    pub fn timestamps(self, count: u64) -> Result<Block, Error> {
-        if let Done::Timestamps { first } = self { Ok(Block { first, count }) } else { Err(self.unexpected()) }
-    }
-
-    pub fn checked(self) -> Result<(), Error> {
-        if let Done::Checked(checked) = self { Ok(checked?) } else { Err(self.unexpected()) }
-    }
-
-    pub fn checkpoint(self) -> Result<WritePointer, Error> {
-        if let Done::Checkpoint(pointer) = self { Ok(pointer?) } else { Err(self.unexpected()) }
-    }
-
-    /// Converts an unsuccessful reply. The session has already checked that it matches the request.
-    pub fn unexpected(self) -> Error {
-        match self {
-            Done::Server(error) => Error::Server(error),
-            Done::Refused(error) => Error::Begin(error),
-            Done::Outcome(Err(error)) => Error::Commit(error),
-            other => unreachable!("a session answers a request with its own kind of reply, not {other:?}"),
-        }
-    }
-}
-
-/// The reason why a call got no reply.
-#[derive(Clone, Debug)]
-pub(crate) enum Failure {
-    /// The connection ended. `sent` tells whether the request may have reached the server.
-    Lost { cause: Cause, sent: bool },
-    /// No connection could be made.
-    Connect(Cause),
-    /// The call timed out.
-    TimedOut { sent: bool },
-    /// Too many calls are in flight.
-    QueueFull,
-    /// Refused locally, as the server would have done.
-    Refused(CommitError),
-}
+use crate::connection::call::{Done, Failure, Page};
+use crate::error::Cause;
+use crate::protocol::requests::AnswerPlace;
+use crate::protocol::session::{Answer, Begun};
 
 #[derive(Debug)]
 struct Waiter {

@@ -3,16 +3,21 @@
 //! Participants are rolled back only when the transaction certainly cannot commit: before the commit is sent, after a
 //! refusal, or after settling. Settling invalidates an open transaction, so a delayed commit is refused.
 
-use seriatim_core::{ChangeId, CommitError, CommitNumber, Kind, Status, WritePointer};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
 
-use super::{Active, Open, TransactionContext, error};
+use seriatim_core::{ChangeId, CommitError, CommitNumber, Kind, Status, TransactionView, WritePointer};
+
 use crate::context::failure::{Conflict, ConflictKey, ContextError, Failure, Step, TransactionState};
 use crate::context::keyed_changes::KeyedChanges;
 use crate::context::participant::{Participant, Rollback};
-use crate::context::start_options::CommitForm;
+use crate::context::participants::Participants;
+use crate::context::service::TransactionService;
+use crate::context::start_options::{CommitForm, StartOptions};
 use crate::error::{Error, Outcome};
 use crate::util::backoff::{pause, random};
-use crate::util::clock::deadline_after;
+use crate::util::clock::{Clock, deadline_after};
+use crate::util::fork::Creator;
 
 /// The known outcome of a commit.
 pub(super) enum Decision {
@@ -26,7 +31,43 @@ pub(super) enum Decision {
     Irrevocable(TransactionState),
 }
 
-impl TransactionContext {
+/// Commits and rolls back the transactions of one context.
+pub(super) struct Committer {
+    pub service: Arc<dyn TransactionService>,
+    pub participants: Participants,
+    pub clock: Arc<dyn Clock>,
+    pub settle_for: Duration,
+    /// The state of the last transaction that committed or may have committed.
+    pub irrevocable: Option<TransactionState>,
+}
+
+pub(super) struct Active {
+    pub open: Open,
+    pub view: TransactionView,
+    pub options: StartOptions,
+    /// Nothing may be written after this time. It counts from before the begin was sent, so the client stops no later
+    /// than the sequencer.
+    pub deadline: Option<Instant>,
+}
+
+/// Guard of a transaction that is not known to have ended. Dropping it abandons the transaction.
+pub(super) struct Open {
+    pub service: Arc<dyn TransactionService>,
+    pub tx: WritePointer,
+    pub may_have_written: bool,
+    pub ended: bool,
+    pub creator: Creator,
+}
+
+impl Drop for Open {
+    fn drop(&mut self) {
+        if !self.ended && !self.creator.is_other_process() {
+            self.service.abandon(self.tx, self.may_have_written);
+        }
+    }
+}
+
+impl Committer {
     /// Runs the commit until its outcome is known or settling times out.
     pub(super) fn decide(&self, active: &Active, failures: &mut Vec<Failure>) -> Decision {
         let Active { open: Open { tx, .. }, view, options, .. } = active;
@@ -221,4 +262,11 @@ impl TransactionContext {
             Status::Forgotten | Status::Recorded => TransactionState::Unfinished,
         }
     }
+}
+
+/// The first failure, with the others attached.
+pub(super) fn error(tx: Option<WritePointer>, state: TransactionState, failures: Vec<Failure>) -> ContextError {
+    let mut failures = failures.into_iter();
+    let first = failures.next().expect("an error has a reason");
+    ContextError::new(tx, state, first, failures.collect())
 }

@@ -115,6 +115,6 @@ impl TransactionService for Client {
 
     fn abandon(&self, tx: WritePointer, may_have_written: bool) {
         let ending = if may_have_written { Ending::Invalidate } else { Ending::Abort };
-        self.background().push(self, tx, ending);
+        self.link().background().push(tx, ending);
     }
 }

@@ -10,19 +10,15 @@
 //!                                                         └─ no answer ─▶ settle ─▶ committed, refused, or unknown
 //! ```
 
-#[path = "committer.rs"]
-mod ending;
-
 use std::fmt;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use seriatim_core::{CommitNumber, TransactionView, Visibility, WritePointer};
 
-use self::ending::Decision;
+use crate::context::committer::{Active, Committer, Decision, Open, error};
 use crate::context::failure::{ContextError, Failure, Step, TransactionState};
 use crate::context::participant::{BoxError, Participant};
-use crate::context::participants::Participants;
 use crate::context::service::TransactionService;
 use crate::context::start_options::StartOptions;
 use crate::error::Error;
@@ -48,39 +44,8 @@ pub struct Committed {
 /// Finish or abort each transaction. Dropping the context abandons an active transaction without waiting or calling the
 /// participants. The transaction becomes invalid, or is aborted if there were no participants.
 pub struct TransactionContext {
-    service: Arc<dyn TransactionService>,
-    participants: Participants,
-    clock: Arc<dyn Clock>,
-    settle_for: Duration,
+    committer: Committer,
     active: Option<Active>,
-    /// The state of the last transaction that committed or may have committed.
-    irrevocable: Option<TransactionState>,
-}
-
-struct Active {
-    open: Open,
-    view: TransactionView,
-    options: StartOptions,
-    /// Nothing may be written after this time. It counts from before the begin was sent, so the client stops no later
-    /// than the sequencer.
-    deadline: Option<Instant>,
-}
-
-/// Guard of a transaction that is not known to have ended. Dropping it abandons the transaction.
-struct Open {
-    service: Arc<dyn TransactionService>,
-    tx: WritePointer,
-    may_have_written: bool,
-    ended: bool,
-    creator: Creator,
-}
-
-impl Drop for Open {
-    fn drop(&mut self) {
-        if !self.ended && !self.creator.is_other_process() {
-            self.service.abandon(self.tx, self.may_have_written);
-        }
-    }
 }
 
 impl TransactionContext {
@@ -89,27 +54,27 @@ impl TransactionContext {
         service: Arc<dyn TransactionService>,
         participants: impl IntoIterator<Item = Arc<dyn Participant>>,
     ) -> TransactionContext {
-        TransactionContext {
+        let committer = Committer {
             service,
             participants: participants.into_iter().collect(),
             clock: Arc::new(SystemClock),
             settle_for: SETTLE_FOR_DEFAULT,
-            active: None,
             irrevocable: None,
-        }
+        };
+        TransactionContext { committer, active: None }
     }
 
     /// Sets the clock for deadlines and pauses.
     #[must_use]
     pub fn with_clock(self, clock: Arc<dyn Clock>) -> TransactionContext {
-        TransactionContext { clock, ..self }
+        TransactionContext { committer: Committer { clock, ..self.committer }, ..self }
     }
 
     /// Sets how long to try settling an in-doubt commit before reporting an unknown outcome. The last request may run
     /// past this time. Default [`SETTLE_FOR_DEFAULT`].
     #[must_use]
     pub fn with_settle_for(self, settle_for: Duration) -> TransactionContext {
-        TransactionContext { settle_for, ..self }
+        TransactionContext { committer: Committer { settle_for, ..self.committer }, ..self }
     }
 
     /// The active transaction, if there is one.
@@ -122,17 +87,17 @@ impl TransactionContext {
     /// # Errors
     /// If it cannot be started. It is not added then, and the transaction stays active.
     pub fn add(&mut self, participant: Arc<dyn Participant>) -> Result<bool, ContextError> {
-        if !self.participants.add(Arc::clone(&participant)) {
+        if !self.committer.participants.add(Arc::clone(&participant)) {
             return Ok(false);
         }
         let Some(active) = &mut self.active else { return Ok(true) };
-        let (mut failures, newest) = (Vec::new(), self.participants.len() - 1);
+        let (mut failures, newest) = (Vec::new(), self.committer.participants.len() - 1);
         let started = |place, one: &dyn Participant| if place < newest { Ok(()) } else { one.start(&active.view) };
-        if self.participants.each(Step::Start, &mut failures, started) {
+        if self.committer.participants.each(Step::Start, &mut failures, started) {
             active.open.may_have_written = true;
             return Ok(true);
         }
-        self.participants.remove(&participant);
+        self.committer.participants.remove(&participant);
         Err(error(Some(active.open.tx), TransactionState::Active, failures))
     }
 
@@ -142,7 +107,7 @@ impl TransactionContext {
     /// [`Failure::Active`] while a transaction is active, because the participant may have written.
     pub fn remove(&mut self, participant: &Arc<dyn Participant>) -> Result<bool, ContextError> {
         self.refuse_if_active()?;
-        Ok(self.participants.remove(participant))
+        Ok(self.committer.participants.remove(participant))
     }
 
     /// Begins a transaction and starts every participant.
@@ -152,22 +117,22 @@ impl TransactionContext {
     /// aborted without a rollback, because nothing is written yet.
     pub fn start(&mut self, options: StartOptions) -> Result<&TransactionView, ContextError> {
         self.refuse_if_active()?;
-        let deadline = options.deadline(self.clock.now());
-        let begun = self.service.begin(options.begin(), options.label.as_deref());
+        let deadline = options.deadline(self.committer.clock.now());
+        let begun = self.committer.service.begin(options.begin(), options.label.as_deref());
         let view = begun
             .map_err(|source| {
                 error(None, TransactionState::None, vec![Failure::Sequencer { step: Step::Begin, source }])
             })?
             .with_visibility(options.visibility);
-        let service = Arc::clone(&self.service);
+        let service = Arc::clone(&self.committer.service);
         let mut open =
             Open { service, tx: view.id(), may_have_written: false, ended: false, creator: Creator::default() };
         let mut failures = Vec::new();
-        if self.participants.each(Step::Start, &mut failures, |_, one| one.start(&view)) {
-            open.may_have_written = self.participants.len() > 0;
+        if self.committer.participants.each(Step::Start, &mut failures, |_, one| one.start(&view)) {
+            open.may_have_written = self.committer.participants.len() > 0;
             return Ok(&self.active.insert(Active { open, view, options, deadline }).view);
         }
-        let (tx, state) = (open.tx, self.end_clean(open, &mut failures));
+        let (tx, state) = (open.tx, self.committer.end_clean(open, &mut failures));
         Err(error(Some(tx), state, failures))
     }
 
@@ -178,15 +143,15 @@ impl TransactionContext {
     /// [`Failure::NotActive`] if there is no transaction. Any other failure ends it as [`abort`](TransactionContext::abort)
     /// does.
     pub fn checkpoint(&mut self) -> Result<&TransactionView, ContextError> {
-        self.update_with(|context, active, failures| {
-            if !context.flush(active, failures) {
+        self.update_with(|committer, active, failures| {
+            if !committer.flush(active, failures) {
                 return Err(Decision::NotCommitted);
             }
             let number = active.view.checkpoints().len() as u32 + 1;
-            let pointer = context
+            let pointer = committer
                 .service
                 .checkpoint(active.open.tx, number)
-                .map_err(|refusal| context.refused(Step::Checkpoint, refusal, None, active.open.tx, failures))?;
+                .map_err(|refusal| committer.refused(Step::Checkpoint, refusal, None, active.open.tx, failures))?;
             let newest = active.view.write_pointer();
             if pointer <= newest {
                 failures.push(Failure::StaleCheckpoint { pointer, newest });
@@ -215,17 +180,17 @@ impl TransactionContext {
     pub fn finish(&mut self) -> Result<Committed, ContextError> {
         let mut active = self.take_active()?.ok_or_else(not_active)?;
         let (tx, mut failures) = (active.open.tx, Vec::new());
-        match self.decide(&active, &mut failures) {
+        match self.committer.decide(&active, &mut failures) {
             Decision::Committed { csn, settled } => {
                 active.open.ended = true;
-                let state = self.remember(TransactionState::Committed(csn));
-                self.participants.all(Step::AfterCommit, &mut failures, |one| one.after_commit(csn));
+                let state = self.committer.remember(TransactionState::Committed(csn));
+                self.committer.participants.all(Step::AfterCommit, &mut failures, |one| one.after_commit(csn));
                 match failures.is_empty() {
                     true => Ok(Committed { tx, csn, settled }),
                     false => Err(error(Some(tx), state, failures)),
                 }
             }
-            undecided => Err(self.give_up(active, undecided, failures)),
+            undecided => Err(self.committer.give_up(active, undecided, failures)),
         }
     }
 
@@ -237,7 +202,7 @@ impl TransactionContext {
     pub fn abort(&mut self) -> Result<TransactionState, ContextError> {
         let Some(active) = self.take_active()? else { return Ok(TransactionState::None) };
         let (tx, mut failures) = (active.open.tx, Vec::new());
-        let state = self.undo(active, &mut failures);
+        let state = self.committer.undo(active, &mut failures);
         if failures.is_empty() { Ok(state) } else { Err(error(Some(tx), state, failures)) }
     }
 
@@ -249,39 +214,39 @@ impl TransactionContext {
             Ok(None) => return error(None, TransactionState::None, failures),
             Err(forked) => return forked,
         };
-        let (tx, state) = (active.open.tx, self.undo(active, &mut failures));
+        let (tx, state) = (active.open.tx, self.committer.undo(active, &mut failures));
         error(Some(tx), state, failures)
     }
 
     /// Replaces the view of the active transaction, and updates every participant.
     fn update_with(
         &mut self,
-        make: impl FnOnce(&TransactionContext, &Active, &mut Vec<Failure>) -> Result<TransactionView, Decision>,
+        make: impl FnOnce(&Committer, &Active, &mut Vec<Failure>) -> Result<TransactionView, Decision>,
     ) -> Result<&TransactionView, ContextError> {
         let mut active = self.take_active()?.ok_or_else(not_active)?;
         let mut failures = Vec::new();
-        let decision = match make(self, &active, &mut failures) {
+        let decision = match make(&self.committer, &active, &mut failures) {
             Ok(view) => {
                 active.view = view;
-                if self.participants.each(Step::Update, &mut failures, |_, one| one.update(&active.view)) {
+                if self.committer.participants.each(Step::Update, &mut failures, |_, one| one.update(&active.view)) {
                     return Ok(&self.active.insert(active).view);
                 }
                 Decision::NotCommitted
             }
             Err(decision) => decision,
         };
-        Err(self.give_up(active, decision, failures))
+        Err(self.committer.give_up(active, decision, failures))
     }
 
     /// The state of the last transaction that committed or may have committed. Its work must not be repeated.
     pub(crate) fn irrevocable(&self) -> Option<TransactionState> {
-        self.irrevocable
+        self.committer.irrevocable
     }
 
     /// The error for a closure of a [`TransactionExecutor`](crate::TransactionExecutor) that ended its transaction
     /// itself.
     pub(crate) fn ended_by_closure(&self) -> ContextError {
-        error(None, self.irrevocable.unwrap_or(TransactionState::None), vec![Failure::NotActive])
+        error(None, self.committer.irrevocable.unwrap_or(TransactionState::None), vec![Failure::NotActive])
     }
 
     /// Takes the active transaction out. In a forked process it is dropped untouched: the parent may have committed it.
@@ -289,7 +254,7 @@ impl TransactionContext {
         match self.active.take() {
             Some(Active { open, .. }) if open.creator.is_other_process() => {
                 let failure = Failure::Unknown { tx: open.tx, source: Error::Forked { tx: open.tx } };
-                Err(error(Some(open.tx), self.remember(TransactionState::Unknown), vec![failure]))
+                Err(error(Some(open.tx), self.committer.remember(TransactionState::Unknown), vec![failure]))
             }
             active => Ok(active),
         }
@@ -305,7 +270,8 @@ impl TransactionContext {
 
 impl fmt::Debug for TransactionContext {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let names: Vec<String> = (0..self.participants.len()).map(|place| self.participants.name(place).0).collect();
+        let names: Vec<String> =
+            (0..self.committer.participants.len()).map(|place| self.committer.participants.name(place).0).collect();
         f.debug_struct("TransactionContext")
             .field("participants", &names)
             .field("current", &self.current().map(TransactionView::id))
@@ -315,11 +281,4 @@ impl fmt::Debug for TransactionContext {
 
 fn not_active() -> ContextError {
     error(None, TransactionState::None, vec![Failure::NotActive])
-}
-
-/// The first failure, with the others attached.
-fn error(tx: Option<WritePointer>, state: TransactionState, failures: Vec<Failure>) -> ContextError {
-    let mut failures = failures.into_iter();
-    let first = failures.next().expect("an error has a reason");
-    ContextError::new(tx, state, first, failures.collect())
 }

@@ -8,13 +8,20 @@ use seriatim_wire::{
     BODY_BYTES_MAX, BeginRequest, HelloLimits, Op, commit_item_bytes, put_checkpoint_item, put_commit_item, request,
 };
 
-use crate::protocol::session::AnswerPlace;
-
 /// The maximum number of timestamps in a request that merges several calls.
 const TIMESTAMPS_JOINED_MAX: u64 = 1 << 16;
 
 /// The maximum capacity of a buffer that is kept for reuse.
 const KEEP_BYTES: usize = 64 << 10;
+
+/// The position of a call's result: a request ID and an index in the reply.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
+pub struct AnswerPlace {
+    /// The request ID, as [`Session::next_answer`] returns it.
+    pub request: u64,
+    /// Index among the request's items. For begins and timestamps, the offset from the block's first pointer.
+    pub index: u32,
+}
 
 /// A request that was not answered yet.
 #[derive(Debug)]

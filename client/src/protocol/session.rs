@@ -20,7 +20,7 @@ use seriatim_wire::{
     StoreReply, StoreRequest, Truncated, commit_item_bytes, request,
 };
 
-use crate::protocol::requests::{Pending, Requests};
+use crate::protocol::requests::{AnswerPlace, Pending, Requests};
 
 /// The maximum size of a multi-frame reply: 1 GiB, a snapshot with a few hundred million exclusions.
 const REPLY_BYTES_MAX: usize = 1 << 30;
@@ -92,15 +92,6 @@ pub enum ProtocolError {
         /// ID of the request.
         id: u64,
     },
-}
-
-/// The position of a call's result: a request ID and an index in the reply.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
-pub struct AnswerPlace {
-    /// The request ID, as [`Session::next_answer`] returns it.
-    pub request: u64,
-    /// Index among the request's items. For begins and timestamps, the offset from the block's first pointer.
-    pub index: u32,
 }
 
 /// Transactions that began together.

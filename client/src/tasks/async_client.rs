@@ -12,12 +12,10 @@ use crate::blocking::read_snapshot::ReadSnapshot;
 use crate::blocking::tx::Tx;
 use crate::config::address::Addresses;
 use crate::config::options::ClientOptions;
-use crate::connection::call_retry::{self, Answer, Caller};
-use crate::connection::io_threads::PendingCalls;
-use crate::connection::link::{Call, Link};
-use crate::connection::waiters::Done;
+use crate::connection::call::{Call, Done};
 use crate::context::retry::Retries;
 use crate::error::{Error, Outcome};
+use crate::tasks::async_caller::AsyncCaller;
 use crate::tasks::async_tx::AsyncTx;
 
 /// An async client of a sequencer. Clones share one connection. Use one client for all tasks, because concurrent calls
@@ -51,27 +49,6 @@ pub struct AsyncClient {
     client: Client,
 }
 
-/// An async caller: it awaits the reply while the I/O threads use the socket.
-struct AsyncCaller<'l>(&'l Link);
-
-impl Caller for AsyncCaller<'_> {
-    fn link(&self) -> &Link {
-        self.0
-    }
-
-    async fn call(&self, call: Call<'_>, deadline: Instant) -> Answer {
-        self.call_all(&[call], deadline).await.pop().expect("one call has one answer")
-    }
-
-    async fn call_all(&self, calls: &[Call<'_>], deadline: Instant) -> Vec<Answer> {
-        let mut pending = PendingCalls::new(self.0, calls);
-        match tokio::time::timeout_at(deadline.into(), &mut pending).await {
-            Ok(answers) => answers,
-            Err(_) => pending.give_up(),
-        }
-    }
-}
-
 impl AsyncClient {
     /// As [`Client::connect`].
     ///
@@ -93,7 +70,7 @@ impl AsyncClient {
     /// # Errors
     /// [`Error::Connect`] if the two I/O threads cannot be started.
     pub fn sharing(client: Client) -> Result<AsyncClient, Error> {
-        let started = client.serve_tasks();
+        let started = client.connection().serve_tasks();
         started.map_err(|error| Error::Connect { addresses: client.link().addresses(), cause: error.into() })?;
         Ok(AsyncClient { client })
     }
@@ -114,7 +91,8 @@ impl AsyncClient {
     /// As [`Client::begin`].
     pub async fn begin(&self, options: BeginOptions) -> Result<AsyncTx, Error> {
         // There is no await between the reply and the guard, so cancellation cannot leak the transaction.
-        self.ask(Call::Begin(options, None)).await?.begun(&self.client, options).map(|tx| self.guard(tx))
+        let reply = self.ask(Call::Begin(options, None)).await?;
+        Tx::from_reply(reply, self.client.connection(), options).map(AsyncTx::new)
     }
 
     /// As [`Client::begin_as`].
@@ -123,7 +101,8 @@ impl AsyncClient {
     /// As [`Client::begin`].
     pub async fn begin_as(&self, options: BeginOptions, label: &str) -> Result<AsyncTx, Error> {
         let label = label.into();
-        self.ask(Call::Begin(options, Some(&label))).await?.begun(&self.client, options).map(|tx| self.guard(tx))
+        let reply = self.ask(Call::Begin(options, Some(&label))).await?;
+        Tx::from_reply(reply, self.client.connection(), options).map(AsyncTx::new)
     }
 
     /// Runs a closure in a transaction and commits the change set that it returns with its value. Conflicts and
@@ -187,8 +166,7 @@ impl AsyncClient {
         tx: WritePointer,
         submission: impl Into<Submission<'c>>,
     ) -> Result<CommitNumber, Error> {
-        let caller = self.caller();
-        call_retry::commit(&caller, tx, submission.into(), None, caller.link().deadline(), None).await
+        self.caller().commit(tx, submission.into()).await
     }
 
     /// As [`Client::can_commit`].
@@ -245,7 +223,7 @@ impl AsyncClient {
     /// As [`Client::snapshot`].
     pub async fn snapshot(&self) -> Result<ReadSnapshot, Error> {
         let asked = Instant::now();
-        self.ask(Call::Snapshot).await?.snapshot(asked, &self.hello())
+        ReadSnapshot::from_reply(self.ask(Call::Snapshot).await?, asked, &self.hello())
     }
 
     /// As [`Client::timestamps`].
@@ -262,11 +240,11 @@ impl AsyncClient {
     /// As [`Client::timestamp`].
     pub async fn timestamp(&self) -> Result<WritePointer, Error> {
         loop {
-            if let Some(number) = self.client.next_number() {
+            if let Some(number) = self.client.connection().cached_timestamp() {
                 return Ok(number);
             }
-            let block = self.timestamps(self.client.numbers_wanted()).await?;
-            self.client.numbers().put(Some(block), Instant::now());
+            let block = self.timestamps(self.client.connection().timestamp_block_len()).await?;
+            self.client.connection().timestamp_cache().put(Some(block), Instant::now());
         }
     }
 
@@ -276,16 +254,11 @@ impl AsyncClient {
     }
 
     async fn ask(&self, call: Call<'_>) -> Result<Done, Error> {
-        let caller = self.caller();
-        call_retry::ask(&caller, call, caller.link().deadline(), None).await
+        self.caller().ask(call).await
     }
 
     fn caller(&self) -> AsyncCaller<'_> {
         AsyncCaller(self.client.link())
-    }
-
-    fn guard(&self, tx: Tx) -> AsyncTx {
-        AsyncTx::new(self.clone(), tx)
     }
 }
 
@@ -317,7 +290,7 @@ impl<'p> AsyncPipeline<'p> {
             tx.finish_checkpoint().await;
         }
         let Pipelined { begun, committed } = self.pipeline.send_by(&self.client.caller()).await;
-        let begun = begun.into_iter().map(|tx| tx.map(|tx| self.client.guard(tx))).collect();
+        let begun = begun.into_iter().map(|tx| tx.map(AsyncTx::new)).collect();
         Pipelined { begun, committed }
     }
 }

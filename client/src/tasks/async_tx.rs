@@ -4,24 +4,29 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Snapshot, Status, WritePointer};
+use seriatim_wire::Op;
 
 use crate::blocking::tx::Tx;
+use crate::connection::call::Call;
 use crate::error::Error;
-use crate::tasks::async_client::AsyncClient;
+use crate::tasks::async_caller::AsyncCaller;
 
 /// An open transaction, for async callers. Clones share it. Dropping the last clone ends it like a [`Tx`], without
 /// blocking or panicking.
 ///
-/// The server may still decide a commit whose future was dropped. [`AsyncClient::settle`] returns the outcome.
+/// The server may still decide a commit whose future was dropped. [`AsyncClient::settle`](crate::AsyncClient::settle) returns the outcome.
 #[derive(Clone, Debug)]
 pub struct AsyncTx {
-    client: AsyncClient,
     tx: Arc<Tx>,
 }
 
 impl AsyncTx {
-    pub(crate) fn new(client: AsyncClient, tx: Tx) -> AsyncTx {
-        AsyncTx { client, tx: Arc::new(tx) }
+    pub(crate) fn new(tx: Tx) -> AsyncTx {
+        AsyncTx { tx: Arc::new(tx) }
+    }
+
+    fn caller(&self) -> AsyncCaller<'_> {
+        AsyncCaller(self.tx.link())
     }
 
     pub(crate) fn inner(&self) -> &Tx {
@@ -68,7 +73,7 @@ impl AsyncTx {
             let known = self.tx.checkpoints().len();
             // Relaxed: a commit that has to see this is ordered after it by whatever dropped this future.
             self.tx.checkpoint_asked.fetch_max(known as u32 + 1, Ordering::Relaxed);
-            let pointer = self.client.checkpoint(self.id(), known as u32 + 1).await?;
+            let pointer = self.caller().ask(Call::Checkpoint(self.id(), known as u32 + 1)).await?.checkpoint()?;
             let mut checkpoints = self.tx.checkpoints();
             // Another task may have requested the same number and received this pointer first. Then take the next.
             if checkpoints.len() == known {
@@ -92,7 +97,7 @@ impl AsyncTx {
     /// # Errors
     /// As [`Tx::can_commit`].
     pub async fn can_commit(&self, changes: &ChangeSet) -> Result<(), Error> {
-        self.client.can_commit(self.id(), changes).await
+        self.caller().ask(Call::CanCommit(self.id(), changes)).await?.checked()
     }
 
     /// As [`Tx::commit`].
@@ -101,7 +106,8 @@ impl AsyncTx {
     /// As [`Tx::commit`].
     pub async fn commit(&self, changes: &ChangeSet) -> Result<CommitNumber, Error> {
         self.finish_checkpoint().await;
-        let result = self.client.commit(self.id(), self.tx.submission(changes)?).await;
+        let submission = self.tx.submission(changes)?;
+        let result = self.caller().commit(self.id(), submission).await;
         self.tx.learn_outcome(&result);
         result
     }
@@ -112,7 +118,7 @@ impl AsyncTx {
     /// As [`Tx::abort`].
     pub async fn abort(&self) -> Result<Status, Error> {
         self.tx.check_process()?;
-        let status = self.client.abort(self.id()).await?;
+        let status = self.caller().ask(Call::Name(Op::Abort, &[self.id()])).await?.status()?;
         self.tx.learn_status(status);
         Ok(status)
     }
@@ -123,7 +129,7 @@ impl AsyncTx {
     /// As [`Tx::invalidate`].
     pub async fn invalidate(&self) -> Result<bool, Error> {
         self.tx.check_process()?;
-        let ended = self.client.invalidate(self.id()).await?;
+        let ended = self.caller().ask(Call::Name(Op::Invalidate, &[self.id()])).await?.ended()?;
         self.tx.set_ended();
         Ok(ended)
     }

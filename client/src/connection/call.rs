@@ -1,0 +1,163 @@
+//! One call on a shared connection: its request, and its reply or failure.
+
+use std::sync::Arc;
+
+use seriatim_core::{
+    BeginError, BeginOptions, ChangeSet, CommitError, CommitNumber, HotId, Snapshot, Status, Submission, WritePointer,
+};
+use seriatim_wire::{
+    BatchReply, BatchRequest, Block, Fenced, ImageRequest, ListRequest, Members, MembersChange, MembersRefusal, Op,
+    SequencerId, State, StoreReply, StoreRequest, TransactionInfo, Truncated,
+};
+
+use crate::error::{Cause, Error, ServerError};
+use crate::protocol::requests::AnswerPlace;
+use crate::protocol::session::Session;
+
+/// A request from one caller.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum Call<'c> {
+    Begin(BeginOptions, Option<&'c Arc<str>>),
+    Commit(WritePointer, Submission<'c>),
+    CanCommit(WritePointer, &'c ChangeSet),
+    Checkpoint(WritePointer, u32),
+    /// Abort, invalidate, status, settle or truncate. With several pointers, the caller gets the reply for the last.
+    Name(Op, &'c [WritePointer]),
+    Snapshot,
+    Timestamps(u64),
+    State,
+    HotIds,
+    Members,
+    ChangeMembers(MembersChange<'c>),
+    List(ListRequest),
+    Reset(SequencerId),
+    TruncateBefore(WritePointer),
+    Fence(u64),
+    Image(ImageRequest),
+    Store(StoreRequest<'c>),
+    Batch(&'c BatchRequest<'c>),
+    Ping,
+}
+
+impl Call<'_> {
+    pub fn put(self, session: &mut Session) -> Result<AnswerPlace, CommitError> {
+        Ok(match self {
+            Call::Begin(options, label) => session.begin_as(options, label, 1),
+            Call::Commit(tx, submission) => session.commit(tx, submission)?,
+            Call::CanCommit(tx, changes) => session.can_commit(tx, changes)?,
+            Call::Checkpoint(tx, number) => session.checkpoint(tx, number),
+            Call::Name(op, pointers) => {
+                let name = match op {
+                    Op::Abort => Session::abort,
+                    Op::Invalidate => Session::invalidate,
+                    Op::Status => Session::status,
+                    Op::Truncate => Session::truncate,
+                    _ => Session::settle,
+                };
+                let mut place = None;
+                for pointer in pointers {
+                    place = Some(name(session, *pointer));
+                }
+                place.unwrap_or_else(|| session.ping(&[]))
+            }
+            Call::Snapshot => session.snapshot(),
+            Call::Timestamps(count) => session.timestamps(count),
+            Call::State => session.state(),
+            Call::HotIds => session.hot_ids(),
+            Call::Members => session.members(),
+            Call::ChangeMembers(change) => session.change_members(&change),
+            Call::List(list) => session.list(&list),
+            Call::Reset(store) => session.reset(store),
+            Call::TruncateBefore(bound) => session.truncate_before(bound),
+            Call::Fence(timeout_ms) => session.fence(timeout_ms),
+            Call::Image(image) => session.image(image),
+            Call::Store(store) => session.store(store),
+            Call::Batch(batch) => session.batch(batch),
+            Call::Ping => session.ping(&[]),
+        })
+    }
+}
+
+/// One page of a list of transactions, in the order of their pointers.
+#[derive(Clone, Debug)]
+pub struct Page {
+    /// True if there is at least one more page, after the last entry of this one.
+    pub more: bool,
+    /// The transactions.
+    pub entries: Vec<TransactionInfo>,
+}
+
+/// One caller's part of a reply.
+#[derive(Debug)]
+pub(crate) enum Done {
+    Begun { pointer: WritePointer, snapshot: Arc<Snapshot> },
+    Refused(BeginError),
+    Outcome(Result<CommitNumber, CommitError>),
+    Status(Status),
+    Ended(bool),
+    Snapshot(Arc<Snapshot>),
+    Timestamps { first: WritePointer },
+    State(Box<State>),
+    HotIds(Vec<HotId>),
+    Members(Members),
+    MembersChanged(Result<(), MembersRefusal>),
+    Page(Page),
+    Reset { floor: WritePointer },
+    Checked(Result<(), CommitError>),
+    Checkpoint(Result<WritePointer, CommitError>),
+    TruncatedBefore(Truncated),
+    Fenced(Fenced),
+    Image { number: u64, total: u64, bytes: Vec<u8> },
+    Store(StoreReply),
+    Batch(BatchReply),
+    Pong,
+    Server(ServerError),
+}
+
+/// Each accessor returns the expected reply, or the error that came instead.
+impl Done {
+    pub fn status(self) -> Result<Status, Error> {
+        if let Done::Status(status) = self { Ok(status) } else { Err(self.unexpected()) }
+    }
+
+    pub fn ended(self) -> Result<bool, Error> {
+        if let Done::Ended(ended) = self { Ok(ended) } else { Err(self.unexpected()) }
+    }
+
+    pub fn timestamps(self, count: u64) -> Result<Block, Error> {
+        if let Done::Timestamps { first } = self { Ok(Block { first, count }) } else { Err(self.unexpected()) }
+    }
+
+    pub fn checked(self) -> Result<(), Error> {
+        if let Done::Checked(checked) = self { Ok(checked?) } else { Err(self.unexpected()) }
+    }
+
+    pub fn checkpoint(self) -> Result<WritePointer, Error> {
+        if let Done::Checkpoint(pointer) = self { Ok(pointer?) } else { Err(self.unexpected()) }
+    }
+
+    /// Converts an unsuccessful reply. The session has already checked that it matches the request.
+    pub fn unexpected(self) -> Error {
+        match self {
+            Done::Server(error) => Error::Server(error),
+            Done::Refused(error) => Error::Begin(error),
+            Done::Outcome(Err(error)) => Error::Commit(error),
+            other => unreachable!("a session answers a request with its own kind of reply, not {other:?}"),
+        }
+    }
+}
+
+/// The reason why a call got no reply.
+#[derive(Clone, Debug)]
+pub(crate) enum Failure {
+    /// The connection ended. `sent` tells whether the request may have reached the server.
+    Lost { cause: Cause, sent: bool },
+    /// No connection could be made.
+    Connect(Cause),
+    /// The call timed out.
+    TimedOut { sent: bool },
+    /// Too many calls are in flight.
+    QueueFull,
+    /// Refused locally, as the server would have done.
+    Refused(CommitError),
+}

@@ -1,0 +1,72 @@
+//! Opens a connection to one server: connect, hello, and an optional check that the server is the leader.
+
+use std::time::Instant;
+
+use seriatim_wire::{ErrorCode, ErrorReply, HelloReply, SequencerId};
+
+use crate::config::address::Address;
+use crate::config::options::ClientOptions;
+use crate::connection::stream::{READ_BYTES, Stream, is_timeout};
+use crate::error::{Cause, ServerError};
+use crate::protocol::session::{Answer, Session};
+
+/// A connection whose handshake is complete.
+pub(crate) type Opened = (Session, Stream, HelloReply);
+
+/// Connects and completes the handshake. With `wants_leader`, fails unless the server is the leader or standalone.
+pub(crate) fn open(
+    address: &Address,
+    options: &ClientOptions,
+    store: Option<SequencerId>,
+    wants_leader: bool,
+) -> Result<Opened, Cause> {
+    let deadline = Instant::now() + options.connect_timeout;
+    let stream = Stream::connect(address, options)?;
+    stream.set_write_timeout(options.request_timeout)?;
+    let wanted = options.hello(store);
+    let mut session = Session::new(&wanted);
+    let (mut welcome, mut may_lead) = (None, !wants_leader);
+    if wants_leader {
+        session.members();
+    }
+    let mut bytes = Vec::new();
+    session.take_output(&mut bytes);
+    stream.write_all(&bytes)?;
+    bytes.resize(READ_BYTES, 0);
+    loop {
+        let left = deadline.saturating_duration_since(Instant::now());
+        if left.is_zero() {
+            return Err(Cause::Silent);
+        }
+        stream.set_read_timeout(left)?;
+        match stream.read(&mut bytes) {
+            Ok(0) => return Err(Cause::Closed),
+            Ok(count) => session.receive(&bytes[..count]),
+            Err(error) if is_timeout(&error) => return Err(Cause::Silent),
+            Err(error) if error.kind() == std::io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error.into()),
+        }
+        while let Some((_, answer)) = session.next_answer()? {
+            match answer {
+                Answer::Hello(hello) if wanted.store.is_some_and(|store| store != hello.store) => {
+                    return Err(Cause::OtherStore);
+                }
+                Answer::Hello(hello) => welcome = Some(hello),
+                Answer::Members(members) if members.leader != members.me => {
+                    let leader = members.leading().map_or("", |leader| &leader.client);
+                    return Err(ServerError::from(ErrorReply::new(ErrorCode::NotLeader, leader)).into());
+                }
+                Answer::Members(_) => may_lead = true,
+                // A server without cluster support is standalone.
+                Answer::Error(error) if error.code == ErrorCode::UnknownOp => may_lead = true,
+                Answer::Error(error) => return Err(Cause::Server(error.into())),
+                // The session rejects replies to requests that were not sent.
+                _ => {}
+            }
+        }
+        if let Some(hello) = welcome.filter(|_| may_lead) {
+            stream.set_read_timeout(options.connect_timeout)?;
+            return Ok((session, stream, hello));
+        }
+    }
+}

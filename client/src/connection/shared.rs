@@ -1,0 +1,143 @@
+//! The connection that a client, its clones and its transactions share. Dropping the last reference closes it.
+
+use std::io;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::Instant;
+
+use once_cell::race::OnceBox;
+use seriatim_core::{ChangeSet, CommitNumber, Submission, WritePointer};
+use seriatim_wire::Op;
+
+use crate::config::address::Addresses;
+use crate::config::options::ClientOptions;
+use crate::connection::background::{Owner, Work};
+use crate::connection::call::{Call, Done};
+use crate::connection::call_retry::{self, poll_once};
+use crate::connection::link::Link;
+use crate::connection::timestamp_cache::{self, TimestampCache};
+use crate::error::{Cause, Error};
+
+/// Owns a link, its threads and a timestamp cache. A forked process replaces all of them on first use.
+#[derive(Debug)]
+pub(crate) struct SharedConnection {
+    link: Arc<Link>,
+    timestamps: TimestampCache,
+    /// Async callers use the link. Relaxed: read only by a process that was forked later.
+    serves_tasks: AtomicBool,
+    /// In a forked process: the connection that replaces this one.
+    replacement: OnceBox<Arc<SharedConnection>>,
+}
+
+impl SharedConnection {
+    pub fn connect(addresses: Addresses, options: ClientOptions) -> Result<Arc<Self>, Cause> {
+        let (connection, started) = Self::start(Link::connect(addresses, options.with_finite_times())?, false);
+        started?;
+        Ok(connection)
+    }
+
+    /// Returns the connection, and whether its threads have started.
+    fn start(link: Link, serves_tasks: bool) -> (Arc<Self>, io::Result<()>) {
+        let (link, timestamps) = (Arc::new(link), TimestampCache::default());
+        let this = Arc::new(Self { link, timestamps, serves_tasks: serves_tasks.into(), replacement: OnceBox::new() });
+        let started = this.link.background().start(Arc::downgrade(&this));
+        let started = started.and_then(|()| if serves_tasks { this.link.start_io_threads() } else { Ok(()) });
+        (this, started)
+    }
+
+    /// The connection that belongs to this process.
+    #[inline]
+    fn local(&self) -> &Self {
+        let mut connection = self;
+        while connection.link.is_inherited() {
+            connection = connection.replacement();
+        }
+        connection
+    }
+
+    #[cold]
+    fn replacement(&self) -> &Self {
+        // Without threads, blocking calls still work, and dropped transactions are left to their deadlines.
+        let start = || Self::start(self.link.for_forked_process(), self.serves_tasks.load(Ordering::Relaxed)).0;
+        self.replacement.get_or_init(|| Box::new(start()))
+    }
+
+    pub fn link(&self) -> &Link {
+        &self.local().link
+    }
+
+    /// Starts the I/O threads, here and in processes that are forked later.
+    #[cfg(feature = "tokio")]
+    pub fn serve_tasks(&self) -> io::Result<()> {
+        self.local().serves_tasks.store(true, Ordering::Relaxed);
+        self.local().link.start_io_threads()
+    }
+
+    /// The blocking form of [`call_retry::ask`].
+    pub fn ask(&self, call: Call<'_>) -> Result<Done, Error> {
+        self.ask_until(call, self.link().deadline())
+    }
+
+    pub fn ask_until(&self, call: Call<'_>, deadline: Instant) -> Result<Done, Error> {
+        poll_once(call_retry::ask(self.link(), call, deadline, None))
+    }
+
+    /// The blocking form of [`call_retry::commit`].
+    pub fn commit<'c>(
+        &self,
+        tx: WritePointer,
+        submission: Submission<'c>,
+        changes: Option<&'c ChangeSet>,
+    ) -> Result<CommitNumber, Error> {
+        let link = self.link();
+        poll_once(call_retry::commit(link, tx, submission, changes, link.deadline(), None))
+    }
+
+    /// Takes a cached timestamp, and starts a prefetch if the cache runs low.
+    pub fn cached_timestamp(&self) -> Option<WritePointer> {
+        let taken = self.timestamp_cache().take(Instant::now())?;
+        if taken.renew {
+            self.link().background().prefetch_timestamps();
+        }
+        Some(taken.number)
+    }
+
+    /// Fetches a block into the cache.
+    pub fn fetch_timestamps(&self) -> Result<(), Error> {
+        let count = self.timestamp_block_len();
+        let block = self.ask(Call::Timestamps(count)).and_then(|done| done.timestamps(count));
+        self.timestamp_cache().put(block.as_ref().ok().copied(), Instant::now());
+        block.map(drop)
+    }
+
+    pub fn timestamp_block_len(&self) -> u64 {
+        u64::from(self.link().hello().limits.block.clamp(1, timestamp_cache::BLOCK))
+    }
+
+    pub fn timestamp_cache(&self) -> &TimestampCache {
+        &self.local().timestamps
+    }
+}
+
+impl Owner for SharedConnection {
+    fn send(&self, work: Work) {
+        for (op, transactions) in [(Op::Abort, work.aborts), (Op::Invalidate, work.invalidates)] {
+            if !transactions.is_empty() {
+                // If this fails, the server ends them after the disconnect grace period or at their deadlines.
+                let _ = self.ask(Call::Name(op, &transactions));
+            }
+        }
+        if work.prefetch_timestamps {
+            // A caller that finds the cache empty fetches again, and gets the error.
+            let _ = self.fetch_timestamps();
+        }
+    }
+}
+
+impl Drop for SharedConnection {
+    fn drop(&mut self) {
+        if !self.link.is_inherited() {
+            self.link.close();
+        }
+    }
+}

@@ -1,0 +1,42 @@
+//! Async calls on a link, with tokio timers for their deadlines.
+
+use std::time::Instant;
+
+use seriatim_core::{CommitNumber, Submission, WritePointer};
+
+use crate::connection::call::{Call, Done};
+use crate::connection::call_retry::{self, Answer, Caller};
+use crate::connection::io_threads::PendingCalls;
+use crate::connection::link::Link;
+use crate::error::Error;
+
+/// An async caller: it awaits the reply while the I/O threads use the socket.
+pub(crate) struct AsyncCaller<'l>(pub &'l Link);
+
+impl AsyncCaller<'_> {
+    pub async fn ask(self, call: Call<'_>) -> Result<Done, Error> {
+        call_retry::ask(&self, call, self.0.deadline(), None).await
+    }
+
+    pub async fn commit(self, tx: WritePointer, submission: Submission<'_>) -> Result<CommitNumber, Error> {
+        call_retry::commit(&self, tx, submission, None, self.0.deadline(), None).await
+    }
+}
+
+impl Caller for AsyncCaller<'_> {
+    fn link(&self) -> &Link {
+        self.0
+    }
+
+    async fn call(&self, call: Call<'_>, deadline: Instant) -> Answer {
+        self.call_all(&[call], deadline).await.pop().expect("one call has one answer")
+    }
+
+    async fn call_all(&self, calls: &[Call<'_>], deadline: Instant) -> Vec<Answer> {
+        let mut pending = PendingCalls::new(self.0, calls);
+        match tokio::time::timeout_at(deadline.into(), &mut pending).await {
+            Ok(answers) => answers,
+            Err(_) => pending.give_up(),
+        }
+    }
+}
