@@ -1,4 +1,4 @@
-//! Many callers of one client, against a server that answers as it should.
+//! Concurrent callers of one client, against a healthy server.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Barrier};
@@ -18,7 +18,7 @@ fn connect(fake: &Fake) -> Client {
 }
 
 #[test]
-fn a_client_can_be_shared_among_threads() {
+fn client_is_send_and_sync() {
     fn shared<T: Send + Sync + 'static>() {}
     shared::<Client>();
     shared::<seriatim_client::Tx>();
@@ -56,14 +56,14 @@ fn every_call_gets_its_own_answer() {
 }
 
 #[test]
-fn a_commit_acknowledged_to_one_is_visible_to_a_later_begin_of_another() {
+fn acknowledged_commit_is_visible_to_later_begin() {
     let fake = Fake::tcp();
     let client = connect(&fake);
     for _ in 0..50 {
         let tx = client.begin(BeginOptions::default()).unwrap();
         let pointer = tx.write_pointer();
         std::thread::scope(|scope| {
-            // Others keep frames open and on their way all the time.
+            // Another thread keeps frames open and in flight.
             scope.spawn(|| (0..5).for_each(|_| drop(client.begin(BeginOptions::default()).unwrap())));
             tx.commit(&changes(b"k")).unwrap();
             assert!(client.begin(BeginOptions::default()).unwrap().is_visible(pointer));
@@ -72,13 +72,13 @@ fn a_commit_acknowledged_to_one_is_visible_to_a_later_begin_of_another() {
 }
 
 #[test]
-fn callers_that_come_while_one_writes_share_the_next_frame() {
+fn calls_during_a_write_share_the_next_frame() {
     const CALLERS: usize = 12;
     let fake = Fake::unix();
     let client = connect(&fake);
     let slow = client.begin(BeginOptions::default()).unwrap();
     let ready: Vec<_> = (0..3).map(|_| client.begin(BeginOptions::default()).unwrap()).collect();
-    // The server does not read, and the change set is more than the socket holds: its writer is stuck on the way.
+    // The server does not read, and the change set exceeds the socket buffer, so the writer blocks.
     fake.close_gate();
     let many = ChangeSet { writes: (0..CHANGE_IDS_MAX as u64).map(ChangeId).collect(), ..ChangeSet::default() };
     std::thread::scope(|scope| {
@@ -127,7 +127,7 @@ fn begins_with_different_options_do_not_share() {
 }
 
 #[test]
-fn a_crowd_of_callers_loses_nothing_and_mixes_nothing_up() {
+fn concurrent_callers_each_get_their_own_outcome() {
     const CALLERS: usize = 16;
     const EACH: usize = 150;
     for fake in [Fake::tcp(), Fake::unix()] {
@@ -163,10 +163,9 @@ fn a_crowd_of_callers_loses_nothing_and_mixes_nothing_up() {
     }
 }
 
-/// With few callers there is often nobody to hand a role to, and whoever leaves too early leaves another waiting for
-/// ever: the short time makes that an error.
+/// With few callers there is often no sleeper to take over a role. A missed handover would show as a timeout.
 #[test]
-fn few_callers_never_wait_for_work_that_nobody_does() {
+fn few_callers_never_miss_a_role_handover() {
     for callers in 2..=4 {
         let fake = Fake::unix();
         let options = ClientOptions { request_timeout: Duration::from_secs(10), ..ClientOptions::default() };
@@ -194,7 +193,7 @@ fn few_callers_never_wait_for_work_that_nobody_does() {
 }
 
 #[test]
-fn one_callers_time_is_over_and_the_others_go_on() {
+fn timeout_of_one_call_does_not_affect_others() {
     let fake = Fake::with(|_, request, _, _| match request {
         // The first status never gets an answer, everything else does.
         Request::Status(_) => Verdict::Done,
@@ -216,7 +215,7 @@ fn one_callers_time_is_over_and_the_others_go_on() {
 }
 
 #[test]
-fn what_waits_is_bounded() {
+fn calls_over_the_limit_fail_with_queue_full() {
     let fake = Fake::tcp();
     let client = Client::connect(fake.address(), ClientOptions { calls_max: 2, ..ClientOptions::default() }).unwrap();
     fake.close_gate();
@@ -231,7 +230,7 @@ fn what_waits_is_bounded() {
 }
 
 #[test]
-fn a_snapshot_is_not_read_through_past_its_time() {
+fn expired_snapshot_refuses_reads() {
     let fake = Fake::with(|_, _, _, _| Verdict::Serve);
     fake.sequencer.lock().unwrap().hello.limits.snapshot_age_ms = 0;
     let snapshot = connect(&fake).snapshot().unwrap();
@@ -241,7 +240,7 @@ fn a_snapshot_is_not_read_through_past_its_time() {
 }
 
 #[test]
-fn a_refusal_reaches_only_the_one_who_is_refused() {
+fn refusal_reaches_only_its_caller() {
     let refused = Arc::new(std::sync::Mutex::new(WritePointer(0)));
     let loser = Arc::clone(&refused);
     let fake = Fake::with(move |sequencer, request, id, out| {
@@ -271,7 +270,7 @@ fn a_refusal_reaches_only_the_one_who_is_refused() {
 }
 
 #[test]
-fn a_server_that_knows_less_says_so_and_the_connection_stays() {
+fn rejected_request_keeps_the_connection() {
     let fake = Fake::with(|_, request, id, out| match request {
         Request::List(_) => {
             reply::error(out, id, &ErrorReply { asked: 11, ..ErrorReply::new(ErrorCode::UnknownOp, "op 11") });
@@ -296,7 +295,7 @@ fn a_server_that_knows_less_says_so_and_the_connection_stays() {
 }
 
 #[test]
-fn a_bulk_connection_keeps_many_requests_under_way() {
+fn bulk_connection_keeps_many_requests_in_flight() {
     let fake = Fake::unix();
     let mut bulk = BulkConnection::connect(fake.address(), &ClientOptions::default()).unwrap();
     let mut committed = 0;
@@ -326,7 +325,7 @@ fn a_bulk_connection_keeps_many_requests_under_way() {
 }
 
 #[test]
-fn a_pipeline_leaves_together_and_each_item_has_its_own_outcome() {
+fn pipeline_shares_frames_and_returns_each_outcome() {
     let fake = Fake::tcp();
     let client = connect(&fake);
     let long = BeginOptions { kind: Kind::Long, ..BeginOptions::default() };

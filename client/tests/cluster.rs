@@ -1,4 +1,4 @@
-//! A cluster whose members fail, change their leader, and say nothing: callers notice as little as they can.
+//! Leader discovery and failover, against members that fail, step down or hang.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
@@ -10,19 +10,19 @@ use seriatim_core::*;
 use seriatim_wire::*;
 
 const SHORT: BeginOptions = BeginOptions { kind: Kind::Short, timeout_ms: None, deferred: false, detached: false };
-const NOBODY: usize = usize::MAX;
+const NO_LEADER: usize = usize::MAX;
 
 fn changes() -> ChangeSet {
     ChangeSet::of_writes([b"k".as_slice()])
 }
 
-/// What the members have in common.
+/// State that all members share.
 struct Shared {
-    /// What they have agreed on.
+    /// The replicated state.
     state: Mutex<Sequencer>,
     leader: AtomicUsize,
     addresses: OnceLock<Vec<String>>,
-    /// What the leader does with a request.
+    /// Overrides the leader's handling of requests.
     script: Mutex<Option<Hook>>,
 }
 
@@ -92,7 +92,7 @@ impl Cluster {
         Cluster { members, shared }
     }
 
-    /// Another run of the sequencer, on what was agreed on.
+    /// Starts a new leader on the replicated state.
     fn lead(&self, leader: usize) {
         let boot = 0xb007 + leader as u64;
         self.shared.state.lock().unwrap().start_again(boot);
@@ -122,16 +122,16 @@ impl Cluster {
 }
 
 #[test]
-fn a_member_that_does_not_lead_sends_its_clients_to_the_one_that_does() {
+fn follower_redirects_to_the_leader() {
     let cluster = Cluster::led_by(2);
-    // One address is enough, and one failure is no more than anywhere else.
+    // One address is enough, and a redirect does not count as a failed attempt.
     let options = ClientOptions { attempts_max: 1, ..ClientOptions::default() };
     let client = Client::connect(cluster.members[0].address(), options).unwrap();
     let tx = client.begin(SHORT).unwrap();
     assert_eq!(tx.commit(&changes()).unwrap(), CommitNumber(1));
     assert_eq!(client.reset(SequencerId(7)).unwrap(), cluster.shared.state.lock().unwrap().next);
     assert_eq!(cluster.hellos(), [1, 0, 1]);
-    // A further connection goes there at once, and one that is given all addresses finds its way.
+    // A new connection goes straight to the leader. One that has all addresses finds it.
     assert_eq!(*client.bulk_connection().unwrap().address(), cluster.members[2].address());
     assert_eq!(cluster.hellos(), [1, 0, 2]);
     let bulk = seriatim_client::BulkConnection::connect(cluster.addresses(), &ClientOptions::default()).unwrap();
@@ -139,8 +139,8 @@ fn a_member_that_does_not_lead_sends_its_clients_to_the_one_that_does() {
 }
 
 #[test]
-fn while_nobody_leads_a_call_waits_and_every_member_is_asked() {
-    let cluster = Cluster::led_by(NOBODY);
+fn call_without_leader_waits_and_tries_all_members() {
+    let cluster = Cluster::led_by(NO_LEADER);
     let client = cluster.connect(ClientOptions { attempts_max: 1, ..ClientOptions::default() });
     std::thread::scope(|scope| {
         let begun = scope.spawn(|| client.begin(SHORT).map(|tx| tx.commit(&changes())));
@@ -152,8 +152,8 @@ fn while_nobody_leads_a_call_waits_and_every_member_is_asked() {
 }
 
 #[test]
-fn a_call_whose_time_ends_without_a_leader_says_so() {
-    let cluster = Cluster::led_by(NOBODY);
+fn timeout_without_leader_names_the_cause() {
+    let cluster = Cluster::led_by(NO_LEADER);
     let client =
         cluster.connect(ClientOptions { request_timeout: Duration::from_millis(60), ..ClientOptions::default() });
     let is_said = |error: Error| match error {
@@ -163,12 +163,12 @@ fn a_call_whose_time_ends_without_a_leader_says_so() {
         }
         _ => false,
     };
-    // An answer may be under way when the time is over, and then that is what is said.
+    // A request may be in flight at the deadline, which gives a plain timeout.
     until("it is said", || is_said(client.begin(SHORT).unwrap_err()));
 }
 
 #[test]
-fn a_commit_in_flight_when_its_leader_dies_has_the_outcome_that_the_next_one_knows() {
+fn commit_in_flight_is_resolved_after_failover() {
     let unaccounted = Status::Invalid(InvalidCause::Unaccounted);
     for before_death in [Some(Status::Committed(CommitNumber(1))), None, Some(unaccounted)] {
         let cluster = Cluster::led_by(0);
@@ -182,7 +182,7 @@ fn a_commit_in_flight_when_its_leader_dies_has_the_outcome_that_the_next_one_kno
                     (1, Some(Status::Committed(_))) => assert!(items.clone().all(|item| state.commit(item.tx).is_ok())),
                     (1, Some(ended)) => state.status.extend(items.clone().map(|item| (item.tx, ended))),
                     (1, None) => {}
-                    // The next leader has no room for it at first, so only settling tells.
+                    // The new leader is overloaded, so the client has to settle.
                     (2, Some(Status::Committed(_))) => {
                         reply::commit(out, id, [Err(CommitError::Overloaded(Full::EventRing))]);
                     }
@@ -211,7 +211,7 @@ fn a_commit_in_flight_when_its_leader_dies_has_the_outcome_that_the_next_one_kno
 }
 
 #[test]
-fn what_a_leader_that_is_deposed_has_not_answered_is_settled_with_the_next() {
+fn deposed_leaders_commit_is_resolved_by_successor() {
     let cluster = Cluster::led_by(0);
     let client = cluster.connect(ClientOptions::default());
     let tx = client.begin(SHORT).unwrap();
@@ -226,12 +226,12 @@ fn what_a_leader_that_is_deposed_has_not_answered_is_settled_with_the_next() {
     });
     assert_eq!(tx.commit(&changes()).unwrap(), CommitNumber(1));
     assert_eq!(cluster.hellos(), [1, 1, 0]);
-    // The script holds what holds the script.
+    // Break the reference cycle.
     *cluster.shared.script.lock().unwrap() = None;
 }
 
 #[test]
-fn members_that_are_all_gone_are_named() {
+fn connect_error_lists_all_members() {
     let cluster = Cluster::led_by(0);
     let client = cluster.connect(ClientOptions { attempts_max: 1, ..ClientOptions::default() });
     cluster.members.iter().for_each(Fake::stop);
@@ -245,7 +245,7 @@ fn members_that_are_all_gone_are_named() {
 }
 
 #[test]
-fn a_member_of_another_store_is_refused() {
+fn member_with_other_sequencer_id_is_refused() {
     let cluster = Cluster::led_by(0);
     let client = cluster.connect(ClientOptions::default());
     for member in &cluster.members[1..] {
@@ -259,7 +259,7 @@ fn a_member_of_another_store_is_refused() {
 
 /// A machine that is gone closes no connection.
 #[test]
-fn a_leader_that_falls_silent_is_left_for_the_next() {
+fn silent_leader_causes_failover() {
     let options = ClientOptions { silence_max: Duration::from_millis(50), ..ClientOptions::default() };
     let fall_silent = |cluster: &Cluster| {
         cluster.members[0].close_gate();
@@ -280,7 +280,7 @@ fn a_leader_that_falls_silent_is_left_for_the_next() {
 }
 
 #[test]
-fn a_leader_that_takes_its_time_but_is_there_is_waited_for() {
+fn slow_leader_that_answers_pings_is_kept() {
     let cluster = Cluster::led_by(0);
     let (silence_max, request_timeout) = (Duration::from_millis(250), Duration::from_millis(900));
     let client = cluster.connect(ClientOptions { silence_max, request_timeout, ..ClientOptions::default() });
@@ -293,7 +293,7 @@ fn a_leader_that_takes_its_time_but_is_there_is_waited_for() {
 }
 
 #[test]
-fn members_are_told_by_any_and_changed_by_the_one_that_leads() {
+fn any_member_lists_and_leader_changes_members() {
     let cluster = Cluster::led_by(1);
     let client = cluster.connect(ClientOptions::default());
     let members = client.members().unwrap();

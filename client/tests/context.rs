@@ -1,26 +1,26 @@
-//! The transaction context: what happens in which order, and what a failure of anybody leaves.
+//! The transaction context: the order of calls, and the result of a failure at each step.
 //!
-//! The scenarios are those of Apache Tephra's own suite for its context, two participants `d1` and `d2`; rows count its
-//! scenarios. Where a participant of Tephra answers false, ours fails with nothing to say. Its value tests, rows 62 to 68,
-//! are with `TransactionView` in the core; row 61, which takes a log and a restart, is with the contexts of `kv`.
+//! The scenarios follow Apache Tephra's context tests, with the participants `d1` and `d2`; the rows number its
+//! scenarios. Where a Tephra participant returns false, ours declines. Rows 62 to 68 are tested with `TransactionView`
+//! in `core`. Row 61 needs a log and a restart, and is in the context tests of `kv`.
 //!
 //! | Tephra row | test |
 //! |---|---|
-//! | 69 | `success_calls_everybody_in_order_and_commits` |
-//! | 70 | `a_failure_after_the_commit_reaches_the_caller_and_undoes_nothing` |
-//! | 71 | `a_failed_flush_stops_there_rolls_everybody_back_and_aborts` |
-//! | 72 | `a_flush_that_fails_without_a_word_aborts_as_well` |
-//! | 73 | `a_failed_flush_and_a_failed_rollback_invalidate_and_the_flush_is_the_reason` |
-//! | 74 | `a_flush_and_a_rollback_that_fail_without_a_word_invalidate` |
-//! | 75 | `a_conflict_at_the_commit_rolls_everybody_back_and_aborts` |
-//! | 76 | `a_conflict_at_the_check_comes_before_any_flush` |
-//! | 77 | `failed_changes_and_a_failed_rollback_invalidate_and_the_changes_are_the_reason` |
-//! | 78 | `a_failed_start_aborts_and_rolls_nobody_back` |
-//! | 79 | `one_added_while_active_is_started_at_once_and_takes_part` |
-//! | 80 | `one_added_while_active_can_fail_the_transaction` |
-//! | 81 | `nobody_is_removed_while_active_and_strangers_never` |
-//! | 82 | `after_a_failed_finish_one_can_be_removed` |
-//! | 83 | `a_name_that_panics_hides_no_reason` |
+//! | 69 | `commit_calls_participants_in_order` |
+//! | 70 | `failure_after_commit_is_reported_without_rollback` |
+//! | 71 | `failed_flush_rolls_back_all_and_aborts` |
+//! | 72 | `declined_flush_aborts` |
+//! | 73 | `failed_rollback_invalidates_and_reports_flush_error` |
+//! | 74 | `declined_flush_and_dirty_rollback_invalidate` |
+//! | 75 | `conflict_at_commit_rolls_back_all_and_aborts` |
+//! | 76 | `conflict_at_check_prevents_flush` |
+//! | 77 | `failed_rollback_invalidates_and_reports_changes_error` |
+//! | 78 | `failed_start_aborts_without_rollback` |
+//! | 79 | `participant_added_while_active_starts_and_commits` |
+//! | 80 | `participant_added_while_active_can_fail_the_commit` |
+//! | 81 | `remove_fails_while_active_or_if_absent` |
+//! | 82 | `remove_succeeds_after_failed_finish` |
+//! | 83 | `panic_in_name_keeps_the_original_error` |
 
 use std::error::Error as _;
 use std::sync::Arc;
@@ -39,8 +39,8 @@ fn plan() -> Plan {
 }
 
 /// Starts and finishes, with nothing done in between.
-fn finish(stage: &Stage) -> Result<Committed, ContextError> {
-    let mut context = stage.context();
+fn finish(harness: &Harness) -> Result<Committed, ContextError> {
+    let mut context = harness.context();
     context.start(StartOptions::default())?;
     let finished = context.finish();
     assert!(context.current().is_none());
@@ -52,148 +52,163 @@ fn is_committed(status: Status) -> bool {
 }
 
 #[test]
-fn success_calls_everybody_in_order_and_commits() {
-    let stage = Stage::new();
-    let committed = finish(&stage).unwrap();
-    assert_eq!(stage.journal.told(), format!("{STARTED}, {CHECKED}, {FLUSHED}, commit checked, d1 after, d2 after"));
-    assert_eq!(stage.service.status(committed.tx), Status::Committed(committed.csn));
+fn commit_calls_participants_in_order() {
+    let harness = Harness::new();
+    let committed = finish(&harness).unwrap();
+    assert_eq!(
+        harness.journal.take_text(),
+        format!("{STARTED}, {CHECKED}, {FLUSHED}, commit checked, d1 after, d2 after")
+    );
+    assert_eq!(harness.service.status(committed.tx), Status::Committed(committed.csn));
     assert!(!committed.settled);
-    // What both wrote went out as hashes.
-    let ids = stage.service.submitted();
+    // The keys of both participants were sent as hashes.
+    let ids = harness.service.submitted();
     let mut expected = ChangeSet::of_writes([b"d1".as_slice(), b"d2"]);
     expected.writes.sort();
     assert_eq!(ids, [expected]);
 }
 
 #[test]
-fn a_failure_after_the_commit_reaches_the_caller_and_undoes_nothing() {
-    let stage = Stage::planned(Plan { after_commit: Act::Fail("after"), ..plan() });
-    stage.d2.plan(Plan { after_commit: Act::Fail("after, too"), ..plan() });
-    let error = finish(&stage).unwrap_err();
-    assert_eq!(told(error.failure()), (Step::AfterCommit, "after".into()));
-    assert_eq!(error.suppressed().iter().map(told).collect::<Vec<_>>(), [(Step::AfterCommit, "after, too".into())]);
-    assert!(stage.journal.told().ends_with("commit checked, d1 after, d2 after"));
-    assert!(matches!(error.state(), TransactionState::Committed(_)) && is_committed(stage.service.last_status()));
+fn failure_after_commit_is_reported_without_rollback() {
+    let harness = Harness::planned(Plan { after_commit: Act::Fail("after"), ..plan() });
+    harness.d2.plan(Plan { after_commit: Act::Fail("after, too"), ..plan() });
+    let error = finish(&harness).unwrap_err();
+    assert_eq!(step_and_message(error.failure()), (Step::AfterCommit, "after".into()));
+    assert_eq!(
+        error.suppressed().iter().map(step_and_message).collect::<Vec<_>>(),
+        [(Step::AfterCommit, "after, too".into())]
+    );
+    assert!(harness.journal.take_text().ends_with("commit checked, d1 after, d2 after"));
+    assert!(matches!(error.state(), TransactionState::Committed(_)) && is_committed(harness.service.last_status()));
     assert!(!error.is_retryable() && !error.ended_without_commit());
 }
 
 #[test]
-fn a_failed_flush_stops_there_rolls_everybody_back_and_aborts() {
-    let stage = Stage::planned(Plan { flush: Act::Fail("flush"), ..plan() });
-    let error = finish(&stage).unwrap_err();
-    assert_eq!(told(error.failure()), (Step::Flush, "flush".into()));
-    assert_eq!(stage.journal.told(), format!("{STARTED}, {CHECKED}, d1 flush, {ROLLED_BACK}, abort"));
-    assert_eq!((error.state(), stage.service.last_status()), (TransactionState::Aborted, Status::Aborted));
+fn failed_flush_rolls_back_all_and_aborts() {
+    let harness = Harness::planned(Plan { flush: Act::Fail("flush"), ..plan() });
+    let error = finish(&harness).unwrap_err();
+    assert_eq!(step_and_message(error.failure()), (Step::Flush, "flush".into()));
+    assert_eq!(harness.journal.take_text(), format!("{STARTED}, {CHECKED}, d1 flush, {ROLLED_BACK}, abort"));
+    assert_eq!((error.state(), harness.service.last_status()), (TransactionState::Aborted, Status::Aborted));
     assert!(error.suppressed().is_empty() && !error.is_retryable());
     assert_eq!(error.to_string(), "participant d1: flush failed: flush");
     assert_eq!(error.failure().source().unwrap().to_string(), "flush");
 }
 
 #[test]
-fn a_flush_that_fails_without_a_word_aborts_as_well() {
-    let stage = Stage::planned(Plan { flush: Act::Decline, ..plan() });
-    let error = finish(&stage).unwrap_err();
+fn declined_flush_aborts() {
+    let harness = Harness::planned(Plan { flush: Act::Decline, ..plan() });
+    let error = finish(&harness).unwrap_err();
     assert!(error.failure().source().unwrap().is::<Declined>());
-    assert_eq!(stage.journal.told(), format!("{STARTED}, {CHECKED}, d1 flush, {ROLLED_BACK}, abort"));
-    assert_eq!((error.state(), stage.service.last_status()), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!(harness.journal.take_text(), format!("{STARTED}, {CHECKED}, d1 flush, {ROLLED_BACK}, abort"));
+    assert_eq!((error.state(), harness.service.last_status()), (TransactionState::Aborted, Status::Aborted));
 }
 
 #[test]
-fn a_failed_flush_and_a_failed_rollback_invalidate_and_the_flush_is_the_reason() {
-    let stage = Stage::planned(Plan { flush: Act::Fail("flush"), rollback: Act::Fail("rollback"), ..plan() });
-    let error = finish(&stage).unwrap_err();
-    assert_eq!(told(error.failure()), (Step::Flush, "flush".into()));
-    assert_eq!(error.suppressed().iter().map(told).collect::<Vec<_>>(), [(Step::Rollback, "rollback".into())]);
-    assert_eq!(stage.journal.told(), format!("{STARTED}, {CHECKED}, d1 flush, {ROLLED_BACK}, invalidate"));
+fn failed_rollback_invalidates_and_reports_flush_error() {
+    let harness = Harness::planned(Plan { flush: Act::Fail("flush"), rollback: Act::Fail("rollback"), ..plan() });
+    let error = finish(&harness).unwrap_err();
+    assert_eq!(step_and_message(error.failure()), (Step::Flush, "flush".into()));
     assert_eq!(
-        (error.state(), stage.service.last_status()),
+        error.suppressed().iter().map(step_and_message).collect::<Vec<_>>(),
+        [(Step::Rollback, "rollback".into())]
+    );
+    assert_eq!(harness.journal.take_text(), format!("{STARTED}, {CHECKED}, d1 flush, {ROLLED_BACK}, invalidate"));
+    assert_eq!(
+        (error.state(), harness.service.last_status()),
         (TransactionState::Invalidated, Status::Invalid(InvalidCause::Asked))
     );
 }
 
 #[test]
-fn a_flush_and_a_rollback_that_fail_without_a_word_invalidate() {
-    let stage = Stage::planned(Plan { flush: Act::Decline, rollback: Act::Decline, ..plan() });
-    let error = finish(&stage).unwrap_err();
+fn declined_flush_and_dirty_rollback_invalidate() {
+    let harness = Harness::planned(Plan { flush: Act::Decline, rollback: Act::Decline, ..plan() });
+    let error = finish(&harness).unwrap_err();
     assert!(error.failure().source().unwrap().is::<Declined>());
     assert!(matches!(error.suppressed(), [Failure::Dirty { name }] if name == "d1"));
-    assert!(stage.journal.told().ends_with(&format!("{ROLLED_BACK}, invalidate")));
+    assert!(harness.journal.take_text().ends_with(&format!("{ROLLED_BACK}, invalidate")));
     assert_eq!(error.state(), TransactionState::Invalidated);
 }
 
 #[test]
-fn a_conflict_at_the_commit_rolls_everybody_back_and_aborts() {
-    let stage = Stage::new();
-    stage.service.script("commit checked", Script::Instead(conflict(100)));
-    let error = finish(&stage).unwrap_err();
+fn conflict_at_commit_rolls_back_all_and_aborts() {
+    let harness = Harness::new();
+    harness.service.script("commit checked", Script::Instead(conflict(100)));
+    let error = finish(&harness).unwrap_err();
     assert!(error.is_conflict() && error.is_retryable() && error.source().is_none());
     assert_eq!(error.conflict().unwrap().step, Step::Commit);
-    assert_eq!(stage.journal.told(), format!("{STARTED}, {CHECKED}, {FLUSHED}, commit checked, {ROLLED_BACK}, abort"));
-    assert_eq!((error.state(), stage.service.last_status()), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!(
+        harness.journal.take_text(),
+        format!("{STARTED}, {CHECKED}, {FLUSHED}, commit checked, {ROLLED_BACK}, abort")
+    );
+    assert_eq!((error.state(), harness.service.last_status()), (TransactionState::Aborted, Status::Aborted));
 }
 
 #[test]
-fn a_conflict_at_the_check_comes_before_any_flush() {
-    let stage = Stage::new();
-    stage.service.script("can commit", Script::Instead(conflict(100)));
-    let error = finish(&stage).unwrap_err();
+fn conflict_at_check_prevents_flush() {
+    let harness = Harness::new();
+    harness.service.script("can commit", Script::Instead(conflict(100)));
+    let error = finish(&harness).unwrap_err();
     assert_eq!(error.conflict().unwrap().step, Step::CanCommit);
     assert!(error.is_conflict());
-    assert_eq!(stage.journal.told(), format!("{STARTED}, {CHECKED}, {ROLLED_BACK}, abort"));
-    assert_eq!((error.state(), stage.service.last_status()), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!(harness.journal.take_text(), format!("{STARTED}, {CHECKED}, {ROLLED_BACK}, abort"));
+    assert_eq!((error.state(), harness.service.last_status()), (TransactionState::Aborted, Status::Aborted));
 }
 
 #[test]
-fn failed_changes_and_a_failed_rollback_invalidate_and_the_changes_are_the_reason() {
-    let stage = Stage::planned(Plan { changes: Act::Fail("changes"), rollback: Act::Fail("rollback"), ..plan() });
-    let error = finish(&stage).unwrap_err();
-    assert_eq!(told(error.failure()), (Step::Changes, "changes".into()));
-    assert_eq!(stage.journal.told(), format!("{STARTED}, d1 changes, {ROLLED_BACK}, invalidate"));
+fn failed_rollback_invalidates_and_reports_changes_error() {
+    let harness = Harness::planned(Plan { changes: Act::Fail("changes"), rollback: Act::Fail("rollback"), ..plan() });
+    let error = finish(&harness).unwrap_err();
+    assert_eq!(step_and_message(error.failure()), (Step::Changes, "changes".into()));
+    assert_eq!(harness.journal.take_text(), format!("{STARTED}, d1 changes, {ROLLED_BACK}, invalidate"));
     assert_eq!(error.state(), TransactionState::Invalidated);
 }
 
 #[test]
-fn a_failed_start_aborts_and_rolls_nobody_back() {
-    let stage = Stage::planned(Plan { start: Act::Fail("start"), ..plan() });
-    let mut context = stage.context();
+fn failed_start_aborts_without_rollback() {
+    let harness = Harness::planned(Plan { start: Act::Fail("start"), ..plan() });
+    let mut context = harness.context();
     let error = context.start(StartOptions::default()).unwrap_err();
-    assert_eq!(told(error.failure()), (Step::Start, "start".into()));
+    assert_eq!(step_and_message(error.failure()), (Step::Start, "start".into()));
     assert!(context.current().is_none());
-    assert_eq!(stage.journal.told(), "begin, d1 start, abort");
-    assert_eq!((error.state(), stage.service.last_status()), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!(harness.journal.take_text(), "begin, d1 start, abort");
+    assert_eq!((error.state(), harness.service.last_status()), (TransactionState::Aborted, Status::Aborted));
 }
 
 #[test]
-fn one_added_while_active_is_started_at_once_and_takes_part() {
-    let stage = Stage::new();
-    let mut context = TransactionContext::new(stage.service.clone(), [stage.d1.clone() as Arc<dyn Participant>]);
+fn participant_added_while_active_starts_and_commits() {
+    let harness = Harness::new();
+    let mut context = TransactionContext::new(harness.service.clone(), [harness.d1.clone() as Arc<dyn Participant>]);
     let tx = context.start(StartOptions::default()).unwrap().id();
-    assert!(context.add(stage.d2.clone()).unwrap());
-    assert_eq!(stage.d2.view().id(), tx);
-    assert!(!context.add(stage.d2.clone()).unwrap(), "it takes part once");
+    assert!(context.add(harness.d2.clone()).unwrap());
+    assert_eq!(harness.d2.view().id(), tx);
+    assert!(!context.add(harness.d2.clone()).unwrap(), "it takes part once");
     context.finish().unwrap();
-    assert_eq!(stage.journal.told(), format!("{STARTED}, {CHECKED}, {FLUSHED}, commit checked, d1 after, d2 after"));
-    assert!(is_committed(stage.service.status(tx)));
+    assert_eq!(
+        harness.journal.take_text(),
+        format!("{STARTED}, {CHECKED}, {FLUSHED}, commit checked, d1 after, d2 after")
+    );
+    assert!(is_committed(harness.service.status(tx)));
 }
 
 #[test]
-fn one_added_while_active_can_fail_the_transaction() {
-    let stage = Stage::new();
-    stage.d2.plan(Plan { flush: Act::Fail("flush"), ..plan() });
-    let mut context = TransactionContext::new(stage.service.clone(), [stage.d1.clone() as Arc<dyn Participant>]);
+fn participant_added_while_active_can_fail_the_commit() {
+    let harness = Harness::new();
+    harness.d2.plan(Plan { flush: Act::Fail("flush"), ..plan() });
+    let mut context = TransactionContext::new(harness.service.clone(), [harness.d1.clone() as Arc<dyn Participant>]);
     context.start(StartOptions::default()).unwrap();
-    context.add(stage.d2.clone()).unwrap();
+    context.add(harness.d2.clone()).unwrap();
     let error = context.finish().unwrap_err();
-    assert_eq!(told(error.failure()), (Step::Flush, "flush".into()));
-    assert!(stage.journal.told().ends_with(&format!("{FLUSHED}, {ROLLED_BACK}, abort")));
+    assert_eq!(step_and_message(error.failure()), (Step::Flush, "flush".into()));
+    assert!(harness.journal.take_text().ends_with(&format!("{FLUSHED}, {ROLLED_BACK}, abort")));
     assert_eq!(error.state(), TransactionState::Aborted);
 }
 
 #[test]
-fn nobody_is_removed_while_active_and_strangers_never() {
-    let stage = Stage::new();
-    let [d1, d2] = stage.participants();
-    let mut context = TransactionContext::new(stage.service.clone(), [d1.clone()]);
+fn remove_fails_while_active_or_if_absent() {
+    let harness = Harness::new();
+    let [d1, d2] = harness.participants();
+    let mut context = TransactionContext::new(harness.service.clone(), [d1.clone()]);
     let tx = context.start(StartOptions::default()).unwrap().id();
     let error = context.remove(&d1).unwrap_err();
     assert!(matches!(error.failure(), Failure::Active { tx: active } if *active == tx));
@@ -201,24 +216,24 @@ fn nobody_is_removed_while_active_and_strangers_never() {
     context.finish().unwrap();
     assert!(context.remove(&d1).unwrap() && !context.remove(&d1).unwrap());
     assert!(!context.remove(&d2).unwrap());
-    assert!(is_committed(stage.service.status(tx)));
+    assert!(is_committed(harness.service.status(tx)));
 }
 
 #[test]
-fn after_a_failed_finish_one_can_be_removed() {
-    let stage = Stage::planned(Plan { flush: Act::Fail("flush"), ..plan() });
-    let [d1, _] = stage.participants();
-    let mut context = stage.context();
+fn remove_succeeds_after_failed_finish() {
+    let harness = Harness::planned(Plan { flush: Act::Fail("flush"), ..plan() });
+    let [d1, _] = harness.participants();
+    let mut context = harness.context();
     context.start(StartOptions::default()).unwrap();
     context.finish().unwrap_err();
     assert!(context.remove(&d1).unwrap());
-    assert_eq!(stage.service.last_status(), Status::Aborted);
+    assert_eq!(harness.service.last_status(), Status::Aborted);
     context.start(StartOptions::default()).unwrap();
     context.finish().unwrap();
 }
 
 #[test]
-fn a_name_that_panics_hides_no_reason() {
+fn panic_in_name_keeps_the_original_error() {
     let nameless = Plan { name: Act::Panic("nameless"), ..plan() };
     let fails = Act::Fail("the reason");
     let plans = [
@@ -228,21 +243,21 @@ fn a_name_that_panics_hides_no_reason() {
         (Step::Rollback, Plan { rollback: fails, ..nameless }),
         (Step::AfterCommit, Plan { after_commit: fails, ..nameless }),
     ];
-    let stage = Stage::new();
-    let mut context = stage.context();
+    let harness = Harness::new();
+    let mut context = harness.context();
     for (step, plan) in plans {
-        stage.d1.plan(plan);
+        harness.d1.plan(plan);
         let mut run = || {
             context.start(StartOptions::default())?;
             if step == Step::Rollback { context.abort().map(drop) } else { context.finish().map(drop) }
         };
         let error = run().unwrap_err();
-        assert_eq!(told(error.failure()), (step, "the reason".into()));
+        assert_eq!(step_and_message(error.failure()), (step, "the reason".into()));
         let [Failure::Participant { name, step: Step::Name, .. }] = error.suppressed() else { panic!("{error:?}") };
         assert_eq!((name.as_str(), error.suppressed()[0].panic().unwrap().message()), ("participant 1", "nameless"));
         assert!(context.current().is_none());
-        // As if nothing had been.
-        stage.d1.plan(nameless);
+        // The context is still usable.
+        harness.d1.plan(nameless);
         context.start(StartOptions::default()).unwrap();
         context.finish().unwrap();
     }

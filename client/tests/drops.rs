@@ -1,4 +1,4 @@
-//! What becomes of transactions that are dropped.
+//! Aborts and invalidations of dropped transactions.
 
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ fn connect(fake: &Fake) -> Client {
 }
 
 #[test]
-fn a_dropped_transaction_is_aborted_only_if_nothing_of_it_can_stand_in_a_store() {
+fn drop_aborts_only_if_nothing_was_written() {
     let fake = Fake::tcp();
     let client = connect(&fake);
     let end = |options: BeginOptions, dirty: bool| {
@@ -37,7 +37,7 @@ fn a_dropped_transaction_is_aborted_only_if_nothing_of_it_can_stand_in_a_store()
 }
 
 #[test]
-fn a_transaction_that_has_ended_is_not_ended_again() {
+fn drop_of_ended_transaction_sends_nothing() {
     let fake = Fake::tcp();
     let client = connect(&fake);
     let committed = client.begin(SHORT).unwrap();
@@ -58,7 +58,7 @@ fn a_transaction_that_has_ended_is_not_ended_again() {
 }
 
 #[test]
-fn a_refused_transaction_that_is_dropped_is_not_taken_for_rolled_back() {
+fn drop_after_refusal_invalidates() {
     let fake = Fake::with(|sequencer, request, id, out| {
         let Request::Commit(items) = request else { return Verdict::Serve };
         let outcomes: Vec<_> = items
@@ -81,7 +81,7 @@ fn a_refused_transaction_that_is_dropped_is_not_taken_for_rolled_back() {
 }
 
 #[test]
-fn a_transaction_dropped_in_a_panic_ends_and_the_panic_goes_on() {
+fn drop_during_panic_ends_the_transaction() {
     let fake = Fake::tcp();
     let client = connect(&fake);
     let id = std::sync::Mutex::new(WritePointer(0));
@@ -97,7 +97,7 @@ fn a_transaction_dropped_in_a_panic_ends_and_the_panic_goes_on() {
 }
 
 #[test]
-fn dropping_does_not_wait_for_a_server_that_does_not_answer_and_many_ends_share_a_frame() {
+fn drops_do_not_block_and_share_frames() {
     let fake = Fake::tcp();
     let client = connect(&fake);
     let mut transactions: Vec<_> = (0..100).map(|_| client.begin(SHORT).unwrap()).collect();
@@ -115,7 +115,7 @@ fn dropping_does_not_wait_for_a_server_that_does_not_answer_and_many_ends_share_
 }
 
 #[test]
-fn the_last_transaction_may_outlive_its_client() {
+fn transaction_can_outlive_its_client() {
     let fake = Fake::tcp();
     let client = connect(&fake);
     let tx = client.begin(DEFERRED).unwrap();

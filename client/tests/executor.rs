@@ -1,19 +1,19 @@
-//! The executor: attempts, pauses, and when to give up. Pauses pass on a clock of their own.
+//! Retries and pauses of the executor, on a manual clock.
 //!
-//! The scenarios are those of Apache Tephra's own suite for its executor, which squares a number; rows count its scenarios.
+//! The scenarios follow Apache Tephra's executor tests, which square a number; the rows number its scenarios.
 //!
 //! | Tephra row | test |
 //! |---|---|
 //! | 84 | `success_returns_the_value_and_its_commit` |
-//! | 85 | `a_failure_after_the_commit_is_told_and_never_run_again` |
-//! | 86 | `a_failed_flush_aborts_and_is_not_run_again` |
-//! | 87 | `a_flush_that_fails_without_a_word_is_not_run_again` |
+//! | 85 | `failure_after_commit_is_never_retried` |
+//! | 86 | `failed_flush_aborts_without_retry` |
+//! | 87 | `declined_flush_is_not_retried` |
 //! | 88 | `a_failed_flush_and_a_failed_rollback_invalidate` |
-//! | 89 | `a_flush_and_a_rollback_that_fail_without_a_word_invalidate` |
-//! | 90 | `conflicts_without_end_are_given_up_after_twenty_retries` |
+//! | 89 | `declined_flush_and_dirty_rollback_invalidate` |
+//! | 90 | `repeated_conflicts_stop_after_twenty_retries` |
 //! | 91 | `two_conflicts_are_retried_by_default` |
-//! | 92 | `one_conflict_is_given_up_without_retries` |
-//! | 93 | `a_conflict_at_the_check_is_given_up_without_retries` |
+//! | 92 | `conflict_at_commit_fails_if_retries_are_off` |
+//! | 93 | `conflict_at_check_fails_if_retries_are_off` |
 //! | 94 | `failed_changes_and_a_failed_rollback_invalidate` |
 //! | 95 | `a_failed_closure_and_a_dirty_rollback_invalidate` |
 //! | 96 | `a_failed_start_aborts_and_runs_no_closure` |
@@ -34,8 +34,8 @@ fn plan() -> Plan {
     Plan::default()
 }
 
-fn square(stage: &Stage) -> Result<Executed<u32>, ExecuteError> {
-    square_with(stage.executor())
+fn square(harness: &Harness) -> Result<Executed<u32>, ExecuteError> {
+    square_with(harness.executor())
 }
 
 fn square_with(mut executor: TransactionExecutor) -> Result<Executed<u32>, ExecuteError> {
@@ -43,82 +43,82 @@ fn square_with(mut executor: TransactionExecutor) -> Result<Executed<u32>, Execu
     executor.execute(|_| Ok(number * number))
 }
 
-fn conflicts(stage: &Stage, times: u64) {
-    (0..times).for_each(|n| stage.service.script("commit checked", Script::Instead(conflict(100 + n))));
+fn conflicts(harness: &Harness, times: u64) {
+    (0..times).for_each(|n| harness.service.script("commit checked", Script::Instead(conflict(100 + n))));
 }
 
 #[test]
 fn success_returns_the_value_and_its_commit() {
-    let stage = Stage::new();
-    let executed = square(&stage).unwrap();
+    let harness = Harness::new();
+    let executed = square(&harness).unwrap();
     assert_eq!((executed.value, executed.attempts), (100, 1));
-    assert_eq!(stage.journal.told(), format!("{ONCE}, {AFTER}"));
-    assert_eq!(stage.service.status(executed.committed.tx), Status::Committed(executed.committed.csn));
-    assert!(stage.clock.slept().is_empty());
+    assert_eq!(harness.journal.take_text(), format!("{ONCE}, {AFTER}"));
+    assert_eq!(harness.service.status(executed.committed.tx), Status::Committed(executed.committed.csn));
+    assert!(harness.clock.slept().is_empty());
 }
 
 #[test]
-fn a_failure_after_the_commit_is_told_and_never_run_again() {
-    let stage = Stage::planned(Plan { after_commit: Act::Fail("after"), ..plan() });
+fn failure_after_commit_is_never_retried() {
+    let harness = Harness::planned(Plan { after_commit: Act::Fail("after"), ..plan() });
     // Not even by a policy that would run everything again.
     let eager = |_: &ContextError, _| Some(Duration::ZERO);
-    let gave_up = square_with(stage.executor().with_retries(eager)).unwrap_err();
-    assert_eq!((gave_up.attempts, told(gave_up.last.failure())), (1, (Step::AfterCommit, "after".into())));
+    let gave_up = square_with(harness.executor().with_retries(eager)).unwrap_err();
+    assert_eq!((gave_up.attempts, step_and_message(gave_up.last.failure())), (1, (Step::AfterCommit, "after".into())));
     assert!(matches!(gave_up.last.state(), TransactionState::Committed(_)));
-    assert_eq!(stage.journal.told(), format!("{ONCE}, {AFTER}"));
+    assert_eq!(harness.journal.take_text(), format!("{ONCE}, {AFTER}"));
 }
 
 #[test]
-fn a_failed_flush_aborts_and_is_not_run_again() {
-    let stage = Stage::planned(Plan { flush: Act::Fail("flush"), ..plan() });
-    let gave_up = square(&stage).unwrap_err();
-    assert_eq!((gave_up.attempts, told(gave_up.last.failure())), (1, (Step::Flush, "flush".into())));
+fn failed_flush_aborts_without_retry() {
+    let harness = Harness::planned(Plan { flush: Act::Fail("flush"), ..plan() });
+    let gave_up = square(&harness).unwrap_err();
+    assert_eq!((gave_up.attempts, step_and_message(gave_up.last.failure())), (1, (Step::Flush, "flush".into())));
     assert_eq!(gave_up.last.state(), TransactionState::Aborted);
-    assert_eq!(stage.journal.told(), format!("{CHECKED}, d1 flush, {ROLLED_BACK}, abort"));
+    assert_eq!(harness.journal.take_text(), format!("{CHECKED}, d1 flush, {ROLLED_BACK}, abort"));
 }
 
 #[test]
-fn a_flush_that_fails_without_a_word_is_not_run_again() {
-    let stage = Stage::planned(Plan { flush: Act::Decline, ..plan() });
-    let gave_up = square(&stage).unwrap_err();
+fn declined_flush_is_not_retried() {
+    let harness = Harness::planned(Plan { flush: Act::Decline, ..plan() });
+    let gave_up = square(&harness).unwrap_err();
     assert_eq!((gave_up.attempts, gave_up.last.state()), (1, TransactionState::Aborted));
     assert!(gave_up.last.failure().source().unwrap().is::<Declined>());
-    assert_eq!(stage.journal.told(), format!("{CHECKED}, d1 flush, {ROLLED_BACK}, abort"));
+    assert_eq!(harness.journal.take_text(), format!("{CHECKED}, d1 flush, {ROLLED_BACK}, abort"));
 }
 
 #[test]
 fn a_failed_flush_and_a_failed_rollback_invalidate() {
-    let stage = Stage::planned(Plan { flush: Act::Fail("flush"), rollback: Act::Fail("rollback"), ..plan() });
-    let gave_up = square(&stage).unwrap_err();
-    assert_eq!(told(gave_up.last.failure()), (Step::Flush, "flush".into()));
+    let harness = Harness::planned(Plan { flush: Act::Fail("flush"), rollback: Act::Fail("rollback"), ..plan() });
+    let gave_up = square(&harness).unwrap_err();
+    assert_eq!(step_and_message(gave_up.last.failure()), (Step::Flush, "flush".into()));
     assert_eq!(gave_up.last.state(), TransactionState::Invalidated);
-    assert_eq!(stage.journal.told(), format!("{CHECKED}, d1 flush, {ROLLED_BACK}, invalidate"));
+    assert_eq!(harness.journal.take_text(), format!("{CHECKED}, d1 flush, {ROLLED_BACK}, invalidate"));
 }
 
 #[test]
-fn a_flush_and_a_rollback_that_fail_without_a_word_invalidate() {
-    let stage = Stage::planned(Plan { flush: Act::Decline, rollback: Act::Decline, ..plan() });
-    let gave_up = square(&stage).unwrap_err();
+fn declined_flush_and_dirty_rollback_invalidate() {
+    let harness = Harness::planned(Plan { flush: Act::Decline, rollback: Act::Decline, ..plan() });
+    let gave_up = square(&harness).unwrap_err();
     assert_eq!((gave_up.attempts, gave_up.last.state()), (1, TransactionState::Invalidated));
     assert!(gave_up.last.failure().source().unwrap().is::<Declined>());
-    assert_eq!(stage.journal.told(), format!("{CHECKED}, d1 flush, {ROLLED_BACK}, invalidate"));
+    assert_eq!(harness.journal.take_text(), format!("{CHECKED}, d1 flush, {ROLLED_BACK}, invalidate"));
 }
 
 #[test]
-fn conflicts_without_end_are_given_up_after_twenty_retries() {
-    let stage = Stage::new();
-    conflicts(&stage, 1000);
-    let gave_up = square(&stage).unwrap_err();
+fn repeated_conflicts_stop_after_twenty_retries() {
+    let harness = Harness::new();
+    conflicts(&harness, 1000);
+    let gave_up = square(&harness).unwrap_err();
     assert_eq!(gave_up.attempts, 21);
     // The last failure is there, typed, with its own transaction.
     assert_eq!(gave_up.last.conflict().unwrap().tx, WritePointer(120));
-    assert_eq!((gave_up.last.state(), stage.service.last_status()), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!((gave_up.last.state(), harness.service.last_status()), (TransactionState::Aborted, Status::Aborted));
     assert_eq!(
         gave_up.to_string(),
         "gave up after 21 attempts: transaction 120 conflicts on change id 0x0000000000000001 with 50, number 7"
     );
-    // A tenth of a second each, but for the dice, which keep to the upper half.
-    let slept = stage.clock.slept();
+    // Each pause is a random 50 to 100 ms.
+    let slept = harness.clock.slept();
     assert_eq!(slept.len(), 20);
     let bounds = Duration::from_millis(50)..=Duration::from_millis(100);
     assert!(slept.iter().all(|pause| bounds.contains(pause)), "{slept:?}");
@@ -127,97 +127,103 @@ fn conflicts_without_end_are_given_up_after_twenty_retries() {
 
 #[test]
 fn two_conflicts_are_retried_by_default() {
-    let stage = Stage::new();
-    conflicts(&stage, 2);
-    let executed = square(&stage).unwrap();
+    let harness = Harness::new();
+    conflicts(&harness, 2);
+    let executed = square(&harness).unwrap();
     assert_eq!((executed.value, executed.attempts), (100, 3));
     let refused = format!("{ONCE}, {ROLLED_BACK}, abort");
-    assert_eq!(stage.journal.told(), format!("{refused}, {refused}, {ONCE}, {AFTER}"));
-    assert!(matches!(stage.service.last_status(), Status::Committed(_)));
-    assert_eq!(stage.clock.slept().len(), 2);
+    assert_eq!(harness.journal.take_text(), format!("{refused}, {refused}, {ONCE}, {AFTER}"));
+    assert!(matches!(harness.service.last_status(), Status::Committed(_)));
+    assert_eq!(harness.clock.slept().len(), 2);
 }
 
 #[test]
-fn one_conflict_is_given_up_without_retries() {
-    let stage = Stage::new();
-    conflicts(&stage, 1);
-    let gave_up = square_with(stage.executor().with_retries(Retries::none())).unwrap_err();
+fn conflict_at_commit_fails_if_retries_are_off() {
+    let harness = Harness::new();
+    conflicts(&harness, 1);
+    let gave_up = square_with(harness.executor().with_retries(Retries::none())).unwrap_err();
     assert!(gave_up.last.is_conflict() && gave_up.attempts == 1);
-    assert_eq!(stage.journal.told(), format!("{ONCE}, {ROLLED_BACK}, abort"));
-    assert_eq!(stage.service.last_status(), Status::Aborted);
+    assert_eq!(harness.journal.take_text(), format!("{ONCE}, {ROLLED_BACK}, abort"));
+    assert_eq!(harness.service.last_status(), Status::Aborted);
 }
 
 #[test]
-fn a_conflict_at_the_check_is_given_up_without_retries() {
-    let stage = Stage::new();
-    stage.service.script("can commit", Script::Instead(conflict(100)));
-    let gave_up = square_with(stage.executor().with_retries(Retries::none())).unwrap_err();
+fn conflict_at_check_fails_if_retries_are_off() {
+    let harness = Harness::new();
+    harness.service.script("can commit", Script::Instead(conflict(100)));
+    let gave_up = square_with(harness.executor().with_retries(Retries::none())).unwrap_err();
     assert_eq!(gave_up.last.conflict().unwrap().step, Step::CanCommit);
-    assert_eq!(stage.journal.told(), format!("{CHECKED}, {ROLLED_BACK}, abort"));
+    assert_eq!(harness.journal.take_text(), format!("{CHECKED}, {ROLLED_BACK}, abort"));
 }
 
 #[test]
 fn failed_changes_and_a_failed_rollback_invalidate() {
-    let stage = Stage::planned(Plan { changes: Act::Fail("changes"), rollback: Act::Fail("rollback"), ..plan() });
-    let gave_up = square(&stage).unwrap_err();
-    assert_eq!(told(gave_up.last.failure()), (Step::Changes, "changes".into()));
+    let harness = Harness::planned(Plan { changes: Act::Fail("changes"), rollback: Act::Fail("rollback"), ..plan() });
+    let gave_up = square(&harness).unwrap_err();
+    assert_eq!(step_and_message(gave_up.last.failure()), (Step::Changes, "changes".into()));
     assert_eq!(gave_up.last.state(), TransactionState::Invalidated);
-    assert_eq!(stage.journal.told(), format!("begin, d1 start, d2 start, d1 changes, {ROLLED_BACK}, invalidate"));
+    assert_eq!(
+        harness.journal.take_text(),
+        format!("begin, d1 start, d2 start, d1 changes, {ROLLED_BACK}, invalidate")
+    );
 }
 
 #[test]
 fn a_failed_closure_and_a_dirty_rollback_invalidate() {
-    let stage = Stage::planned(Plan { rollback: Act::Decline, ..plan() });
-    let gave_up = stage.executor().execute(|_| Err::<(), _>("function failed".into())).unwrap_err();
+    let harness = Harness::planned(Plan { rollback: Act::Decline, ..plan() });
+    let gave_up = harness.executor().execute(|_| Err::<(), _>("function failed".into())).unwrap_err();
     let Failure::Caller(reason) = gave_up.last.failure() else { panic!("{gave_up:?}") };
     assert_eq!((reason.to_string().as_str(), gave_up.attempts), ("function failed", 1));
-    assert_eq!(stage.journal.told(), format!("begin, d1 start, d2 start, {ROLLED_BACK}, invalidate"));
+    assert_eq!(harness.journal.take_text(), format!("begin, d1 start, d2 start, {ROLLED_BACK}, invalidate"));
     assert_eq!(gave_up.last.state(), TransactionState::Invalidated);
 }
 
 #[test]
 fn a_failed_start_aborts_and_runs_no_closure() {
-    let stage = Stage::planned(Plan { start: Act::Fail("start"), ..plan() });
-    let gave_up = stage.executor().execute(|_| -> Result<(), BoxError> { panic!("it was run") }).unwrap_err();
-    assert_eq!(told(gave_up.last.failure()), (Step::Start, "start".into()));
+    let harness = Harness::planned(Plan { start: Act::Fail("start"), ..plan() });
+    let gave_up = harness.executor().execute(|_| -> Result<(), BoxError> { panic!("it was run") }).unwrap_err();
+    assert_eq!(step_and_message(gave_up.last.failure()), (Step::Start, "start".into()));
     assert_eq!(
-        (stage.journal.told().as_str(), stage.service.last_status()),
+        (harness.journal.take_text().as_str(), harness.service.last_status()),
         ("begin, d1 start, abort", Status::Aborted)
     );
 }
 
 #[test]
-fn too_old_to_be_told_is_a_conflict() {
-    let stage = Stage::new();
+fn too_old_transaction_is_retried_as_conflict() {
+    let harness = Harness::new();
     let too_old = CommitError::TooOld { tx: WritePointer(100), snapshot: Default::default(), mark: Default::default() };
-    stage.service.script("commit checked", Script::Instead(too_old.into()));
-    assert_eq!(square(&stage).unwrap().attempts, 2);
+    harness.service.script("commit checked", Script::Instead(too_old.into()));
+    assert_eq!(square(&harness).unwrap().attempts, 2);
 }
 
 #[test]
-fn other_passing_failures_are_retried_where_that_is_asked_for() {
+fn transient_failures_are_retried_if_enabled() {
     let overloaded = || Script::Instead(BeginError::Overloaded(Full::Window).into());
-    let stage = Stage::new();
-    stage.service.script("begin", overloaded());
-    let gave_up = square(&stage).unwrap_err();
+    let harness = Harness::new();
+    harness.service.script("begin", overloaded());
+    let gave_up = square(&harness).unwrap_err();
     assert!(gave_up.last.is_retryable() && !gave_up.last.is_conflict());
     assert_eq!((gave_up.attempts, gave_up.last.state()), (1, TransactionState::None));
-    stage.service.script("begin", overloaded());
-    let patient = stage.executor().with_retries(Retries::default().on_retryable());
+    harness.service.script("begin", overloaded());
+    let patient = harness.executor().with_retries(Retries::default().on_retryable());
     assert_eq!(square_with(patient).unwrap().attempts, 2);
-    // What would go wrong in the same way is not.
-    stage.service.script("begin", Script::Instead(BeginError::TimeoutNotPositive.into()));
-    assert_eq!(square_with(stage.executor().with_retries(Retries::default().on_retryable())).unwrap_err().attempts, 1);
+    // A permanent error is not retried.
+    harness.service.script("begin", Script::Instead(BeginError::TimeoutNotPositive.into()));
+    assert_eq!(
+        square_with(harness.executor().with_retries(Retries::default().on_retryable())).unwrap_err().attempts,
+        1
+    );
 }
 
 #[test]
 fn exponential_pauses_double_up_to_the_longest() {
-    let stage = Stage::new();
-    conflicts(&stage, 6);
+    let harness = Harness::new();
+    conflicts(&harness, 6);
     let ms = Duration::from_millis;
     let retries = Retries::exponential(6, ms(10), ms(100));
-    assert_eq!(square_with(stage.executor().with_retries(retries)).unwrap().attempts, 7);
-    let slept = stage.clock.slept();
+    assert_eq!(square_with(harness.executor().with_retries(retries)).unwrap().attempts, 7);
+    let slept = harness.clock.slept();
     for (pause, longest) in slept.iter().zip([10, 20, 40, 80, 100, 100]) {
         assert!((ms(longest) / 2..=ms(longest)).contains(pause), "{slept:?}");
     }
@@ -225,43 +231,43 @@ fn exponential_pauses_double_up_to_the_longest() {
 }
 
 #[test]
-fn a_closure_is_a_policy_and_hears_of_every_failure() {
-    let stage = Stage::new();
-    conflicts(&stage, 1000);
+fn closure_policy_receives_every_failure() {
+    let harness = Harness::new();
+    conflicts(&harness, 1000);
     let policy = |error: &ContextError, failures: u32| {
         assert_eq!(error.conflict().unwrap().tx, WritePointer(99 + u64::from(failures)));
         (failures < 3).then_some(Duration::from_secs(u64::from(failures)))
     };
-    assert_eq!(square_with(stage.executor().with_retries(policy)).unwrap_err().attempts, 3);
-    assert_eq!(stage.clock.slept(), [1, 2].map(Duration::from_secs));
+    assert_eq!(square_with(harness.executor().with_retries(policy)).unwrap_err().attempts, 3);
+    assert_eq!(harness.clock.slept(), [1, 2].map(Duration::from_secs));
 }
 
 #[test]
-fn an_outcome_that_nobody_knows_is_never_run_again() {
-    let stage = Stage::new();
-    stage.service.script("commit checked", Script::Lost(lost()));
+fn unknown_outcome_is_never_retried() {
+    let harness = Harness::new();
+    harness.service.script("commit checked", Script::Lost(lost()));
     let refuses = || CommitError::Overloaded(Full::EventRing).into();
-    (0..100).for_each(|_| stage.service.script("settle", Script::Instead(refuses())));
+    (0..100).for_each(|_| harness.service.script("settle", Script::Instead(refuses())));
     let eager = |_: &ContextError, _| Some(Duration::ZERO);
-    let executor = stage.executor().with_retries(eager).with_settle_for(Duration::from_secs(1));
+    let executor = harness.executor().with_retries(eager).with_settle_for(Duration::from_secs(1));
     let gave_up = square_with(executor).unwrap_err();
     assert_eq!((gave_up.attempts, gave_up.last.state()), (1, TransactionState::Unknown));
-    assert!(!stage.journal.told().contains("rollback"));
+    assert!(!harness.journal.take_text().contains("rollback"));
 }
 
 #[test]
-fn a_closure_that_hands_on_the_failure_of_its_own_transaction_is_run_again() {
-    let stage = Stage::new();
-    stage.service.script("checkpoint", Script::Instead(conflict(100)));
-    let executed = stage.executor().execute(|context| Ok(context.checkpoint()?.write_pointer())).unwrap();
+fn conflict_returned_by_closure_is_retried() {
+    let harness = Harness::new();
+    harness.service.script("checkpoint", Script::Instead(conflict(100)));
+    let executed = harness.executor().execute(|context| Ok(context.checkpoint()?.write_pointer())).unwrap();
     assert_eq!((executed.attempts, executed.value), (2, WritePointer(102)));
 }
 
 #[test]
-fn a_closure_that_has_finished_its_transaction_itself_is_never_run_again() {
-    let stage = Stage::new();
+fn closure_that_commits_itself_is_never_retried() {
+    let harness = Harness::new();
     let eager = |_: &ContextError, _| Some(Duration::ZERO);
-    let mut executor = stage.executor().with_retries(eager);
+    let mut executor = harness.executor().with_retries(eager);
     let mut committed = None;
     let gave_up = executor.execute(|context| {
         committed = Some(context.finish()?);
@@ -278,10 +284,11 @@ fn a_closure_that_has_finished_its_transaction_itself_is_never_run_again() {
     });
     let gave_up = gave_up.unwrap_err();
     assert_eq!((gave_up.attempts, gave_up.last.state()), (1, TransactionState::Aborted));
-    // Nor if it keeps to itself that nobody knows.
-    stage.service.script("commit checked", Script::Lost(lost()));
-    (0..100)
-        .for_each(|_| stage.service.script("settle", Script::Instead(CommitError::Overloaded(Full::EventRing).into())));
+    // Nor if it ignores an unknown outcome.
+    harness.service.script("commit checked", Script::Lost(lost()));
+    (0..100).for_each(|_| {
+        harness.service.script("settle", Script::Instead(CommitError::Overloaded(Full::EventRing).into()))
+    });
     let gave_up = executor.execute(|context| {
         context.finish().unwrap_err();
         Ok(())
@@ -301,25 +308,25 @@ fn a_closure_that_has_finished_its_transaction_itself_is_never_run_again() {
 }
 
 #[test]
-fn the_panic_of_a_closure_goes_on_after_its_transaction_was_aborted() {
-    let stage = Stage::new();
-    let mut executor = stage.executor();
+fn panic_in_closure_aborts_and_resumes() {
+    let harness = Harness::new();
+    let mut executor = harness.executor();
     let run =
         std::panic::AssertUnwindSafe(|| executor.execute(|_| -> Result<(), BoxError> { panic!("of the closure") }));
     let panic = std::panic::catch_unwind(run).unwrap_err();
     assert_eq!(panic.downcast_ref::<&str>(), Some(&"of the closure"));
-    assert_eq!(stage.journal.told(), format!("begin, d1 start, d2 start, {ROLLED_BACK}, abort"));
-    // And the executor works on.
+    assert_eq!(harness.journal.take_text(), format!("begin, d1 start, d2 start, {ROLLED_BACK}, abort"));
+    // The executor is still usable.
     executor.execute(|_| Ok(())).unwrap();
 }
 
 #[test]
 fn options_reach_every_attempt() {
-    let stage = Stage::new();
-    conflicts(&stage, 1);
+    let harness = Harness::new();
+    conflicts(&harness, 1);
     let options =
         StartOptions { timeout_ms: Some(7), detached: true, form: CommitForm::TwoSteps, ..Default::default() };
-    square_with(stage.executor().with_options(options)).unwrap();
+    square_with(harness.executor().with_options(options)).unwrap();
     let begun = BeginOptions { kind: Kind::Short, timeout_ms: Some(7), detached: true, deferred: false };
-    assert_eq!(stage.service.begun_with(), [begun; 2]);
+    assert_eq!(harness.service.begun_with(), [begun; 2]);
 }

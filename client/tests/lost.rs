@@ -1,4 +1,4 @@
-//! Lost connections, lost answers, lost servers: what a caller is told is true.
+//! Reported outcomes stay correct when connections, replies and servers are lost.
 
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
@@ -43,7 +43,7 @@ fn hellos(fake: &Fake) -> Vec<u64> {
 }
 
 #[test]
-fn a_commit_whose_answer_was_lost_is_known_to_have_committed() {
+fn lost_commit_reply_resolves_as_committed() {
     let fake = Fake::with(first(1, is_commit, |_, _| Verdict::ServeAndClose));
     let client = connect(&fake);
     let tx = client.begin(SHORT).unwrap();
@@ -54,7 +54,7 @@ fn a_commit_whose_answer_was_lost_is_known_to_have_committed() {
 }
 
 #[test]
-fn a_commit_that_was_lost_on_its_way_commits_on_the_next_connection() {
+fn lost_commit_request_is_resent() {
     let fake = Fake::with(first(3, is_commit, |_, _| Verdict::Close));
     let client = connect(&fake);
     let tx = client.begin(SHORT).unwrap();
@@ -63,7 +63,7 @@ fn a_commit_that_was_lost_on_its_way_commits_on_the_next_connection() {
 }
 
 #[test]
-fn a_commit_that_ended_otherwise_while_its_answer_was_lost_is_definitely_refused() {
+fn lost_refusal_resolves_as_not_committed() {
     for ended in [Status::Refused, Status::Aborted, Status::Invalid(InvalidCause::Disconnected)] {
         let fake = Fake::with(first(1, is_commit, move |sequencer, request| {
             let Request::Commit(items) = request else { unreachable!() };
@@ -79,8 +79,8 @@ fn a_commit_that_ended_otherwise_while_its_answer_was_lost_is_definitely_refused
 }
 
 #[test]
-fn a_doubt_that_the_repeated_commit_does_not_end_is_settled() {
-    // Lost, then the server is full: the first frame may still be on its way, so only settling tells.
+fn inconclusive_resend_is_settled() {
+    // The resent commit meets an overload. The first may still arrive, so the client has to settle.
     let commits = AtomicU32::new(0);
     let fake = Fake::with(move |_, request, id, out| match request {
         Request::Commit(_) if commits.fetch_add(1, Ordering::SeqCst) == 0 => Verdict::Close,
@@ -100,7 +100,7 @@ fn a_doubt_that_the_repeated_commit_does_not_end_is_settled() {
 }
 
 #[test]
-fn a_commit_whose_time_is_over_before_it_is_written_may_happen_yet() {
+fn commit_timed_out_in_queue_may_still_succeed() {
     let fake = Fake::tcp();
     let tx = connect(&fake).begin(SHORT).unwrap().leave_open();
     let hasty = ClientOptions { request_timeout: Duration::ZERO, ..ClientOptions::default() };
@@ -110,7 +110,7 @@ fn a_commit_whose_time_is_over_before_it_is_written_may_happen_yet() {
 }
 
 #[test]
-fn a_first_commit_that_meets_a_full_server_decides_nothing() {
+fn first_commit_under_overload_is_undecided() {
     let fake = Fake::with(|_, request, id, out| match request {
         Request::Commit(_) => {
             reply::commit(out, id, [Err(CommitError::Overloaded(Full::EventRing))]);
@@ -126,7 +126,7 @@ fn a_first_commit_that_meets_a_full_server_decides_nothing() {
 }
 
 #[test]
-fn an_ended_transaction_of_which_the_server_has_forgotten_the_end_stays_unknown() {
+fn forgotten_outcome_stays_unknown() {
     let fake = Fake::with(first(1, is_commit, |sequencer, _| {
         sequencer.status.clear();
         Verdict::Close
@@ -139,7 +139,7 @@ fn an_ended_transaction_of_which_the_server_has_forgotten_the_end_stays_unknown(
 }
 
 #[test]
-fn a_commit_to_a_server_that_never_comes_back_is_unknown_and_one_that_never_left_is_not() {
+fn commit_to_dead_server_is_unknown_only_if_sent() {
     let fake = Fake::with(first(1, is_commit, |_, _| Verdict::Close));
     let options = ClientOptions { attempts_max: 3, ..ClientOptions::default() };
     let client = Client::connect(fake.address(), options).unwrap();
@@ -150,7 +150,7 @@ fn a_commit_to_a_server_that_never_comes_back_is_unknown_and_one_that_never_left
             crate::fake::until("the commit has been read", || fake.seen().iter().any(|s| matches!(s, Seen::Commit(_))));
             fake.stop();
         });
-        // Whoever is faster: the answer is one of the two that are true.
+        // The resend races with the shutdown. Both results are correct.
         let outcome = one.commit(&changes());
         stopped.join().unwrap();
         outcome
@@ -167,7 +167,7 @@ fn a_commit_to_a_server_that_never_comes_back_is_unknown_and_one_that_never_left
 }
 
 #[test]
-fn callers_that_wait_for_one_attempt_to_connect_share_its_failure() {
+fn waiting_callers_share_a_connect_failure() {
     let fake = Fake::tcp();
     let client =
         Client::connect(fake.address(), ClientOptions { attempts_max: 4, ..ClientOptions::default() }).unwrap();
@@ -182,7 +182,7 @@ fn callers_that_wait_for_one_attempt_to_connect_share_its_failure() {
 }
 
 #[test]
-fn a_server_that_stops_is_asked_again_on_the_next_connection() {
+fn request_is_resent_after_shutdown_reply() {
     for code in [ErrorCode::ShuttingDown, ErrorCode::LogFailed] {
         let left = AtomicU32::new(2);
         let fake = Fake::with(move |_, request, id, out| {
@@ -202,7 +202,7 @@ fn a_server_that_stops_is_asked_again_on_the_next_connection() {
 }
 
 #[test]
-fn every_caller_survives_connections_that_are_lost_at_random() {
+fn commits_happen_once_under_random_disconnects() {
     for seed in 1..=6u64 {
         println!("seed {seed}");
         let mut random = seed;
@@ -243,7 +243,7 @@ fn every_caller_survives_connections_that_are_lost_at_random() {
 }
 
 #[test]
-fn a_silent_server_is_given_up_and_the_next_call_connects_again() {
+fn silent_server_times_out_and_client_reconnects() {
     let fake = Fake::with(first(1, |request| matches!(request, Request::Status(_)), |_, _| Verdict::Done));
     let options = ClientOptions { request_timeout: Duration::from_millis(100), ..ClientOptions::default() };
     let client = Client::connect(fake.address(), options).unwrap();
@@ -254,7 +254,7 @@ fn a_silent_server_is_given_up_and_the_next_call_connects_again() {
 }
 
 #[test]
-fn a_commit_that_has_no_answer_in_time_is_unknown() {
+fn timed_out_commit_is_unknown() {
     let fake = Fake::with(first(1, is_commit, |_, _| Verdict::Done));
     let options = ClientOptions { request_timeout: Duration::from_millis(100), ..ClientOptions::default() };
     let client = Client::connect(fake.address(), options).unwrap();
@@ -265,7 +265,7 @@ fn a_commit_that_has_no_answer_in_time_is_unknown() {
 }
 
 #[test]
-fn another_store_is_never_taken_for_the_one_that_was_served() {
+fn other_sequencer_id_is_refused() {
     let fake = Fake::tcp();
     let other = ClientOptions { store: Some(SequencerId(8)), ..ClientOptions::default() };
     match Client::connect(fake.address(), other).unwrap_err() {
@@ -287,7 +287,7 @@ fn another_store_is_never_taken_for_the_one_that_was_served() {
 }
 
 #[test]
-fn a_server_that_breaks_the_protocol_is_a_typed_error_and_the_next_connection_starts_afresh() {
+fn protocol_error_is_typed_and_resets_the_session() {
     let forged = AtomicU32::new(0);
     let fake = Fake::with(move |sequencer, request, id, out| match request {
         Request::Begin(begin) if begin.base.is_some() && forged.fetch_add(1, Ordering::SeqCst) == 0 => {
@@ -318,7 +318,7 @@ fn a_server_that_breaks_the_protocol_is_a_typed_error_and_the_next_connection_st
 }
 
 #[test]
-fn ends_of_dropped_transactions_find_their_way_over_a_new_connection() {
+fn dropped_transaction_is_ended_after_reconnect() {
     let fake = Fake::with(first(2, |request| matches!(request, Request::Invalidate(_)), |_, _| Verdict::Close));
     let client = connect(&fake);
     let tx = client.begin(SHORT).unwrap();
@@ -329,7 +329,7 @@ fn ends_of_dropped_transactions_find_their_way_over_a_new_connection() {
 }
 
 #[test]
-fn a_pointer_that_goes_back_is_never_handed_out() {
+fn decreasing_pointer_is_rejected() {
     let fake = Fake::tcp();
     let client = connect(&fake);
     let first = client.begin(SHORT).unwrap().leave_open();

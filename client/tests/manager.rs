@@ -1,4 +1,4 @@
-//! Commits in two steps, checkpoints and images against a server that forgets, cuts connections, and changes its mind.
+//! Two-step commits, checkpoints and image dumps, against a server that loses state and connections.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -39,7 +39,7 @@ fn forgetful() -> Hook {
 }
 
 #[test]
-fn a_checked_set_that_the_server_has_forgotten_is_brought_along() {
+fn forgotten_checked_set_is_sent_in_full() {
     for attempts_max in [1, 8] {
         let fake = Fake::with(forgetful());
         let client = connect(&fake, ClientOptions { attempts_max, ..ClientOptions::default() });
@@ -51,7 +51,7 @@ fn a_checked_set_that_the_server_has_forgotten_is_brought_along() {
 }
 
 #[test]
-fn a_commit_by_digest_whose_answer_was_lost_is_known_to_have_committed() {
+fn lost_reply_to_digest_commit_resolves_as_committed() {
     let mut lost = false;
     let fake = Fake::with(move |_, request, _, _| match request {
         Request::Commit(_) if !std::mem::replace(&mut lost, true) => Verdict::ServeAndClose,
@@ -66,7 +66,7 @@ fn a_commit_by_digest_whose_answer_was_lost_is_known_to_have_committed() {
 
 /// Apache Tephra's client goes on for half a minute, and then reports another error.
 #[test]
-fn a_checkpoint_of_a_transaction_that_has_ended_is_asked_for_once() {
+fn checkpoint_of_ended_transaction_is_not_retried() {
     let ended = Status::Invalid(InvalidCause::Expired);
     let asked = Arc::new(AtomicU32::new(0));
     let counted = asked.clone();
@@ -88,9 +88,9 @@ fn a_checkpoint_of_a_transaction_that_has_ended_is_asked_for_once() {
     assert_eq!(asked.load(Ordering::Relaxed), 1);
 }
 
-/// Asked by number, so that an answer that was lost leaves no pointer behind that nobody knows of.
+/// Checkpoints are numbered, so a lost reply leaks no pointer.
 #[test]
-fn a_checkpoint_whose_answer_was_lost_is_asked_for_again_by_the_same_number() {
+fn lost_checkpoint_is_resent_with_the_same_number() {
     let mut numbers = Vec::new();
     let fake = Fake::with(move |_, request, frame, out| match request {
         Request::Checkpoint(items) => {
@@ -131,7 +131,7 @@ fn paged(image: &'static [u8], another_from: u64, short_at: u64) -> Hook {
 }
 
 #[test]
-fn an_image_comes_page_by_page_and_never_from_two() {
+fn image_dump_never_mixes_two_images() {
     let image = b"ten bytes.";
     let dump = |another_from, short_at| {
         let fake = Fake::with(paged(image, another_from, short_at));
@@ -145,7 +145,7 @@ fn an_image_comes_page_by_page_and_never_from_two() {
 }
 
 #[test]
-fn an_image_that_cannot_be_written_is_an_error_of_its_own() {
+fn image_dump_reports_write_errors() {
     struct Full;
     impl std::io::Write for Full {
         fn write(&mut self, _: &[u8]) -> std::io::Result<usize> {

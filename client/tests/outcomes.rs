@@ -1,5 +1,5 @@
-//! The context in doubt: lost answers, ends by somebody else, panics. Nothing is rolled back before it is known that the
-//! transaction will never commit, and everything is after that.
+//! Contexts under lost replies, interference by other clients, and panics. Participants are rolled back exactly when
+//! the transaction is known never to commit.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,40 +16,40 @@ fn plan() -> Plan {
 }
 
 /// A started context, and its journal empty.
-fn started(stage: &Stage) -> TransactionContext {
-    let mut context = stage.context();
+fn started(harness: &Harness) -> TransactionContext {
+    let mut context = harness.context();
     assert_eq!(context.start(StartOptions::default()).unwrap().id(), TX);
-    stage.journal.take();
+    harness.journal.take();
     context
 }
 
-/// What was called from the commit on.
-fn from_commit(stage: &Stage) -> String {
-    let told = stage.journal.told();
+/// The calls after the commit.
+fn from_commit(harness: &Harness) -> String {
+    let told = harness.journal.take_text();
     let (_, after) = told.split_once("commit checked").expect("it came to a commit");
     after.trim_start_matches(", ").to_owned()
 }
 
 #[test]
-fn a_commit_whose_answer_was_lost_is_settled_and_nobody_is_rolled_back() {
-    let stage = Stage::new();
-    let mut context = started(&stage);
-    stage.service.script("commit checked", Script::Lost(lost()));
+fn lost_commit_reply_is_settled_without_rollback() {
+    let harness = Harness::new();
+    let mut context = started(&harness);
+    harness.service.script("commit checked", Script::Lost(lost()));
     let committed = context.finish().unwrap();
     assert_eq!((committed.tx, committed.settled), (TX, true));
-    assert_eq!(stage.service.status(TX), Status::Committed(committed.csn));
-    assert_eq!(from_commit(&stage), "settle, d1 after, d2 after");
+    assert_eq!(harness.service.status(TX), Status::Committed(committed.csn));
+    assert_eq!(from_commit(&harness), "settle, d1 after, d2 after");
 }
 
 #[test]
-fn a_commit_that_was_lost_on_its_way_is_settled_first_and_rolled_back_then() {
-    let stage = Stage::new();
-    let mut context = started(&stage);
-    stage.service.script("commit checked", Script::Instead(lost()));
+fn lost_commit_request_is_settled_before_rollback() {
+    let harness = Harness::new();
+    let mut context = started(&harness);
+    harness.service.script("commit checked", Script::Instead(lost()));
     let error = context.finish().unwrap_err();
     // Settling made it invalid, so that the commit would be refused if it came now; a clean rollback makes it aborted.
-    assert_eq!(from_commit(&stage), format!("settle, {ROLLED_BACK}, abort"));
-    assert_eq!((error.state(), stage.service.status(TX)), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!(from_commit(&harness), format!("settle, {ROLLED_BACK}, abort"));
+    assert_eq!((error.state(), harness.service.status(TX)), (TransactionState::Aborted, Status::Aborted));
     assert!(matches!(
         error.failure(),
         Failure::Sequencer { source: Error::NotCommitted { ended: Status::Invalid(InvalidCause::Settled), .. }, .. }
@@ -59,184 +59,184 @@ fn a_commit_that_was_lost_on_its_way_is_settled_first_and_rolled_back_then() {
 }
 
 #[test]
-fn a_settle_without_an_answer_is_asked_again() {
-    let stage = Stage::new();
-    let mut context = started(&stage);
-    stage.service.script("commit checked", Script::Lost(lost()));
-    (0..3).for_each(|_| stage.service.script("settle", Script::Instead(lost())));
+fn unanswered_settle_is_retried() {
+    let harness = Harness::new();
+    let mut context = started(&harness);
+    harness.service.script("commit checked", Script::Lost(lost()));
+    (0..3).for_each(|_| harness.service.script("settle", Script::Instead(lost())));
     assert!(context.finish().unwrap().settled);
-    assert_eq!(from_commit(&stage), "settle, settle, settle, settle, d1 after, d2 after");
+    assert_eq!(from_commit(&harness), "settle, settle, settle, settle, d1 after, d2 after");
 }
 
 #[test]
-fn an_outcome_that_nobody_tells_in_time_leaves_everything_as_it_is() {
-    let stage = Stage::new();
-    let mut context = stage.context().with_settle_for(Duration::from_secs(10));
+fn settle_timeout_is_unknown_without_rollback() {
+    let harness = Harness::new();
+    let mut context = harness.context().with_settle_for(Duration::from_secs(10));
     context.start(StartOptions::default()).unwrap();
-    stage.service.script("commit checked", Script::Lost(lost()));
-    (0..1000).for_each(|_| stage.service.script("settle", Script::Instead(lost())));
+    harness.service.script("commit checked", Script::Lost(lost()));
+    (0..1000).for_each(|_| harness.service.script("settle", Script::Instead(lost())));
     let error = context.finish().unwrap_err();
     assert!(matches!(error.failure(), Failure::Unknown { tx: TX, source: Error::Lost(_) }));
     assert!(matches!(error.suppressed(), [Failure::Sequencer { step: Step::Settle, .. }]));
     assert_eq!(error.state(), TransactionState::Unknown);
     assert!(!error.is_retryable() && !error.ended_without_commit());
-    // It took its time and no more than that and one pause; then it was let go of, which at most makes it invalid.
-    let waited: Duration = stage.clock.slept().iter().sum();
+    // Settling took the time limit plus at most one pause. Abandoning then at most invalidates.
+    let waited: Duration = harness.clock.slept().iter().sum();
     assert!((10..=11).contains(&waited.as_secs()), "{waited:?}");
-    let told = from_commit(&stage);
+    let told = from_commit(&harness);
     assert!(
         told.ends_with("settle, abandon written") && !told.contains("rollback") && !told.contains("after"),
         "{told}"
     );
     // It had committed, and has not been taken back.
-    assert!(matches!(stage.service.status(TX), Status::Committed(_)));
+    assert!(matches!(harness.service.status(TX), Status::Committed(_)));
     // The context is ready for the next one.
     context.start(StartOptions::default()).unwrap();
     context.finish().unwrap();
 }
 
 #[test]
-fn a_sequencer_that_has_failed_for_good_is_asked_once_and_the_outcome_is_unknown() {
-    let stage = Stage::new();
+fn permanent_sequencer_failure_is_unknown_at_once() {
+    let harness = Harness::new();
     let failed = || Script::Instead(Error::Service(Arc::new(Declined)));
-    let mut context = started(&stage);
-    stage.service.script("commit checked", failed());
-    stage.service.script("settle", failed());
+    let mut context = started(&harness);
+    harness.service.script("commit checked", failed());
+    harness.service.script("settle", failed());
     let error = context.finish().unwrap_err();
     assert!(matches!(error.failure(), Failure::Unknown { tx: TX, source: Error::Service(_) }), "{error:?}");
     assert_eq!((error.state(), error.is_retryable()), (TransactionState::Unknown, false));
-    assert_eq!(from_commit(&stage), "settle, abandon written");
-    assert!(stage.clock.slept().is_empty());
+    assert_eq!(from_commit(&harness), "settle, abandon written");
+    assert!(harness.clock.slept().is_empty());
     // Where nothing was under way, nothing is in doubt.
-    stage.service.script("begin", failed());
+    harness.service.script("begin", failed());
     let error = context.start(StartOptions::default()).unwrap_err();
     assert!(error.ended_without_commit() && !error.is_retryable());
 }
 
 #[test]
 fn a_forgotten_outcome_is_unknown_at_once() {
-    let stage = Stage::new();
-    let mut context = stage.context();
+    let harness = Harness::new();
+    let mut context = harness.context();
     context.start(StartOptions { form: CommitForm::OneStep, ..Default::default() }).unwrap();
-    stage.service.script("commit", Script::Instead(lost()));
-    stage.service.another_ends(TX, Status::Forgotten);
+    harness.service.script("commit", Script::Instead(lost()));
+    harness.service.another_ends(TX, Status::Forgotten);
     let error = context.finish().unwrap_err();
     assert!(matches!(error.failure(), Failure::Unknown { .. }) && error.suppressed().is_empty());
     assert_eq!(error.state(), TransactionState::Unknown);
-    assert!(stage.clock.slept().is_empty());
+    assert!(harness.clock.slept().is_empty());
 }
 
 #[test]
-fn a_repeated_commit_that_finds_itself_committed_has_committed() {
-    let stage = Stage::new();
-    let mut context = started(&stage);
+fn already_committed_reply_counts_as_success() {
+    let harness = Harness::new();
+    let mut context = started(&harness);
     let ended = Status::Committed(CommitNumber(9));
     let already = CommitError::NotInProgress { tx: TX, ended };
-    stage.service.script("commit checked", Script::Instead(already.into()));
+    harness.service.script("commit checked", Script::Instead(already.into()));
     let committed = context.finish().unwrap();
     assert_eq!((committed.csn, committed.settled), (CommitNumber(9), true));
-    assert_eq!(from_commit(&stage), "d1 after, d2 after");
+    assert_eq!(from_commit(&harness), "d1 after, d2 after");
 }
 
 #[test]
 fn an_expired_transaction_is_rolled_back_and_cleaned() {
-    let stage = Stage::new();
-    let mut context = started(&stage);
-    stage.service.another_ends(TX, Status::Invalid(InvalidCause::Expired));
+    let harness = Harness::new();
+    let mut context = started(&harness);
+    harness.service.another_ends(TX, Status::Invalid(InvalidCause::Expired));
     let error = context.finish().unwrap_err();
     assert!(matches!(error.failure(), Failure::Sequencer { step: Step::CanCommit, .. }));
-    assert_eq!((error.state(), stage.service.status(TX)), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!((error.state(), harness.service.status(TX)), (TransactionState::Aborted, Status::Aborted));
 }
 
 #[test]
 fn nothing_is_flushed_past_the_deadline() {
-    let stage = Stage::new();
-    let mut context = stage.context();
+    let harness = Harness::new();
+    let mut context = harness.context();
     context.start(StartOptions { timeout_ms: Some(5_000), ..Default::default() }).unwrap();
-    stage.journal.take();
-    stage.clock.pass(Duration::from_millis(5_000));
+    harness.journal.take();
+    harness.clock.pass(Duration::from_millis(5_000));
     let error = context.finish().unwrap_err();
     assert!(matches!(
         error.failure(),
         Failure::Sequencer { step: Step::Flush, source: Error::Commit(CommitError::Expired { tx: TX }) }
     ));
     assert!(error.is_retryable() && error.state() == TransactionState::Aborted);
-    assert_eq!(stage.journal.told(), format!("d1 changes, d2 changes, can commit, {ROLLED_BACK}, abort"));
+    assert_eq!(harness.journal.take_text(), format!("d1 changes, d2 changes, can commit, {ROLLED_BACK}, abort"));
     // By default after 30 s, and never if the deadline is none.
     context.start(StartOptions::default()).unwrap();
-    stage.clock.pass(Duration::from_millis(29_999));
+    harness.clock.pass(Duration::from_millis(29_999));
     context.checkpoint().unwrap();
-    stage.clock.pass(Duration::from_millis(1));
+    harness.clock.pass(Duration::from_millis(1));
     context.checkpoint().unwrap_err();
     context.start(StartOptions { kind: Kind::Long, timeout_ms: Some(0), ..Default::default() }).unwrap();
-    stage.clock.pass(Duration::from_secs(1_000_000));
+    harness.clock.pass(Duration::from_secs(1_000_000));
     context.finish().unwrap();
 }
 
 #[test]
-fn a_refusal_that_leaves_it_open_is_no_doubt() {
-    let stage = Stage::new();
-    let mut context = started(&stage);
-    stage.service.script("commit checked", Script::Instead(CommitError::Overloaded(Full::EventRing).into()));
+fn overloaded_commit_aborts_without_settling() {
+    let harness = Harness::new();
+    let mut context = started(&harness);
+    harness.service.script("commit checked", Script::Instead(CommitError::Overloaded(Full::EventRing).into()));
     let error = context.finish().unwrap_err();
-    assert_eq!(from_commit(&stage), format!("{ROLLED_BACK}, abort"));
+    assert_eq!(from_commit(&harness), format!("{ROLLED_BACK}, abort"));
     assert!(error.is_retryable() && error.state() == TransactionState::Aborted);
 }
 
 #[test]
-fn a_transaction_that_somebody_else_commits_is_not_rolled_back() {
-    let stage = Stage::new();
-    let mut context = started(&stage);
+fn commit_by_another_client_prevents_rollback() {
+    let harness = Harness::new();
+    let mut context = started(&harness);
     let ended = Status::Committed(CommitNumber(9));
-    stage.service.another_ends(TX, ended);
+    harness.service.another_ends(TX, ended);
     let error = context.finish().unwrap_err();
     assert!(matches!(error.failure(), Failure::EndedByOther { tx: TX, ended: by } if *by == ended));
     assert_eq!(error.state(), TransactionState::Committed(CommitNumber(9)));
-    assert!(!stage.journal.told().contains("rollback"));
+    assert!(!harness.journal.take_text().contains("rollback"));
     // An abort learns of it too late, and says so.
     let tx = context.start(StartOptions::default()).unwrap().id();
-    stage.service.another_ends(tx, ended);
+    harness.service.another_ends(tx, ended);
     let error = context.abort().unwrap_err();
     assert!(matches!(error.failure(), Failure::EndedByOther { .. }));
     assert_eq!(error.state(), TransactionState::Committed(CommitNumber(9)));
 }
 
 #[test]
-fn an_abort_that_is_not_answered_is_attached_and_told_again_in_the_background() {
-    let stage = Stage::planned(Plan { flush: Act::Fail("flush"), ..plan() });
-    let mut context = started(&stage);
-    stage.service.script("abort", Script::Instead(lost()));
+fn unanswered_abort_is_reported_and_resent() {
+    let harness = Harness::planned(Plan { flush: Act::Fail("flush"), ..plan() });
+    let mut context = started(&harness);
+    harness.service.script("abort", Script::Instead(lost()));
     let error = context.finish().unwrap_err();
-    assert_eq!(told(error.failure()), (Step::Flush, "flush".into()));
+    assert_eq!(step_and_message(error.failure()), (Step::Flush, "flush".into()));
     assert!(matches!(error.suppressed(), [Failure::Sequencer { step: Step::Abort, .. }]));
     assert_eq!(error.state(), TransactionState::Unfinished);
-    // All were rolled back cleanly, so letting go of it is an abort.
-    assert!(stage.journal.told().ends_with(&format!("{ROLLED_BACK}, abort, abandon unwritten")));
+    // All rollbacks were clean, so abandoning aborts.
+    assert!(harness.journal.take_text().ends_with(&format!("{ROLLED_BACK}, abort, abandon unwritten")));
 }
 
 #[test]
-fn an_invalidate_that_is_not_answered_is_told_again_as_one() {
-    let stage = Stage::planned(Plan { rollback: Act::Panic("rollback"), ..plan() });
-    let mut context = started(&stage);
-    stage.service.script("invalidate", Script::Instead(lost()));
+fn unanswered_invalidate_is_resent() {
+    let harness = Harness::planned(Plan { rollback: Act::Panic("rollback"), ..plan() });
+    let mut context = started(&harness);
+    harness.service.script("invalidate", Script::Instead(lost()));
     let error = context.abort().unwrap_err();
-    assert_eq!(told(error.failure()), (Step::Rollback, "it panicked: rollback".into()));
+    assert_eq!(step_and_message(error.failure()), (Step::Rollback, "it panicked: rollback".into()));
     assert_eq!(error.state(), TransactionState::Unfinished);
-    assert_eq!(stage.journal.told(), format!("{ROLLED_BACK}, invalidate, abandon written"));
+    assert_eq!(harness.journal.take_text(), format!("{ROLLED_BACK}, invalidate, abandon written"));
 }
 
 #[test]
-fn a_dirty_transaction_that_has_ended_before_says_how() {
-    let stage = Stage::planned(Plan { rollback: Act::Decline, ..plan() });
+fn dirty_rollback_reports_an_earlier_outcome() {
+    let harness = Harness::planned(Plan { rollback: Act::Decline, ..plan() });
     for (ended, state, told) in [
         (Status::Invalid(InvalidCause::Expired), TransactionState::Invalidated, false),
-        // Whoever said that nothing of it is left was wrong.
+        // Another client aborted although writes remain.
         (Status::Aborted, TransactionState::Aborted, true),
         (Status::Committed(CommitNumber(3)), TransactionState::Committed(CommitNumber(3)), true),
     ] {
-        let mut context = stage.context();
+        let mut context = harness.context();
         let tx = context.start(StartOptions::default()).unwrap().id();
-        stage.service.another_ends(tx, ended);
+        harness.service.another_ends(tx, ended);
         let error = context.abort().unwrap_err();
         assert!(matches!(error.failure(), Failure::Dirty { name } if name == "d1"));
         let by_other = error.suppressed().iter().any(|f| matches!(f, Failure::EndedByOther { .. }));
@@ -245,7 +245,7 @@ fn a_dirty_transaction_that_has_ended_before_says_how() {
 }
 
 #[test]
-fn a_panic_of_a_participant_is_a_failure_that_can_be_gone_on_with() {
+fn participant_panic_is_a_resumable_failure() {
     type Planned = fn(Act) -> Plan;
     let steps: [(Step, Planned); 4] = [
         (Step::Start, |act| Plan { start: act, ..plan() }),
@@ -254,98 +254,101 @@ fn a_panic_of_a_participant_is_a_failure_that_can_be_gone_on_with() {
         (Step::AfterCommit, |act| Plan { after_commit: act, ..plan() }),
     ];
     for (step, planned) in steps {
-        let stage = Stage::planned(planned(Act::Panic("at the disco")));
-        let mut context = stage.context();
+        let harness = Harness::planned(planned(Act::Panic("at the disco")));
+        let mut context = harness.context();
         let run = context.start(StartOptions::default()).map(drop).and_then(|()| context.finish().map(drop));
         let error = run.unwrap_err();
-        assert_eq!(told(error.failure()).0, step);
+        assert_eq!(step_and_message(error.failure()).0, step);
         assert_eq!(error.failure().panic().unwrap().message(), "at the disco");
         // The transaction was ended first.
         let committed = step == Step::AfterCommit;
-        assert_eq!(matches!(stage.service.status(TX), Status::Committed(_)), committed);
-        assert_eq!(stage.service.status(TX) == Status::Aborted, !committed);
+        assert_eq!(matches!(harness.service.status(TX), Status::Committed(_)), committed);
+        assert_eq!(harness.service.status(TX) == Status::Aborted, !committed);
         assert!(!error.is_retryable());
         let resume = std::panic::AssertUnwindSafe(|| error.resume_panic());
         let panic = std::panic::catch_unwind(resume).unwrap_err();
         assert_eq!(panic.downcast_ref::<String>().map(String::as_str), Some("at the disco"));
     }
-    // An error that is none is handed back whole.
-    let stage = Stage::planned(Plan { flush: Act::Fail("flush"), rollback: Act::Decline, ..plan() });
-    let mut context = started(&stage);
+    // An error that is no panic is returned unchanged.
+    let harness = Harness::planned(Plan { flush: Act::Fail("flush"), rollback: Act::Decline, ..plan() });
+    let mut context = started(&harness);
     let error = context.finish().unwrap_err().resume_panic();
-    assert_eq!((told(error.failure()).0, error.suppressed().len(), error.tx()), (Step::Flush, 1, Some(TX)));
+    assert_eq!((step_and_message(error.failure()).0, error.suppressed().len(), error.tx()), (Step::Flush, 1, Some(TX)));
 }
 
 #[test]
-fn a_rollback_that_panics_is_dirty_and_the_others_are_rolled_back_all_the_same() {
-    let stage = Stage::planned(Plan { rollback: Act::Panic("rollback"), ..plan() });
-    let mut context = started(&stage);
+fn rollback_panic_is_dirty_and_others_roll_back() {
+    let harness = Harness::planned(Plan { rollback: Act::Panic("rollback"), ..plan() });
+    let mut context = started(&harness);
     let error = context.abort_because("a reason");
     assert!(matches!(error.failure(), Failure::Caller(_)));
     assert_eq!(error.suppressed()[0].panic().unwrap().message(), "rollback");
-    assert_eq!(stage.journal.told(), format!("{ROLLED_BACK}, invalidate"));
+    assert_eq!(harness.journal.take_text(), format!("{ROLLED_BACK}, invalidate"));
     assert_eq!(error.state(), TransactionState::Invalidated);
 }
 
 #[test]
 fn starting_twice_is_an_error_and_leaks_nothing() {
-    let stage = Stage::new();
-    let mut context = started(&stage);
+    let harness = Harness::new();
+    let mut context = started(&harness);
     let error = context.start(StartOptions::default()).unwrap_err();
     assert!(matches!(error.failure(), Failure::Active { tx: TX }));
     assert_eq!(error.state(), TransactionState::Active);
     assert!(!error.is_retryable() && !error.ended_without_commit());
-    assert!(stage.journal.take().is_empty(), "the sequencer was not asked");
+    assert!(harness.journal.take().is_empty(), "the sequencer was not asked");
     assert_eq!(context.finish().unwrap().tx, TX);
 }
 
 #[test]
-fn without_a_transaction_there_is_nothing_to_finish_and_an_abort_does_nothing() {
-    let stage = Stage::new();
-    let mut context = stage.context();
+fn idle_context_fails_finish_and_ignores_abort() {
+    let harness = Harness::new();
+    let mut context = harness.context();
     assert!(matches!(context.finish().unwrap_err().failure(), Failure::NotActive));
     assert!(matches!(context.checkpoint().unwrap_err().failure(), Failure::NotActive));
     assert_eq!(context.abort().unwrap(), TransactionState::None);
     let error = context.abort_because("a reason");
     assert!(matches!(error.failure(), Failure::Caller(_)));
     assert_eq!((error.state(), error.tx()), (TransactionState::None, None));
-    stage.service.script("begin", Script::Instead(BeginError::Overloaded(Full::Window).into()));
+    harness.service.script("begin", Script::Instead(BeginError::Overloaded(Full::Window).into()));
     let error = context.start(StartOptions::default()).unwrap_err();
     assert!(matches!(error.failure(), Failure::Sequencer { step: Step::Begin, .. }) && error.is_retryable());
-    assert_eq!(stage.journal.told(), "begin");
+    assert_eq!(harness.journal.take_text(), "begin");
 }
 
 #[test]
-fn a_dropped_context_lets_go_of_its_transaction_without_waiting() {
-    let stage = Stage::new();
-    drop(started(&stage));
-    assert_eq!(stage.journal.told(), "abandon written");
-    assert!(matches!(stage.service.status(TX), Status::Invalid(_)));
-    // Where nobody took part nothing was written.
-    let mut context = TransactionContext::new(stage.service.clone(), []);
+fn dropped_context_abandons_its_transaction() {
+    let harness = Harness::new();
+    drop(started(&harness));
+    assert_eq!(harness.journal.take_text(), "abandon written");
+    assert!(matches!(harness.service.status(TX), Status::Invalid(_)));
+    // Without participants nothing was written.
+    let mut context = TransactionContext::new(harness.service.clone(), []);
     let tx = context.start(StartOptions::default()).unwrap().id();
     drop(context);
     assert_eq!(
-        (stage.journal.told().as_str(), stage.service.status(tx)),
+        (harness.journal.take_text().as_str(), harness.service.status(tx)),
         ("begin, abandon unwritten", Status::Aborted)
     );
-    // Who was added later may have written.
-    let mut context = TransactionContext::new(stage.service.clone(), []);
+    // A participant that was added later may have written.
+    let mut context = TransactionContext::new(harness.service.clone(), []);
     context.start(StartOptions::default()).unwrap();
-    context.add(stage.d1.clone()).unwrap();
+    context.add(harness.d1.clone()).unwrap();
     drop(context);
-    assert_eq!(stage.journal.told(), "begin, d1 start, abandon written");
+    assert_eq!(harness.journal.take_text(), "begin, d1 start, abandon written");
 }
 
 #[test]
-fn one_that_cannot_be_started_is_not_added_and_the_transaction_goes_on() {
-    let stage = Stage::new();
-    let failing = Dummy::new("d3", &stage.journal, Plan { start: Act::Fail("start"), ..plan() });
-    let mut context = started(&stage);
+fn failed_add_leaves_the_transaction_active() {
+    let harness = Harness::new();
+    let failing = Dummy::new("d3", &harness.journal, Plan { start: Act::Fail("start"), ..plan() });
+    let mut context = started(&harness);
     let error = context.add(failing.clone()).unwrap_err();
-    assert_eq!((told(error.failure()), error.state()), ((Step::Start, "start".into()), TransactionState::Active));
+    assert_eq!(
+        (step_and_message(error.failure()), error.state()),
+        ((Step::Start, "start".into()), TransactionState::Active)
+    );
     context.finish().unwrap();
-    assert!(!stage.journal.told().contains("d3 changes"));
+    assert!(!harness.journal.take_text().contains("d3 changes"));
     assert!(!context.remove(&(failing as Arc<dyn Participant>)).unwrap());
 }
 

@@ -75,7 +75,7 @@ fn begun(session: &mut Session) -> Result<Arc<Snapshot>, ProtocolError> {
 }
 
 #[test]
-fn calls_join_the_open_frame_of_their_kind_and_never_one_that_was_sent() {
+fn calls_join_only_unsent_frames_of_their_kind() {
     let mut session = session(HelloLimits::default());
     let long = BeginOptions { kind: Kind::Long, ..SHORT };
     let places = [session.begin(SHORT, 1), session.begin(long, 1), session.begin(SHORT, 3), session.begin(SHORT, 1)];
@@ -99,7 +99,7 @@ fn calls_join_the_open_frame_of_their_kind_and_never_one_that_was_sent() {
 }
 
 #[test]
-fn a_frame_that_is_full_is_left_and_another_opened() {
+fn full_frame_is_closed_and_another_opened() {
     let mut session = session(HelloLimits { block: 4, body_bytes: 100, ..HelloLimits::default() });
     let begins: Vec<AnswerPlace> = (0..3).map(|_| session.begin(SHORT, 3)).collect();
     assert!(begins.iter().all(|place| place.index == 0));
@@ -134,7 +134,7 @@ fn a_change_set_over_the_limit_is_refused_without_a_frame() {
 }
 
 #[test]
-fn each_reply_is_read_against_the_base_that_its_own_request_named() {
+fn delta_applies_to_the_base_of_its_request() {
     let mut session = session(HelloLimits::default());
     let one = snapshot(1, &[7]);
     let first = session.begin(SHORT, 1).request;
@@ -159,7 +159,7 @@ fn each_reply_is_read_against_the_base_that_its_own_request_named() {
 }
 
 #[test]
-fn an_older_answer_does_not_replace_a_newer_snapshot_and_an_unchanged_one_is_shared() {
+fn newest_snapshot_is_kept_and_shared() {
     let mut session = session(HelloLimits::default());
     let ids = [session.begin(SHORT, 1).request, session.snapshot().request];
     sent(&mut session);
@@ -177,7 +177,7 @@ fn an_older_answer_does_not_replace_a_newer_snapshot_and_an_unchanged_one_is_sha
 }
 
 #[test]
-fn a_difference_from_the_wrong_base_is_a_typed_error_and_forgets_what_was_known() {
+fn delta_from_wrong_base_fails_and_clears_snapshot() {
     let mut session = session(HelloLimits::default());
     let id = session.begin(SHORT, 1).request;
     sent(&mut session);
@@ -208,7 +208,7 @@ fn a_digest_that_does_not_match_is_a_typed_error() {
 }
 
 #[test]
-fn a_snapshot_of_another_run_is_no_base() {
+fn snapshot_from_before_restart_is_no_base() {
     let mut session = Session::new(&Hello::new(9));
     session.set_current_snapshot(Some(Arc::new(snapshot(3, &[]))));
     sent(&mut session);
@@ -221,7 +221,7 @@ fn a_snapshot_of_another_run_is_no_base() {
 }
 
 #[test]
-fn a_reply_in_parts_is_joined_and_anything_between_them_is_an_error() {
+fn multi_frame_reply_is_joined_unless_interrupted() {
     let parts = |session: &mut Session, ids: [u64; 3]| {
         let mut whole = Vec::new();
         reply::ping(&mut whole, 0, b"abcdef");
@@ -277,7 +277,7 @@ fn replies_that_fit_no_request_are_typed_errors() {
 }
 
 #[test]
-fn an_error_answers_its_request_and_one_without_a_request_is_about_the_connection() {
+fn error_reply_targets_request_or_connection() {
     let mut session = session(HelloLimits::default());
     let id = session.state().request;
     let mut out = Vec::new();
@@ -290,10 +290,10 @@ fn an_error_answers_its_request_and_one_without_a_request_is_about_the_connectio
 }
 
 #[test]
-fn a_snapshot_that_lacks_a_commit_which_was_known_when_it_was_asked_for_is_refused() {
+fn snapshot_missing_a_known_commit_is_rejected() {
     let mut session = session(HelloLimits::default());
     let (tx, changes) = (pointer(1), ChangeSet::of_writes([b"k".as_slice()]));
-    // Of what is under way together, either may have been first.
+    // Requests that are in flight together may be executed in any order.
     let (early, commit) = (session.begin(SHORT, 1), session.commit(tx, &changes).unwrap());
     sent(&mut session);
     let mut out = Vec::new();

@@ -1,4 +1,4 @@
-//! Tasks that ask, give up, are cut off, and share a connection with threads.
+//! The async client: calls, timeouts, cancellation, and sharing a connection with blocking callers.
 
 use std::collections::BTreeSet;
 use std::pin::pin;
@@ -26,8 +26,8 @@ async fn connect(fake: &Fake) -> AsyncClient {
     AsyncClient::connect(fake.address(), ClientOptions::default()).await.unwrap()
 }
 
-/// Polls a future so often, each time when it was woken, and drops it then; what came of it, if it was done before.
-fn cut_off<F: Future>(future: F, polls: u32) -> Option<F::Output> {
+/// Polls a future at most `polls` times, then drops it. Returns its output if it finished.
+fn cancel_after<F: Future>(future: F, polls: u32) -> Option<F::Output> {
     struct Unpark(Thread);
     impl Wake for Unpark {
         fn wake(self: Arc<Self>) {
@@ -103,12 +103,12 @@ fn many_tasks_share_one_connection_and_its_frames() {
     let sequencer = fake.sequencer.lock().unwrap();
     assert_eq!(sequencer.connections, 1);
     let begins = sequencer.seen.iter().filter(|seen| matches!(seen, Seen::Begin { .. })).count();
-    // How many share one hangs on how quickly a busy machine lets them ask.
+    // The batch size depends on the machine's load.
     assert!(begins < TASKS, "{TASKS} begins came in {begins} frames");
 }
 
 #[test]
-fn a_closure_runs_as_a_transaction_under_spawn_and_again_while_it_loses() {
+fn run_is_spawnable_and_retries_conflicts() {
     let left = AtomicU32::new(2);
     let fake = Fake::with(move |sequencer, request, id, out| match request {
         Request::Commit(items) if left.load(Ordering::SeqCst) > 0 => {
@@ -145,7 +145,7 @@ fn a_closure_runs_as_a_transaction_under_spawn_and_again_while_it_loses() {
         (client, attempts.lock().unwrap().clone())
     });
     assert_eq!(attempts.len(), 3);
-    // What the losers wrote stays excluded, for nobody said that it was rolled back.
+    // The losers reported no rollback, so they become invalid.
     until("the losers have ended", || attempts[..2].iter().all(|tx| fake.status_of(*tx) == ASKED));
     runtime.block_on(async {
         let own = client.run(async |_| Err::<((), ChangeSet), _>(Error::QueueFull { max: 0 })).await;
@@ -166,7 +166,7 @@ fn a_closure_runs_as_a_transaction_under_spawn_and_again_while_it_loses() {
 }
 
 #[test]
-fn a_dropped_transaction_is_aborted_only_if_nothing_of_it_can_stand_in_a_store() {
+fn drop_aborts_only_if_nothing_was_written() {
     let fake = Fake::tcp();
     Runtime::new().unwrap().block_on(async {
         let client = connect(&fake).await;
@@ -188,7 +188,7 @@ fn a_dropped_transaction_is_aborted_only_if_nothing_of_it_can_stand_in_a_store()
 }
 
 #[test]
-fn a_task_that_is_cut_off_at_any_await_leaves_nothing_open() {
+fn cancellation_at_any_await_leaves_nothing_open() {
     let fake = Fake::tcp();
     let runtime = Runtime::new().unwrap();
     let client = runtime.block_on(connect(&fake));
@@ -202,8 +202,8 @@ fn a_task_that_is_cut_off_at_any_await_leaves_nothing_open() {
             client.run(async |_: AsyncTx| Ok::<_, Error>(((), changes()))).await?;
             tx.commit(&changes()).await
         };
-        let done = cut_off(work, polls);
-        // What was sent before has been answered when this is.
+        let done = cancel_after(work, polls);
+        // The ping's reply follows all earlier replies.
         client.blocking().ping().unwrap();
         until("all have ended", || client.blocking().in_flight() == 0 && fake.open_transactions() == 0);
         if let Some(done) = done {
@@ -216,7 +216,7 @@ fn a_task_that_is_cut_off_at_any_await_leaves_nothing_open() {
 }
 
 #[test]
-fn a_begin_that_is_answered_after_its_task_has_gone_is_aborted() {
+fn cancelled_begin_is_aborted() {
     let fake = Fake::tcp();
     let runtime = Runtime::new().unwrap();
     let client = runtime.block_on(connect(&fake));
@@ -230,7 +230,7 @@ fn a_begin_that_is_answered_after_its_task_has_gone_is_aborted() {
     fake.open_gate();
     let aborted = |status: &Status| *status == Status::Aborted;
     until("ten have ended", || fake.sequencer.lock().unwrap().status.values().filter(|one| aborted(one)).count() == 10);
-    // An answer that is there, and that nobody takes any more.
+    // Cancel after the reply has arrived.
     let mut begin = Box::pin(client.begin(SHORT));
     assert!(begin.as_mut().poll(&mut context).is_pending());
     until("it has begun", || fake.open_transactions() == 1);
@@ -240,7 +240,7 @@ fn a_begin_that_is_answered_after_its_task_has_gone_is_aborted() {
 }
 
 #[test]
-fn every_task_has_one_outcome_whatever_is_lost_or_comes_twice() {
+fn commits_happen_once_under_loss_and_duplication() {
     const TASKS: u64 = 16;
     const EACH: u64 = 25;
     for seed in 1..=4u64 {
@@ -269,7 +269,7 @@ fn every_task_has_one_outcome_whatever_is_lost_or_comes_twice() {
                         let mut committed = Vec::new();
                         for round in 0..EACH {
                             if round % 2 == 0 {
-                                // What runs as a closure hears of nothing but its commit.
+                                // `run` reports a duplicate commit as success.
                                 let tx = client.run(async |tx| Ok::<_, Error>((tx.id(), changes()))).await.unwrap();
                                 committed.push((tx, None));
                                 continue;
@@ -303,7 +303,7 @@ fn every_task_has_one_outcome_whatever_is_lost_or_comes_twice() {
 }
 
 #[test]
-fn a_server_that_starts_again_is_asked_again_and_what_was_open_commits() {
+fn calls_and_open_transactions_survive_restarts() {
     let fake = Fake::tcp();
     Runtime::new().unwrap().block_on(async {
         let client = connect(&fake).await;
@@ -329,7 +329,7 @@ fn a_server_that_starts_again_is_asked_again_and_what_was_open_commits() {
 }
 
 #[test]
-fn a_server_that_never_comes_back_is_a_typed_error_and_so_is_one_that_is_silent() {
+fn dead_and_silent_servers_give_typed_errors() {
     let fake = Fake::tcp();
     let options = ClientOptions { request_timeout: Duration::from_millis(100), attempts_max: 3, ..Default::default() };
     Runtime::new().unwrap().block_on(async {
@@ -351,9 +351,9 @@ fn a_server_that_never_comes_back_is_a_typed_error_and_so_is_one_that_is_silent(
     });
 }
 
-/// Roles pass between threads that call and those that work for tasks; whoever is forgotten runs into the short time.
+/// Roles pass between blocking callers and I/O threads. A missed handover would show as a timeout.
 #[test]
-fn threads_and_tasks_share_a_connection_and_nobody_waits_for_work_that_nobody_does() {
+fn threads_and_tasks_never_miss_a_role_handover() {
     let fake = Fake::unix();
     let runtime = Runtime::new().unwrap();
     let options = ClientOptions { request_timeout: Duration::from_secs(10), ..ClientOptions::default() };
@@ -387,7 +387,7 @@ fn threads_and_tasks_share_a_connection_and_nobody_waits_for_work_that_nobody_do
 }
 
 #[test]
-fn a_pipeline_of_tasks_leaves_together_and_what_is_lost_of_it_is_asked_again() {
+fn pipeline_shares_frames_and_resends_lost_commits() {
     let lose = Arc::new(AtomicU32::new(0));
     let left = Arc::clone(&lose);
     let fake = Fake::with(move |_, request, _, _| {
@@ -417,7 +417,7 @@ fn a_pipeline_of_tasks_leaves_together_and_what_is_lost_of_it_is_asked_again() {
 }
 
 #[test]
-fn a_pipeline_that_is_cut_off_leaves_nothing_open() {
+fn cancelled_pipeline_leaves_nothing_open() {
     let fake = Fake::tcp();
     let runtime = Runtime::new().unwrap();
     let client = runtime.block_on(connect(&fake));
@@ -425,7 +425,7 @@ fn a_pipeline_that_is_cut_off_leaves_nothing_open() {
     for polls in 0.. {
         let mut pipeline = client.pipeline();
         (0..20).for_each(|_| pipeline.begin(SHORT));
-        let done = cut_off(pipeline.send(), polls).is_some();
+        let done = cancel_after(pipeline.send(), polls).is_some();
         client.blocking().ping().unwrap();
         until("all have ended", || client.blocking().in_flight() == 0 && fake.open_transactions() == 0);
         if done {
@@ -435,7 +435,7 @@ fn a_pipeline_that_is_cut_off_leaves_nothing_open() {
 }
 
 #[test]
-fn timestamps_of_tasks_and_threads_grow_and_seldom_ask_the_server() {
+fn cached_timestamps_increase_with_few_requests() {
     const EACH: usize = 5_000;
     let fake = Fake::tcp();
     let runtime = Runtime::new().unwrap();
@@ -474,7 +474,7 @@ fn timestamps_of_tasks_and_threads_grow_and_seldom_ask_the_server() {
 }
 
 #[test]
-fn the_connection_ends_with_the_last_clone_and_what_was_dropped_has_ended_before() {
+fn last_drop_ends_transactions_then_disconnects() {
     let fake = Fake::tcp();
     let runtime = Runtime::new().unwrap();
     let client = runtime.block_on(connect(&fake));

@@ -1,5 +1,4 @@
-//! What goes through a context: pointers and levels of visibility to the participants, keys to the sequencer and back in
-//! conflicts, reads where they count; and how old a snapshot may be that is read through without a transaction.
+//! Checkpoints, visibility levels, conflict keys and read sets in a context, and the expiry of read snapshots.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -29,73 +28,75 @@ fn ids(keys: &[&str]) -> Vec<ChangeId> {
 }
 
 #[test]
-fn a_checkpoint_flushes_then_hands_everybody_the_further_pointer() {
-    let stage = Stage::new();
-    let mut context = stage.context();
+fn checkpoint_flushes_then_updates_participants() {
+    let harness = Harness::new();
+    let mut context = harness.context();
     let exclude = StartOptions { visibility: Visibility::SnapshotExcludeCurrent, ..options() };
     let tx = context.start(exclude).unwrap().id();
-    assert!(!stage.d1.view().is_visible(tx), "its current writes are hidden from it");
+    assert!(!harness.d1.view().is_visible(tx), "its current writes are hidden from it");
     let pointer = context.checkpoint().unwrap().write_pointer();
-    assert_eq!(stage.journal.told(), format!("{STARTED}, {FLUSHED}, checkpoint, {UPDATED}"));
-    for view in [stage.d1.view(), stage.d2.view(), context.current().unwrap().clone()] {
+    assert_eq!(harness.journal.take_text(), format!("{STARTED}, {FLUSHED}, checkpoint, {UPDATED}"));
+    for view in [harness.d1.view(), harness.d2.view(), context.current().unwrap().clone()] {
         assert_eq!((view.id(), view.write_pointer(), view.checkpoints()), (tx, pointer, &[pointer][..]));
         assert_eq!(view.visibility(), Visibility::SnapshotExcludeCurrent);
         assert!(view.is_visible(tx) && !view.is_visible(pointer));
     }
     context.checkpoint().unwrap();
-    // The commit brings their number, which is held against the sequencer's.
+    // The commit carries the number of checkpoints, which the sequencer verifies.
     let committed = context.finish().unwrap();
     assert_eq!(committed.tx, tx);
-    assert!(stage.journal.told().ends_with(&format!("{CHANGES}, can commit, {FLUSHED}, commit checked, {AFTER}")));
+    assert!(
+        harness.journal.take_text().ends_with(&format!("{CHANGES}, can commit, {FLUSHED}, commit checked, {AFTER}"))
+    );
 }
 
 #[test]
 fn a_checkpoint_that_fails_anywhere_aborts() {
-    type Break = fn(&Stage);
+    type Break = fn(&Harness);
     let cases: [(Step, Break, String); 4] = [
-        (Step::Flush, |stage| stage.d2.plan(Plan { flush: Act::Fail("flush"), ..Plan::default() }), FLUSHED.into()),
-        (Step::Update, |stage| stage.d1.plan(Plan { update: Act::Fail("update"), ..Plan::default() }), {
+        (Step::Flush, |harness| harness.d2.plan(Plan { flush: Act::Fail("flush"), ..Plan::default() }), FLUSHED.into()),
+        (Step::Update, |harness| harness.d1.plan(Plan { update: Act::Fail("update"), ..Plan::default() }), {
             format!("{FLUSHED}, checkpoint, d1 update")
         }),
-        (Step::Checkpoint, |stage| stage.service.script("checkpoint", Script::Instead(lost())), {
+        (Step::Checkpoint, |harness| harness.service.script("checkpoint", Script::Instead(lost())), {
             format!("{FLUSHED}, checkpoint")
         }),
-        // A lost answer leaves nothing in doubt but the pointer, under which nobody has written.
-        (Step::Checkpoint, |stage| stage.service.script("checkpoint", Script::Lost(lost())), {
+        // After a lost reply only the new pointer is unknown, and nothing was written under it.
+        (Step::Checkpoint, |harness| harness.service.script("checkpoint", Script::Lost(lost())), {
             format!("{FLUSHED}, checkpoint")
         }),
     ];
     for (step, break_it, told) in cases {
-        let stage = Stage::new();
-        break_it(&stage);
-        let mut context = stage.context();
+        let harness = Harness::new();
+        break_it(&harness);
+        let mut context = harness.context();
         context.start(options()).unwrap();
         let error = context.checkpoint().unwrap_err();
         assert!(
             matches!(error.failure(), Failure::Participant { step: at, .. } | Failure::Sequencer { step: at, .. } if *at == step)
         );
-        assert_eq!(stage.journal.told(), format!("{STARTED}, {told}, {ROLLED_BACK}, abort"));
-        assert_eq!((error.state(), stage.service.last_status()), (TransactionState::Aborted, Status::Aborted));
+        assert_eq!(harness.journal.take_text(), format!("{STARTED}, {told}, {ROLLED_BACK}, abort"));
+        assert_eq!((error.state(), harness.service.last_status()), (TransactionState::Aborted, Status::Aborted));
         assert!(context.current().is_none());
     }
 }
 
 #[test]
-fn a_pointer_that_goes_back_is_never_written_under() {
-    let stage = Stage::new();
-    let mut context = stage.context();
+fn stale_checkpoint_pointer_aborts() {
+    let harness = Harness::new();
+    let mut context = harness.context();
     let tx = context.start(options()).unwrap().id();
-    stage.service.hands_out_next(tx);
+    harness.service.hands_out_next(tx);
     let error = context.checkpoint().unwrap_err();
     assert!(matches!(error.failure(), Failure::StaleCheckpoint { pointer, newest } if (*pointer, *newest) == (tx, tx)));
-    assert!(!stage.journal.told().contains("update"));
+    assert!(!harness.journal.take_text().contains("update"));
     assert_eq!(error.state(), TransactionState::Aborted);
 }
 
 #[test]
 fn an_abort_after_checkpoints_ends_all_pointers() {
-    let stage = Stage::new();
-    let mut context = stage.context();
+    let harness = Harness::new();
+    let mut context = harness.context();
     context.start(options()).unwrap();
     context.checkpoint().unwrap();
     let pointers: Vec<WritePointer> = context.checkpoint().unwrap().pointers().collect();
@@ -106,27 +107,27 @@ fn an_abort_after_checkpoints_ends_all_pointers() {
 }
 
 #[test]
-fn a_level_can_be_changed_under_way_and_everybody_hears_of_it() {
-    let stage = Stage::new();
-    let mut context = stage.context();
+fn visibility_change_updates_participants() {
+    let harness = Harness::new();
+    let mut context = harness.context();
     let tx = context.start(options()).unwrap().id();
-    assert!(stage.d2.view().is_visible(tx));
+    assert!(harness.d2.view().is_visible(tx));
     let level = context.set_visibility(Visibility::SnapshotExcludeCurrent).unwrap().visibility();
-    assert_eq!((level, stage.d2.view().visibility()), (level, level));
-    assert!(!stage.d2.view().is_visible(tx));
-    assert_eq!(stage.journal.told(), format!("{STARTED}, {UPDATED}"), "the sequencer does not hear of it");
+    assert_eq!((level, harness.d2.view().visibility()), (level, level));
+    assert!(!harness.d2.view().is_visible(tx));
+    assert_eq!(harness.journal.take_text(), format!("{STARTED}, {UPDATED}"), "the sequencer does not hear of it");
     context.set_visibility(Visibility::SnapshotAll).unwrap();
-    assert!(stage.d1.view().is_visible(tx) && stage.d1.view().visibility().shows_all_own());
+    assert!(harness.d1.view().is_visible(tx) && harness.d1.view().visibility().shows_all_own());
 }
 
 #[test]
-fn a_conflict_names_the_key_whose_it_is_the_winner_and_its_label() {
-    let stage = Stage::new();
+fn conflict_names_key_participant_winner_and_label() {
+    let harness = Harness::new();
     for form in [CommitForm::TwoSteps, CommitForm::OneStep] {
-        let mut context = stage.context();
+        let mut context = harness.context();
         let tx = context.start(StartOptions { form, ..options() }).unwrap().id();
-        stage.d2.tells(&["one", "accounts/\u{7}"], &[], &[]);
-        let winner = stage.service.another_commits(&[b"accounts/\x07"], "night batch");
+        harness.d2.reports(&["one", "accounts/\u{7}"], &[], &[]);
+        let winner = harness.service.another_commits(&[b"accounts/\x07"], "night batch");
         let error = context.finish().unwrap_err();
         let conflict = error.conflict().unwrap();
         let key = conflict.key.as_ref().unwrap();
@@ -142,12 +143,12 @@ fn a_conflict_names_the_key_whose_it_is_the_winner_and_its_label() {
 }
 
 #[test]
-fn a_conflict_of_a_nameless_participant_is_told_by_its_place() {
-    let stage = Stage::new();
-    stage.d2.plan(Plan { name: Act::Panic("nameless"), ..Plan::default() });
-    let mut context = stage.context();
+fn conflict_names_nameless_participant_by_position() {
+    let harness = Harness::new();
+    harness.d2.plan(Plan { name: Act::Panic("nameless"), ..Plan::default() });
+    let mut context = harness.context();
     context.start(options()).unwrap();
-    stage.service.another_commits(&[b"d2"], "x");
+    harness.service.another_commits(&[b"d2"], "x");
     let error = context.finish().unwrap_err();
     assert_eq!(error.conflict().unwrap().key.as_ref().unwrap().participant, "participant 2");
     assert!(matches!(error.suppressed(), [Failure::Participant { step: Step::Name, .. }]));
@@ -155,22 +156,22 @@ fn a_conflict_of_a_nameless_participant_is_told_by_its_place() {
 }
 
 #[test]
-fn reads_and_marks_are_sent_and_checked_under_serializable_alone() {
+fn reads_and_marks_are_checked_only_if_serializable() {
     for isolation in [Isolation::Snapshot, Isolation::Serializable] {
-        let stage = Stage::new();
-        stage.d1.tells(&["w"], &["r"], &["m"]);
-        stage.d2.tells(&[], &["w", "r"], &[]);
-        let mut context = stage.context();
+        let harness = Harness::new();
+        harness.d1.reports(&["w"], &["r"], &["m"]);
+        harness.d2.reports(&[], &["w", "r"], &[]);
+        let mut context = harness.context();
         context.start(StartOptions { isolation, ..options() }).unwrap();
         context.finish().unwrap();
-        let [sent] = &stage.service.submitted()[..] else { panic!("one commit") };
+        let [sent] = &harness.service.submitted()[..] else { panic!("one commit") };
         let of = |keys: &[&str]| if isolation == Isolation::Serializable { ids(keys) } else { Vec::new() };
         assert_eq!(sent.writes.to_vec(), ids(&["w"]));
         assert_eq!((sent.reads.to_vec(), sent.marks.to_vec()), (of(&["r", "w"]), of(&["m"])));
 
-        // Somebody writes what is read.
+        // Another transaction writes a key of the read set.
         context.start(StartOptions { isolation, ..options() }).unwrap();
-        stage.service.another_commits(&[b"r"], "x");
+        harness.service.another_commits(&[b"r"], "x");
         let finished = context.finish();
         assert_eq!(finished.is_ok(), isolation == Isolation::Snapshot);
         if let Err(error) = finished {
@@ -181,13 +182,13 @@ fn reads_and_marks_are_sent_and_checked_under_serializable_alone() {
 }
 
 #[test]
-fn two_serializable_transactions_that_read_what_the_other_writes_do_not_both_commit() {
-    let stage = Stage::new();
+fn write_skew_is_refused_if_serializable() {
+    let harness = Harness::new();
     for isolation in [Isolation::Snapshot, Isolation::Serializable] {
-        let mut one = TransactionContext::new(stage.service.clone(), [stage.d1.clone() as Arc<dyn Participant>]);
-        let mut two = TransactionContext::new(stage.service.clone(), [stage.d2.clone() as Arc<dyn Participant>]);
-        stage.d1.tells(&["a"], &["b"], &[]);
-        stage.d2.tells(&["b"], &["a"], &[]);
+        let mut one = TransactionContext::new(harness.service.clone(), [harness.d1.clone() as Arc<dyn Participant>]);
+        let mut two = TransactionContext::new(harness.service.clone(), [harness.d2.clone() as Arc<dyn Participant>]);
+        harness.d1.reports(&["a"], &["b"], &[]);
+        harness.d2.reports(&["b"], &["a"], &[]);
         one.start(StartOptions { isolation, ..options() }).unwrap();
         two.start(StartOptions { isolation, ..options() }).unwrap();
         one.finish().unwrap();
@@ -196,46 +197,46 @@ fn two_serializable_transactions_that_read_what_the_other_writes_do_not_both_com
 }
 
 #[test]
-fn one_step_asks_one_question_less_and_no_changes_need_no_check() {
-    let stage = Stage::new();
-    let mut context = stage.context();
+fn one_step_and_empty_commits_skip_the_check() {
+    let harness = Harness::new();
+    let mut context = harness.context();
     context.start(StartOptions { form: CommitForm::OneStep, ..options() }).unwrap();
     context.finish().unwrap();
-    assert_eq!(stage.journal.told(), format!("{STARTED}, {CHANGES}, {FLUSHED}, commit, {AFTER}"));
-    stage.d1.tells(&[], &["read"], &["mark"]);
-    stage.d2.tells(&[], &[], &[]);
+    assert_eq!(harness.journal.take_text(), format!("{STARTED}, {CHANGES}, {FLUSHED}, commit, {AFTER}"));
+    harness.d1.reports(&[], &["read"], &["mark"]);
+    harness.d2.reports(&[], &[], &[]);
     context.start(options()).unwrap();
     context.finish().unwrap();
-    assert_eq!(stage.journal.told(), format!("{STARTED}, {CHANGES}, {FLUSHED}, commit, {AFTER}"));
-    assert_eq!(stage.service.submitted()[1], ChangeSet::default());
+    assert_eq!(harness.journal.take_text(), format!("{STARTED}, {CHANGES}, {FLUSHED}, commit, {AFTER}"));
+    assert_eq!(harness.service.submitted()[1], ChangeSet::default());
 }
 
 #[test]
-fn a_long_transaction_tells_no_changes_and_its_abort_makes_it_invalid() {
-    let stage = Stage::new();
-    let mut context = stage.context();
+fn long_transaction_has_no_changes_and_aborts_as_invalid() {
+    let harness = Harness::new();
+    let mut context = harness.context();
     let long = || StartOptions { kind: Kind::Long, ..options() };
     context.start(long()).unwrap();
     context.finish().unwrap();
-    assert_eq!(stage.journal.told(), format!("{STARTED}, {FLUSHED}, commit, {AFTER}"));
+    assert_eq!(harness.journal.take_text(), format!("{STARTED}, {FLUSHED}, commit, {AFTER}"));
     let tx = context.start(long()).unwrap().id();
     assert_eq!(context.abort().unwrap(), TransactionState::Invalidated);
-    assert_eq!(stage.service.status(tx), Status::Invalid(InvalidCause::LongAborted));
-    assert_eq!(stage.journal.told(), format!("{STARTED}, {ROLLED_BACK}, abort"));
+    assert_eq!(harness.service.status(tx), Status::Invalid(InvalidCause::LongAborted));
+    assert_eq!(harness.journal.take_text(), format!("{STARTED}, {ROLLED_BACK}, abort"));
 }
 
 #[test]
-fn start_options_and_labels_reach_the_sequencer_and_never_as_deferred() {
-    let stage = Stage::new();
-    let mut context = stage.context();
+fn start_options_and_label_reach_the_sequencer() {
+    let harness = Harness::new();
+    let mut context = harness.context();
     let labelled = StartOptions { label: Some("ledger".into()), timeout_ms: Some(5), detached: true, ..options() };
     context.start(labelled).unwrap();
     assert_eq!(
-        stage.service.begun_with(),
+        harness.service.begun_with(),
         [BeginOptions { kind: Kind::Short, timeout_ms: Some(5), detached: true, deferred: false }]
     );
     let mut loser =
-        TransactionContext::new(stage.service.clone(), [Dummy::new("d1", &stage.journal, Plan::default()) as _]);
+        TransactionContext::new(harness.service.clone(), [Dummy::new("d1", &harness.journal, Plan::default()) as _]);
     loser.start(options()).unwrap();
     context.finish().unwrap();
     assert_eq!(loser.finish().unwrap_err().conflict().unwrap().label.as_deref(), Some("ledger"));
@@ -265,8 +266,8 @@ fn too_many_changes_are_refused_before_anything_is_flushed() {
             Ok(Rollback::Clean)
         }
     }
-    let stage = Stage::new();
-    let mut context = TransactionContext::new(stage.service.clone(), [Arc::new(Wide) as Arc<dyn Participant>]);
+    let harness = Harness::new();
+    let mut context = TransactionContext::new(harness.service.clone(), [Arc::new(Wide) as Arc<dyn Participant>]);
     context.start(options()).unwrap();
     let error = context.finish().unwrap_err();
     let max = seriatim_core::CHANGE_IDS_MAX as u64;
@@ -275,15 +276,15 @@ fn too_many_changes_are_refused_before_anything_is_flushed() {
         Failure::Sequencer { step: Step::Changes, source: Error::Commit(CommitError::ChangeSetTooLarge { len, .. }) }
             if *len == max + 1
     ));
-    assert_eq!((error.state(), stage.journal.told().as_str()), (TransactionState::Aborted, "begin, abort"));
+    assert_eq!((error.state(), harness.journal.take_text().as_str()), (TransactionState::Aborted, "begin, abort"));
 }
 
 #[test]
-fn keys_over_their_bytes_are_refused_before_anything_is_flushed() {
-    let stage = Stage::new();
-    stage.d1.tells(&["1234", "1234"], &["not counted"], &[]);
-    stage.d2.tells(&["12"], &[], &[]);
-    let mut context = stage.context();
+fn oversized_keys_are_refused_before_flush() {
+    let harness = Harness::new();
+    harness.d1.reports(&["1234", "1234"], &["not counted"], &[]);
+    harness.d2.reports(&["12"], &[], &[]);
+    let mut context = harness.context();
     for (key_bytes_max, fits) in [(10, true), (9, false)] {
         context.start(StartOptions { key_bytes_max, ..options() }).unwrap();
         match context.finish() {
@@ -296,13 +297,13 @@ fn keys_over_their_bytes_are_refused_before_anything_is_flushed() {
                 ));
             }
         }
-        let told = stage.journal.told();
+        let told = harness.journal.take_text();
         assert_eq!(told.contains("flush"), fits, "{told}");
     }
 }
 
 #[test]
-fn a_read_snapshot_is_read_through_up_to_its_age_and_refused_past_it() {
+fn read_snapshot_expires_after_its_maximum_age() {
     let clock = TestClock::new();
     let max = Duration::from_secs(60);
     let asked = clock.now();
@@ -317,7 +318,7 @@ fn a_read_snapshot_is_read_through_up_to_its_age_and_refused_past_it() {
     let late = Duration::from_nanos(1) + max;
     assert!(matches!(snapshot.get(), Err(Error::SnapshotTooOld { age, max: m }) if age == late && m == max));
     assert!(matches!(snapshot.is_visible(WritePointer(1)), Err(Error::SnapshotTooOld { .. })));
-    // A copy is no younger, and what it is stays known.
+    // A clone has the same age, and the commit number stays available.
     assert!(snapshot.clone().get().is_err());
     assert_eq!((snapshot.csn(), snapshot.time_left()), (Default::default(), Duration::ZERO));
     assert!(snapshot.get().unwrap_err().is_retryable());

@@ -14,7 +14,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
         let (alice, bob) = (coins(tx.get(&accounts, b"alice")?), coins(tx.get(&accounts, b"bob")?));
         tx.put(&accounts, b"alice", &[alice - 3])?;
         tx.put(&accounts, b"bob", &[bob + 3])
-    })?; // committed, durably; had somebody else changed one of the two, it would have run again
+    })?; // committed, durably; a conflict on either key would have caused a retry
 
     let view = db.snapshot()?;
     println!("alice {}, bob {}", coins(view.get(&accounts, b"alice")?), coins(view.get(&accounts, b"bob")?));

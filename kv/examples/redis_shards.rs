@@ -1,4 +1,4 @@
-//! A bank whose accounts lie in three Redis servers. Money moves between them while one is down, and nobody ever sees it half-way.
+//! A bank with accounts on three Redis servers. A transfer survives their outage, and no reader sees half of it.
 //!
 //! `cargo run --release -p seriatim-kv --example redis_shards`, with `redis-server` in the path
 
@@ -22,7 +22,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let sequencer = seriatim_net::Embedded::open(directory.path().join("log"), &seriatim_net::Options::default())?;
     let db = Db::sharded(stores, sequencer);
 
-    // The writes are recorded with the commit: from then on they will all happen, whoever dies.
+    // An atomic batch: once it is recorded, all its writes are applied, even after a crash.
     let recorded = RunOptions { recorded: true, ..RunOptions::default() };
     let accounts = db.table("accounts");
     db.run_with(recorded, |tx| ACCOUNTS.iter().try_for_each(|name| tx.put(&accounts, name.as_bytes(), &[100])))?;
@@ -50,7 +50,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     collect(10)?;
     show("Ada has collected 10 from each")?;
 
-    // Reads need every server, so this one goes down once they are done.
+    // Reads need the servers, so they stop after the reads.
     let done = db.run_with(recorded, |tx| {
         for (name, coins) in [("Ada", 100), ("Ben", 140)] {
             tx.get(&accounts, name.as_bytes())?;
@@ -59,26 +59,26 @@ fn main() -> Result<(), Box<dyn Error>> {
         servers.iter_mut().for_each(Redis::stop);
         Ok(())
     })?;
-    println!("Ada gives 50 to Ben, and the servers are down: it is recorded, and waits: {}", done.pending);
+    println!("Ada gives 50 to Ben, and the servers are down: the batch is pending: {}", done.pending);
     for server in &mut servers {
         server.start()?;
     }
-    show("they are back, and nobody has seen the half")?;
+    show("the servers are back, and the batch is not visible yet")?;
 
-    // Anybody who reaches the stores may finish it: `seriatim replay` does nothing else.
+    // Any client of the stores can apply the batch. `seriatim replay` does the same.
     while db.replay()?.committed == 0 {
         sleep(Duration::from_millis(100));
     }
     show("applied")
 }
 
-/// A server of this program's own, in a directory.
+/// A Redis child process and its directory.
 struct Redis(PathBuf, Option<Child>);
 
 impl Redis {
     fn start(&mut self) -> Result<RedisStore, Box<dyn Error>> {
         std::fs::create_dir_all(&self.0)?;
-        // A socket of its own, and synced before any answer.
+        // A Unix socket, and an fsync before every reply.
         let settings = "--port 0 --unixsocket socket --appendonly yes --appendfsync always --dir";
         let mut command = Command::new("redis-server");
         self.1 = Some(command.args(settings.split(' ')).arg(&self.0).stdout(Stdio::null()).spawn()?);

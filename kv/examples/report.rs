@@ -1,4 +1,4 @@
-//! A report adds up all purses while others move money between them. It sees one moment, and nobody waits for it.
+//! A report sums all balances during concurrent transfers. It reads one snapshot and blocks no writer.
 //!
 //! `cargo run --release -p seriatim-kv --example report`
 

@@ -15,7 +15,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let db = Db::sharded([store("left")?, store("right")?], sequencer);
 
     let stock = db.table("stock");
-    // The writes are recorded with the commit. Were the power cut now, `db.replay()` would finish it after the next start.
+    // An atomic batch. After a power failure, `db.replay()` would finish it at the next start.
     let recorded = RunOptions { recorded: true, ..RunOptions::default() };
     let done = db.run_with(recorded, |tx| {
         for article in ["anvil", "bolt", "cog", "dial"] {

@@ -25,10 +25,10 @@ fn main() -> Result<(), Error> {
         let view = db.snapshot()?;
         let left = view.scan(&on_call, ..)?.filter(|entry| entry.as_ref().is_ok_and(|entry| entry.value == b"yes"));
         println!(
-            "{isolation:?}: {} on call; Ann was told: {}",
+            "{isolation:?}: {} on call; may Ann leave? {}",
             left.count(),
             match ann {
-                Ok(_) => "you may leave".to_owned(),
+                Ok(_) => "yes".to_owned(),
                 Err(error) => format!("no, {error}"),
             }
         );

@@ -1,15 +1,15 @@
-//! Cleaning a store: out go the versions of invalid transactions, and old versions that no reader needs.
+//! Garbage collection of a store: removes versions of invalid transactions, and old versions that no reader needs.
 //!
-//! The order is everything again:
+//! The order matters:
 //!
-//! 1. the bounds are asked for, and a snapshot is taken after them: who is invalid up to the clean bound is in it, and
-//!    nobody can write under a pointer up to there any more;
-//! 2. versions are removed. A tombstone goes last, when nothing stands below it that it hides, durably;
-//! 3. the removal is flushed, and only then acknowledged: what every registered store has cleaned is excluded no more,
-//!    and a version that a power cut brought back would be read as if it had been committed.
+//! 1. Read the bounds, then take a snapshot. It lists every invalid transaction up to the clean bound, and no client
+//!    can still write under a pointer up to that bound.
+//! 2. Remove versions. Remove a tombstone only after the removal of the versions below it is durable.
+//! 3. Flush, then report to the sequencer. Snapshots stop excluding what every registered store has cleaned, so a
+//!    version that came back after a power failure would look committed.
 //!
-//! It may stop anywhere, and be run again, by several at once: nothing is removed that a reader could need, and what was
-//! removed is not missed.
+//! A pass may be interrupted, repeated, or run by several clients at once: it removes nothing that a reader needs, and
+//! removals are idempotent.
 
 use seriatim_core::{BeginOptions, CleanBound, Snapshot, StoreName, WritePointer};
 
@@ -20,21 +20,21 @@ use crate::store::{DynStore, PageLimits, RowVersion, StoreError, Version};
 
 /// Rows read at once, and versions of each.
 const PAGE: PageLimits = PageLimits { rows: 256, versions: 16 };
-/// Versions that are removed together, at least, where there are so many.
-const AT_ONCE: usize = 1024;
-/// Behind every row: they start with UTF-8.
+/// Pending removals are sent when this many have accumulated.
+const CHUNK_LEN: usize = 1024;
+/// Sorts after every row, because rows start with UTF-8.
 const END: [u8; 1] = [0xff];
 
-/// What a pass over a store came to.
+/// The result of one cleaning pass.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Cleaned {
-    /// Up to where it cleaned, as it was acknowledged.
+    /// The bounds that the pass used and reported.
     pub bounds: CleanBound,
-    /// Rows that were looked at.
+    /// Rows examined.
     pub rows: u64,
     /// Versions of invalid transactions that were removed.
     pub invalid: u64,
-    /// Versions that were removed because nobody needs them any more, tombstones among them.
+    /// Obsolete versions that were removed, including tombstones.
     pub outdated: u64,
 }
 
@@ -46,7 +46,8 @@ pub(crate) fn clean(
     expiring: &[Table],
 ) -> Result<Cleaned, Error> {
     coordinator.register_store(name)?;
-    // The bounds end at what is finished. Somebody who ends above them brings in those who became invalid last.
+    // The bounds stop at the newest ended transaction. Ending a new one moves them past the latest invalid
+    // transactions.
     let newest = coordinator.begin(BeginOptions { deferred: true, ..BeginOptions::default() })?;
     coordinator.abort(newest.tx).map_err(Error::Transport)?;
     let bounds = coordinator.clean_bound().map_err(Error::Transport)?;
@@ -70,28 +71,28 @@ struct Pass<'a> {
 }
 
 impl Pass<'_> {
-    /// Cleans the rows from `start` on, as many as come in one page. Answers where the next one starts.
+    /// Cleans one page of rows from `start`. Returns the start of the next page.
     fn clean_page(&mut self, start: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
         let CleanBound { clean, visible } = self.cleaned.bounds;
         let at_most = clean.max(visible);
         let page = self.store.scan(start, &END, at_most, PAGE)?;
-        let (mut going, mut tombstones) = (Vec::new(), Vec::new());
+        let (mut removals, mut tombstones) = (Vec::new(), Vec::new());
         for row in page.rows {
             self.cleaned.rows += 1;
             let (mut versions, mut is_covered) = (row.versions, false);
             let table = self.expiring.iter().find(|table| table.holds(&row.row));
-            let living_from = table.map_or(WritePointer(0), |table| table.living_from(visible));
+            let oldest_unexpired = table.map_or(WritePointer(0), |table| table.oldest_unexpired(visible));
             loop {
                 for version in &versions.newest {
-                    match self.judge(version, living_from, &mut is_covered) {
-                        Verdict::Stays => {}
-                        Verdict::Goes => going.push((row.row.clone(), version.pointer)),
-                        Verdict::GoesLast => tombstones.push((row.row.clone(), version.pointer)),
+                    match self.classify(version, oldest_unexpired, &mut is_covered) {
+                        Verdict::Keep => {}
+                        Verdict::Remove => removals.push((row.row.clone(), version.pointer)),
+                        Verdict::RemoveLast => tombstones.push((row.row.clone(), version.pointer)),
                     }
                 }
                 let oldest = versions.newest.last().map_or(0, |version| version.pointer.0);
-                if going.len() >= AT_ONCE {
-                    self.remove(&mut going)?;
+                if removals.len() >= CHUNK_LEN {
+                    self.remove(&mut removals)?;
                 }
                 if !versions.more || oldest == 0 {
                     break;
@@ -99,7 +100,7 @@ impl Pass<'_> {
                 versions = self.store.versions(&row.row, WritePointer(oldest - 1), PAGE.versions)?;
             }
         }
-        self.remove(&mut going)?;
+        self.remove(&mut removals)?;
         if !tombstones.is_empty() {
             self.store.flush()?;
             self.remove(&mut tombstones)?;
@@ -114,35 +115,36 @@ impl Pass<'_> {
         Ok(())
     }
 
-    /// Judges a version, given whether a newer one of its row, itself up to the visibility bound, is what everybody reads.
-    fn judge(&mut self, version: &Version, living_from: WritePointer, is_covered: &mut bool) -> Verdict {
+    /// Decides whether to keep a version. `is_covered` is true once the row has a newer committed version at or below
+    /// the visibility bound, which hides this one from all readers.
+    fn classify(&mut self, version: &Version, oldest_unexpired: WritePointer, is_covered: &mut bool) -> Verdict {
         let CleanBound { clean, visible } = self.cleaned.bounds;
         if self.snapshot.invalid.contains(version.pointer) {
             if version.pointer > clean {
-                return Verdict::Stays;
+                return Verdict::Keep;
             }
             self.cleaned.invalid += 1;
-            return Verdict::Goes;
+            return Verdict::Remove;
         }
         if version.pointer > visible {
-            return Verdict::Stays;
+            return Verdict::Keep;
         }
-        // What is past its time hides nothing that is not.
-        if std::mem::replace(is_covered, true) || version.pointer < living_from {
+        // All versions below an expired one are expired too, so removing it uncovers nothing.
+        if std::mem::replace(is_covered, true) || version.pointer < oldest_unexpired {
             self.cleaned.outdated += 1;
-            return Verdict::Goes;
+            return Verdict::Remove;
         }
         if version.value.is_some() {
-            return Verdict::Stays;
+            return Verdict::Keep;
         }
         self.cleaned.outdated += 1;
-        Verdict::GoesLast
+        Verdict::RemoveLast
     }
 }
 
 enum Verdict {
-    Stays,
-    Goes,
-    /// A tombstone: once what it hides is gone, nobody misses it.
-    GoesLast,
+    Keep,
+    Remove,
+    /// A tombstone: it is removed after the versions that it hides.
+    RemoveLast,
 }

@@ -1,4 +1,4 @@
-//! What this crate asks of a sequencer, embedded or behind a connection.
+//! The interface to a sequencer, embedded or remote.
 
 #[cfg(feature = "client")]
 mod client;
@@ -19,15 +19,15 @@ use seriatim_wire::BatchInfo;
 use crate::error::BoxError;
 use crate::view::SNAPSHOT_AGE_MAX;
 
-/// A sequencer as seen by [`Db`](crate::Db): an embedded one, a server's client, or a test's.
+/// The sequencer of a [`Db`](crate::Db): embedded, a client of a server, or a test double.
 ///
-/// All calls may come from many threads at once, and block until they are answered or given up.
+/// Calls may be concurrent, and block until they have a reply or fail.
 pub trait Coordinator: Send + Sync + 'static {
     /// Begins a transaction: its write pointer is greater than its snapshot's read pointer, and a commit that was
     /// acknowledged before this call is in the snapshot.
     ///
     /// # Errors
-    /// If none was begun, or none whose pointer reached this side; the sequencer ends such a one by itself.
+    /// If the begin failed or its reply was lost. In the second case the sequencer ends the transaction itself.
     fn begin(&self, options: BeginOptions) -> Result<Begun, BeginFailure>;
 
     /// Decides a transaction in one step. `Ok` only when the commit is durable.
@@ -36,8 +36,7 @@ pub trait Coordinator: Send + Sync + 'static {
     /// See [`CommitFailure`]: a definite refusal, an unknown outcome, or a request that was never sent.
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure>;
 
-    /// Ends a transaction whose versions are in no store, or no longer. Answers how it stands afterwards: a commit that
-    /// came first is not undone.
+    /// Aborts a transaction that has no versions in any store, and returns its status. An earlier commit is not undone.
     ///
     /// # Errors
     /// If there was no answer; the transaction may have ended or not.
@@ -49,8 +48,8 @@ pub trait Coordinator: Send + Sync + 'static {
     /// If there was no answer; the transaction may have ended or not.
     fn invalidate(&self, tx: WritePointer) -> Result<bool, TransportError>;
 
-    /// Ends a doubt: waits for a decision under way, makes an open transaction durably invalid, so that a commit still
-    /// under way is refused, and answers how the transaction ended.
+    /// Resolves an in-doubt commit and returns the outcome. Waits for a decision in progress. Durably invalidates an
+    /// open transaction, so that a delayed commit is refused.
     ///
     /// # Errors
     /// If there was no answer. Ask again.
@@ -62,13 +61,13 @@ pub trait Coordinator: Send + Sync + 'static {
     /// If there was no answer.
     fn snapshot(&self) -> Result<Arc<Snapshot>, TransportError>;
 
-    /// How long a snapshot may be read through, counted from before it was asked for. Default [`SNAPSHOT_AGE_MAX`].
+    /// The maximum age of a snapshot for reads, counted from before its request. Default [`SNAPSHOT_AGE_MAX`].
     fn snapshot_age_max(&self) -> Duration {
         SNAPSHOT_AGE_MAX
     }
 
-    /// Records a transaction with its writes, by store. `Ok` only when that is durable: it commits when they are applied, whoever
-    /// does it. A sequencer may not have this.
+    /// Records a transaction as an atomic batch, with one part for each store. `Ok` means durable: the batch commits
+    /// once any applier has written it. The default fails as unsupported.
     ///
     /// # Errors
     /// As [`Coordinator::commit`].
@@ -77,7 +76,7 @@ pub trait Coordinator: Send + Sync + 'static {
         Err(CommitFailure::Transport(no_batches()))
     }
 
-    /// Hands out recorded batches that write to one of these stores, for 30 s.
+    /// Leases atomic batches that write to one of these stores, for 30 s.
     ///
     /// # Errors
     /// If there was no answer.
@@ -86,16 +85,17 @@ pub trait Coordinator: Send + Sync + 'static {
         Err(no_batches())
     }
 
-    /// Parts of a batch are applied, durably: one bit for each. How the transaction stands: `Committed` once all are.
+    /// Reports parts of a batch as durable, one bit for each. Returns the status: `Committed` once all parts are
+    /// applied.
     ///
     /// # Errors
-    /// If there was no answer. It may have been heard all the same, and may be said again.
+    /// If there was no answer. The report may have arrived, and can be repeated.
     fn batch_applied(&self, tx: WritePointer, parts: u64) -> Result<Status, TransportError> {
         let _ = (tx, parts);
         Err(no_batches())
     }
 
-    /// A batch could not be applied; its writes may not even read. How the transaction stands.
+    /// Reports that a batch could not be applied or, with `unreadable`, decoded. Returns its status.
     ///
     /// # Errors
     /// If there was no answer.
@@ -104,35 +104,36 @@ pub trait Coordinator: Send + Sync + 'static {
         Err(no_batches())
     }
 
-    /// Registers a store: while it is registered, nothing is forgotten that it may still hold. False if it was before.
+    /// Registers a store, so that invalid transactions are kept until it has cleaned them. Returns false if it was
+    /// already registered.
     ///
     /// # Errors
     /// If it was refused, or there was no answer.
     fn register_store(&self, name: &StoreName) -> Result<bool, StoreFailure>;
 
-    /// How far stores may clean now, by a snapshot that is taken after this call.
+    /// The current bounds for cleaning. Use them with a snapshot taken after this call.
     ///
     /// # Errors
     /// If there was no answer.
     fn clean_bound(&self) -> Result<CleanBound, TransportError>;
 
-    /// A registered store holds no version of an invalid transaction at or below `bound`, and that is durable.
+    /// Reports that a registered store has durably removed all invalid versions at or below `bound`.
     ///
     /// # Errors
-    /// If it was refused, or there was no answer; it may have been heard all the same.
+    /// If the report was refused or not answered. An unanswered report may have arrived.
     fn store_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), StoreFailure>;
 }
 
 fn no_batches() -> TransportError {
-    TransportError::new("this sequencer records no writes", false)
+    TransportError::new("this sequencer does not support atomic batches", false)
 }
 
 /// A transaction that has begun.
 #[derive(Clone, Debug)]
 pub struct Begun {
-    /// The version it stamps on its writes, and its name.
+    /// The write pointer: the transaction's ID and the version of its writes.
     pub tx: WritePointer,
-    /// What it may read.
+    /// The snapshot that it reads.
     pub snapshot: Arc<Snapshot>,
 }
 
@@ -150,10 +151,10 @@ pub enum BeginFailure {
 /// Why a commit was not acknowledged.
 #[derive(Debug, thiserror::Error)]
 pub enum CommitFailure {
-    /// A definite answer; see the [`CommitError`] for how the transaction stands.
+    /// A definite refusal. The [`CommitError`] implies the state of the transaction.
     #[error("the commit was refused")]
     Refused(#[from] CommitError),
-    /// The request may have arrived. Only [`Coordinator::settle`] tells what became of it.
+    /// The commit is in doubt. [`Coordinator::settle`] resolves it.
     #[error("the commit was not answered")]
     Unknown(#[source] TransportError),
     /// The request was never sent, and never will be: the transaction has not committed and is still open.
@@ -161,7 +162,7 @@ pub enum CommitFailure {
     Transport(#[source] TransportError),
 }
 
-/// Why what a store said was not taken.
+/// Why a store's registration or cleaning report failed.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreFailure {
     /// The sequencer refused.
@@ -172,10 +173,10 @@ pub enum StoreFailure {
     Transport(#[from] TransportError),
 }
 
-/// The sequencer could not be asked, or did not answer.
+/// The sequencer was unreachable, failed, or did not answer.
 #[derive(Debug)]
 pub struct TransportError {
-    /// What went wrong.
+    /// The cause.
     pub source: BoxError,
     /// True if asking again may help: a lost connection, a restart, a time-out. False for a refused handshake or a
     /// poisoned log.
@@ -183,7 +184,7 @@ pub struct TransportError {
 }
 
 impl TransportError {
-    /// An error of the way to the sequencer, or of the sequencer's own.
+    /// Wraps an error of the connection or of the sequencer.
     pub fn new(source: impl Into<BoxError>, transient: bool) -> TransportError {
         TransportError { source: source.into(), transient }
     }

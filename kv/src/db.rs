@@ -16,8 +16,8 @@ use crate::coordinator::Coordinator;
 use crate::error::BoxError;
 use crate::error::Error;
 use crate::finish::{Open, finish};
-use crate::read::Good;
-use crate::recorded::{Replayed, Resting, record, replay};
+use crate::read::Lifetime;
+use crate::recorded::{Replayed, StoreBackoff, record, replay};
 use crate::retry::RetryPolicy;
 use crate::row::Table;
 use crate::shards::Shards;
@@ -34,54 +34,54 @@ pub struct Db {
 struct Inner {
     store: Shards,
     coordinator: Box<dyn Coordinator>,
-    resting: Resting,
+    backoff: StoreBackoff,
 }
 
-/// How one transaction is run.
+/// Options of one transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct RunOptions {
-    /// Default [`Isolation::Snapshot`]. Under [`Isolation::Serializable`] what was read is checked at the commit as well:
-    /// keys against every writer, ranges against writers that are serializable too; see the crate's page.
+    /// Default [`Isolation::Snapshot`]. [`Isolation::Serializable`] also checks reads at the commit: keys against all
+    /// writers, and ranges against serializable writers. See the [crate documentation](crate).
     pub isolation: Isolation,
     /// Deadline of each attempt in ms; `None` is the sequencer's default, 30 s. At most 24 h.
     pub timeout_ms: Option<u64>,
     /// Bounds on attempts and pauses.
     pub retry: RetryPolicy,
-    /// The writes are recorded with the commit, in the sequencer's log, and applied then: whoever dies in between, this client or
-    /// a store, loses nothing, and [`Db::replay`] applies what was left. Default: false, they are written first and the log holds
-    /// none of them, which is cheaper.
+    /// Commits as an atomic batch: the writes go to the sequencer's log first, then to the stores. If the client or a
+    /// store fails in between, [`Db::replay`] applies the rest. Default false: the writes go only to the stores, before
+    /// the commit, which is cheaper.
     pub recorded: bool,
-    /// With `recorded`: only if all stores that it writes to answer, a moment before; else [`Error::StoresDown`]. They may be gone
-    /// right after, so this spares waiting and promises nothing. Default: false.
+    /// With `recorded`: probes the affected stores first, and fails with [`Error::StoresDown`] if one is unavailable. A
+    /// store can still fail after the probe, so this only makes pending batches rarer. Default false.
     pub if_available: bool,
 }
 
-/// A transaction that ran to its end.
+/// The result of a successful transaction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Done<T> {
-    /// What the closure returned.
+    /// The closure's return value.
     pub value: T,
     /// The transaction.
     pub tx: WritePointer,
-    /// Its place in the order of commits; `None` if it wrote nothing and so had nothing to commit.
+    /// The commit number; `None` if the transaction wrote nothing or is pending.
     pub csn: Option<CommitNumber>,
-    /// How often the closure ran.
+    /// The number of attempts.
     pub attempts: u32,
-    /// True if the commit's answer was lost and the outcome was learned by asking.
+    /// True if the reply to the commit was lost and the outcome was resolved afterwards.
     pub settled: bool,
-    /// It is [recorded](RunOptions::recorded) and a store did not take its writes, or nobody heard that it did: it commits when they
-    /// are applied, by [`Db::replay`], and until then nobody sees it.
+    /// True for an [atomic batch](RunOptions::recorded) that a store failed to write, or whose completion the sequencer
+    /// did not confirm. It commits and becomes visible once [`Db::replay`] has applied it.
     pub pending: bool,
 }
 
 impl Db {
-    /// A database over a store and a sequencer. Everyone who writes to the store's tables must use the same sequencer.
+    /// A database over a store and a sequencer. All writers of the store must use the same sequencer.
     pub fn new<C: Coordinator>(store: impl Into<AnyStore>, coordinator: C) -> Db {
         Db::over(Shards::one(store.into()), coordinator)
     }
 
-    /// A database over several stores, which hold the rows between them. Every client names all of them, by the same names: where a
-    /// row is follows from its key and these. Stores of several kinds are each made an [`AnyStore`].
+    /// A database sharded over several stores. Every client must list all stores under the same names, because the
+    /// names and the key determine a row's shard. To mix kinds of stores, convert each to an [`AnyStore`].
     ///
     /// # Panics
     /// If there is no store, or two have the same name.
@@ -94,11 +94,11 @@ impl Db {
     }
 
     fn over<C: Coordinator>(store: Shards, coordinator: C) -> Db {
-        Db { inner: Arc::new(Inner { store, coordinator: Box::new(coordinator), resting: Resting::default() }) }
+        Db { inner: Arc::new(Inner { store, coordinator: Box::new(coordinator), backoff: StoreBackoff::default() }) }
     }
 
-    /// A database in a directory of its own: a fjall store in `store`, and a durable sequencer in `log`, both in this
-    /// process. They are made, with mode 0700, if they are not there; what is there is recovered.
+    /// Opens an embedded database: a fjall store in `store` and a durable sequencer in `log`, below `directory`.
+    /// Missing directories are created with mode 0700. Existing data is recovered.
     ///
     /// A commit is durable in both before it is acknowledged. The last clone to be dropped stops both cleanly.
     ///
@@ -119,7 +119,7 @@ impl Db {
     /// A database in memory, with a sequencer in this process: for tests and first steps. Nothing survives it.
     ///
     /// # Errors
-    /// If the sequencer's memory cannot be had: 256 MiB for its conflict index, of which it takes what it uses.
+    /// If the sequencer cannot reserve 256 MiB for its conflict index. Only the used part takes physical memory.
     #[cfg(feature = "embedded")]
     pub fn in_memory() -> Result<Db, Error> {
         let sequencer = seriatim_net::Embedded::in_memory(&seriatim_net::Options::default())
@@ -134,19 +134,19 @@ impl Db {
 
     /// Runs a transaction: the closure reads at a snapshot and buffers writes, which are then committed together.
     ///
-    /// On a conflict, or where the transaction was refused for another passing reason, the closure is run again on a
-    /// new snapshot after a short random pause, so it should have no effects outside of `tx`. If it fails or panics,
-    /// the transaction is aborted and has written nothing. `Ok` means that the commit is durable and visible to every
-    /// snapshot that is taken from now on.
+    /// After a conflict or a transient failure, the closure runs again on a new snapshot after a short random pause. So
+    /// it should have no effects outside `tx`. If it fails or panics, the transaction is aborted and writes nothing.
+    /// `Ok` means that the commit is durable and visible to every later snapshot.
     ///
     /// # Errors
-    /// Whatever the closure returned, or why the transaction did not commit; only where [`Error::outcome`] is
-    /// [`Unknown`](crate::Outcome::Unknown) may it have.
+    /// The closure's error, or the reason why the commit failed. The transaction may have committed only if
+    /// [`Error::outcome`] is [`Unknown`](crate::Outcome::Unknown). [`Error::abort`] shows how to pass an error of your
+    /// own through.
     pub fn run<T>(&self, closure: impl FnMut(&mut Tx<'_>) -> Result<T, Error>) -> Result<T, Error> {
         self.run_with(RunOptions::default(), closure).map(|done| done.value)
     }
 
-    /// [`Db::run`] with options, and more told about the end.
+    /// As [`Db::run`], with options and a detailed result.
     ///
     /// # Errors
     /// As for [`Db::run`].
@@ -176,27 +176,29 @@ impl Db {
     pub fn snapshot(&self) -> Result<View, Error> {
         let taken = Instant::now();
         let snapshot = self.inner.coordinator.snapshot().map_err(Error::Transport)?;
-        let good = Good { taken, age_max: self.inner.coordinator.snapshot_age_max() };
-        Ok(View::new(self.clone(), snapshot, good))
+        let lifetime = Lifetime { taken, age_max: self.inner.coordinator.snapshot_age_max() };
+        Ok(View::new(self.clone(), snapshot, lifetime))
     }
 
-    /// Cleans the store in one pass: removes the versions of invalid transactions under which nobody writes any more, and
-    /// old versions and tombstones that no reader needs. Then it says so to the sequencer, under this name, which from the
-    /// first time on forgets an invalid transaction only when every registered store is clean of it. Reads every version
-    /// once; transactions and views go on meanwhile.
+    /// Collects garbage in one pass: versions of invalid transactions that can no longer write, and old versions and
+    /// tombstones that no reader needs. The pass reads every version once, while transactions and views continue. It
+    /// registers the store as `name` and reports its progress. The sequencer then forgets an invalid transaction only
+    /// when every registered store has cleaned it.
     ///
-    /// One name stands for one store, whoever cleans it. A store that is not the only one of its sequencer should be
-    /// cleaned once while it is new: what was forgotten before it was registered it is not told. Its acknowledgement is as
-    /// durable as [`Store::flush`](crate::Store::flush) is; one that does not survive a power cut may bring back what was forgotten.
+    /// All clients must use the same name for a store. If the sequencer has other stores, clean a new store once right
+    /// away: until it is registered, the sequencer does not wait for it. The report relies on
+    /// [`Store::flush`](crate::Store::flush). If that does not survive a power failure, versions of forgotten
+    /// transactions can come back.
     ///
     /// # Errors
-    /// If the store fails, or the sequencer does not answer or has more stores than may be. What was removed stays
-    /// removed; run it again.
+    /// If the store fails, or the sequencer does not answer or has too many registered stores. Completed removals stay;
+    /// call it again.
     pub fn clean(&self, name: &StoreName) -> Result<Cleaned, Error> {
         self.clean_with(name, &[])
     }
 
-    /// [`Db::clean`], and what has outlived its [time](Table::with_time_to_live) in these tables goes too.
+    /// As [`Db::clean`], and also removes values whose [time to live](Table::with_time_to_live) has expired in these
+    /// tables.
     ///
     /// # Errors
     /// As for [`Db::clean`].
@@ -204,14 +206,14 @@ impl Db {
         clean(self.store(), &*self.inner.coordinator, name, expiring)
     }
 
-    /// Applies batches that were [recorded](RunOptions::recorded) for these stores, by anybody, and left: as many as the sequencer
-    /// hands out at once. Call it now and then; all clients may at the same time. A store that does not even answer is left alone
-    /// for a while, so that it holds up no others.
+    /// Applies pending [atomic batches](RunOptions::recorded) of any client to these stores, as many as one lease
+    /// returns. Call it periodically; several clients may do so at once. A store that times out is skipped for a while,
+    /// so that it does not delay the others.
     ///
     /// # Errors
-    /// If the sequencer does not answer. What a store did not take comes again, and is no error.
+    /// If the sequencer does not answer. A store's failure is no error: the batch is offered again later.
     pub fn replay(&self) -> Result<Replayed, Error> {
-        replay(&self.inner.store, &*self.inner.coordinator, &self.inner.resting)
+        replay(&self.inner.store, &*self.inner.coordinator, &self.inner.backoff)
     }
 
     pub(crate) fn store(&self) -> &dyn DynStore {
@@ -224,16 +226,16 @@ impl Db {
         closure: &mut impl FnMut(&mut Tx<'_>) -> Result<T, Error>,
     ) -> Result<Done<T>, Error> {
         let timeout = Duration::from_millis(options.timeout_ms.unwrap_or(SHORT_TIMEOUT_MS_DEFAULT));
-        // Before the begin is sent, so that this side gives up no later than the sequencer.
+        // Taken before the begin is sent, so that the client times out no later than the sequencer.
         let taken = Instant::now();
         let begin =
             BeginOptions { timeout_ms: options.timeout_ms, deferred: options.recorded, ..BeginOptions::default() };
         let begun = self.inner.coordinator.begin(begin)?;
         // From here on an error or a panic ends the transaction.
         let open = Open::new(&*self.inner.coordinator, begun.tx, taken, timeout);
-        // While it is open it keeps what it reads, and for a while its snapshot is kept for anybody.
-        let good = Good { taken, age_max: timeout.max(self.inner.coordinator.snapshot_age_max()) };
-        let mut tx = Tx::new(self.store(), &begun.snapshot, good, begun.tx, options.isolation);
+        // Versions are kept while the transaction is open, and in any case for the maximum snapshot age.
+        let lifetime = Lifetime { taken, age_max: timeout.max(self.inner.coordinator.snapshot_age_max()) };
+        let mut tx = Tx::new(self.store(), &begun.snapshot, lifetime, begun.tx, options.isolation);
         let value = closure(&mut tx)?;
         let touched = tx.into_touched();
         let end = match options.recorded && !touched.writes.is_empty() {

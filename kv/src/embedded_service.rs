@@ -9,10 +9,10 @@ use seriatim_core::{
 };
 use seriatim_net::{Embedded, EmbeddedError};
 
-/// An embedded sequencer as a [`TransactionContext`](seriatim_client::TransactionContext) asks it. Clones share it.
+/// An embedded sequencer for a [`TransactionContext`](seriatim_client::TransactionContext). Clones share it.
 ///
-/// Durability and refusals are those of a server. Where its log fails every later call is
-/// [`Error::Service`], and what a commit under way has come to is told by the next start.
+/// Durability and refusals are as with a server. After a log failure every call returns [`Error::Service`], and only
+/// the next start shows the outcome of a commit in progress.
 #[derive(Clone)]
 pub struct EmbeddedService {
     sequencer: Embedded,
@@ -20,12 +20,12 @@ pub struct EmbeddedService {
 }
 
 impl EmbeddedService {
-    /// The sequencer's service, whose transactions have no label unless they are given one.
+    /// A service without a default label.
     pub fn new(sequencer: Embedded) -> EmbeddedService {
         EmbeddedService { sequencer, label: None }
     }
 
-    /// Labels the transactions that are given no label of their own. 64 bytes count.
+    /// Sets the default label of transactions. It is cut to 64 bytes.
     #[must_use]
     pub fn with_label(self, label: impl Into<Arc<str>>) -> EmbeddedService {
         EmbeddedService { label: Some(label.into()), ..self }
@@ -37,7 +37,7 @@ impl EmbeddedService {
     }
 
     fn submit(&self, tx: WritePointer, changes: Changes<'_>, checkpoints: u32) -> Result<CommitNumber, Error> {
-        self.sequencer.commit(tx, Submission { changes, checkpoints }).map_err(|error| told(error, Error::Commit))
+        self.sequencer.commit(tx, Submission { changes, checkpoints }).map_err(|error| convert(error, Error::Commit))
     }
 }
 
@@ -47,12 +47,12 @@ impl TransactionService for EmbeddedService {
             None => self.sequencer.begin(&options),
             Some(label) => self.sequencer.begin_as(&options, label),
         };
-        let begun = begun.map_err(|error| told(error, Error::Begin))?;
+        let begun = begun.map_err(|error| convert(error, Error::Begin))?;
         Ok(TransactionView::new(begun.first, begun.snapshot))
     }
 
     fn can_commit(&self, tx: WritePointer, changes: &ChangeSet) -> Result<(), Error> {
-        self.sequencer.can_commit(tx, changes).map_err(|error| told(error, Error::Commit))
+        self.sequencer.can_commit(tx, changes).map_err(|error| convert(error, Error::Commit))
     }
 
     fn commit(&self, tx: WritePointer, changes: &ChangeSet, checkpoints: u32) -> Result<CommitNumber, Error> {
@@ -67,19 +67,19 @@ impl TransactionService for EmbeddedService {
     }
 
     fn checkpoint(&self, tx: WritePointer, number: u32) -> Result<WritePointer, Error> {
-        self.sequencer.checkpoint(tx, number).map_err(|error| told(error, Error::Commit))
+        self.sequencer.checkpoint(tx, number).map_err(|error| convert(error, Error::Commit))
     }
 
     fn abort(&self, tx: WritePointer) -> Result<Status, Error> {
-        self.sequencer.abort(tx).map_err(|error| told(error, full))
+        self.sequencer.abort(tx).map_err(|error| convert(error, full))
     }
 
     fn invalidate(&self, tx: WritePointer) -> Result<bool, Error> {
-        self.sequencer.invalidate(tx).map_err(|error| told(error, full))
+        self.sequencer.invalidate(tx).map_err(|error| convert(error, full))
     }
 
     fn settle(&self, tx: WritePointer) -> Result<Status, Error> {
-        self.sequencer.settle(tx).map_err(|error| told(error, full))
+        self.sequencer.settle(tx).map_err(|error| convert(error, full))
     }
 
     fn abandon(&self, tx: WritePointer, may_have_written: bool) {
@@ -87,15 +87,15 @@ impl TransactionService for EmbeddedService {
     }
 }
 
-/// A refusal in the client's words; a failure is for good.
-fn told<E: std::error::Error>(error: EmbeddedError<E>, refusal: impl FnOnce(E) -> Error) -> Error {
+/// Converts to the client's error type. A failure of the sequencer is permanent.
+fn convert<E: std::error::Error>(error: EmbeddedError<E>, refusal: impl FnOnce(E) -> Error) -> Error {
     match error {
         EmbeddedError::Refused(error) => refusal(error),
         EmbeddedError::Failed(failure) => Error::Service(Arc::new(failure)),
     }
 }
 
-/// No room for an end: nothing happened.
+/// The sequencer is overloaded and did nothing.
 fn full(full: Full) -> Error {
     Error::Commit(CommitError::Overloaded(full))
 }
@@ -108,12 +108,12 @@ mod tests {
     use seriatim_net::Failure;
 
     #[test]
-    fn refusals_are_the_clients_and_a_failure_is_for_good() {
-        let refused = told(EmbeddedError::Refused(BeginError::Overloaded(Full::Window)), Error::Begin);
+    fn refusals_convert_and_failures_are_permanent() {
+        let refused = convert(EmbeddedError::Refused(BeginError::Overloaded(Full::Window)), Error::Begin);
         assert!(matches!(refused, Error::Begin(BeginError::Overloaded(Full::Window))) && refused.is_retryable());
-        let no_room = told(EmbeddedError::Refused(Full::Disk), full);
-        assert!(no_room.is_retryable() && no_room.outcome() == Outcome::Undecided);
-        let failed = told(EmbeddedError::Failed(Failure::Panicked), full);
+        let overloaded = convert(EmbeddedError::Refused(Full::Disk), full);
+        assert!(overloaded.is_retryable() && overloaded.outcome() == Outcome::Undecided);
+        let failed = convert(EmbeddedError::Failed(Failure::Panicked), full);
         assert!(matches!(failed, Error::Service(_)) && !failed.is_retryable());
         assert_eq!(failed.outcome(), Outcome::Unknown);
         assert!(std::error::Error::source(&failed).unwrap().to_string().contains("panicked"));

@@ -1,4 +1,4 @@
-//! The one error of this crate.
+//! The error type of transactions and reads.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,21 +12,23 @@ use crate::store::StoreError;
 /// Any error that may cross threads.
 pub type BoxError = Box<dyn std::error::Error + Send + Sync + 'static>;
 
-/// What is known about a transaction that ended in an error.
+/// The known outcome of a transaction that returned an error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Outcome {
     /// It did not commit and never will: no snapshot will ever hold its writes.
     NotCommitted,
-    /// Nobody could say. It may have committed; running it again may do its work twice.
+    /// The commit is in doubt. A retry may do the work twice.
     Unknown,
 }
 
-/// Why a transaction, or a read, came to nothing.
+/// The error of a transaction or a read.
+///
+/// The message includes all causes, so `println!("{error}")` is enough. `source()` returns them for downcasts.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Error {
-    /// Somebody who committed after the transaction's snapshot wrote this key, which the transaction wrote or, if it is
-    /// serializable, read. Run it again.
+    /// Another transaction wrote this key and committed after this one's snapshot. This transaction wrote the key too
+    /// or, if serializable, read it. Retry.
     #[error("transaction {tx} conflicts with {winner:?} (commit {csn}) on table {table:?}, key {key:02x?}")]
     Conflict {
         /// The transaction that was refused.
@@ -42,8 +44,8 @@ pub enum Error {
         /// The winner's label, if it had one that was kept.
         label: Option<Arc<str>>,
     },
-    /// Somebody serializable who committed after the transaction's snapshot wrote a key that starts like those of a range
-    /// that the transaction, serializable itself, had scanned; perhaps one within the range. Run it again.
+    /// This serializable transaction scanned a range, and another serializable one has since committed a key with the
+    /// same prefix, possibly inside the range. Retry.
     #[error(
         "transaction {tx} conflicts with {winner:?} (commit {csn}) on a range of table {table:?} within {prefix:02x?}"
     )]
@@ -52,7 +54,7 @@ pub enum Error {
         tx: WritePointer,
         /// Name of the table.
         table: String,
-        /// What the written key starts with; empty for the whole table.
+        /// The shared key prefix; empty for the whole table.
         prefix: Vec<u8>,
         /// The winner's commit number.
         csn: CommitNumber,
@@ -64,7 +66,7 @@ pub enum Error {
     /// The sequencer refused the commit for another reason.
     #[error("the commit was refused")]
     Refused(#[from] CommitError),
-    /// The sequencer refused the commit, and its reason got lost on the way. Run the transaction again.
+    /// The sequencer refused the commit, and the reply with the reason was lost. Retry.
     #[error("transaction {tx} was refused, for a reason that got lost")]
     RefusalLost {
         /// The transaction.
@@ -78,20 +80,21 @@ pub enum Error {
         /// Why it became invalid.
         cause: InvalidCause,
     },
-    /// Writes are recorded for stores that have names, so that whoever replays them knows which are meant. Open the database by
-    /// [`Db::sharded`](crate::Db::sharded), with one store too.
+    /// Atomic batches need named stores, so that appliers can identify them. Use [`Db::sharded`](crate::Db::sharded),
+    /// even for one store.
     #[error("the database's store has no name, so nothing is recorded for it")]
     Unnamed,
-    /// A checkpoint was forgotten, as the transaction was rolled back to an earlier one, or is another transaction's.
+    /// The checkpoint belongs to another transaction, or a rollback to an earlier checkpoint discarded it.
     #[error("the transaction has no such checkpoint")]
     NoCheckpoint,
-    /// These stores do not answer, and the transaction was only to be recorded if they do. Nothing was recorded or written.
+    /// With [`if_available`](crate::RunOptions::if_available): these stores are unavailable. Nothing was recorded or
+    /// written.
     #[error("nothing was recorded, as these stores do not answer: {}", stores.join(", "))]
     StoresDown {
         /// Their names.
         stores: Vec<String>,
     },
-    /// Somebody else aborted the transaction before its commit was decided.
+    /// Another client or an operator aborted the transaction before its commit was decided.
     #[error("transaction {tx} was aborted by somebody else")]
     AbortedByOther {
         /// The transaction.
@@ -102,28 +105,28 @@ pub enum Error {
     Open {
         /// Its directory; empty for one in memory.
         directory: PathBuf,
-        /// Why not.
+        /// The cause.
         source: BoxError,
     },
     /// The sequencer refused to begin.
     #[error("the begin was refused")]
     Begin(#[from] BeginError),
-    /// The sequencer did not answer a question on which no commit hangs.
+    /// A request to the sequencer failed. No commit is in doubt.
     #[error("the sequencer did not answer")]
     Transport(#[source] TransportError),
-    /// The commit was sent and its outcome could not be learned in time. Its writes are visible or will stay excluded;
-    /// [`Coordinator::settle`](crate::Coordinator::settle) tells which as soon as the sequencer answers.
+    /// The commit is in doubt: it was sent, and its outcome was not resolved in time.
+    /// [`Coordinator::settle`](crate::Coordinator::settle) resolves it once the sequencer answers.
     #[error("it is not known whether transaction {tx} committed")]
     Unknown {
         /// The transaction.
         tx: WritePointer,
-        /// What stood in the way; `None` if the sequencer answered that it no longer knows.
+        /// The cause; `None` if the sequencer answered without an outcome.
         source: Option<TransportError>,
     },
     /// The store failed.
     #[error("the store failed")]
     Store(#[from] StoreError),
-    /// The sequencer refused what the store said of itself. What was cleaned stays clean; clean again.
+    /// The sequencer refused the store's registration or cleaning report. Completed removals stay; clean again.
     #[error("the sequencer refused what the store said of itself")]
     StoreRefused(#[from] StoreRefusal),
     /// A key is too long.
@@ -152,7 +155,7 @@ pub enum Error {
         /// The limit.
         max: usize,
     },
-    /// A snapshot is too old to be read through: versions it holds may have been collected. Take a new one.
+    /// The snapshot has expired, and its versions may have been collected. Take a new one.
     #[error("the snapshot is {age_ms} ms old, over the limit of {max_ms} ms")]
     SnapshotTooOld {
         /// Its age.
@@ -163,12 +166,12 @@ pub enum Error {
     /// The closure ended the transaction; see [`Error::abort`].
     #[error("the closure aborted the transaction")]
     Closure(#[source] BoxError),
-    /// Every attempt was refused.
+    /// Every attempt failed with a retryable error.
     #[error("the transaction was refused {attempts} times")]
     RetriesExhausted {
         /// How many attempts were made.
         attempts: u32,
-        /// What ended the last one.
+        /// The error of the last attempt.
         #[source]
         last: Box<Error>,
     },
@@ -193,14 +196,14 @@ impl From<StoreFailure> for Error {
 }
 
 impl Error {
-    /// Wraps an error of the caller's, to be returned from the closure of [`Db::run`](crate::Db::run): the transaction
-    /// is aborted and not run again.
+    /// Wraps your own error, to return it from the closure of [`Db::run`](crate::Db::run). The transaction is aborted
+    /// and not retried.
     pub fn abort(reason: impl Into<BoxError>) -> Error {
         Error::Closure(reason.into())
     }
 
-    /// True if the same transaction may be run again from its begin, and may well succeed.
-    /// [`Db::run`](crate::Db::run) does so by itself, as often as its policy allows.
+    /// True if running the transaction again is safe and may succeed. [`Db::run`](crate::Db::run) does so as often as
+    /// its policy allows.
     pub fn is_retryable(&self) -> bool {
         match self {
             Error::Conflict { .. } | Error::RangeConflict { .. } | Error::RefusalLost { .. } => true,
@@ -214,7 +217,7 @@ impl Error {
         }
     }
 
-    /// How long to wait, at the least, before asking an overloaded sequencer again.
+    /// The minimum pause before a retry, if the sequencer was overloaded.
     pub fn retry_after(&self) -> Option<Duration> {
         match self {
             Error::Refused(CommitError::Overloaded(full)) | Error::Begin(BeginError::Overloaded(full)) => {
@@ -224,7 +227,7 @@ impl Error {
         }
     }
 
-    /// What is known about the transaction.
+    /// The known outcome of the transaction.
     pub fn outcome(&self) -> Outcome {
         match self {
             Error::Unknown { .. } => Outcome::Unknown,

@@ -1,13 +1,13 @@
-//! The end of a transaction: write, commit, and if that fails take back.
+//! The commit protocol: write to the store, commit, and roll back on failure.
 //!
-//! What may be said to the sequencer depends on what may be in the store, so the order is everything:
+//! Each request to the sequencer makes a claim about the store's contents, so the order matters:
 //!
-//! 1. every write is put under the write pointer, and flushed: a commit must not outlive its writes;
-//! 2. commit, in one step;
-//! 3. refused: the versions are removed, the removal is flushed (else a power cut would bring versions back that the
-//!    abort has just made visible), and only then the transaction is aborted;
-//! 4. where it is not certain that every version is gone, and stays gone, it is made invalid instead;
-//! 5. no answer: settle, never guess.
+//! 1. Put every write under the write pointer, and flush: a durable commit must never lack its writes.
+//! 2. Commit in one step.
+//! 3. After a refusal, remove the versions, flush, and only then abort. Snapshots do not exclude an aborted
+//!    transaction, so versions that came back after a power failure would be visible.
+//! 4. If any version may remain or arrive later, invalidate instead of aborting.
+//! 5. Without a reply, settle. Never guess the outcome.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -25,21 +25,21 @@ use crate::shards::Shards;
 use crate::store::{DynStore, RowVersion, StoreError, Write};
 use crate::tx::{Reads, Touched};
 
-/// How a transaction ended well.
+/// The result of a successful commit.
 pub(crate) struct End {
     /// `None` if there was nothing to commit.
     pub csn: Option<CommitNumber>,
-    /// True if the commit's answer was lost and the outcome was learned by asking.
+    /// True if the reply to the commit was lost and the outcome was resolved afterwards.
     pub settled: bool,
-    /// It is recorded, and commits when its writes are applied.
+    /// True for an atomic batch that is not applied yet.
     pub pending: bool,
 }
 
-/// A transaction that has begun and not ended. Dropped, by an error or a panic, it ends itself as its writes allow.
+/// Guard of an open transaction. If an error or a panic drops it, it aborts, or invalidates if there may be writes.
 pub(crate) struct Open<'a> {
     coordinator: &'a dyn Coordinator,
     tx: WritePointer,
-    /// Before it was begun.
+    /// A time before the begin was sent.
     since: Instant,
     timeout: Duration,
     written: Written,
@@ -49,7 +49,7 @@ pub(crate) struct Open<'a> {
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Written {
-    /// No store has heard of it.
+    /// No store holds any of its versions.
     Nothing,
     /// Versions of it may be in the store.
     Perhaps,
@@ -71,7 +71,7 @@ impl<'a> Open<'a> {
     }
 
     /// It has ended, or must not be ended from here.
-    pub fn has_ended(&mut self) {
+    pub fn set_ended(&mut self) {
         self.written = Written::Ended;
     }
 
@@ -95,8 +95,8 @@ impl Drop for Open<'_> {
         if self.pid != process::id() {
             return;
         }
-        // If the sequencer cannot be asked the transaction stays open and so excluded, until its deadline makes it
-        // invalid: nothing is lost by not insisting.
+        // No retry is needed: after a failure the transaction stays open and excluded, until its deadline invalidates
+        // it.
         match self.written {
             Written::Nothing => drop(self.coordinator.abort(self.tx)),
             Written::Perhaps => drop(self.coordinator.invalidate(self.tx)),
@@ -111,8 +111,8 @@ pub(crate) fn finish(mut open: Open<'_>, store: &Shards, touched: Touched, polic
     let Touched { writes, marks, reads } = touched;
     let (tx, coordinator) = (open.tx, open.coordinator);
     if writes.is_empty() {
-        // It read one snapshot and changed nothing: it stands where its snapshot stands. Dropping aborts. What it read
-        // longer than a snapshot is kept for anybody was kept only if it was open all the while, which a commit tells.
+        // A read-only transaction needs no commit; dropping it aborts. But past the maximum snapshot age, its versions
+        // were kept only if it stayed open. An empty commit verifies that.
         if open.since.elapsed() > coordinator.snapshot_age_max() {
             coordinator.commit(tx, ChangeSet::default()).map_err(|failure| match failure {
                 CommitFailure::Refused(CommitError::NotInProgress { ended: Status::Invalid(cause), .. }) => {
@@ -127,22 +127,22 @@ pub(crate) fn finish(mut open: Open<'_>, store: &Shards, touched: Touched, polic
     }
     let changes = changes_of(&writes, marks, &reads)?;
     if let Err(failure) = write(&mut open, store, &writes) {
-        take_back(open, store, &writes, failure.trustworthy);
+        roll_back(open, store, &writes, failure.is_final);
         return Err(failure.error);
     }
 
     let mut settled = false;
     let status = match coordinator.commit(tx, changes) {
         Ok(csn) => Status::Committed(csn),
-        // Our own commit, or somebody else's abort or invalidate, came first. Nobody else commits it.
+        // An earlier attempt of this commit came first, or another client's abort or invalidation.
         Err(CommitFailure::Refused(CommitError::NotInProgress { ended, .. })) => ended,
         Err(CommitFailure::Refused(refusal)) => {
             let error = refused(refusal, &writes, &reads);
-            take_back(open, store, &writes, true);
+            roll_back(open, store, &writes, true);
             return Err(error);
         }
         Err(CommitFailure::Transport(transport)) => {
-            take_back(open, store, &writes, true);
+            roll_back(open, store, &writes, true);
             return Err(Error::Transport(transport));
         }
         Err(CommitFailure::Unknown(_)) => Status::Deciding,
@@ -160,16 +160,16 @@ pub(crate) fn finish(mut open: Open<'_>, store: &Shards, touched: Touched, polic
             Ok(End { csn: Some(csn), settled, pending: false })
         }
         Status::Invalid(cause) => {
-            take_back(open, store, &writes, true);
+            roll_back(open, store, &writes, true);
             Err(Error::Invalidated { tx, cause })
         }
         Status::Refused => {
-            take_back(open, store, &writes, true);
+            roll_back(open, store, &writes, true);
             Err(Error::RefusalLost { tx })
         }
         Status::Aborted => {
-            // Whoever said that our versions are gone was wrong until now.
-            take_back(open, store, &writes, true);
+            // Another client aborted it while its versions were still in the store.
+            roll_back(open, store, &writes, true);
             Err(Error::AbortedByOther { tx })
         }
         Status::Open | Status::Deciding | Status::Forgotten | Status::Recorded => {
@@ -179,7 +179,7 @@ pub(crate) fn finish(mut open: Open<'_>, store: &Shards, touched: Touched, polic
     }
 }
 
-/// What the sequencer checks.
+/// The change set for the conflict check.
 pub(crate) fn changes_of(writes: &Buffer, marks: BTreeSet<ChangeId>, reads: &Reads) -> Result<ChangeSet, Error> {
     let changes = ChangeSet {
         writes: writes.keys().map(|row| row::change_id(row)).collect(),
@@ -194,22 +194,22 @@ pub(crate) fn changes_of(writes: &Buffer, marks: BTreeSet<ChangeId>, reads: &Rea
     }
 }
 
-/// Rows that are written before it is looked at the clock again.
-pub(crate) const AT_ONCE: usize = 1024;
+/// The maximum number of rows written between two checks of a deadline.
+pub(crate) const ROWS_PER_DEADLINE_CHECK: usize = 1024;
 
 struct WriteFailure {
     error: Error,
     /// True if every put has either been done or never will be.
-    trustworthy: bool,
+    is_final: bool,
 }
 
 fn write(open: &mut Open<'_>, store: &Shards, writes: &Buffer) -> Result<(), WriteFailure> {
-    let failed = |error: StoreError| WriteFailure { trustworthy: error.is_final(), error: error.into() };
+    let failed = |error: StoreError| WriteFailure { is_final: error.is_final(), error: error.into() };
     let writes: Vec<Write<'_>> = writes.iter().map(|(row, value)| (&row[..], value.as_deref())).collect();
     let mut put = |store: &dyn DynStore, some: &[Write<'_>]| {
-        // Pruning forgets an invalid transaction some time after its deadline; a version written later would count.
+        // An invalid transaction is forgotten some time after its deadline. A later write would look committed.
         if open.is_late() {
-            return Err(WriteFailure { error: CommitError::Expired { tx: open.tx }.into(), trustworthy: true });
+            return Err(WriteFailure { error: CommitError::Expired { tx: open.tx }.into(), is_final: true });
         }
         open.written = Written::Perhaps;
         store.put_all(open.tx, some).map_err(failed)
@@ -217,24 +217,24 @@ fn write(open: &mut Open<'_>, store: &Shards, writes: &Buffer) -> Result<(), Wri
     store.by_store(
         &writes,
         |(row, _)| row,
-        |store, part| part.chunks(AT_ONCE).try_for_each(|some| put(store, some)),
+        |store, part| part.chunks(ROWS_PER_DEADLINE_CHECK).try_for_each(|some| put(store, some)),
     )?;
-    store.flush().map_err(|error| WriteFailure { error: error.into(), trustworthy: true })
+    store.flush().map_err(|error| WriteFailure { error: error.into(), is_final: true })
 }
 
-/// Removes every version the transaction may have written, and aborts it if that is certain to hold; else invalidates.
-fn take_back(mut open: Open<'_>, store: &dyn DynStore, writes: &Buffer, trustworthy: bool) {
+/// Removes every version that may have been written. Aborts if they are certainly gone, and otherwise invalidates.
+fn roll_back(mut open: Open<'_>, store: &dyn DynStore, writes: &Buffer, is_final: bool) {
     if open.written == Written::Nothing {
         return;
     }
     let versions: Vec<RowVersion<'_>> = writes.keys().map(|row| (&row[..], open.tx)).collect();
     let removed = store.remove_all(&versions).and_then(|()| store.flush());
-    if removed.is_ok() && trustworthy {
+    if removed.is_ok() && is_final {
         open.written = Written::Nothing;
     }
 }
 
-/// Asks until it is known how the transaction ended, for as long as the policy allows.
+/// Settles an in-doubt commit, retrying as long as the policy allows.
 pub(crate) fn settle(open: &mut Open<'_>, policy: &RetryPolicy) -> Result<Status, Error> {
     let give_up = Instant::now() + policy.settle_for;
     let mut asked = 0;
@@ -247,7 +247,7 @@ pub(crate) fn settle(open: &mut Open<'_>, policy: &RetryPolicy) -> Result<Status
         };
         let hopeless = source.as_ref().is_some_and(|transport| !transport.transient);
         if hopeless || Instant::now() >= give_up {
-            // Invalidating is what settling could not do; it is refused if the commit did arrive.
+            // The drop tries to invalidate, which has no effect if the commit did arrive.
             open.written = Written::Perhaps;
             return Err(Error::Unknown { tx: open.tx, source });
         }
@@ -255,7 +255,7 @@ pub(crate) fn settle(open: &mut Open<'_>, policy: &RetryPolicy) -> Result<Status
     }
 }
 
-/// A refusal with its key or range, if the refusal names one that was written or read under that hash.
+/// Converts a refusal, and maps a conflict's change ID back to its key or range.
 pub(crate) fn refused(refusal: CommitError, writes: &Buffer, reads: &Reads) -> Error {
     let CommitError::Conflict { tx, change_id, csn, winner, ref label } = refusal else { return refusal.into() };
     let row = writes.keys().chain(&reads.rows).find(|row| row::change_id(row).0 == change_id);

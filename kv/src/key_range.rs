@@ -2,7 +2,7 @@
 
 use std::ops::{Bound, Range, RangeBounds, RangeFrom, RangeFull, RangeInclusive, RangeTo, RangeToInclusive};
 
-/// A range of keys: any of Rust's ranges over something that has bytes, a pair of bounds, or `..` for a whole table.
+/// A range of keys: any Rust range over `AsRef<[u8]>`, a pair of bounds, or `..` for a whole table.
 pub trait KeyRange {
     /// Where the range starts and ends.
     fn bounds(&self) -> (Bound<&[u8]>, Bound<&[u8]>);
@@ -14,7 +14,6 @@ impl KeyRange for RangeFull {
     }
 }
 
-/// One line for each of the standard ranges.
 macro_rules! standard_ranges {
     ($($range:ty),*) => {$(
         impl<K: AsRef<[u8]>> KeyRange for $range {

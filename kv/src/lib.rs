@@ -1,4 +1,4 @@
-//! Uses: MVCC tables over real stores.
+//! Transactional key-value tables, with MVCC over fjall, Redis, PostgreSQL or memory.
 //!
 //! A [`Store`] keeps versions and knows nothing of transactions; a [`Coordinator`] orders transactions and never sees
 //! a key. A [`Db`] puts the two together: snapshot isolation over keys, tables and machines.
@@ -25,27 +25,25 @@
 //! # }
 //! ```
 //!
-//! The same over a server is `Db::new(store, seriatim_client::Client::connect(…)?)`, with a store that all its clients
-//! reach.
+//! With a server, use `Db::new(store, seriatim_client::Client::connect(…)?)` and a store that all clients can reach.
 //!
-//! Transactions over other stores than these, or over several, are the client's: a
-//! [`TransactionContext`](seriatim_client::TransactionContext) over its participants. It takes a client, or an embedded
-//! sequencer as an [`EmbeddedService`].
+//! For other kinds of stores, use a [`TransactionContext`](seriatim_client::TransactionContext) with a participant for
+//! each. It works with a client, or with an embedded sequencer through [`EmbeddedService`].
 //!
 //! # Trade-offs
 //!
-//! * Under [`Isolation::Snapshot`], the default, two transactions that read what the other writes may both commit
-//!   (write skew). [`Isolation::Serializable`] refuses one of them: a key that was read, there or not, is checked against
-//!   every later writer; a range that was scanned against those that are serializable too, so let all who write to a
-//!   table be that where one scans it so. Ranges are known by the first 0, 4, 8, 16 or 32 bytes that all of their keys
-//!   share: the longer the prefix, the fewer who write beside the range are refused with those who write into it. The
-//!   price is a few more ids in each serializable commit, and conflicts between those who would not have met.
-//! * Writes reach the store before the commit is decided, so that a commit is one question; a transaction whose client
-//!   dies in between becomes invalid and its versions stay in the store, excluded.
-//! * Calls block. From async code use `spawn_blocking`: everything here is `Send + Sync + 'static`.
+//! - Under [`Isolation::Snapshot`], the default, two transactions that each read what the other writes may both commit
+//!   (write skew). [`Isolation::Serializable`] refuses one of them. It checks each key read, present or not, against
+//!   all later writers. It checks scanned ranges only against serializable writers, so make all writers of such a table
+//!   serializable.
+//! - A range is tracked by the first 0, 4, 8, 16 or 32 bytes that all its keys share. This adds a few change IDs to
+//!   each serializable commit, and causes false conflicts with writes near the range. Longer prefixes cause fewer.
+//! - Writes reach the store before the commit is decided, so a commit takes one round trip. If the client dies in
+//!   between, the transaction becomes invalid, and its versions stay in the store, excluded from snapshots.
+//! - Calls block. From async code use `spawn_blocking`: everything here is `Send + Sync + 'static`.
 //!
-//! * What is not needed any more stays until somebody calls [`Db::clean`]: now and then, as one does with a store's
-//!   compaction. It reads everything once.
+//! - Obsolete versions stay until [`Db::clean`] removes them. Call it periodically, like a compaction. It reads the
+//!   whole store once.
 #![forbid(unsafe_code)]
 
 mod clean;
@@ -88,7 +86,7 @@ pub use store::{AnyStore, Durability, Page, PageLimits, Row, RowVersion, Store, 
 pub use tx::{Checkpoint, TX_BYTES_MAX, Tx, VALUE_BYTES_MAX};
 pub use view::{SNAPSHOT_AGE_MAX, View};
 
-// The words of the sequencer that stand in this crate's signatures.
+// Core types that appear in this crate's signatures.
 pub use seriatim_core as core;
 pub use seriatim_core::{Isolation, StoreName};
 

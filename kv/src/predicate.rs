@@ -1,14 +1,14 @@
-//! Predicates: what stands for a range of keys in the conflict check, which knows nothing but single ids.
+//! Prefix predicates, which represent key ranges in a conflict check that compares only single change IDs.
 //!
 //! ```text
 //! a write of "accounts/7/open" marks     ""  "acco"  "accounts"                  its prefixes of 0, 4, 8, 16, 32 bytes
 //! a scan of "accounts/".."accounts0"     reads       "accounts"                  the longest of them that covers the scan
 //! ```
 //!
-//! A key belongs to a predicate for each of these lengths that it has; the one of no bytes is the table. A serializable
-//! writer stores marks for all predicates of its keys, and a serializable reader of a range has one predicate checked to
-//! which every key of the range belongs, whether it is there yet or not: so a phantom is refused. Whoever writes next to
-//! the range, under the same predicate, is refused as well, which costs an attempt and no more.
+//! A key matches one predicate for each of these lengths up to its own; the empty prefix is the whole table. A
+//! serializable writer marks all predicates of its keys. A serializable scan reads one predicate that covers every
+//! possible key in its range, which prevents phantoms. A write outside the range with the same prefix is a false
+//! conflict, and costs one retry.
 
 use std::collections::BTreeSet;
 use std::ops::Bound;
@@ -19,8 +19,8 @@ use crate::error::Error;
 use crate::key_range::KeyRange;
 use crate::row::Table;
 
-/// Lengths of the prefixes that are marked. One mark per written key and length, but those that written keys share count
-/// once. A fixed list, for readers and writers of a table have to mean the same.
+/// The lengths of marked prefixes. Keys with a common prefix share its mark. The list is fixed, because all readers and
+/// writers of a table must agree on it.
 const PREFIX_BYTES: [usize; 5] = [0, 4, 8, 16, 32];
 
 /// All keys of a table that start with these bytes.
@@ -38,7 +38,7 @@ impl Predicate {
         Predicate { table: table.clone(), prefix: shared[..longest].to_vec() }
     }
 
-    /// What the conflict check sees of it.
+    /// The predicate's change ID.
     pub fn id(&self) -> Result<ChangeId, Error> {
         self.table.predicate_id(&self.prefix)
     }
@@ -53,12 +53,12 @@ pub(crate) fn mark(table: &Table, key: &[u8], marks: &mut BTreeSet<ChangeId>) ->
     Ok(())
 }
 
-/// Bytes with which every key within the bounds is sure to start.
+/// A prefix of every key within the bounds.
 fn shared_prefix<'k>((start, end): (Bound<&'k [u8]>, Bound<&'k [u8]>)) -> &'k [u8] {
     let (Bound::Included(first) | Bound::Excluded(first)) = start else { return &[] };
     let (Bound::Included(last) | Bound::Excluded(last)) = end else { return &[] };
     let mut shared = first.iter().zip(last).take_while(|(a, b)| a == b).count();
-    // "ab".."ac" are the keys that start with "ab": what differs differs by one, and nothing follows it.
+    // "ab".."ac" holds exactly the keys with prefix "ab": the end's last byte is one above the start's.
     if let (Bound::Excluded(_), Some(one), [next]) = (end, first.get(shared), &last[shared..])
         && one.checked_add(1) == Some(*next)
     {
@@ -76,7 +76,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_is_covered_as_closely_as_a_marked_length_allows() {
+    fn range_uses_longest_covering_prefix() {
         assert_eq!(covering(..), b"");
         assert_eq!(covering("accounts"..), b"", "there is no telling how far it goes");
         assert_eq!(covering(.."accounts"), b"");
@@ -91,14 +91,14 @@ mod tests {
     }
 
     #[test]
-    fn every_key_of_a_range_is_marked_with_what_covers_the_range() {
+    fn every_key_in_range_marks_its_predicate() {
         for seed in 0..20_000_u64 {
-            let mut dice = fastrand::Rng::with_seed(seed);
-            // Keys that have long beginnings in common, and bytes at both ends of what a byte can be.
-            let stem: Vec<u8> = (0..dice.usize(..40)).map(|_| dice.choice([0, 1, 0xff]).unwrap()).collect();
+            let mut rng = fastrand::Rng::with_seed(seed);
+            // Keys with long common prefixes and extreme byte values.
+            let stem: Vec<u8> = (0..rng.usize(..40)).map(|_| rng.choice([0, 1, 0xff]).unwrap()).collect();
             let mut key = || {
-                let mut key = stem[..dice.usize(..=stem.len())].to_vec();
-                key.extend((0..dice.usize(..3)).map(|_| dice.choice([0_u8, 1, 2, 0xfe, 0xff]).unwrap()));
+                let mut key = stem[..rng.usize(..=stem.len())].to_vec();
+                key.extend((0..rng.usize(..3)).map(|_| rng.choice([0_u8, 1, 2, 0xfe, 0xff]).unwrap()));
                 key
             };
             let (key, low, high) = (key(), key(), key());
@@ -107,7 +107,7 @@ mod tests {
                 1 => Bound::Excluded(key),
                 _ => Bound::Unbounded,
             };
-            let range = (bound(low, dice.u8(..3)), bound(high, dice.u8(..3)));
+            let range = (bound(low, rng.u8(..3)), bound(high, rng.u8(..3)));
             if std::ops::RangeBounds::<Vec<u8>>::contains(&range, &key) {
                 let table = Table::new("t");
                 let mut marks = BTreeSet::new();
@@ -119,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn predicates_rows_and_tables_are_told_apart() {
+    fn predicates_rows_and_tables_have_distinct_ids() {
         let mut ids = BTreeSet::new();
         for table in ["", "t", "tt"].map(Table::new) {
             for key in [&b""[..], b"tttt", b"tttttttt"] {

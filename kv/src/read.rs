@@ -18,7 +18,7 @@ const VERSIONS_MORE: usize = 64;
 /// Writes of a transaction that are not in the store yet, by row; `None` deletes.
 pub(crate) type Buffer = BTreeMap<Vec<u8>, Option<Vec<u8>>>;
 
-/// One key of a table and what a reader sees there.
+/// A key and its visible value.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Entry {
     /// The key.
@@ -29,16 +29,16 @@ pub struct Entry {
     pub version: Option<WritePointer>,
 }
 
-/// For how long a snapshot may be read through: past that, versions it holds may have been collected.
+/// The lifetime of a snapshot. After it, the snapshot's versions may have been collected.
 #[derive(Clone, Copy)]
-pub(crate) struct Good {
-    /// Before the snapshot was asked for, so that it is never younger than it looks.
+pub(crate) struct Lifetime {
+    /// A time before the snapshot was requested, so that its age is never underestimated.
     pub taken: Instant,
     pub age_max: Duration,
 }
 
-impl Good {
-    /// Asked after the store has answered: nothing was missing from what was read in time.
+impl Lifetime {
+    /// Call it after the store has answered: a read that finished in time missed no version.
     fn check(&self) -> Result<(), Error> {
         check_age(self.taken.elapsed(), self.age_max)
     }
@@ -57,39 +57,40 @@ fn check_age(age: Duration, max: Duration) -> Result<(), Error> {
 pub(crate) struct Reader<'a> {
     pub store: &'a dyn DynStore,
     pub snapshot: &'a Snapshot,
-    pub good: Good,
+    pub lifetime: Lifetime,
 }
 
 impl Reader<'_> {
     /// The newest visible version of a row of this table, a tombstone counted as none.
     pub fn newest(&self, table: &Table, row: &[u8]) -> Result<Option<(WritePointer, Vec<u8>)>, Error> {
         let versions = self.store.versions(row, self.snapshot.read_pointer, VERSIONS_FIRST)?;
-        self.good.check()?;
-        self.choose(row, versions, self.living_from(table))
+        self.lifetime.check()?;
+        self.choose(row, versions, self.oldest_unexpired(table))
     }
 
-    fn living_from(&self, table: &Table) -> WritePointer {
-        table.living_from(self.snapshot.settled())
+    fn oldest_unexpired(&self, table: &Table) -> WritePointer {
+        table.oldest_unexpired(self.snapshot.settled())
     }
 
-    /// The newest visible one among `versions`, and among the older ones in the store if none of these is; none if it is past its time.
+    /// The newest visible value in `versions`, reading older versions from the store if needed. `None` if it has
+    /// expired.
     fn choose(
         &self,
         row: &[u8],
         mut versions: Versions,
-        living_from: WritePointer,
+        oldest_unexpired: WritePointer,
     ) -> Result<Option<(WritePointer, Vec<u8>)>, Error> {
         loop {
             let oldest = versions.newest.last().map(|version| version.pointer);
             let visible = |version: &Version| self.snapshot.is_visible(version.pointer);
             if let Some(version) = versions.newest.into_iter().find(visible) {
-                let value = version.value.filter(|_| version.pointer >= living_from);
+                let value = version.value.filter(|_| version.pointer >= oldest_unexpired);
                 return Ok(value.map(|value| (version.pointer, value)));
             }
             match oldest {
-                Some(oldest) if versions.more && oldest > living_from => {
+                Some(oldest) if versions.more && oldest > oldest_unexpired => {
                     versions = self.store.versions(row, WritePointer(oldest.0 - 1), VERSIONS_MORE)?;
-                    self.good.check()?;
+                    self.lifetime.check()?;
                 }
                 _ => return Ok(None),
             }
@@ -100,7 +101,7 @@ impl Reader<'_> {
 /// The entries of a range of keys, ascending, read page by page. After an error it ends.
 pub struct Scan<'a> {
     reader: Reader<'a>,
-    living_from: WritePointer,
+    oldest_unexpired: WritePointer,
     rows: vec::IntoIter<Row>,
     next: Option<Vec<u8>>,
     end: Vec<u8>,
@@ -123,8 +124,8 @@ impl<'a> Scan<'a> {
         // An empty range of a BTreeMap must not run backwards.
         let own = if start < end { own.range(start.clone()..end.clone()) } else { NO_WRITES.range(Vec::new()..) };
         let next = (start < end).then_some(start);
-        let (living_from, rows) = (reader.living_from(table), Vec::new().into_iter());
-        Scan { reader, living_from, rows, next, end, own: own.peekable(), ahead: None }
+        let (oldest_unexpired, rows) = (reader.oldest_unexpired(table), Vec::new().into_iter());
+        Scan { reader, oldest_unexpired, rows, next, end, own: own.peekable(), ahead: None }
     }
 
     /// The next row of the store, without consuming it.
@@ -135,7 +136,7 @@ impl<'a> Scan<'a> {
                 let Some(start) = self.next.take() else { break };
                 let at_most = self.reader.snapshot.read_pointer;
                 let page = self.reader.store.scan(&start, &self.end, at_most, PageLimits::default())?;
-                self.reader.good.check()?;
+                self.reader.lifetime.check()?;
                 self.rows = page.rows.into_iter();
                 self.next = page.next;
             }
@@ -162,7 +163,7 @@ impl<'a> Scan<'a> {
                     return Ok(Some(Entry { key, value: value.clone(), version: None }));
                 }
             } else if let Some(Row { row, versions }) = self.ahead.take()
-                && let Some((version, value)) = self.reader.choose(&row, versions, self.living_from)?
+                && let Some((version, value)) = self.reader.choose(&row, versions, self.oldest_unexpired)?
             {
                 let (_, key) = row::split(&row)?;
                 return Ok(Some(Entry { key, value, version: Some(version) }));
@@ -189,7 +190,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_was_read_too_late_is_not_taken() {
+    fn read_after_snapshot_expiry_fails() {
         let max = Duration::from_secs(60);
         assert!(check_age(max, max).is_ok());
         let late = check_age(max + Duration::from_millis(1), max);

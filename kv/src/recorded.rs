@@ -1,8 +1,8 @@
-//! Transactions whose writes are recorded with their commit, and applied afterwards.
+//! Atomic batches: the writes are recorded in the sequencer's log, then applied to the stores.
 //!
-//! The order is the other way round than in `finish.rs`: the commit comes first, and nothing is in a store before it is sure to
-//! stay. Who dies in between loses nothing: the writes lie in the sequencer's log, and whoever replays applies them. Every write
-//! may be put again, as it is the same one under the same version.
+//! The order is the reverse of [`crate::finish`]: the decision comes first, so stores receive only writes that will
+//! commit. If the client dies in between, any applier can finish the batch from the log. Applying is idempotent,
+//! because it puts the same values under the same version.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::error::Error as _;
@@ -15,32 +15,31 @@ use seriatim_wire::{BatchInfo, Writes, put_write};
 use crate::coordinator::{CommitFailure, Coordinator};
 use crate::db::RunOptions;
 use crate::error::Error;
-use crate::finish::{AT_ONCE, End, Open, changes_of, refused, settle};
+use crate::finish::{End, Open, ROWS_PER_DEADLINE_CHECK, changes_of, refused, settle};
 use crate::read::Buffer;
 use crate::shards::Shards;
 use crate::store::{DynStore, StoreError, Write};
 use crate::tx::Touched;
 
-/// What a pass over recorded batches came to.
+/// The result of one pass over pending atomic batches.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct Replayed {
-    /// Batches that are committed by it, or by others at the same time.
+    /// Batches that this pass, or a concurrent applier, committed.
     pub committed: u64,
-    /// Those that still lack a part: this database has not its store, or left it alone.
+    /// Batches that still lack a part, because this database does not have its store or skipped it.
     pub partly: u64,
-    /// Those that a store did not take. They come again after a while. What it was not asked to take, because it had just kept
-    /// everybody waiting, is not among them.
+    /// Batches that a store failed to write. They are offered again later. Batches of a skipped store do not count.
     pub failed: u64,
 }
 
-/// For so long somebody may write who has a batch to himself.
+/// How long an applier may write after it requested a lease.
 const LEASE: Duration = Duration::from_millis(BATCH_LEASE_MS_MAX);
-/// A store that takes so long to fail does not answer at all, and is left alone for so many times as long. A tenth of the time is
-/// the most that it costs those who do answer.
+/// A store that takes `SLOW` or longer to fail is skipped for `BACKOFF_FACTOR` times as long. So it delays the other
+/// stores for at most a tenth of the time.
 const SLOW: Duration = Duration::from_secs(1);
-const RESTS: u32 = 10;
+const BACKOFF_FACTOR: u32 = 10;
 
-/// Commits the buffer with its writes, and writes it to the stores.
+/// Records the buffer as an atomic batch, then applies it.
 pub(crate) fn record(
     mut open: Open<'_>,
     shards: &Shards,
@@ -61,9 +60,9 @@ pub(crate) fn record(
     let asked = Instant::now();
     let recorded = match coordinator.record(tx, changes, parts_of(&by_store)) {
         Ok(()) => Status::Recorded,
-        // Somebody else recorded other writes. Ours would become visible when those commit.
+        // Another client recorded different writes. Ours would become visible when those commit.
         Err(CommitFailure::Refused(refusal @ CommitError::NotInProgress { ended: Status::Recorded, .. })) => {
-            open.has_ended();
+            open.set_ended();
             return Err(refusal.into());
         }
         Err(CommitFailure::Refused(CommitError::NotInProgress { ended, .. })) => ended,
@@ -73,9 +72,9 @@ pub(crate) fn record(
         Err(CommitFailure::Unknown(_)) => settle(&mut open, &options.retry)?,
     };
     match recorded {
-        Status::Recorded => open.has_ended(),
+        Status::Recorded => open.set_ended(),
         Status::Committed(csn) => {
-            open.has_ended();
+            open.set_ended();
             return Ok(End { csn: Some(csn), settled: true, pending: false });
         }
         Status::Invalid(cause) => return Err(Error::Invalidated { tx, cause }),
@@ -83,7 +82,7 @@ pub(crate) fn record(
         Status::Aborted => return Err(Error::AbortedByOther { tx }),
         Status::Open | Status::Deciding | Status::Forgotten => return Err(Error::Unknown { tx, source: None }),
     }
-    // From here on it commits, whatever goes wrong. What is not written now others will write.
+    // The batch will now commit despite any failure. Other appliers write what is missing.
     let put = |(name, rows): (&&StoreName, &Vec<Write<'_>>)| {
         shards.named(name).is_some_and(|store| matches!(put_in_time(store, tx, rows, asked), Ok(true)))
     };
@@ -95,7 +94,7 @@ pub(crate) fn record(
     Ok(End { csn, settled: false, pending: csn.is_none() })
 }
 
-/// Asks every store that is written to for something, before anything is recorded.
+/// Probes every affected store with a read.
 fn check_available(shards: &Shards, writes: &Buffer) -> Result<(), Error> {
     let mut asked = BTreeMap::new();
     for row in writes.keys() {
@@ -124,14 +123,14 @@ fn parts_of(by_store: &BTreeMap<&StoreName, Vec<Write<'_>>>) -> Vec<BatchPart> {
     by_store.iter().map(part).collect()
 }
 
-/// Writes rows until the lease is over; false if that was too soon.
+/// Writes rows while the lease lasts. Returns false if it expired first.
 fn put_in_time(
     store: &dyn DynStore,
     version: WritePointer,
     rows: &[Write<'_>],
     asked: Instant,
 ) -> Result<bool, StoreError> {
-    for rows in rows.chunks(AT_ONCE) {
+    for rows in rows.chunks(ROWS_PER_DEADLINE_CHECK) {
         if asked.elapsed() >= LEASE {
             return Ok(false);
         }
@@ -140,11 +139,11 @@ fn put_in_time(
     Ok(true)
 }
 
-/// Stores that kept everybody waiting before they failed, and until when each is left alone.
+/// Stores that failed slowly, and the time until which each is skipped.
 #[derive(Default)]
-pub(crate) struct Resting(Mutex<BTreeMap<StoreName, Instant>>);
+pub(crate) struct StoreBackoff(Mutex<BTreeMap<StoreName, Instant>>);
 
-impl Resting {
+impl StoreBackoff {
     fn has(&self, store: &StoreName) -> bool {
         self.stores().get(store).is_some_and(|until| Instant::now() < *until)
     }
@@ -154,25 +153,25 @@ impl Resting {
     }
 }
 
-/// What became of a part of a batch.
+/// The result of applying one part of a batch.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Part {
     Written,
     Failed,
-    /// Its store rests, or the time was over. That says nothing about the batch.
+    /// The store was skipped, or the lease expired. This is no failure of the batch.
     Untried,
     Unreadable,
 }
 
-/// Asks stores in a pass over batches, and says why one fails, once.
+/// Makes the store calls of one pass, and logs each store's first failure.
 struct Pass<'s> {
-    resting: &'s Resting,
-    blamed: BTreeSet<&'s StoreName>,
+    backoff: &'s StoreBackoff,
+    logged: BTreeSet<&'s StoreName>,
 }
 
 impl<'s> Pass<'s> {
     fn ask(&mut self, store: &'s StoreName, ask: impl FnOnce() -> Result<bool, StoreError>) -> Part {
-        if self.resting.has(store) {
+        if self.backoff.has(store) {
             return Part::Untried;
         }
         let asked = Instant::now();
@@ -183,9 +182,9 @@ impl<'s> Pass<'s> {
         };
         let took = asked.elapsed();
         if took >= SLOW {
-            self.resting.stores().insert(store.clone(), Instant::now() + took * RESTS);
+            self.backoff.stores().insert(store.clone(), Instant::now() + took * BACKOFF_FACTOR);
         }
-        if self.blamed.insert(store) {
+        if self.logged.insert(store) {
             tracing::warn!("{}", warning(store, &error));
         }
         Part::Failed
@@ -195,51 +194,55 @@ impl<'s> Pass<'s> {
 /// The name and the server's reply may contain line breaks and terminal escapes.
 fn warning(store: &StoreName, error: &StoreError) -> String {
     let why = error.source().map_or(String::new(), |why| format!(": {why}"));
-    format!("store {store} does not take a recorded batch: {error}{why}").escape_debug().to_string()
+    format!("cannot apply an atomic batch to store {store}: {error}{why}").escape_debug().to_string()
 }
 
-/// Applies batches that others have recorded, as many as come at once.
-pub(crate) fn replay(shards: &Shards, coordinator: &dyn Coordinator, resting: &Resting) -> Result<Replayed, Error> {
+/// Leases pending batches and applies them.
+pub(crate) fn replay(
+    shards: &Shards,
+    coordinator: &dyn Coordinator,
+    backoff: &StoreBackoff,
+) -> Result<Replayed, Error> {
     if !shards.are_named() {
         return Err(Error::Unnamed);
     }
     let asked = Instant::now();
     let names: Vec<&str> =
-        shards.iter().map(|(name, _)| name).filter(|name| !resting.has(name)).map(StoreName::as_str).collect();
+        shards.iter().map(|(name, _)| name).filter(|name| !backoff.has(name)).map(StoreName::as_str).collect();
     if names.is_empty() {
         return Ok(Replayed::default());
     }
     let batches = coordinator.lease_batches(&names).map_err(Error::Transport)?;
     let mut tried: Vec<(&BatchInfo, Vec<(usize, Part)>)> = Vec::new();
-    let mut pass = Pass { resting, blamed: BTreeSet::new() };
+    let mut pass = Pass { backoff, logged: BTreeSet::new() };
     for batch in &batches {
         let parts = batch.parts.iter().enumerate().filter_map(|(number, part)| {
             let (writes, store) = (part.writes.as_ref()?, shards.named(&part.store)?);
-            let became = match read(writes) {
+            let result = match read(writes) {
                 None => Part::Unreadable,
                 Some(_) if asked.elapsed() >= LEASE => Part::Untried,
                 Some(rows) => pass.ask(&part.store, || put_in_time(store, batch.version, &rows, asked)),
             };
-            Some((number, became))
+            Some((number, result))
         });
         tried.push((batch, parts.collect()));
     }
-    // One flush for all that a store has taken. If it fails there, it fails for its own parts alone.
+    // Flush each store once. A failed flush fails only that store's parts.
     let mut flushed = BTreeMap::new();
     for (batch, parts) in &mut tried {
-        for (number, became) in parts.iter_mut().filter(|(_, became)| *became == Part::Written) {
+        for (number, result) in parts.iter_mut().filter(|(_, result)| *result == Part::Written) {
             let name = &batch.parts[*number].store;
-            let store = shards.named(name).expect("it has taken the part");
-            *became = *flushed.entry(name).or_insert_with(|| pass.ask(name, || store.flush().map(|()| true)));
+            let store = shards.named(name).expect("the part was written to this store");
+            *result = *flushed.entry(name).or_insert_with(|| pass.ask(name, || store.flush().map(|()| true)));
         }
     }
     let mut replayed = Replayed::default();
     for (batch, parts) in tried {
-        let are = |asked: Part| parts.iter().filter(move |(_, became)| *became == asked);
+        let are = |asked: Part| parts.iter().filter(move |(_, result)| *result == asked);
         let applied = are(Part::Written).fold(0, |bits, (number, _)| bits | 1 << number);
         let is_unreadable = are(Part::Unreadable).next().is_some();
         let has_failed = is_unreadable || are(Part::Failed).next().is_some();
-        // None of them gives it back: nobody has failed, and another one may reach its store.
+        // An empty mask returns the batch without a failure, for an applier that can reach its store.
         if applied != 0 || !has_failed {
             match coordinator.batch_applied(batch.tx, applied).map_err(Error::Transport)? {
                 Status::Committed(_) => replayed.committed += 1,
@@ -255,7 +258,7 @@ pub(crate) fn replay(shards: &Shards, coordinator: &dyn Coordinator, resting: &R
     Ok(replayed)
 }
 
-/// Rows and values. Whoever recorded them may have written to a key twice: the last one counts.
+/// Decodes the writes of a part. If a key occurs twice, the last write wins.
 fn read(writes: &[u8]) -> Option<Vec<Write<'_>>> {
     Some(Writes::new(writes).ok()?.collect::<BTreeMap<_, _>>().into_iter().collect())
 }
@@ -268,6 +271,9 @@ mod tests {
     fn warning_escapes_store_name_and_error() {
         let error = StoreError::Refused { action: "put", source: "\x1b[2J\r".into() };
         let line = warning(&StoreName::new("a\nb").unwrap(), &error);
-        assert!(line.starts_with(r"store a\nb ") && line.ends_with(r"\u{1b}[2J\r"), "{line:?}");
+        assert!(
+            line.starts_with(r"cannot apply an atomic batch to store a\nb: ") && line.ends_with(r"\u{1b}[2J\r"),
+            "{line:?}"
+        );
     }
 }

@@ -1,18 +1,18 @@
-//! How often and how patiently a transaction is run again.
+//! The retry policy of transactions.
 
 use std::time::Duration;
 
-/// Bounds on running a transaction again, and on asking for an outcome.
+/// Limits for retrying a transaction and for settling an in-doubt commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RetryPolicy {
     /// Attempts in all, the first included; 0 counts as 1. Default 32.
     pub attempts_max: u32,
     /// Longest pause before the second attempt; the longest pause doubles from then on. Default 1 ms.
     pub pause_first: Duration,
-    /// No pause is longer. Default 250 ms.
+    /// The longest pause. Default 250 ms.
     pub pause_max: Duration,
-    /// How long an unknown outcome is asked for before it is given up as [`Error::Unknown`](crate::Error::Unknown).
-    /// Default 30 s: a restart of the sequencer takes less.
+    /// How long to try settling an in-doubt commit before returning [`Error::Unknown`](crate::Error::Unknown). Default
+    /// 30 s, which is longer than a restart of the sequencer.
     pub settle_for: Duration,
 }
 
@@ -39,8 +39,7 @@ impl RetryPolicy {
         self.pause_first.saturating_mul(1 << doublings).min(self.pause_max)
     }
 
-    /// A pause after this many attempts: anything up to the longest, so that those who collided once do not collide
-    /// again.
+    /// A random pause up to the longest, so that conflicting transactions drift apart.
     pub(crate) fn pause(&self, attempts: u32) -> Duration {
         self.pause_at_most(attempts).mul_f64(fastrand::f64())
     }

@@ -17,8 +17,8 @@ use crate::error::Error;
 use crate::key_range::KeyRange;
 use crate::store::StoreError;
 
-/// The longest key: 16 KiB. Escaped twice over, a row still fits the 64 KiB that stores like fjall give a key. Some stores take less:
-/// [`Store::ROW_BYTES_MAX`](crate::Store::ROW_BYTES_MAX).
+/// The longest key: 16 KiB. Even if escaping doubles it, the row fits the 64 KiB key limit of stores like fjall. Some
+/// stores have a lower [`Store::ROW_BYTES_MAX`](crate::Store::ROW_BYTES_MAX).
 pub const KEY_BYTES_MAX: usize = 16 << 10;
 /// The longest name of a table: 255 bytes.
 pub const TABLE_BYTES_MAX: usize = 255;
@@ -27,7 +27,7 @@ const ZERO: [u8; 2] = [0x00, 0xff];
 const END: [u8; 2] = [0x00, 0x01];
 /// Sorts right behind everything that starts with the same bytes and [`END`], and before every longer key.
 const AFTER: [u8; 2] = [0x00, 0x02];
-/// Ends the bytes that stand for all keys with a prefix; no row ends so.
+/// The terminator of a prefix predicate. No row ends with it.
 const PREFIX: [u8; 2] = [0x00, 0x03];
 
 const _: () = assert!(2 * (TABLE_BYTES_MAX + KEY_BYTES_MAX) + 4 + 8 < 1 << 16); // a row and its version fit a fjall key
@@ -46,25 +46,30 @@ impl Table {
     /// # Panics
     /// If the name is longer than [`TABLE_BYTES_MAX`].
     pub fn new(name: &str) -> Table {
-        assert!(name.len() <= TABLE_BYTES_MAX, "a table's name of {} bytes is over {TABLE_BYTES_MAX}", name.len());
+        assert!(
+            name.len() <= TABLE_BYTES_MAX,
+            "a table name of {} bytes is over the limit of {TABLE_BYTES_MAX}",
+            name.len()
+        );
         let mut prefix = Vec::with_capacity(name.len() + 2);
         escape(name.as_bytes(), &mut prefix);
         prefix.extend_from_slice(&END);
         Table { name: name.into(), prefix: prefix.into(), time_to_live: None }
     }
 
-    /// The same table, whose values are gone when so much time has passed since the transaction began that wrote them. Let all who
-    /// use the table say the same.
+    /// Makes values expire `time` after the begin of the transaction that wrote them. All users of the table must set
+    /// the same time.
     ///
-    /// Time is what a reader's snapshot has settled, so that a snapshot always shows the same: while older transactions are open, or
-    /// nobody commits anything, values live longer. They take room until [`Db::clean_with`](crate::Db::clean_with) removes them.
+    /// Age is measured at the settled pointer of the reader's snapshot, so reads are repeatable. Values therefore live
+    /// longer while older transactions are open or nothing commits. Expired values use space until
+    /// [`Db::clean_with`](crate::Db::clean_with) removes them.
     pub fn with_time_to_live(self, time: Duration) -> Table {
         Table { time_to_live: Some(time), ..self }
     }
 
-    /// The oldest version that is not past its time for somebody who has this settled.
-    pub(crate) fn living_from(&self, settled: WritePointer) -> WritePointer {
-        // Pointers count as nanoseconds do.
+    /// The oldest unexpired version for a snapshot with this settled pointer.
+    pub(crate) fn oldest_unexpired(&self, settled: WritePointer) -> WritePointer {
+        // One pointer step is one nanosecond.
         const _: () = assert!(POINTERS_PER_MS == 1_000_000);
         let nanoseconds = |time: Duration| u64::try_from(time.as_nanos()).unwrap_or(u64::MAX);
         self.time_to_live.map_or(WritePointer(0), |time| WritePointer(settled.0.saturating_sub(nanoseconds(time))))
@@ -80,14 +85,13 @@ impl Table {
         &self.name
     }
 
-    /// The key whose row these bytes are, as a [`Store`](crate::Store) sees them; `None` if they are no row of this
-    /// table.
+    /// Decodes the key from a row of a [`Store`](crate::Store). `None` if it is not a row of this table.
     pub fn key_of(&self, row: &[u8]) -> Option<Vec<u8>> {
         let (key, rest) = unescape(row.strip_prefix(&*self.prefix)?)?;
         rest.is_empty().then_some(key)
     }
 
-    /// What the conflict check sees of a key.
+    /// The change ID of a key.
     ///
     /// # Errors
     /// If the key is longer than [`KEY_BYTES_MAX`].
@@ -95,7 +99,7 @@ impl Table {
         Ok(change_id(&self.row(key)?))
     }
 
-    /// What the conflict check sees of all keys with this prefix.
+    /// The change ID of a prefix predicate.
     pub(crate) fn predicate_id(&self, prefix: &[u8]) -> Result<ChangeId, Error> {
         Ok(change_id(&self.key_ending(prefix, PREFIX)?))
     }
@@ -138,7 +142,7 @@ impl Table {
     }
 }
 
-/// The change id of a row, or of what stands for several.
+/// The change ID of an encoded row or predicate.
 pub(crate) fn change_id(row: &[u8]) -> ChangeId {
     ChangeId::of(row)
 }
@@ -195,7 +199,7 @@ mod tests {
     }
 
     #[test]
-    fn rows_sort_as_keys_do_and_come_back() {
+    fn rows_keep_key_order_and_decode() {
         let table = Table::new("a\0b");
         let keys = strings();
         let rows: Vec<Vec<u8>> = keys.iter().map(|key| table.row(key).unwrap()).collect();
@@ -211,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn a_range_of_rows_holds_exactly_its_keys() {
+    fn row_range_matches_key_range() {
         let table = Table::new("t");
         let keys: Vec<Vec<u8>> = strings().into_iter().step_by(7).collect();
         let bounds = |key: &'_ Vec<u8>| [Bound::Included(key.clone()), Bound::Excluded(key.clone()), Bound::Unbounded];
@@ -231,7 +235,7 @@ mod tests {
     }
 
     #[test]
-    fn tables_and_keys_do_not_run_into_each_other() {
+    fn table_and_key_boundaries_are_unambiguous() {
         let row = |table, key: &[u8]| Table::new(table).row(key).unwrap();
         assert_ne!(row("ab", b"c"), row("a", b"bc"));
         assert_ne!(row("a", b"\0\x01b"), row("a\0\x01b", b""));
@@ -243,7 +247,7 @@ mod tests {
     }
 
     #[test]
-    fn a_broken_row_is_an_error() {
+    fn corrupt_row_is_an_error() {
         for row in
             [&b""[..], b"t", b"t\0\x01", b"t\0\x01k\0", b"t\0\x01k\0\x05", b"t\0\x01k\0\x01more", b"\xff\0\x01k\0\x01"]
         {

@@ -1,4 +1,4 @@
-//! One store or several that hold the rows between them: each row is where its hash says.
+//! Distributes rows over one or more stores by their hash.
 
 use std::cmp::Ordering;
 use std::convert::Infallible;
@@ -7,23 +7,23 @@ use seriatim_core::{ChangeId, StoreName, WritePointer};
 
 use crate::store::{AnyStore, DynStore, Page, PageLimits, RowVersion, StoreError, Versions, Write};
 
-/// The name of a store that is the only one.
-const ALONE: &str = "store";
+/// The placeholder name of an unnamed store.
+const UNNAMED: &str = "store";
 
-/// See the head of this file. Whether they were given names is the second: several databases of one sequencer may have a store
-/// without one, and a batch for it would be anybody's.
+/// The stores of a database, and whether the user named them. Several databases of one sequencer can each have an
+/// unnamed store, so a batch could not identify it.
 pub(crate) struct Shards(Vec<(StoreName, AnyStore)>, bool);
 
 impl Shards {
     pub fn one(store: AnyStore) -> Shards {
-        Shards(vec![(StoreName::new(ALONE).expect("a name"), store)], false)
+        Shards(vec![(StoreName::new(UNNAMED).expect("a name"), store)], false)
     }
 
     /// # Panics
     /// If there is none, or two have the same name.
     pub fn new(mut shards: Vec<(StoreName, AnyStore)>) -> Shards {
         assert!(!shards.is_empty(), "a database needs a store");
-        // So it does not matter in which order they are told.
+        // Sorted, so that clients may list the stores in any order.
         shards.sort_by(|(one, _), (other, _)| one.cmp(other));
         assert!(shards.windows(2).all(|pair| pair[0].0 != pair[1].0), "two stores of a database have the same name");
         Shards(shards, true)
@@ -33,7 +33,7 @@ impl Shards {
         self.0.iter().map(|(name, store)| (name, &*store.0))
     }
 
-    /// Whether batches can say for which store they are.
+    /// True if the stores have names, which atomic batches need.
     pub fn are_named(&self) -> bool {
         self.1
     }
@@ -56,7 +56,7 @@ impl Shards {
         }
     }
 
-    /// Does something to every store with the part that is for its rows.
+    /// Splits `all` by shard, and calls `act` with each store and its part.
     pub fn by_store<'r, T: Copy, E>(
         &self,
         all: &[T],
@@ -75,7 +75,7 @@ impl Shards {
 
 impl DynStore for Shards {
     fn row_bytes_max(&self) -> usize {
-        self.iter().map(|(_, store)| store.row_bytes_max()).min().expect("there is one")
+        self.iter().map(|(_, store)| store.row_bytes_max()).min().expect("a database has a store")
     }
 
     fn put_all(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
@@ -83,7 +83,7 @@ impl DynStore for Shards {
     }
 
     fn remove_all(&self, versions: &[RowVersion<'_>]) -> Result<(), StoreError> {
-        // One store that is down does not keep versions in the others.
+        // Continue after a failure, so that the other stores are still rolled back.
         let mut removed = Ok(());
         let Ok(()) = self.by_store(
             versions,
@@ -110,7 +110,7 @@ impl DynStore for Shards {
         let (mut page, mut next) = (Page::default(), None);
         for (_, store) in &self.0 {
             let part = store.0.scan(start, end, at_most, limits)?;
-            // All of them are known up to where the first one stopped.
+            // The merged page is complete only up to the lowest continuation row.
             next = match (next, part.next) {
                 (Some(one), Some(other)) => Some(std::cmp::min::<Vec<u8>>(one, other)),
                 (one, other) => one.or(other),

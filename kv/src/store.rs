@@ -1,4 +1,4 @@
-//! What this crate asks of a store: versions of rows, put and taken back one by one, read newest first.
+//! The interface to a store: put and remove versions of rows, and read them newest first.
 
 mod any;
 #[cfg(any(feature = "redis", feature = "postgres"))]
@@ -33,31 +33,31 @@ pub trait Store: Send + Sync + 'static {
     /// True if old versions stay readable below newer ones. A [`Db`](crate::Db) needs that; a store that keeps only the
     /// last writer's value cannot serve a snapshot.
     const VERSIONED: bool;
-    /// The longest row that it takes, in bytes. Those that are longer are refused before anything is written. Default: any.
+    /// The maximum row length in bytes. Longer rows are refused before anything is written. Default: no limit.
     const ROW_BYTES_MAX: usize = usize::MAX;
 
     /// Writes one version of a row; `None` is a tombstone. Writing the same version again replaces it.
     ///
     /// # Errors
-    /// [`StoreError::Refused`] promises that the version was not written and never will be. Anything else leaves it
-    /// open, and the transaction becomes invalid instead of aborted.
+    /// [`StoreError::Refused`] guarantees that the version is never written. After any other error the write is in
+    /// doubt, and the transaction is invalidated instead of aborted.
     fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError>;
 
-    /// Writes one version of several rows, in any order and not at once. Default: one after the other.
+    /// Writes one version of several rows, in any order and not atomically. Default: one `put` for each row.
     ///
     /// # Errors
-    /// As for `put`, and then it is open for each of them.
+    /// As for `put`; any of the rows may then have been written.
     fn put_all(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
         writes.iter().try_for_each(|(row, value)| self.put(row, version, *value))
     }
 
-    /// Takes one version away, wherever it stands among the others; one that is not there is no error.
+    /// Removes one version, not necessarily the newest. A missing version is no error.
     ///
     /// # Errors
     /// As for `put`.
     fn remove(&self, row: &[u8], version: WritePointer) -> Result<(), StoreError>;
 
-    /// Takes away several versions, in any order and not at once. Default: one after the other.
+    /// Removes several versions, in any order and not atomically. Default: one `remove` for each.
     ///
     /// # Errors
     /// As for `put_all`.
@@ -71,23 +71,22 @@ pub trait Store: Send + Sync + 'static {
     /// If the store cannot answer.
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError>;
 
-    /// Rows from `start` up to, but not including, `end`, in order, each with its newest versions at or below
-    /// `at_most`. Rows without one are left out. The page may end early, for any reason, as long as
-    /// [`Page::next`] says where it goes on and lies behind `start`.
+    /// Rows in `start..end`, in order, each with its newest versions at or below `at_most`. Rows without such a version
+    /// are omitted. A page may end early if [`Page::next`] is set and is greater than `start`.
     ///
     /// # Errors
     /// If the store cannot answer.
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError>;
 
-    /// Makes every `put` and `remove` that returned before this call durable, as far as the store promises at all.
-    /// It stands before each commit, and between taking versions back and reporting that.
+    /// Makes every `put` and `remove` that returned before this call durable, as far as the store supports it. Called
+    /// before each commit, and before a removal is reported to the sequencer.
     ///
     /// # Errors
     /// If it is not known whether all of it is durable.
     fn flush(&self) -> Result<(), StoreError>;
 }
 
-/// What [`Store::flush`] promises.
+/// The guarantee of [`Store::flush`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub enum Durability {
     /// fdatasync: survives a power cut. The default.
@@ -108,7 +107,7 @@ pub type RowVersion<'r> = (&'r [u8], WritePointer);
 pub struct Version {
     /// The write pointer of the transaction that wrote it.
     pub pointer: WritePointer,
-    /// What it wrote; `None` is a tombstone.
+    /// The value; `None` is a tombstone.
     pub value: Option<Vec<u8>>,
 }
 
@@ -154,30 +153,30 @@ impl Default for PageLimits {
     }
 }
 
-/// Why a store did not do what it was asked.
+/// The error of a store operation.
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum StoreError {
-    /// It did nothing, and this request never will do anything.
+    /// The request had no effect and never will.
     #[error("the store refused to {action}")]
     Refused {
-        /// What was asked: a verb and its object.
+        /// The operation, as a verb and its object.
         action: &'static str,
-        /// Why.
+        /// The cause.
         source: BoxError,
     },
-    /// It may have done it, or may still.
+    /// The request may have taken effect, or may still.
     #[error("the store failed to {action}, and may have done so all the same")]
     Doubtful {
-        /// What was asked: a verb and its object.
+        /// The operation, as a verb and its object.
         action: &'static str,
-        /// Why.
+        /// The cause.
         source: BoxError,
     },
-    /// What is stored is not what this crate writes.
+    /// The stored bytes are not in this crate's format.
     #[error("the store holds a broken {what}: {bytes:02x?}")]
     Corrupt {
-        /// What the bytes should have been.
+        /// The kind of item that failed to decode.
         what: &'static str,
         /// The bytes.
         bytes: Vec<u8>,

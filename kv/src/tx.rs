@@ -8,20 +8,20 @@ use seriatim_core::{ChangeId, Isolation, Snapshot, WritePointer};
 use crate::error::Error;
 use crate::key_range::KeyRange;
 use crate::predicate::{Predicate, mark};
-use crate::read::{Buffer, Entry, Good, Reader, Scan};
+use crate::read::{Buffer, Entry, Lifetime, Reader, Scan};
 use crate::row::Table;
 use crate::store::DynStore;
 
 /// The longest value: 16 MiB.
 pub const VALUE_BYTES_MAX: usize = 16 << 20;
-/// What one transaction may buffer: 64 MiB of keys and values it wrote, and as much of keys that a serializable one
-/// read.
+/// The buffer limit of a transaction: 64 MiB of written keys and values. A serializable transaction may also read 64
+/// MiB of keys.
 pub const TX_BYTES_MAX: usize = 64 << 20;
 
-/// What a write has taken the place of in the buffer: a value, a deletion, or nothing.
+/// The buffer entry that a write replaced: a value, a deletion, or none.
 type Overwritten = Option<Option<Vec<u8>>>;
 
-/// A transaction that is open: what the closure of [`Db::run`](crate::Db::run) works with.
+/// An open transaction, as passed to the closure of [`Db::run`](crate::Db::run).
 ///
 /// Nothing it writes reaches the store before the closure has returned.
 pub struct Tx<'a> {
@@ -30,7 +30,7 @@ pub struct Tx<'a> {
     isolation: Isolation,
     writes: Buffer,
     writes_bytes: usize,
-    /// What stood in the buffer before each write since the first checkpoint, and what that takes.
+    /// The undo log since the first checkpoint, and its size.
     undo: Vec<(Vec<u8>, Overwritten)>,
     undo_bytes: usize,
     /// The checkpoints, and the length of `undo` at each.
@@ -41,14 +41,14 @@ pub struct Tx<'a> {
     reads: RefCell<Reads>,
 }
 
-/// A moment in a transaction to which its writes can be rolled back: see [`Tx::checkpoint`].
+/// A savepoint in a transaction. See [`Tx::checkpoint`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Checkpoint {
     tx: WritePointer,
     number: u64,
 }
 
-/// What a serializable transaction has read.
+/// The read set of a serializable transaction.
 #[derive(Default)]
 pub(crate) struct Reads {
     pub rows: BTreeSet<Vec<u8>>,
@@ -56,7 +56,7 @@ pub(crate) struct Reads {
     bytes: usize,
 }
 
-/// What a transaction leaves for its commit.
+/// The writes, marks and reads to commit.
 pub(crate) struct Touched {
     pub writes: Buffer,
     pub marks: BTreeSet<ChangeId>,
@@ -67,12 +67,12 @@ impl<'a> Tx<'a> {
     pub(crate) fn new(
         store: &'a dyn DynStore,
         snapshot: &'a Snapshot,
-        good: Good,
+        lifetime: Lifetime,
         pointer: WritePointer,
         isolation: Isolation,
     ) -> Tx<'a> {
         Tx {
-            reader: Reader { store, snapshot, good },
+            reader: Reader { store, snapshot, lifetime },
             pointer,
             isolation,
             writes: Buffer::new(),
@@ -86,12 +86,12 @@ impl<'a> Tx<'a> {
         }
     }
 
-    /// The version under which this transaction writes, and its name.
+    /// The transaction's ID, and the version of its writes.
     pub fn write_pointer(&self) -> WritePointer {
         self.pointer
     }
 
-    /// What this transaction reads from.
+    /// The snapshot that this transaction reads.
     pub fn snapshot(&self) -> &Snapshot {
         self.reader.snapshot
     }
@@ -104,7 +104,7 @@ impl<'a> Tx<'a> {
         Ok(self.entry(table, key)?.map(|entry| entry.value))
     }
 
-    /// The value of a key and who wrote it.
+    /// The value of a key, with its version.
     ///
     /// # Errors
     /// As for [`Tx::get`].
@@ -122,8 +122,8 @@ impl<'a> Tx<'a> {
 
     /// The entries of a range of keys, ascending, this transaction's own writes among them. Take `..` for the table.
     ///
-    /// Where the transaction is [serializable](Isolation::Serializable) the whole range counts as read, however far the
-    /// iterator is taken.
+    /// In a [serializable](Isolation::Serializable) transaction the whole range counts as read, even if the iterator is
+    /// dropped early.
     ///
     /// # Errors
     /// If a bound is too long. A failure of the store comes from the iterator.
@@ -138,7 +138,7 @@ impl<'a> Tx<'a> {
     /// Writes a value.
     ///
     /// # Errors
-    /// If key, value or transaction are over their limits; the write is not taken then.
+    /// If the key, the value or the transaction exceeds its size limit. The write then has no effect.
     pub fn put(&mut self, table: &Table, key: &[u8], value: &[u8]) -> Result<(), Error> {
         if value.len() > VALUE_BYTES_MAX {
             return Err(Error::ValueTooLong { len: value.len(), max: VALUE_BYTES_MAX });
@@ -149,12 +149,12 @@ impl<'a> Tx<'a> {
     /// Deletes a key, whether it is there or not.
     ///
     /// # Errors
-    /// If key or transaction are over their limits; the write is not taken then.
+    /// If the key or the transaction exceeds its size limit. The deletion then has no effect.
     pub fn delete(&mut self, table: &Table, key: &[u8]) -> Result<(), Error> {
         self.write(table, key, None)
     }
 
-    /// Writes what `update` makes of the value, or deletes the key if it makes nothing of it; the value before.
+    /// Replaces the value with the result of `update`, or deletes the key for `None`. Returns the previous value.
     ///
     /// # Errors
     /// As for [`Tx::get`] and [`Tx::put`].
@@ -172,8 +172,8 @@ impl<'a> Tx<'a> {
         Ok(before)
     }
 
-    /// A moment to which the writes can be rolled back, as often as one likes. What is overwritten from here on counts towards the
-    /// transaction's limit.
+    /// Sets a savepoint, to which the transaction can roll back any number of times. From now on, overwritten entries
+    /// count towards the size limit.
     pub fn checkpoint(&mut self) -> Checkpoint {
         self.last_checkpoint += 1;
         let checkpoint = Checkpoint { tx: self.pointer, number: self.last_checkpoint };
@@ -181,10 +181,10 @@ impl<'a> Tx<'a> {
         checkpoint
     }
 
-    /// Takes back what was written since, and forgets the checkpoints that were taken since. What was read stays read.
+    /// Undoes the writes after `checkpoint`, and discards later checkpoints. The read set is not changed.
     ///
     /// # Errors
-    /// [`Error::NoCheckpoint`] if that was forgotten itself; nothing is taken back then.
+    /// [`Error::NoCheckpoint`] if the checkpoint was discarded. Nothing is undone.
     pub fn roll_back_to(&mut self, checkpoint: Checkpoint) -> Result<(), Error> {
         let at = self.checkpoints.iter().position(|(known, _)| *known == checkpoint).ok_or(Error::NoCheckpoint)?;
         self.checkpoints.truncate(at + 1);
@@ -229,13 +229,12 @@ impl<'a> Tx<'a> {
         Ok(())
     }
 
-    /// What was written and what was read, for the commit.
     pub(crate) fn into_touched(self) -> Touched {
         Touched { writes: self.writes, marks: self.marks, reads: self.reads.into_inner() }
     }
 }
 
-/// What a write takes of the transaction's room; nothing if there is none.
+/// The size of a buffer entry; 0 for `None`.
 fn entry_bytes(row: &[u8], write: Option<&Option<Vec<u8>>>) -> usize {
     write.map_or(0, |value| row.len() + value.as_ref().map_or(0, Vec::len))
 }
@@ -243,7 +242,7 @@ fn entry_bytes(row: &[u8], write: Option<&Option<Vec<u8>>>) -> usize {
 impl Reads {
     fn note_row(&mut self, row: &[u8]) -> Result<(), Error> {
         if !self.rows.contains(row) {
-            self.make_room(row.len())?;
+            self.reserve(row.len())?;
             self.rows.insert(row.to_vec());
         }
         Ok(())
@@ -252,13 +251,13 @@ impl Reads {
     fn note_range(&mut self, predicate: Predicate) -> Result<(), Error> {
         let id = predicate.id()?;
         if !self.ranges.contains_key(&id) {
-            self.make_room(predicate.prefix.len())?;
+            self.reserve(predicate.prefix.len())?;
             self.ranges.insert(id, predicate);
         }
         Ok(())
     }
 
-    fn make_room(&mut self, more: usize) -> Result<(), Error> {
+    fn reserve(&mut self, more: usize) -> Result<(), Error> {
         let bytes = self.bytes + more;
         if bytes > TX_BYTES_MAX {
             return Err(Error::TransactionTooLarge { bytes, max: TX_BYTES_MAX });

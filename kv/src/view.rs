@@ -8,27 +8,26 @@ use seriatim_core::Snapshot;
 use crate::db::Db;
 use crate::error::Error;
 use crate::key_range::KeyRange;
-use crate::read::{Entry, Good, Reader, Scan};
+use crate::read::{Entry, Lifetime, Reader, Scan};
 use crate::row::Table;
 
-/// How long a view may be read through unless the sequencer says otherwise: 60 s. Past that, versions it holds may be
-/// collected.
+/// The default lifetime of a view: 60 s. After that its versions may be collected.
 pub const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(60);
 
-/// Everything that was committed when it was taken, and nothing else. It never conflicts and ends without a word.
+/// A read-only view of exactly the commits before it was taken. It never conflicts, and needs no commit or abort.
 #[derive(Clone)]
 pub struct View {
     db: Db,
     snapshot: Arc<Snapshot>,
-    good: Good,
+    lifetime: Lifetime,
 }
 
 impl View {
-    pub(crate) fn new(db: Db, snapshot: Arc<Snapshot>, good: Good) -> View {
-        View { db, snapshot, good }
+    pub(crate) fn new(db: Db, snapshot: Arc<Snapshot>, lifetime: Lifetime) -> View {
+        View { db, snapshot, lifetime }
     }
 
-    /// The snapshot that is read through.
+    /// The view's snapshot.
     pub fn snapshot(&self) -> &Arc<Snapshot> {
         &self.snapshot
     }
@@ -41,7 +40,7 @@ impl View {
         Ok(self.entry(table, key)?.map(|entry| entry.value))
     }
 
-    /// The value of a key and who wrote it.
+    /// The value of a key, with its version.
     ///
     /// # Errors
     /// As for [`View::get`].
@@ -53,12 +52,12 @@ impl View {
     /// The entries of a range of keys, ascending. Take `..` for the whole table.
     ///
     /// # Errors
-    /// If a bound is too long. That the view is too old, and a failure of the store, come from the iterator.
+    /// If a bound is too long. The iterator reports an expired view and store failures.
     pub fn scan(&self, table: &Table, range: impl KeyRange) -> Result<Scan<'_>, Error> {
         Ok(Scan::new(self.reader(), table, None, table.rows(&range)?))
     }
 
     fn reader(&self) -> Reader<'_> {
-        Reader { store: self.db.store(), snapshot: &self.snapshot, good: self.good }
+        Reader { store: self.db.store(), snapshot: &self.snapshot, lifetime: self.lifetime }
     }
 }

@@ -1,4 +1,4 @@
-//! A client process, from its own side: it runs transactions until it is told to quit, or killed, and says what came of them.
+//! The main loop of a client process in a check. It runs transactions and reports them until it quits or is killed.
 
 use std::io::{self, BufRead, Write};
 use std::path::PathBuf;
@@ -23,61 +23,61 @@ use crate::host::HostedStore;
 use crate::server::connect;
 use seriatim_console::output::chain;
 
-/// What every client process is told.
+/// Arguments of every client process.
 #[derive(Clone, Debug, clap::Args)]
 pub struct ClientArgs {
     /// Address of the server.
     #[arg(long)]
     pub server: String,
-    /// Socket of the store's host.
+    /// Socket of the store host.
     #[arg(long)]
     pub store: PathBuf,
-    /// This client's number: no two clients of a run have the same.
+    /// Client number, unique within the run.
     #[arg(long)]
     pub number: u32,
-    /// Chooses the transactions.
+    /// Seed for choosing transactions.
     #[arg(long)]
     pub seed: u64,
-    /// Tell what each transaction read and wrote.
+    /// Report the reads and writes of each transaction.
     #[arg(long)]
     pub record: bool,
 }
 
-/// Attempts at one transaction: a server that is down for some seconds must not end a client.
+/// The maximum number of attempts for one transaction. A client must survive a server outage of several seconds.
 const ATTEMPTS_MAX: u32 = 10_000;
 /// Longest pause between attempts.
 const PAUSE_MAX: Duration = Duration::from_millis(20);
 
-/// What a client works with.
+/// The state of a client process.
 pub struct Worker {
     pub db: Db,
-    /// How its transactions are run.
+    /// Options for its transactions.
     pub options: RunOptions,
-    scribe: Option<Arc<Scribe>>,
+    recorder: Option<Arc<Scribe>>,
     orders: Arc<Orders>,
 }
 
 impl Worker {
-    /// Connects to what the arguments name.
+    /// Connects to the server and the store.
     ///
     /// # Errors
-    /// If nobody is there.
+    /// If the server is unreachable.
     pub fn new(args: &ClientArgs, label: &str) -> Result<Worker, CheckError> {
-        // Every second one leaves lost connections to its transactions, the others to the connection's own repeats: each has
-        // to find out what became of a commit.
+        // Odd clients leave lost connections to `Db`, even clients to the connection's retries. So both ways of
+        // resolving an in-doubt commit are tested.
         let attempts_max = if args.number.is_multiple_of(2) { ClientOptions::default().attempts_max } else { 1 };
         let label = format!("{label}-{}", args.number);
         let coordinator = connect(&args.server, ClientOptions { attempts_max, label, ..ClientOptions::default() })?;
         let orders = Arc::new(Orders::default());
         let store = Halting { store: HostedStore::new(&args.store), orders: orders.clone(), last: AtomicU64::new(0) };
-        let scribe = args.record.then(|| Arc::new(Scribe::new(args.number)));
-        let db = Db::new(store, Telling { coordinator, scribe: scribe.clone() });
+        let recorder = args.record.then(|| Arc::new(Scribe::new(args.number)));
+        let db = Db::new(store, Reporting { coordinator, recorder: recorder.clone() });
         let retry = RetryPolicy { attempts_max: ATTEMPTS_MAX, pause_max: PAUSE_MAX, ..RetryPolicy::default() };
-        Ok(Worker { db, options: RunOptions { retry, ..RunOptions::default() }, scribe, orders })
+        Ok(Worker { db, options: RunOptions { retry, ..RunOptions::default() }, recorder, orders })
     }
 
-    /// Does one piece of work after the other until told to quit. Each is told its number, and whether it is to write twice
-    /// and to stand still in between, for good.
+    /// Calls `work` repeatedly until the order to quit. `work` gets a sequence number, and whether to make two writes
+    /// so that the process can halt between them.
     ///
     /// # Errors
     /// If the store or the sequencer failed in a way that no restart of the server explains.
@@ -101,23 +101,22 @@ impl Worker {
         Ok(())
     }
 
-    /// Tells the run something.
+    /// Sends a message to the parent process.
     pub fn say(&self, message: &Message) {
         say(message);
     }
 
-    /// Tells what the transaction under way has read, and that it is about to write: the row so far has this and how it began.
+    /// Reports the current transaction's reads and intended writes for the history, if one is recorded.
     pub fn moves(&self, row: impl FnOnce() -> Row) {
-        say_all(self.scribe.as_ref().and_then(|scribe| scribe.moves(row())));
+        say_all(self.recorder.as_ref().and_then(|recorder| recorder.moves(row())));
     }
 }
 
-/// Says something, if there is something.
 fn say_all(message: Option<Message>) {
     message.iter().for_each(say);
 }
 
-/// Writes a line, whole, or ends the process: without its run a client has no business.
+/// Writes one whole line. Exits if the parent process is gone.
 fn say(message: &Message) {
     let line = format!("{message}\n");
     if io::stdout().lock().write_all(line.as_bytes()).is_err() {
@@ -125,16 +124,16 @@ fn say(message: &Message) {
     }
 }
 
-/// The last order that came.
+/// The latest order from the parent process.
 #[derive(Default)]
 struct Orders {
     /// 0 before the first one.
     state: AtomicU8,
 }
 
-/// Ordered to halt; the transaction under way may have chosen its keys before.
+/// A halt was ordered, but the current transaction may have chosen its keys earlier.
 const TO_HALT: u8 = 1;
-/// The transaction under way knows, and halts after its first write.
+/// The current transaction halts after its first write.
 const HALTS_NOW: u8 = 2;
 const TO_QUIT: u8 = 3;
 
@@ -169,11 +168,11 @@ impl Orders {
     }
 }
 
-/// The store, but for one order: it stands still before a transaction's second write.
+/// After an order to halt, blocks for ever before a transaction's second write.
 struct Halting<S> {
     store: S,
     orders: Arc<Orders>,
-    /// Whose write was the last one.
+    /// The version of the previous write.
     last: AtomicU64,
 }
 
@@ -208,18 +207,18 @@ impl<S: Store> Store for Halting<S> {
     }
 }
 
-/// The sequencer, with a line about every pointer received and every doubt settled, and what the scribe makes of it.
-struct Telling<C> {
+/// Wraps the sequencer to report each begin and each settled commit, and to record the history.
+struct Reporting<C> {
     coordinator: C,
-    scribe: Option<Arc<Scribe>>,
+    recorder: Option<Arc<Scribe>>,
 }
 
-impl<C: Coordinator> Coordinator for Telling<C> {
+impl<C: Coordinator> Coordinator for Reporting<C> {
     fn begin(&self, options: BeginOptions) -> Result<Begun, BeginFailure> {
         let sent = record::now();
         let begun = self.coordinator.begin(options)?;
-        if let Some(scribe) = &self.scribe {
-            scribe.began(sent, &begun);
+        if let Some(recorder) = &self.recorder {
+            recorder.began(sent, &begun);
         }
         say(&Message::Began(begun.tx));
         Ok(begun)
@@ -228,7 +227,7 @@ impl<C: Coordinator> Coordinator for Telling<C> {
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {
         let sent = record::now();
         let answer = self.coordinator.commit(tx, changes);
-        say_all(self.scribe.as_ref().and_then(|scribe| scribe.committed(sent, &answer)));
+        say_all(self.recorder.as_ref().and_then(|recorder| recorder.committed(sent, &answer)));
         answer
     }
 
@@ -244,7 +243,7 @@ impl<C: Coordinator> Coordinator for Telling<C> {
         let sent = record::now();
         let status = self.coordinator.settle(tx)?;
         say(&Message::Settled);
-        say_all(self.scribe.as_ref().and_then(|scribe| scribe.settled(sent, status)));
+        say_all(self.recorder.as_ref().and_then(|recorder| recorder.settled(sent, status)));
         Ok(status)
     }
 

@@ -1,5 +1,5 @@
-//! Doubles for the tests of contexts: a sequencer with scripted outcomes, participants with planned failures, and a clock
-//! that passes only when somebody sleeps. All of them write into one journal, so that orders can be read off.
+//! Test doubles for contexts: a scripted sequencer, participants with planned failures, and a manual clock. A shared
+//! journal records the order of calls.
 #![allow(dead_code, reason = "each test takes what it needs")]
 
 use std::borrow::Cow;
@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use seriatim_client::*;
 use seriatim_core::*;
 
-/// What was called, in order.
+/// The calls, in order.
 #[derive(Clone, Default)]
 pub struct Journal(Arc<Mutex<Vec<String>>>);
 
@@ -19,22 +19,22 @@ impl Journal {
         self.0.lock().unwrap().push(line.into());
     }
 
-    /// What was written since the last time.
+    /// Removes and returns all entries.
     pub fn take(&self) -> Vec<String> {
         std::mem::take(&mut *self.0.lock().unwrap())
     }
 
     /// The same, joined.
-    pub fn told(&self) -> String {
+    pub fn take_text(&self) -> String {
         self.take().join(", ")
     }
 }
 
-/// What becomes of a call to the sequencer.
+/// A scripted failure of a sequencer call.
 pub enum Script {
-    /// Nothing is done, and this is the answer.
+    /// The call is not executed, and returns this error.
     Instead(Error),
-    /// It is done, and the answer is lost on the way: this is seen instead.
+    /// The call is executed, but returns this error.
     Lost(Error),
 }
 
@@ -80,17 +80,16 @@ impl Double {
         Arc::new(Double { journal: journal.clone(), state: Mutex::new(state) })
     }
 
-    /// The next call of this name goes by this script, after those that were set before.
+    /// Queues a failure for the next call of this name.
     pub fn script(&self, call: &'static str, script: Script) {
         self.state.lock().unwrap().scripts.entry(call).or_default().push_back(script);
     }
 
-    /// How the transaction stands.
     pub fn status(&self, tx: WritePointer) -> Status {
         self.state.lock().unwrap().status(tx)
     }
 
-    /// How the transaction that began last stands.
+    /// The status of the newest transaction.
     pub fn last_status(&self) -> Status {
         let state = self.state.lock().unwrap();
         let last = state.open.keys().chain(state.ended.keys()).max().copied();
@@ -106,7 +105,7 @@ impl Double {
         self.state.lock().unwrap().begun_with.clone()
     }
 
-    /// Somebody else writes these keys and commits.
+    /// Commits these keys as another client.
     pub fn another_commits(&self, keys: &[&[u8]], label: &str) -> WritePointer {
         let mut state = self.state.lock().unwrap();
         let tx = state.begin(BeginOptions::default(), Some(label)).id();
@@ -114,7 +113,7 @@ impl Double {
         tx
     }
 
-    /// Somebody else ends the transaction.
+    /// Ends the transaction as another client.
     pub fn another_ends(&self, tx: WritePointer, status: Status) {
         self.state.lock().unwrap().end(tx, status);
     }
@@ -289,25 +288,25 @@ pub fn lost() -> Error {
     Error::Lost(Cause::Closed)
 }
 
-/// A conflict of the transaction with this pointer, on an id that nobody has told.
+/// A conflict on a change ID that no participant reported.
 pub fn conflict(tx: u64) -> Error {
     let (tx, csn, winner) = (WritePointer(tx), CommitNumber(7), Some(WritePointer(50)));
     CommitError::Conflict { tx, change_id: 1, csn, winner, label: None }.into()
 }
 
-/// What a participant does when it is called.
+/// A participant's behaviour in one step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Act {
     #[default]
-    Well,
-    /// Fails, and has something to say.
+    Succeed,
+    /// Fails with this message.
     Fail(&'static str),
-    /// Fails, and has not.
+    /// Fails with [`Declined`].
     Decline,
     Panic(&'static str),
 }
 
-/// The error of who has nothing to say.
+/// A failure without a reason.
 #[derive(Debug, thiserror::Error)]
 #[error("no")]
 pub struct Declined;
@@ -315,7 +314,7 @@ pub struct Declined;
 impl Act {
     fn play(self) -> Result<(), BoxError> {
         match self {
-            Act::Well => Ok(()),
+            Act::Succeed => Ok(()),
             Act::Fail(why) => Err(why.into()),
             Act::Decline => Err(Declined.into()),
             Act::Panic(why) => panic!("{why}"),
@@ -323,7 +322,7 @@ impl Act {
     }
 }
 
-/// What a participant is to do, step by step.
+/// A participant's behaviour in each step.
 #[derive(Clone, Copy, Default)]
 pub struct Plan {
     pub start: Act,
@@ -362,7 +361,7 @@ impl Dummy {
         self.state.lock().unwrap().plan = plan;
     }
 
-    pub fn tells(&self, writes: &[&str], reads: &[&str], marks: &[&str]) {
+    pub fn reports(&self, writes: &[&str], reads: &[&str], marks: &[&str]) {
         let own = |keys: &[&str]| keys.iter().map(|key| key.as_bytes().to_vec()).collect();
         let mut state = self.state.lock().unwrap();
         (state.keys, state.reads, state.marks) = (own(writes), own(reads), own(marks));
@@ -423,7 +422,7 @@ impl Participant for Dummy {
     }
 }
 
-/// A clock that passes only when somebody sleeps, or a test says so.
+/// A clock that advances only by `sleep` and `pass`.
 pub struct TestClock {
     start: Instant,
     passed: Mutex<Duration>,
@@ -456,8 +455,8 @@ impl Clock for TestClock {
     }
 }
 
-/// Two participants over one sequencer, and what they all did.
-pub struct Stage {
+/// Two participants, a sequencer and their journal.
+pub struct Harness {
     pub journal: Journal,
     pub service: Arc<Double>,
     pub d1: Arc<Dummy>,
@@ -465,15 +464,15 @@ pub struct Stage {
     pub clock: Arc<TestClock>,
 }
 
-impl Stage {
-    pub fn new() -> Stage {
-        Stage::planned(Plan::default())
+impl Harness {
+    pub fn new() -> Harness {
+        Harness::planned(Plan::default())
     }
 
-    /// The first one does as planned; the second does well.
-    pub fn planned(first: Plan) -> Stage {
+    /// `d1` follows this plan, and `d2` always succeeds.
+    pub fn planned(first: Plan) -> Harness {
         let journal = Journal::default();
-        Stage {
+        Harness {
             service: Double::new(&journal),
             d1: Dummy::new("d1", &journal, first),
             d2: Dummy::new("d2", &journal, Plan::default()),
@@ -496,7 +495,7 @@ impl Stage {
 }
 
 /// Step and text of a participant's failure.
-pub fn told(failure: &Failure) -> (Step, String) {
+pub fn step_and_message(failure: &Failure) -> (Step, String) {
     match failure {
         Failure::Participant { step, source, .. } => (*step, source.to_string()),
         other => panic!("not a participant's failure: {other:?}"),

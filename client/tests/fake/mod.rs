@@ -1,5 +1,4 @@
-//! A server of a few lines that speaks the protocol, keeps everything in memory, and does on a test's word what real
-//! servers do on their worst days.
+//! A minimal in-memory server, with hooks for injecting faults.
 #![allow(dead_code, reason = "each test takes what it needs")]
 
 use std::collections::BTreeMap;
@@ -15,7 +14,7 @@ use seriatim_client::Address;
 use seriatim_core::*;
 use seriatim_wire::*;
 
-/// What a server was asked, in the order in which it read it.
+/// A request that the server received.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Seen {
     Hello { session: u64 },
@@ -28,13 +27,13 @@ pub enum Seen {
     Other,
 }
 
-/// What a test wants done with a request.
+/// A hook's decision about a request.
 pub enum Verdict {
-    /// What a good server does.
+    /// Serve it normally.
     Serve,
     /// Nothing more; the test has written the reply, or wants none.
     Done,
-    /// What a good server does, but the reply is lost and the connection with it.
+    /// Execute it, then close the connection without a reply.
     ServeAndClose,
     /// The request is lost, and the connection with it.
     Close,
@@ -81,7 +80,7 @@ impl Sequencer {
         }
     }
 
-    /// From here on it is another run, which remembers how everything stood.
+    /// Simulates a restart that keeps all state.
     pub fn start_again(&mut self, boot: u64) {
         self.hello.boot = boot;
         let mut snapshot = Snapshot::clone(&self.snapshot);
@@ -90,7 +89,7 @@ impl Sequencer {
         self.publish(snapshot);
     }
 
-    /// From here on requests go by this.
+    /// Installs a hook for all further requests.
     pub fn hook(&mut self, hook: Hook) {
         self.hook = Some(hook);
     }
@@ -298,11 +297,11 @@ struct Gate {
     changed: Condvar,
 }
 
-/// The server: its threads, and what a test asks of it.
+/// A running fake server.
 pub struct Fake {
     pub sequencer: Arc<Mutex<Sequencer>>,
     address: Address,
-    /// While closed, what arrives is not served, and but for one piece of it not even read.
+    /// While closed, the server serves nothing and stops after one read.
     gate: Arc<Gate>,
     /// No connection is taken any more.
     down: Arc<AtomicBool>,
@@ -322,7 +321,7 @@ impl Fake {
         Fake::start(Listener::Unix(UnixListener::bind(&path).unwrap(), path))
     }
 
-    /// A server that does what this says to each request.
+    /// A server that passes each request to `hook`.
     pub fn with(hook: impl FnMut(&mut Sequencer, &Request<'_>, u64, &mut Vec<u8>) -> Verdict + Send + 'static) -> Fake {
         let fake = Fake::tcp();
         fake.sequencer.lock().unwrap().hook = Some(Box::new(hook));
@@ -376,7 +375,7 @@ impl Fake {
         self.sequencer.lock().unwrap().status_of(tx)
     }
 
-    /// Nothing that arrives from here on is served until the gate is opened again, nor read, but for the first piece.
+    /// Pauses serving. Each connection stops after one more read.
     pub fn close_gate(&self) {
         *self.gate.closed.lock().unwrap() = true;
     }
@@ -386,7 +385,7 @@ impl Fake {
         self.gate.changed.notify_all();
     }
 
-    /// Ends every connection and starts again, as another run that remembers how everything stood.
+    /// Closes every connection and simulates a restart that keeps all state.
     pub fn restart(&self) {
         let mut sequencer = self.sequencer.lock().unwrap();
         let boot = sequencer.hello.boot + 1;
@@ -394,7 +393,6 @@ impl Fake {
         self.open.lock().unwrap().drain(..).for_each(|stream| stream.shutdown());
     }
 
-    /// Transactions that nobody has ended.
     pub fn open_transactions(&self) -> usize {
         self.sequencer.lock().unwrap().status.values().filter(|status| **status == Status::Open).count()
     }
@@ -402,7 +400,7 @@ impl Fake {
     /// Ends every connection, and takes none any more.
     pub fn stop(&self) {
         if !self.down.swap(true, Ordering::SeqCst) {
-            // The listener waits for somebody; this is somebody.
+            // Wake the thread that is blocked in `accept`.
             match &self.address {
                 Address::Tcp(address) => drop(TcpStream::connect(address)),
                 Address::Unix(path) => drop(UnixStream::connect(path)),
@@ -442,7 +440,7 @@ fn converse(mut stream: Stream, sequencer: &Mutex<Sequencer>, gate: &Gate) {
     }
     stream.shutdown();
     sequencer.lock().unwrap().ended += 1;
-    // Whatever else arrives goes nowhere, but is read, lest the reset overtakes the answers.
+    // Drain the input, so that a TCP reset does not overtake the replies.
     if let Stream::Tcp(stream) = &mut stream {
         let _ = stream.read(&mut [0; 1024]);
     }
@@ -452,7 +450,7 @@ fn converse(mut stream: Stream, sequencer: &Mutex<Sequencer>, gate: &Gate) {
 pub fn until(what: &str, holds: impl Fn() -> bool) {
     let deadline = Instant::now() + Duration::from_secs(30);
     while !holds() {
-        assert!(Instant::now() < deadline, "waited in vain until {what}");
+        assert!(Instant::now() < deadline, "timed out waiting until {what}");
         std::thread::yield_now();
     }
 }

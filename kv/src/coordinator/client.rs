@@ -17,7 +17,7 @@ impl Coordinator for Client {
         match Client::begin(self, options) {
             Ok(tx) => {
                 let snapshot = tx.snapshot().clone();
-                // From here on the database knows what was written, and ends the transaction by its pointer.
+                // The database now tracks the writes, and ends the transaction by its pointer.
                 Ok(Begun { tx: tx.leave_open(), snapshot })
             }
             Err(Error::Begin(refusal)) => Err(BeginFailure::Refused(refusal)),

@@ -24,7 +24,7 @@ impl Coordinator for Embedded {
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {
         Embedded::commit(self, tx, &changes).map_err(|error| match error {
             EmbeddedError::Refused(refusal) => CommitFailure::Refused(refusal),
-            // Decided perhaps, and perhaps on disk: only the next start will tell.
+            // The commit may be on disk. Only the next start can show that.
             EmbeddedError::Failed(failure) => CommitFailure::Unknown(TransportError::new(failure, false)),
         })
     }
@@ -55,7 +55,7 @@ impl Coordinator for Embedded {
         let request = RecordRequest { tx, blind: false, checkpoints: 0, changes, parts };
         match self.batch(BatchRequest::Record(Box::new(request))) {
             Ok(BatchReply::Recorded(recorded)) => Ok(recorded.map(drop)?),
-            Ok(other) => unreachable!("{other:?} answers no record"),
+            Ok(other) => unreachable!("unexpected reply to a record request: {other:?}"),
             Err(EmbeddedError::Refused(full)) => Err(CommitError::Overloaded(full).into()),
             Err(error) => Err(CommitFailure::Unknown(error.into())),
         }
@@ -65,21 +65,21 @@ impl Coordinator for Embedded {
         let asked = BatchRequest::Lease { stores: stores.to_vec(), max: u32::MAX, lease_ms: BATCH_LEASE_MS_MAX };
         match self.batch(asked)? {
             BatchReply::Leased(batches) => Ok(batches),
-            other => unreachable!("{other:?} answers no lease"),
+            other => unreachable!("unexpected reply to a lease request: {other:?}"),
         }
     }
 
     fn batch_applied(&self, tx: WritePointer, parts: u64) -> Result<Status, TransportError> {
         match self.batch(BatchRequest::Applied { tx, parts })? {
             BatchReply::Applied(status) => Ok(status),
-            other => unreachable!("{other:?} answers no word of an applier"),
+            other => unreachable!("unexpected reply to an applier's report: {other:?}"),
         }
     }
 
     fn batch_failed(&self, tx: WritePointer, unreadable: bool) -> Result<Status, TransportError> {
         match self.batch(BatchRequest::Failed { tx, unreadable })? {
             BatchReply::Failed(status) => Ok(status),
-            other => unreachable!("{other:?} answers no word of an applier"),
+            other => unreachable!("unexpected reply to an applier's report: {other:?}"),
         }
     }
 
@@ -105,7 +105,7 @@ impl From<EmbeddedError<StoreReportError>> for StoreFailure {
     }
 }
 
-/// A bound that was met passes; a log that failed does not.
+/// An overload is transient; a log failure is permanent.
 impl<E: std::error::Error + Send + Sync + 'static> From<EmbeddedError<E>> for TransportError {
     fn from(error: EmbeddedError<E>) -> TransportError {
         match error {

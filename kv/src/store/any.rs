@@ -1,12 +1,12 @@
-//! A store of any kind, so that several kinds can hold the rows of a database between them.
+//! A type-erased store, so that one database can mix kinds of stores.
 
 use seriatim_core::WritePointer;
 
 use super::{Durability, DynStore, PageLimits, Store, StoreError};
 
-/// A store whose kind does not matter any more. Every [`Store`] becomes one where it is asked for.
+/// A type-erased store. Every [`Store`] converts into it.
 ///
-/// One that keeps only the newest version does not compile here.
+/// The conversion does not compile for a store that keeps only the newest version.
 pub struct AnyStore(pub(crate) Box<dyn DynStore>);
 
 impl<S: Store> From<S> for AnyStore {
@@ -17,7 +17,7 @@ impl<S: Store> From<S> for AnyStore {
 }
 
 impl AnyStore {
-    /// True if there are no rows in it, of nobody.
+    /// True if the store has no rows in any table.
     ///
     /// # Errors
     /// If the store cannot answer.
@@ -27,7 +27,7 @@ impl AnyStore {
         Ok(self.0.scan(&[], &[0xff], WritePointer::MAX, one)?.rows.is_empty())
     }
 
-    /// Connects to a store on a server, of the kind that its address says: `redis://HOST:PORT` or
+    /// Connects to the kind of store that the address names: `redis://HOST:PORT` or
     /// `postgres://USER@HOST:PORT/DATABASE`.
     ///
     /// # Errors
@@ -44,7 +44,7 @@ impl AnyStore {
                     && scheme.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"+-.".contains(&byte));
                 let start = if is_scheme { format!("that starts with {scheme:?}") } else { "without a scheme".into() };
                 let why = format!(
-                    "an address {start} is no store's: say redis://HOST:PORT or postgres://USER@HOST:PORT/DATABASE"
+                    "an address {start} is not supported: use redis://HOST:PORT or postgres://USER@HOST:PORT/DATABASE"
                 );
                 Err(StoreError::Refused { action: "connect", source: why.into() })
             }

@@ -1,4 +1,4 @@
-//! A store in memory: for tests, and for whoever needs no more. Nothing survives the process.
+//! A store in memory, for tests and temporary data. Nothing survives the process.
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
@@ -30,8 +30,7 @@ impl MemoryStore {
     }
 }
 
-// A panic under the lock can only be a failed allocation, before which no tree was left half changed: a poisoned lock
-// is as good as any.
+// Poisoning is ignored: only a failed allocation can panic under the lock, and it leaves the trees consistent.
 impl Store for MemoryStore {
     const VERSIONED: bool = true;
 

@@ -3,11 +3,11 @@
 //! ```text
 //!  seriatim_versions   key bytea · version bigint · value bytea, or NULL for a tombstone      primary key (key, version)
 //! ```
-//! The table is made in the first schema of the search path if it is not there. Others may read it; what of it is committed only the
-//! sequencer knows.
+//! A missing table is created in the first schema of the search path. Other programs may read it, but only the
+//! sequencer knows which versions are committed.
 //!
-//! Nothing that was given up may happen much later, so the server gives up as soon as the client does. What it cannot give up is a
-//! commit that waits for a synchronous standby: let such a server have one that answers.
+//! An abandoned write must not take effect much later, so the server's timeouts match the client's. They do not cover a
+//! commit that waits for a synchronous standby: keep such a standby available.
 
 mod hosts;
 mod session;
@@ -15,7 +15,7 @@ mod session;
 use std::time::Instant;
 
 use seriatim_core::WritePointer;
-use tokio_postgres::Row as Line;
+use tokio_postgres::Row as SqlRow;
 use tokio_postgres::types::Type;
 
 use self::session::{Parameters, Session};
@@ -23,11 +23,11 @@ use super::connections::{Connections, Failure, Request, in_chunks};
 use super::{Durability, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions, Write};
 
 /// Versions that one statement puts or removes.
-const AT_ONCE: usize = 1024;
-/// Connections that are kept. A server takes 100 by default, from everybody together.
+const CHUNK_LEN: usize = 1024;
+/// The maximum number of idle connections. By default a server accepts 100 connections in total.
 const SPARE_MAX: usize = 8;
 
-/// What is there already is left alone: then applying a batch again leaves nothing to vacuum.
+/// An identical row is not updated, so applying a batch again leaves nothing to vacuum.
 const PUT: &str = "INSERT INTO seriatim_versions AS there (key, version, value)
     SELECT key, $1, value FROM unnest($2::bytea[], $3::bytea[]) AS written (key, value)
     ON CONFLICT (key, version) DO UPDATE SET value = excluded.value WHERE there.value IS DISTINCT FROM excluded.value";
@@ -36,7 +36,7 @@ const REMOVE: &str =
     WHERE there.key = gone.key AND there.version = gone.version";
 const READ: &str = "SELECT version, value FROM seriatim_versions WHERE key = $1 AND version <= $2
     ORDER BY version DESC LIMIT $3";
-/// From key to key by the index, past all versions of each, however many there are.
+/// A loose index scan: it skips from key to key, however many versions each has.
 const SCAN: &str = "WITH RECURSIVE keys AS (
         (SELECT key FROM seriatim_versions WHERE key >= $1 AND key < $2 ORDER BY key LIMIT 1)
         UNION ALL
@@ -50,18 +50,19 @@ const SCAN: &str = "WITH RECURSIVE keys AS (
         WHERE there.key = page.key AND there.version <= $4 ORDER BY version DESC LIMIT $5) AS newest ON true
     ORDER BY page.key, newest.version DESC";
 
-/// A store in a PostgreSQL database; see the head of this file.
+/// A store in a PostgreSQL database. The [module documentation](self) shows the schema.
 pub struct PostgresStore {
     connections: Connections<Session>,
 }
 
 impl PostgresStore {
-    /// Connects to a database: `postgres://USER:PASSWORD@HOST:PORT/DATABASE`, without TLS. Every commit of the server's is synced
-    /// before it answers, whatever its `synchronous_commit` says. With [`Durability::Sync`] it is refused if `fsync` is off,
-    /// which every connection and every write checks. The address may name several hosts, or a pooler in transaction mode.
+    /// Connects to `postgres://USER:PASSWORD@HOST:PORT/DATABASE`, without TLS. The address may name several hosts, or a
+    /// pooler in transaction mode. Writes use `synchronous_commit = on`, whatever the server's default. With
+    /// [`Durability::Sync`], every connection and every write checks that `fsync` is on.
     ///
     /// # Errors
-    /// If there is no primary, or the table is not there and may not be made, or the server forgets what it has acknowledged.
+    /// If there is no primary, the table is missing and cannot be created, or the server is less durable than
+    /// requested.
     pub fn connect(address: &str, durability: Durability) -> Result<PostgresStore, StoreError> {
         let refused = |Failure { source, .. }| StoreError::Refused { action: "connect", source };
         let config = hosts::parse(address).map_err(refused)?;
@@ -78,7 +79,7 @@ impl PostgresStore {
         request: Request,
         statement: &'static str,
         with: &Parameters<'_>,
-    ) -> Result<Vec<Line>, StoreError> {
+    ) -> Result<Vec<SqlRow>, StoreError> {
         self.connections.ask(action, request, |session| session.query(request, statement, with))
     }
 }
@@ -87,12 +88,12 @@ fn number(pointer: WritePointer) -> i64 {
     pointer.0.min(WritePointer::MAX.0) as i64
 }
 
-/// One more than wanted, to see whether there is one.
+/// One more than the limit, to detect further results.
 fn one_more(limit: usize) -> i64 {
     i64::try_from(limit).unwrap_or(i64::MAX).saturating_add(1)
 }
 
-fn version(line: &Line, at: usize) -> Result<Version, StoreError> {
+fn version(line: &SqlRow, at: usize) -> Result<Version, StoreError> {
     let wrong = |error: tokio_postgres::Error| StoreError::Refused { action: "read a row", source: error.into() };
     let number: i64 = line.try_get(at).map_err(wrong)?;
     let corrupt = |_| StoreError::Corrupt { what: "version", bytes: number.to_be_bytes().into() };
@@ -102,16 +103,16 @@ fn version(line: &Line, at: usize) -> Result<Version, StoreError> {
 
 impl Store for PostgresStore {
     const VERSIONED: bool = true;
-    /// An index holds keys of 2704 bytes, a version and its own words beside.
+    /// An index entry holds at most 2704 bytes, including the version and a header.
     const ROW_BYTES_MAX: usize = 2_600;
 
     fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
         self.put_all(version, &[(row, value)])
     }
 
-    /// Many in one statement: what takes time is the way there and the sync.
+    /// Batches rows into statements, because round trips and syncs dominate the cost.
     fn put_all(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
-        in_chunks(writes, AT_ONCE, |writes| {
+        in_chunks(writes, CHUNK_LEN, |writes| {
             let (rows, values): (Vec<&[u8]>, Vec<Option<&[u8]>>) = writes.iter().copied().unzip();
             let with: &Parameters<'_> =
                 &[(&number(version), Type::INT8), (&rows, Type::BYTEA_ARRAY), (&values, Type::BYTEA_ARRAY)];
@@ -124,7 +125,7 @@ impl Store for PostgresStore {
     }
 
     fn remove_all(&self, versions: &[RowVersion<'_>]) -> Result<(), StoreError> {
-        in_chunks(versions, AT_ONCE, |versions| {
+        in_chunks(versions, CHUNK_LEN, |versions| {
             let (rows, versions): (Vec<&[u8]>, Vec<i64>) = versions.iter().map(|(row, at)| (*row, number(*at))).unzip();
             let with: &Parameters<'_> = &[(&rows, Type::BYTEA_ARRAY), (&versions, Type::INT8_ARRAY)];
             self.ask("remove a version", Request::Remove, REMOVE, with).map(drop)
@@ -157,7 +158,7 @@ impl Store for PostgresStore {
                 break;
             }
             seen += 1;
-            // A row without a version within the bound comes with a line all the same.
+            // A key without a version within the bound still yields one result row, with NULLs.
             let newest = of_row.iter().take(versions).filter(|line| line.get::<_, Option<i64>>(1).is_some());
             let newest = newest.map(|line| version(line, 1)).collect::<Result<Vec<_>, _>>()?;
             if !newest.is_empty() {

@@ -4,8 +4,8 @@
 //!  rows      sorted set   every row, once                       scans
 //!  v:<row>   sorted set   version, inverted · kind · value      the newest first, from any version on
 //! ```
-//! All scores are equal, so members stand in the order of their bytes. Each change is one transaction of the server's, or one script.
-//! Keys that start otherwise are left alone.
+//! All scores are equal, so members sort by their bytes. Each change is one Redis transaction or one script.
+//! Other keys are not touched.
 
 mod session;
 mod transport;
@@ -22,9 +22,9 @@ use super::{Durability, Page, PageLimits, Row, RowVersion, Store, StoreError, Ve
 const ROWS: &[u8] = b"rows";
 const TOMBSTONE: u8 = 0;
 const VALUE: u8 = 1;
-/// Versions that one transaction of the server's puts or removes.
-const AT_ONCE: usize = 256;
-/// Connections that are kept. A server takes 10 000 by default.
+/// The maximum number of versions in one Redis transaction or script.
+const CHUNK_LEN: usize = 256;
+/// The maximum number of idle connections. By default a server accepts 10 000.
 const SPARE_MAX: usize = 64;
 
 /// Removes versions, and each row with its last one. A full server runs this script, but refuses every command inside `MULTI`.
@@ -33,15 +33,15 @@ const REMOVE: &str = "for i = 1, #KEYS - 1 do \
                           if redis.call('EXISTS', KEYS[i + 1]) == 0 then redis.call('ZREM', KEYS[1], ARGV[3 * i]) end \
                       end";
 
-/// A store in a Redis server; see the head of this file.
+/// A store in a Redis server. The [module documentation](self) shows the key layout.
 pub struct RedisStore {
     connections: Connections<Session>,
 }
 
 impl RedisStore {
-    /// Connects to a server: `redis://HOST:PORT`. With [`Durability::Sync`] it has to sync its log before it answers
-    /// (`appendonly yes`, `appendfsync always`, `no-appendfsync-on-rewrite no`) and to keep what it has (`maxmemory-policy noeviction`);
-    /// it is refused if it does not. Every connection and every write checks these settings.
+    /// Connects to `redis://HOST:PORT`. [`Durability::Sync`] requires that the server syncs before it replies
+    /// (`appendonly yes`, `appendfsync always`, `no-appendfsync-on-rewrite no`) and evicts nothing (`maxmemory-policy
+    /// noeviction`). Every connection and every write checks these settings.
     ///
     /// # Errors
     /// If the server is unreachable, a replica, part of a Redis Cluster, or less durable than requested.
@@ -90,7 +90,7 @@ fn range_of(version: WritePointer) -> (Vec<u8>, Vec<u8>) {
 fn newest(row: &[u8], at_most: WritePointer, limit: usize) -> Cmd {
     let mut command = cmd("ZRANGEBYLEX");
     command.arg(key_of(row)).arg([b"[", &place(at_most)[..]].concat()).arg("+").arg("LIMIT").arg(0);
-    // One more, to see whether there is one.
+    // One more than the limit, to detect further versions.
     command.arg(i64::try_from(limit).unwrap_or(i64::MAX).saturating_add(1));
     command
 }
@@ -126,12 +126,12 @@ impl Store for RedisStore {
         self.put_all(version, &[(row, value)])
     }
 
-    /// Some hundred in one go: what takes time is the way there and the sync.
+    /// Batches rows into transactions, because round trips and syncs dominate the cost.
     fn put_all(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
         // A transaction checks its deadline once for each outer chunk, so the inner ones share one time limit.
-        in_chunks(writes, crate::finish::AT_ONCE, |writes| {
+        in_chunks(writes, crate::finish::ROWS_PER_DEADLINE_CHECK, |writes| {
             let request = Request::Put(Instant::now());
-            in_chunks(writes, AT_ONCE, |writes| {
+            in_chunks(writes, CHUNK_LEN, |writes| {
                 let mut change = pipe();
                 change.cmd("MULTI");
                 writes.iter().for_each(|write| put_into(&mut change, version, *write));
@@ -145,7 +145,7 @@ impl Store for RedisStore {
     }
 
     fn remove_all(&self, versions: &[RowVersion<'_>]) -> Result<(), StoreError> {
-        in_chunks(versions, AT_ONCE, |versions| {
+        in_chunks(versions, CHUNK_LEN, |versions| {
             let mut script = cmd("EVAL");
             script.arg(REMOVE).arg(versions.len() + 1).arg(ROWS);
             for (row, _) in versions {

@@ -1,4 +1,4 @@
-//! Cleaning a store: what goes, what stays, and what a crash on the way leaves, over every store.
+//! Garbage collection on every store, including interrupted passes.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -8,16 +8,16 @@ use seriatim_kv::core::{CleanBound, InvalidCause, Status, WritePointer};
 use seriatim_kv::{Cleaned, Coordinator, Error, Store, StoreName, Table};
 
 crate::on_every_store!(
-    what_invalid_transactions_left_goes_and_then_they_are_forgotten,
-    of_old_versions_the_newest_stays,
+    invalid_versions_are_removed_then_forgotten,
+    only_the_newest_old_version_is_kept,
     a_deleted_key_leaves_nothing_behind,
-    what_has_outlived_its_time_goes,
+    expired_values_are_removed,
     an_older_reader_keeps_what_it_needs,
     an_open_transaction_holds_back_what_it_may_need,
     nothing_is_acknowledged_before_the_removal_is_durable,
-    a_crash_anywhere_on_the_way_repeats_harmlessly,
-    a_tombstone_outlives_what_it_hides_whatever_is_lost,
-    another_store_that_was_not_cleaned_keeps_the_invalid_ones,
+    interrupted_cleaning_can_be_repeated,
+    tombstone_is_removed_after_older_versions,
+    uncleaned_store_keeps_transactions_invalid,
     a_row_with_very_many_versions_is_cleaned_to_its_end,
 );
 
@@ -29,7 +29,7 @@ fn name() -> StoreName {
     StoreName::new("purses").unwrap()
 }
 
-/// Somebody dies with versions of `a` in the store; answers who.
+/// Leaves a version of `a` from an invalid transaction, and returns its pointer.
 fn half_written<S: Store>(harness: &Harness<S>) -> WritePointer {
     harness.store.leave_versions_from(2);
     let failed = harness.db.run_with(once(), |tx| {
@@ -46,13 +46,13 @@ fn delete<S: Store>(harness: &Harness<S>, key: &[u8]) {
     harness.db.run(|tx| tx.delete(&table(), key)).unwrap();
 }
 
-fn what_invalid_transactions_left_goes_and_then_they_are_forgotten(store: impl Store) {
+fn invalid_versions_are_removed_then_forgotten(store: impl Store) {
     let harness = Harness::new(store);
     harness.set(&table(), b"a", b"1");
     let dead = half_written(&harness);
     assert_eq!((harness.versions(), harness.sequencer.invalid()), (2, vec![dead]));
     let Cleaned { bounds, rows, invalid, outdated } = harness.db.clean(&name()).unwrap();
-    assert!(bounds.clean > dead, "nobody else was there to end after it");
+    assert!(bounds.clean > dead, "cleaning must advance the bound by itself");
     assert_eq!((rows, invalid, outdated), (1, 1, 0));
     assert_eq!((harness.versions(), harness.sequencer.invalid()), (1, Vec::new()));
     assert_eq!(harness.sequencer.status(dead), Status::Forgotten);
@@ -61,7 +61,7 @@ fn what_invalid_transactions_left_goes_and_then_they_are_forgotten(store: impl S
     assert_eq!((again.invalid, again.outdated), (0, 0));
 }
 
-fn of_old_versions_the_newest_stays(store: impl Store) {
+fn only_the_newest_old_version_is_kept(store: impl Store) {
     let harness = Harness::new(store);
     for value in 1..=5_u8 {
         harness.set(&table(), b"a", &[value]);
@@ -145,7 +145,7 @@ fn nothing_is_acknowledged_before_the_removal_is_durable(store: impl Store) {
     assert_eq!(harness.sequencer.invalid(), []);
 }
 
-fn a_crash_anywhere_on_the_way_repeats_harmlessly(store: impl Store) {
+fn interrupted_cleaning_can_be_repeated(store: impl Store) {
     let harness = Harness::new(store);
     let expected = |harness: &Harness<_>| {
         assert_eq!(harness.now(&table(), b"a").as_deref(), Some(&b"2"[..]));
@@ -165,9 +165,9 @@ fn a_crash_anywhere_on_the_way_repeats_harmlessly(store: impl Store) {
         assert_eq!(harness.sequencer.invalid(), [dead], "{op:?} {nth}");
         expected(&harness);
         // The acknowledgement alone is lost.
-        harness.sequencer.deaf_to_stores.store(true, Ordering::SeqCst);
+        harness.sequencer.drops_store_reports.store(true, Ordering::SeqCst);
         assert!(matches!(harness.db.clean(&name()), Err(Error::Transport(_))));
-        harness.sequencer.deaf_to_stores.store(false, Ordering::SeqCst);
+        harness.sequencer.drops_store_reports.store(false, Ordering::SeqCst);
         assert_eq!((harness.versions(), harness.sequencer.invalid()), (1, vec![dead]));
         harness.db.clean(&name()).unwrap();
         assert_eq!((harness.versions(), harness.sequencer.invalid()), (1, Vec::new()));
@@ -175,9 +175,9 @@ fn a_crash_anywhere_on_the_way_repeats_harmlessly(store: impl Store) {
     }
 }
 
-/// A power cut takes back removals that were not flushed, in any order. Were the tombstone's among those that held and the
-/// removal of what it hides among those that did not, a deleted key would be back.
-fn a_tombstone_outlives_what_it_hides_whatever_is_lost(store: impl Store) {
+/// A power failure can undo any unflushed removals. If only the tombstone's removal survived, a deleted key would come
+/// back.
+fn tombstone_is_removed_after_older_versions(store: impl Store) {
     let harness = Harness::new(store);
     harness.set(&table(), b"a", b"1");
     harness.set(&table(), b"a", b"2");
@@ -188,7 +188,7 @@ fn a_tombstone_outlives_what_it_hides_whatever_is_lost(store: impl Store) {
     assert_eq!(harness.versions(), 0);
 }
 
-fn another_store_that_was_not_cleaned_keeps_the_invalid_ones(store: impl Store) {
+fn uncleaned_store_keeps_transactions_invalid(store: impl Store) {
     let harness = Harness::new(store);
     let other = StoreName::new("other").unwrap();
     assert!(harness.sequencer.register_store(&other).unwrap());
@@ -218,7 +218,7 @@ fn a_row_with_very_many_versions_is_cleaned_to_its_end(store: impl Store) {
     assert_eq!(harness.now(&table(), b"a"), Some((values - 1).to_le_bytes().to_vec()));
 }
 
-fn what_has_outlived_its_time_goes(store: impl Store) {
+fn expired_values_are_removed(store: impl Store) {
     let harness = Harness::new(store);
     let passing = Table::new("passing").with_time_to_live(Duration::from_nanos(3));
     for (key, value) in [(b"a", b"1"), (b"a", b"2"), (b"b", b"3")] {

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::support::{CommitFault, GoesDeaf, Harness, Op, once};
+use crate::support::{CommitFault, DisconnectsAfterCommit, Harness, Op, once};
 use seriatim_kv::core::{InvalidCause, Status};
 use seriatim_kv::{Db, Error, KEY_BYTES_MAX, Outcome, RetryPolicy, RunOptions, Store, Table, Tx, VALUE_BYTES_MAX};
 
@@ -11,8 +11,8 @@ crate::on_every_store!(
     an_error_in_the_closure_aborts_and_writes_nothing,
     a_panic_in_the_closure_aborts_and_writes_nothing,
     a_refusal_is_rolled_back_durably_before_the_abort,
-    a_put_that_certainly_failed_is_rolled_back,
-    a_put_that_perhaps_failed_invalidates,
+    refused_put_is_rolled_back,
+    doubtful_put_invalidates,
     a_flush_that_fails_invalidates,
     a_rollback_that_fails_invalidates,
     a_commit_that_was_not_sent_is_rolled_back_and_run_again,
@@ -20,10 +20,10 @@ crate::on_every_store!(
     a_lost_request_is_settled_as_invalid_and_run_again,
     a_lost_refusal_is_rolled_back_and_run_again,
     an_outcome_that_cannot_be_learned_is_unknown,
-    an_abort_by_somebody_else_is_cleaned_up,
+    abort_by_another_client_is_rolled_back,
     a_deadline_that_passed_stops_the_writes,
     retries_are_bounded,
-    what_is_too_large_is_refused_and_the_rest_goes_on,
+    oversized_write_fails_and_transaction_continues,
 );
 
 fn table() -> Table {
@@ -53,7 +53,7 @@ fn a_panic_in_the_closure_aborts_and_writes_nothing(store: impl Store) {
     let panicked = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
         harness.db.run(|tx| -> Result<(), Error> {
             put_two(tx)?;
-            panic!("planted")
+            panic!("injected")
         })
     }));
     assert!(panicked.is_err());
@@ -74,7 +74,7 @@ fn a_refusal_is_rolled_back_durably_before_the_abort(store: impl Store) {
     });
     let conflict = harness.db.run_with(once(), |tx| {
         put_two(tx)?;
-        // Committed under the hood of the sequencer alone, so that the transaction stays the last one begun.
+        // Commit directly in the sequencer, so that this transaction stays the newest.
         harness.sequencer.commit_of_another(&table(), b"b");
         Ok(())
     });
@@ -85,7 +85,7 @@ fn a_refusal_is_rolled_back_durably_before_the_abort(store: impl Store) {
     assert_eq!(harness.versions(), 0);
 }
 
-fn a_put_that_certainly_failed_is_rolled_back(store: impl Store) {
+fn refused_put_is_rolled_back(store: impl Store) {
     let harness = Harness::new(store);
     harness.store.fail_from(Op::Put, 2, true);
     let failed = harness.db.run_with(once(), put_two);
@@ -93,7 +93,7 @@ fn a_put_that_certainly_failed_is_rolled_back(store: impl Store) {
     assert_eq!((harness.versions(), harness.sequencer.last_status()), (0, Status::Aborted));
 }
 
-fn a_put_that_perhaps_failed_invalidates(store: impl Store) {
+fn doubtful_put_invalidates(store: impl Store) {
     let harness = Harness::new(store);
     harness.store.fail_from(Op::Put, 2, false);
     let failed = harness.db.run_with(once(), put_two);
@@ -168,7 +168,7 @@ fn a_lost_refusal_is_rolled_back_and_run_again(store: impl Store) {
 
 fn an_outcome_that_cannot_be_learned_is_unknown(store: impl Store) {
     let harness = Harness::new(store);
-    let db = Db::new(harness.store.clone(), GoesDeaf(harness.sequencer.clone()));
+    let db = Db::new(harness.store.clone(), DisconnectsAfterCommit(harness.sequencer.clone()));
     let retry = RetryPolicy { settle_for: Duration::ZERO, ..RetryPolicy::default() };
     let options = RunOptions { retry, ..RunOptions::default() };
     for (fault, committed, key) in [(CommitFault::ReplyLost, true, b"a"), (CommitFault::RequestLost, false, b"b")] {
@@ -177,17 +177,17 @@ fn an_outcome_that_cannot_be_learned_is_unknown(store: impl Store) {
         assert!(matches!(error, Error::Unknown { source: Some(_), .. }), "{error}");
         assert_eq!((error.outcome(), error.is_retryable()), (Outcome::Unknown, false));
         assert!(!harness.store.take_ops().contains(&Op::Remove), "what may have committed is not taken back");
-        harness.sequencer.deaf.store(false, Ordering::SeqCst);
+        harness.sequencer.unreachable.store(false, Ordering::SeqCst);
         assert_eq!(harness.now(&table(), key).is_some(), committed);
     }
 }
 
-fn an_abort_by_somebody_else_is_cleaned_up(store: impl Store) {
+fn abort_by_another_client_is_rolled_back(store: impl Store) {
     let harness = Harness::new(store);
     let sequencer = harness.sequencer.clone();
     harness.store.before(move |op| {
         if op == Op::Flush && sequencer.last_status() == Status::Open {
-            sequencer.abort_behind_its_back(sequencer.last());
+            sequencer.abort_externally(sequencer.last());
         }
         Ok(())
     });
@@ -218,7 +218,7 @@ fn retries_are_bounded(store: impl Store) {
     assert_eq!((runs, harness.versions(), harness.sequencer.unended()), (5, 0, 0));
 }
 
-fn what_is_too_large_is_refused_and_the_rest_goes_on<S: Store>(store: S) {
+fn oversized_write_fails_and_transaction_continues<S: Store>(store: S) {
     let harness = Harness::new(store);
     let table = table();
     // Zeros take two bytes each, and the table's name has some too.
@@ -231,7 +231,7 @@ fn what_is_too_large_is_refused_and_the_rest_goes_on<S: Store>(store: S) {
         for n in 0..3_u8 {
             tx.put(&table, &[n], &vec![n; VALUE_BYTES_MAX])?;
         }
-        // The same key again takes no more room; another one does.
+        // Overwriting a key takes no more buffer space; a new key does.
         tx.put(&table, &[0], &vec![9; VALUE_BYTES_MAX])?;
         assert!(matches!(tx.put(&table, &[3], &vec![0; VALUE_BYTES_MAX]), Err(Error::TransactionTooLarge { .. })));
         for n in 0..3_u8 {

@@ -1,4 +1,4 @@
-//! What transactions may and may not see of each other, over every store.
+//! Isolation between transactions, on every store.
 
 use std::cell::Cell;
 use std::sync::{Arc, Mutex};
@@ -10,22 +10,22 @@ use seriatim_kv::{Db, Error, Isolation, RunOptions, Store, Table};
 
 crate::on_every_store!(
     a_lost_update_is_refused_and_the_retry_keeps_both,
-    a_transaction_goes_back_to_its_checkpoints,
+    rollback_to_checkpoint_restores_writes,
     a_conflict_names_table_key_and_winner,
     write_skew_is_possible_under_snapshot_isolation,
     write_skew_is_refused_where_both_are_serializable,
     a_serializable_scan_refuses_phantoms,
-    a_half_written_transaction_is_seen_by_nobody,
+    half_written_transaction_is_invisible,
     a_dead_writers_versions_stay_excluded,
     a_transaction_reads_its_own_writes_and_one_snapshot,
     a_scan_merges_own_writes_and_the_snapshot,
-    a_view_stands_still_while_others_commit,
+    view_is_stable_during_commits,
     a_newest_version_is_found_below_many_excluded_ones,
-    committed_invalid_and_open_versions_of_one_key_are_told_apart,
+    reads_skip_invalid_and_open_versions,
     a_deletion_that_does_not_commit_leaves_the_value,
     a_transaction_that_wrote_nothing_commits_nothing,
     two_tables_commit_together,
-    a_value_lives_for_as_long_as_its_table_says,
+    value_expires_after_time_to_live,
 );
 
 fn number(bytes: Option<Vec<u8>>) -> u64 {
@@ -73,7 +73,7 @@ fn a_conflict_names_table_key_and_winner(store: impl Store) {
     assert_eq!((table.as_str(), key.as_slice(), named), ("t", &b"k\0"[..], Some(winner.get())));
 }
 
-/// Two on call, each signs off as long as the other is on: returns what became of both.
+/// Two doctors are on call, and each signs off if the other stays. Returns both results.
 fn write_skew(harness: &Harness<impl Store>, isolation: Isolation) -> (Result<(), Error>, Result<(), Error>) {
     let table = Table::new("on_call");
     harness.set(&table, b"alice", b"yes");
@@ -136,7 +136,7 @@ fn a_serializable_scan_refuses_phantoms(store: impl Store) {
     assert_eq!(harness.now(&table, b"own"), Some(vec![1]));
 }
 
-fn a_half_written_transaction_is_seen_by_nobody(store: impl Store) {
+fn half_written_transaction_is_invisible(store: impl Store) {
     let harness = Harness::new(store);
     let table = Table::new("t");
     for key in [b"a", b"b", b"c"] {
@@ -168,7 +168,7 @@ fn a_dead_writers_versions_stay_excluded(store: impl Store) {
     let mut puts = 0;
     harness.store.before(move |op| {
         puts += usize::from(op == Op::Put);
-        assert!(puts < 2, "planted: the writer dies between its two writes");
+        assert!(puts < 2, "injected: the writer dies between its two writes");
         Ok(())
     });
     let died = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
@@ -238,7 +238,7 @@ fn a_scan_merges_own_writes_and_the_snapshot(store: impl Store) {
     );
 }
 
-fn a_view_stands_still_while_others_commit(store: impl Store) {
+fn view_is_stable_during_commits(store: impl Store) {
     let harness = Harness::new(store);
     let table = Table::new("t");
     for n in 0..600_u32 {
@@ -280,7 +280,7 @@ fn a_newest_version_is_found_below_many_excluded_ones(store: impl Store) {
     assert_eq!(scanned, [b"good", b"good", b"good"]);
 }
 
-fn committed_invalid_and_open_versions_of_one_key_are_told_apart(store: impl Store) {
+fn reads_skip_invalid_and_open_versions(store: impl Store) {
     let harness = Harness::new(store);
     let table = Table::new("t");
     harness.set(&table, b"k", b"first");
@@ -294,7 +294,7 @@ fn committed_invalid_and_open_versions_of_one_key_are_told_apart(store: impl Sto
     harness.store.before(move |op| {
         let mut seen = note.lock().unwrap();
         if op == Op::Flush && seen.is_empty() {
-            // The version of an open transaction is the newest one now. Somebody is quicker, and puts one above it.
+            // The newest version is now that of an open transaction. Another transaction commits one above it.
             let views = [db.snapshot().unwrap(), {
                 db.run(|tx| tx.put(&of, b"k", b"third")).unwrap();
                 db.snapshot().unwrap()
@@ -350,7 +350,7 @@ fn two_tables_commit_together(store: impl Store) {
     assert_eq!(view.entry(&first, b"k").unwrap().unwrap().version, view.entry(&second, b"k").unwrap().unwrap().version);
 }
 
-fn a_transaction_goes_back_to_its_checkpoints(store: impl Store) {
+fn rollback_to_checkpoint_restores_writes(store: impl Store) {
     let harness = Harness::new(store);
     let table = Table::new("t");
     harness.set(&table, b"kept", b"1");
@@ -379,7 +379,7 @@ fn a_transaction_goes_back_to_its_checkpoints(store: impl Store) {
     assert_eq!(values, [Some(b"1+".to_vec()), None, None, Some(b"5".to_vec())]);
 }
 
-fn a_value_lives_for_as_long_as_its_table_says(store: impl Store) {
+fn value_expires_after_time_to_live(store: impl Store) {
     let harness = Harness::new(store);
     let lasting = Table::new("t");
     // The sequencer here counts one by one, and a pointer stands for a nanosecond.
@@ -398,7 +398,7 @@ fn a_value_lives_for_as_long_as_its_table_says(store: impl Store) {
         Some(&b"new"[..]),
         "it is a matter of the table, not of the value"
     );
-    // What is written again lives again, and a transaction sees its own writes whatever the time.
+    // A rewrite renews the value, and a transaction's own writes never expire.
     let seen = harness.db.run(|tx| {
         assert_eq!(tx.get(&passing, b"k")?, None);
         tx.put(&passing, b"k", b"again")?;

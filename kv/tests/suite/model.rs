@@ -13,7 +13,7 @@ use crate::support::{CommitFault, Harness, Op, once, steps};
 crate::on_every_store!(
     every_view_agrees_with_the_model,
     every_view_agrees_with_the_model_while_the_store_is_cleaned,
-    stores_answer_bounded_questions_alike,
+    paged_reads_agree_with_the_model,
 );
 
 type Model = BTreeMap<Vec<u8>, Vec<u8>>;
@@ -52,18 +52,18 @@ fn every_view_agrees_with_the_model_while_the_store_is_cleaned(store: impl Store
     views_agree(store, true);
 }
 
-/// Cleans, and is stopped somewhere as often as not.
+/// Runs a cleaning pass, with a fault in half of the calls.
 fn clean(harness: &Harness<impl Store>, random: &mut fastrand::Rng) {
     let name = StoreName::new("model").unwrap();
     match random.u8(0..6) {
         0 => harness.store.fail_from(Op::Remove, random.usize(1..20), random.bool()),
         1 => harness.store.fail_from(Op::Flush, random.usize(1..3), random.bool()),
-        2 => harness.sequencer.deaf_to_stores.store(true, Ordering::SeqCst),
+        2 => harness.sequencer.drops_store_reports.store(true, Ordering::SeqCst),
         _ => {}
     }
     let cleaned = harness.db.clean(&name);
     harness.store.unhook();
-    harness.sequencer.deaf_to_stores.store(false, Ordering::SeqCst);
+    harness.sequencer.drops_store_reports.store(false, Ordering::SeqCst);
     if let Ok(cleaned) = cleaned {
         assert!(harness.sequencer.invalid().iter().all(|tx| *tx > cleaned.bounds.clean));
     }
@@ -142,7 +142,7 @@ fn views_agree(store: impl Store, cleans: bool) {
 type Found = (Vec<(u64, Option<Vec<u8>>)>, bool);
 
 /// The paging contract of [`Store`], against the answer of a scan without limits.
-fn stores_answer_bounded_questions_alike(store: impl Store) {
+fn paged_reads_agree_with_the_model(store: impl Store) {
     let seed = fastrand::u64(..);
     println!("seed {seed}");
     let mut random = fastrand::Rng::with_seed(seed);

@@ -1,4 +1,4 @@
-//! Transactions whose writes are recorded with their commit, over several stores, and replayed by others.
+//! Atomic batches over several stores, and their replay by other clients.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -41,14 +41,14 @@ fn all(harness: &Harness, table: &Table) -> Vec<Option<Vec<u8>>> {
     (0..20u8).map(|key| view.get(table, &[key]).unwrap()).collect()
 }
 
-/// Its client may be about to apply it for some seconds. An operator need not wait for that.
+/// Ends the recording client's lease early, as an operator can.
 fn release(harness: &Harness, tx: WritePointer) {
     let released = harness.sequencer.batch(BatchRequest::Manage { tx, act: BatchAction::Retry }).unwrap();
     assert_eq!(released, BatchReply::Managed(Status::Recorded));
 }
 
 #[test]
-fn shards_hold_the_rows_between_them_and_are_read_as_one_store() {
+fn rows_are_sharded_and_scanned_as_one_store() {
     let (harness, table) = (harness(), Table::new("purses"));
     let done = set_all(&harness, &table, b"1");
     assert!(done.csn.is_some() && !done.pending);
@@ -63,7 +63,7 @@ fn shards_hold_the_rows_between_them_and_are_read_as_one_store() {
 
 /// The failure matrix of atomic batches: a store that is down when the batch is applied.
 #[test]
-fn a_batch_that_one_store_did_not_take_is_seen_by_nobody_and_then_whole() {
+fn partly_applied_batch_is_invisible_until_replayed() {
     let (harness, table) = (harness(), Table::new("purses"));
     set_all(&harness, &table, b"1");
     harness.shards[1].fail_from(Op::Put, 1, false);
@@ -84,10 +84,9 @@ fn a_batch_that_one_store_did_not_take_is_seen_by_nobody_and_then_whole() {
     assert_eq!(all(&harness, &table), vec![Some(b"2".to_vec()); 20]);
 }
 
-/// Each batch of a store that takes connections and says nothing would cost as long as one is waited for, and the lease of all
-/// others would be over meanwhile.
+/// Each batch for a hanging store would cost a full timeout, and the leases of all other batches would expire.
 #[test]
-fn a_store_that_does_not_answer_holds_up_no_others() {
+fn hanging_store_does_not_delay_other_stores() {
     let (harness, table) = (harness(), Table::new("purses"));
     let mut left = Vec::new();
     for key in 0..8u8 {
@@ -101,22 +100,22 @@ fn a_store_that_does_not_answer_holds_up_no_others() {
     }
     harness.shards[0].before(|_| {
         std::thread::sleep(Duration::from_secs(1));
-        Err(StoreError::Doubtful { action: "answer", source: "planted".into() })
+        Err(StoreError::Doubtful { action: "answer", source: "injected".into() })
     });
     harness.shards.iter().for_each(|shard| drop(shard.take_ops()));
     left.iter().for_each(|tx| release(&harness, *tx));
     assert_eq!(harness.db.replay().unwrap(), Replayed { committed: 8, failed: 1, ..Replayed::default() });
     assert_eq!(harness.shards[0].take_ops(), [Op::Put], "asked once");
     assert_eq!(harness.db.replay().unwrap(), Replayed::default(), "it is left alone for a while");
-    // An applier that reaches it takes what was given back at once. But one of them, nobody has failed.
+    // Another applier gets the untried batches at once. Only one batch counts as failed.
     harness.shards[0].unhook();
     let other = Db::sharded([(StoreName::new("a").unwrap(), harness.shards[0].clone())], harness.sequencer.clone());
     assert_eq!(other.replay().unwrap(), Replayed { committed: 7, ..Replayed::default() });
 }
 
-/// Nothing is written of them, and what can be read beside them is applied.
+/// The undecodable part is not written. The other part is applied.
 #[test]
-fn writes_that_do_not_read_are_told_apart_from_a_store_that_fails() {
+fn undecodable_batch_is_set_aside() {
     let harness = harness();
     let tx = harness.sequencer.begin(&BeginOptions { deferred: true, ..BeginOptions::default() }).unwrap().first;
     let mut writes = Vec::new();
@@ -134,7 +133,7 @@ fn writes_that_do_not_read_are_told_apart_from_a_store_that_fails() {
 }
 
 #[test]
-fn nothing_is_recorded_where_a_store_is_down_and_that_was_asked_for() {
+fn if_available_records_nothing_when_a_store_is_down() {
     let (harness, table) = (harness(), Table::new("purses"));
     harness.shards[1].fail_reads(true);
     let options = RunOptions { if_available: true, ..recorded() };
@@ -155,7 +154,7 @@ fn a_store_without_a_name_gets_no_batches() {
 }
 
 #[test]
-fn a_recorded_transaction_that_loses_a_race_leaves_nothing_behind() {
+fn conflicting_batch_writes_nothing() {
     let (harness, table) = (harness(), Table::new("purses"));
     let lost = harness.db.run_with(recorded(), |tx| {
         let before = tx.get(&table, b"x")?;

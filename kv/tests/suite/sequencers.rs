@@ -19,7 +19,7 @@ fn number(bytes: Option<Vec<u8>>) -> u64 {
     bytes.map_or(0, |bytes| u64::from_le_bytes(bytes.try_into().unwrap()))
 }
 
-/// Nothing is kept for long: a snapshot is good for 20 ms, and nobody's writes are on their way.
+/// Snapshots expire after 20 ms, and there is no allowance for delayed writes.
 fn forgetful() -> Options {
     Options { snapshot_age_ms: 20, write_delay_ms: 0, ..small() }
 }
@@ -37,7 +37,7 @@ fn count_together(db: &Db, store: &MemoryStore) {
                         tx.put(&table, b"n", &(n + 1).to_le_bytes())
                     };
                     let done = db.run_with(RunOptions { retry, ..RunOptions::default() }, add_one).unwrap();
-                    // What was acknowledged is in every snapshot taken from here on.
+                    // Every later snapshot includes an acknowledged commit.
                     assert!(db.snapshot().unwrap().snapshot().csn >= done.csn.unwrap());
                 }
             });
@@ -47,7 +47,7 @@ fn count_together(db: &Db, store: &MemoryStore) {
     assert_eq!((total, store.version_count() as u64), (THREADS * ROUNDS, THREADS * ROUNDS));
 }
 
-fn a_conflict_is_told_by_key_and_an_abort_is_final(db: &Db, coordinator: &impl Coordinator) {
+fn check_conflict_names_key_and_aborts(db: &Db, coordinator: &impl Coordinator) {
     let table = Table::new("t");
     let once = RunOptions { retry: RetryPolicy::once(), ..RunOptions::default() };
     let mut loser = None;
@@ -63,8 +63,8 @@ fn a_conflict_is_told_by_key_and_an_abort_is_final(db: &Db, coordinator: &impl C
     assert_eq!(db.snapshot().unwrap().get(&table, b"k").unwrap().as_deref(), Some(&b"theirs"[..]));
 }
 
-/// Cleans until nothing invalid is left and of each key one version: both bounds follow when readers' and writers' time is
-/// over.
+/// Cleans until each key has one version and no transaction is invalid. The bounds advance as snapshots and write
+/// deadlines expire.
 fn clean_all(db: &Db, store: &HookedStore<Arc<MemoryStore>>, memory: &MemoryStore, coordinator: &impl Coordinator) {
     let (table, name) = (Table::new("t"), StoreName::new("t").unwrap());
     for value in [b"1", b"2", b"3"] {
@@ -116,10 +116,10 @@ fn a_store_is_cleaned_over_a_server() {
     running.join().unwrap().unwrap();
 }
 
-/// Whoever reads longer than a snapshot is kept for anybody must have been open all the while, or what it read may have
-/// been collected under it.
+/// Past the maximum snapshot age, reads are valid only if the transaction stayed open. Otherwise their versions may
+/// have been collected.
 #[test]
-fn what_was_read_too_late_is_an_error_and_not_an_answer() {
+fn read_after_snapshot_expiry_fails() {
     let sequencer = Embedded::in_memory(&forgetful()).unwrap();
     let db = Db::new(MemoryStore::new(), sequencer.clone());
     let table = Table::new("t");
@@ -150,7 +150,7 @@ fn what_was_read_too_late_is_an_error_and_not_an_answer() {
     };
     // Open all the while.
     assert!(read(60_000, &|_| grown_old(Instant::now())).unwrap().value.is_some());
-    // Somebody ended it meanwhile, or its time was over.
+    // Ended by another client, or expired.
     let ended = read(60_000, &|tx| {
         assert!(matches!(sequencer.settle(tx).unwrap(), Status::Invalid(InvalidCause::Settled)));
         grown_old(Instant::now());
@@ -168,22 +168,22 @@ fn what_was_read_too_late_is_an_error_and_not_an_answer() {
 }
 
 #[test]
-fn an_embedded_sequencer_counts_right() {
+fn embedded_sequencer_loses_no_increment() {
     let sequencer = embedded();
     let store = Arc::new(MemoryStore::new());
     let db = Db::new(store.clone(), sequencer.clone());
     count_together(&db, &store);
-    a_conflict_is_told_by_key_and_an_abort_is_final(&db, &sequencer);
+    check_conflict_names_key_and_aborts(&db, &sequencer);
 }
 
 #[test]
-fn a_server_counts_right_for_many_threads_over_one_client() {
+fn shared_client_loses_no_increment() {
     let mut serving = Serving::start();
     let client = serving.client();
     let store = Arc::new(MemoryStore::new());
     let db = Db::new(store.clone(), client.clone());
     count_together(&db, &store);
-    a_conflict_is_told_by_key_and_an_abort_is_final(&db, &client);
+    check_conflict_names_key_and_aborts(&db, &client);
     serving.stop();
     let error = db.run_with(RunOptions { retry: RetryPolicy::once(), ..RunOptions::default() }, |_| Ok(()));
     let error = error.unwrap_err();
@@ -210,23 +210,23 @@ fn a_database_in_a_directory_keeps_what_it_acknowledged() {
 }
 
 #[test]
-fn a_database_in_memory_needs_nothing() {
+fn in_memory_database_commits_and_reads() {
     let db = Db::in_memory().unwrap();
     let table = db.table("t");
     db.run(|tx| tx.put(&table, b"k", b"v")).unwrap();
     assert_eq!(db.snapshot().unwrap().get(&table, b"k").unwrap().as_deref(), Some(&b"v"[..]));
 }
 
-/// However long that is: what a view might need may be collected after it.
+/// After that age, the view's versions may be collected.
 #[test]
-fn a_view_is_read_through_for_as_long_as_its_sequencer_says() {
+fn view_expires_at_the_sequencers_snapshot_age() {
     let mut options = small();
     options.snapshot_age_ms = 100;
     let serving = Serving::with(options.clone());
     let embedded = Embedded::in_memory(&options).unwrap();
     for db in [Db::new(MemoryStore::new(), serving.client()), Db::new(MemoryStore::new(), embedded)] {
         let view = db.snapshot().unwrap();
-        // Without its word it would be a minute.
+        // The default would be a minute.
         let taken = Instant::now();
         let late = std::iter::repeat_with(|| view.get(&Table::new("t"), b"k")).find_map(Result::err).unwrap();
         assert!(matches!(late, Error::SnapshotTooOld { max_ms: 100, .. }), "{late}");

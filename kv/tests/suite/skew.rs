@@ -1,5 +1,5 @@
-//! What snapshots alone do not prevent, over the sequencers that ship: possible under `Isolation::Snapshot`, refused under
-//! `Isolation::Serializable`. Two transactions at a time: the second runs from begin to end within the first.
+//! Write skew and phantoms on real sequencers: possible under `Isolation::Snapshot`, refused under
+//! `Isolation::Serializable`. The second transaction of each pair runs entirely within the first.
 
 use std::thread;
 
@@ -26,19 +26,19 @@ macro_rules! on_every_sequencer {
 }
 
 on_every_sequencer!(
-    doctors_who_read_each_other_both_sign_off_under_snapshot,
-    doctors_who_read_each_other_do_not_both_sign_off_if_serializable,
-    doctors_who_count_a_range_both_sign_off_under_snapshot,
-    doctors_who_count_a_range_do_not_both_sign_off_if_serializable,
+    key_write_skew_commits_under_snapshot,
+    key_write_skew_is_refused_if_serializable,
+    range_write_skew_commits_under_snapshot,
+    range_write_skew_is_refused_if_serializable,
     a_phantom_gets_in_under_snapshot,
     a_phantom_is_refused_if_serializable,
     a_key_that_was_not_there_is_checked_against_every_writer,
     every_kind_of_write_into_a_scanned_range_is_refused,
-    writes_beside_the_range_are_told_apart_by_the_prefix,
+    writes_outside_range_conflict_only_on_same_prefix,
     a_range_is_checked_against_serializable_writers_alone,
-    a_scan_of_nothing_and_a_scan_without_writes_conflict_with_nobody,
+    empty_and_read_only_scans_never_conflict,
     a_refused_scan_is_run_again_and_sees_what_it_missed,
-    everybody_who_counts_and_then_adds_one_counts_otherwise,
+    concurrent_count_then_insert_is_serial,
 );
 
 const ON_CALL: [&[u8]; 2] = [b"ward/7/alice", b"ward/7/bob"];
@@ -97,13 +97,13 @@ fn sign_off_by_count(me: usize) -> impl Fn(&mut Tx<'_>) -> Result<(), Error> {
     }
 }
 
-fn doctors_who_read_each_other_both_sign_off_under_snapshot(db: &Db) {
+fn key_write_skew_commits_under_snapshot(db: &Db) {
     all_on_call(db);
     overlapping(db, Isolation::Snapshot, sign_off(0), sign_off(1)).unwrap();
     assert_eq!(still_on_call(db), 0, "which no order of the two would have come to");
 }
 
-fn doctors_who_read_each_other_do_not_both_sign_off_if_serializable(db: &Db) {
+fn key_write_skew_is_refused_if_serializable(db: &Db) {
     all_on_call(db);
     let refused = overlapping(db, Isolation::Serializable, sign_off(0), sign_off(1)).unwrap_err();
     assert!(
@@ -114,13 +114,13 @@ fn doctors_who_read_each_other_do_not_both_sign_off_if_serializable(db: &Db) {
     assert_eq!(still_on_call(db), 1);
 }
 
-fn doctors_who_count_a_range_both_sign_off_under_snapshot(db: &Db) {
+fn range_write_skew_commits_under_snapshot(db: &Db) {
     all_on_call(db);
     overlapping(db, Isolation::Snapshot, sign_off_by_count(0), sign_off_by_count(1)).unwrap();
     assert_eq!(still_on_call(db), 0);
 }
 
-fn doctors_who_count_a_range_do_not_both_sign_off_if_serializable(db: &Db) {
+fn range_write_skew_is_refused_if_serializable(db: &Db) {
     all_on_call(db);
     let refused = overlapping(db, Isolation::Serializable, sign_off_by_count(0), sign_off_by_count(1)).unwrap_err();
     assert!(
@@ -132,7 +132,7 @@ fn doctors_who_count_a_range_do_not_both_sign_off_if_serializable(db: &Db) {
     assert_eq!(still_on_call(db), 1);
 }
 
-/// Books a room if nobody has it that day.
+/// Books a hotel room if it is free that day.
 fn book(who: &'static str) -> impl Fn(&mut Tx<'_>) -> Result<(), Error> {
     move |tx| {
         let bookings = Table::new("bookings");
@@ -190,7 +190,7 @@ fn every_kind_of_write_into_a_scanned_range_is_refused(db: &Db) {
     }
 }
 
-fn writes_beside_the_range_are_told_apart_by_the_prefix(db: &Db) {
+fn writes_outside_range_conflict_only_on_same_prefix(db: &Db) {
     let table = Table::new("t");
     let against = |write: &'static [u8], other: &Table| {
         let scan = |tx: &mut Tx<'_>| {
@@ -215,7 +215,7 @@ fn a_range_is_checked_against_serializable_writers_alone(db: &Db) {
     done.unwrap();
 }
 
-fn a_scan_of_nothing_and_a_scan_without_writes_conflict_with_nobody(db: &Db) {
+fn empty_and_read_only_scans_never_conflict(db: &Db) {
     let table = Table::new("t");
     let write = |tx: &mut Tx<'_>| tx.put(&table, b"k", b"");
     let backwards = |tx: &mut Tx<'_>| {
@@ -245,7 +245,7 @@ fn a_refused_scan_is_run_again_and_sees_what_it_missed(db: &Db) {
 
 /// Many at once scan a range and add the count as a key of its own: in any serial order the counts are 0, 1, 2 …; the
 /// inserts alone would never meet.
-fn everybody_who_counts_and_then_adds_one_counts_otherwise(db: &Db) {
+fn concurrent_count_then_insert_is_serial(db: &Db) {
     const THREADS: usize = 4;
     const ROUNDS: usize = 15;
     let retry = RetryPolicy { attempts_max: 10_000, ..RetryPolicy::default() };

@@ -164,7 +164,7 @@ impl Session {
         let why = if column(0) != Some("f") {
             "the server is a standby, whose rows may be stale: use the address of the primary"
         } else if column(2).is_some() {
-            "its fsync is off, so it may forget what it has acknowledged: set it to on, or ask for less"
+            "the server's fsync is off, so it may lose acknowledged writes: set it to on, or choose a lower durability"
         } else {
             return self.verify_writable(column(1) == Some("on"));
         };
@@ -197,7 +197,7 @@ impl Session {
         self.has_table = is_logged.is_some();
         if is_logged == Some(false) && self.durability == Durability::Sync {
             return Err(Failure::unavailable(
-                "the table seriatim_versions is UNLOGGED, so a crash empties it: set it to LOGGED, or ask for less",
+                "the table seriatim_versions is UNLOGGED, so a crash empties it: set it to LOGGED, or choose a lower durability",
             ));
         }
         Ok(found.try_get(1)?)

@@ -124,11 +124,11 @@ impl Session {
             let why = match values.as_ref().and_then(|values| values.get(setting)) {
                 Some(value) if value == wanted => continue,
                 Some(value) => {
-                    format!("its {setting} is {value}, so it may forget what it has acknowledged: set it to {wanted}")
+                    format!("the server's {setting} is {value}, so it may lose acknowledged writes: set it to {wanted}")
                 }
-                None => format!("its {setting} cannot be read: allow CONFIG GET"),
+                None => format!("the server's {setting} cannot be read: allow CONFIG GET"),
             };
-            return Err(Failure::unavailable(format!("{why}, or ask for less")));
+            return Err(Failure::unavailable(format!("{why}, or choose a lower durability")));
         }
         Ok(())
     }

@@ -1,4 +1,4 @@
-//! Money between two stores, moved by executors over lines that break at random, with rollbacks that fail at random.
+//! Transfers between two stores, with random connection and rollback failures.
 
 use std::sync::Arc;
 use std::thread;
@@ -21,7 +21,7 @@ const ACCOUNTS: u64 = 4;
 const COINS: u64 = 1_000;
 
 #[test]
-fn coins_are_neither_made_nor_lost_over_lines_that_break() {
+fn total_is_preserved_under_connection_faults() {
     let seed = fastrand::u64(..);
     println!("seed {seed}");
     let serving = Serving::start();
@@ -52,9 +52,9 @@ fn coins_are_neither_made_nor_lost_over_lines_that_break() {
 
 /// Makes its transfers one after the other, and counts them in the same transactions.
 fn teller(thread: usize, seed: u64, serving: &Serving, stores: &[Arc<Shelf>; 2]) {
-    let mut dice = fastrand::Rng::with_seed(seed ^ thread as u64);
+    let mut rng = fastrand::Rng::with_seed(seed ^ thread as u64);
     let line = Line::to(serving.address());
-    // Some give up a call with its first connection, so that their contexts have to ask.
+    // Some clients do not reconnect within a call, so their contexts have to settle.
     let options = ClientOptions { attempts_max: [1, 16][thread % 2], ..ClientOptions::default() };
     let client = Client::connect(line.address().to_string().as_str(), options).unwrap();
     let shelves = [0, 1].map(|side: usize| stores[side].over_the_same_store());
@@ -63,25 +63,25 @@ fn teller(thread: usize, seed: u64, serving: &Serving, stores: &[Arc<Shelf>; 2])
     let service: Arc<dyn TransactionService> = Arc::new(client);
     for _ in 0..TRANSFERS {
         let options = StartOptions {
-            form: dice.choice([CommitForm::TwoSteps, CommitForm::OneStep]).unwrap(),
-            isolation: dice.choice([Isolation::Snapshot, Isolation::Serializable]).unwrap(),
+            form: rng.choice([CommitForm::TwoSteps, CommitForm::OneStep]).unwrap(),
+            isolation: rng.choice([Isolation::Snapshot, Isolation::Serializable]).unwrap(),
             ..StartOptions::default()
         };
         let executor = TransactionExecutor::new(Arc::clone(&service), participants.clone());
         let mut executor = executor.with_options(options).with_retries(retries);
         let executed = executor.execute(|context: &mut TransactionContext| {
-            let [from, to] = [(); 2].map(|()| dice.u64(..ACCOUNTS).to_string());
-            let [giver, taker] = if dice.bool() { [0, 1] } else { [1, 0] }.map(|side: usize| &shelves[side]);
+            let [from, to] = [(); 2].map(|()| rng.u64(..ACCOUNTS).to_string());
+            let [giver, taker] = if rng.bool() { [0, 1] } else { [1, 0] }.map(|side: usize| &shelves[side]);
             giver.put(&from, giver.get(&from).expect("it is open") - 1);
-            if dice.u8(..3) == 0 {
+            if rng.u8(..3) == 0 {
                 context.checkpoint()?;
             }
             taker.put(&to, taker.get(&to).expect("it is open") + 1);
             let count = format!("teller {thread}");
             shelves[0].put(&count, shelves[0].get(&count).unwrap_or_default() + 1);
-            shelves.iter().for_each(|shelf| shelf.keeps(dice.u8(..4) == 0));
-            // What comes after the last flush is the commit.
-            let fault = dice.choice([Fault::None, Fault::None, Fault::LoseRequest, Fault::LoseReply]).unwrap();
+            shelves.iter().for_each(|shelf| shelf.keeps(rng.u8(..4) == 0));
+            // The next request after the last flush is the commit.
+            let fault = rng.choice([Fault::None, Fault::None, Fault::LoseRequest, Fault::LoseReply]).unwrap();
             let line = line.clone();
             shelves[1].before_flush(move || line.fault(fault));
             Ok(())

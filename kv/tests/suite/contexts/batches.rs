@@ -1,4 +1,4 @@
-//! Commits that bring their writes along, by a client over a line that loses what it is told to.
+//! Atomic batches of the client, through a proxy that drops messages.
 
 use seriatim_client::{Client, ClientOptions, Error, Writes};
 use seriatim_kv::core::{BeginOptions, CommitError, Kind, Status, WritePointer};
@@ -19,7 +19,7 @@ fn recorded(client: &Client) -> Vec<WritePointer> {
 }
 
 #[test]
-fn a_commit_with_its_writes_is_recorded_or_refused() {
+fn batch_is_recorded_or_refused() {
     let serving = Serving::start();
     let client = serving.client();
     let [first, second, third] = [(); 3].map(|()| client.begin(DEFERRED).unwrap());
@@ -36,9 +36,9 @@ fn a_commit_with_its_writes_is_recorded_or_refused() {
     assert_eq!(recorded(&client), [], "of what was refused nothing is left");
 }
 
-/// Drivers ask once more after a timeout. That must not be a second batch, which would lie above what others wrote in between.
+/// A resend must not create a second batch, which would overwrite commits made in between.
 #[test]
-fn a_batch_that_is_recorded_again_after_a_lost_reply_is_the_same_one() {
+fn resent_batch_is_recorded_once() {
     for fault in [Fault::LoseReply, Fault::LoseRequest] {
         let serving = Serving::start();
         let line = Line::to(serving.address());

@@ -21,17 +21,17 @@ use crate::support::serving::small;
 crate::on_every_service!(
     two_participants_commit_together,
     a_conflict_names_key_winner_and_label_in_either_form,
-    a_race_lost_after_the_check_is_lost_at_the_commit_and_undone,
-    checkpoints_are_read_by_their_levels_and_commit_as_one,
-    an_abort_takes_back_all_checkpoints,
-    a_rollback_that_leaves_something_makes_all_pointers_invalid,
-    the_count_of_checkpoints_is_held_against_the_sequencers,
-    conflict_levels_decide_who_meets,
+    conflict_after_check_fails_commit_and_rolls_back,
+    checkpoints_obey_visibility_and_commit_together,
+    abort_rolls_back_all_checkpoints,
+    dirty_rollback_invalidates_all_pointers,
+    wrong_checkpoint_count_is_refused,
+    conflict_level_sets_granularity,
     executors_retry_until_all_have_won,
     skew_over_two_participants_is_refused_if_serializable,
     an_expired_transaction_is_rolled_back_and_ends_as_aborted,
-    a_dropped_context_ends_its_transaction_by_what_may_have_been_written,
-    a_long_transaction_commits_without_changes_and_its_abort_is_invalid,
+    dropped_context_aborts_or_invalidates,
+    long_transaction_has_no_changes_and_aborts_as_invalid,
 );
 
 fn options() -> StartOptions {
@@ -79,7 +79,7 @@ fn a_conflict_names_key_winner_and_label_in_either_form(rig: &Rig) {
             (won.csn, Some(winner), Some("night batch"))
         );
         assert_eq!(conflict.step, if form == CommitForm::TwoSteps { Step::CanCommit } else { Step::Commit });
-        // By the time it is told of the winner, its next snapshot has it.
+        // Once a conflict is reported, new snapshots include the winner.
         assert!(rig.snapshot().csn >= won.csn);
         assert_eq!((error.state(), rig.status(tx)), (TransactionState::Aborted, Status::Aborted));
         assert_eq!((rig.versions(), error.suppressed().len()), ([0, 0], 0));
@@ -87,7 +87,7 @@ fn a_conflict_names_key_winner_and_label_in_either_form(rig: &Rig) {
     assert_eq!([rig.left.rollbacks(), rig.right.rollbacks()], [2, 2]);
 }
 
-fn a_race_lost_after_the_check_is_lost_at_the_commit_and_undone(rig: &Rig) {
+fn conflict_after_check_fails_commit_and_rolls_back(rig: &Rig) {
     let mut context = rig.context();
     let tx = context.start(options()).unwrap().id();
     rig.left.put("k", 1);
@@ -104,7 +104,7 @@ fn a_race_lost_after_the_check_is_lost_at_the_commit_and_undone(rig: &Rig) {
     assert_eq!(rig.versions(), [0, 0], "both had flushed, and took it back");
 }
 
-fn checkpoints_are_read_by_their_levels_and_commit_as_one(rig: &Rig) {
+fn checkpoints_obey_visibility_and_commit_together(rig: &Rig) {
     let mut context = rig.context();
     context.start(options()).unwrap();
     rig.left.put("same", 9);
@@ -124,7 +124,7 @@ fn checkpoints_are_read_by_their_levels_and_commit_as_one(rig: &Rig) {
     assert_eq!(read(), [Some(1), Some(2), None, Some(2)]);
     context.set_visibility(Visibility::SnapshotAll).unwrap();
     assert_eq!(rig.left.all("same"), [3, 2, 1, 9], "every own one, then the newest committed one");
-    // What the checkpoints have flushed is there, and nobody sees it.
+    // The flushed versions are stored but invisible.
     assert_eq!(rig.versions(), [1 + 4, 0]);
     let before = rig.snapshot();
     assert!(pointers.iter().all(|pointer| !before.is_visible(*pointer)));
@@ -138,7 +138,7 @@ fn checkpoints_are_read_by_their_levels_and_commit_as_one(rig: &Rig) {
     assert_eq!(rig.status(committed.tx), Status::Committed(committed.csn));
 }
 
-fn an_abort_takes_back_all_checkpoints(rig: &Rig) {
+fn abort_rolls_back_all_checkpoints(rig: &Rig) {
     let mut context = rig.context();
     context.start(options()).unwrap();
     for n in 1..=3 {
@@ -156,7 +156,7 @@ fn an_abort_takes_back_all_checkpoints(rig: &Rig) {
     }
 }
 
-fn a_rollback_that_leaves_something_makes_all_pointers_invalid(rig: &Rig) {
+fn dirty_rollback_invalidates_all_pointers(rig: &Rig) {
     rig.right.keeps(true);
     let mut context = rig.context();
     context.start(options()).unwrap();
@@ -173,8 +173,8 @@ fn a_rollback_that_leaves_something_makes_all_pointers_invalid(rig: &Rig) {
     assert_eq!(rig.status(pointers[0]), Status::Invalid(InvalidCause::Asked));
     let snapshot = rig.snapshot();
     assert!(pointers.iter().all(|pointer| snapshot.invalid.contains(*pointer) && !snapshot.is_visible(*pointer)));
-    assert_eq!((rig.versions(), rig.now("k")), ([0, 2], [None, None]), "what was left is read by nobody");
-    // The context works on, and what commits later is read above it.
+    assert_eq!((rig.versions(), rig.now("k")), ([0, 2], [None, None]), "the remaining versions are invisible");
+    // The context is still usable, and later commits are visible.
     rig.right.keeps(false);
     context.start(options()).unwrap();
     rig.right.put("k", 3);
@@ -182,7 +182,7 @@ fn a_rollback_that_leaves_something_makes_all_pointers_invalid(rig: &Rig) {
     assert_eq!(rig.now("k"), [None, Some(3)]);
 }
 
-fn the_count_of_checkpoints_is_held_against_the_sequencers(rig: &Rig) {
+fn wrong_checkpoint_count_is_refused(rig: &Rig) {
     let service = &rig.service;
     let tx = service.begin(BeginOptions::default(), None).unwrap().id();
     let first = service.checkpoint(tx, 1).unwrap();
@@ -209,7 +209,7 @@ fn the_count_of_checkpoints_is_held_against_the_sequencers(rig: &Rig) {
     }
 }
 
-fn conflict_levels_decide_who_meets(rig: &Rig) {
+fn conflict_level_sets_granularity(rig: &Rig) {
     let meet = |level: ConflictLevel, one: [&str; 3], two: [&str; 3]| {
         let [first, second] = [(); 2].map(|()| rig.service.begin(BeginOptions::default(), None).unwrap().id());
         let changes = |[row, family, qualifier]: [&str; 3]| {
@@ -256,7 +256,7 @@ fn executors_retry_until_all_have_won(rig: &Rig) {
     });
     assert_eq!(rig.now("n"), [Some(THREADS * ROUNDS); 2]);
     assert_eq!(rig.versions().map(|n| n as u64), [THREADS * ROUNDS; 2], "the refused ones left nothing");
-    // One who loses for good gives up, and says to whom.
+    // After the last retry, the error names the winner.
     let service = Arc::clone(&rig.service);
     let gave_up = rig.executor().with_retries(Retries::fixed(2, Duration::ZERO)).execute(|_| {
         rig.left.put("k", 1);
@@ -307,13 +307,13 @@ fn an_expired_transaction_is_rolled_back_and_ends_as_aborted(rig: &Rig) {
     rig.left.put("k", 1);
     until("it has expired", || rig.status(tx) == Status::Invalid(InvalidCause::Expired));
     let error = context.finish().unwrap_err();
-    // A clean rollback lets it go from the invalid ones.
+    // A clean rollback removes it from the invalid set.
     assert_eq!((error.state(), rig.status(tx)), (TransactionState::Aborted, Status::Aborted));
     assert!(!error.is_conflict());
     assert_eq!((rig.versions(), rig.left.rollbacks(), rig.right.rollbacks()), ([0, 0], 1, 1));
 }
 
-fn a_dropped_context_ends_its_transaction_by_what_may_have_been_written(rig: &Rig) {
+fn dropped_context_aborts_or_invalidates(rig: &Rig) {
     let mut with = rig.context();
     let written = with.start(options()).unwrap().id();
     let mut without = context(&rig.service, []);
@@ -325,12 +325,12 @@ fn a_dropped_context_ends_its_transaction_by_what_may_have_been_written(rig: &Ri
     assert_eq!(rig.status(written), Status::Invalid(InvalidCause::Asked));
 }
 
-fn a_long_transaction_commits_without_changes_and_its_abort_is_invalid(rig: &Rig) {
+fn long_transaction_has_no_changes_and_aborts_as_invalid(rig: &Rig) {
     let long = || StartOptions { kind: Kind::Long, ..options() };
     let mut context = rig.context();
     context.start(long()).unwrap();
     rig.left.put("k", 1);
-    commit_of(&rig.service, &["left/k"], "in nobody's way");
+    commit_of(&rig.service, &["left/k"], "concurrent writer");
     context.finish().unwrap();
     assert_eq!(rig.now("k"), [Some(1), None]);
     let tx = context.start(long()).unwrap().id();
@@ -341,7 +341,7 @@ fn a_long_transaction_commits_without_changes_and_its_abort_is_invalid(rig: &Rig
 
 /// Tephra's row 61, with what is on disk left to its own tests.
 #[test]
-fn a_checkpointed_long_transaction_outlives_a_restart_and_commits() {
+fn checkpointed_long_transaction_survives_restart() {
     let directory = tempfile::tempdir().unwrap();
     let open = || EmbeddedService::new(Embedded::open(directory.path(), &small()).unwrap());
     let begin = |service: &EmbeddedService, kind| {

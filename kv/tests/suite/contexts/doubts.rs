@@ -1,5 +1,5 @@
-//! Lines that are cut while a transaction commits: nothing is rolled back before its end is known, and nothing is
-//! committed twice. Over TCP, through a line that loses what it is told to.
+//! In-doubt commits, through a proxy that drops messages. Nothing is rolled back before the outcome is known, and
+//! nothing commits twice.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -25,7 +25,7 @@ fn a_commit_whose_reply_was_lost_is_settled_and_kept() {
 }
 
 #[test]
-fn a_commit_whose_reply_was_lost_is_sent_again_by_a_patient_client() {
+fn commit_is_resent_after_lost_reply() {
     let far = Far::new(16);
     let (mut context, tx) = far.about_to_commit(Fault::LoseReply);
     let committed = context.finish().unwrap();
@@ -34,7 +34,7 @@ fn a_commit_whose_reply_was_lost_is_sent_again_by_a_patient_client() {
 }
 
 #[test]
-fn a_commit_that_never_arrived_is_settled_as_invalid_before_anything_is_rolled_back() {
+fn lost_commit_request_is_settled_before_rollback() {
     let far = Far::new(1);
     let (mut context, tx) = far.about_to_commit(Fault::LoseRequest);
     let error = context.finish().unwrap_err();
@@ -56,7 +56,7 @@ fn a_commit_that_never_arrived_is_settled_as_invalid_before_anything_is_rolled_b
 }
 
 #[test]
-fn a_commit_that_never_arrived_is_sent_again_by_a_patient_client() {
+fn commit_is_resent_after_lost_request() {
     let far = Far::new(16);
     let (mut context, tx) = far.about_to_commit(Fault::LoseRequest);
     let committed = context.finish().unwrap();
@@ -64,7 +64,7 @@ fn a_commit_that_never_arrived_is_sent_again_by_a_patient_client() {
 }
 
 #[test]
-fn an_outcome_that_cannot_be_asked_for_is_unknown_and_nothing_is_undone() {
+fn failed_settle_is_unknown_without_rollback() {
     let far = Far::new(1);
     let (context, tx) = far.about_to_commit(Fault::LoseReplyForGood);
     let mut context = context.with_settle_for(Duration::ZERO);
@@ -73,11 +73,11 @@ fn an_outcome_that_cannot_be_asked_for_is_unknown_and_nothing_is_undone() {
     assert!(matches!(error.suppressed(), [Failure::Sequencer { step: Step::Settle, .. }]), "{error:?}");
     assert_eq!((error.state(), error.is_retryable()), (TransactionState::Unknown, false));
     assert_eq!((far.rollbacks(), far.left.committed()), ([0, 0], vec![]));
-    // It had committed, and stands.
+    // The commit had succeeded.
     far.line.mend();
     let Status::Committed(csn) = far.service.settle(tx).unwrap() else { panic!("{:?}", far.status(tx)) };
     assert_eq!(far.now(), [Some(1), Some(2)]);
-    // The same context goes on where the line does.
+    // The context works again once the connection does.
     let next = context.start(StartOptions::default()).unwrap();
     assert!(next.snapshot().csn >= csn && next.is_visible(tx));
     far.left.put("k", 3);
@@ -102,7 +102,7 @@ fn a_checkpoint_whose_reply_was_lost_takes_no_second_pointer() {
 }
 
 #[test]
-fn an_end_whose_reply_was_lost_is_told_again() {
+fn abort_and_invalidate_are_resent_after_lost_reply() {
     let far = Far::new(16);
     let (mut context, tx) = far.about_to_commit(Fault::None);
     far.line.fault(Fault::LoseReply);
@@ -116,7 +116,7 @@ fn an_end_whose_reply_was_lost_is_told_again() {
 }
 
 #[test]
-fn an_executor_runs_nothing_again_that_has_committed_or_may_have() {
+fn executor_never_retries_a_possible_commit() {
     let far = Far::new(1);
     let eager = Retries::fixed(5, Duration::ZERO).on_retryable();
     // Adds one, with these faults in the commits of its attempts.
@@ -130,7 +130,7 @@ fn an_executor_runs_nothing_again_that_has_committed_or_may_have() {
             Ok(())
         })
     };
-    // Known after a question to have committed.
+    // Settled as committed.
     let executed = add_one(SETTLE_FOR_DEFAULT, vec![Fault::LoseReply]).unwrap();
     assert_eq!((executed.attempts, executed.committed.settled), (1, true));
     // Not known at all.
@@ -144,12 +144,12 @@ fn an_executor_runs_nothing_again_that_has_committed_or_may_have() {
 }
 
 #[test]
-fn a_begin_whose_reply_was_lost_is_asked_for_again() {
+fn begin_is_resent_after_lost_reply() {
     let far = Far::new(16);
     far.line.fault(Fault::LoseReply);
     let tx = far.service.begin(BeginOptions::default(), None).unwrap().id();
     assert_eq!((far.status(tx), far.line.connections()), (Status::Open, 2));
-    // The one that nobody knows of is open beside it, until its deadline ends it.
+    // The transaction of the lost reply stays open until its deadline.
     let open = far.in_progress();
     assert!(open.len() == 2 && open.contains(&tx), "{open:?}");
 }

@@ -1,4 +1,4 @@
-//! A sequencer at the other end of a line that can be cut, and two shelves at this one.
+//! A harness with two participants and a server behind a fault-injecting proxy.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use super::rig::{commit_of, context};
 use super::shelf::Shelf;
 use crate::support::serving::Serving;
 
-/// A client over a line, and another one beside it that looks on.
+/// A client behind the proxy, and an observer with a direct connection.
 pub struct Far {
     pub line: Line,
     pub service: Arc<dyn TransactionService>,
@@ -21,7 +21,7 @@ pub struct Far {
 }
 
 impl Far {
-    /// The client gives up a call when it has lost so many connections by it.
+    /// A call fails after `attempts_max` lost connections.
     pub fn new(attempts_max: u32) -> Far {
         let serving = Serving::start();
         let line = Line::to(serving.address());
@@ -37,8 +37,7 @@ impl Far {
         }
     }
 
-    /// A context whose transaction has written on both shelves, and whose commit, the next thing to be sent after the last
-    /// flush, meets this.
+    /// A context that has written to both participants. Its commit will meet `fault`.
     pub fn about_to_commit(&self, fault: Fault) -> (TransactionContext, WritePointer) {
         let mut context = context(&self.service, [&self.left, &self.right]);
         let tx = context.start(StartOptions::default()).unwrap().id();
@@ -60,7 +59,7 @@ impl Far {
 
     /// The pointers of all open transactions.
     pub fn in_progress(&self) -> Vec<WritePointer> {
-        // A snapshot tells of those below the newest one that has ended.
+        // A snapshot lists only open transactions below the newest ended one.
         let onlooker: Arc<dyn TransactionService> = Arc::new(self.onlooker.clone());
         commit_of(&onlooker, &[], "onlooker");
         self.onlooker.snapshot().unwrap().get().unwrap().in_progress.iter().collect()

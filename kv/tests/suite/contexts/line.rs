@@ -1,4 +1,4 @@
-//! A line between client and server that a test can cut: a proxy for TCP.
+//! A TCP proxy that injects faults between client and server.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpListener, TcpStream};
@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::thread;
 
-/// What becomes of what comes next.
+/// The fault for the next message.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub enum Fault {
     #[default]
@@ -15,13 +15,13 @@ pub enum Fault {
     LoseRequest,
     /// The next reply is lost, and its connection with it: the server has done what it was asked.
     LoseReply,
-    /// As `LoseReply`, and nobody gets through until it is mended.
+    /// As `LoseReply`, then `Cut` until the proxy is repaired.
     LoseReplyForGood,
-    /// Nobody gets through.
+    /// All traffic is dropped.
     Cut,
 }
 
-/// Handles on one line. It goes with its last connection.
+/// A handle to a running proxy.
 #[derive(Clone)]
 pub struct Line {
     address: SocketAddr,
@@ -76,7 +76,7 @@ impl Line {
         self.shared.connections.load(Ordering::SeqCst)
     }
 
-    /// Times that something came from a client so far. A lone caller's request comes at once.
+    /// The number of reads from clients. With a single caller, each is one request.
     pub fn requests(&self) -> usize {
         self.shared.requests.load(Ordering::SeqCst)
     }
@@ -97,7 +97,7 @@ impl Shared {
                 self.requests.fetch_add(1, Ordering::SeqCst);
             }
             if len == 0 || self.is_lost(way) || to.write_all(&bytes[..len]).is_err() {
-                // Both ends hear of it; one that is gone already does not mind.
+                // Close both sides; either may be closed already.
                 let _ = from.shutdown(Shutdown::Both);
                 let _ = to.shutdown(Shutdown::Both);
                 return;
@@ -105,7 +105,7 @@ impl Shared {
         }
     }
 
-    /// True if what has just come is to be lost. Each fault happens once, but for a cut.
+    /// True if this message is to be dropped. Each fault except `Cut` happens once.
     fn is_lost(&self, way: Way) -> bool {
         let mut fault = self.fault.lock().unwrap();
         let next = match (*fault, way) {

@@ -1,4 +1,4 @@
-//! A sequencer with what a context asks of it, and two shelves.
+//! A harness with two participants and an embedded or remote sequencer.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,7 +18,7 @@ pub struct Rig {
     _serving: Option<Serving>,
 }
 
-/// What is beyond the questions of a context.
+/// Access to the sequencer for calls that `TransactionService` lacks.
 enum Asked {
     InProcess(EmbeddedService),
     OverTcp(Client),
@@ -63,24 +63,24 @@ impl Rig {
         }
     }
 
-    /// What a new snapshot holds of a key, left and right.
+    /// The key's value in both stores, at a new snapshot.
     pub fn now(&self, key: &str) -> [Option<u64>; 2] {
         let snapshot = self.snapshot();
         [self.left.at(&snapshot, key), self.right.at(&snapshot, key)]
     }
 
-    /// Versions that stand in the stores, left and right, whoever may read them.
+    /// The number of versions in both stores, visible or not.
     pub fn versions(&self) -> [usize; 2] {
         [self.left.store.version_count(), self.right.store.version_count()]
     }
 }
 
-/// A context over these shelves.
+/// A context over these participants.
 pub fn context<const N: usize>(service: &Arc<dyn TransactionService>, shelves: [&Arc<Shelf>; N]) -> TransactionContext {
     TransactionContext::new(Arc::clone(service), shelves.map(|shelf| Arc::clone(shelf) as Arc<dyn Participant>))
 }
 
-/// A commit by somebody without participants.
+/// Commits these keys without participants.
 pub fn commit_of(service: &Arc<dyn TransactionService>, keys: &[&str], label: &str) -> WritePointer {
     let tx = service.begin(Default::default(), Some(label)).unwrap().id();
     service.commit(tx, &writes(keys), 0).unwrap();
@@ -91,11 +91,11 @@ pub fn writes(keys: &[&str]) -> ChangeSet {
     ChangeSet::of_writes(keys.iter().map(|key| key.as_bytes()))
 }
 
-/// Looks until it is so.
+/// Polls until a condition holds.
 pub fn until(what: &str, mut is_so: impl FnMut() -> bool) {
     let give_up = Instant::now() + Duration::from_secs(30);
     while !is_so() {
-        assert!(Instant::now() < give_up, "it never came that {what}");
+        assert!(Instant::now() < give_up, "timed out waiting until {what}");
         std::thread::yield_now();
     }
 }

@@ -73,7 +73,7 @@ impl Shelf {
         self.state().before_flush = Some(Box::new(hook));
     }
 
-    /// The numbers under which it heard that its transactions had committed.
+    /// The commit numbers passed to `after_commit`.
     pub fn committed(&self) -> Vec<CommitNumber> {
         self.state().committed.clone()
     }
@@ -91,7 +91,7 @@ impl Shelf {
         state.read.insert(key.to_owned());
         let view = state.view.clone().expect("a transaction is active");
         let mut found = self.stored(key, view.version_max());
-        // What was written last under one pointer counts, so it comes first.
+        // The last write under a pointer wins, so it comes first.
         let buffered = state.buffer.iter().rev().filter(|(own, ..)| own == key);
         found.extend(buffered.map(|(_, pointer, value)| (*pointer, *value)));
         found.sort_by_key(|(pointer, _)| std::cmp::Reverse(*pointer));

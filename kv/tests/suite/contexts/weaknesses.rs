@@ -1,39 +1,41 @@
-//! Known weaknesses of Apache Tephra that its clients meet, each with the test that shows ours to be without it. Issues by
-//! their numbers in its tracker; what has none was found by running it.
+//! Known client-visible weaknesses of Apache Tephra, each with the test that shows Seriatim does not have it. Numbers
+//! refer to Tephra's tracker; the other weaknesses were found by running it.
 //!
 //! | what went wrong there | here |
 //! |---|---|
 //! | a commit whose answer was lost is retried, found ended, and its data rolled back | `contexts/doubts.rs`, all |
 //! | a retried checkpoint adds pointers | `contexts/doubts.rs`: `a_checkpoint_whose_reply_was_lost_takes_no_second_pointer` |
-//! | a conflict names the wrong client where commits share a number | `each_winner_is_named_though_commits_follow_at_once` |
-//! | an abort by who knows of no checkpoints leaves them open | `an_abort_ends_checkpoints_that_its_caller_knows_nothing_of` |
-//! | a composite rollback stops at the first failure | `client/tests/context.rs`: `a_failed_flush_and_a_failed_rollback_invalidate_and_the_flush_is_the_reason` |
-//! | an expired transaction commits if nobody has swept it | `an_expired_transaction_does_not_commit`; `client/tests/outcomes.rs`: `nothing_is_flushed_past_the_deadline` |
-//! | a checkpoint of an ended transaction is retried for half a minute, then fails with the wrong type | `a_checkpoint_of_an_ended_transaction_is_refused_at_once_and_by_its_type` |
+//! | a conflict names the wrong client where commits share a number | `back_to_back_winners_are_named_correctly` |
+//! | an abort by a client that is unaware of checkpoints leaves them open | `abort_by_pointer_ends_all_checkpoints` |
+//! | a composite rollback stops at the first failure | `client/tests/context.rs`: `failed_rollback_invalidates_and_reports_flush_error` |
+//! | an expired transaction commits until the expiry sweep finds it | `an_expired_transaction_does_not_commit`; `client/tests/outcomes.rs`: `nothing_is_flushed_past_the_deadline` |
+//! | a checkpoint of an ended transaction is retried for half a minute, then fails with the wrong type | `checkpoint_after_end_fails_at_once_with_typed_error` |
 //! | a start while another is active leaks that one | `client/tests/outcomes.rs`: `starting_twice_is_an_error_and_leaks_nothing` |
 //! | a second commit after a conflict succeeds unchecked | `a_refused_commit_stays_refused` |
-//! | an abort of an unknown pointer moves the read pointer past everything | `ends_of_the_unknown_move_nothing` |
-//! | a commit is believed the write pointer that it names (TEPHRA-140: or moves the read pointer to its first) | `a_commit_moves_the_read_pointer_to_its_last_checkpoint_and_no_further` |
-//! | an abort is believed the type that it names | `a_transaction_is_of_the_kind_it_was_begun_as_whoever_aborts_it` |
+//! | an abort of an unknown pointer moves the read pointer past everything | `ending_unknown_pointers_changes_nothing` |
+//! | the server trusts the write pointer in a commit (TEPHRA-140: or moves the read pointer to its first) | `commit_moves_read_pointer_to_last_checkpoint` |
+//! | the server trusts the transaction type in an abort | `abort_uses_the_kind_from_the_begin` |
 //! | a checkpoint pointer is taken for a transaction (TEPHRA-141) | `a_checkpoint_pointer_names_no_transaction` |
-//! | a stopped server answers some questions by another error than others | `every_question_to_a_stopped_server_fails_alike` |
+//! | a stopped server gives different errors for different calls | `all_calls_to_stopped_server_fail_alike` |
 //! | TEPHRA-3, -76: overflow at the greatest pointer | `core/tests/view.rs`: `the_greatest_version_of_an_all_visible_view_does_not_overflow` |
 //! | TEPHRA-47: the cause of an abort is lost | `the_cause_of_an_abort_reaches_the_caller` |
-//! | TEPHRA-142: the pool of clients blocks | `client/tests/callers.rs`: `few_callers_never_wait_for_work_that_nobody_does` |
-//! | TEPHRA-159, -189: no read-only transactions | `client/tests/views.rs`: `a_read_snapshot_is_read_through_up_to_its_age_and_refused_past_it` |
-//! | TEPHRA-185, -188, -194: a timeout that cannot be is retried | `a_timeout_that_cannot_be_is_refused_at_once` |
+//! | TEPHRA-142: the pool of clients blocks | `client/tests/callers.rs`: `few_callers_never_miss_a_role_handover` |
+//! | TEPHRA-159, -189: no read-only transactions | `client/tests/views.rs`: `read_snapshot_expires_after_its_maximum_age` |
+//! | TEPHRA-185, -188, -194: an invalid timeout is retried | `invalid_timeout_is_refused_at_once` |
 //! | TEPHRA-199: a forgotten client writes for ever | `client/tests/outcomes.rs`: `nothing_is_flushed_past_the_deadline` |
 //! | TEPHRA-201: checkpoints in the wrong order let uncommitted data be seen | `checkpoints_taken_in_any_order_hide_what_is_not_committed` |
 //! | TEPHRA-228, -240: a conflict names neither key nor client | `contexts/commits.rs`: `a_conflict_names_key_winner_and_label_in_either_form` |
-//! | TEPHRA-241: change sets without a bound | `client/tests/views.rs`: `too_many_changes_are_refused_before_anything_is_flushed`, `keys_over_their_bytes_are_refused_before_anything_is_flushed` |
-//! | TEPHRA-279: a participant that cannot tell its name hides the reason | `client/tests/context.rs`: `a_name_that_panics_hides_no_reason` |
-//! | TEPHRA-287: change keys collide | `client/src/context/change_key.rs`: `parts_that_run_together_make_different_keys` |
-//! | a lost connection while finishing is an untyped error | `client/tests/outcomes.rs`: `an_outcome_that_nobody_tells_in_time_leaves_everything_as_it_is` |
+//! | TEPHRA-241: change sets without a bound | `client/tests/views.rs`: `too_many_changes_are_refused_before_anything_is_flushed`, `oversized_keys_are_refused_before_flush` |
+//! | TEPHRA-279: a participant that cannot tell its name hides the reason | `client/tests/context.rs`: `panic_in_name_keeps_the_original_error` |
+//! | TEPHRA-287: change keys collide | `client/src/context/change_key.rs`: `keys_differ_when_only_part_boundaries_do` |
+//! | a lost connection while finishing is an untyped error | `client/tests/outcomes.rs`: `settle_timeout_is_unknown_without_rollback` |
 //!
-//! Kept as it is there: a begin whose answer was lost is asked for again, and the one that nobody knows of ends at its
-//! deadline (`contexts/doubts.rs`: `a_begin_whose_reply_was_lost_is_asked_for_again`); the last check before a commit is the one that counts, a failed check changes nothing, and a commit
-//! without changes conflicts with nobody; `the_last_check_counts_and_a_failed_one_changes_nothing` and
-//! `a_commit_without_changes_conflicts_with_nobody`.
+//! Behaviour that matches Tephra:
+//! - A begin is resent after a lost reply, and the first transaction expires at its deadline (`contexts/doubts.rs`:
+//!   `begin_is_resent_after_lost_reply`).
+//! - The last check before a commit counts, and a failed check changes nothing
+//!   (`the_last_check_counts_and_a_failed_one_changes_nothing`).
+//! - A commit without changes never conflicts (`empty_commit_never_conflicts`).
 
 use std::sync::Arc;
 
@@ -47,18 +49,18 @@ use super::rig::{Rig, commit_of, until, writes};
 use crate::support::serving::Serving;
 
 crate::on_every_service!(
-    each_winner_is_named_though_commits_follow_at_once,
-    an_abort_ends_checkpoints_that_its_caller_knows_nothing_of,
+    back_to_back_winners_are_named_correctly,
+    abort_by_pointer_ends_all_checkpoints,
     an_expired_transaction_does_not_commit,
     a_refused_commit_stays_refused,
-    ends_of_the_unknown_move_nothing,
-    a_commit_moves_the_read_pointer_to_its_last_checkpoint_and_no_further,
-    a_transaction_is_of_the_kind_it_was_begun_as_whoever_aborts_it,
+    ending_unknown_pointers_changes_nothing,
+    commit_moves_read_pointer_to_last_checkpoint,
+    abort_uses_the_kind_from_the_begin,
     a_checkpoint_pointer_names_no_transaction,
     the_cause_of_an_abort_reaches_the_caller,
     checkpoints_taken_in_any_order_hide_what_is_not_committed,
     the_last_check_counts_and_a_failed_one_changes_nothing,
-    a_commit_without_changes_conflicts_with_nobody,
+    empty_commit_never_conflicts,
 );
 
 fn begin(service: &Arc<dyn TransactionService>) -> WritePointer {
@@ -69,7 +71,7 @@ fn begin_long(service: &Arc<dyn TransactionService>) -> WritePointer {
     service.begin(BeginOptions { kind: Kind::Long, ..BeginOptions::default() }, None).unwrap().id()
 }
 
-fn each_winner_is_named_though_commits_follow_at_once(rig: &Rig) {
+fn back_to_back_winners_are_named_correctly(rig: &Rig) {
     let [one, two, third, fourth, fifth] = [(); 5].map(|()| begin(&rig.service));
     // Nothing begins between their commits.
     for (tx, key) in [(one, "1"), (two, "2")] {
@@ -86,7 +88,7 @@ fn each_winner_is_named_though_commits_follow_at_once(rig: &Rig) {
     rig.service.commit(fifth, &writes(&["3"]), 0).unwrap();
 }
 
-fn an_abort_ends_checkpoints_that_its_caller_knows_nothing_of(rig: &Rig) {
+fn abort_by_pointer_ends_all_checkpoints(rig: &Rig) {
     let tx = begin(&rig.service);
     let pointers = [tx, rig.service.checkpoint(tx, 1).unwrap(), rig.service.checkpoint(tx, 2).unwrap()];
     commit_of(&rig.service, &["k"], "");
@@ -99,7 +101,7 @@ fn an_abort_ends_checkpoints_that_its_caller_knows_nothing_of(rig: &Rig) {
 fn an_expired_transaction_does_not_commit(rig: &Rig) {
     let options = BeginOptions { timeout_ms: Some(1), ..BeginOptions::default() };
     let tx = rig.service.begin(options, None).unwrap().id();
-    // Whether somebody has swept it or the commit itself finds out: it is over.
+    // Either the expiry sweep or the commit itself detects the deadline.
     let bystander = rig.service.begin(options, None).unwrap().id();
     until("the bystander has expired", || rig.status(bystander) == Status::Invalid(InvalidCause::Expired));
     let error = rig.service.commit(tx, &writes(&["k"]), 0).unwrap_err();
@@ -132,7 +134,7 @@ fn a_refused_commit_stays_refused(rig: &Rig) {
     assert_eq!(rig.service.abort(tx).unwrap(), Status::Aborted);
 }
 
-fn ends_of_the_unknown_move_nothing(rig: &Rig) {
+fn ending_unknown_pointers_changes_nothing(rig: &Rig) {
     let ended = commit_of(&rig.service, &["k"], "");
     let before = rig.snapshot();
     for unknown in [WritePointer(1), WritePointer(ended.0 + 1), WritePointer(ended.0 + (1 << 50)), WritePointer::MAX] {
@@ -153,7 +155,7 @@ fn ends_of_the_unknown_move_nothing(rig: &Rig) {
     assert!(after.invalid.pointers.is_empty());
 }
 
-fn a_commit_moves_the_read_pointer_to_its_last_checkpoint_and_no_further(rig: &Rig) {
+fn commit_moves_read_pointer_to_last_checkpoint(rig: &Rig) {
     let tx = begin(&rig.service);
     rig.service.checkpoint(tx, 1).unwrap();
     let last = rig.service.checkpoint(tx, 2).unwrap();
@@ -164,7 +166,7 @@ fn a_commit_moves_the_read_pointer_to_its_last_checkpoint_and_no_further(rig: &R
     assert!(!snapshot.is_visible(open));
 }
 
-fn a_transaction_is_of_the_kind_it_was_begun_as_whoever_aborts_it(rig: &Rig) {
+fn abort_uses_the_kind_from_the_begin(rig: &Rig) {
     let [long, short] = [begin_long(&rig.service), begin(&rig.service)];
     assert_eq!(rig.service.abort(long).unwrap(), Status::Invalid(InvalidCause::LongAborted));
     assert_eq!(rig.service.abort(long).unwrap(), Status::Invalid(InvalidCause::LongAborted), "and it stays that");
@@ -201,7 +203,7 @@ fn the_cause_of_an_abort_reaches_the_caller(rig: &Rig) {
     let error = context.abort_because("the card was refused");
     let Failure::Caller(reason) = error.failure() else { panic!("{error:?}") };
     assert_eq!(reason.to_string(), "the card was refused");
-    // What failed on the way does not hide it.
+    // The dirty rollback does not hide the reason.
     assert!(matches!(error.suppressed(), [Failure::Dirty { .. }]));
     assert_eq!((error.state(), context.current().is_none()), (TransactionState::Invalidated, true));
 }
@@ -250,14 +252,14 @@ fn the_last_check_counts_and_a_failed_one_changes_nothing(rig: &Rig) {
     service.can_commit(first_is_free, &writes(&["taken"])).unwrap_err();
     assert_eq!(rig.status(first_is_free), Status::Open);
     service.commit_checked(first_is_free, &writes(&["free"]), 0).unwrap();
-    // What was never checked is committed with its changes, and against them.
+    // Without an earlier check, the commit sends and checks the full set.
     let [unchecked, loser] = [(); 2].map(|()| begin(service));
     service.commit_checked(unchecked, &writes(&["k"]), 0).unwrap();
     let error = service.commit_checked(loser, &writes(&["k"]), 0).unwrap_err();
     assert!(matches!(error, Error::Commit(CommitError::Conflict { .. })), "{error:?}");
 }
 
-fn a_commit_without_changes_conflicts_with_nobody(rig: &Rig) {
+fn empty_commit_never_conflicts(rig: &Rig) {
     let [unchecked, other] = [(); 2].map(|()| begin(&rig.service));
     commit_of(&rig.service, &["k"], "");
     rig.service.commit(unchecked, &ChangeSet::default(), 0).unwrap();
@@ -265,7 +267,7 @@ fn a_commit_without_changes_conflicts_with_nobody(rig: &Rig) {
 }
 
 #[test]
-fn a_checkpoint_of_an_ended_transaction_is_refused_at_once_and_by_its_type() {
+fn checkpoint_after_end_fails_at_once_with_typed_error() {
     let far = Far::new(16);
     let tx = begin(&far.service);
     far.service.abort(tx).unwrap();
@@ -276,7 +278,7 @@ fn a_checkpoint_of_an_ended_transaction_is_refused_at_once_and_by_its_type() {
 }
 
 #[test]
-fn a_timeout_that_cannot_be_is_refused_at_once() {
+fn invalid_timeout_is_refused_at_once() {
     let far = Far::new(16);
     for (timeout_ms, expected) in [
         (0, BeginError::TimeoutNotPositive),
@@ -292,7 +294,7 @@ fn a_timeout_that_cannot_be_is_refused_at_once() {
 }
 
 #[test]
-fn every_question_to_a_stopped_server_fails_alike() {
+fn all_calls_to_stopped_server_fail_alike() {
     let mut serving = Serving::start();
     let options = ClientOptions { attempts_max: 1, ..ClientOptions::default() };
     let client = Client::connect(serving.address().to_string().as_str(), options).unwrap();

@@ -1,4 +1,4 @@
-//! What the tests stand on: a naive sequencer that can lose messages, and a store that can be stopped at every write.
+//! Test support: a naive sequencer that can lose messages, and a store with a hook before every write.
 
 #[cfg(feature = "postgres")]
 pub mod postgres;
@@ -15,10 +15,10 @@ use std::time::{Duration, Instant};
 
 use seriatim_kv::{Db, PageLimits, RetryPolicy, RunOptions, Store, Table};
 
-pub use sequencer::{CommitFault, GoesDeaf, Sequencer};
+pub use sequencer::{CommitFault, DisconnectsAfterCommit, Sequencer};
 pub use store::{HookedStore, Op};
 
-/// A database with handles on both of its halves.
+/// A database, with handles to its store and sequencer.
 pub struct Harness<S: Store> {
     pub db: Db,
     pub store: Arc<HookedStore<S>>,
@@ -42,7 +42,7 @@ impl<S: Store> Harness<S> {
         self.db.snapshot().unwrap().get(table, key).unwrap()
     }
 
-    /// Every version in the store, whoever may see it.
+    /// The number of versions in the store, visible or not.
     pub fn versions(&self) -> usize {
         let all = PageLimits { rows: usize::MAX, versions: usize::MAX };
         let page = self.store.scan(b"", &[0xff; 8], seriatim_kv::core::WritePointer::MAX, all).unwrap();

@@ -14,7 +14,7 @@ use tokio_postgres::SimpleQueryMessage;
 
 use super::wait_until;
 
-/// It does not run as root: then as this user, whom every system has.
+/// PostgreSQL refuses to run as root, so root runs it as this user.
 const NOBODY: u32 = 65_534;
 /// Creates the data directory that all servers copy. Its `synchronous_commit` is one that a store has to override.
 const INIT: &str = r#"
@@ -97,7 +97,7 @@ impl Server {
             chown(&directory, Some(NOBODY), Some(NOBODY)).unwrap();
             command.uid(NOBODY).gid(NOBODY);
         }
-        // A signal to the tests is none to the server.
+        // A separate process group keeps signals for the tests away from the server.
         let supervisor = command.process_group(0).current_dir(&directory).spawn().unwrap();
         let server = Server { directory, supervisor };
         wait_until("PostgreSQL answers", || server.query("SELECT 1").is_ok());

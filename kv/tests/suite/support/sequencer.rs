@@ -10,7 +10,7 @@ use seriatim_kv::core::{
 };
 use seriatim_kv::{BeginFailure, Begun, CommitFailure, Coordinator, StoreFailure, Table, TransportError};
 
-/// What happens to the next commit's messages.
+/// A fault for the next commit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum CommitFault {
     /// The client notices that it cannot send.
@@ -25,10 +25,10 @@ pub enum CommitFault {
 pub struct Sequencer {
     state: Mutex<State>,
     pub faults: Mutex<VecDeque<CommitFault>>,
-    /// While it is set nobody gets an answer.
-    pub deaf: AtomicBool,
+    /// While set, every call fails.
+    pub unreachable: AtomicBool,
     /// While it is set no store's acknowledgement arrives.
-    pub deaf_to_stores: AtomicBool,
+    pub drops_store_reports: AtomicBool,
 }
 
 #[derive(Default)]
@@ -37,15 +37,15 @@ struct State {
     csn: u64,
     /// Greatest pointer that has ended.
     read_pointer: u64,
-    /// How each transaction stands, and the commit number of its snapshot.
+    /// The status of each transaction, and the commit number of its snapshot.
     transactions: BTreeMap<WritePointer, (Status, CommitNumber)>,
     /// The last commit that wrote or marked an id.
     writers: HashMap<ChangeId, (CommitNumber, WritePointer)>,
-    /// What each transaction that has begun had settled.
+    /// The settled pointer of each transaction's snapshot.
     settled: BTreeMap<WritePointer, WritePointer>,
-    /// What those who read without a transaction have settled.
+    /// The settled pointers of readers without a transaction.
     readers: Vec<WritePointer>,
-    /// What each store has cleaned.
+    /// The bound that each store has reported as cleaned.
     stores: BTreeMap<StoreName, WritePointer>,
 }
 
@@ -59,7 +59,7 @@ impl Sequencer {
         WritePointer(self.state().last_pointer)
     }
 
-    /// The last transaction that has begun, and how it stands.
+    /// The status of the newest transaction.
     pub fn last_status(&self) -> Status {
         self.status(self.last())
     }
@@ -74,7 +74,7 @@ impl Sequencer {
         self.state().transactions.len()
     }
 
-    /// Somebody reads through this snapshot without a transaction.
+    /// Registers a reader without a transaction.
     pub fn add_reader(&self, snapshot: &Snapshot) {
         self.state().readers.push(snapshot.settled());
     }
@@ -91,7 +91,7 @@ impl Sequencer {
         self.state().snapshot().invalid.pointers.iter().collect()
     }
 
-    /// A commit by somebody who is not in the table of transactions and writes to no store.
+    /// Commits a key without a transaction entry or a store write.
     pub fn commit_of_another(&self, table: &Table, key: &[u8]) {
         let mut state = self.state();
         state.csn += 1;
@@ -99,8 +99,8 @@ impl Sequencer {
         state.writers.insert(table.change_id(key).unwrap(), (csn, WritePointer(0)));
     }
 
-    /// What an operator's abort does, or that of a client that is wrong about its writes.
-    pub fn abort_behind_its_back(&self, tx: WritePointer) {
+    /// Aborts without a rollback, like an operator or a faulty client.
+    pub fn abort_externally(&self, tx: WritePointer) {
         self.state().end(tx, Status::Aborted);
     }
 
@@ -108,8 +108,8 @@ impl Sequencer {
         self.state.lock().unwrap()
     }
 
-    fn hear(&self) -> Result<(), TransportError> {
-        if self.deaf.load(Ordering::SeqCst) { Err(no_answer()) } else { Ok(()) }
+    fn check_reachable(&self) -> Result<(), TransportError> {
+        if self.unreachable.load(Ordering::SeqCst) { Err(no_answer()) } else { Ok(()) }
     }
 
     fn decide(&self, tx: WritePointer, changes: &ChangeSet) -> Result<CommitNumber, CommitError> {
@@ -161,7 +161,7 @@ impl State {
 }
 
 impl State {
-    /// Nobody here writes once it has ended, so the clean bound waits for nobody's deadline.
+    /// No test writes after its transaction has ended, so the clean bound waits for no deadline.
     fn clean_bound(&self) -> CleanBound {
         let snapshot = self.snapshot();
         let open = self.transactions.iter().filter(|(_, (status, _))| is_unended(*status));
@@ -189,13 +189,13 @@ fn no_answer() -> TransportError {
 }
 
 impl Coordinator for Sequencer {
-    /// Somebody else has always recorded other writes first.
+    /// Always replies that different writes are already recorded.
     fn record(&self, tx: WritePointer, _: ChangeSet, _: Vec<seriatim_core::BatchPart>) -> Result<(), CommitFailure> {
         Err(CommitError::NotInProgress { tx, ended: Status::Recorded }.into())
     }
 
     fn begin(&self, _: BeginOptions) -> Result<Begun, BeginFailure> {
-        self.hear()?;
+        self.check_reachable()?;
         let mut state = self.state();
         let snapshot = Arc::new(state.snapshot());
         state.last_pointer += 1;
@@ -207,7 +207,7 @@ impl Coordinator for Sequencer {
     }
 
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {
-        self.hear().map_err(CommitFailure::Transport)?;
+        self.check_reachable().map_err(CommitFailure::Transport)?;
         let fault = self.faults.lock().unwrap().pop_front();
         match fault {
             None => Ok(self.decide(tx, &changes)?),
@@ -221,7 +221,7 @@ impl Coordinator for Sequencer {
     }
 
     fn abort(&self, tx: WritePointer) -> Result<Status, TransportError> {
-        self.hear()?;
+        self.check_reachable()?;
         let mut state = self.state();
         match state.status(tx) {
             Status::Open | Status::Refused | Status::Invalid(_) => state.end(tx, Status::Aborted),
@@ -231,7 +231,7 @@ impl Coordinator for Sequencer {
     }
 
     fn invalidate(&self, tx: WritePointer) -> Result<bool, TransportError> {
-        self.hear()?;
+        self.check_reachable()?;
         let mut state = self.state();
         let unended = is_unended(state.status(tx));
         if unended {
@@ -241,7 +241,7 @@ impl Coordinator for Sequencer {
     }
 
     fn settle(&self, tx: WritePointer) -> Result<Status, TransportError> {
-        self.hear()?;
+        self.check_reachable()?;
         let mut state = self.state();
         if state.status(tx) == Status::Open {
             state.end(tx, Status::Invalid(InvalidCause::Settled));
@@ -250,12 +250,12 @@ impl Coordinator for Sequencer {
     }
 
     fn snapshot(&self) -> Result<Arc<Snapshot>, TransportError> {
-        self.hear()?;
+        self.check_reachable()?;
         Ok(Arc::new(self.state().snapshot()))
     }
 
     fn register_store(&self, name: &StoreName) -> Result<bool, StoreFailure> {
-        self.hear()?;
+        self.check_reachable()?;
         let mut state = self.state();
         let is_new = !state.stores.contains_key(name);
         state.stores.entry(name.clone()).or_default();
@@ -263,13 +263,13 @@ impl Coordinator for Sequencer {
     }
 
     fn clean_bound(&self) -> Result<CleanBound, TransportError> {
-        self.hear()?;
+        self.check_reachable()?;
         Ok(self.state().clean_bound())
     }
 
     fn store_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), StoreFailure> {
-        self.hear()?;
-        if self.deaf_to_stores.load(Ordering::SeqCst) {
+        self.check_reachable()?;
+        if self.drops_store_reports.load(Ordering::SeqCst) {
             return Err(no_answer().into());
         }
         let mut state = self.state();
@@ -280,17 +280,17 @@ impl Coordinator for Sequencer {
     }
 }
 
-/// The same sequencer over a line that dies with the first commit.
-pub struct GoesDeaf(pub Arc<Sequencer>);
+/// A sequencer that becomes unreachable after the first commit.
+pub struct DisconnectsAfterCommit(pub Arc<Sequencer>);
 
-impl Coordinator for GoesDeaf {
+impl Coordinator for DisconnectsAfterCommit {
     fn begin(&self, options: BeginOptions) -> Result<Begun, BeginFailure> {
         self.0.begin(options)
     }
 
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {
         let result = self.0.commit(tx, changes);
-        self.0.deaf.store(true, Ordering::SeqCst);
+        self.0.unreachable.store(true, Ordering::SeqCst);
         result
     }
 

@@ -1,4 +1,4 @@
-//! A store that asks a hook before each write: to look around in between, to fail, or to panic.
+//! A store that calls a hook before each write, to observe, fail or panic.
 
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -20,12 +20,12 @@ pub struct HookedStore<S> {
     store: S,
     hook: Mutex<Option<Hook>>,
     ops: Mutex<Vec<Op>>,
-    deaf: AtomicBool,
+    unreachable: AtomicBool,
 }
 
 impl<S: Store> HookedStore<S> {
     pub fn new(store: S) -> HookedStore<S> {
-        HookedStore { store, hook: Mutex::default(), ops: Mutex::default(), deaf: AtomicBool::default() }
+        HookedStore { store, hook: Mutex::default(), ops: Mutex::default(), unreachable: AtomicBool::default() }
     }
 
     /// Calls `hook` before each write from now on. Writes that the hook itself causes are not hooked.
@@ -40,36 +40,35 @@ impl<S: Store> HookedStore<S> {
             calls += usize::from(called == op);
             match (called == op && calls >= nth, definite) {
                 (false, _) => Ok(()),
-                (true, true) => Err(StoreError::Refused { action: "obey", source: "planted".into() }),
-                (true, false) => Err(StoreError::Doubtful { action: "obey", source: "planted".into() }),
+                (true, true) => Err(StoreError::Refused { action: "write", source: "injected".into() }),
+                (true, false) => Err(StoreError::Doubtful { action: "write", source: "injected".into() }),
             }
         });
     }
 
-    /// Nothing can be taken back, and from the `nth` put (from 1) on it is not known whether it was done: who runs into that
-    /// leaves versions behind.
+    /// Makes a transaction leave versions behind: removals fail, and puts are doubtful from the `nth` (counted from 1).
     pub fn leave_versions_from(&self, nth: usize) {
         let mut puts = 0;
         self.before(move |called| {
             puts += usize::from(called == Op::Put);
             match called {
-                Op::Put if puts >= nth => Err(StoreError::Doubtful { action: "obey", source: "planted".into() }),
-                Op::Remove => Err(StoreError::Refused { action: "obey", source: "planted".into() }),
+                Op::Put if puts >= nth => Err(StoreError::Doubtful { action: "write", source: "injected".into() }),
+                Op::Remove => Err(StoreError::Refused { action: "write", source: "injected".into() }),
                 _ => Ok(()),
             }
         });
     }
 
-    /// It answers no question about a row, or all again.
+    /// Makes point reads fail, or work again.
     pub fn fail_reads(&self, fails: bool) {
-        self.deaf.store(fails, Ordering::SeqCst);
+        self.unreachable.store(fails, Ordering::SeqCst);
     }
 
     pub fn unhook(&self) {
         *self.hook.lock().unwrap() = None;
     }
 
-    /// The writes so far, and starts anew.
+    /// Returns and clears the recorded operations.
     pub fn take_ops(&self) -> Vec<Op> {
         std::mem::take(&mut self.ops.lock().unwrap())
     }
@@ -98,8 +97,8 @@ impl<S: Store> Store for HookedStore<S> {
     }
 
     fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        match self.deaf.load(Ordering::SeqCst) {
-            true => Err(StoreError::Refused { action: "answer", source: "planted".into() }),
+        match self.unreachable.load(Ordering::SeqCst) {
+            true => Err(StoreError::Refused { action: "answer", source: "injected".into() }),
             false => self.store.versions(row, at_most, limit),
         }
     }
