@@ -10,9 +10,9 @@ use seriatim_client::{
 };
 use seriatim_kv::Isolation;
 
-use super::line::{Fault, Line};
-use super::rig::context;
-use super::shelf::Shelf;
+use super::harness::context;
+use super::proxy::{Fault, Proxy};
+use super::table::TestTable;
 use crate::support::serving::Serving;
 
 const THREADS: usize = 3;
@@ -25,7 +25,7 @@ fn total_is_preserved_under_connection_faults() {
     let seed = fastrand::u64(..);
     println!("seed {seed}");
     let serving = Serving::start();
-    let stores = [Shelf::new("left"), Shelf::new("right")];
+    let stores = [TestTable::new("left"), TestTable::new("right")];
     let service: Arc<dyn TransactionService> = Arc::new(serving.client());
     let mut opening = context(&service, [&stores[0], &stores[1]]);
     opening.start(StartOptions::default()).unwrap();
@@ -42,7 +42,7 @@ fn total_is_preserved_under_connection_faults() {
     });
 
     let snapshot = serving.client().snapshot().unwrap().get().unwrap().clone();
-    let coins = |store: &Shelf| (0..ACCOUNTS).map(|a| store.at(&snapshot, &a.to_string()).unwrap()).sum::<u64>();
+    let coins = |store: &TestTable| (0..ACCOUNTS).map(|a| store.at(&snapshot, &a.to_string()).unwrap()).sum::<u64>();
     assert_eq!(stores.iter().map(|store| coins(store)).sum::<u64>(), 2 * ACCOUNTS * COINS, "seed {seed}");
     for thread in 0..THREADS {
         let counted = stores[0].at(&snapshot, &format!("teller {thread}"));
@@ -51,14 +51,14 @@ fn total_is_preserved_under_connection_faults() {
 }
 
 /// Makes its transfers one after the other, and counts them in the same transactions.
-fn teller(thread: usize, seed: u64, serving: &Serving, stores: &[Arc<Shelf>; 2]) {
+fn teller(thread: usize, seed: u64, serving: &Serving, stores: &[Arc<TestTable>; 2]) {
     let mut rng = fastrand::Rng::with_seed(seed ^ thread as u64);
-    let line = Line::to(serving.address());
+    let proxy = Proxy::to(serving.address());
     // Some clients do not reconnect within a call, so their contexts have to settle.
     let options = ClientOptions { attempts_max: [1, 16][thread % 2], ..ClientOptions::default() };
-    let client = Client::connect(line.address().to_string().as_str(), options).unwrap();
-    let shelves = [0, 1].map(|side: usize| stores[side].over_the_same_store());
-    let participants = shelves.each_ref().map(|shelf| Arc::clone(shelf) as Arc<dyn Participant>);
+    let client = Client::connect(proxy.address().to_string().as_str(), options).unwrap();
+    let tables = [0, 1].map(|side: usize| stores[side].over_the_same_store());
+    let participants = tables.each_ref().map(|table| Arc::clone(table) as Arc<dyn Participant>);
     let retries = Retries::exponential(10_000, Duration::from_micros(100), Duration::from_millis(5)).on_retryable();
     let service: Arc<dyn TransactionService> = Arc::new(client);
     for _ in 0..TRANSFERS {
@@ -71,19 +71,19 @@ fn teller(thread: usize, seed: u64, serving: &Serving, stores: &[Arc<Shelf>; 2])
         let mut executor = executor.with_options(options).with_retries(retries);
         let executed = executor.execute(|context: &mut TransactionContext| {
             let [from, to] = [(); 2].map(|()| rng.u64(..ACCOUNTS).to_string());
-            let [giver, taker] = if rng.bool() { [0, 1] } else { [1, 0] }.map(|side: usize| &shelves[side]);
+            let [giver, taker] = if rng.bool() { [0, 1] } else { [1, 0] }.map(|side: usize| &tables[side]);
             giver.put(&from, giver.get(&from).expect("it is open") - 1);
             if rng.u8(..3) == 0 {
                 context.checkpoint()?;
             }
             taker.put(&to, taker.get(&to).expect("it is open") + 1);
             let count = format!("teller {thread}");
-            shelves[0].put(&count, shelves[0].get(&count).unwrap_or_default() + 1);
-            shelves.iter().for_each(|shelf| shelf.keeps(rng.u8(..4) == 0));
+            tables[0].put(&count, tables[0].get(&count).unwrap_or_default() + 1);
+            tables.iter().for_each(|table| table.dirty_rollbacks(rng.u8(..4) == 0));
             // The next request after the last flush is the commit.
             let fault = rng.choice([Fault::None, Fault::None, Fault::LoseRequest, Fault::LoseReply]).unwrap();
-            let line = line.clone();
-            shelves[1].before_flush(move || line.fault(fault));
+            let proxy = proxy.clone();
+            tables[1].before_flush(move || proxy.fault(fault));
             Ok(())
         });
         executed.unwrap_or_else(|gave_up| panic!("seed {seed}: {gave_up}: {:?}", gave_up.last));

@@ -3,7 +3,7 @@
 use seriatim_client::{Client, ClientOptions, Error, Writes};
 use seriatim_kv::core::{BeginOptions, CommitError, Kind, Status, WritePointer};
 
-use super::line::{Fault, Line};
+use super::proxy::{Fault, Proxy};
 use crate::support::serving::Serving;
 
 const DEFERRED: BeginOptions = BeginOptions { kind: Kind::Short, timeout_ms: None, deferred: true, detached: false };
@@ -15,7 +15,7 @@ fn writes() -> Writes {
 }
 
 fn recorded(client: &Client) -> Vec<WritePointer> {
-    client.list_batches(WritePointer(0), 9, false).unwrap().iter().map(|line| line.tx).collect()
+    client.list_batches(WritePointer(0), 9, false).unwrap().iter().map(|batch| batch.tx).collect()
 }
 
 #[test]
@@ -41,12 +41,12 @@ fn batch_is_recorded_or_refused() {
 fn resent_batch_is_recorded_once() {
     for fault in [Fault::LoseReply, Fault::LoseRequest] {
         let serving = Serving::start();
-        let line = Line::to(serving.address());
-        let client = Client::connect(line.address().to_string().as_str(), ClientOptions::default()).unwrap();
+        let proxy = Proxy::to(serving.address());
+        let client = Client::connect(proxy.address().to_string().as_str(), ClientOptions::default()).unwrap();
         let tx = client.begin(DEFERRED).unwrap();
-        line.fault(fault);
+        proxy.fault(fault);
         let batch = tx.commit_with(&writes()).unwrap();
         assert_eq!((batch.tx, batch.version, batch.committed), (tx.id(), tx.id(), None), "{fault:?}");
-        assert_eq!((recorded(&client), line.connections()), (vec![tx.id()], 2), "{fault:?}");
+        assert_eq!((recorded(&client), proxy.connections()), (vec![tx.id()], 2), "{fault:?}");
     }
 }

@@ -9,34 +9,34 @@ use seriatim_client::{
 };
 use seriatim_kv::core::{BeginOptions, CommitError, InvalidCause, Status};
 
-use super::far::Far;
-use super::line::Fault;
-use super::rig::{context, writes};
+use super::harness::{context, writes};
+use super::proxy::Fault;
+use super::remote::Remote;
 
 #[test]
 fn a_commit_whose_reply_was_lost_is_settled_and_kept() {
-    let far = Far::new(1);
-    let (mut context, tx) = far.about_to_commit(Fault::LoseReply);
+    let remote = Remote::new(1);
+    let (mut context, tx) = remote.about_to_commit(Fault::LoseReply);
     let committed = context.finish().unwrap();
     assert_eq!((committed.tx, committed.settled), (tx, true), "the client gave up, and the context asked");
-    assert_eq!(far.status(tx), Status::Committed(committed.csn));
-    assert_eq!((far.now(), far.rollbacks()), ([Some(1), Some(2)], [0, 0]));
-    assert_eq!([far.left.committed(), far.right.committed()], [[committed.csn], [committed.csn]]);
+    assert_eq!(remote.status(tx), Status::Committed(committed.csn));
+    assert_eq!((remote.now(), remote.rollbacks()), ([Some(1), Some(2)], [0, 0]));
+    assert_eq!([remote.left.committed(), remote.right.committed()], [[committed.csn], [committed.csn]]);
 }
 
 #[test]
 fn commit_is_resent_after_lost_reply() {
-    let far = Far::new(16);
-    let (mut context, tx) = far.about_to_commit(Fault::LoseReply);
+    let remote = Remote::new(16);
+    let (mut context, tx) = remote.about_to_commit(Fault::LoseReply);
     let committed = context.finish().unwrap();
-    assert_eq!(far.status(tx), Status::Committed(committed.csn));
-    assert_eq!((far.now(), far.rollbacks(), far.line.connections()), ([Some(1), Some(2)], [0, 0], 2));
+    assert_eq!(remote.status(tx), Status::Committed(committed.csn));
+    assert_eq!((remote.now(), remote.rollbacks(), remote.proxy.connections()), ([Some(1), Some(2)], [0, 0], 2));
 }
 
 #[test]
 fn lost_commit_request_is_settled_before_rollback() {
-    let far = Far::new(1);
-    let (mut context, tx) = far.about_to_commit(Fault::LoseRequest);
+    let remote = Remote::new(1);
+    let (mut context, tx) = remote.about_to_commit(Fault::LoseRequest);
     let error = context.finish().unwrap_err();
     let settled = Status::Invalid(InvalidCause::Settled);
     assert!(
@@ -45,88 +45,88 @@ fn lost_commit_request_is_settled_before_rollback() {
         "{error:?}"
     );
     // A clean rollback makes an abort of it.
-    assert_eq!((error.state(), far.status(tx)), (TransactionState::Aborted, Status::Aborted));
-    assert_eq!((far.now(), far.rollbacks()), ([None, None], [1, 1]));
-    assert_eq!([&far.left, &far.right].map(|shelf| shelf.store.version_count()), [0, 0]);
+    assert_eq!((error.state(), remote.status(tx)), (TransactionState::Aborted, Status::Aborted));
+    assert_eq!((remote.now(), remote.rollbacks()), ([None, None], [1, 1]));
+    assert_eq!([&remote.left, &remote.right].map(|table| table.store.version_count()), [0, 0]);
     // A commit that comes late after all is refused.
     assert!(matches!(
-        far.onlooker.commit(tx, &writes(&["left/k"])).unwrap_err(),
+        remote.observer.commit(tx, &writes(&["left/k"])).unwrap_err(),
         Error::Commit(CommitError::NotInProgress { ended: Status::Aborted, .. })
     ));
 }
 
 #[test]
 fn commit_is_resent_after_lost_request() {
-    let far = Far::new(16);
-    let (mut context, tx) = far.about_to_commit(Fault::LoseRequest);
+    let remote = Remote::new(16);
+    let (mut context, tx) = remote.about_to_commit(Fault::LoseRequest);
     let committed = context.finish().unwrap();
-    assert_eq!((far.status(tx), far.rollbacks()), (Status::Committed(committed.csn), [0, 0]));
+    assert_eq!((remote.status(tx), remote.rollbacks()), (Status::Committed(committed.csn), [0, 0]));
 }
 
 #[test]
 fn failed_settle_is_unknown_without_rollback() {
-    let far = Far::new(1);
-    let (context, tx) = far.about_to_commit(Fault::LoseReplyForGood);
+    let remote = Remote::new(1);
+    let (context, tx) = remote.about_to_commit(Fault::LoseReplyThenCut);
     let mut context = context.with_settle_for(Duration::ZERO);
     let error = context.finish().unwrap_err();
     assert!(matches!(error.failure(), Failure::Unknown { .. }), "{error:?}");
     assert!(matches!(error.suppressed(), [Failure::Sequencer { step: Step::Settle, .. }]), "{error:?}");
     assert_eq!((error.state(), error.is_retryable()), (TransactionState::Unknown, false));
-    assert_eq!((far.rollbacks(), far.left.committed()), ([0, 0], vec![]));
+    assert_eq!((remote.rollbacks(), remote.left.committed()), ([0, 0], vec![]));
     // The commit had succeeded.
-    far.line.mend();
-    let Status::Committed(csn) = far.service.settle(tx).unwrap() else { panic!("{:?}", far.status(tx)) };
-    assert_eq!(far.now(), [Some(1), Some(2)]);
+    remote.proxy.repair();
+    let Status::Committed(csn) = remote.service.settle(tx).unwrap() else { panic!("{:?}", remote.status(tx)) };
+    assert_eq!(remote.now(), [Some(1), Some(2)]);
     // The context works again once the connection does.
     let next = context.start(StartOptions::default()).unwrap();
     assert!(next.snapshot().csn >= csn && next.is_visible(tx));
-    far.left.put("k", 3);
+    remote.left.put("k", 3);
     context.finish().unwrap();
-    assert_eq!(far.now(), [Some(3), Some(2)]);
+    assert_eq!(remote.now(), [Some(3), Some(2)]);
 }
 
 #[test]
 fn a_checkpoint_whose_reply_was_lost_takes_no_second_pointer() {
-    let far = Far::new(16);
-    let mut context = context(&far.service, [&far.left]);
+    let remote = Remote::new(16);
+    let mut context = context(&remote.service, [&remote.left]);
     let tx = context.start(StartOptions::default()).unwrap().id();
-    let line = far.line.clone();
-    far.left.before_flush(move || line.fault(Fault::LoseReply));
+    let proxy = remote.proxy.clone();
+    remote.left.before_flush(move || proxy.fault(Fault::LoseReply));
     let pointer = context.checkpoint().unwrap().write_pointer();
-    assert_eq!(far.line.connections(), 2, "it was asked for twice");
-    assert_eq!(far.in_progress(), [tx, pointer]);
-    far.left.put("k", 1);
+    assert_eq!(remote.proxy.connections(), 2, "it was asked for twice");
+    assert_eq!(remote.in_progress(), [tx, pointer]);
+    remote.left.put("k", 1);
     // The counts are the same on both sides.
     context.finish().unwrap();
-    assert_eq!(far.now(), [Some(1), None]);
+    assert_eq!(remote.now(), [Some(1), None]);
 }
 
 #[test]
 fn abort_and_invalidate_are_resent_after_lost_reply() {
-    let far = Far::new(16);
-    let (mut context, tx) = far.about_to_commit(Fault::None);
-    far.line.fault(Fault::LoseReply);
+    let remote = Remote::new(16);
+    let (mut context, tx) = remote.about_to_commit(Fault::None);
+    remote.proxy.fault(Fault::LoseReply);
     assert_eq!(context.abort().unwrap(), TransactionState::Aborted);
-    assert_eq!((far.status(tx), far.line.connections()), (Status::Aborted, 2));
-    far.right.keeps(true);
-    let (mut context, tx) = far.about_to_commit(Fault::None);
-    far.line.fault(Fault::LoseReply);
+    assert_eq!((remote.status(tx), remote.proxy.connections()), (Status::Aborted, 2));
+    remote.right.dirty_rollbacks(true);
+    let (mut context, tx) = remote.about_to_commit(Fault::None);
+    remote.proxy.fault(Fault::LoseReply);
     assert_eq!(context.abort().unwrap_err().state(), TransactionState::Invalidated);
-    assert_eq!((far.status(tx), far.line.connections()), (Status::Invalid(InvalidCause::Asked), 3));
+    assert_eq!((remote.status(tx), remote.proxy.connections()), (Status::Invalid(InvalidCause::Asked), 3));
 }
 
 #[test]
 fn executor_never_retries_a_possible_commit() {
-    let far = Far::new(1);
+    let remote = Remote::new(1);
     let eager = Retries::fixed(5, Duration::ZERO).on_retryable();
     // Adds one, with these faults in the commits of its attempts.
     let add_one = |settle_for, mut faults: Vec<Fault>| {
-        let executor = TransactionExecutor::new(Arc::clone(&far.service), [Arc::clone(&far.left) as _]);
+        let executor = TransactionExecutor::new(Arc::clone(&remote.service), [Arc::clone(&remote.left) as _]);
         executor.with_retries(eager).with_settle_for(settle_for).execute(|_| {
-            let n = far.left.get("k").unwrap_or_default();
-            far.left.put("k", n + 1);
-            let (line, fault) = (far.line.clone(), faults.pop().expect("no more runs than that"));
-            far.left.before_flush(move || line.fault(fault));
+            let n = remote.left.get("k").unwrap_or_default();
+            remote.left.put("k", n + 1);
+            let (proxy, fault) = (remote.proxy.clone(), faults.pop().expect("no more runs than that"));
+            remote.left.before_flush(move || proxy.fault(fault));
             Ok(())
         })
     };
@@ -134,22 +134,22 @@ fn executor_never_retries_a_possible_commit() {
     let executed = add_one(SETTLE_FOR_DEFAULT, vec![Fault::LoseReply]).unwrap();
     assert_eq!((executed.attempts, executed.committed.settled), (1, true));
     // Not known at all.
-    let gave_up = add_one(Duration::ZERO, vec![Fault::LoseReplyForGood]).unwrap_err();
+    let gave_up = add_one(Duration::ZERO, vec![Fault::LoseReplyThenCut]).unwrap_err();
     assert_eq!((gave_up.attempts, gave_up.last.state()), (1, TransactionState::Unknown));
-    far.line.mend();
+    remote.proxy.repair();
     // Known not to have committed: that alone is run again.
     let executed = add_one(SETTLE_FOR_DEFAULT, vec![Fault::None, Fault::LoseRequest]).unwrap();
     assert_eq!((executed.attempts, executed.committed.settled), (2, false));
-    assert_eq!(far.now(), [Some(3), None], "each of the three counts once");
+    assert_eq!(remote.now(), [Some(3), None], "each of the three counts once");
 }
 
 #[test]
 fn begin_is_resent_after_lost_reply() {
-    let far = Far::new(16);
-    far.line.fault(Fault::LoseReply);
-    let tx = far.service.begin(BeginOptions::default(), None).unwrap().id();
-    assert_eq!((far.status(tx), far.line.connections()), (Status::Open, 2));
+    let remote = Remote::new(16);
+    remote.proxy.fault(Fault::LoseReply);
+    let tx = remote.service.begin(BeginOptions::default(), None).unwrap().id();
+    assert_eq!((remote.status(tx), remote.proxy.connections()), (Status::Open, 2));
     // The transaction of the lost reply stays open until its deadline.
-    let open = far.in_progress();
+    let open = remote.in_progress();
     assert!(open.len() == 2 && open.contains(&tx), "{open:?}");
 }

@@ -44,8 +44,8 @@ use seriatim_kv::core::{
     BeginError, BeginOptions, ChangeSet, CommitError, CommitNumber, InvalidCause, Kind, Status, WritePointer,
 };
 
-use super::far::Far;
-use super::rig::{Rig, commit_of, until, writes};
+use super::harness::{Harness, commit_of, until, writes};
+use super::remote::Remote;
 use crate::support::serving::Serving;
 
 crate::on_every_service!(
@@ -71,59 +71,59 @@ fn begin_long(service: &Arc<dyn TransactionService>) -> WritePointer {
     service.begin(BeginOptions { kind: Kind::Long, ..BeginOptions::default() }, None).unwrap().id()
 }
 
-fn back_to_back_winners_are_named_correctly(rig: &Rig) {
-    let [one, two, third, fourth, fifth] = [(); 5].map(|()| begin(&rig.service));
+fn back_to_back_winners_are_named_correctly(harness: &Harness) {
+    let [one, two, third, fourth, fifth] = [(); 5].map(|()| begin(&harness.service));
     // Nothing begins between their commits.
     for (tx, key) in [(one, "1"), (two, "2")] {
-        rig.service.commit(tx, &writes(&[key]), 0).unwrap();
+        harness.service.commit(tx, &writes(&[key]), 0).unwrap();
     }
     for (tx, key, expected) in [(third, "1", one), (fourth, "2", two)] {
         for answer in
-            [rig.service.can_commit(tx, &writes(&[key])), rig.service.commit(tx, &writes(&[key]), 0).map(drop)]
+            [harness.service.can_commit(tx, &writes(&[key])), harness.service.commit(tx, &writes(&[key]), 0).map(drop)]
         {
             let Err(Error::Commit(CommitError::Conflict { winner, .. })) = answer else { panic!("{answer:?}") };
             assert_eq!(winner, Some(expected));
         }
     }
-    rig.service.commit(fifth, &writes(&["3"]), 0).unwrap();
+    harness.service.commit(fifth, &writes(&["3"]), 0).unwrap();
 }
 
-fn abort_by_pointer_ends_all_checkpoints(rig: &Rig) {
-    let tx = begin(&rig.service);
-    let pointers = [tx, rig.service.checkpoint(tx, 1).unwrap(), rig.service.checkpoint(tx, 2).unwrap()];
-    commit_of(&rig.service, &["k"], "");
-    let open = rig.snapshot();
+fn abort_by_pointer_ends_all_checkpoints(harness: &Harness) {
+    let tx = begin(&harness.service);
+    let pointers = [tx, harness.service.checkpoint(tx, 1).unwrap(), harness.service.checkpoint(tx, 2).unwrap()];
+    commit_of(&harness.service, &["k"], "");
+    let open = harness.snapshot();
     assert!(pointers.iter().all(|pointer| open.in_progress.contains(*pointer)));
-    assert_eq!(rig.service.abort(tx).unwrap(), Status::Aborted);
-    assert!(rig.snapshot().in_progress.is_empty());
+    assert_eq!(harness.service.abort(tx).unwrap(), Status::Aborted);
+    assert!(harness.snapshot().in_progress.is_empty());
 }
 
-fn an_expired_transaction_does_not_commit(rig: &Rig) {
+fn an_expired_transaction_does_not_commit(harness: &Harness) {
     let options = BeginOptions { timeout_ms: Some(1), ..BeginOptions::default() };
-    let tx = rig.service.begin(options, None).unwrap().id();
+    let tx = harness.service.begin(options, None).unwrap().id();
     // Either the expiry sweep or the commit itself detects the deadline.
-    let bystander = rig.service.begin(options, None).unwrap().id();
-    until("the bystander has expired", || rig.status(bystander) == Status::Invalid(InvalidCause::Expired));
-    let error = rig.service.commit(tx, &writes(&["k"]), 0).unwrap_err();
+    let bystander = harness.service.begin(options, None).unwrap().id();
+    until("the bystander has expired", || harness.status(bystander) == Status::Invalid(InvalidCause::Expired));
+    let error = harness.service.commit(tx, &writes(&["k"]), 0).unwrap_err();
     let expired = Status::Invalid(InvalidCause::Expired);
     assert!(
         matches!(&error, Error::Commit(CommitError::Expired { .. }) | Error::Commit(CommitError::NotInProgress { .. })),
         "{error:?}"
     );
-    assert_eq!(rig.status(tx), expired);
+    assert_eq!(harness.status(tx), expired);
 }
 
-fn a_refused_commit_stays_refused(rig: &Rig) {
-    let tx = begin(&rig.service);
-    rig.service.can_commit(tx, &writes(&["k"])).unwrap();
-    commit_of(&rig.service, &["k"], "");
-    let error = rig.service.commit_checked(tx, &writes(&["k"]), 0).unwrap_err();
+fn a_refused_commit_stays_refused(harness: &Harness) {
+    let tx = begin(&harness.service);
+    harness.service.can_commit(tx, &writes(&["k"])).unwrap();
+    commit_of(&harness.service, &["k"], "");
+    let error = harness.service.commit_checked(tx, &writes(&["k"]), 0).unwrap_err();
     assert!(matches!(error, Error::Commit(CommitError::Conflict { .. })), "{error:?}");
     for changes in [writes(&["k"]), writes(&["other"]), ChangeSet::default()] {
         for answer in [
-            rig.service.commit(tx, &changes, 0),
-            rig.service.commit_checked(tx, &changes, 0),
-            rig.service.can_commit(tx, &changes).map(|()| CommitNumber(0)),
+            harness.service.commit(tx, &changes, 0),
+            harness.service.commit_checked(tx, &changes, 0),
+            harness.service.can_commit(tx, &changes).map(|()| CommitNumber(0)),
         ] {
             assert!(
                 matches!(answer, Err(Error::Commit(CommitError::NotInProgress { ended: Status::Refused, .. }))),
@@ -131,75 +131,75 @@ fn a_refused_commit_stays_refused(rig: &Rig) {
             );
         }
     }
-    assert_eq!(rig.service.abort(tx).unwrap(), Status::Aborted);
+    assert_eq!(harness.service.abort(tx).unwrap(), Status::Aborted);
 }
 
-fn ending_unknown_pointers_changes_nothing(rig: &Rig) {
-    let ended = commit_of(&rig.service, &["k"], "");
-    let before = rig.snapshot();
+fn ending_unknown_pointers_changes_nothing(harness: &Harness) {
+    let ended = commit_of(&harness.service, &["k"], "");
+    let before = harness.snapshot();
     for unknown in [WritePointer(1), WritePointer(ended.0 + 1), WritePointer(ended.0 + (1 << 50)), WritePointer::MAX] {
-        assert_eq!(rig.service.abort(unknown).unwrap(), Status::Forgotten, "{unknown}");
-        assert!(!rig.service.invalidate(unknown).unwrap(), "{unknown}");
-        assert_eq!(rig.service.settle(unknown).unwrap(), Status::Forgotten, "{unknown}");
+        assert_eq!(harness.service.abort(unknown).unwrap(), Status::Forgotten, "{unknown}");
+        assert!(!harness.service.invalidate(unknown).unwrap(), "{unknown}");
+        assert_eq!(harness.service.settle(unknown).unwrap(), Status::Forgotten, "{unknown}");
         for answer in [
-            rig.service.commit(unknown, &ChangeSet::default(), 0).map(drop),
-            rig.service.can_commit(unknown, &writes(&["k"])),
-            rig.service.checkpoint(unknown, 1).map(drop),
+            harness.service.commit(unknown, &ChangeSet::default(), 0).map(drop),
+            harness.service.can_commit(unknown, &writes(&["k"])),
+            harness.service.checkpoint(unknown, 1).map(drop),
         ] {
             let forgotten = CommitError::NotInProgress { tx: unknown, ended: Status::Forgotten };
             assert!(matches!(&answer, Err(Error::Commit(error)) if *error == forgotten), "{answer:?}");
         }
     }
-    let after = rig.snapshot();
+    let after = harness.snapshot();
     assert_eq!((after.read_pointer, after.csn), (before.read_pointer, before.csn));
     assert!(after.invalid.pointers.is_empty());
 }
 
-fn commit_moves_read_pointer_to_last_checkpoint(rig: &Rig) {
-    let tx = begin(&rig.service);
-    rig.service.checkpoint(tx, 1).unwrap();
-    let last = rig.service.checkpoint(tx, 2).unwrap();
-    let open = begin(&rig.service);
-    rig.service.commit(tx, &writes(&["k"]), 2).unwrap();
-    let snapshot = rig.snapshot();
+fn commit_moves_read_pointer_to_last_checkpoint(harness: &Harness) {
+    let tx = begin(&harness.service);
+    harness.service.checkpoint(tx, 1).unwrap();
+    let last = harness.service.checkpoint(tx, 2).unwrap();
+    let open = begin(&harness.service);
+    harness.service.commit(tx, &writes(&["k"]), 2).unwrap();
+    let snapshot = harness.snapshot();
     assert_eq!(snapshot.read_pointer, last);
     assert!(!snapshot.is_visible(open));
 }
 
-fn abort_uses_the_kind_from_the_begin(rig: &Rig) {
-    let [long, short] = [begin_long(&rig.service), begin(&rig.service)];
-    assert_eq!(rig.service.abort(long).unwrap(), Status::Invalid(InvalidCause::LongAborted));
-    assert_eq!(rig.service.abort(long).unwrap(), Status::Invalid(InvalidCause::LongAborted), "and it stays that");
-    assert_eq!(rig.service.abort(short).unwrap(), Status::Aborted);
+fn abort_uses_the_kind_from_the_begin(harness: &Harness) {
+    let [long, short] = [begin_long(&harness.service), begin(&harness.service)];
+    assert_eq!(harness.service.abort(long).unwrap(), Status::Invalid(InvalidCause::LongAborted));
+    assert_eq!(harness.service.abort(long).unwrap(), Status::Invalid(InvalidCause::LongAborted), "and it stays that");
+    assert_eq!(harness.service.abort(short).unwrap(), Status::Aborted);
     // An invalid one that was SHORT is harmless after a clean rollback.
-    let short = begin(&rig.service);
-    assert!(rig.service.invalidate(short).unwrap());
-    assert_eq!(rig.service.abort(short).unwrap(), Status::Aborted);
+    let short = begin(&harness.service);
+    assert!(harness.service.invalidate(short).unwrap());
+    assert_eq!(harness.service.abort(short).unwrap(), Status::Aborted);
 }
 
-fn a_checkpoint_pointer_names_no_transaction(rig: &Rig) {
-    let tx = begin(&rig.service);
-    let checkpoint = rig.service.checkpoint(tx, 1).unwrap();
+fn a_checkpoint_pointer_names_no_transaction(harness: &Harness) {
+    let tx = begin(&harness.service);
+    let checkpoint = harness.service.checkpoint(tx, 1).unwrap();
     for answer in [
-        rig.service.can_commit(checkpoint, &writes(&["k"])),
-        rig.service.commit(checkpoint, &writes(&["k"]), 0).map(drop),
-        rig.service.checkpoint(checkpoint, 1).map(drop),
+        harness.service.can_commit(checkpoint, &writes(&["k"])),
+        harness.service.commit(checkpoint, &writes(&["k"]), 0).map(drop),
+        harness.service.checkpoint(checkpoint, 1).map(drop),
     ] {
         assert!(matches!(answer, Err(Error::Commit(CommitError::NotInProgress { .. }))), "{answer:?}");
     }
-    assert!(!rig.service.invalidate(checkpoint).unwrap());
-    assert_eq!(rig.service.abort(checkpoint).unwrap(), Status::Forgotten);
+    assert!(!harness.service.invalidate(checkpoint).unwrap());
+    assert_eq!(harness.service.abort(checkpoint).unwrap(), Status::Forgotten);
     // All of that has left the transaction whole.
-    assert_eq!(rig.status(tx), Status::Open);
-    rig.service.commit(tx, &writes(&["k"]), 1).unwrap();
-    let snapshot = rig.snapshot();
+    assert_eq!(harness.status(tx), Status::Open);
+    harness.service.commit(tx, &writes(&["k"]), 1).unwrap();
+    let snapshot = harness.snapshot();
     assert!(snapshot.is_visible(tx) && snapshot.is_visible(checkpoint));
 }
 
-fn the_cause_of_an_abort_reaches_the_caller(rig: &Rig) {
-    let mut context = rig.context();
+fn the_cause_of_an_abort_reaches_the_caller(harness: &Harness) {
+    let mut context = harness.context();
     context.start(StartOptions::default()).unwrap();
-    rig.right.keeps(true);
+    harness.right.dirty_rollbacks(true);
     let error = context.abort_because("the card was refused");
     let Failure::Caller(reason) = error.failure() else { panic!("{error:?}") };
     assert_eq!(reason.to_string(), "the card was refused");
@@ -208,19 +208,19 @@ fn the_cause_of_an_abort_reaches_the_caller(rig: &Rig) {
     assert_eq!((error.state(), context.current().is_none()), (TransactionState::Invalidated, true));
 }
 
-fn checkpoints_taken_in_any_order_hide_what_is_not_committed(rig: &Rig) {
-    let transactions = [(); 3].map(|()| begin(&rig.service));
+fn checkpoints_taken_in_any_order_hide_what_is_not_committed(harness: &Harness) {
+    let transactions = [(); 3].map(|()| begin(&harness.service));
     let commit_five = |round| {
         for n in 0..5 {
-            commit_of(&rig.service, &[&format!("{round}/{n}")], "");
+            commit_of(&harness.service, &[&format!("{round}/{n}")], "");
         }
     };
     commit_five(1);
     let mut pointers = transactions.to_vec();
-    pointers.extend(transactions.iter().rev().map(|tx| rig.service.checkpoint(*tx, 1).unwrap()));
+    pointers.extend(transactions.iter().rev().map(|tx| harness.service.checkpoint(*tx, 1).unwrap()));
     commit_five(2);
     let hidden = |which: &[usize]| {
-        let snapshot = rig.service.begin(BeginOptions::default(), None).unwrap().snapshot().clone();
+        let snapshot = harness.service.begin(BeginOptions::default(), None).unwrap().snapshot().clone();
         for set in [&snapshot.in_progress, &snapshot.invalid.pointers] {
             assert!(set.iter().collect::<Vec<_>>().is_sorted());
         }
@@ -230,17 +230,17 @@ fn checkpoints_taken_in_any_order_hide_what_is_not_committed(rig: &Rig) {
     };
     // Places: 0 to 2 are the transactions, 3 to 5 the checkpoints of the third, the second and the first.
     hidden(&[0, 1, 2, 3, 4, 5]);
-    assert_eq!(rig.service.abort(transactions[0]).unwrap(), Status::Aborted);
+    assert_eq!(harness.service.abort(transactions[0]).unwrap(), Status::Aborted);
     // Of an aborted one nothing is left that could be seen.
     hidden(&[1, 2, 3, 4]);
-    assert!(rig.service.invalidate(transactions[1]).unwrap());
+    assert!(harness.service.invalidate(transactions[1]).unwrap());
     hidden(&[1, 2, 3, 4]);
-    rig.service.commit(transactions[2], &ChangeSet::default(), 1).unwrap();
+    harness.service.commit(transactions[2], &ChangeSet::default(), 1).unwrap();
     hidden(&[1, 4]);
 }
 
-fn the_last_check_counts_and_a_failed_one_changes_nothing(rig: &Rig) {
-    let service = &rig.service;
+fn the_last_check_counts_and_a_failed_one_changes_nothing(harness: &Harness) {
+    let service = &harness.service;
     let [last_is_taken, first_is_free] = [(); 2].map(|()| begin(service));
     commit_of(service, &["taken"], "");
     // A later check takes the place of an earlier one, and the commit is about what it names.
@@ -250,7 +250,7 @@ fn the_last_check_counts_and_a_failed_one_changes_nothing(rig: &Rig) {
     assert!(matches!(error, Error::Commit(CommitError::Conflict { .. })), "{error:?}");
     service.can_commit(first_is_free, &writes(&["free"])).unwrap();
     service.can_commit(first_is_free, &writes(&["taken"])).unwrap_err();
-    assert_eq!(rig.status(first_is_free), Status::Open);
+    assert_eq!(harness.status(first_is_free), Status::Open);
     service.commit_checked(first_is_free, &writes(&["free"]), 0).unwrap();
     // Without an earlier check, the commit sends and checks the full set.
     let [unchecked, loser] = [(); 2].map(|()| begin(service));
@@ -259,37 +259,37 @@ fn the_last_check_counts_and_a_failed_one_changes_nothing(rig: &Rig) {
     assert!(matches!(error, Error::Commit(CommitError::Conflict { .. })), "{error:?}");
 }
 
-fn empty_commit_never_conflicts(rig: &Rig) {
-    let [unchecked, other] = [(); 2].map(|()| begin(&rig.service));
-    commit_of(&rig.service, &["k"], "");
-    rig.service.commit(unchecked, &ChangeSet::default(), 0).unwrap();
-    rig.service.commit(other, &writes(&["else"]), 0).unwrap();
+fn empty_commit_never_conflicts(harness: &Harness) {
+    let [unchecked, other] = [(); 2].map(|()| begin(&harness.service));
+    commit_of(&harness.service, &["k"], "");
+    harness.service.commit(unchecked, &ChangeSet::default(), 0).unwrap();
+    harness.service.commit(other, &writes(&["else"]), 0).unwrap();
 }
 
 #[test]
 fn checkpoint_after_end_fails_at_once_with_typed_error() {
-    let far = Far::new(16);
-    let tx = begin(&far.service);
-    far.service.abort(tx).unwrap();
-    let before = far.line.requests();
-    let error = far.service.checkpoint(tx, 1).unwrap_err();
+    let remote = Remote::new(16);
+    let tx = begin(&remote.service);
+    remote.service.abort(tx).unwrap();
+    let before = remote.proxy.requests();
+    let error = remote.service.checkpoint(tx, 1).unwrap_err();
     assert!(matches!(error, Error::Commit(CommitError::NotInProgress { ended: Status::Aborted, .. })), "{error:?}");
-    assert_eq!(far.line.requests(), before + 1, "it was asked for once");
+    assert_eq!(remote.proxy.requests(), before + 1, "it was asked for once");
 }
 
 #[test]
 fn invalid_timeout_is_refused_at_once() {
-    let far = Far::new(16);
+    let remote = Remote::new(16);
     for (timeout_ms, expected) in [
         (0, BeginError::TimeoutNotPositive),
         (86_400_001, BeginError::TimeoutTooLong { asked_ms: 86_400_001, max_ms: 86_400_000 }),
     ] {
-        let before = far.line.requests();
+        let before = remote.proxy.requests();
         let options = BeginOptions { timeout_ms: Some(timeout_ms), ..BeginOptions::default() };
-        let error = far.service.begin(options, None).unwrap_err();
+        let error = remote.service.begin(options, None).unwrap_err();
         assert!(matches!(&error, Error::Begin(refusal) if *refusal == expected), "{error:?}");
         assert!(!error.is_retryable());
-        assert_eq!(far.line.requests(), before + 1);
+        assert_eq!(remote.proxy.requests(), before + 1);
     }
 }
 

@@ -16,14 +16,14 @@ pub enum Fault {
     /// The next reply is lost, and its connection with it: the server has done what it was asked.
     LoseReply,
     /// As `LoseReply`, then `Cut` until the proxy is repaired.
-    LoseReplyForGood,
+    LoseReplyThenCut,
     /// All traffic is dropped.
     Cut,
 }
 
 /// A handle to a running proxy.
 #[derive(Clone)]
-pub struct Line {
+pub struct Proxy {
     address: SocketAddr,
     shared: Arc<Shared>,
 }
@@ -35,11 +35,11 @@ struct Shared {
     requests: AtomicUsize,
 }
 
-impl Line {
-    pub fn to(server: SocketAddr) -> Line {
+impl Proxy {
+    pub fn to(server: SocketAddr) -> Proxy {
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let line = Line { address: listener.local_addr().unwrap(), shared: Arc::default() };
-        let shared = Arc::clone(&line.shared);
+        let proxy = Proxy { address: listener.local_addr().unwrap(), shared: Arc::default() };
+        let shared = Arc::clone(&proxy.shared);
         thread::spawn(move || {
             for client in listener.incoming() {
                 let client = client.unwrap();
@@ -56,7 +56,7 @@ impl Line {
                 }
             }
         });
-        line
+        proxy
     }
 
     pub fn address(&self) -> SocketAddr {
@@ -67,7 +67,7 @@ impl Line {
         *self.shared.fault.lock().unwrap() = fault;
     }
 
-    pub fn mend(&self) {
+    pub fn repair(&self) {
         self.fault(Fault::None);
     }
 
@@ -110,7 +110,7 @@ impl Shared {
         let mut fault = self.fault.lock().unwrap();
         let next = match (*fault, way) {
             (Fault::LoseRequest, Way::Requests) | (Fault::LoseReply, Way::Replies) => Fault::None,
-            (Fault::LoseReplyForGood, Way::Replies) | (Fault::Cut, _) => Fault::Cut,
+            (Fault::LoseReplyThenCut, Way::Replies) | (Fault::Cut, _) => Fault::Cut,
             _ => return false,
         };
         *fault = next;

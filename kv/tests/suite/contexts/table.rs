@@ -10,7 +10,7 @@ use seriatim_kv::{MemoryStore, Store};
 
 type Hook = Box<dyn FnOnce() + Send>;
 
-pub struct Shelf {
+pub struct TestTable {
     name: &'static str,
     pub store: Arc<MemoryStore>,
     state: Mutex<State>,
@@ -24,20 +24,20 @@ struct State {
     written: BTreeSet<String>,
     read: BTreeSet<String>,
     /// A rollback leaves everything where it is, and says so.
-    keeps: bool,
+    dirty_rollbacks: bool,
     before_flush: Option<Hook>,
     committed: Vec<CommitNumber>,
     rollbacks: usize,
 }
 
-impl Shelf {
-    pub fn new(name: &'static str) -> Arc<Shelf> {
-        Arc::new(Shelf { name, store: Arc::default(), state: Mutex::default() })
+impl TestTable {
+    pub fn new(name: &'static str) -> Arc<TestTable> {
+        Arc::new(TestTable { name, store: Arc::default(), state: Mutex::default() })
     }
 
     /// Another client's participant for the same rows.
-    pub fn over_the_same_store(&self) -> Arc<Shelf> {
-        Arc::new(Shelf { name: self.name, store: Arc::clone(&self.store), state: Mutex::default() })
+    pub fn over_the_same_store(&self) -> Arc<TestTable> {
+        Arc::new(TestTable { name: self.name, store: Arc::clone(&self.store), state: Mutex::default() })
     }
 
     pub fn put(&self, key: &str, value: u64) {
@@ -64,8 +64,8 @@ impl Shelf {
     }
 
     /// A rollback is dirty from now on, or clean again.
-    pub fn keeps(&self, keeps: bool) {
-        self.state().keeps = keeps;
+    pub fn dirty_rollbacks(&self, dirty_rollbacks: bool) {
+        self.state().dirty_rollbacks = dirty_rollbacks;
     }
 
     /// Calls this once, before the next flush.
@@ -108,7 +108,7 @@ impl Shelf {
     }
 }
 
-impl Participant for Shelf {
+impl Participant for TestTable {
     fn name(&self) -> Cow<'_, str> {
         self.name.into()
     }
@@ -149,7 +149,7 @@ impl Participant for Shelf {
     fn rollback(&self) -> Result<Rollback, BoxError> {
         let mut state = self.state();
         state.rollbacks += 1;
-        if state.keeps {
+        if state.dirty_rollbacks {
             return Ok(Rollback::Dirty);
         }
         let view = state.view.take().expect("a transaction is active");

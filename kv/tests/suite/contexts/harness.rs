@@ -7,13 +7,13 @@ use seriatim_client::{Client, Participant, TransactionContext, TransactionExecut
 use seriatim_kv::EmbeddedService;
 use seriatim_kv::core::{ChangeSet, Snapshot, Status, WritePointer};
 
-use super::shelf::Shelf;
+use super::table::TestTable;
 use crate::support::serving::{Serving, embedded};
 
-pub struct Rig {
+pub struct Harness {
     pub service: Arc<dyn TransactionService>,
-    pub left: Arc<Shelf>,
-    pub right: Arc<Shelf>,
+    pub left: Arc<TestTable>,
+    pub right: Arc<TestTable>,
     asked: Asked,
     _serving: Option<Serving>,
 }
@@ -24,20 +24,20 @@ enum Asked {
     OverTcp(Client),
 }
 
-impl Rig {
-    pub fn in_process() -> Rig {
+impl Harness {
+    pub fn in_process() -> Harness {
         let service = EmbeddedService::new(embedded());
-        Rig::new(Arc::new(service.clone()), Asked::InProcess(service), None)
+        Harness::new(Arc::new(service.clone()), Asked::InProcess(service), None)
     }
 
-    pub fn over_tcp() -> Rig {
+    pub fn over_tcp() -> Harness {
         let serving = Serving::start();
         let client = serving.client();
-        Rig::new(Arc::new(client.clone()), Asked::OverTcp(client), Some(serving))
+        Harness::new(Arc::new(client.clone()), Asked::OverTcp(client), Some(serving))
     }
 
-    fn new(service: Arc<dyn TransactionService>, asked: Asked, serving: Option<Serving>) -> Rig {
-        Rig { service, left: Shelf::new("left"), right: Shelf::new("right"), asked, _serving: serving }
+    fn new(service: Arc<dyn TransactionService>, asked: Asked, serving: Option<Serving>) -> Harness {
+        Harness { service, left: TestTable::new("left"), right: TestTable::new("right"), asked, _serving: serving }
     }
 
     pub fn context(&self) -> TransactionContext {
@@ -76,8 +76,11 @@ impl Rig {
 }
 
 /// A context over these participants.
-pub fn context<const N: usize>(service: &Arc<dyn TransactionService>, shelves: [&Arc<Shelf>; N]) -> TransactionContext {
-    TransactionContext::new(Arc::clone(service), shelves.map(|shelf| Arc::clone(shelf) as Arc<dyn Participant>))
+pub fn context<const N: usize>(
+    service: &Arc<dyn TransactionService>,
+    tables: [&Arc<TestTable>; N],
+) -> TransactionContext {
+    TransactionContext::new(Arc::clone(service), tables.map(|table| Arc::clone(table) as Arc<dyn Participant>))
 }
 
 /// Commits these keys without participants.
@@ -105,10 +108,10 @@ pub fn until(what: &str, mut is_so: impl FnMut() -> bool) {
 macro_rules! on_every_service {
     ($($case:ident),* $(,)?) => {
         mod in_process {
-            $(#[test] fn $case() { super::$case(&super::Rig::in_process()); })*
+            $(#[test] fn $case() { super::$case(&super::Harness::in_process()); })*
         }
         mod over_tcp {
-            $(#[test] fn $case() { super::$case(&super::Rig::over_tcp()); })*
+            $(#[test] fn $case() { super::$case(&super::Harness::over_tcp()); })*
         }
     };
 }
