@@ -16,8 +16,10 @@ use seriatim_core::{
 
 use seriatim_wire::BatchInfo;
 
-use crate::error::BoxError;
-use crate::view::SNAPSHOT_AGE_MAX;
+use crate::box_error::BoxError;
+
+/// The default lifetime of a view: 60 s. After that its versions may be collected.
+pub const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(60);
 
 /// The sequencer of a [`Db`](crate::Db): embedded, a client of a server, or a test double.
 ///

@@ -8,17 +8,18 @@ use std::sync::Arc;
 use std::thread;
 use std::time::{Duration, Instant};
 
-use seriatim_core::{BeginOptions, CommitNumber, Isolation, SHORT_TIMEOUT_MS_DEFAULT, StoreName, WritePointer};
+use seriatim_core::{BeginOptions, CommitNumber, SHORT_TIMEOUT_MS_DEFAULT, StoreName, WritePointer};
 
+use crate::backend::Backend;
+#[cfg(all(feature = "fjall", feature = "embedded"))]
+use crate::box_error::BoxError;
 use crate::clean::{Cleaned, clean};
 use crate::coordinator::Coordinator;
-#[cfg(all(feature = "fjall", feature = "embedded"))]
-use crate::error::BoxError;
 use crate::error::Error;
 use crate::finish::{Open, finish};
+use crate::options::RunOptions;
 use crate::read::Lifetime;
 use crate::recorded::{Replayed, StoreBackoff, record, replay};
-use crate::retry::RetryPolicy;
 use crate::row::Table;
 use crate::shards::Shards;
 use crate::store::{AnyStore, DynStore};
@@ -28,32 +29,7 @@ use crate::view::View;
 /// Tables in a store, with transactions that a sequencer orders. Clones share both.
 #[derive(Clone)]
 pub struct Db {
-    inner: Arc<Inner>,
-}
-
-struct Inner {
-    store: Shards,
-    coordinator: Box<dyn Coordinator>,
-    backoff: StoreBackoff,
-}
-
-/// Options of one transaction.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
-pub struct RunOptions {
-    /// Default [`Isolation::Snapshot`]. [`Isolation::Serializable`] also checks reads at the commit: keys against all
-    /// writers, and ranges against serializable writers. See the [crate documentation](crate).
-    pub isolation: Isolation,
-    /// Deadline of each attempt in ms; `None` is the sequencer's default, 30 s. At most 24 h.
-    pub timeout_ms: Option<u64>,
-    /// Bounds on attempts and pauses.
-    pub retry: RetryPolicy,
-    /// Commits as an atomic batch: the writes go to the sequencer's log first, then to the stores. If the client or a
-    /// store fails in between, [`Db::replay`] applies the rest. Default false: the writes go only to the stores, before
-    /// the commit, which is cheaper.
-    pub recorded: bool,
-    /// With `recorded`: probes the affected stores first, and fails with [`Error::StoresDown`] if one is unavailable. A
-    /// store can still fail after the probe, so this only makes pending batches rarer. Default false.
-    pub if_available: bool,
+    backend: Arc<Backend>,
 }
 
 /// The result of a successful transaction.
@@ -94,7 +70,9 @@ impl Db {
     }
 
     fn over<C: Coordinator>(store: Shards, coordinator: C) -> Db {
-        Db { inner: Arc::new(Inner { store, coordinator: Box::new(coordinator), backoff: StoreBackoff::default() }) }
+        Db {
+            backend: Arc::new(Backend { store, coordinator: Box::new(coordinator), backoff: StoreBackoff::default() }),
+        }
     }
 
     /// Opens an embedded database: a fjall store in `store` and a durable sequencer in `log`, below `directory`.
@@ -175,9 +153,9 @@ impl Db {
     /// If the sequencer does not answer.
     pub fn snapshot(&self) -> Result<View, Error> {
         let taken = Instant::now();
-        let snapshot = self.inner.coordinator.snapshot().map_err(Error::Transport)?;
-        let lifetime = Lifetime { taken, age_max: self.inner.coordinator.snapshot_age_max() };
-        Ok(View::new(self.clone(), snapshot, lifetime))
+        let snapshot = self.backend.coordinator.snapshot().map_err(Error::Transport)?;
+        let lifetime = Lifetime { taken, age_max: self.backend.coordinator.snapshot_age_max() };
+        Ok(View::new(Arc::clone(&self.backend), snapshot, lifetime))
     }
 
     /// Collects garbage in one pass: versions of invalid transactions that can no longer write, and old versions and
@@ -203,7 +181,7 @@ impl Db {
     /// # Errors
     /// As for [`Db::clean`].
     pub fn clean_with(&self, name: &StoreName, expiring: &[Table]) -> Result<Cleaned, Error> {
-        clean(self.store(), &*self.inner.coordinator, name, expiring)
+        clean(self.store(), &*self.backend.coordinator, name, expiring)
     }
 
     /// Applies pending [atomic batches](RunOptions::recorded) of any client to these stores, as many as one lease
@@ -213,11 +191,11 @@ impl Db {
     /// # Errors
     /// If the sequencer does not answer. A store's failure is no error: the batch is offered again later.
     pub fn replay(&self) -> Result<Replayed, Error> {
-        replay(&self.inner.store, &*self.inner.coordinator, &self.inner.backoff)
+        replay(&self.backend.store, &*self.backend.coordinator, &self.backend.backoff)
     }
 
-    pub(crate) fn store(&self) -> &dyn DynStore {
-        &self.inner.store
+    fn store(&self) -> &dyn DynStore {
+        &self.backend.store
     }
 
     fn attempt<T>(
@@ -230,17 +208,17 @@ impl Db {
         let taken = Instant::now();
         let begin =
             BeginOptions { timeout_ms: options.timeout_ms, deferred: options.recorded, ..BeginOptions::default() };
-        let begun = self.inner.coordinator.begin(begin)?;
+        let begun = self.backend.coordinator.begin(begin)?;
         // From here on an error or a panic ends the transaction.
-        let open = Open::new(&*self.inner.coordinator, begun.tx, taken, timeout);
+        let open = Open::new(&*self.backend.coordinator, begun.tx, taken, timeout);
         // Versions are kept while the transaction is open, and in any case for the maximum snapshot age.
-        let lifetime = Lifetime { taken, age_max: timeout.max(self.inner.coordinator.snapshot_age_max()) };
+        let lifetime = Lifetime { taken, age_max: timeout.max(self.backend.coordinator.snapshot_age_max()) };
         let mut tx = Tx::new(self.store(), &begun.snapshot, lifetime, begun.tx, options.isolation);
         let value = closure(&mut tx)?;
         let touched = tx.into_touched();
         let end = match options.recorded && !touched.writes.is_empty() {
-            true => record(open, &self.inner.store, touched, options)?,
-            false => finish(open, &self.inner.store, touched, &options.retry)?,
+            true => record(open, &self.backend.store, touched, options)?,
+            false => finish(open, &self.backend.store, touched, &options.retry)?,
         };
         Ok(Done { value, tx: begun.tx, csn: end.csn, attempts: 1, settled: end.settled, pending: end.pending })
     }

@@ -6,11 +6,9 @@ use std::time::Duration;
 
 use seriatim_core::{BeginError, CommitError, CommitNumber, InvalidCause, StoreRefusal, WritePointer};
 
+pub use crate::box_error::BoxError;
 use crate::coordinator::{BeginFailure, StoreFailure, TransportError};
 use crate::store::StoreError;
-
-/// Any error that may cross threads.
-pub type BoxError = Box<dyn std::error::Error + Send + Sync + 'static>;
 
 /// The known outcome of a transaction that returned an error.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

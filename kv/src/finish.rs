@@ -22,7 +22,7 @@ use crate::read::Buffer;
 use crate::retry::RetryPolicy;
 use crate::row;
 use crate::shards::Shards;
-use crate::store::{DynStore, RowVersion, StoreError, Write};
+use crate::store::{DynStore, ROWS_PER_DEADLINE_CHECK, RowVersion, StoreError, Write};
 use crate::tx::{Reads, Touched};
 
 /// The result of a successful commit.
@@ -193,9 +193,6 @@ pub(crate) fn changes_of(writes: &Buffer, marks: BTreeSet<ChangeId>, reads: &Rea
         _ => Ok(changes),
     }
 }
-
-/// The maximum number of rows written between two checks of a deadline.
-pub(crate) const ROWS_PER_DEADLINE_CHECK: usize = 1024;
 
 struct WriteFailure {
     error: Error,

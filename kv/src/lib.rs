@@ -46,6 +46,8 @@
 //!   whole store once.
 #![forbid(unsafe_code)]
 
+mod backend;
+mod box_error;
 mod clean;
 mod coordinator;
 mod db;
@@ -54,6 +56,7 @@ mod embedded_service;
 mod error;
 mod finish;
 mod key_range;
+mod options;
 mod predicate;
 mod read;
 mod recorded;
@@ -65,12 +68,15 @@ mod tx;
 mod view;
 
 pub use clean::Cleaned;
-pub use coordinator::{BeginFailure, Begun, CommitFailure, Coordinator, StoreFailure, TransportError};
-pub use db::{Db, Done, RunOptions};
+pub use coordinator::{
+    BeginFailure, Begun, CommitFailure, Coordinator, SNAPSHOT_AGE_MAX, StoreFailure, TransportError,
+};
+pub use db::{Db, Done};
 #[cfg(all(feature = "client", feature = "embedded"))]
 pub use embedded_service::EmbeddedService;
 pub use error::{BoxError, Error, Outcome};
 pub use key_range::KeyRange;
+pub use options::RunOptions;
 pub use read::{Entry, Scan};
 pub use recorded::Replayed;
 pub use retry::RetryPolicy;
@@ -84,7 +90,7 @@ pub use store::postgres::PostgresStore;
 pub use store::redis::RedisStore;
 pub use store::{AnyStore, Durability, Page, PageLimits, Row, RowVersion, Store, StoreError, Version, Versions, Write};
 pub use tx::{Checkpoint, TX_BYTES_MAX, Tx, VALUE_BYTES_MAX};
-pub use view::{SNAPSHOT_AGE_MAX, View};
+pub use view::View;
 
 // Core types that appear in this crate's signatures.
 pub use seriatim_core as core;

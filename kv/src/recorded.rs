@@ -13,12 +13,12 @@ use seriatim_core::{BATCH_LEASE_MS_MAX, BatchPart, CommitError, Status, StoreNam
 use seriatim_wire::{BatchInfo, Writes, put_write};
 
 use crate::coordinator::{CommitFailure, Coordinator};
-use crate::db::RunOptions;
 use crate::error::Error;
-use crate::finish::{End, Open, ROWS_PER_DEADLINE_CHECK, changes_of, refused, settle};
+use crate::finish::{End, Open, changes_of, refused, settle};
+use crate::options::RunOptions;
 use crate::read::Buffer;
 use crate::shards::Shards;
-use crate::store::{DynStore, StoreError, Write};
+use crate::store::{DynStore, ROWS_PER_DEADLINE_CHECK, StoreError, Write};
 use crate::tx::Touched;
 
 /// The result of one pass over pending atomic batches.

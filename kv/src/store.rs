@@ -19,7 +19,10 @@ use seriatim_core::WritePointer;
 
 pub use self::any::AnyStore;
 
-use crate::error::BoxError;
+use crate::box_error::BoxError;
+
+/// The maximum number of rows written between two checks of a deadline.
+pub(crate) const ROWS_PER_DEADLINE_CHECK: usize = 1024;
 
 /// A store of versioned rows.
 ///

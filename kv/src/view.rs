@@ -1,30 +1,26 @@
 //! A read-only view: one snapshot, no transaction.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use seriatim_core::Snapshot;
 
-use crate::db::Db;
+use crate::backend::Backend;
 use crate::error::Error;
 use crate::key_range::KeyRange;
 use crate::read::{Entry, Lifetime, Reader, Scan};
 use crate::row::Table;
 
-/// The default lifetime of a view: 60 s. After that its versions may be collected.
-pub const SNAPSHOT_AGE_MAX: Duration = Duration::from_secs(60);
-
 /// A read-only view of exactly the commits before it was taken. It never conflicts, and needs no commit or abort.
 #[derive(Clone)]
 pub struct View {
-    db: Db,
+    backend: Arc<Backend>,
     snapshot: Arc<Snapshot>,
     lifetime: Lifetime,
 }
 
 impl View {
-    pub(crate) fn new(db: Db, snapshot: Arc<Snapshot>, lifetime: Lifetime) -> View {
-        View { db, snapshot, lifetime }
+    pub(crate) fn new(backend: Arc<Backend>, snapshot: Arc<Snapshot>, lifetime: Lifetime) -> View {
+        View { backend, snapshot, lifetime }
     }
 
     /// The view's snapshot.
@@ -35,7 +31,7 @@ impl View {
     /// The value of a key.
     ///
     /// # Errors
-    /// If the view is too old, see [`SNAPSHOT_AGE_MAX`], the key too long, or the store fails.
+    /// If the view is too old, see [`crate::SNAPSHOT_AGE_MAX`], the key too long, or the store fails.
     pub fn get(&self, table: &Table, key: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         Ok(self.entry(table, key)?.map(|entry| entry.value))
     }
@@ -58,6 +54,6 @@ impl View {
     }
 
     fn reader(&self) -> Reader<'_> {
-        Reader { store: self.db.store(), snapshot: &self.snapshot, lifetime: self.lifetime }
+        Reader { store: &self.backend.store, snapshot: &self.snapshot, lifetime: self.lifetime }
     }
 }

@@ -10,7 +10,7 @@ use std::{io, mem, process};
 
 use super::socket::TIMEOUT;
 use super::{PartlyDone, StoreError};
-use crate::error::BoxError;
+use crate::box_error::BoxError;
 
 /// A connection that was idle for longer is pinged before a put: a firewall or a reboot may have ended it silently.
 const IDLE_MAX: Duration = Duration::from_secs(1);

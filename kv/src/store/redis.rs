@@ -129,7 +129,7 @@ impl Store for RedisStore {
     /// Batches rows into transactions, because round trips and syncs dominate the cost.
     fn put_all(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
         // A transaction checks its deadline once for each outer chunk, so the inner ones share one time limit.
-        in_chunks(writes, crate::finish::ROWS_PER_DEADLINE_CHECK, |writes| {
+        in_chunks(writes, super::ROWS_PER_DEADLINE_CHECK, |writes| {
             let request = Request::Put(Instant::now());
             in_chunks(writes, CHUNK_LEN, |writes| {
                 let mut change = pipe();

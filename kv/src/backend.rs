@@ -1,0 +1,11 @@
+//! The state that a database, its clones and its views share. Dropping the last of them closes it.
+
+use crate::coordinator::Coordinator;
+use crate::recorded::StoreBackoff;
+use crate::shards::Shards;
+
+pub(crate) struct Backend {
+    pub store: Shards,
+    pub coordinator: Box<dyn Coordinator>,
+    pub backoff: StoreBackoff,
+}
