@@ -64,6 +64,8 @@ mod retry;
 mod row;
 mod shards;
 pub mod store;
+#[doc(hidden)]
+pub mod testing;
 mod tx;
 mod view;
 

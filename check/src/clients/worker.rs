@@ -10,9 +10,10 @@ use std::time::Duration;
 use seriatim_client::ClientOptions;
 use seriatim_core::{BeginOptions, ChangeSet, CleanBound, CommitNumber, Snapshot, Status, StoreName, WritePointer};
 use seriatim_history::Row;
+use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
 use seriatim_kv::{
-    BeginFailure, Begun, CommitFailure, Coordinator, Db, Error, Page, PageLimits, RetryPolicy, RunOptions, Store,
-    StoreError, StoreFailure, TransportError, Versions,
+    BeginFailure, Begun, CommitFailure, Coordinator, Db, Error, RetryPolicy, RunOptions, StoreError, StoreFailure,
+    TransportError,
 };
 
 use super::history_recorder::Scribe;
@@ -69,7 +70,8 @@ impl Worker {
         let label = format!("{label}-{}", args.number);
         let coordinator = connect(&args.server, ClientOptions { attempts_max, label, ..ClientOptions::default() })?;
         let orders = Arc::new(Orders::default());
-        let store = Halting { store: HostedStore::new(&args.store), orders: orders.clone(), last: AtomicU64::new(0) };
+        let halting = Halting { orders: orders.clone(), last: AtomicU64::new(0) };
+        let store = Intercepted::<_, Halting>::new(HostedStore::new(&args.store), halting);
         let recorder = args.record.then(|| Arc::new(Scribe::new(args.number)));
         let db = Db::new(store, Reporting { coordinator, recorder: recorder.clone() });
         let retry = RetryPolicy { attempts_max: ATTEMPTS_MAX, pause_max: PAUSE_MAX, ..RetryPolicy::default() };
@@ -169,41 +171,24 @@ impl Orders {
 }
 
 /// After an order to halt, blocks for ever before a transaction's second write.
-struct Halting<S> {
-    store: S,
+struct Halting {
     orders: Arc<Orders>,
     /// The version of the previous write.
     last: AtomicU64,
 }
 
-impl<S: Store> Store for Halting<S> {
-    const VERSIONED: bool = S::VERSIONED;
-
-    fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
-        let second = self.last.swap(version.0, Ordering::Relaxed) == version.0;
-        if second && self.orders.halts_now() {
+impl Interceptor for Halting {
+    fn intercept<T>(&self, call: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+        if let StoreCall::Put(version) = call
+            && self.last.swap(version.0, Ordering::Relaxed) == version.0
+            && self.orders.halts_now()
+        {
             say(&Message::Halted(version));
             loop {
                 thread::park();
             }
         }
-        self.store.put(row, version, value)
-    }
-
-    fn remove(&self, row: &[u8], version: WritePointer) -> Result<(), StoreError> {
-        self.store.remove(row, version)
-    }
-
-    fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        self.store.versions(row, at_most, limit)
-    }
-
-    fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
-        self.store.scan(start, end, at_most, limits)
-    }
-
-    fn flush(&self) -> Result<(), StoreError> {
-        self.store.flush()
+        forward()
     }
 }
 

@@ -1,57 +1,34 @@
-//! A store that now and then takes its time before it writes, as a client that stands still or a network that holds something back
-//! would.
+//! A store that delays some writes, like a paused client or a slow network.
 
 use std::sync::Mutex;
 use std::thread;
 use std::time::Duration;
 
-use seriatim_core::WritePointer;
-use seriatim_kv::{Page, PageLimits, RedisStore, Store, StoreError, Versions, Write};
+use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
+use seriatim_kv::{RedisStore, StoreError};
 
-/// So late that others have applied the same batch, which they may after 4 s, and that what it wrote is written over and cleaned away,
-/// if the server lets them.
-const LATE: Duration = Duration::from_secs(12);
-/// One in so many writes is late.
-const SELDOM: u32 = 4;
+/// Long enough for another applier to take over the batch (after 4 s), and for its versions to be overwritten and
+/// cleaned if the server allows that.
+const DELAY: Duration = Duration::from_secs(12);
+const DELAY_ONE_IN: u32 = 4;
 
-pub struct LateStore {
-    store: RedisStore,
-    random: Mutex<fastrand::Rng>,
-}
+pub type LateStore = Intercepted<RedisStore, RandomDelay>;
 
-impl LateStore {
-    pub fn new(store: RedisStore, seed: u64) -> LateStore {
-        LateStore { store, random: Mutex::new(fastrand::Rng::with_seed(seed)) }
+pub struct RandomDelay(Mutex<fastrand::Rng>);
+
+impl From<u64> for RandomDelay {
+    fn from(seed: u64) -> RandomDelay {
+        RandomDelay(Mutex::new(fastrand::Rng::with_seed(seed)))
     }
 }
 
-impl Store for LateStore {
-    const VERSIONED: bool = RedisStore::VERSIONED;
+impl Interceptor for RandomDelay {
+    const SPLITS_PUT_ALL: bool = false;
 
-    fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
-        self.store.put(row, version, value)
-    }
-
-    fn put_all(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
-        if self.random.lock().expect("nobody panics under it").u32(..SELDOM) == 0 {
-            thread::sleep(LATE);
+    fn intercept<T>(&self, call: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+        if matches!(call, StoreCall::Put(_)) && self.0.lock().expect("not poisoned").u32(..DELAY_ONE_IN) == 0 {
+            thread::sleep(DELAY);
         }
-        self.store.put_all(version, writes)
-    }
-
-    fn remove(&self, row: &[u8], version: WritePointer) -> Result<(), StoreError> {
-        self.store.remove(row, version)
-    }
-
-    fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        self.store.versions(row, at_most, limit)
-    }
-
-    fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
-        self.store.scan(start, end, at_most, limits)
-    }
-
-    fn flush(&self) -> Result<(), StoreError> {
-        self.store.flush()
+        forward()
     }
 }

@@ -8,7 +8,7 @@ use seriatim_kv::{Db, Error, MemoryStore, PageLimits, Replayed, RunOptions, Stor
 use seriatim_net::{Embedded, Options};
 use seriatim_wire::{BatchAction, BatchReply, BatchRequest, RecordRequest, put_write};
 
-use crate::support::{HookedStore, Op, Sequencer, once};
+use crate::support::{HookedStore, Op, Sequencer, hooked, once};
 
 type Shard = Arc<HookedStore<MemoryStore>>;
 
@@ -22,7 +22,7 @@ fn harness() -> Harness {
     // What is left is handed out at once, whatever was handed out just before.
     let options = Options { replay_bytes_s: u64::MAX, ..Options::default() };
     let sequencer = Embedded::in_memory(&options).unwrap();
-    let shards: Vec<Shard> = (0..3).map(|_| Arc::new(HookedStore::new(MemoryStore::new()))).collect();
+    let shards: Vec<Shard> = (0..3).map(|_| Arc::new(hooked(MemoryStore::new()))).collect();
     let named = ["a", "b", "c"].map(|name| StoreName::new(name).unwrap()).into_iter().zip(shards.iter().cloned());
     Harness { db: Db::sharded(named, sequencer.clone()), shards, sequencer }
 }
@@ -173,7 +173,7 @@ fn conflicting_batch_writes_nothing() {
 
 #[test]
 fn record_after_other_writes_fails_and_writes_nothing() {
-    let (store, sequencer) = (Arc::new(HookedStore::new(MemoryStore::new())), Arc::new(Sequencer::default()));
+    let (store, sequencer) = (Arc::new(hooked(MemoryStore::new())), Arc::new(Sequencer::default()));
     let db = Db::sharded([(StoreName::new("a").unwrap(), store.clone())], sequencer.clone());
     let options = RunOptions { recorded: true, ..RunOptions::default() };
     let error = db.run_with(options, |tx| tx.put(&Table::new("t"), b"key", b"mine")).unwrap_err();

@@ -9,8 +9,8 @@ use seriatim_kv::core::{CommitError, InvalidCause, Status, WritePointer};
 use seriatim_kv::{Coordinator, Db, Error, MemoryStore, RetryPolicy, RunOptions, StoreName, Table};
 use seriatim_net::{Embedded, Options, Server, ServerOptions, StorageKind};
 
-use crate::support::HookedStore;
 use crate::support::serving::{Serving, embedded, small};
+use crate::support::{HookedStore, hooked};
 
 const THREADS: u64 = 4;
 const ROUNDS: u64 = 50;
@@ -95,7 +95,7 @@ fn clean_all(db: &Db, store: &HookedStore<Arc<MemoryStore>>, memory: &MemoryStor
 fn a_store_is_cleaned_over_an_embedded_sequencer() {
     let sequencer = Embedded::in_memory(&forgetful()).unwrap();
     let memory = Arc::new(MemoryStore::new());
-    let store = Arc::new(HookedStore::new(memory.clone()));
+    let store = Arc::new(hooked(memory.clone()));
     let db = Db::new(store.clone(), sequencer.clone());
     clean_all(&db, &store, &memory, &sequencer);
 }
@@ -109,7 +109,7 @@ fn a_store_is_cleaned_over_a_server() {
     let running = thread::spawn(move || server.run());
     let client = Client::connect(address.to_string().as_str(), ClientOptions::default()).unwrap();
     let memory = Arc::new(MemoryStore::new());
-    let store = Arc::new(HookedStore::new(memory.clone()));
+    let store = Arc::new(hooked(memory.clone()));
     let db = Db::new(store.clone(), client.clone());
     clean_all(&db, &store, &memory, &client);
     stop.stop();

@@ -4,8 +4,8 @@ use std::os::unix::fs::symlink;
 use std::sync::{Arc, Mutex, mpsc};
 use std::thread;
 
-use seriatim_kv::core::WritePointer;
-use seriatim_kv::{Durability, Page, PageLimits, RedisStore, Store, StoreError, Versions};
+use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
+use seriatim_kv::{Durability, RedisStore, Store, StoreError};
 
 use super::{assert_refused, put};
 use crate::support::postgres::Server;
@@ -28,44 +28,22 @@ fn shorten() {
 /// Receives whether the next call is a put.
 type Hook = Box<dyn FnMut(bool) + Send>;
 
-/// A store that runs a hook before each call, while none of its calls is in progress.
-struct Intercepted<S>(S, Mutex<Hook>);
+/// Runs a hook before each call except `flush`, while no other such call is in progress.
+struct Exclusive(Mutex<Hook>);
 
-impl<S> Intercepted<S> {
-    fn new(store: S, hook: impl FnMut(bool) + Send + 'static) -> Intercepted<S> {
-        Intercepted(store, Mutex::new(Box::new(hook)))
-    }
-
-    fn call<T>(&self, is_put: bool, call: impl FnOnce(&S) -> T) -> T {
-        let mut hook = self.1.lock().unwrap();
-        hook(is_put);
-        call(&self.0)
+impl Interceptor for Exclusive {
+    fn intercept<T>(&self, call: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+        if call == StoreCall::Flush {
+            return forward();
+        }
+        let mut hook = self.0.lock().unwrap();
+        hook(matches!(call, StoreCall::Put(_)));
+        forward()
     }
 }
 
-impl<S: Store> Store for Intercepted<S> {
-    const VERSIONED: bool = S::VERSIONED;
-    const ROW_BYTES_MAX: usize = S::ROW_BYTES_MAX;
-
-    fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
-        self.call(true, |store| store.put(row, version, value))
-    }
-
-    fn remove(&self, row: &[u8], version: WritePointer) -> Result<(), StoreError> {
-        self.call(false, |store| store.remove(row, version))
-    }
-
-    fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        self.call(false, |store| store.versions(row, at_most, limit))
-    }
-
-    fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
-        self.call(false, |store| store.scan(start, end, at_most, limits))
-    }
-
-    fn flush(&self) -> Result<(), StoreError> {
-        self.0.flush()
-    }
+fn with_hook<S>(store: S, hook: impl FnMut(bool) + Send + 'static) -> Intercepted<S, Exclusive> {
+    Intercepted::new(store, Exclusive(Mutex::new(Box::new(hook))))
 }
 
 /// Runs all cases so that they share each fault: each runs up to its next call in `FAULT_BEFORE` and waits there.
@@ -76,7 +54,7 @@ fn run_with_faults<S: Store>(store: impl Fn(usize) -> S, mut fault: impl FnMut(u
     let stores: Vec<S> = (0..cases::<S>().len()).map(store).collect();
     for ((name, case), store) in cases().into_iter().zip(stores) {
         let (paused, ended, mut calls) = (events.clone(), events.clone(), 0);
-        let store = Intercepted::new(store, move |_| {
+        let store = with_hook(store, move |_| {
             calls += 1;
             if FAULT_BEFORE.contains(&calls) {
                 let (resume, resumed) = mpsc::channel();
@@ -116,7 +94,7 @@ fn full_redis() {
         server.run("CONFIG SET maxmemory 1");
         let (store, admin, mut is_full) = (server.store(), admin.clone(), true);
         assert_refused(put(&store, 1), "OOM");
-        case(Intercepted::new(store, move |is_put| {
+        case(with_hook(store, move |is_put| {
             if is_full == is_put {
                 is_full = !is_put;
                 let admin = &mut *admin.lock().unwrap();

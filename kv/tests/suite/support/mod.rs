@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use seriatim_kv::{Db, PageLimits, RetryPolicy, RunOptions, Store, Table};
 
 pub use sequencer::{CommitFault, DisconnectsAfterCommit, Sequencer};
-pub use store::{HookedStore, Op};
+pub use store::{HookedStore, Op, hooked};
 
 /// A database, with handles to its store and sequencer.
 pub struct Harness<S: Store> {
@@ -27,7 +27,7 @@ pub struct Harness<S: Store> {
 
 impl<S: Store> Harness<S> {
     pub fn new(store: S) -> Harness<S> {
-        let store = Arc::new(HookedStore::new(store));
+        let store = Arc::new(hooked(store));
         let sequencer = Arc::new(Sequencer::default());
         Harness { db: Db::new(store.clone(), sequencer.clone()), store, sequencer }
     }

@@ -3,8 +3,8 @@
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use seriatim_kv::core::WritePointer;
-use seriatim_kv::{Page, PageLimits, Store, StoreError, Versions};
+use seriatim_kv::StoreError;
+use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
 
 /// A call that changes the store or makes it durable.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -16,18 +16,20 @@ pub enum Op {
 
 type Hook = Box<dyn FnMut(Op) -> Result<(), StoreError> + Send>;
 
-pub struct HookedStore<S> {
-    store: S,
-    hook: Mutex<Option<Hook>>,
-    ops: Mutex<Vec<Op>>,
-    unreachable: AtomicBool,
+pub type HookedStore<S> = Intercepted<S, Hooks>;
+
+pub fn hooked<S>(store: S) -> HookedStore<S> {
+    Intercepted::new(store, Hooks::default())
 }
 
-impl<S: Store> HookedStore<S> {
-    pub fn new(store: S) -> HookedStore<S> {
-        HookedStore { store, hook: Mutex::default(), ops: Mutex::default(), unreachable: AtomicBool::default() }
-    }
+#[derive(Default)]
+pub struct Hooks {
+    hook: Mutex<Option<Hook>>,
+    ops: Mutex<Vec<Op>>,
+    fails_reads: AtomicBool,
+}
 
+impl Hooks {
     /// Calls `hook` before each write from now on. Writes that the hook itself causes are not hooked.
     pub fn before(&self, hook: impl FnMut(Op) -> Result<(), StoreError> + Send + 'static) {
         *self.hook.lock().unwrap() = Some(Box::new(hook));
@@ -61,7 +63,7 @@ impl<S: Store> HookedStore<S> {
 
     /// Makes point reads fail, or work again.
     pub fn fail_reads(&self, fails: bool) {
-        self.unreachable.store(fails, Ordering::SeqCst);
+        self.fails_reads.store(fails, Ordering::SeqCst);
     }
 
     pub fn unhook(&self) {
@@ -73,7 +75,7 @@ impl<S: Store> HookedStore<S> {
         std::mem::take(&mut self.ops.lock().unwrap())
     }
 
-    fn ask(&self, op: Op) -> Result<(), StoreError> {
+    fn run(&self, op: Op) -> Result<(), StoreError> {
         self.ops.lock().unwrap().push(op);
         let Some(mut hook) = self.hook.lock().unwrap().take() else { return Ok(()) };
         let result = hook(op);
@@ -82,33 +84,17 @@ impl<S: Store> HookedStore<S> {
     }
 }
 
-impl<S: Store> Store for HookedStore<S> {
-    const VERSIONED: bool = S::VERSIONED;
-    const ROW_BYTES_MAX: usize = S::ROW_BYTES_MAX;
-
-    fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
-        self.ask(Op::Put)?;
-        self.store.put(row, version, value)
-    }
-
-    fn remove(&self, row: &[u8], version: WritePointer) -> Result<(), StoreError> {
-        self.ask(Op::Remove)?;
-        self.store.remove(row, version)
-    }
-
-    fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
-        match self.unreachable.load(Ordering::SeqCst) {
-            true => Err(StoreError::Refused { action: "answer", source: "injected".into() }),
-            false => self.store.versions(row, at_most, limit),
+impl Interceptor for Hooks {
+    fn intercept<T>(&self, call: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+        match call {
+            StoreCall::Put(_) => self.run(Op::Put)?,
+            StoreCall::Remove => self.run(Op::Remove)?,
+            StoreCall::Flush => self.run(Op::Flush)?,
+            StoreCall::Versions if self.fails_reads.load(Ordering::SeqCst) => {
+                return Err(StoreError::Refused { action: "read", source: "injected".into() });
+            }
+            StoreCall::Versions | StoreCall::Scan => {}
         }
-    }
-
-    fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
-        self.store.scan(start, end, at_most, limits)
-    }
-
-    fn flush(&self) -> Result<(), StoreError> {
-        self.ask(Op::Flush)?;
-        self.store.flush()
+        forward()
     }
 }

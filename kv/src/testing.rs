@@ -1,0 +1,87 @@
+//! A store wrapper that lets tests and checks observe, delay or fail calls. Not a stable API.
+
+use std::ops::Deref;
+
+use seriatim_core::WritePointer;
+
+use crate::store::{Page, PageLimits, Store, StoreError, Versions, Write};
+
+/// A call to a [`Store`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StoreCall {
+    /// `put` or an unsplit `put_all`, with the version.
+    Put(WritePointer),
+    /// `remove`, also for each version of a `remove_all`.
+    Remove,
+    /// `versions`.
+    Versions,
+    /// `scan`.
+    Scan,
+    /// `flush`.
+    Flush,
+}
+
+/// Code that runs around every call to a store.
+pub trait Interceptor: Send + Sync + 'static {
+    /// Whether `put_all` becomes one `put` for each row, so that a fault can fall between two rows.
+    const SPLITS_PUT_ALL: bool = true;
+
+    /// Handles a call. `forward` passes it to the store.
+    ///
+    /// # Errors
+    /// The store's error, or an injected one.
+    fn intercept<T>(&self, call: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError>;
+}
+
+/// A store whose calls pass through an interceptor. It dereferences to the interceptor, so that tests can control it.
+pub struct Intercepted<S, I> {
+    store: S,
+    interceptor: I,
+}
+
+impl<S, I> Intercepted<S, I> {
+    /// Wraps `store`.
+    pub fn new(store: S, interceptor: impl Into<I>) -> Self {
+        Intercepted { store, interceptor: interceptor.into() }
+    }
+}
+
+impl<S, I> Deref for Intercepted<S, I> {
+    type Target = I;
+
+    fn deref(&self) -> &I {
+        &self.interceptor
+    }
+}
+
+impl<S: Store, I: Interceptor> Store for Intercepted<S, I> {
+    const VERSIONED: bool = S::VERSIONED;
+    const ROW_BYTES_MAX: usize = S::ROW_BYTES_MAX;
+
+    fn put(&self, row: &[u8], version: WritePointer, value: Option<&[u8]>) -> Result<(), StoreError> {
+        self.intercept(StoreCall::Put(version), || self.store.put(row, version, value))
+    }
+
+    fn put_all(&self, version: WritePointer, writes: &[Write<'_>]) -> Result<(), StoreError> {
+        if I::SPLITS_PUT_ALL {
+            return writes.iter().try_for_each(|(row, value)| self.put(row, version, *value));
+        }
+        self.intercept(StoreCall::Put(version), || self.store.put_all(version, writes))
+    }
+
+    fn remove(&self, row: &[u8], version: WritePointer) -> Result<(), StoreError> {
+        self.intercept(StoreCall::Remove, || self.store.remove(row, version))
+    }
+
+    fn versions(&self, row: &[u8], at_most: WritePointer, limit: usize) -> Result<Versions, StoreError> {
+        self.intercept(StoreCall::Versions, || self.store.versions(row, at_most, limit))
+    }
+
+    fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
+        self.intercept(StoreCall::Scan, || self.store.scan(start, end, at_most, limits))
+    }
+
+    fn flush(&self) -> Result<(), StoreError> {
+        self.intercept(StoreCall::Flush, || self.store.flush())
+    }
+}
