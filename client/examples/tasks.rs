@@ -12,7 +12,7 @@ const EACH: u32 = 100;
 fn main() -> Result<(), Box<dyn std::error::Error>> {
     let address = std::env::args().nth(1).unwrap_or_else(|| "127.0.0.1:7600".into());
     tokio::runtime::Runtime::new()?.block_on(async {
-        let client = AsyncClient::connect(address.as_str(), ClientOptions::default()).await?;
+        let client = AsyncClient::connect(&address, ClientOptions::default()).await?;
         let started = Instant::now();
         let tasks: Vec<_> = (0..TASKS).map(|task| tokio::spawn(work(client.clone(), task))).collect();
         for task in tasks {

@@ -1,8 +1,10 @@
 //! Server addresses, and conversions from the types in which programs hold them.
 
+use std::borrow::Cow;
 use std::fmt;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 /// The address of one server.
 ///
@@ -21,12 +23,6 @@ impl From<&str> for Address {
             Some(path) => Address::Unix(path.into()),
             None => Address::Tcp(text.to_owned()),
         }
-    }
-}
-
-impl From<String> for Address {
-    fn from(text: String) -> Address {
-        Address::from(text.as_str())
     }
 }
 
@@ -82,27 +78,84 @@ impl From<&str> for Addresses {
     }
 }
 
-impl From<String> for Addresses {
-    fn from(text: String) -> Addresses {
-        Addresses::from(text.as_str())
+/// Other string types convert like `&str`.
+macro_rules! from_text {
+    ($($text:ty),*) => {$(
+        impl From<$text> for Address {
+            fn from(text: $text) -> Address {
+                Address::from(&text[..])
+            }
+        }
+
+        impl From<$text> for Addresses {
+            fn from(text: $text) -> Addresses {
+                Addresses::from(&text[..])
+            }
+        }
+    )*};
+}
+
+from_text!(String, &String, &&str, Cow<'_, str>, &Cow<'_, str>, Box<str>, Arc<str>, &Arc<str>);
+
+/// Types that hold exactly one address, owned or borrowed.
+macro_rules! from_single {
+    ($($owned:ty),*; $($borrowed:ty),*) => {
+        $(impl From<$owned> for Addresses {
+            fn from(address: $owned) -> Addresses {
+                Addresses(vec![address.into()])
+            }
+        })*
+
+        $(impl From<$borrowed> for Address {
+            fn from(address: $borrowed) -> Address {
+                address.to_owned().into()
+            }
+        }
+
+        impl From<$borrowed> for Addresses {
+            fn from(address: $borrowed) -> Addresses {
+                Addresses(vec![address.into()])
+            }
+        })*
+    };
+}
+
+from_single!(Address, SocketAddr, PathBuf; &Address, &SocketAddr, &PathBuf, &Path);
+
+impl From<&Addresses> for Addresses {
+    fn from(addresses: &Addresses) -> Addresses {
+        addresses.clone()
     }
 }
 
-impl From<Address> for Addresses {
-    fn from(address: Address) -> Addresses {
-        Addresses(vec![address])
+impl<A: Into<Address>> FromIterator<A> for Addresses {
+    fn from_iter<I: IntoIterator<Item = A>>(addresses: I) -> Addresses {
+        addresses.into_iter().map(A::into).collect::<Vec<Address>>().into()
     }
 }
 
-impl From<SocketAddr> for Addresses {
-    fn from(address: SocketAddr) -> Addresses {
-        Address::from(address).into()
+impl<A: Into<Address>, const N: usize> From<[A; N]> for Addresses {
+    fn from(addresses: [A; N]) -> Addresses {
+        addresses.into_iter().collect()
     }
 }
 
-impl From<PathBuf> for Addresses {
-    fn from(path: PathBuf) -> Addresses {
-        Address::from(path).into()
+impl<A: Into<Address> + Clone> From<&[A]> for Addresses {
+    fn from(addresses: &[A]) -> Addresses {
+        addresses.iter().cloned().collect()
+    }
+}
+
+impl<A: Into<Address> + Clone, const N: usize> From<&[A; N]> for Addresses {
+    fn from(addresses: &[A; N]) -> Addresses {
+        addresses.as_slice().into()
+    }
+}
+
+// An owned `Vec` converts only if it holds `Address`es: otherwise `vec!["a:1".into()]` would be ambiguous.
+impl<A: Into<Address> + Clone> From<&Vec<A>> for Addresses {
+    fn from(addresses: &Vec<A>) -> Addresses {
+        addresses.as_slice().into()
     }
 }
 
@@ -116,6 +169,28 @@ impl fmt::Display for Addresses {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn borrowed_types_and_lists_convert() {
+        let both = Addresses::from(vec!["a:1".into(), "b:2".into()]);
+        let (text, list) = (String::from("a:1, b:2"), vec![String::from("a:1"), String::from("b:2")]);
+        for addresses in [
+            Addresses::from(&text),
+            Cow::from(&text).into(),
+            Arc::<str>::from(&*text).into(),
+            (&list).into(),
+            list.as_slice().into(),
+            list.iter().collect(),
+            ["a:1", "b:2"].into(),
+            (&["a:1", "b:2"]).into(),
+            (&both).into(),
+        ] {
+            assert_eq!(addresses, both);
+        }
+        assert_eq!(Addresses::from(&SocketAddr::from(([127, 0, 0, 1], 1))), "127.0.0.1:1".into());
+        assert_eq!(Vec::from(Addresses::from(Path::new("/a,b"))), [Address::Unix("/a,b".into())]);
+        assert_eq!(Addresses::from(&list[..0]), "".into());
+    }
 
     #[test]
     fn addresses_parse_and_print() {

@@ -107,7 +107,7 @@ fn a_store_is_cleaned_over_a_server() {
     let server = Server::start(options).unwrap();
     let (address, stop) = (server.address(), server.stop_handle());
     let running = thread::spawn(move || server.run());
-    let client = Client::connect(address.to_string().as_str(), ClientOptions::default()).unwrap();
+    let client = Client::connect(address, ClientOptions::default()).unwrap();
     let memory = Arc::new(MemoryStore::new());
     let store = Arc::new(hooked(memory.clone()));
     let db = Db::new(store.clone(), client.clone());

@@ -56,7 +56,7 @@ fn teller(thread: usize, seed: u64, serving: &Serving, stores: &[Arc<TestTable>;
     let proxy = Proxy::to(serving.address());
     // Some clients do not reconnect within a call, so their contexts have to settle.
     let options = ClientOptions { attempts_max: [1, 16][thread % 2], ..ClientOptions::default() };
-    let client = Client::connect(proxy.address().to_string().as_str(), options).unwrap();
+    let client = Client::connect(proxy.address(), options).unwrap();
     let tables = [0, 1].map(|side: usize| stores[side].over_the_same_store());
     let participants = tables.each_ref().map(|table| Arc::clone(table) as Arc<dyn Participant>);
     let retries = Retries::exponential(10_000, Duration::from_micros(100), Duration::from_millis(5)).on_retryable();

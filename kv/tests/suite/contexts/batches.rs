@@ -42,7 +42,7 @@ fn resent_batch_is_recorded_once() {
     for fault in [Fault::LoseReply, Fault::LoseRequest] {
         let serving = Serving::start();
         let proxy = Proxy::to(serving.address());
-        let client = Client::connect(proxy.address().to_string().as_str(), ClientOptions::default()).unwrap();
+        let client = Client::connect(proxy.address(), ClientOptions::default()).unwrap();
         let tx = client.begin(DEFERRED).unwrap();
         proxy.fault(fault);
         let batch = tx.commit_with(&writes()).unwrap();

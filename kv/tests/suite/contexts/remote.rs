@@ -26,7 +26,7 @@ impl Remote {
         let serving = Serving::start();
         let proxy = Proxy::to(serving.address());
         let options = ClientOptions { attempts_max, ..ClientOptions::default() };
-        let client = Client::connect(proxy.address().to_string().as_str(), options).unwrap();
+        let client = Client::connect(proxy.address(), options).unwrap();
         Remote {
             observer: serving.client(),
             proxy,

@@ -297,7 +297,7 @@ fn invalid_timeout_is_refused_at_once() {
 fn all_calls_to_stopped_server_fail_alike() {
     let mut serving = Serving::start();
     let options = ClientOptions { attempts_max: 1, ..ClientOptions::default() };
-    let client = Client::connect(serving.address().to_string().as_str(), options).unwrap();
+    let client = Client::connect(serving.address(), options).unwrap();
     let service: Arc<dyn TransactionService> = Arc::new(client);
     let tx = begin(&service);
     serving.stop();

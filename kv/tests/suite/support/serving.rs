@@ -43,7 +43,7 @@ impl Serving {
     }
 
     pub fn client(&self) -> Client {
-        Client::connect(self.address.to_string().as_str(), ClientOptions::default()).unwrap()
+        Client::connect(self.address, ClientOptions::default()).unwrap()
     }
 
     /// Stops it and waits until it has.
