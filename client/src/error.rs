@@ -5,7 +5,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seriatim_core::text::escape;
+use seriatim_core::text::{escape, invalid_reason, with_causes};
 use seriatim_core::{BeginError, CommitError, CommitNumber, Full, Status, WritePointer};
 use seriatim_wire::{DecodeError, ErrorCode, ErrorReply, MembersRefusal, Role, StoreRefusal};
 
@@ -27,7 +27,7 @@ pub enum Error {
     Commit(#[from] CommitError),
     /// The connection was lost during the commit, and resending or settling showed that it failed. Roll back, abort and
     /// begin again.
-    #[error("transaction {tx} did not commit, as was found out after a lost connection: {ended:?}")]
+    #[error("transaction {tx} did not commit: {}", describe(*ended))]
     NotCommitted {
         /// The transaction.
         tx: WritePointer,
@@ -36,7 +36,7 @@ pub enum Error {
     },
     /// The commit is in doubt: no server reported its outcome in time. Do not retry before
     /// [`Client::settle`](crate::Client::settle) has resolved it.
-    #[error("it is not known whether transaction {tx} committed")]
+    #[error("it is not known whether transaction {tx} committed: {cause}")]
     Unknown {
         /// The transaction.
         tx: WritePointer,
@@ -48,7 +48,7 @@ pub enum Error {
     #[error(transparent)]
     Server(#[from] ServerError),
     /// The client could not connect, or found no leader. Nothing was sent.
-    #[error("connect to {addresses}")]
+    #[error("cannot connect to {addresses}: {cause}")]
     Connect {
         /// The known addresses.
         addresses: Addresses,
@@ -57,10 +57,10 @@ pub enum Error {
         cause: Cause,
     },
     /// The connection was lost before the reply. The request may have been executed.
-    #[error("the connection was lost before the answer came")]
+    #[error("the connection was lost before the answer came: {0}")]
     Lost(#[source] Cause),
     /// No reply came in time. If the request was sent, it may still be executed.
-    #[error("no answer within {after:?}")]
+    #[error("no answer within {after:?}: the request {}", if *sent { "may still be executed" } else { "was not sent" })]
     TimedOut {
         /// The timeout.
         after: Duration,
@@ -68,7 +68,7 @@ pub enum Error {
         sent: bool,
     },
     /// Too many calls are in flight. Nothing was sent.
-    #[error("{max} calls are under way, which is the limit")]
+    #[error("{max} calls are in flight, which is the limit: raise ClientOptions::calls_max or make fewer calls")]
     QueueFull {
         /// The limit.
         max: usize,
@@ -96,14 +96,14 @@ pub enum Error {
     #[error(transparent)]
     Members(#[from] MembersRefusal),
     /// An embedded sequencer failed permanently. Only its next start shows whether the request was executed.
-    #[error("the sequencer failed")]
+    #[error("the sequencer failed: {}", with_causes(.0))]
     Service(#[source] Arc<dyn std::error::Error + Send + Sync>),
     /// Writing to the caller's output failed.
-    #[error("write")]
+    #[error("cannot write the image: {}", with_causes(.0))]
     Write(#[source] Arc<io::Error>),
     /// The image is no longer available: the server restarted, or waited a minute for the next page request. Start
     /// over.
-    #[error("the image is gone after {read} bytes of it were read")]
+    #[error("the image is gone after {read} bytes of it were read: start the dump again")]
     ImageGone {
         /// Bytes that were read.
         read: u64,
@@ -125,12 +125,26 @@ pub enum Error {
     InvalidArgument(DecodeError),
 }
 
+/// The status of a transaction, as a clause.
+pub(crate) fn describe(status: Status) -> &'static str {
+    match status {
+        Status::Open => "it is still open",
+        Status::Deciding => "it is being decided",
+        Status::Recorded => "it is recorded as an atomic batch",
+        Status::Committed(_) => "it is committed",
+        Status::Refused => "its commit was refused",
+        Status::Aborted => "it was aborted",
+        Status::Invalid(cause) => invalid_reason(cause),
+        Status::Forgotten => "its outcome is no longer known",
+    }
+}
+
 /// Why a connection ended, or was not made.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Cause {
     /// A socket operation failed.
-    #[error("socket")]
+    #[error("{}", with_causes(.0))]
     Io(#[source] Arc<io::Error>),
     /// The server closed it.
     #[error("the server closed the connection")]
@@ -142,10 +156,10 @@ pub enum Cause {
     #[error(transparent)]
     Protocol(#[from] ProtocolError),
     /// The server did not answer in time.
-    #[error("nothing came in time")]
+    #[error("the server did not answer in time")]
     Silent,
     /// The server's sequencer ID differs from that of the previous connection, or from the one in the options.
-    #[error("the server serves another store")]
+    #[error("the server has a different sequencer ID: check the address and its data directory")]
     OtherStore,
     /// The server has forgotten how the transaction ended.
     #[error("the server has forgotten the transaction")]
@@ -197,8 +211,8 @@ impl fmt::Display for ServerError {
         let ServerError { code, message, .. } = self;
         match self.leader() {
             None => write!(f, "the server answered {code:?}: {}", escape(message)),
-            Some("") => f.write_str("no member of the cluster leads: it takes a majority of them to be up"),
-            Some(leader) => write!(f, "another member of the cluster leads: {}", escape(leader)),
+            Some("") => f.write_str("the cluster has no leader: a majority of its members must be up"),
+            Some(leader) => write!(f, "this member is not the leader; current leader: {}", escape(leader)),
         }
     }
 }

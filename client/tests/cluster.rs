@@ -158,7 +158,7 @@ fn timeout_without_leader_names_the_cause() {
         cluster.connect(ClientOptions { request_timeout: Duration::from_millis(60), ..ClientOptions::default() });
     let is_said = |error: Error| match error {
         Error::Connect { cause: Cause::Server(said), addresses } => {
-            assert_eq!(said.to_string(), "no member of the cluster leads: it takes a majority of them to be up");
+            assert_eq!(said.to_string(), "the cluster has no leader: a majority of its members must be up");
             cluster.addresses().iter().all(|address| addresses.to_string().contains(&address.to_string()))
         }
         _ => false,

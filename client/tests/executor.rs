@@ -115,7 +115,7 @@ fn repeated_conflicts_stop_after_twenty_retries() {
     assert_eq!((gave_up.last.state(), harness.service.last_status()), (TransactionState::Aborted, Status::Aborted));
     assert_eq!(
         gave_up.to_string(),
-        "gave up after 21 attempts: transaction 120 conflicts on change id 0x0000000000000001 with 50, number 7"
+        "gave up after 21 attempts: transaction 120 conflicts on change ID 0x0000000000000001 with commit 7 (transaction 50)"
     );
     // Each pause is a random 50 to 100 ms.
     let slept = harness.clock.slept();

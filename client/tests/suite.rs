@@ -9,6 +9,7 @@ mod executor;
 mod fake;
 mod lost;
 mod manager;
+mod messages;
 mod outcomes;
 mod session;
 mod tasks;

@@ -137,8 +137,9 @@ fn conflict_names_key_participant_winner_and_label() {
             ("d2", &b"accounts/\x07"[..], Access::Written)
         );
         assert_eq!(conflict.step, if form == CommitForm::TwoSteps { Step::CanCommit } else { Step::Commit });
-        let told = error.to_string();
-        assert!(told.contains("(night batch)") && told.ends_with(r"on key accounts/\x07 of d2"), "{told}");
+        let winner = format!(r#"commit {} (transaction {winner}, label "night batch")"#, conflict.csn);
+        let key = r#"key "accounts/\x07" in participant "d2""#;
+        assert_eq!(error.to_string(), format!("transaction {tx} conflicts on {key} with {winner}"));
     }
 }
 

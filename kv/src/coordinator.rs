@@ -9,6 +9,7 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use seriatim_core::text::with_causes;
 use seriatim_core::{
     BatchPart, BeginError, BeginOptions, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot, Status, StoreName,
     StoreRefusal, WritePointer,
@@ -31,6 +32,15 @@ pub trait Coordinator: Send + Sync + 'static {
     /// # Errors
     /// If the begin failed or its reply was lost. In the second case the sequencer ends the transaction itself.
     fn begin(&self, options: BeginOptions) -> Result<Begun, BeginFailure>;
+
+    /// As [`Coordinator::begin`], with a label for transaction lists and conflict errors. The default ignores the label.
+    ///
+    /// # Errors
+    /// As [`Coordinator::begin`].
+    fn begin_labeled(&self, options: BeginOptions, label: &str) -> Result<Begun, BeginFailure> {
+        let _ = label;
+        self.begin(options)
+    }
 
     /// Decides a transaction in one step. `Ok` only when the commit is durable.
     ///
@@ -143,10 +153,10 @@ pub struct Begun {
 #[derive(Debug, thiserror::Error)]
 pub enum BeginFailure {
     /// The sequencer refused.
-    #[error("the begin was refused")]
+    #[error("the begin was refused: {0}")]
     Refused(#[from] BeginError),
     /// There was no answer.
-    #[error("the begin was not answered")]
+    #[error("cannot begin a transaction: {0}")]
     Transport(#[from] TransportError),
 }
 
@@ -154,13 +164,13 @@ pub enum BeginFailure {
 #[derive(Debug, thiserror::Error)]
 pub enum CommitFailure {
     /// A definite refusal. The [`CommitError`] implies the state of the transaction.
-    #[error("the commit was refused")]
+    #[error("the commit was refused: {0}")]
     Refused(#[from] CommitError),
     /// The commit is in doubt. [`Coordinator::settle`] resolves it.
-    #[error("the commit was not answered")]
+    #[error("the commit is in doubt: {0}")]
     Unknown(#[source] TransportError),
     /// The request was never sent, and never will be: the transaction has not committed and is still open.
-    #[error("the commit was not sent")]
+    #[error("the commit was not sent: {0}")]
     Transport(#[source] TransportError),
 }
 
@@ -168,10 +178,10 @@ pub enum CommitFailure {
 #[derive(Debug, thiserror::Error)]
 pub enum StoreFailure {
     /// The sequencer refused.
-    #[error("the sequencer refused what the store said")]
+    #[error("the sequencer refused the store's request: {0}")]
     Refused(#[from] StoreRefusal),
     /// There was no answer.
-    #[error("what the store said was not answered")]
+    #[error("{0}")]
     Transport(#[from] TransportError),
 }
 
@@ -194,7 +204,7 @@ impl TransportError {
 
 impl fmt::Display for TransportError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("the sequencer did not answer")
+        write!(f, "a request to the sequencer failed: {}", with_causes(self.source.as_ref()))
     }
 }
 
@@ -207,6 +217,10 @@ impl std::error::Error for TransportError {
 impl<C: Coordinator> Coordinator for Arc<C> {
     fn begin(&self, options: BeginOptions) -> Result<Begun, BeginFailure> {
         (**self).begin(options)
+    }
+
+    fn begin_labeled(&self, options: BeginOptions, label: &str) -> Result<Begun, BeginFailure> {
+        (**self).begin_labeled(options, label)
     }
 
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {

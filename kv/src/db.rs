@@ -30,6 +30,7 @@ use crate::view::View;
 #[derive(Clone)]
 pub struct Db {
     backend: Arc<Backend>,
+    label: Option<Arc<str>>,
 }
 
 /// The result of a successful transaction.
@@ -72,6 +73,7 @@ impl Db {
     fn over<C: Coordinator>(store: Shards, coordinator: C) -> Db {
         Db {
             backend: Arc::new(Backend { store, coordinator: Box::new(coordinator), backoff: StoreBackoff::default() }),
+            label: None,
         }
     }
 
@@ -103,6 +105,13 @@ impl Db {
         let sequencer = seriatim_net::Embedded::in_memory(&seriatim_net::Options::default())
             .map_err(|error| Error::Open { directory: PathBuf::new(), source: error.into() })?;
         Ok(Db::new(crate::MemoryStore::new(), sequencer))
+    }
+
+    /// A clone whose transactions have this label, instead of the client's. The label appears in transaction lists, and
+    /// in the errors of transactions that lose a conflict to them. It is cut to 64 bytes.
+    #[must_use]
+    pub fn with_label(&self, label: impl Into<Arc<str>>) -> Db {
+        Db { backend: Arc::clone(&self.backend), label: Some(label.into()) }
     }
 
     /// The table of this name; see [`Table::new`].
@@ -208,7 +217,10 @@ impl Db {
         let taken = Instant::now();
         let begin =
             BeginOptions { timeout_ms: options.timeout_ms, deferred: options.recorded, ..BeginOptions::default() };
-        let begun = self.backend.coordinator.begin(begin)?;
+        let begun = match &self.label {
+            None => self.backend.coordinator.begin(begin)?,
+            Some(label) => self.backend.coordinator.begin_labeled(begin, label)?,
+        };
         // From here on an error or a panic ends the transaction.
         let open = Open::new(&*self.backend.coordinator, begun.tx, taken, timeout);
         // Versions are kept while the transaction is open, and in any case for the maximum snapshot age.

@@ -1,9 +1,10 @@
 //! The error type of transactions and reads.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use seriatim_core::text::{conflict_winner, escape, invalid_reason, quote, with_causes};
 use seriatim_core::{BeginError, CommitError, CommitNumber, InvalidCause, StoreRefusal, WritePointer};
 
 pub use crate::box_error::BoxError;
@@ -27,7 +28,11 @@ pub enum Outcome {
 pub enum Error {
     /// Another transaction wrote this key and committed after this one's snapshot. This transaction wrote the key too
     /// or, if serializable, read it. Retry.
-    #[error("transaction {tx} conflicts with {winner:?} (commit {csn}) on table {table:?}, key {key:02x?}")]
+    #[error(
+        "transaction {tx} conflicts on key {} of table {} with {}",
+        quote(key), quote(table),
+        conflict_winner(*csn, *winner, label.as_deref())
+    )]
     Conflict {
         /// The transaction that was refused.
         tx: WritePointer,
@@ -45,7 +50,9 @@ pub enum Error {
     /// This serializable transaction scanned a range, and another serializable one has since committed a key with the
     /// same prefix, possibly inside the range. Retry.
     #[error(
-        "transaction {tx} conflicts with {winner:?} (commit {csn}) on a range of table {table:?} within {prefix:02x?}"
+        "transaction {tx} conflicts on a scan of table {}{} with {}",
+        quote(table), key_prefix(prefix),
+        conflict_winner(*csn, *winner, label.as_deref())
     )]
     RangeConflict {
         /// The transaction that was refused.
@@ -62,16 +69,16 @@ pub enum Error {
         label: Option<Arc<str>>,
     },
     /// The sequencer refused the commit for another reason.
-    #[error("the commit was refused")]
+    #[error("the commit was refused: {0}")]
     Refused(#[from] CommitError),
     /// The sequencer refused the commit, and the reply with the reason was lost. Retry.
-    #[error("transaction {tx} was refused, for a reason that got lost")]
+    #[error("transaction {tx} was refused; the reason is no longer known")]
     RefusalLost {
         /// The transaction.
         tx: WritePointer,
     },
     /// The transaction was made invalid before its commit was decided. Run it again.
-    #[error("transaction {tx} became invalid: {cause:?}")]
+    #[error("transaction {tx} became invalid: {}", invalid_reason(*cause))]
     Invalidated {
         /// The transaction.
         tx: WritePointer,
@@ -80,26 +87,26 @@ pub enum Error {
     },
     /// Atomic batches need named stores, so that appliers can identify them. Use [`Db::sharded`](crate::Db::sharded),
     /// even for one store.
-    #[error("the database's store has no name, so nothing is recorded for it")]
+    #[error("atomic batches need named stores: open the database with Db::sharded")]
     Unnamed,
     /// The checkpoint belongs to another transaction, or a rollback to an earlier checkpoint discarded it.
     #[error("the transaction has no such checkpoint")]
     NoCheckpoint,
     /// With [`if_available`](crate::RunOptions::if_available): these stores are unavailable. Nothing was recorded or
     /// written.
-    #[error("nothing was recorded, as these stores do not answer: {}", stores.join(", "))]
+    #[error("the batch was not recorded because these stores do not answer: {}", escape(&stores.join(", ")))]
     StoresDown {
         /// Their names.
         stores: Vec<String>,
     },
     /// Another client or an operator aborted the transaction before its commit was decided.
-    #[error("transaction {tx} was aborted by somebody else")]
+    #[error("transaction {tx} was aborted by another client or an operator")]
     AbortedByOther {
         /// The transaction.
         tx: WritePointer,
     },
     /// A database could not be opened.
-    #[error("open the database in {directory:?}")]
+    #[error("cannot open the database in {}: {}", location(directory), with_causes(source.as_ref()))]
     Open {
         /// Its directory; empty for one in memory.
         directory: PathBuf,
@@ -107,14 +114,14 @@ pub enum Error {
         source: BoxError,
     },
     /// The sequencer refused to begin.
-    #[error("the begin was refused")]
+    #[error("the begin was refused: {0}")]
     Begin(#[from] BeginError),
     /// A request to the sequencer failed. No commit is in doubt.
-    #[error("the sequencer did not answer")]
+    #[error("{0}")]
     Transport(#[source] TransportError),
     /// The commit is in doubt: it was sent, and its outcome was not resolved in time.
     /// [`Coordinator::settle`](crate::Coordinator::settle) resolves it once the sequencer answers.
-    #[error("it is not known whether transaction {tx} committed")]
+    #[error("it is not known whether transaction {tx} committed: {}", cause_of_doubt(source.as_ref()))]
     Unknown {
         /// The transaction.
         tx: WritePointer,
@@ -122,10 +129,10 @@ pub enum Error {
         source: Option<TransportError>,
     },
     /// The store failed.
-    #[error("the store failed")]
+    #[error("{0}")]
     Store(#[from] StoreError),
     /// The sequencer refused the store's registration or cleaning report. Completed removals stay; clean again.
-    #[error("the sequencer refused what the store said of itself")]
+    #[error("the sequencer refused the store's request: {0}")]
     StoreRefused(#[from] StoreRefusal),
     /// A key is too long.
     #[error("a key of {len} bytes for table {table:?} is over the limit of {max}")]
@@ -162,10 +169,10 @@ pub enum Error {
         max_ms: u64,
     },
     /// The closure ended the transaction; see [`Error::abort`].
-    #[error("the closure aborted the transaction")]
+    #[error("the closure aborted the transaction: {}", with_causes(.0.as_ref()))]
     Closure(#[source] BoxError),
     /// Every attempt failed with a retryable error.
-    #[error("the transaction was refused {attempts} times")]
+    #[error("gave up after {attempts} attempt{}: {last}", if *attempts == 1 { "" } else { "s" })]
     RetriesExhausted {
         /// How many attempts were made.
         attempts: u32,
@@ -173,6 +180,18 @@ pub enum Error {
         #[source]
         last: Box<Error>,
     },
+}
+
+fn key_prefix(prefix: &[u8]) -> String {
+    if prefix.is_empty() { String::new() } else { format!(" (key prefix {})", quote(prefix)) }
+}
+
+fn location(directory: &Path) -> String {
+    if directory.as_os_str().is_empty() { "memory".to_owned() } else { format!("{directory:?}") }
+}
+
+fn cause_of_doubt(source: Option<&TransportError>) -> String {
+    source.map_or_else(|| "the sequencer did not report an outcome".to_owned(), TransportError::to_string)
 }
 
 impl From<BeginFailure> for Error {
@@ -196,8 +215,47 @@ impl From<StoreFailure> for Error {
 impl Error {
     /// Wraps your own error, to return it from the closure of [`Db::run`](crate::Db::run). The transaction is aborted
     /// and not retried.
+    ///
+    /// [`Error::into_abort_reason`] gets it back:
+    ///
+    /// ```
+    /// use std::num::ParseIntError;
+    ///
+    /// use seriatim_kv::{Db, Error};
+    ///
+    /// fn main() -> Result<(), Error> {
+    ///     let db = Db::in_memory()?;
+    ///     let stock = db.table("stock");
+    ///     let result = db.run(|tx| {
+    ///         let count: u8 = "many".parse().map_err(Error::abort)?;
+    ///         tx.put(&stock, b"bolts", &[count])
+    ///     });
+    ///     match result.map_err(Error::into_abort_reason::<ParseIntError>) {
+    ///         Ok(()) => println!("committed"),
+    ///         Err(Ok(own)) => println!("not a number: {own}"), // your error, with its type
+    ///         Err(Err(other)) => return Err(other),            // a conflict, a store failure, …
+    ///     }
+    ///     Ok(())
+    /// }
+    /// ```
     pub fn abort(reason: impl Into<BoxError>) -> Error {
         Error::Closure(reason.into())
+    }
+
+    /// The error that was passed to [`Error::abort`], if it is an `E`.
+    pub fn abort_reason<E: std::error::Error + 'static>(&self) -> Option<&E> {
+        if let Error::Closure(reason) = self { reason.downcast_ref() } else { None }
+    }
+
+    /// Takes out the error that was passed to [`Error::abort`].
+    ///
+    /// # Errors
+    /// Returns `self` unchanged if it does not wrap an `E`.
+    pub fn into_abort_reason<E: std::error::Error + 'static>(self) -> Result<E, Error> {
+        match self {
+            Error::Closure(reason) => reason.downcast().map(|own| *own).map_err(Error::Closure),
+            other => Err(other),
+        }
     }
 
     /// True if running the transaction again is safe and may succeed. [`Db::run`](crate::Db::run) does so as often as

@@ -5,7 +5,6 @@
 //! because it puts the same values under the same version.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::error::Error as _;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::{Duration, Instant};
 
@@ -193,8 +192,7 @@ impl<'s> Pass<'s> {
 
 /// The name and the server's reply may contain line breaks and terminal escapes.
 fn warning(store: &StoreName, error: &StoreError) -> String {
-    let why = error.source().map_or(String::new(), |why| format!(": {why}"));
-    format!("cannot apply an atomic batch to store {store}: {error}{why}").escape_debug().to_string()
+    format!("cannot apply an atomic batch to store {store}: {error}").escape_debug().to_string()
 }
 
 /// Leases pending batches and applies them.

@@ -16,6 +16,7 @@ mod socket;
 use std::sync::Arc;
 
 use seriatim_core::WritePointer;
+use seriatim_core::text::{quote, with_causes};
 
 pub use self::any::AnyStore;
 
@@ -161,7 +162,7 @@ impl Default for PageLimits {
 #[non_exhaustive]
 pub enum StoreError {
     /// The request had no effect and never will.
-    #[error("the store refused to {action}")]
+    #[error("the store refused to {action}: {}", with_causes(source.as_ref()))]
     Refused {
         /// The operation, as a verb and its object.
         action: &'static str,
@@ -169,7 +170,7 @@ pub enum StoreError {
         source: BoxError,
     },
     /// The request may have taken effect, or may still.
-    #[error("the store failed to {action}, and may have done so all the same")]
+    #[error("the store failed to {action}, and the request may still take effect: {}", with_causes(source.as_ref()))]
     Doubtful {
         /// The operation, as a verb and its object.
         action: &'static str,
@@ -177,7 +178,7 @@ pub enum StoreError {
         source: BoxError,
     },
     /// The stored bytes are not in this crate's format.
-    #[error("the store holds a broken {what}: {bytes:02x?}")]
+    #[error("the store holds a corrupt {what}: {}", quote(bytes))]
     Corrupt {
         /// The kind of item that failed to decode.
         what: &'static str,
@@ -200,8 +201,8 @@ impl StoreError {
 
 /// The cause of a call that took several requests, of which a later one was refused.
 #[derive(Debug, thiserror::Error)]
-#[error("only some of the rows were changed: {0}")]
-struct PartlyDone(BoxError);
+#[error("only some of the rows were changed: {}", with_causes(.0.as_ref()))]
+struct PartlyDone(#[source] BoxError);
 
 impl<S: Store> Store for Arc<S> {
     const VERSIONED: bool = S::VERSIONED;

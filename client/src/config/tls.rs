@@ -17,7 +17,7 @@ pub struct Tls(Arc<ClientConfig>);
 #[non_exhaustive]
 pub enum TlsError {
     /// The input is damaged or holds no certificate. The error never quotes the input.
-    #[error("read certificates")]
+    #[error("cannot read certificates: {0}")]
     Pem(#[from] pem::Error),
     /// A certificate is invalid.
     #[error(transparent)]

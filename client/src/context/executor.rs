@@ -46,6 +46,7 @@ pub struct ExecuteError {
     pub attempts: u32,
     /// The error of the last attempt. If its [`state`](ContextError::state) is `Unknown`, the transaction may have
     /// committed; if `Committed`, it has.
+    #[source]
     pub last: ContextError,
 }
 

@@ -4,11 +4,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seriatim_core::{ChangeId, CommitError, CommitNumber, Status, WritePointer};
+use seriatim_core::text::{conflict_winner, escape, quote, with_causes};
+use seriatim_core::{ChangeId, CommitNumber, Status, WritePointer};
 
+use crate::context::change_key::Cell;
 use crate::context::keyed_changes::Access;
 use crate::context::participant::BoxError;
-use crate::error::Error;
+use crate::error::{Error, describe};
 use crate::util::panic::Panic;
 
 /// A step in the life of a transaction.
@@ -79,13 +81,13 @@ pub enum Failure {
     #[error("no transaction is active")]
     NotActive,
     /// The caller's own reason to abort.
-    #[error("the transaction was given up")]
+    #[error("the caller aborted the transaction: {}", with_causes(.0.as_ref()))]
     Caller(#[source] BoxError),
     /// A transaction that committed after this one's snapshot changed one of its keys. Retry.
     #[error("{0}")]
     Conflict(Box<Conflict>),
     /// The sequencer refused, or did not answer.
-    #[error("{step} failed")]
+    #[error("{step} failed: {source}")]
     Sequencer {
         /// The step that failed.
         step: Step,
@@ -94,7 +96,7 @@ pub enum Failure {
         source: Error,
     },
     /// A participant failed.
-    #[error("participant {name}: {step} failed")]
+    #[error("participant {}: {step} failed: {}", escape(name), with_causes(source.as_ref()))]
     Participant {
         /// The participant's name, or its position if `name` panicked.
         name: String,
@@ -105,13 +107,13 @@ pub enum Failure {
         source: BoxError,
     },
     /// A participant reported that it could not undo all its writes.
-    #[error("{name} could not undo all of its writes")]
+    #[error("{} could not undo all of its writes", escape(name))]
     Dirty {
         /// The participant's name, or its position if `name` panicked.
         name: String,
     },
     /// The commit is in doubt. Flushed writes were left in place.
-    #[error("it is not known whether transaction {tx} committed")]
+    #[error("it is not known whether transaction {tx} committed: {}", cause_of_doubt(source))]
     Unknown {
         /// The transaction.
         tx: WritePointer,
@@ -120,7 +122,7 @@ pub enum Failure {
         source: Error,
     },
     /// Another client ended the transaction, with a different outcome than this context intended.
-    #[error("transaction {tx} was ended by somebody else: {ended:?}")]
+    #[error("transaction {tx} was ended by another client: {}", describe(*ended))]
     EndedByOther {
         /// The transaction.
         tx: WritePointer,
@@ -136,6 +138,11 @@ pub enum Failure {
         /// The newest pointer before.
         newest: WritePointer,
     },
+}
+
+/// Skips the part of the message that [`Failure::Unknown`] would repeat.
+fn cause_of_doubt(error: &Error) -> &dyn fmt::Display {
+    if let Error::Unknown { cause, .. } = error { cause } else { error }
 }
 
 impl Failure {
@@ -197,13 +204,23 @@ pub struct ConflictKey {
 
 impl fmt::Display for Conflict {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Conflict { tx, change_id, csn, winner, ref label, .. } = *self;
-        CommitError::Conflict { tx, change_id: change_id.0, csn, winner, label: label.clone() }.fmt(f)?;
+        write!(f, "transaction {} conflicts on ", self.tx)?;
         match &self.key {
-            Some(key) => write!(f, ", on key {} of {}", key.key.escape_ascii(), key.participant),
-            None => Ok(()),
+            Some(key) => write!(f, "{} in participant {}", describe_key(&key.key), quote(&key.participant))?,
+            None => write!(f, "change ID {:#018x}", self.change_id.0)?,
         }
+        write!(f, " with {}", conflict_winner(self.csn, self.winner, self.label.as_deref()))
     }
+}
+
+/// A key as text. The key of a [`Cell`] is shown as its table, row and column.
+fn describe_key(key: &[u8]) -> String {
+    let Some(Cell { table, row, family, qualifier }) = Cell::of_key(key) else { return format!("key {}", quote(key)) };
+    let column = match (family, qualifier) {
+        ([], []) => String::new(),
+        _ => format!(", column {}:{}", quote(family), quote(qualifier)),
+    };
+    format!("row {}{column} of table {}", quote(row), quote(table))
 }
 
 /// The state of a transaction after an error.
@@ -330,13 +347,7 @@ impl ContextError {
 
 impl fmt::Display for ContextError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.0.first.fmt(f)?;
-        let mut cause = std::error::Error::source(&self.0.first);
-        while let Some(error) = cause {
-            write!(f, ": {error}")?;
-            cause = error.source();
-        }
-        Ok(())
+        self.0.first.fmt(f)
     }
 }
 
@@ -352,4 +363,8 @@ impl fmt::Debug for ContextError {
     }
 }
 
-impl std::error::Error for ContextError {}
+impl std::error::Error for ContextError {
+    fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+        self.0.first.source()
+    }
+}

@@ -14,15 +14,11 @@ use super::{BeginFailure, Begun, CommitFailure, Coordinator, StoreFailure, Trans
 
 impl Coordinator for Client {
     fn begin(&self, options: BeginOptions) -> Result<Begun, BeginFailure> {
-        match Client::begin(self, options) {
-            Ok(tx) => {
-                let snapshot = tx.snapshot().clone();
-                // The database now tracks the writes, and ends the transaction by its pointer.
-                Ok(Begun { tx: tx.leave_open(), snapshot })
-            }
-            Err(Error::Begin(refusal)) => Err(BeginFailure::Refused(refusal)),
-            Err(error) => Err(BeginFailure::Transport(error.into())),
-        }
+        begun(Client::begin(self, options))
+    }
+
+    fn begin_labeled(&self, options: BeginOptions, label: &str) -> Result<Begun, BeginFailure> {
+        begun(self.begin_as(options, label))
     }
 
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {
@@ -81,6 +77,18 @@ impl Coordinator for Client {
 
     fn store_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), StoreFailure> {
         Ok(Client::store_cleaned(self, name, bound)?)
+    }
+}
+
+fn begun(result: Result<seriatim_client::Tx, Error>) -> Result<Begun, BeginFailure> {
+    match result {
+        Ok(tx) => {
+            let snapshot = tx.snapshot().clone();
+            // The database now tracks the writes, and ends the transaction by its pointer.
+            Ok(Begun { tx: tx.leave_open(), snapshot })
+        }
+        Err(Error::Begin(refusal)) => Err(BeginFailure::Refused(refusal)),
+        Err(error) => Err(BeginFailure::Transport(error.into())),
     }
 }
 

@@ -14,11 +14,11 @@ use super::{BeginFailure, Begun, CommitFailure, Coordinator, StoreFailure, Trans
 
 impl Coordinator for Embedded {
     fn begin(&self, options: BeginOptions) -> Result<Begun, BeginFailure> {
-        match Embedded::begin(self, &options) {
-            Ok(begun) => Ok(Begun { tx: begun.first, snapshot: begun.snapshot }),
-            Err(EmbeddedError::Refused(refusal)) => Err(BeginFailure::Refused(refusal)),
-            Err(EmbeddedError::Failed(failure)) => Err(BeginFailure::Transport(TransportError::new(failure, false))),
-        }
+        begun(Embedded::begin(self, &options))
+    }
+
+    fn begin_labeled(&self, options: BeginOptions, label: &str) -> Result<Begun, BeginFailure> {
+        begun(self.begin_as(&options, label))
     }
 
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {
@@ -93,6 +93,16 @@ impl Coordinator for Embedded {
 
     fn store_cleaned(&self, name: &StoreName, bound: WritePointer) -> Result<(), StoreFailure> {
         Ok(Embedded::store_cleaned(self, name, bound)?)
+    }
+}
+
+fn begun(
+    result: Result<seriatim_core::Begun, EmbeddedError<seriatim_core::BeginError>>,
+) -> Result<Begun, BeginFailure> {
+    match result {
+        Ok(begun) => Ok(Begun { tx: begun.first, snapshot: begun.snapshot }),
+        Err(EmbeddedError::Refused(refusal)) => Err(BeginFailure::Refused(refusal)),
+        Err(EmbeddedError::Failed(failure)) => Err(BeginFailure::Transport(TransportError::new(failure, false))),
     }
 }
 

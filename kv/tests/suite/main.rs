@@ -7,6 +7,8 @@ mod contexts;
 mod directories;
 mod endings;
 mod isolation;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod messages;
 mod model;
 #[cfg(feature = "embedded")]
 mod recorded;
