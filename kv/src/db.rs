@@ -91,7 +91,7 @@ impl Db {
         crate::store::fjall::create_private(directory).map_err(|error| failed(error.into()))?;
         let sequencer = seriatim_net::Embedded::open(directory.join("log"), &seriatim_net::Options::default())
             .map_err(|error| failed(error.into()))?;
-        let store = crate::FjallStore::open(directory.join("store"), crate::Durability::Sync)
+        let store = crate::store::fjall::FjallStore::open(directory.join("store"), crate::store::Durability::Sync)
             .map_err(|error| failed(error.into()))?;
         Ok(Db::new(store, sequencer))
     }
@@ -104,7 +104,7 @@ impl Db {
     pub fn in_memory() -> Result<Db, Error> {
         let sequencer = seriatim_net::Embedded::in_memory(&seriatim_net::Options::default())
             .map_err(|error| Error::Open { directory: PathBuf::new(), source: error.into() })?;
-        Ok(Db::new(crate::MemoryStore::new(), sequencer))
+        Ok(Db::new(crate::store::memory::MemoryStore::new(), sequencer))
     }
 
     /// A clone whose transactions have this label, instead of the client's. The label appears in transaction lists, and

@@ -274,8 +274,9 @@ mod tests {
     use seriatim_net::{Embedded, Options};
 
     use super::*;
+    use crate::options::RunOptions;
     use crate::recorded::record;
-    use crate::{MemoryStore, RunOptions};
+    use crate::store::memory::MemoryStore;
 
     #[test]
     fn forked_child_neither_writes_nor_ends_a_transaction() {

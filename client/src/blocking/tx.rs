@@ -38,8 +38,8 @@ pub struct Tx {
     /// The highest number of a checkpoint that a task has asked for.
     #[cfg(feature = "tokio")]
     pub(crate) checkpoint_asked: std::sync::atomic::AtomicU32,
-    /// What the server may have accepted: [`NOTHING`], [`PLAIN_COMMIT`] or the digest of an atomic batch. Relaxed: it guards
-    /// no other memory.
+    /// The request that the server may have accepted: [`NOTHING`], [`PLAIN_COMMIT`] or the digest of an atomic
+    /// batch. Relaxed: it guards no other memory.
     submitted: AtomicU64,
     creator: Creator,
 }

@@ -19,7 +19,7 @@ struct Harness {
 }
 
 fn harness() -> Harness {
-    // What is left is handed out at once, whatever was handed out just before.
+    // No rate limit on replay.
     let options = Options { replay_bytes_s: u64::MAX, ..Options::default() };
     let sequencer = Embedded::in_memory(&options).unwrap();
     let shards: Vec<Shard> = (0..3).map(|_| Arc::new(hooked(MemoryStore::new()))).collect();
