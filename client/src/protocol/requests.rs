@@ -17,7 +17,7 @@ const KEEP_BYTES: usize = 64 << 10;
 /// The position of a call's result: a request ID and an index in the reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub struct AnswerPlace {
-    /// The request ID, as [`Session::next_answer`] returns it.
+    /// The request ID, as [`Session::next_answer`](crate::Session::next_answer) returns it.
     pub request: u64,
     /// Index among the request's items. For begins and timestamps, the offset from the block's first pointer.
     pub index: u32,

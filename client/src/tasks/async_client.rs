@@ -122,7 +122,7 @@ impl AsyncClient {
 
     /// As [`AsyncClient::run`], with begin options and a retry policy. `Ok` means that the commit is durable.
     ///
-    /// Each attempt is a new transaction. A failed attempt is dropped like a [`Tx`](crate::Tx), so its writes stay
+    /// Each attempt is a new transaction. A failed attempt is dropped like a [`Tx`], so its writes stay
     /// excluded from every snapshot. The closure is either `async |tx: AsyncTx| …`, which borrows, or `|tx| { let mine
     /// = mine.clone(); async move { … } }`. It may run several times, so it should return its results and have no side
     /// effects.
