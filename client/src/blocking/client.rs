@@ -47,6 +47,7 @@ impl Client {
         Ok(Client { connection })
     }
 
+    #[cfg(feature = "tokio")]
     pub(crate) fn connection(&self) -> &Arc<SharedConnection> {
         &self.connection
     }
