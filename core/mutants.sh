@@ -82,7 +82,14 @@ mutant "an end is told the ticket of a later transaction" a_late_end_does_not_me
 mutant "a commit does not count the checkpoints before it" a_commit_counts_the_checkpoints_before_it sequencer.rs \
     'if known != named {' 'if known != named && false {'
 mutant "a checked set is taken whatever its digest" a_commit_in_two_steps_takes_the_set_that_it_names pending.rs \
-    'filter(|(kept, _)| *kept == digest)' 'filter(|(kept, _)| *kept == digest || true)'
+    '|_, set| set.digest == digest' '|_, set| set.digest == digest || true'
+mutant "capacity is checked and reserved in two steps" racing_checks_keep_the_limit_exact pending.rs \
+    'self.usage.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()' \
+    'add(self.usage.load(Ordering::Relaxed)).map(|_| self.usage.fetch_add(amount, Ordering::Relaxed)).is_some()'
+mutant "the label limit is not checked under the lock" racing_labels_keep_the_limit_exact labels.rs \
+    'Entry::Vacant(_) if texts.len() == CAPACITY' 'Entry::Vacant(_) if false'
+mutant "the full flag is read after the lookup" racing_threads_agree_on_the_last_label labels.rs \
+    'if was_full {' 'if was_full || self.is_full() {'
 mutant "a sliced commit misses what commits after its check" sliced_and_small_commit_have_one_winner large_slot.rs \
     'self.csn.is_none() && self.lost.is_none()' 'false'
 mutant "a sliced commit leaves before it has stored" sliced_and_small_commit_have_one_winner sequencer/large.rs \

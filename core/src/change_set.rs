@@ -56,6 +56,17 @@ impl ChangeSet {
     pub fn digest(&self) -> u64 {
         /// Ids that are hashed at once, so that a large set is not copied whole.
         const CHUNK: usize = 1024;
+        /// A set of at most this many words, lengths included, is hashed in one call and without allocation.
+        const SMALL: usize = 32;
+        if self.len() + 3 <= SMALL {
+            let (mut words, mut len) = ([[0; 8]; SMALL], 0);
+            for list in [&self.writes, &self.reads, &self.marks] {
+                words[len] = (list.len() as u64).to_le_bytes();
+                words[len + 1..].iter_mut().zip(list).for_each(|(word, id)| *word = id.0.to_le_bytes());
+                len += 1 + list.len();
+            }
+            return xxhash_rust::xxh3::xxh3_64(words[..len].as_flattened());
+        }
         let (mut hasher, mut bytes) = (Xxh3Default::new(), Vec::with_capacity(8 * self.len().min(CHUNK)));
         for list in [&self.writes, &self.reads, &self.marks] {
             hasher.update(&(list.len() as u64).to_le_bytes());
@@ -129,6 +140,12 @@ mod tests {
         let many: Vec<u64> = (0..3_000).collect();
         let bytes: Vec<u8> = [&[3_000], &many[..], &[0, 0]].concat().into_iter().flat_map(u64::to_le_bytes).collect();
         assert_eq!(set(&many, &[], &[]), xxhash_rust::xxh3::xxh3_64(&bytes));
+        // Both sides of the limit for small sets.
+        for len in 0..40 {
+            let words = [&[len as u64], &many[..len], &[1, 7, 2, 8, 9]].concat();
+            let bytes: Vec<u8> = words.into_iter().flat_map(u64::to_le_bytes).collect();
+            assert_eq!(set(&many[..len], &[7], &[8, 9]), xxhash_rust::xxh3::xxh3_64(&bytes), "{len} writes");
+        }
     }
 
     #[test]

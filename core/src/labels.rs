@@ -1,19 +1,24 @@
-//! Who a transaction is for, in words for people: labels, each known by a small number.
+//! Transaction labels: human-readable names, interned as 16-bit IDs.
 //!
-//! A label is kept with a transaction while it is open and, if the mode says so, with its commit, so that a conflict can
-//! name its winner. Both keep the number alone. Labels are not written to the log: after a restart transactions have none.
+//! A label's ID is stored with an open transaction and, depending on [`LabelRetention`], with its commit, so that a
+//! conflict can name the winner. Labels are not logged: after a restart, transactions have none.
 //!
-//! The lock is taken where a session introduces itself or a begin brings a label of its own, and where one is shown; never
-//! on the way of an ordinary begin or commit.
+//! Labels are looked up for a new session, for a begin with its own label, and for display; never for an ordinary begin
+//! or commit. Finding a known label read-locks one shard. New labels are added under one mutex, which keeps IDs
+//! consecutive and the limit exact. Lock order: the mutex, then a shard.
 
-use std::sync::{Arc, Mutex, MutexGuard};
+use std::sync::{Arc, PoisonError};
 
-use rustc_hash::FxHashMap;
+use dashmap::Entry;
+
+use crate::sync::{AtomicBool, Mutex, MutexGuard, Ordering, ShardedMap, sharded_map};
 
 /// Bytes of a label that count: 64. The rest is cut off, at a character.
 pub const LABEL_BYTES_MAX: usize = 64;
 /// Different labels that are remembered in one run: 65 535. Transactions with further ones have none.
 pub const LABELS_MAX: usize = u16::MAX as usize;
+/// The limit in force. Loom models need one that they can reach.
+const CAPACITY: usize = if cfg!(loom) { 1 } else { LABELS_MAX };
 
 /// How long labels are kept.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
@@ -36,65 +41,73 @@ impl LabelId {
     pub const NONE: LabelId = LabelId(0);
 }
 
-#[derive(Debug)]
 pub(crate) struct Labels {
     retention: LabelRetention,
-    known: Mutex<Known>,
-}
-
-#[derive(Debug, Default)]
-struct Known {
-    ids: FxHashMap<Arc<str>, LabelId>,
-    /// The label with number `n` is at `n - 1`.
-    texts: Vec<Arc<str>>,
+    ids: ShardedMap<Arc<str>, LabelId>,
+    /// The label with ID `n` is at index `n - 1`.
+    texts: Mutex<Vec<Arc<str>>>,
+    /// Set once the last possible label is in `ids`.
+    is_full: AtomicBool,
 }
 
 impl Labels {
     pub(crate) fn new(retention: LabelRetention) -> Labels {
-        Labels { retention, known: Mutex::default() }
+        Labels { retention, ids: sharded_map(), texts: Mutex::default(), is_full: AtomicBool::new(false) }
     }
 
-    /// The number of a label, which is remembered from now on.
+    /// The ID of a label, which is added if it is new.
     pub(crate) fn id(&self, text: &str) -> LabelId {
         let text = &text[..text.floor_char_boundary(LABEL_BYTES_MAX)];
         if text.is_empty() || self.retention == LabelRetention::Off {
             return LabelId::NONE;
         }
-        let mut known = self.known();
-        if let Some(id) = known.ids.get(text) {
+        // Read before the lookup: a miss is final only if the map was complete by then.
+        let was_full = self.is_full();
+        if let Some(id) = self.ids.get(text) {
             return *id;
         }
-        if known.texts.len() == LABELS_MAX {
-            return LabelId::NONE;
+        if was_full { LabelId::NONE } else { self.add(text) }
+    }
+
+    #[cold]
+    fn add(&self, text: &str) -> LabelId {
+        let mut texts = self.texts();
+        let id = match self.ids.entry(text.into()) {
+            Entry::Occupied(known) => *known.get(),
+            Entry::Vacant(_) if texts.len() == CAPACITY => LabelId::NONE,
+            Entry::Vacant(new) => {
+                texts.push(new.key().clone());
+                *new.insert(LabelId(texts.len() as u16))
+            }
+        };
+        if texts.len() == CAPACITY {
+            // Release: a thread that sees the flag finds every label in the map.
+            self.is_full.store(true, Ordering::Release);
         }
-        let text: Arc<str> = text.into();
-        known.texts.push(text.clone());
-        let id = LabelId(known.texts.len() as u16);
-        known.ids.insert(text, id);
         id
     }
 
-    /// True if no further label can be remembered.
     pub(crate) fn is_full(&self) -> bool {
-        self.known().texts.len() == LABELS_MAX
+        self.is_full.load(Ordering::Acquire)
     }
 
     pub(crate) fn text(&self, id: LabelId) -> Option<Arc<str>> {
-        self.known().texts.get(usize::from(id.0).checked_sub(1)?).cloned()
+        let index = usize::from(id.0).checked_sub(1)?;
+        self.texts().get(index).cloned()
     }
 
-    /// What is kept of a label once its transaction has committed.
+    /// The label to store with a commit.
     pub(crate) fn of_committed(&self, id: LabelId) -> LabelId {
         if self.retention == LabelRetention::Committed { id } else { LabelId::NONE }
     }
 
-    fn known(&self) -> MutexGuard<'_, Known> {
-        // Nothing panics while the lock is held, so it is never poisoned half-way.
-        self.known.lock().unwrap_or_else(|poisoned| poisoned.into_inner())
+    fn texts(&self) -> MutexGuard<'_, Vec<Arc<str>>> {
+        // Nothing panics under the lock, so the list is always consistent.
+        self.texts.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-#[cfg(test)]
+#[cfg(all(test, not(loom)))]
 mod tests {
     use super::*;
 

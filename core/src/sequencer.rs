@@ -377,7 +377,7 @@ impl Sequencer {
             return Advice::Fails(self.verdict(tx, &held, verdict));
         }
         let digest = changes.digest();
-        held.set_pending(self.pending.put(tx, digest, Arc::new(changes.clone())));
+        held.set_pending(self.pending.put(tx, digest, Arc::new(changes.clone()), held.has_pending()));
         Advice::Passes { digest }
     }
 
@@ -441,8 +441,11 @@ impl Sequencer {
                 Decision::Denied(CommitError::LongWithChanges { tx })
             }
             Changes::Given(changes) => self.decide(tx, held, changes, scratch),
-            Changes::Checked(digest) => match self.pending.get(tx, digest) {
-                Some(changes) => self.decide(tx, held, &changes, scratch),
+            Changes::Checked(digest) => match self.pending.take(tx, digest) {
+                Some(changes) => {
+                    held.set_pending(false);
+                    self.decide(tx, held, &changes, scratch)
+                }
                 None => Decision::Denied(CommitError::NeedChanges { tx }),
             },
         }

@@ -18,6 +18,18 @@ pub(crate) use loom::{
     thread::yield_now,
 };
 
+/// A concurrent hash map with a fixed hasher.
+///
+/// Loom does not see the shard locks, and treats each map operation as one indivisible step. Never use another primitive
+/// of this module while holding a reference into the map: loom could switch threads there and deadlock.
+pub(crate) type ShardedMap<K, V> = dashmap::DashMap<K, V, rustc_hash::FxBuildHasher>;
+
+/// An empty map. The shard count is fixed because the default depends on the machine's processor count.
+pub(crate) fn sharded_map<K: Eq + std::hash::Hash, V>() -> ShardedMap<K, V> {
+    const SHARDS: usize = 16;
+    ShardedMap::with_hasher_and_shard_amount(rustc_hash::FxBuildHasher, SHARDS)
+}
+
 /// How often a loop looks again before it lets others run. Every turn of a modelled loop doubles the model.
 pub(crate) const SPINS: u32 = if cfg!(loom) { 1 } else { 100 };
 

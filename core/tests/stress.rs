@@ -8,7 +8,7 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::thread;
 
-use harness::{NOW, Random, harness, writes};
+use harness::{NOW, Random, SET_COST, begin, check_keeps, harness, writes};
 use seriatim_core::*;
 
 const ROUNDS: u64 = 120_000;
@@ -189,4 +189,70 @@ fn first_committer_wins_in_an_index_that_forgets() {
 #[test]
 fn first_committer_wins_in_one_bucket() {
     first_committer_wins(64, 12);
+}
+
+/// Runs `work` on four threads that start together, and passes each its number.
+fn race<T: Send>(work: impl Fn(usize) -> T + Sync) -> [T; 4] {
+    let (start, work) = (&std::sync::Barrier::new(4), &work);
+    thread::scope(|scope| {
+        let spawn = |number| {
+            scope.spawn(move || {
+                start.wait();
+                work(number)
+            })
+        };
+        std::array::from_fn(spawn).map(|thread| thread.join().unwrap())
+    })
+}
+
+/// Each round refills the limit, so capacity that leaks or is released twice shows in the next round.
+#[test]
+fn concurrent_checks_fill_the_limit_exactly() {
+    const SETS: usize = 1_000;
+    let limits = Limits { pending_ids_max: SETS * (SET_COST + 1), conflict_index_bytes: 1 << 16, ..Limits::default() };
+    let (sequencer, mut harness) = harness(limits, 1_000, 1 << 40);
+    for _ in 0..20 {
+        let checked = race(|_| {
+            let check = |_| {
+                let tx = begin(&sequencer).first;
+                let is_kept = check_keeps(&sequencer, tx, &[0]);
+                assert_eq!(check_keeps(&sequencer, tx, &[tx.0]), is_kept, "a replacement keeps its capacity");
+                assert!(sequencer.pending_len() <= SETS);
+                (tx, is_kept)
+            };
+            (0..SETS / 2).map(check).collect::<Vec<_>>()
+        });
+        let kept = checked.iter().flatten().filter(|(_, is_kept)| *is_kept).count();
+        assert_eq!((kept, sequencer.pending_len()), (SETS, SETS));
+        race(|thread| {
+            for &(tx, is_kept) in &checked[thread] {
+                if tx.0 % 2 == 0 {
+                    let submission = Submission { changes: Changes::Checked(writes(&[tx.0]).digest()), checkpoints: 0 };
+                    let decision = sequencer.commit(NOW, tx, submission, &mut Scratch::new());
+                    assert_eq!(matches!(decision, Decision::Committed { .. }), is_kept, "{decision:?}");
+                }
+                let _ = sequencer.abort(tx);
+            }
+        });
+        assert_eq!(sequencer.pending_len(), 0);
+        harness.publish();
+    }
+}
+
+/// Two pairs of threads: the threads of a pair add the same labels, and the pairs compete for the limit.
+#[test]
+fn concurrent_labels_fill_the_limit_exactly() {
+    let (sequencer, _harness) = harness(Limits { conflict_index_bytes: 64, ..Limits::default() }, 1_000, 1 << 40);
+    let ids = race(|thread| {
+        let add = |number| {
+            let text = format!("{}-{number}", thread % 2);
+            let id = sequencer.label_id(&text);
+            assert_eq!(sequencer.label(id).as_deref(), (id != LabelId::NONE).then_some(text.as_str()));
+            id
+        };
+        (0..LABELS_MAX * 2 / 3).map(add).collect::<Vec<_>>()
+    });
+    assert!(ids[..2] == ids[2..], "two threads got different IDs for one label");
+    assert_eq!(ids[..2].iter().flatten().filter(|id| **id != LabelId::NONE).count(), LABELS_MAX);
+    assert!(sequencer.labels_are_full());
 }

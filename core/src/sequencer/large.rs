@@ -98,7 +98,7 @@ impl Sequencer {
         }
         (*done == changes.len()).then(|| {
             let digest = changes.digest();
-            held.set_pending(self.pending.put(tx, digest, changes.clone()));
+            held.set_pending(self.pending.put(tx, digest, changes.clone(), held.has_pending()));
             Advice::Passes { digest }
         })
     }

@@ -94,6 +94,17 @@ pub fn commit(sequencer: &Sequencer, tx: WritePointer, ids: &[u64]) -> Decision 
     sequencer.commit(NOW, tx, &writes(ids), &mut Scratch::new())
 }
 
+/// Overhead of a checked change set, in IDs; see [`Limits::pending_ids_max`].
+pub const SET_COST: usize = 36;
+
+/// Checks a change set of writes, which must pass, and returns whether the sequencer kept it.
+pub fn check_keeps(sequencer: &Sequencer, tx: WritePointer, ids: &[u64]) -> bool {
+    match sequencer.can_commit(NOW, tx, &writes(ids), &mut Scratch::new()) {
+        Advice::Passes { digest } => sequencer.checked_changes(tx, digest).is_some(),
+        other => panic!("check of {tx} failed: {other:?}"),
+    }
+}
+
 /// Dice with a seed.
 pub struct Random(fastrand::Rng);
 
