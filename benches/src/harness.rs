@@ -3,16 +3,13 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use seriatim_core::event::{Event, PointerContext};
 use seriatim_core::{
-    Advice, Applied, BeginOptions, ChangeSet, CommitNumber, Decision, Limits, Published, Publisher, Resume, Scratch,
-    Sequencer, SequencerTime, WritePointer, resume,
+    Advice, BeginOptions, ChangeSet, Decision, Limits, OUTCOMES_MAX_DEFAULT, Published, Scratch, Sequencer,
+    WritePointer,
 };
 
+use crate::core_harness::{self, NOW};
 use crate::{TURN, change_sets};
-
-/// When everything takes place.
-pub const NOW: SequencerTime = SequencerTime(100);
 
 /// Ids of a commit that only fills the index.
 const FILL_IDS: usize = 64;
@@ -29,34 +26,17 @@ pub fn options() -> BeginOptions {
 pub struct Harness {
     /// The decided state.
     pub sequencer: Arc<Sequencer>,
-    publisher: Publisher,
-    published: Published,
+    inner: core_harness::Harness,
     scratch: Scratch,
-    /// The events of a group as the log holds them: kind and bytes of each.
-    group: Vec<(u8, usize)>,
-    payload: Vec<u8>,
 }
 
 impl Harness {
     /// A sequencer with a conflict index of so many bytes, in which so many random ids are remembered.
     pub fn new(index_bytes: usize, ids: u64) -> Harness {
         let limits = Limits { conflict_index_bytes: index_bytes, ..Limits::default() };
-        let mut published = Published::new(seriatim_core::OUTCOMES_MAX_DEFAULT);
-        apply(&mut published, &Event::Start { boot: 1, first: FIRST, time: NOW });
-        apply(&mut published, &Event::Window { end: WINDOW_END });
-        let snapshot = published.next_snapshot();
-        let from = Resume {
-            next: FIRST,
-            window_end: WINDOW_END,
-            csn: CommitNumber(0),
-            index_floor: CommitNumber(0),
-            snapshot,
-            open: Vec::new(),
-            batches: Vec::new(),
-        };
-        let (sequencer, publisher) = resume(limits, from);
-        let scratch = Scratch::new();
-        let mut harness = Harness { sequencer, publisher, published, scratch, group: Vec::new(), payload: Vec::new() };
+        let published = core_harness::started(OUTCOMES_MAX_DEFAULT, NOW, FIRST.0, WINDOW_END.0);
+        let (sequencer, inner) = core_harness::Harness::resume(limits, published, FIRST);
+        let mut harness = Harness { sequencer, inner, scratch: Scratch::new() };
         for turn in 0..ids / (TURN * FILL_IDS) as u64 {
             for changes in change_sets(turn, TURN, FILL_IDS) {
                 let tx = harness.begin();
@@ -121,40 +101,14 @@ impl Harness {
     /// What becomes of decided events when their group is durable: they were encoded for the log, and are read from its
     /// bytes, applied, and shown in the next snapshot.
     pub fn publish(&mut self) {
-        let (group, payload) = (&mut self.group, &mut self.payload);
-        group.clear();
-        payload.clear();
-        let mut context = PointerContext::default();
-        self.publisher.drain(usize::MAX, |_, event| {
-            let start = payload.len();
-            event.encode(&mut context, payload);
-            group.push((event.kind() as u8, payload.len() - start));
-        });
-        let (mut context, mut rest) = (PointerContext::default(), &self.payload[..]);
-        for (kind, length) in &self.group {
-            let (record, behind) = rest.split_at(*length);
-            rest = behind;
-            let event = Event::decode(*kind, record, &mut context).expect("reads back");
-            let applied = self.published.apply(&event).expect("follows");
-            if let Applied::Ended { tx, .. } = applied {
-                self.publisher.forget(tx);
-            }
-        }
-        self.publisher.publish(self.published.next_snapshot());
+        self.inner.apply_group(usize::MAX, |_, _| ());
+        self.inner.publish_snapshot();
     }
 
     /// The published state.
     pub fn published(&self) -> &Published {
-        &self.published
+        &self.inner.published
     }
-}
-
-/// Applies an event as it would be read from the log.
-fn apply(published: &mut Published, event: &Event) {
-    let mut bytes = Vec::new();
-    event.encode(&mut PointerContext::default(), &mut bytes);
-    let read = Event::decode(event.kind() as u8, &bytes, &mut PointerContext::default()).expect("reads back");
-    published.apply(&read).expect("follows");
 }
 
 /// How long so many operations take where they come in turns of [`TURN`], and something that is not timed goes before each
@@ -181,6 +135,8 @@ pub fn in_turns<S, T, U>(
 
 #[cfg(test)]
 mod tests {
+    use seriatim_core::CommitNumber;
+
     use super::*;
 
     #[test]

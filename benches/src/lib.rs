@@ -3,9 +3,12 @@
 //! One file of `benches/` has one idea. `instructions.rs` counts where the others time; see `README.md`.
 #![forbid(unsafe_code)]
 
+#[path = "../../core/tests/harness/mod.rs"]
+mod core_harness;
 mod harness;
 
-pub use harness::{Harness, NOW, in_turns, options};
+pub use core_harness::NOW;
+pub use harness::{Harness, in_turns, options};
 
 use seriatim_core::{ChangeId, ChangeSet};
 

@@ -230,14 +230,11 @@ fn meets(holders: &Holders, ids: &ChangeIds, is_in_the_way: fn(Use) -> bool) -> 
 #[cfg(all(test, not(loom)))]
 mod tests {
     use super::*;
-
-    fn ids(ids: &[u64]) -> ChangeIds {
-        ids.iter().copied().map(ChangeId).collect()
-    }
+    use crate::harness::change_set;
 
     fn batch(writes: &[u64], reads: &[u64], marks: &[u64]) -> Batch {
         let part = |name: &str| BatchPart { store: StoreName::new(name).unwrap(), writes: name.as_bytes().into() };
-        let changes = ChangeSet { writes: ids(writes), reads: ids(reads), marks: ids(marks) };
+        let changes = change_set(writes, reads, marks);
         Batch { changes, parts: vec![part("bern"), part("rome")], at_ms: 5 }
     }
 

@@ -124,13 +124,11 @@ impl<'c> From<&'c ChangeSet> for Submission<'c> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::harness::change_set;
 
     #[test]
     fn a_digest_tells_lists_and_orders_apart() {
-        let ids = |ids: &[u64]| ids.iter().copied().map(ChangeId).collect::<ChangeIds>();
-        let set = |writes: &[u64], reads: &[u64], marks: &[u64]| {
-            ChangeSet { writes: ids(writes), reads: ids(reads), marks: ids(marks) }.digest()
-        };
+        let set = |writes: &[u64], reads: &[u64], marks: &[u64]| change_set(writes, reads, marks).digest();
         let digests = [set(&[], &[], &[]), set(&[1, 2], &[], &[]), set(&[2, 1], &[], &[]), set(&[1], &[2], &[])];
         for (at, digest) in digests.iter().enumerate() {
             assert!(!digests[..at].contains(digest), "{at}");

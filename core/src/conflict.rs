@@ -412,11 +412,8 @@ impl Cells<'_> {
 #[cfg(all(test, not(loom)))]
 mod tests {
     use super::*;
+    use crate::harness::writes;
     use std::collections::HashMap;
-
-    fn writes(ids: &[u64]) -> ChangeSet {
-        ChangeSet { writes: ids.iter().map(|id| ChangeId(*id)).collect(), ..ChangeSet::default() }
-    }
 
     fn check(index: &ConflictIndex, snapshot: u64, ids: &[u64]) -> Result<(), Verdict> {
         let changes = writes(ids);

@@ -302,7 +302,8 @@ fn take_set(bytes: &mut &[u8]) -> Result<PointerSet, EventError> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::event::{Begin, Event, IdBytes, PointerContext};
+    use crate::event::{Begin, Event};
+    use crate::harness::{apply, begin_record};
     use crate::stores::StoreName;
     use crate::transaction::InvalidCause;
 
@@ -346,29 +347,14 @@ mod tests {
             events.push(Event::StoreCleaned { name: b, bound: WritePointer(604), at_ms: 8 });
         }
         for event in events {
-            let mut bytes = Vec::new();
-            event.encode(&mut PointerContext::default(), &mut bytes);
-            let event: Event<IdBytes> =
-                Event::decode(event.kind() as u8, &bytes, &mut PointerContext::default()).unwrap();
-            state.apply(&event).unwrap();
+            apply(&mut state, event);
         }
         state
     }
 
     #[test]
     fn an_image_does_not_depend_on_the_way_to_its_state() {
-        let begin = |first: u64, count: u32| {
-            let (deadline, snapshot, settled) = (SequencerTime(500), CommitNumber(0), WritePointer(0));
-            let first = WritePointer(first);
-            let (kind, deferred, detached) = (Kind::Short, true, false);
-            Event::Begin(Begin { first, count, kind, deferred, detached, deadline, snapshot, settled })
-        };
-        let apply = |state: &mut Published, event: Event| {
-            let mut bytes = Vec::new();
-            event.encode(&mut PointerContext::default(), &mut bytes);
-            let read = Event::decode(event.kind() as u8, &bytes, &mut PointerContext::default());
-            state.apply(&read.unwrap()).unwrap();
-        };
+        let begin = |first, count| Event::Begin(Begin { deferred: true, ..begin_record(first, count) });
         let mut together = Published::new(64);
         let mut one_by_one = Published::new(64);
         apply(&mut together, begin(1, 1000));

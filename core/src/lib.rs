@@ -44,6 +44,13 @@ pub mod text;
 mod transaction;
 mod view;
 
+// The harness refers to this crate by its external name.
+#[cfg(test)]
+extern crate self as seriatim_core;
+#[cfg(test)]
+#[path = "../tests/harness/mod.rs"]
+mod harness;
+
 pub use batch::{BATCH_LEASE_MS_MAX, BATCH_PARTS_MAX, Batch, BatchPart, all_parts};
 pub use change_set::{CHANGE_IDS_MAX, CHANGE_IDS_WARN, ChangeId, ChangeIds, ChangeSet, Changes, Submission};
 pub use conflict::Scratch;

@@ -268,22 +268,7 @@ fn put<T>(items: &mut Vec<T>, free: &mut Vec<u32>, item: T) -> u32 {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::pointer::CommitNumber;
-    use crate::transaction::Kind;
-
-    fn transaction(tx: u64, deadline: u64) -> OpenTransaction {
-        OpenTransaction {
-            tx: WritePointer(tx),
-            kind: Kind::Short,
-            deferred: false,
-            detached: false,
-            refused: false,
-            checkpoints: 0,
-            deadline: SequencerTime(deadline),
-            snapshot: CommitNumber(0),
-            settled: WritePointer(0),
-        }
-    }
+    use crate::harness::open_transaction;
 
     fn due(set: &mut OpenSet, now: u64) -> Vec<u64> {
         let mut named = Vec::new();
@@ -297,7 +282,7 @@ mod tests {
         let mut set = OpenSet::default();
         let deadlines = [1, 100, 101, 5_000, 30_000, 64 * 1024 + 10, 200_000, u64::MAX];
         for (tx, deadline) in deadlines.into_iter().enumerate() {
-            assert!(set.insert(transaction(tx as u64, deadline)));
+            assert!(set.insert(open_transaction(tx as u64, deadline)));
         }
         set.remove(WritePointer(3));
         let mut seen = vec![None; deadlines.len()];
@@ -320,11 +305,11 @@ mod tests {
     #[test]
     fn who_is_named_and_stays_is_named_again() {
         let mut set = OpenSet::default();
-        assert!(set.insert(transaction(1, 50)));
+        assert!(set.insert(open_transaction(1, 50)));
         assert_eq!(due(&mut set, 200), [1]);
         assert_eq!(due(&mut set, 400), []);
         assert_eq!(due(&mut set, 2_000), [1]);
-        assert!(!set.insert(transaction(1, 9)), "it is there");
+        assert!(!set.insert(open_transaction(1, 9)), "it is there");
         set.remove(WritePointer(1));
         assert_eq!(due(&mut set, 9_000), []);
     }
@@ -332,8 +317,8 @@ mod tests {
     #[test]
     fn survivors_keep_the_time_they_are_promised() {
         let mut set = OpenSet::default();
-        assert!(set.insert(transaction(1, 50)));
-        assert!(set.insert(transaction(2, 90_000)));
+        assert!(set.insert(open_transaction(1, 50)));
+        assert!(set.insert(open_transaction(2, 90_000)));
         set.postpone_to(SequencerTime(5_000));
         assert_eq!(due(&mut set, 4_990), []);
         assert_eq!(due(&mut set, 5_100), [1]);
@@ -373,7 +358,7 @@ mod tests {
                         let deadline = now + [500, 500, 2_000, 90_000][dice.usize(..4)];
                         for _ in 0..dice.u64(1..20) {
                             next += [1, 1, 1, 1, 300][dice.usize(..5)];
-                            assert!(set.insert(transaction(next, deadline)), "seed {seed}");
+                            assert!(set.insert(open_transaction(next, deadline)), "seed {seed}");
                             model.insert(next, (deadline, None));
                         }
                     }
@@ -391,7 +376,7 @@ mod tests {
     fn a_long_pause_visits_every_slot_once() {
         let mut set = OpenSet::default();
         for tx in 0..5_000 {
-            assert!(set.insert(transaction(tx, tx * 37)));
+            assert!(set.insert(open_transaction(tx, tx * 37)));
         }
         assert_eq!(due(&mut set, 10_000_000).len(), 5_000);
     }

@@ -543,26 +543,10 @@ fn ended(open: &OpenTransaction) -> Applied {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::event::PointerContext;
-
-    fn apply(state: &mut Published, event: Event) -> Result<Applied, ApplyError> {
-        let mut bytes = Vec::new();
-        event.encode(&mut PointerContext::default(), &mut bytes);
-        let read = Event::decode(event.kind() as u8, &bytes, &mut PointerContext::default());
-        state.apply(&read.expect("reads back"))
-    }
+    use crate::harness::{self, apply, begin_record, try_apply};
 
     fn begin(first: u64, count: u32, kind: Kind) -> Event {
-        Event::Begin(Begin {
-            first: WritePointer(first),
-            count,
-            kind,
-            deferred: false,
-            detached: false,
-            deadline: SequencerTime(30_000),
-            snapshot: CommitNumber(0),
-            settled: WritePointer(0),
-        })
+        Event::Begin(Begin { kind, ..begin_record(first, count) })
     }
 
     fn commit(tx: u64) -> Event {
@@ -574,10 +558,7 @@ mod tests {
     }
 
     fn started(first: u64) -> Published {
-        let mut state = Published::new(1024);
-        apply(&mut state, Event::Start { boot: 7, first: WritePointer(first), time: SequencerTime(0) }).unwrap();
-        apply(&mut state, Event::Window { end: WritePointer(1_000_000) }).unwrap();
-        state
+        harness::started(1024, SequencerTime(0), first, 1_000_000)
     }
 
     fn excluded(state: &mut Published) -> Vec<u64> {
@@ -588,24 +569,24 @@ mod tests {
     #[test]
     fn a_pointer_whose_begin_was_not_seen_is_excluded_all_the_same() {
         let mut state = started(100);
-        apply(&mut state, begin(103, 1, Kind::Short)).unwrap();
-        apply(&mut state, commit(103)).unwrap();
+        apply(&mut state, begin(103, 1, Kind::Short));
+        apply(&mut state, commit(103));
         assert_eq!(excluded(&mut state), [100, 101, 102]);
-        apply(&mut state, begin(100, 3, Kind::Short)).unwrap();
-        apply(&mut state, commit(101)).unwrap();
+        apply(&mut state, begin(100, 3, Kind::Short));
+        apply(&mut state, commit(101));
         assert_eq!(excluded(&mut state), [100, 102]);
     }
 
     #[test]
     fn a_jump_of_the_counter_leaves_no_phantoms() {
         let mut state = started(100);
-        apply(&mut state, begin(100, 2, Kind::Short)).unwrap();
-        apply(&mut state, Event::Tick { old_end: WritePointer(102), new_start: WritePointer(5_000) }).unwrap();
-        apply(&mut state, begin(5_000, 2, Kind::Short)).unwrap();
-        apply(&mut state, Event::Tick { old_end: WritePointer(5_002), new_start: WritePointer(9_000) }).unwrap();
-        apply(&mut state, commit(5_001)).unwrap();
+        apply(&mut state, begin(100, 2, Kind::Short));
+        apply(&mut state, Event::Tick { old_end: WritePointer(102), new_start: WritePointer(5_000) });
+        apply(&mut state, begin(5_000, 2, Kind::Short));
+        apply(&mut state, Event::Tick { old_end: WritePointer(5_002), new_start: WritePointer(9_000) });
+        apply(&mut state, commit(5_001));
         assert_eq!(excluded(&mut state), [100, 101, 5_000]);
-        apply(&mut state, Event::Finished { first: WritePointer(9_000), count: 500 }).unwrap();
+        apply(&mut state, Event::Finished { first: WritePointer(9_000), count: 500 });
         assert_eq!(excluded(&mut state), [100, 101, 5_000]);
         assert_eq!(state.read_pointer(), WritePointer(9_499));
     }
@@ -615,25 +596,25 @@ mod tests {
         let mut state = started(10);
         let tick =
             |old_end, new_start| Event::Tick { old_end: WritePointer(old_end), new_start: WritePointer(new_start) };
-        assert_eq!(apply(&mut state, tick(20, 58)), Ok(Applied::Nothing));
+        assert_eq!(try_apply(&mut state, tick(20, 58)), Ok(Applied::Nothing));
         let (old_end, new_start) = (WritePointer(57), WritePointer(60));
-        assert_eq!(apply(&mut state, tick(57, 60)), Err(ApplyError::Backwards { old_end, new_start }));
-        assert_eq!(apply(&mut state, tick(58, 60)), Ok(Applied::Nothing));
+        assert_eq!(try_apply(&mut state, tick(57, 60)), Err(ApplyError::Backwards { old_end, new_start }));
+        assert_eq!(try_apply(&mut state, tick(58, 60)), Ok(Applied::Nothing));
         assert_eq!(Published::load_image(&state.save_image(), 16).unwrap().save_image(), state.save_image());
     }
 
     #[test]
     fn an_invalid_short_is_cleaned_by_an_abort_and_an_invalid_long_is_not() {
         let mut state = started(100);
-        apply(&mut state, begin(100, 1, Kind::Short)).unwrap();
-        apply(&mut state, begin(101, 1, Kind::Long)).unwrap();
+        apply(&mut state, begin(100, 1, Kind::Short));
+        apply(&mut state, begin(101, 1, Kind::Long));
         for tx in [100, 101] {
-            apply(&mut state, invalidate(tx)).unwrap();
+            apply(&mut state, invalidate(tx));
         }
         assert_eq!(state.read_pointer(), WritePointer(0), "invalidating moves no read pointer");
         assert_eq!(state.invalid().len(), 2);
         for tx in [100, 101] {
-            apply(&mut state, Event::Aborted { tx: WritePointer(tx) }).unwrap();
+            apply(&mut state, Event::Aborted { tx: WritePointer(tx) });
         }
         assert_eq!(state.status(WritePointer(100)), Status::Aborted);
         assert_eq!(state.status(WritePointer(101)), Status::Invalid(InvalidCause::Asked));
@@ -643,10 +624,10 @@ mod tests {
     #[test]
     fn a_crash_excludes_exactly_what_was_left_unaccounted() {
         let mut state = started(100);
-        apply(&mut state, begin(100, 1, Kind::Short)).unwrap();
-        apply(&mut state, begin(103, 2, Kind::Short)).unwrap();
-        apply(&mut state, commit(103)).unwrap();
-        apply(&mut state, Event::Start { boot: 8, first: WritePointer(1_000_000), time: SequencerTime(50) }).unwrap();
+        apply(&mut state, begin(100, 1, Kind::Short));
+        apply(&mut state, begin(103, 2, Kind::Short));
+        apply(&mut state, commit(103));
+        apply(&mut state, Event::Start { boot: 8, first: WritePointer(1_000_000), time: SequencerTime(50) });
         let invalid: Vec<u64> = state.invalid().pointers.iter().map(|p| p.0).collect();
         assert_eq!(invalid, [101, 102], "handed out, and no begin of theirs was durable");
         assert_eq!(state.invalid().intervals, [(105, 1_000_000)]);
@@ -660,14 +641,14 @@ mod tests {
     #[test]
     fn a_clean_stop_leaves_nothing_unaccounted() {
         let mut state = started(100);
-        apply(&mut state, begin(100, 1, Kind::Short)).unwrap();
-        apply(&mut state, Event::Stop { next: WritePointer(101) }).unwrap();
-        apply(&mut state, Event::Start { boot: 8, first: WritePointer(200), time: SequencerTime(0) }).unwrap();
+        apply(&mut state, begin(100, 1, Kind::Short));
+        apply(&mut state, Event::Stop { next: WritePointer(101) });
+        apply(&mut state, Event::Start { boot: 8, first: WritePointer(200), time: SequencerTime(0) });
         assert!(state.invalid().is_empty());
-        apply(&mut state, begin(200, 1, Kind::Short)).unwrap();
-        apply(&mut state, commit(200)).unwrap();
+        apply(&mut state, begin(200, 1, Kind::Short));
+        apply(&mut state, commit(200));
         assert_eq!(excluded(&mut state), [100]);
-        apply(&mut state, commit(100)).unwrap();
+        apply(&mut state, commit(100));
         assert_eq!(excluded(&mut state), []);
     }
 
@@ -678,24 +659,24 @@ mod tests {
     #[test]
     fn a_transaction_ends_with_all_of_its_pointers() {
         let mut state = started(100);
-        apply(&mut state, begin(100, 4, Kind::Short)).unwrap();
+        apply(&mut state, begin(100, 4, Kind::Short));
         for (tx, pointer) in [(100, 104), (101, 105), (100, 106), (102, 107)] {
-            apply(&mut state, checkpoint(tx, pointer)).unwrap();
+            apply(&mut state, checkpoint(tx, pointer));
         }
-        apply(&mut state, commit(103)).unwrap();
-        apply(&mut state, commit(100)).unwrap();
+        apply(&mut state, commit(103));
+        apply(&mut state, commit(100));
         assert_eq!(state.read_pointer(), WritePointer(106), "the last of its pointers");
         assert_eq!(excluded(&mut state), [101, 102, 105]);
-        apply(&mut state, invalidate(101)).unwrap();
+        apply(&mut state, invalidate(101));
         let invalid: Vec<u64> = state.invalid().pointers.iter().map(|p| p.0).collect();
         assert_eq!(invalid, [101, 105]);
-        apply(&mut state, Event::Aborted { tx: WritePointer(101) }).unwrap();
+        apply(&mut state, Event::Aborted { tx: WritePointer(101) });
         assert!(state.invalid().is_empty(), "a clean rollback cleans all of them");
-        apply(&mut state, Event::Aborted { tx: WritePointer(102) }).unwrap();
+        apply(&mut state, Event::Aborted { tx: WritePointer(102) });
         assert_eq!(excluded(&mut state), []);
         assert!(state.checkpoints.is_empty());
         assert_eq!(
-            apply(&mut state, checkpoint(100, 108)),
+            try_apply(&mut state, checkpoint(100, 108)),
             Err(ApplyError::NotOpen { event: "checkpoint", tx: WritePointer(100) })
         );
     }
@@ -703,12 +684,12 @@ mod tests {
     #[test]
     fn further_pointers_survive_a_crash_with_their_transaction() {
         let mut state = started(100);
-        apply(&mut state, begin(100, 1, Kind::Short)).unwrap();
-        apply(&mut state, checkpoint(100, 103)).unwrap();
-        apply(&mut state, Event::Start { boot: 8, first: WritePointer(1_000_000), time: SequencerTime(50) }).unwrap();
+        apply(&mut state, begin(100, 1, Kind::Short));
+        apply(&mut state, checkpoint(100, 103));
+        apply(&mut state, Event::Start { boot: 8, first: WritePointer(1_000_000), time: SequencerTime(50) });
         let invalid: Vec<u64> = state.invalid().pointers.iter().map(|p| p.0).collect();
         assert_eq!(invalid, [101, 102], "103 is known");
-        apply(&mut state, commit(100)).unwrap();
+        apply(&mut state, commit(100));
         let snapshot = state.next_snapshot();
         assert!(snapshot.is_visible(WritePointer(100)) && snapshot.is_visible(WritePointer(103)));
     }
@@ -716,26 +697,26 @@ mod tests {
     #[test]
     fn truncation_forgets_whole_transactions_and_cuts_intervals() {
         let mut state = started(100);
-        apply(&mut state, begin(100, 6, Kind::Short)).unwrap();
-        apply(&mut state, checkpoint(101, 106)).unwrap();
+        apply(&mut state, begin(100, 6, Kind::Short));
+        apply(&mut state, checkpoint(101, 106));
         for tx in 100..104 {
-            apply(&mut state, invalidate(tx)).unwrap();
+            apply(&mut state, invalidate(tx));
         }
         let truncate = |tx| Event::Truncate { tx: WritePointer(tx) };
         for (tx, left) in [(100, 4), (106, 4), (104, 4), (101, 2), (101, 2)] {
-            apply(&mut state, truncate(tx)).unwrap();
+            apply(&mut state, truncate(tx));
             assert_eq!(state.invalid().len(), left, "after {tx}");
         }
         assert_eq!(state.status(WritePointer(100)), Status::Forgotten);
-        apply(&mut state, Event::TruncateBefore { bound: WritePointer(103) }).unwrap();
+        apply(&mut state, Event::TruncateBefore { bound: WritePointer(103) });
         assert_eq!(state.invalid().pointers.iter().map(|p| p.0).collect::<Vec<_>>(), [103]);
-        apply(&mut state, Event::Start { boot: 8, first: WritePointer(1_000_000), time: SequencerTime(0) }).unwrap();
+        apply(&mut state, Event::Start { boot: 8, first: WritePointer(1_000_000), time: SequencerTime(0) });
         assert_eq!(state.invalid().intervals, [(107, 1_000_000)]);
-        apply(&mut state, Event::TruncateBefore { bound: WritePointer(500_000) }).unwrap();
+        apply(&mut state, Event::TruncateBefore { bound: WritePointer(500_000) });
         assert_eq!(state.invalid().intervals, [(500_000, 1_000_000)]);
-        apply(&mut state, truncate(500_000)).unwrap();
+        apply(&mut state, truncate(500_000));
         assert_eq!(state.invalid().intervals, [(500_000, 1_000_000)], "one client does not speak for all of them");
-        apply(&mut state, Event::TruncateBefore { bound: WritePointer(1_000_000) }).unwrap();
+        apply(&mut state, Event::TruncateBefore { bound: WritePointer(1_000_000) });
         assert!(state.invalid().is_empty());
         assert_eq!(state.open_len(), 2, "who is open is not touched");
     }
@@ -743,13 +724,13 @@ mod tests {
     #[test]
     fn what_a_crash_left_unaccounted_is_not_forgotten_by_name() {
         let mut state = started(100);
-        apply(&mut state, begin(102, 1, Kind::Short)).unwrap();
-        apply(&mut state, commit(102)).unwrap();
-        apply(&mut state, Event::Start { boot: 8, first: WritePointer(1_000_000), time: SequencerTime(0) }).unwrap();
+        apply(&mut state, begin(102, 1, Kind::Short));
+        apply(&mut state, commit(102));
+        apply(&mut state, Event::Start { boot: 8, first: WritePointer(1_000_000), time: SequencerTime(0) });
         // 100 and 101 were handed out, 103 may have been: a client holds it, and has rolled its own writes back.
         for tx in [100, 101, 103, 104] {
             assert!(!state.may_truncate(WritePointer(tx)));
-            apply(&mut state, Event::Truncate { tx: WritePointer(tx) }).unwrap();
+            apply(&mut state, Event::Truncate { tx: WritePointer(tx) });
             assert_eq!(state.status(WritePointer(tx)), Status::Invalid(InvalidCause::Unaccounted));
         }
         assert_eq!(state.invalid_len(), 3);
@@ -758,28 +739,31 @@ mod tests {
     #[test]
     fn a_reset_drops_everything_open_and_invalid_and_refuses_what_came_before() {
         let mut state = started(100);
-        apply(&mut state, begin(100, 3, Kind::Short)).unwrap();
-        apply(&mut state, invalidate(100)).unwrap();
-        let applied = apply(&mut state, Event::Reset { floor: WritePointer(110) }).unwrap();
+        apply(&mut state, begin(100, 3, Kind::Short));
+        apply(&mut state, invalidate(100));
+        let applied = apply(&mut state, Event::Reset { floor: WritePointer(110) });
         let Applied::Reset(mut dropped) = applied else { panic!("{applied:?}") };
         dropped.sort();
         assert_eq!(dropped, [101, 102].map(WritePointer));
         // A begin that was on its way: taken before the reset, seen after.
-        apply(&mut state, begin(105, 1, Kind::Short)).unwrap();
+        apply(&mut state, begin(105, 1, Kind::Short));
         assert_eq!((state.open_len(), state.invalid().len()), (0, 0));
         assert_eq!(excluded(&mut state), []);
         assert_eq!(state.read_pointer(), WritePointer(109));
-        assert_eq!(apply(&mut state, commit(101)), Err(ApplyError::NotOpen { event: "commit", tx: WritePointer(101) }));
+        assert_eq!(
+            try_apply(&mut state, commit(101)),
+            Err(ApplyError::NotOpen { event: "commit", tx: WritePointer(101) })
+        );
     }
 
     #[test]
     fn what_cannot_follow_is_refused() {
         let mut state = started(100);
-        apply(&mut state, begin(100, 1, Kind::Short)).unwrap();
-        assert_eq!(apply(&mut state, begin(100, 1, Kind::Short)), Err(ApplyError::Repeated(WritePointer(100))));
-        apply(&mut state, commit(100)).unwrap();
-        assert_eq!(apply(&mut state, begin(100, 1, Kind::Short)), Err(ApplyError::Repeated(WritePointer(100))));
+        apply(&mut state, begin(100, 1, Kind::Short));
+        assert_eq!(try_apply(&mut state, begin(100, 1, Kind::Short)), Err(ApplyError::Repeated(WritePointer(100))));
+        apply(&mut state, commit(100));
+        assert_eq!(try_apply(&mut state, begin(100, 1, Kind::Short)), Err(ApplyError::Repeated(WritePointer(100))));
         let back = Event::Start { boot: 9, first: WritePointer(150), time: SequencerTime(0) };
-        assert!(matches!(apply(&mut state, back), Err(ApplyError::Backwards { .. })));
+        assert!(matches!(try_apply(&mut state, back), Err(ApplyError::Backwards { .. })));
     }
 }

@@ -6,7 +6,7 @@ mod harness;
 use std::sync::Arc;
 use std::thread;
 
-use harness::{Harness, NOW, Random, begin, commit, harness, writes};
+use harness::{Harness, NOW, Random, begin, change_set, commit, harness, open_transaction, writes};
 use seriatim_core::event::Event;
 use seriatim_core::*;
 
@@ -156,7 +156,7 @@ fn a_transaction_has_one_end_whoever_asks_first() {
         assert_eq!(told, [None, Some(Ticket(1)), Some(Ticket(1))], "{order:?}");
         assert_eq!(sequencer.look(tx), Some(Status::Deciding));
         harness.publish();
-        assert_eq!(harness.ends.len(), 1);
+        assert_eq!(harness.ends, 1);
         assert_eq!(sequencer.decided_csn().0, u64::from(order[0] == 0));
         assert_eq!(ended(sequencer.abort(begin(&sequencer).first)), None);
         assert_eq!(sequencer.abort(tx), End::Unknown);
@@ -204,7 +204,7 @@ fn a_refusal_follows_its_winner_and_lasts() {
 /// A check counts as a commit does; who passes, or is refused once more, does not.
 #[test]
 fn every_lost_conflict_is_counted_for_its_change_id_with_the_label_of_who_won() {
-    let (sequencer, _house) = started(small());
+    let (sequencer, _harness) = started(small());
     let label = sequencer.label_id("nightly");
     let begin_labelled = || sequencer.begin(NOW, &BeginOptions::default(), 1, Owner { session: 0, label }).unwrap();
     let (winner, a, b) = (begin_labelled().first, begin(&sequencer).first, begin(&sequencer).first);
@@ -270,7 +270,7 @@ fn the_log_holds_begins_before_commits_and_commits_in_their_order() {
     let mut told: Vec<_> = workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect();
     told.sort();
     assert_eq!(drained, told, "the n-th commit in the log has number n");
-    // `Harness::apply` refuses a commit whose begin did not come before, so every begin did.
+    // `Harness::publish` refuses a commit whose begin did not come before, so every begin did.
 }
 
 /// A full bucket and an id that it does not hold: two transactions bring it, and one of them gets it. A refused commit
@@ -314,13 +314,9 @@ fn a_full_index_refuses_who_is_too_old_and_nobody_else() {
 /// T1 reads what T2 writes and the other way round: serializable, so one of them is refused.
 #[test]
 fn reads_are_checked_as_writes_are() {
-    let (sequencer, _house) = started(small());
+    let (sequencer, _harness) = started(small());
     let (a, b) = (begin(&sequencer).first, begin(&sequencer).first);
-    let changes = |writes: u64, reads: u64| ChangeSet {
-        writes: [ChangeId(writes)].into_iter().collect(),
-        reads: [ChangeId(reads)].into_iter().collect(),
-        marks: ChangeIds::new(),
-    };
+    let changes = |write, read| change_set(&[write], &[read], &[]);
     let mut scratch = Scratch::new();
     assert_eq!(csn(sequencer.commit(NOW, a, &changes(2, 1), &mut scratch)), 1);
     let lost = refusal(sequencer.commit(NOW, b, &changes(1, 2), &mut scratch));
@@ -330,7 +326,7 @@ fn reads_are_checked_as_writes_are() {
 /// Marks are stored and not checked: two writers of one range do not conflict, but with its reader they do.
 #[test]
 fn marks_are_for_those_who_read_them() {
-    let (sequencer, _house) = started(small());
+    let (sequencer, _harness) = started(small());
     let [a, b, reader] = [(); 3].map(|()| begin(&sequencer).first);
     let range = ChangeId(900);
     let write = |id: u64| ChangeSet { marks: [range].into_iter().collect(), ..writes(&[id]) };
@@ -352,15 +348,9 @@ fn a_survivor_is_checked_against_what_recovery_replayed() {
     let mut history = RecoveredConflicts::new(&limits, CommitNumber(10));
     history.remember(CommitNumber(11), WritePointer(500), [ChangeId(7)]);
     let survivor = |tx, snapshot| OpenTransaction {
-        tx: WritePointer(tx),
-        kind: Kind::Short,
-        deferred: false,
         detached: true,
-        refused: false,
-        checkpoints: 0,
-        deadline: SequencerTime(10_000),
         snapshot: CommitNumber(snapshot),
-        settled: WritePointer(1),
+        ..open_transaction(tx, 10_000)
     };
     let from = Resume {
         next: WritePointer(FIRST),
@@ -458,7 +448,7 @@ fn the_floor_waits_for_begins_that_are_not_published() {
 /// Whatever is asked for ahead, no commit of a turn is left out, doubled or moved.
 #[test]
 fn a_turn_yields_its_commits_as_they_are() {
-    let (sequencer, _house) = started(small());
+    let (sequencer, _harness) = started(small());
     let changes = writes(&[1, 2]);
     for len in 0..10 {
         let commits = (0..len).map(|tx| (WritePointer(tx), &changes));

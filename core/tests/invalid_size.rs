@@ -1,44 +1,27 @@
 //! What an invalid transaction costs in memory and in an image: a million neighbours, and a million that are a millisecond
 //! apart.
 
+mod harness;
+
 use std::process::Command;
 use std::time::Instant;
 
-use seriatim_core::event::{Begin, Event, IdBytes, PointerContext};
+use harness::{apply, begin_record, started};
+use seriatim_core::event::{Begin, Event};
 use seriatim_core::*;
 
 const TRANSACTIONS: u64 = 1_000_000;
 
-fn apply(state: &mut Published, event: Event) {
-    let mut bytes = Vec::new();
-    event.encode(&mut PointerContext::default(), &mut bytes);
-    let event: Event<IdBytes> = Event::decode(event.kind() as u8, &bytes, &mut PointerContext::default()).unwrap();
-    state.apply(&event).unwrap();
-}
-
 /// So many invalid transactions, each so far from the one before; they began in order and expired nearly so.
 fn state(distance: u64) -> Published {
-    let mut state = Published::new(16);
     let first = 1_790_000_000_000 * POINTERS_PER_MS;
-    apply(&mut state, Event::Start { boot: 1, first: WritePointer(first), time: SequencerTime(0) });
-    apply(&mut state, Event::Window { end: WritePointer(first + TRANSACTIONS * distance + 1) });
+    let mut state = started(16, SequencerTime(0), first, first + TRANSACTIONS * distance + 1);
     for group in 0..TRANSACTIONS / 100 {
         let pointers: Vec<u64> = (0..100).map(|n| first + (100 * group + n) * distance).collect();
         for pointer in &pointers {
             let ms = (pointer - first) / POINTERS_PER_MS;
-            apply(
-                &mut state,
-                Event::Begin(Begin {
-                    first: WritePointer(*pointer),
-                    count: 1,
-                    kind: Kind::Short,
-                    deferred: false,
-                    detached: false,
-                    deadline: SequencerTime(30_000 + ms),
-                    snapshot: CommitNumber(0),
-                    settled: WritePointer(0),
-                }),
-            );
+            let deadline = SequencerTime(30_000 + ms);
+            apply(&mut state, Event::Begin(Begin { deadline, ..begin_record(*pointer, 1) }));
             if distance > 1 {
                 let (old_end, new_start) = (WritePointer(pointer + 1), WritePointer(pointer + distance));
                 apply(&mut state, Event::Tick { old_end, new_start });

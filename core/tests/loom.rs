@@ -189,7 +189,7 @@ fn against_commit(end: fn(&Sequencer, WritePointer) -> End) -> impl Fn() -> Seen
         };
         claim(seen == ticket, || format!("the loser was told {seen:?} of {ticket:?}"))?;
         harness.publish();
-        claim(harness.ends.len() == 1, || format!("ends: {:?}", harness.ends))?;
+        claim(harness.ends == 1, || format!("ends: {:?}", harness.ends))?;
         every_number_has_its_commit(&harness)?;
         claim(sequencer.open_len() == 0, || "an entry is left".into())?;
         Ok(winner)

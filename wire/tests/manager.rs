@@ -1,22 +1,8 @@
 //! Checks, checkpoints, truncation, fences and images read back as they were written.
 
-use crate::common::{change_set, frame, pointer};
+use crate::common::{answer, change_set, frame, pointer, read, written};
 use seriatim_core::*;
 use seriatim_wire::*;
-
-fn written(build: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
-    let mut out = Vec::new();
-    build(&mut out);
-    out
-}
-
-fn read(bytes: &[u8]) -> Request<'_> {
-    Request::decode(&frame(bytes)).unwrap()
-}
-
-fn answer(bytes: &[u8]) -> Reply<'_> {
-    Reply::decode(&frame(bytes)).unwrap()
-}
 
 #[test]
 fn submissions_of_every_form_read_back() {

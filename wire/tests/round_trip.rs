@@ -1,22 +1,10 @@
 //! What is written reads back the same, and the examples of `PROTOCOL.md` are what is written.
 
-use crate::common::{change_set, frame, hot_ids, listed, outcomes, pointer, snapshot, state, statuses};
+use crate::common::{
+    answer, change_set, frame, hot_ids, listed, outcomes, pointer, read, snapshot, state, statuses, written,
+};
 use seriatim_core::*;
 use seriatim_wire::*;
-
-fn read(bytes: &[u8]) -> Request<'_> {
-    Request::decode(&frame(bytes)).unwrap()
-}
-
-fn answer(bytes: &[u8]) -> Reply<'_> {
-    Reply::decode(&frame(bytes)).unwrap()
-}
-
-fn written(build: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
-    let mut out = Vec::new();
-    build(&mut out);
-    out
-}
 
 #[test]
 fn hello_and_its_reply_read_back_and_skip_what_a_later_version_adds() {

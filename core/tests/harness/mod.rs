@@ -1,77 +1,156 @@
-//! A publisher with its published state, for which every event is durable as soon as it is applied; and dice.
-#![allow(dead_code, reason = "every test uses a part of it")]
+//! The harness for unit tests, integration tests, loom models and benchmarks of `core`.
+//!
+//! It stands in for the log: events are encoded, decoded and applied as in a server, and count as durable at once. Users
+//! outside this directory include the file with `#[path]`, which keeps it out of the shipped library.
+#![allow(dead_code, reason = "each user needs only a part")]
 
 use std::sync::Arc;
 
-use seriatim_core::event::{Event, PointerContext};
+use seriatim_core::event::{Begin, Event, PointerContext};
 use seriatim_core::*;
 
-/// When the tests take place, unless they say otherwise.
+/// The sequencer time of tests and benchmarks, unless they choose another.
 pub const NOW: SequencerTime = SequencerTime(100);
 
 /// The publisher's side of a sequencer.
 pub struct Harness {
-    /// The publisher.
     pub publisher: Publisher,
-    /// The published state.
     pub published: Published,
-    /// Every end that was published.
-    pub ends: Vec<Event>,
+    /// Number of transaction ends that were published.
+    pub ends: usize,
+    /// Kind and length of each record of the current group. Reused, as is `payload`, so benchmarks time no allocation.
+    records: Vec<(u8, usize)>,
+    payload: Vec<u8>,
 }
 
-/// A sequencer from an empty log that may hand out `[first, window_end)`.
+/// A sequencer on an empty log, with the pointer window `[first, window_end)`.
 pub fn harness(limits: Limits, first: u64, window_end: u64) -> (Arc<Sequencer>, Harness) {
-    let mut published = Published::new(16);
-    let (first, window_end) = (WritePointer(first), WritePointer(window_end));
-    apply(&mut published, &Event::Start { boot: 1, first, time: NOW });
-    apply(&mut published, &Event::Window { end: window_end });
-    let csn = CommitNumber(0);
-    let snapshot = published.next_snapshot();
-    let from =
-        Resume { next: first, window_end, csn, index_floor: csn, snapshot, open: Vec::new(), batches: Vec::new() };
-    let (sequencer, publisher) = resume(limits, from);
-    (sequencer, Harness { publisher, published, ends: Vec::new() })
+    Harness::resume(limits, started(16, NOW, first, window_end), WritePointer(first))
 }
 
-/// Applies an event as it would be read from the log.
-pub fn apply(published: &mut Published, event: &Event) -> Applied {
+/// The published state after the first start, with the pointer window `[first, window_end)`.
+pub fn started(outcomes_max: usize, time: SequencerTime, first: u64, window_end: u64) -> Published {
+    let mut published = Published::new(outcomes_max);
+    start(&mut published, time, WritePointer(first), WritePointer(window_end));
+    published
+}
+
+fn start(published: &mut Published, time: SequencerTime, first: WritePointer, window_end: WritePointer) {
+    apply(published, Event::Start { boot: published.boot() + 1, first, time });
+    apply(published, Event::Window { end: window_end });
+}
+
+/// Applies an event as if it were read from the log.
+pub fn try_apply(published: &mut Published, event: Event) -> Result<Applied, ApplyError> {
     let mut bytes = Vec::new();
     event.encode(&mut PointerContext::default(), &mut bytes);
-    let read = Event::decode(event.kind() as u8, &bytes, &mut PointerContext::default()).expect("reads back");
-    published.apply(&read).unwrap_or_else(|error| panic!("{event:?} cannot follow: {error}"))
+    published.apply(&Event::decode(event.kind() as u8, &bytes, &mut PointerContext::default()).expect("event decodes"))
+}
+
+/// As [`try_apply`], for an event that must be accepted.
+#[track_caller]
+pub fn apply(published: &mut Published, event: Event) -> Applied {
+    try_apply(published, event).expect("event was rejected")
+}
+
+/// The record of `count` SHORT transactions that begin on the empty snapshot.
+pub fn begin_record(first: u64, count: u32) -> Begin {
+    Begin {
+        first: WritePointer(first),
+        count,
+        kind: Kind::Short,
+        deferred: false,
+        detached: false,
+        deadline: SequencerTime(30_000),
+        snapshot: CommitNumber(0),
+        settled: WritePointer(0),
+    }
+}
+
+/// An open SHORT transaction on the empty snapshot.
+pub fn open_transaction(tx: u64, deadline: u64) -> OpenTransaction {
+    OpenTransaction {
+        tx: WritePointer(tx),
+        kind: Kind::Short,
+        deferred: false,
+        detached: false,
+        refused: false,
+        checkpoints: 0,
+        deadline: SequencerTime(deadline),
+        snapshot: CommitNumber(0),
+        settled: WritePointer(0),
+    }
 }
 
 impl Harness {
-    /// Applies an event and does for the decided state what it asks for.
+    /// Starts a sequencer from a published state, with an empty conflict index.
+    pub fn resume(limits: Limits, mut published: Published, next: WritePointer) -> (Arc<Sequencer>, Harness) {
+        let from = Resume {
+            next,
+            window_end: published.window_end(),
+            csn: published.csn(),
+            index_floor: published.csn(),
+            snapshot: published.next_snapshot(),
+            open: published.open().copied().collect(),
+            batches: published.batches_after(WritePointer(0)).map(|(tx, batch)| (tx, batch.batch.clone())).collect(),
+        };
+        let (sequencer, publisher) = resume(limits, from);
+        (sequencer, Harness { publisher, published, ends: 0, records: Vec::new(), payload: Vec::new() })
+    }
+
+    /// The sequencer after a crash that loses all unpublished events, with a window of `window` pointers.
+    pub fn restart(&self, now: SequencerTime, window: u64) -> (Arc<Sequencer>, Harness) {
+        let (mut published, first) = (self.published.clone(), self.published.first_free());
+        start(&mut published, now, first, WritePointer(first.0 + window));
+        Harness::resume(self.publisher.sequencer().limits().clone(), published, first)
+    }
+
+    /// Applies an event that bypasses the ring.
     pub fn apply(&mut self, event: Event) {
-        match apply(&mut self.published, &event) {
-            Applied::Recorded(tx) => self.publisher.forget(tx),
-            Applied::Ended { tx, .. } => {
-                self.publisher.forget(tx);
-                self.ends.push(event);
-            }
-            Applied::Window(end) => self.publisher.set_window_end(end),
-            Applied::Nothing | Applied::Reset(_) => {}
+        self.ends += update_decided(&mut self.publisher, apply(&mut self.published, event));
+    }
+
+    /// Drains at most `max` events, passes each to `visit`, and applies them as one group.
+    pub fn apply_group(&mut self, max: usize, mut visit: impl FnMut(Ticket, &Event)) {
+        self.records.clear();
+        self.payload.clear();
+        let mut context = PointerContext::default();
+        self.publisher.drain(max, |ticket, event| {
+            let start = self.payload.len();
+            event.encode(&mut context, &mut self.payload);
+            self.records.push((event.kind() as u8, self.payload.len() - start));
+            visit(ticket, &event);
+        });
+        let (mut context, mut rest) = (PointerContext::default(), &self.payload[..]);
+        for (kind, length) in &self.records {
+            let (record, behind) = rest.split_at(*length);
+            rest = behind;
+            let event = Event::decode(*kind, record, &mut context).expect("event decodes");
+            self.ends += update_decided(&mut self.publisher, self.published.apply(&event).expect("event was rejected"));
         }
     }
 
-    /// Drains up to `max` events and publishes what they came to; the events.
+    /// Makes the applied events visible to new transactions.
+    pub fn publish_snapshot(&mut self) {
+        self.publisher.publish(self.published.next_snapshot());
+    }
+
+    /// Publishes at most `max` events and returns them.
     pub fn publish_some(&mut self, max: usize) -> Vec<(Ticket, Event)> {
         let mut events = Vec::new();
-        self.publisher.drain(max, |ticket, event| events.push((ticket, event)));
+        self.apply_group(max, |ticket, event| events.push((ticket, event.clone())));
         if !events.is_empty() {
-            events.iter().for_each(|(_, event)| self.apply(event.clone()));
-            self.publisher.publish(self.published.next_snapshot());
+            self.publish_snapshot();
         }
         events
     }
 
-    /// Drains and publishes all there is; the events.
+    /// Publishes all events in the ring and returns them.
     pub fn publish(&mut self) -> Vec<(Ticket, Event)> {
         self.publish_some(usize::MAX)
     }
 
-    /// Lifts the pointers to the clock and writes that down.
+    /// Advances the pointer counter to the clock and applies the tick.
     pub fn tick(&mut self, now_ms: u64) {
         if let Some(tick) = self.publisher.tick(now_ms) {
             self.apply(tick);
@@ -79,14 +158,31 @@ impl Harness {
     }
 }
 
+/// Updates the decided state for a published event. Returns the number of transaction ends, 0 or 1.
+#[inline]
+fn update_decided(publisher: &mut Publisher, applied: Applied) -> usize {
+    match applied {
+        Applied::Recorded(tx) | Applied::Ended { tx, .. } => publisher.forget(tx),
+        Applied::Window(end) => publisher.set_window_end(end),
+        Applied::Nothing | Applied::Reset(_) => {}
+    }
+    usize::from(matches!(applied, Applied::Ended { .. }))
+}
+
 /// Begins one SHORT transaction.
 pub fn begin(sequencer: &Sequencer) -> Begun {
     sequencer.begin(NOW, &BeginOptions::default(), 1, 0).expect("there is room")
 }
 
+/// A change set with these IDs.
+pub fn change_set(writes: &[u64], reads: &[u64], marks: &[u64]) -> ChangeSet {
+    let [writes, reads, marks] = [writes, reads, marks].map(|ids| ids.iter().copied().map(ChangeId).collect());
+    ChangeSet { writes, reads, marks }
+}
+
 /// A change set of writes.
 pub fn writes(ids: &[u64]) -> ChangeSet {
-    ChangeSet { writes: ids.iter().map(|id| ChangeId(*id)).collect(), ..ChangeSet::default() }
+    change_set(ids, &[], &[])
 }
 
 /// Commits a change set of writes.

@@ -10,7 +10,7 @@ mod naive;
 
 use std::collections::BTreeMap;
 
-use harness::{Harness, Random, apply, harness};
+use harness::{Harness, Random, harness};
 use ledger::Ledger;
 use naive::{Naive, Tx};
 use seriatim_core::event::Event;
@@ -36,7 +36,6 @@ struct Run {
     ledger: Ledger,
     /// Every transaction that began.
     known: Vec<u64>,
-    boot: u64,
 }
 
 impl Run {
@@ -60,7 +59,7 @@ impl Run {
         let (sequencer, harness) = harness(limits.clone(), FIRST, FIRST + WINDOW);
         let naive = Naive::new(limits, exact_index, FIRST, FIRST + WINDOW);
         let ledger = Ledger::new(FIRST, FIRST + WINDOW);
-        Run { random: Random::new(seed), now: harness::NOW, sequencer, harness, naive, ledger, known: vec![3], boot: 1 }
+        Run { random: Random::new(seed), now: harness::NOW, sequencer, harness, naive, ledger, known: vec![3] }
     }
 
     fn some_tx(&mut self) -> u64 {
@@ -327,28 +326,11 @@ impl Run {
         if !self.random.one_in(3) {
             return "no crash";
         }
-        let published = &mut self.harness.published;
-        let first = published.first_free();
-        self.boot += 1;
-        apply(published, &Event::Start { boot: self.boot, first, time: self.now });
-        let window_end = WritePointer(first.0 + WINDOW);
-        apply(published, &Event::Window { end: window_end });
-        let csn = published.csn();
-        let open: Vec<OpenTransaction> = published.open().copied().collect();
-        let snapshot = published.next_snapshot();
-        let from = Resume {
-            next: first,
-            window_end,
-            csn,
-            index_floor: csn,
-            snapshot,
-            open: open.clone(),
-            batches: Vec::new(),
-        };
-        let (sequencer, publisher) = resume(self.naive.limits.clone(), from);
-        (self.sequencer, self.harness.publisher) = (sequencer, publisher);
-        self.ledger.restart(&self.naive.handed_out, first.0, window_end.0);
-        self.naive.restart(first.0, window_end.0, csn.0, open.into_iter());
+        let first = self.harness.published.first_free().0;
+        (self.sequencer, self.harness) = self.harness.restart(self.now, WINDOW);
+        let published = &self.harness.published;
+        self.ledger.restart(&self.naive.handed_out, first, first + WINDOW);
+        self.naive.restart(first, first + WINDOW, published.csn().0, published.open().copied());
         "crash"
     }
 

@@ -5,8 +5,7 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 use seriatim_core::event::{Begin, Event};
 use seriatim_core::*;
 
-/// What a set costs beside its ids while it waits for its commit.
-const PENDING_SET_COST: usize = 36;
+use crate::harness::SET_COST;
 
 #[derive(Clone, Debug)]
 pub struct Tx {
@@ -380,5 +379,5 @@ impl Naive {
 }
 
 fn cost(changes: &ChangeSet) -> usize {
-    PENDING_SET_COST + changes.len()
+    SET_COST + changes.len()
 }

@@ -6,7 +6,7 @@ pub use seriatim_wire::samples::{
     NOW_MS, hot_ids, listed, members, members_changed, members_changes, outcomes, pointer, replies, snapshot, state,
     statuses, store_replies,
 };
-use seriatim_wire::{BODY_BYTES_MAX, Frame, Frames, samples};
+use seriatim_wire::{BODY_BYTES_MAX, Frame, Frames, Reply, Request, samples};
 
 /// Dice with a seed.
 pub struct Random(fastrand::Rng);
@@ -43,4 +43,18 @@ pub fn frame(bytes: &[u8]) -> Frame<'_> {
     let frame = frames.next().unwrap().unwrap();
     assert_eq!(frames.taken(), bytes.len());
     frame
+}
+
+pub fn written(build: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
+    let mut out = Vec::new();
+    build(&mut out);
+    out
+}
+
+pub fn read(bytes: &[u8]) -> Request<'_> {
+    Request::decode(&frame(bytes)).unwrap()
+}
+
+pub fn answer(bytes: &[u8]) -> Reply<'_> {
+    Reply::decode(&frame(bytes)).unwrap()
 }
