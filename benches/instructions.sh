@@ -7,7 +7,7 @@ if ! command -v valgrind >/dev/null; then
     apt-get update -qq && apt-get install -y -qq --no-install-recommends valgrind >/dev/null
 fi
 
-# The runner is a program of the same version as the library.
+# The runner must have the same version as the library.
 version=$(cargo metadata --format-version 1 --locked | grep -o '"name":"gungraun","version":"[^"]*"' | cut -d'"' -f8)
 tools=target/tools
 if ! "$tools/bin/gungraun-runner" --version 2>/dev/null | grep -qF "$version"; then

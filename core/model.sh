@@ -1,8 +1,8 @@
 #!/usr/bin/env bash
-# Random steps against a naive sequencer, every answer and every event foretold: with an index that forgets nothing, and with
-# a tiny one. Runs have seeds, which are printed; two threads share them.
+# Runs random steps against a naive reference sequencer and compares every result and event: once with an index that
+# never evicts, and once with a tiny one. The seeds are printed and split between two threads.
 #
-#   core/model.sh [STEPS]       so many steps of each of the two, 1 000 000 without
+#   core/model.sh [STEPS]       steps for each of the two tests; default: 1 000 000
 set -euo pipefail
 cd "$(dirname "$0")/.."
 MODEL_STEPS=${1:-1000000} exec cargo test --release -p seriatim-core --test model -- --nocapture

@@ -1,22 +1,22 @@
 #!/usr/bin/env bash
-# Breaks one ordering or check of the decided state at a time, in a copy, and demands that its model fails: a model that
-# passes whatever is done to the code proves nothing.
+# Mutation test of the loom models: breaks one ordering or check at a time in a copy of the code, and requires the
+# matching model to fail. A model that passes on broken code proves nothing.
 #
-#   core/mutants.sh [COUNT]     the first so many of the list; all of them without
+#   core/mutants.sh [COUNT]     runs the first COUNT mutants; default: all
 set -euo pipefail
 cd "$(dirname "$0")/.."
 count=${1:-1000}
-copy=target/mutants/house
+copy=target/mutants/workspace
 target=$PWD/target/mutants/built
 unset RUSTFLAGS
 made=0 survived=0
 
-# The whole house, for its rooms share one lock file. It begins with what was built for the models, in a place of its own: cargo
-# would take the broken rooms for the whole ones afterwards.
+# Copy the whole workspace, because its crates share one lock file. Build in a copy of the models' target directory:
+# otherwise cargo would later mistake the mutated crates for the originals.
 rm -rf "$copy" "$target"
 mkdir -p "$copy"
 if [ -d target/loom ]; then cp -a target/loom "$target"; fi
-# Its settings come from the house around it; a second copy of them would be read beside.
+# The copy inherits .cargo from the enclosing workspace; cargo would merge a second one with it.
 git ls-files -z --cached --others --exclude-standard -- ':!.cargo' | tar --null --files-from=- --create | tar --extract --directory "$copy"
 
 mutant() { # mutant NAME MODEL FILE FROM TO
@@ -26,17 +26,17 @@ mutant() { # mutant NAME MODEL FILE FROM TO
     FROM=$4 TO=$5 perl -0pi -e '
         my ($from, $to) = @ENV{"FROM", "TO"};
         my $times = () = /\Q$from\E/g;
-        die "$ARGV holds what this mutant changes $times times, not once: $from\n" if $times != 1;
+        die "$ARGV contains the pattern $times times, not once: $from\n" if $times != 1;
         s/\Q$from\E/$to/' "$copy/core/src/$file"
     local code=0
-    (cd "$copy" && MUTANT=1 cargo loom --quiet --config "build.target-dir='$target'" "$model" -- --nocapture >../said 2>&1) || code=$?
+    (cd "$copy" && MUTANT=1 cargo loom --quiet --config "build.target-dir='$target'" "$model" -- --nocapture >../output 2>&1) || code=$?
     cp "core/src/$file" "$copy/core/src/$file"
     # Only a model that ran and failed has found anything.
-    if ((code != 0)) && ! grep -qE '^(fault: |test result: FAILED. 0 passed; 1 failed;)' target/mutants/said; then
-        echo "$name did not get as far as its model:" >&2
-        head -n 20 target/mutants/said >&2
+    if ((code != 0)) && ! grep -qE '^(fault: |test result: FAILED. 0 passed; 1 failed;)' target/mutants/output; then
+        echo "$name failed before its model ran:" >&2
+        head -n 20 target/mutants/output >&2
         exit 2
-    elif ((code == 0)) && ! grep -q '^test result: ok. 1 passed;' target/mutants/said; then
+    elif ((code == 0)) && ! grep -q '^test result: ok. 1 passed;' target/mutants/output; then
         echo "there is no model $model" >&2
         exit 2
     elif ((code == 0)); then
@@ -47,41 +47,41 @@ mutant() { # mutant NAME MODEL FILE FROM TO
     fi
 }
 
-mutant "a begin on its way does not hold the visibility bound" the_floor_stays_below_begins_on_their_way current.rs \
+mutant "an unpublished begin does not hold the visibility bound" floor_stays_below_unpublished_begins current.rs \
     'old.begins_below.is_some() || old.reclaimed.load(Ordering::Acquire)' 'true'
-mutant "buckets are not claimed" of_two_commits_with_a_common_id_one_wins conflict.rs \
+mutant "buckets are not claimed" commits_with_a_common_id_have_one_winner conflict.rs \
     'head.compare_exchange(mark, mark | 1,' 'head.compare_exchange(mark, mark,'
-mutant "a bucket in other hands counts as claimed" of_two_commits_with_a_common_id_one_wins conflict.rs \
+mutant "another thread's bucket counts as claimed" commits_with_a_common_id_have_one_winner conflict.rs \
     '            buckets.contains(&bucket)' '            true'
-mutant "an eviction leaves no mark" what_is_evicted_is_not_overlooked conflict.rs \
+mutant "an eviction leaves no mark" eviction_hides_no_conflict conflict.rs \
     'self.raise_mark(CommitNumber(base + u64::from(before)));' ''
 mutant "a transaction has two owners" commit_and_expiry_have_one_winner table/guards.rs \
     'OPEN | REFUSED => {' 'OPEN | REFUSED | DECIDING if word != 0 => {'
-mutant "an abort takes what somebody decides" commit_and_abort_have_one_winner table/guards.rs \
+mutant "an abort takes a transaction that another thread holds" commit_and_abort_have_one_winner table/guards.rs \
     'OPEN | REFUSED => {' 'OPEN | REFUSED | DECIDING if word != 0 => {'
-mutant "a bucket is released before its stores are seen" of_two_commits_with_a_common_id_one_wins conflict.rs \
+mutant "a bucket is released before its stores are seen" commits_with_a_common_id_have_one_winner conflict.rs \
     'head.store(head.load(Ordering::Relaxed) & !1, Ordering::Release);' \
     'head.store(head.load(Ordering::Relaxed) & !1, Ordering::Relaxed);'
-mutant "a claim does not see the stores before it" of_two_commits_of_one_new_id_into_a_full_bucket_one_wins conflict.rs \
+mutant "a claim does not see the stores before it" inserts_into_a_full_bucket_have_one_winner conflict.rs \
     'mark | 1, Ordering::Acquire, Ordering::Relaxed)' 'mark | 1, Ordering::Relaxed, Ordering::Relaxed)'
 mutant "two inserts into a full bucket do not see each other" \
-    of_two_commits_of_one_new_id_into_a_full_bucket_one_wins conflict.rs \
+    inserts_into_a_full_bucket_have_one_winner conflict.rs \
     'head.compare_exchange(mark, mark | 1,' 'head.compare_exchange(mark, mark,'
 mutant "a refused commit stores what it wrote" a_refused_commit_leaves_no_trace sequencer.rs \
     'drop(claims);' 'claims.store(self.ring.last_commit(), changes); drop(claims);'
-mutant "what was evicted counts as free" what_is_evicted_is_not_overlooked conflict.rs \
+mutant "an evicted ID never conflicts" eviction_hides_no_conflict conflict.rs \
     'if written.unwrap_or(mark).max(' 'if written.unwrap_or_default().max('
 mutant "an end is seen before its ticket" commit_and_abort_have_one_winner table/guards.rs \
     'self.before & !STATE_MASK | state, Ordering::Release)' 'self.before & !STATE_MASK | state, Ordering::Relaxed)'
-mutant "a truncation does not wait for begins on their way" a_truncation_waits_for_begins_on_their_way current.rs \
+mutant "a truncation does not wait for unpublished begins" truncation_waits_for_unpublished_begins current.rs \
     'self.replaced.front().map_or(self.settled, |oldest| oldest.settled)' 'self.settled'
-mutant "a slot is given away before its event is there" a_slot_has_one_owner ring.rs \
+mutant "a slot is published before its event" a_slot_has_one_owner ring.rs \
     'slot.stamp.store(ticket + 1, Ordering::Release);' 'slot.stamp.store(ticket + 1, Ordering::Relaxed);'
-mutant "an end is told the ticket of a later transaction" a_late_end_does_not_meet_the_next_transaction table/guards.rs \
-    'if self.is_still(at, word) {' 'if true {'
+mutant "an abort gets the ticket of a later transaction" late_abort_ignores_a_reused_entry table/guards.rs \
+    'if self.is_unchanged(at, word) {' 'if true {'
 mutant "a commit does not count the checkpoints before it" a_commit_counts_the_checkpoints_before_it sequencer.rs \
     'if known != named {' 'if known != named && false {'
-mutant "a checked set is taken whatever its digest" a_commit_in_two_steps_takes_the_set_that_it_names pending.rs \
+mutant "a checked set is taken whatever its digest" two_step_commit_takes_the_set_with_its_digest pending.rs \
     '|_, set| set.digest == digest' '|_, set| set.digest == digest || true'
 mutant "capacity is checked and reserved in two steps" racing_checks_keep_the_limit_exact pending.rs \
     'self.usage.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add).is_ok()' \

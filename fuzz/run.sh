@@ -1,12 +1,12 @@
 #!/usr/bin/env bash
 # Fuzzes one target: fuzz/run.sh TARGET [RUNS] [OPTION OF LIBFUZZER...]
-# Inputs that found something new are kept in fuzz/corpus/TARGET, one that fails in fuzz/crash-*.
+# Inputs that add coverage are saved in fuzz/corpus/TARGET, and a failing input in fuzz/crash-*.
 set -euo pipefail
 cd "$(dirname "$0")"
 target=${1:?"segment, image, events, requests or replies"} runs=${2:-1000000}
 shift $(($# < 2 ? $# : 2))
 
-# Coverage by the compiler's own pass, which a stable toolchain has too; counters and comparisons guide the mutation.
+# LLVM's coverage pass also works on a stable toolchain; counters and comparisons guide the mutation.
 export RUSTFLAGS="--cfg fuzzing -Cpasses=sancov-module -Cllvm-args=-sanitizer-coverage-level=4 \
 -Cllvm-args=-sanitizer-coverage-inline-8bit-counters -Cllvm-args=-sanitizer-coverage-pc-table \
 -Cllvm-args=-sanitizer-coverage-trace-compares -Ccodegen-units=1"

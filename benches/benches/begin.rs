@@ -1,4 +1,4 @@
-//! What a begin costs: one by one, in blocks, and where others are open.
+//! Cost of a begin: singly, in blocks, and by the number of open transactions.
 
 use std::hint::black_box;
 

@@ -1,4 +1,4 @@
-//! What deciding a commit costs, by how many ids it brings.
+//! Cost of deciding a commit, by the number of change IDs.
 
 use std::hint::black_box;
 

@@ -1,4 +1,4 @@
-//! What looking ids up in the conflict index costs: in the processor's caches, in memory, and asked for ahead.
+//! Cost of a conflict index lookup: cached, uncached and prefetched.
 
 use std::hint::black_box;
 
@@ -13,7 +13,7 @@ fn check(c: &mut Criterion) {
     group.throughput(Throughput::Elements(IDS as u64));
     // Half full, as an index that has been in use.
     for (name, bytes, as_turn) in
-        [("1 MiB", 1 << 20, false), ("256 MiB", 256 << 20, false), ("256 MiB, asked for ahead", 256 << 20, true)]
+        [("1 MiB", 1 << 20, false), ("256 MiB", 256 << 20, false), ("256 MiB, prefetched", 256 << 20, true)]
     {
         let mut harness = Harness::new(bytes, bytes as u64 / 32);
         let sets = change_sets(3, 1 << 16, IDS);

@@ -1,4 +1,4 @@
-//! What frames cost: requests and replies of 64 transactions, written and read.
+//! Cost of encoding and decoding the requests and replies of 64 transactions.
 
 use std::hint::black_box;
 

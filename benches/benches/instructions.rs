@@ -1,8 +1,8 @@
-//! Instructions of the hot paths, each for a turn of 64 transactions, under valgrind: the same on a busy machine, and a
-//! failure where a path takes more than its limit.
+//! Instruction counts of the hot paths under valgrind, each for a turn of 64 transactions. Counts do not depend on
+//! machine load, and a benchmark fails if it exceeds its limit.
 //!
-//! The counts beside the benchmarks were taken with Rust 1.95 and glibc 2.36 on x86-64. Who makes a path dearer for a reason
-//! raises it and says why; who makes one cheaper lowers it, so that the gain stays.
+//! The baselines were measured with Rust 1.95 and glibc 2.36 on x86-64. If a change makes a path more expensive, raise
+//! its baseline and give the reason. If it makes a path cheaper, lower the baseline to keep the gain.
 #![allow(missing_docs, reason = "the macros make modules")]
 
 use std::hint::black_box;
@@ -14,14 +14,14 @@ use seriatim_core::{ChangeSet, CommitNumber, Decision, WritePointer};
 use seriatim_wal::{Log, MemoryStorage, Options, Stamp};
 use seriatim_wire::{BODY_BYTES_MAX, BeginRequest, Block, Frames, Reply, Request, reply, request};
 
-/// So many instructions were counted: a tenth more is let pass.
+/// A limit of 10% above this baseline.
 fn counted(instructions: u64) -> LibraryBenchmarkConfig {
     let mut callgrind = Callgrind::default();
     callgrind.hard_limits([(EventKind::Ir, instructions + instructions / 10)]);
     LibraryBenchmarkConfig::default().tool(callgrind).clone()
 }
 
-/// A house that has done all of it before, and a turn's transactions, open, with their change sets.
+/// A warmed-up harness with one turn of open transactions and their change sets.
 struct Turn {
     harness: Harness,
     open: Vec<WritePointer>,
@@ -52,16 +52,16 @@ fn decided(ids: usize) -> Turn {
     Turn { harness, open, sets }
 }
 
-/// A turn of those that are open has been decided; ten thousand are, they end in random order, and it has gone on for a while.
+/// One turn of decided commits, in a steady state of 10 000 open transactions that end in random order.
 fn decided_of_many_open(rounds: usize) -> Turn {
-    let (mut harness, mut dice) = (Harness::small(), fastrand::Rng::with_seed(5));
+    let (mut harness, mut rng) = (Harness::small(), fastrand::Rng::with_seed(5));
     let set = ChangeSet::default();
     let mut many: Vec<WritePointer> = (0..100).flat_map(|_| harness.begin_all(100)).collect();
     let mut open = Vec::new();
     for round in 0..=rounds {
         open = harness.begin_all(TURN);
         for tx in &mut open {
-            let place = dice.usize(..many.len());
+            let place = rng.usize(..many.len());
             std::mem::swap(tx, &mut many[place]);
             commits(&mut harness, *tx, &set);
         }
@@ -109,7 +109,7 @@ fn publish(mut turn: Turn) -> Turn {
 }
 
 fn log(records: usize) -> (Log<MemoryStorage>, usize) {
-    let (mut log, _) = Log::open(MemoryStorage::new(), Options::default()).expect("memory opens");
+    let (mut log, _) = Log::open(MemoryStorage::new(), Options::default()).expect("an in-memory log opens");
     append_and_submit(&mut log, records);
     (log, records)
 }
@@ -119,7 +119,7 @@ fn append_and_submit(log: &mut Log<MemoryStorage>, records: usize) {
         log.append(1, &[0x5a; 36]).expect("it fits");
     }
     log.submit(&Stamp::default()).expect("nothing is in flight");
-    log.poll().expect("memory does not fail").expect("it needs no time");
+    log.poll().expect("memory does not fail").expect("in-memory writes finish at once");
 }
 
 #[library_benchmark]
@@ -129,7 +129,7 @@ fn group((mut log, records): (Log<MemoryStorage>, usize)) -> Log<MemoryStorage> 
     log
 }
 
-/// What a client sends and a server reads: a begin of 64, and the commits of all of them.
+/// The requests of one turn: a begin of 64 transactions and their commits.
 struct Sent {
     sets: Vec<ChangeSet>,
     bytes: Vec<u8>,
@@ -175,7 +175,7 @@ fn read_request(sent: Sent) -> Sent {
     sent
 }
 
-/// What a server answers and a client reads: a snapshot by its difference, and 64 outcomes.
+/// The replies of one turn: a snapshot delta and 64 outcomes.
 fn to_answer() -> (Turn, Vec<u8>) {
     let mut answered = (turn(0), Vec::new());
     answered.0.harness.publish();

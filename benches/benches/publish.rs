@@ -1,5 +1,5 @@
-//! What publishing a turn costs: events through the bytes of the log into the next snapshot, by how many transactions are
-//! open, ending in random order, and how many are invalid.
+//! Cost of publishing a turn (encode, decode, apply, build the snapshot), by the numbers of open and invalid
+//! transactions. Transactions end in random order.
 
 use criterion::{BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use seriatim_benches::{Harness, TURN, change_sets, in_turns};
@@ -9,7 +9,7 @@ fn publish(c: &mut Criterion) {
     let mut group = c.benchmark_group("publish");
     group.throughput(Throughput::Elements(1));
     for (open, invalid) in [(TURN, 0), (1_000, 0), (10_000, 0), (100_000, 0), (10_000, 1_000_000)] {
-        // Who ends in random order may be old: an index that remembers long.
+        // Transactions that end in random order can be old, so the index must be large.
         let mut harness = Harness::new(256 << 20, 0);
         for _ in 0..invalid / 1_000 {
             for tx in harness.begin_all(1_000) {
@@ -18,19 +18,19 @@ fn publish(c: &mut Criterion) {
             harness.publish();
         }
         let held = harness.hold(open);
-        let dice = fastrand::Rng::with_seed(5);
-        // What is open is as old as it is many: nobody may meet an id a second time.
-        let mut state = (harness, held, dice);
+        let rng = fastrand::Rng::with_seed(5);
+        // The more transactions are open, the older they get. Fresh IDs for every commit avoid conflicts.
+        let mut state = (harness, held, rng);
         group.bench_function(BenchmarkId::new("begin+commit", format!("{open} open, {invalid} invalid")), |b| {
             b.iter_custom(|operations| {
                 in_turns(
                     operations,
                     &mut state,
-                    |(harness, held, dice)| {
-                        for changes in change_sets(dice.u64(..), TURN, 4) {
-                            let ended: WritePointer = held.swap_remove(dice.usize(..held.len()));
+                    |(harness, held, rng)| {
+                        for changes in change_sets(rng.u64(..), TURN, 4) {
+                            let ended: WritePointer = held.swap_remove(rng.usize(..held.len()));
                             if !matches!(harness.commit(ended, &changes), Decision::Committed { .. }) {
-                                // Few are too old to be checked: they end all the same.
+                                // Abort the few that are too old to be checked.
                                 let _ = harness.sequencer.abort(ended);
                             }
                             held.push(harness.begin());

@@ -1,4 +1,4 @@
-//! What a start costs that has only the log to go by, without the disk: by commits of four ids.
+//! Cost of recovery from an in-memory log without an image, by the number of commits of four IDs.
 
 use criterion::{BatchSize, BenchmarkId, Criterion, Throughput, criterion_group, criterion_main};
 use seriatim_benches::{change_sets, options};
@@ -13,14 +13,14 @@ fn settings() -> Options {
     Options { limits: Limits { conflict_index_bytes: 16 << 20, ..Limits::default() }, ..Options::default() }
 }
 
-/// A log of so many commits.
+/// A log with this number of commits.
 fn written(commits: usize) -> MemoryStorage {
     let storage = MemoryStorage::new();
-    let (sequencer, _) = Embedded::over(Box::new(storage.clone()), &settings()).expect("memory opens");
+    let (sequencer, _) = Embedded::over(Box::new(storage.clone()), &settings()).expect("an in-memory log opens");
     let mut scratch = Scratch::default();
     for turn in 0..commits / TURN {
         let sets = change_sets(turn as u64, TURN, 4);
-        let first = sequencer.begin_many(&options(), TURN as u32).expect("there is room").first;
+        let first = sequencer.begin_many(&options(), TURN as u32).expect("no limit is reached").first;
         let commits = sets.iter().enumerate().map(|(index, set)| (WritePointer(first.0 + index as u64), set));
         let outcomes = sequencer.commit_many(commits, &mut scratch).expect("memory does not fail");
         assert!(outcomes.iter().all(Result::is_ok));
@@ -35,7 +35,7 @@ fn recovery(c: &mut Criterion) {
         let storage = written(commits);
         group.throughput(Throughput::Elements(commits as u64));
         group.bench_function(BenchmarkId::new("by commits", commits), |b| {
-            let open = |storage| Embedded::over(Box::new(storage), &settings()).expect("memory opens").0;
+            let open = |storage| Embedded::over(Box::new(storage), &settings()).expect("an in-memory log opens").0;
             b.iter_batched(|| storage.clone(), open, BatchSize::PerIteration)
         });
     }

@@ -1,4 +1,4 @@
-//! A sequencer, its publisher and its published state, driven by whoever owns them.
+//! Benchmark helpers on top of the test harness of `core`: a prefilled index, bulk operations and timing.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -11,18 +11,18 @@ use seriatim_core::{
 use crate::core_harness::{self, NOW};
 use crate::{TURN, change_sets};
 
-/// Ids of a commit that only fills the index.
+/// IDs of a commit that only fills the index.
 const FILL_IDS: usize = 64;
-/// The first pointer, and one that no benchmark comes to.
+/// The first pointer, and a window end that no benchmark reaches.
 const FIRST: WritePointer = WritePointer(1 << 20);
 const WINDOW_END: WritePointer = WritePointer(1 << 60);
 
-/// What a transaction begins with: a SHORT one that does not expire meanwhile.
+/// Options for a SHORT transaction that does not expire during a benchmark.
 pub fn options() -> BeginOptions {
     BeginOptions { timeout_ms: Some(3_600_000), ..BeginOptions::default() }
 }
 
-/// See the head of this file.
+/// A sequencer with its published state, driven by one thread.
 pub struct Harness {
     /// The decided state.
     pub sequencer: Arc<Sequencer>,
@@ -31,7 +31,7 @@ pub struct Harness {
 }
 
 impl Harness {
-    /// A sequencer with a conflict index of so many bytes, in which so many random ids are remembered.
+    /// A sequencer whose conflict index has `index_bytes` bytes and is prefilled with `ids` random IDs.
     pub fn new(index_bytes: usize, ids: u64) -> Harness {
         let limits = Limits { conflict_index_bytes: index_bytes, ..Limits::default() };
         let published = core_harness::started(OUTCOMES_MAX_DEFAULT, NOW, FIRST.0, WINDOW_END.0);
@@ -57,17 +57,17 @@ impl Harness {
         self.begin_block(1)
     }
 
-    /// Begins so many together: the first one's pointer.
+    /// Begins a block of `count` transactions and returns the first pointer.
     pub fn begin_block(&self, count: u32) -> WritePointer {
-        self.sequencer.begin(NOW, &options(), count, 0).expect("there is room").first
+        self.sequencer.begin(NOW, &options(), count, 0).expect("no limit is reached").first
     }
 
-    /// Begins so many, one after the other, no more than the event ring takes.
+    /// Begins `count` transactions singly. They must fit the event ring.
     pub fn begin_all(&self, count: usize) -> Vec<WritePointer> {
         (0..count).map(|_| self.begin()).collect()
     }
 
-    /// Begins so many, however many they are, and publishes that.
+    /// Begins any number of transactions and publishes the begins.
     pub fn hold(&mut self, count: usize) -> Vec<WritePointer> {
         let mut held = Vec::with_capacity(count);
         while held.len() < count {
@@ -77,17 +77,17 @@ impl Harness {
         held
     }
 
-    /// Commits one.
+    /// Commits a transaction.
     pub fn commit(&mut self, tx: WritePointer, changes: &ChangeSet) -> Decision {
         self.sequencer.commit(NOW, tx, changes, &mut self.scratch)
     }
 
-    /// Checks one.
+    /// Checks whether a transaction could commit.
     pub fn check(&mut self, tx: WritePointer, changes: &ChangeSet) -> Advice {
         self.sequencer.can_commit(NOW, tx, changes, &mut self.scratch)
     }
 
-    /// Aborts them and publishes that.
+    /// Aborts the transactions and publishes the aborts.
     pub fn end(&mut self, open: impl IntoIterator<Item = WritePointer>) {
         for (index, tx) in open.into_iter().enumerate() {
             let _ = self.sequencer.abort(tx);
@@ -98,8 +98,7 @@ impl Harness {
         self.publish();
     }
 
-    /// What becomes of decided events when their group is durable: they were encoded for the log, and are read from its
-    /// bytes, applied, and shown in the next snapshot.
+    /// Publishes all decided events as one group: encodes, decodes and applies them, and builds the next snapshot.
     pub fn publish(&mut self) {
         self.inner.apply_group(usize::MAX, |_, _| ());
         self.inner.publish_snapshot();
@@ -111,8 +110,7 @@ impl Harness {
     }
 }
 
-/// How long so many operations take where they come in turns of [`TURN`], and something that is not timed goes before each
-/// turn and after it.
+/// Times `operations` operations in turns of [`TURN`]. `before` and `after` run around each turn and are not timed.
 pub fn in_turns<S, T, U>(
     operations: u64,
     state: &mut S,
@@ -129,7 +127,7 @@ pub fn in_turns<S, T, U>(
         total += started.elapsed();
         after(state, output);
     }
-    // The last turn may have been one of more than was left.
+    // Scale the total, since the last turn may have run more operations than requested.
     total.mul_f64(operations as f64 / (turns * TURN as u64).max(1) as f64)
 }
 
@@ -158,7 +156,7 @@ mod tests {
     }
 
     #[test]
-    fn turns_are_timed_and_what_surrounds_them_is_not() {
+    fn timing_excludes_setup_and_teardown() {
         #[derive(Default)]
         struct Seen {
             turns: [u32; 3],

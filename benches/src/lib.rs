@@ -1,6 +1,6 @@
-//! What the benchmarks stand on: a sequencer and its published state on one thread, without a network and a disk.
+//! Support for the microbenchmarks: a sequencer and its published state on one thread, without network or disk.
 //!
-//! One file of `benches/` has one idea. `instructions.rs` counts where the others time; see `README.md`.
+//! Each file in `benches/` times one operation, and `instructions.rs` counts instructions; see `README.md`.
 #![forbid(unsafe_code)]
 
 #[path = "../../core/tests/harness/mod.rs"]
@@ -12,13 +12,13 @@ pub use harness::{Harness, in_turns, options};
 
 use seriatim_core::{ChangeId, ChangeSet};
 
-/// Transactions of a turn: what a connection of depth 64 brings at once.
+/// Transactions per turn, as sent by one connection with a pipeline depth of 64.
 pub const TURN: usize = 64;
 
-/// Change sets of so many random ids each, the same for the same seed.
+/// `sets` change sets of `ids` random IDs each, determined by the seed.
 pub fn change_sets(seed: u64, sets: usize, ids: usize) -> Vec<ChangeSet> {
-    let mut dice = fastrand::Rng::with_seed(seed);
-    let mut set = || ChangeSet { writes: (0..ids).map(|_| ChangeId(dice.u64(..))).collect(), ..ChangeSet::default() };
+    let mut rng = fastrand::Rng::with_seed(seed);
+    let mut set = || ChangeSet { writes: (0..ids).map(|_| ChangeId(rng.u64(..))).collect(), ..ChangeSet::default() };
     (0..sets).map(|_| set()).collect()
 }
 

@@ -3,19 +3,20 @@
 //! ```text
 //!  open ── record ──▶ recorded ── every part applied, durably ──▶ committed
 //!                      ▲    │
-//!                      └────┘ set aside, until an operator has looked at it
+//!                      └────┘ quarantined, until an operator retries it
 //! ```
-//! A recorded batch **will** commit. No deadline ends it and nobody aborts it; its writes lie in the log, so anybody can apply
-//! them, and as often as he likes, for all are put under one version. Its pointers stay excluded until all of it is applied,
-//! and then it is published whole: a reader of stores that keep versions sees all of it or nothing.
+//! Once recorded, a batch **will** commit: it cannot expire or abort. Its writes are in the log and share one version,
+//! so any applier can apply them any number of times. Its pointers stay excluded until every part is applied, and are
+//! then published together: a reader of versioned stores sees the whole batch or none of it.
 //!
-//! **Held ids.** Until then whoever writes one of its keys would write over something that nobody can read yet, and be read
-//! before it. He is refused, and told which batch it was. What a serializable batch read is held too: who wrote over it
-//! would commit after the batch in one order and before it in the other.
+//! **Held IDs.** Until then, a transaction that wrote one of the batch's keys would overwrite a version that is not
+//! visible yet, and would become visible first. It is refused, and the error names the batch. The reads of a
+//! serializable batch are held too: a writer of those keys would follow the batch in serial order but precede it in
+//! commit order.
 //!
-//! **Late appliers.** One that stood still may put its writes once more when the batch is long committed. They are the ones that are
-//! there; but where a store has cleaned away what stood above them they would come back to life. So how far stores may clean stays below a
-//! batch until the last lease that may have been given on it is over.
+//! **Late appliers.** A stalled applier may repeat its writes long after the batch has committed. That is harmless
+//! unless the store has cleaned up the versions that superseded them, in which case they would reappear. So the clean
+//! bound stays below a batch until its last possible lease has expired.
 
 use std::collections::BTreeSet;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -30,29 +31,29 @@ use crate::pointer::WritePointer;
 use crate::stores::StoreName;
 use crate::sync::{AtomicU64, Ordering};
 
-/// Parts that one batch may have: 64, one for each store that it writes to.
+/// Maximum number of parts in a batch, one for each store that it writes to: 64.
 pub const BATCH_PARTS_MAX: usize = 64;
-/// For how long an applier has a batch to itself, at most: 30 s.
+/// Maximum duration of an applier's exclusive lease on a batch: 30 s.
 pub const BATCH_LEASE_MS_MAX: u64 = 30_000;
 
-/// One bit for each of so many parts, from 1 to [`BATCH_PARTS_MAX`].
+/// A mask with one bit for each of `parts` parts, from 1 to [`BATCH_PARTS_MAX`].
 pub fn all_parts(parts: usize) -> u64 {
     u64::MAX >> (u64::BITS as usize - parts.clamp(1, BATCH_PARTS_MAX))
 }
 
-/// What is written to one store. The bytes mean nothing to the sequencer.
+/// A batch's writes to one store. The sequencer does not interpret them.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BatchPart {
     /// The store.
     pub store: StoreName,
-    /// Its writes, as appliers read them.
+    /// The encoded writes, which appliers decode.
     pub writes: Box<[u8]>,
 }
 
-/// A batch as it is recorded; see the head of this file.
+/// An atomic batch: writes to several stores, logged before any of them is applied.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Batch {
-    /// The keys that it writes, and what a serializable one read.
+    /// The keys that it writes and, if it is serializable, those that it read.
     pub changes: ChangeSet,
     /// Its writes, by store.
     pub parts: Vec<BatchPart>,
@@ -61,33 +62,33 @@ pub struct Batch {
 }
 
 impl Batch {
-    /// Bytes of its writes and ids, which is what it takes in the log.
+    /// Size of its writes and IDs in the log, in bytes.
     pub fn bytes(&self) -> usize {
         let parts: usize = self.parts.iter().map(|part| part.store.as_str().len() + part.writes.len()).sum();
         parts + size_of::<ChangeId>() * self.changes.len()
     }
 
-    /// What it takes in memory, roughly.
+    /// Approximate memory use, in bytes.
     pub fn cost(&self) -> usize {
         const BATCH: usize = 512;
         const ID: usize = 64;
         BATCH + self.bytes() + ID * self.changes.len()
     }
 
-    /// True if both have the same parts in the same order, and the same ids in any order.
+    /// True if both have the same parts in the same order, and the same IDs in any order.
     pub fn has_same_writes(&self, other: &Batch) -> bool {
         let ids = |batch: &Batch| batch.held().map(|(id, used)| (id.0, used as u8)).collect::<BTreeSet<_>>();
         self.parts == other.parts && (self.changes == other.changes || ids(self) == ids(other))
     }
 
-    /// Its ids, and what it does with each.
+    /// Its IDs, each with the kind of access.
     fn held(&self) -> impl Iterator<Item = (ChangeId, Use)> {
         let ChangeSet { writes, reads, marks } = &self.changes;
         let lists = [(writes, Use::Writes), (reads, Use::Reads), (marks, Use::Marks)];
         lists.into_iter().flat_map(|(ids, used)| ids.iter().map(move |id| (*id, used)))
     }
 
-    /// What later commits are checked against.
+    /// The IDs that later commits are checked against.
     pub(crate) fn stored(&self) -> ChangeIds {
         self.changes.writes.iter().chain(&self.changes.marks).copied().collect()
     }
@@ -139,49 +140,51 @@ fn take_ids(bytes: &mut &[u8]) -> Result<ChangeIds, EventError> {
     Ok(ids.as_chunks::<8>().0.iter().map(|id| ChangeId(u64::from_le_bytes(*id))).collect())
 }
 
-/// What a batch does with an id that it holds.
+/// A batch's kind of access to a held ID.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 enum Use {
     Writes,
     Reads,
-    /// Marks what it writes for those who read ranges.
+    /// A prefix of a written key, for readers of ranges.
     Marks,
 }
 
 type Holders = FxHashMap<ChangeId, SmallVec<[(WritePointer, Use); 1]>>;
 
-/// The ids that recorded batches hold.
+/// The IDs held by uncommitted batches.
 ///
-/// Who decides looks here while it has claimed the buckets of its ids, and who records a batch adds its ids here before it claims
-/// theirs. So of two that meet in a bucket the second one to claim it sees the first: the count of held ids needs no ordering
-/// of its own. The lock is held for a look, or while the ids of one batch come or go; nobody claims anything under it.
+/// A commit checks here while it holds its bucket claims, and a batch adds its IDs here before it claims their buckets.
+/// So if the two share a bucket, the second to claim it sees the first, and `count` needs no ordering of its own.
+///
+/// One mutex covers all IDs, because a batch checks and takes all of its IDs in one step. It is held for one check, or
+/// to add or remove one batch; no bucket is claimed under it.
 #[derive(Debug, Default)]
 pub(crate) struct HeldIds {
-    /// Ids that are held; while it is 0 nobody looks further.
+    /// Number of held IDs. While it is 0, checks skip the lock.
     count: AtomicU64,
     holders: Mutex<Holders>,
 }
 
 impl HeldIds {
-    /// Whether somebody may commit these changes, as far as batches go.
+    /// Checks a change set against the held IDs.
     #[inline]
     pub fn check(&self, changes: &ChangeSet) -> Result<(), Verdict> {
         // Relaxed: see above.
         if self.count.load(Ordering::Relaxed) == 0 { Ok(()) } else { check(&self.holders(), changes) }
     }
 
-    /// Holds the ids of a batch, unless another one is in the way.
+    /// Holds a batch's IDs, unless they conflict with another batch.
     pub fn hold(&self, tx: WritePointer, batch: &Batch) -> Result<(), Verdict> {
         let mut holders = self.holders();
         check(&holders, &batch.changes)?;
-        // It commits after whoever commits meanwhile, so what it read has to stand until then: nobody may be about to write it.
-        meets(&holders, &batch.changes.reads, |used| used != Use::Reads)?;
+        // The batch commits later, so its reads must stay valid until then: no other batch may be about to write them.
+        check_ids(&holders, &batch.changes.reads, |used| used != Use::Reads)?;
         self.add(&mut holders, tx, batch);
         Ok(())
     }
 
-    /// Holds the ids of a batch that was recorded before this run.
-    pub fn hold_again(&self, tx: WritePointer, batch: &Batch) {
+    /// Holds the IDs of a batch that was recorded before this run.
+    pub fn hold_recovered(&self, tx: WritePointer, batch: &Batch) {
         self.add(&mut self.holders(), tx, batch);
     }
 
@@ -190,7 +193,7 @@ impl HeldIds {
         batch.held().for_each(|(id, used)| holders.entry(id).or_default().push((tx, used)));
     }
 
-    /// Lets go of them.
+    /// Releases a batch's IDs.
     pub fn release(&self, tx: WritePointer, batch: &Batch) {
         let mut holders = self.holders();
         for (id, _) in batch.held() {
@@ -214,16 +217,16 @@ impl HeldIds {
     }
 }
 
-/// Nobody writes what a batch writes or has read.
+/// Refuses writes to keys that a batch writes or has read.
 #[cold]
 fn check(holders: &Holders, changes: &ChangeSet) -> Result<(), Verdict> {
-    meets(holders, &changes.writes, |used| used != Use::Marks)?;
-    meets(holders, &changes.marks, |used| used == Use::Reads)
+    check_ids(holders, &changes.writes, |used| used != Use::Marks)?;
+    check_ids(holders, &changes.marks, |used| used == Use::Reads)
 }
 
-fn meets(holders: &Holders, ids: &ChangeIds, is_in_the_way: fn(Use) -> bool) -> Result<(), Verdict> {
+fn check_ids(holders: &Holders, ids: &ChangeIds, conflicts_with: fn(Use) -> bool) -> Result<(), Verdict> {
     let holder =
-        |id: &ChangeId| holders.get(id)?.iter().find(|(_, used)| is_in_the_way(*used)).map(|(tx, _)| (*id, *tx));
+        |id: &ChangeId| holders.get(id)?.iter().find(|(_, used)| conflicts_with(*used)).map(|(tx, _)| (*id, *tx));
     ids.iter().find_map(holder).map_or(Ok(()), |(id, batch)| Err(Verdict::Held { id, batch }))
 }
 
@@ -239,7 +242,7 @@ mod tests {
     }
 
     #[test]
-    fn a_batch_reads_back_and_nothing_shorter_does() {
+    fn batch_round_trips_and_rejects_truncation() {
         let batch = batch(&[1, 2], &[3], &[4]);
         let mut bytes = Vec::new();
         batch.encode(&mut bytes);
@@ -250,7 +253,7 @@ mod tests {
     }
 
     #[test]
-    fn what_a_batch_holds_is_written_by_nobody_else() {
+    fn held_ids_refuse_other_writers() {
         let held = HeldIds::default();
         let (first, second) = (batch(&[1], &[2], &[3]), batch(&[4], &[2], &[3]));
         held.hold(WritePointer(10), &first).unwrap();
@@ -261,7 +264,7 @@ mod tests {
         assert_eq!(
             held.check(&batch(&[9], &[1, 4], &[3]).changes),
             Ok(()),
-            "who reads is before it, and marks do not meet"
+            "a reader precedes the batch, and marks do not conflict"
         );
         assert_eq!(held.hold(WritePointer(12), &batch(&[2], &[], &[])), refused(2, 10));
         held.release(WritePointer(10), &first);
@@ -270,15 +273,15 @@ mod tests {
         assert_eq!(
             held.hold(WritePointer(12), &batch(&[], &[4], &[])),
             refused(4, 11),
-            "it would commit on what is old then"
+            "its read would be stale at its commit"
         );
-        assert_eq!(held.hold(WritePointer(12), &batch(&[], &[3], &[])), refused(3, 11), "or on a range that is");
+        assert_eq!(held.hold(WritePointer(12), &batch(&[], &[3], &[])), refused(3, 11), "the same for a range");
         held.release(WritePointer(11), &second);
         assert_eq!(held.count.load(Ordering::Relaxed), 0);
     }
 
     #[test]
-    fn there_is_one_bit_for_each_part() {
+    fn part_mask_has_one_bit_per_part() {
         let mut batch = batch(&[], &[], &[]);
         assert_eq!(batch.all_parts(), 0b11);
         batch.parts = vec![batch.parts[0].clone(); BATCH_PARTS_MAX];

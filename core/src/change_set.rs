@@ -1,4 +1,4 @@
-//! What a transaction says it read and wrote: hashes of keys, never the keys.
+//! Change sets: the hashes of the keys that a transaction read and wrote.
 
 use std::ops::Range;
 
@@ -14,29 +14,29 @@ use xxhash_rust::xxh3::Xxh3Default;
 pub struct ChangeId(pub u64);
 
 impl ChangeId {
-    /// The change id of a key's bytes. Put the table's name into the bytes where tables share a sequencer.
+    /// The change ID of a key's bytes. Put the table's name into the bytes where tables share a sequencer.
     pub fn of(key: &[u8]) -> ChangeId {
         ChangeId(xxhash_rust::xxh3::xxh3_64(key))
     }
 }
 
-/// A list of change ids; up to eight need no allocation.
+/// A list of change IDs; up to eight need no allocation.
 pub type ChangeIds = SmallVec<[ChangeId; 8]>;
 
-/// The most change ids that one change set may hold, all lists together: 2^20.
+/// Maximum number of change IDs in one change set, all lists together: 2^20.
 pub const CHANGE_IDS_MAX: usize = 1 << 20;
 
-/// From this many change ids on a change set is worth a warning: 2^16.
+/// Number of change IDs from which a change set causes a warning: 2^16.
 pub const CHANGE_IDS_WARN: usize = 1 << 16;
 
-/// What a transaction submits with its commit.
+/// The change IDs that a transaction submits with its commit.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ChangeSet {
-    /// Checked against later commits of others, and stored so that theirs are checked against these.
+    /// Written keys: checked against commits after the snapshot, and stored for the checks of other transactions.
     pub writes: ChangeIds,
-    /// Checked, not stored: what a serializable transaction read.
+    /// Keys that a serializable transaction read: checked, not stored.
     pub reads: ChangeIds,
-    /// Stored, not checked: prefixes of the written keys, for those who read ranges.
+    /// Prefixes of the written keys, for readers of ranges: stored, not checked.
     pub marks: ChangeIds,
 }
 
@@ -46,15 +46,15 @@ impl ChangeSet {
         ChangeSet { writes: keys.into_iter().map(ChangeId::of).collect(), ..ChangeSet::default() }
     }
 
-    /// Number of ids in all lists, duplicates counted.
+    /// Number of IDs in all lists, duplicates counted.
     pub fn len(&self) -> usize {
         self.writes.len() + self.reads.len() + self.marks.len()
     }
 
-    /// Names the set in the second step of a commit in two: XXH3-64, seed 0, of the three lists in the order writes, reads,
-    /// marks, each as its length in 8 little-endian bytes and then 8 such bytes for every id, in the order in which they stand.
+    /// The digest that identifies the set in a two-step commit: XXH3-64, seed 0, over writes, reads and marks. Each
+    /// list is encoded as its length followed by its IDs in order, all as 8 little-endian bytes.
     pub fn digest(&self) -> u64 {
-        /// Ids that are hashed at once, so that a large set is not copied whole.
+        /// IDs that are hashed at once, so that a large set is not copied whole.
         const CHUNK: usize = 1024;
         /// A set of at most this many words, lengths included, is hashed in one call and without allocation.
         const SMALL: usize = 32;
@@ -79,7 +79,7 @@ impl ChangeSet {
         hasher.digest()
     }
 
-    /// Becomes a range of another set, whose ids are counted through writes, reads and marks.
+    /// Replaces the contents with a range of `other`, whose IDs are numbered across writes, reads and marks.
     pub(crate) fn copy_range(&mut self, other: &ChangeSet, mut range: Range<usize>) {
         let lists =
             [(&mut self.writes, &other.writes), (&mut self.reads, &other.reads), (&mut self.marks, &other.marks)];
@@ -90,32 +90,32 @@ impl ChangeSet {
         }
     }
 
-    /// True if the set names nothing: such a commit conflicts with nobody.
+    /// True if the set has no IDs. Such a commit never conflicts.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 }
 
-/// The changes that a commit is about.
+/// The changes of a commit.
 #[derive(Clone, Copy, Debug)]
 pub enum Changes<'c> {
-    /// These: the commit in one step.
+    /// A one-step commit, which carries its change set.
     Given(&'c ChangeSet),
-    /// Those with this [digest](ChangeSet::digest), which passed a check before: the second step of a commit in two.
+    /// The second step of a two-step commit: the [digest](ChangeSet::digest) of a set that passed a check.
     Checked(u64),
 }
 
-/// What a commit brings along.
+/// The arguments of a commit.
 #[derive(Clone, Copy, Debug)]
 pub struct Submission<'c> {
-    /// What it is about.
+    /// The change set, or its digest.
     pub changes: Changes<'c>,
-    /// Checkpoints that the client knows of. The sequencer has its own count; this one is held against it.
+    /// Number of checkpoints that the client knows of. It must equal the sequencer's count.
     pub checkpoints: u32,
 }
 
 impl<'c> From<&'c ChangeSet> for Submission<'c> {
-    /// A commit in one step of a transaction without checkpoints.
+    /// A one-step commit of a transaction without checkpoints.
     fn from(changes: &'c ChangeSet) -> Submission<'c> {
         Submission { changes: Changes::Given(changes), checkpoints: 0 }
     }
@@ -127,13 +127,13 @@ mod tests {
     use crate::harness::change_set;
 
     #[test]
-    fn a_digest_tells_lists_and_orders_apart() {
+    fn digest_depends_on_list_and_order() {
         let set = |writes: &[u64], reads: &[u64], marks: &[u64]| change_set(writes, reads, marks).digest();
         let digests = [set(&[], &[], &[]), set(&[1, 2], &[], &[]), set(&[2, 1], &[], &[]), set(&[1], &[2], &[])];
         for (at, digest) in digests.iter().enumerate() {
             assert!(!digests[..at].contains(digest), "{at}");
         }
-        // Of three lengths of zero: 24 bytes of zeroes.
+        // Three lengths of zero: 24 zero bytes.
         assert_eq!(digests[0], xxhash_rust::xxh3::xxh3_64(&[0; 24]));
         let many: Vec<u64> = (0..3_000).collect();
         let bytes: Vec<u8> = [&[3_000], &many[..], &[0, 0]].concat().into_iter().flat_map(u64::to_le_bytes).collect();

@@ -1,35 +1,35 @@
-//! The conflict index: which change id was written last by which commit, in a fixed amount of memory.
+//! The conflict index: a fixed-size map from change ID to the last commit that wrote it.
 //!
-//! A bucket is one cache line of four ids. A commit claims the buckets of all its ids, checks every id, takes its commit
-//! number, stores what it wrote, and releases. Nothing is written before every check has passed, so a refusal has nothing
-//! to restore; and a claim covers the whole bucket, so two commits that bring the same new id into a full bucket see each
-//! other.
+//! A bucket is one cache line with four IDs. A commit claims (locks) the buckets of all its IDs, checks every ID, takes
+//! its commit number, stores its writes, and releases the buckets. Nothing is written until every check has passed, so
+//! a refusal has nothing to undo. A claim covers the whole bucket, so two commits that insert the same new ID into a
+//! full bucket see each other.
 //!
 //! ```text
 //!  word   0: [ mark: commit number, 63 bits | claimed, 1 bit ]
 //!         1: base: commit number
-//!       2-3: four distances of 32 bits; the commit number of id i is base + distance i; 0 = no id
-//!       4-7: four change ids, whole
+//!       2-3: four distances of 32 bits; the commit number of ID i is base + distance i; 0 = no ID
+//!       4-7: four change IDs, whole
 //! ```
 //!
-//! **Forgetting.** An id that finds its bucket full takes the place of the one with the smallest commit number, and the
-//! bucket's mark rises to that number: whatever the bucket does not hold was last written at or before the mark. So an
-//! absent id is free of conflict for a transaction whose snapshot is at or after the mark, and cannot be judged for an
-//! older one, which is refused as too old. A refusal may be false; a commit never is.
+//! **Eviction.** In a full bucket, a new ID replaces the entry with the smallest commit number, and the bucket's mark
+//! (its low-water mark) rises to that number. Any absent ID was therefore last written at or before the mark. It cannot
+//! conflict with a snapshot at or after the mark; a transaction with an older snapshot is refused as too old. A refusal
+//! may be a false positive, but a conflict is never missed.
 //!
-//! **Honest name**: fine-grained blocking by short spins. A claim is held for some loads and stores; nothing under it
-//! blocks, allocates or panics. A small set is claimed as its ids stand, and let go of at once where somebody holds a bucket:
-//! who does not wait closes no circle. Who has to wait claims in the order of addresses, which excludes one as well: it looks
-//! about a hundred times, then releases what it holds, yields and starts again.
+//! **Locking.** Claims are fine-grained spin locks, so the index is not lock-free. A claim lasts a few loads and
+//! stores; nothing under it blocks, allocates or panics. A small set is claimed unsorted and released at once if a
+//! bucket is taken: without waiting there is no deadlock. A thread that must wait claims in address order, which also
+//! prevents deadlock. It spins about a hundred times, then releases its claims, yields and starts again.
 //!
-//! **Straight code.** Which place an id has or takes is as good as random, so no branch asks for it: the processor would guess
-//! wrong in every other one, at the price of a dozen loads. The places are weighed against each other in registers instead.
+//! **Branch-free search.** An ID's slot in its bucket is effectively random. A branch on it would be mispredicted half
+//! the time, at the cost of a dozen loads, so slots are compared in registers instead.
 //!
-//! | field          | written by           | read by    | pair                                             |
-//! |----------------|----------------------|------------|--------------------------------------------------|
-//! | word 0         | whoever claims       | the same   | Acquire to claim, Release to let go              |
-//! | words 1-7      | the claim's holder   | the same   | Relaxed: covered by the claim                    |
-//! | `floor`        | nobody after `new`   | holders    | none needed                                      |
+//! | field | written by | read by | ordering |
+//! |---|---|---|---|
+//! | word 0 | claiming threads | the same | Acquire to claim, Release to release |
+//! | words 1-7 | the claim's holder | the same | Relaxed: covered by the claim |
+//! | `floor` | constant once the index is shared | holders | none needed |
 
 use std::convert::Infallible;
 
@@ -48,17 +48,17 @@ type Bucket = [AtomicU64; WORDS];
 
 pub(crate) struct ConflictIndex {
     buckets: ZeroedArray<Bucket>,
-    /// What was written at or before this commit is not in the index.
+    /// Writes at or before this commit may be missing from the index.
     floor: CommitNumber,
 }
 
-/// The most ids that are claimed as they stand.
+/// Maximum number of IDs that are claimed without sorting.
 pub(crate) const AT_ONCE_MAX: usize = 64;
 
-/// How far ahead a large set asks for its lines; the ids of a small one were all asked for before.
+/// Prefetch distance within a large set, in IDs. A small set is prefetched whole beforehand.
 const AHEAD: usize = 16;
 
-/// Working memory of a commit, to be kept and used again by the thread that decides.
+/// Working memory for commits. Each deciding thread should keep and reuse one.
 #[derive(Debug, Default)]
 pub struct Scratch {
     /// Buckets of the change set, each once.
@@ -75,11 +75,11 @@ impl Scratch {
 /// Why a change set cannot be committed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Verdict {
-    /// This id was written by a commit after the snapshot.
+    /// This ID was written by a commit after the snapshot.
     Conflict { id: ChangeId, csn: CommitNumber },
-    /// The snapshot is older than what is remembered.
+    /// The snapshot is older than the index's low-water mark.
     TooOld { mark: CommitNumber },
-    /// A batch that is being applied holds this id.
+    /// A batch that is being applied holds this ID.
     Held { id: ChangeId, batch: WritePointer },
 }
 
@@ -98,15 +98,15 @@ impl ConflictIndex {
         ConflictIndex { buckets: ZeroedArray::new(buckets, pages), floor }
     }
 
-    /// Raises the floor: what was written at or before it may be missing.
+    /// Raises the floor: writes at or before it may be missing.
     pub(crate) fn raise_floor(&mut self, floor: CommitNumber) {
         self.floor = self.floor.max(floor);
     }
 
-    /// Forgets everything, and knows nothing about commits up to `floor`. Its memory stays in place.
+    /// Removes all entries and sets the floor. Keeps the memory.
     pub(crate) fn clear(&mut self, floor: CommitNumber) {
         for word in self.buckets.iter().flatten() {
-            // Relaxed: nobody else has the index.
+            // Relaxed: the caller has exclusive access.
             word.store(0, Ordering::Relaxed);
         }
         self.floor = floor;
@@ -117,7 +117,7 @@ impl ConflictIndex {
         self.buckets.iter().for_each(|bucket| Cells(bucket).rewind(last));
     }
 
-    /// Asks for the lines that a commit of this change set will need.
+    /// Prefetches the buckets of these IDs.
     pub(crate) fn prefetch(&self, ids: impl Iterator<Item = ChangeId>) {
         ids.for_each(|id| prefetch(&self.buckets[self.place(id) as usize]));
     }
@@ -125,14 +125,14 @@ impl ConflictIndex {
     /// Writes to every large page once.
     pub(crate) fn touch(&self) {
         for bucket in (0..self.buckets.len()).step_by(LARGE_PAGE_BYTES / size_of::<Bucket>()) {
-            // Where somebody holds the bucket its page is there.
+            // If another thread holds the bucket, its page is mapped already.
             if self.try_claim(bucket as u32) {
                 self.release(&[bucket as u32]);
             }
         }
     }
 
-    /// Claims the buckets of all ids of a change set, waiting where others hold one.
+    /// Claims the buckets of all IDs of a change set, waiting where others hold one.
     pub(crate) fn claim<'i>(&'i self, changes: &ChangeSet, scratch: &'i mut Scratch) -> Claims<'i> {
         let buckets = &mut scratch.buckets;
         if changes.len() > AT_ONCE_MAX || !self.claim_at_once(changes, buckets) {
@@ -141,7 +141,7 @@ impl ConflictIndex {
         Claims { index: self, buckets }
     }
 
-    /// Claims every bucket that nobody holds; none if somebody holds one.
+    /// Claims all buckets without waiting, or none if another thread holds one.
     fn claim_at_once(&self, changes: &ChangeSet, buckets: &mut Vec<u32>) -> bool {
         buckets.clear();
         // Nothing is allocated under a claim.
@@ -167,14 +167,14 @@ impl ConflictIndex {
         buckets.sort_unstable();
         buckets.dedup();
         while let Err(held) = self.claim_all(buckets) {
-            // Whoever holds the next one may be waiting for a processor. Let go of everything, so that nobody waits for
-            // us in turn.
+            // The holder of the next bucket may be descheduled. Release all claims, so that other threads do not queue
+            // behind this one.
             self.release(&buckets[..held]);
             yield_now();
         }
     }
 
-    /// Stores what an earlier run's commit wrote. Commits come in order, and nobody decides yet.
+    /// Stores the IDs of a replayed commit. Commits arrive in order, before the sequencer starts.
     pub(crate) fn remember(&mut self, csn: CommitNumber, ids: impl Iterator<Item = ChangeId>) {
         for id in ids {
             Cells(&self.buckets[self.place(id) as usize]).store(id, csn);
@@ -190,7 +190,7 @@ impl ConflictIndex {
         }
     }
 
-    /// The number of the id's bucket. Ids are hashes, so any bits of theirs will do.
+    /// The number of the ID's bucket. IDs are hashes, so any bits of theirs will do.
     #[inline]
     fn place(&self, id: ChangeId) -> u32 {
         id.0 as u32 & (self.buckets.len() - 1) as u32
@@ -201,35 +201,35 @@ impl ConflictIndex {
         Cells(&self.buckets[self.place(id) as usize])
     }
 
-    /// Claims buckets in order; or says how many were claimed before one that stays claimed by others.
+    /// Claims buckets in order. If one stays locked, returns the number claimed before it.
     fn claim_all(&self, buckets: &[u32]) -> Result<(), usize> {
         for (held, bucket) in buckets.iter().enumerate() {
-            let mut looks = 0;
+            let mut spins = 0;
             while !self.try_claim(*bucket) {
-                if looks == SPINS {
+                if spins == SPINS {
                     return Err(held);
                 }
-                looks += 1;
+                spins += 1;
                 spin_loop();
             }
         }
         Ok(())
     }
 
-    /// Claims a bucket, unless somebody holds it.
+    /// Claims a bucket if it is free.
     #[inline]
     fn try_claim(&self, bucket: u32) -> bool {
         let head = &self.buckets[bucket as usize][0];
         let mark = head.load(Ordering::Relaxed);
-        // Acquire: sees what the holder before stored.
+        // Acquire: sees the previous holder's stores.
         mark & 1 == 0 && head.compare_exchange(mark, mark | 1, Ordering::Acquire, Ordering::Relaxed).is_ok()
     }
 
     fn release(&self, buckets: &[u32]) {
         for bucket in buckets {
             let head = &self.buckets[*bucket as usize][0];
-            // Release: the next holder sees what this one stored. Nobody moves the word of a claimed bucket but its
-            // holder, so load and store will do.
+            // Release: the next holder sees our stores. Only the holder writes the word of a claimed bucket, so a plain
+            // load and store suffice.
             head.store(head.load(Ordering::Relaxed) & !1, Ordering::Release);
         }
     }
@@ -242,7 +242,7 @@ impl Claims<'_> {
         self.each_of([&changes.writes, &changes.reads], |id, cells| {
             let written = cells.find(id);
             let mark = cells.mark().max(self.index.floor);
-            // The floor may have risen after the id was stored, and a commit that is missing may have written it again.
+            // The floor may have risen after the ID was stored, and a commit that is missing may have written it again.
             if written.unwrap_or(mark).max(self.index.floor) <= snapshot {
                 return Ok(());
             }
@@ -265,7 +265,7 @@ impl Claims<'_> {
         changes.writes.iter().chain(&changes.marks).for_each(|id| self.index.cells(*id).store_late(*id, csn));
     }
 
-    /// Visits the ids of two lists and their buckets, until one makes an end of it.
+    /// Visits the IDs of two lists with their buckets, until the first error.
     #[inline]
     fn each_of<E>(
         &self,
@@ -294,7 +294,7 @@ pub(crate) fn ids(changes: &ChangeSet) -> impl Iterator<Item = ChangeId> + '_ {
     changes.writes.iter().chain(&changes.reads).chain(&changes.marks).copied()
 }
 
-/// A bucket in the hands of its holder.
+/// Access to a claimed bucket.
 struct Cells<'b>(&'b Bucket);
 
 impl Cells<'_> {
@@ -307,7 +307,7 @@ impl Cells<'_> {
         self.0[index].store(value, Ordering::Relaxed);
     }
 
-    /// Whatever the bucket does not hold was last written at or before this commit.
+    /// The low-water mark: any absent ID was last written at or before this commit.
     fn mark(&self) -> CommitNumber {
         CommitNumber(self.word(0) >> 1)
     }
@@ -317,7 +317,7 @@ impl Cells<'_> {
         self.set_word(0, word.max(csn.0 << 1 | word & 1));
     }
 
-    /// Forgets commits after `last`. Their ids may have replaced any earlier entry, so the mark becomes `last`.
+    /// Forgets commits after `last`. Their IDs may have replaced any earlier entry, so the mark becomes `last`.
     fn rewind(&self, last: CommitNumber) {
         let (base, distances) = (self.word(BASE), self.distances());
         let kept = distances.map(|distance| if base + u64::from(distance) > last.0 { 0 } else { distance });
@@ -344,24 +344,24 @@ impl Cells<'_> {
         self.set_word(DISTANCES + 1, d << 32 | c);
     }
 
-    /// The commit that wrote this id last, if the bucket holds it.
+    /// The commit that wrote this ID last, if the bucket holds it.
     #[inline]
     fn find(&self, id: ChangeId) -> Option<CommitNumber> {
         let distances = self.distances();
-        // One place at most has the id and a distance.
+        // At most one slot has both this ID and a nonzero distance.
         let distance = (0..SLOTS).fold(0, |found, slot| found | if self.holds(slot, id) { distances[slot] } else { 0 });
         (distance != 0).then(|| CommitNumber(self.word(BASE) + u64::from(distance)))
     }
 
-    /// Stores an id under a commit number that is not smaller than any in the bucket.
+    /// Stores an ID under a commit number that is not smaller than any in the bucket.
     #[inline]
     fn store(&self, id: ChangeId, csn: CommitNumber) {
         if csn.0 - self.word(BASE) > u64::from(u32::MAX) {
             self.move_base(csn);
         }
         let (base, distances) = (self.word(BASE), self.distances());
-        // The place that has the id; else the one with the smallest distance, which is a free one if there is any. All of it in
-        // one number: distance, and below it the place.
+        // Choose the slot that has the ID, or else the one with the smallest distance, which is a free slot if there is
+        // any. The weight has the distance in its high bits and the slot in its low bits.
         let weight = |slot: usize| {
             let distance = u64::from(distances[slot]);
             let is_there = self.holds(slot, id) && distance != 0;
@@ -373,7 +373,7 @@ impl Cells<'_> {
         if !is_there && before != 0 {
             self.raise_mark(CommitNumber(base + u64::from(before)));
             if before == distance {
-                // The bucket is full of this very commit: the mark at its own number stands for the rest.
+                // All entries belong to this commit. The mark, now at its number, covers its remaining IDs.
                 return;
             }
         }
@@ -381,9 +381,9 @@ impl Cells<'_> {
         self.set_distance(slot, distance);
     }
 
-    /// Stores an id under a commit number that may be smaller than others in the bucket.
+    /// Stores an ID under a commit number that may be smaller than others in the bucket.
     fn store_late(&self, id: ChangeId, csn: CommitNumber) {
-        // If the id is absent and the mark is this high, a later write of it may have been evicted; an entry would hide that.
+        // If the ID is absent and the mark is this high, a later write of it may have been evicted; an entry would hide that.
         if self.find(id).unwrap_or(self.mark()) >= csn {
             return;
         }
@@ -396,7 +396,7 @@ impl Cells<'_> {
         self.word(IDS + slot) == id.0
     }
 
-    /// Moves the base up to the oldest commit from which `csn` is 32 bits away. What is older is forgotten.
+    /// Raises the base to the oldest entry within a 32-bit distance of `csn`, and evicts older entries.
     #[cold]
     fn move_base(&self, csn: CommitNumber) {
         let (old_base, distances) = (self.word(BASE), self.distances());
@@ -434,14 +434,14 @@ mod tests {
     }
 
     #[test]
-    fn a_full_bucket_forgets_its_oldest_and_says_so_to_older_snapshots() {
+    fn full_bucket_evicts_oldest_and_refuses_older_snapshots() {
         let index = ConflictIndex::new(64, Pages::Small, CommitNumber(0));
         (1..=4).for_each(|n| store(&index, n, &[100 + n]));
         assert_eq!(check(&index, 0, &[200]), Ok(()), "nothing was forgotten yet");
         store(&index, 5, &[105]);
         assert_eq!(check(&index, 0, &[101]), too_old(1));
         assert_eq!(check(&index, 1, &[101]), Ok(()), "whatever was forgotten is in this snapshot");
-        assert_eq!(check(&index, 0, &[102]), conflict(102, 2), "what is there is judged exactly");
+        assert_eq!(check(&index, 0, &[102]), conflict(102, 2), "a present ID is checked exactly");
         store(&index, 6, &[103]);
         assert_eq!(check(&index, 5, &[103]), conflict(103, 6), "an id that is there keeps its place");
         store(&index, 7, &[107]);
@@ -449,7 +449,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_of_one_commit_that_do_not_fit_raise_the_mark_to_its_own_number() {
+    fn commit_overflowing_a_bucket_raises_the_mark() {
         let index = ConflictIndex::new(64, Pages::Small, CommitNumber(0));
         store(&index, 9, &[1, 2, 3, 4, 5, 6]);
         assert_eq!(check(&index, 8, &[1]), conflict(1, 9));
@@ -458,7 +458,7 @@ mod tests {
     }
 
     #[test]
-    fn below_the_floor_only_what_is_remembered_is_judged() {
+    fn snapshot_below_the_floor_is_too_old() {
         let mut index = ConflictIndex::new(1 << 12, Pages::Small, CommitNumber(50));
         index.remember(CommitNumber(51), [ChangeId(7)].into_iter());
         assert_eq!(check(&index, 49, &[8]), too_old(50));
@@ -511,7 +511,7 @@ mod tests {
     }
 
     #[test]
-    fn a_distance_beyond_32_bits_moves_the_base_and_forgets_what_is_left_behind() {
+    fn distance_over_32_bits_moves_the_base_and_evicts() {
         const FAR: u64 = u32::MAX as u64;
         let index = ConflictIndex::new(64, Pages::Small, CommitNumber(0));
         store(&index, 10, &[1]);
@@ -530,10 +530,10 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_never_missing_and_false_only_below_the_mark() {
+    fn random_commits_never_miss_a_conflict() {
         for seed in 1..=20u64 {
-            let mut dice = fastrand::Rng::with_seed(seed);
-            let mut random = |below: u64| dice.u64(..below);
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let mut random = |below: u64| rng.u64(..below);
             let index = ConflictIndex::new(64 << (seed % 4), Pages::Small, CommitNumber(0));
             let ids_max = 4 + 6 * (seed % 5);
             let mut last: HashMap<u64, u64> = HashMap::new();

@@ -1,13 +1,13 @@
-//! The published snapshot that begins start from, swapped under them.
+//! The current snapshot, which the publisher replaces while begins read it (epoch-based reclamation).
 //!
-//! A begin pins an epoch, loads the snapshot, takes its pointer, enters the table, takes its place in the event ring,
-//! and unpins. So when a replaced snapshot is reclaimed, every begin that stands on it has its place in the ring: until
-//! those events are published too, the snapshot counts for the visibility bound ([`Current::settled_floor`]).
+//! A begin pins an epoch, reserves its slot in the event ring, loads the snapshot, takes its pointer, enters the table,
+//! and unpins. So by the time a replaced snapshot is reclaimed, every begin that used it has a slot in the ring. Until
+//! those events are published too, the snapshot holds back the visibility bound ([`Replacer::settled_floor`]).
 //!
-//! | field       | written by             | read by       | pair                                                      |
-//! |-------------|------------------------|---------------|-----------------------------------------------------------|
-//! | `cell`      | the publisher, alone   | every begin   | A: Release/Acquire; who sees a snapshot sees what made it |
-//! | `reclaimed` | the epoch's destructor | the publisher | B: Release/Acquire; begins on it are in the ring          |
+//! | field | written by | read by | pair |
+//! |---|---|---|---|
+//! | `cell` | the publisher only | every begin | A: Release/Acquire; the reader sees all that preceded the snapshot |
+//! | `reclaimed` | the epoch's destructor | the publisher | B: Release/Acquire; its begins are in the ring |
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -19,10 +19,10 @@ use crate::ring::Ticket;
 use crate::snapshot::Snapshot;
 use crate::sync::{AtomicBool, Ordering};
 
-/// Replaced snapshots that are remembered one by one; beyond that the oldest ones count as one.
+/// Maximum number of replaced snapshots that are tracked separately. Beyond it, the oldest are merged.
 const REPLACED_MAX: usize = 1024;
 
-/// A snapshot as begins find it.
+/// A published snapshot with its reclamation flag.
 pub(crate) struct Entry {
     pub(crate) snapshot: Arc<Snapshot>,
     /// The greatest version settled for it.
@@ -32,7 +32,7 @@ pub(crate) struct Entry {
 
 impl Drop for Entry {
     fn drop(&mut self) {
-        // Release, pair B: whoever was pinned while this could be loaded has unpinned, and all it did came before.
+        // Release, pair B: every thread that could load this entry has unpinned, and its work happened before.
         self.reclaimed.store(true, Ordering::Release);
     }
 }
@@ -42,18 +42,18 @@ pub(crate) struct Current {
     cell: Atomic<Entry>,
 }
 
-/// The publisher's side: there is one, for only [`current`] makes it.
+/// The publisher's side. Only [`current`] creates it, so there is exactly one.
 pub(crate) struct Replacer {
     settled: WritePointer,
     reclaimed: Arc<AtomicBool>,
-    /// Snapshots that were replaced and may still stand under a begin that is not published, oldest first.
+    /// Replaced snapshots that an unpublished begin may still use, oldest first.
     replaced: VecDeque<Replaced>,
 }
 
 struct Replaced {
     settled: WritePointer,
     reclaimed: Arc<AtomicBool>,
-    /// Once it was reclaimed: begins that stand on it have tickets below this one.
+    /// Set after reclamation: begins that used the snapshot have tickets below this one.
     begins_below: Option<Ticket>,
 }
 
@@ -71,7 +71,7 @@ impl Entry {
 }
 
 impl Current {
-    /// The snapshot of this moment, for as long as the guard is held.
+    /// The current snapshot, valid while the guard is held.
     pub(crate) fn load<'g>(&self, guard: &'g Guard) -> &'g Entry {
         // Acquire, pair A.
         let shared = self.cell.load(Ordering::Acquire, guard);
@@ -88,9 +88,9 @@ impl Current {
         let old_settled = std::mem::replace(&mut replacer.settled, entry.settled);
         replacer.remember(Replaced { settled: old_settled, reclaimed: old_reclaimed, begins_below: None });
         let guard = pin();
-        // AcqRel, pair A: who sees this snapshot also sees the pointers that it counts as finished handed out.
+        // AcqRel, pair A: a thread that sees this snapshot also sees the allocation of its finished pointers.
         let old = self.cell.swap(Owned::new(entry), Ordering::AcqRel, &guard);
-        // SAFETY: `old` came out of the cell by this swap, so it is retired once, and nobody loads it from now on.
+        // SAFETY: this swap removed `old` from the cell, so it is retired once and no later load can return it.
         unsafe { guard.defer_destroy(old) };
         guard.flush();
     }
@@ -100,22 +100,22 @@ impl Replacer {
     fn remember(&mut self, replaced: Replaced) {
         self.replaced.push_back(replaced);
         if self.replaced.len() > REPLACED_MAX {
-            // The two oldest become one that leaves with the later of them, which is reclaimed last.
-            let oldest = self.replaced.pop_front().expect("there are many");
-            self.replaced.front_mut().expect("there are many").settled = oldest.settled;
+            // Merge the two oldest. The merged entry lasts as long as the later one, which is reclaimed last.
+            let oldest = self.replaced.pop_front().expect("the queue is over its limit");
+            self.replaced.front_mut().expect("the queue is over its limit").settled = oldest.settled;
         }
     }
 
-    /// The greatest version that is settled for every begin that is not published yet, given that all events up to and
-    /// including `published` are, and given what the ring hands out next.
+    /// The greatest version that is settled for every unpublished begin. `published` is the last published event;
+    /// `next_ticket` reads the ring's next ticket.
     pub(crate) fn settled_floor(
         &mut self,
         published: Option<Ticket>,
         next_ticket: impl FnOnce() -> Ticket,
     ) -> WritePointer {
-        // Reclaiming advances with pins, and nobody else may be pinning.
+        // Reclamation advances only when threads pin, and this may be the only active thread.
         pin().flush();
-        // The flags are read before the ring is asked, so the ticket lies beyond every begin on a reclaimed snapshot.
+        // Read the flags before the ring, so that the ticket is above every begin on a reclaimed snapshot.
         let reclaimed = self.replaced.iter().take_while(|old| {
             // Acquire, pair B.
             old.begins_below.is_some() || old.reclaimed.load(Ordering::Acquire)
@@ -138,7 +138,7 @@ impl Replacer {
 
 impl Drop for Current {
     fn drop(&mut self) {
-        // SAFETY: the cell is being dropped, so nobody can load from it any more; it always holds an entry.
+        // SAFETY: the cell is being dropped, so no thread can load from it, and it always holds an entry.
         drop(unsafe { std::mem::take(&mut self.cell).into_owned() });
     }
 }

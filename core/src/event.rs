@@ -1,11 +1,10 @@
-//! The state changes that the log remembers, and their bytes.
+//! Events: the logged state changes and their encoding.
 //!
-//! Log order is the order of the event ring is the order of replay. Each event is one record of the log: its
-//! [`EventKind`] is the record's kind, what [`Event::encode`] writes is the record's payload. The log sees kind and
-//! bytes and knows no more.
+//! The event ring, the log and replay all have the same order. Each event is one log record: its [`EventKind`] is the
+//! record's kind, and [`Event::encode`] writes the payload. The log interprets neither.
 //!
-//! Numbers are LEB128 varints; pointers are zigzag varints against the pointer before them in the same group
-//! ([`PointerContext`]), since neighbours in a group are neighbours in time. Change ids are 8 bytes, little-endian.
+//! Numbers are LEB128 varints. A pointer is a zigzag varint relative to the previous pointer in the same group
+//! ([`PointerContext`]), since the events of a group are close in time. Change IDs are 8 bytes, little-endian.
 
 use std::sync::Arc;
 
@@ -15,7 +14,7 @@ use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::stores::StoreName;
 use crate::transaction::{InvalidCause, Kind};
 
-/// The kinds of record that version 1 of the log knows. Numbers are for ever; 18 and 19 are those of
+/// The record kinds of log version 1. The numbers never change; 18 and 19 belong to
 /// [`SliceRecord`](crate::SliceRecord).
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 #[repr(u8)]
@@ -30,46 +29,46 @@ pub enum EventKind {
     Aborted = 4,
     /// A transaction ended without a clean rollback.
     Invalidated = 5,
-    /// Pointers that never became transactions: timestamps, and what was given back.
+    /// Pointers that never became transactions: timestamps and unused blocks.
     Finished = 6,
     /// The pointer counter jumped to the clock.
     Tick = 7,
-    /// Pointers may be handed out up to here.
+    /// The pointer window was extended.
     Window = 8,
     /// A transaction took a further write pointer.
     Checkpoint = 9,
-    /// An invalid transaction was forgotten: it excludes nothing any more.
+    /// An invalid transaction was removed from the invalid set.
     Truncate = 10,
-    /// Every invalid transaction below a pointer was forgotten.
+    /// All invalid transactions below a pointer were removed from the invalid set.
     TruncateBefore = 11,
-    /// Everything open and invalid was dropped on an operator's word.
+    /// An operator dropped all open and invalid transactions.
     Reset = 12,
     /// A process began to serve.
     Start = 13,
-    /// A process stopped cleanly, and every pointer it handed out is accounted for.
+    /// A process stopped cleanly, and every pointer it issued is accounted for.
     Stop = 14,
-    /// A store registered, to say from now on what it has cleaned.
+    /// A store registered to report its cleanup progress.
     StoreRegistered = 15,
-    /// A store has taken the versions of invalid transactions up to a pointer out of its data.
+    /// A store removed the versions of invalid transactions up to a pointer.
     StoreCleaned = 16,
-    /// A store is registered no more.
+    /// A store was unregistered.
     StoreRemoved = 17,
-    /// Of a cluster's member, which keeps its own: epoch and vote.
+    /// A cluster member's local Raft state: term and vote.
     RaftVote = 32,
-    /// Of a cluster's member: an entry of the agreed log, which holds a group of events.
+    /// An entry of the Raft log, which holds a group of events.
     RaftEntry = 33,
     /// A transaction was recorded with its writes: it will commit when they are applied.
     BatchRecorded = 48,
     /// Parts of a batch are applied, durably.
     BatchApplied = 49,
-    /// A batch was set aside for an operator, or taken up again.
+    /// A batch was quarantined or released from quarantine.
     BatchAside = 50,
 }
 
-/// One state change. `Ids` is [`ChangeIds`] where an event is made and [`IdBytes`] where one was read.
+/// One state change. `Ids` is [`ChangeIds`] in a new event and [`IdBytes`] in a decoded one.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Event<Ids = ChangeIds> {
-    /// `count` transactions with neighbouring pointers began on one snapshot.
+    /// `count` transactions with consecutive pointers began on one snapshot.
     Begin(Begin),
     /// See [`EventKind::Commit`].
     Commit {
@@ -92,17 +91,17 @@ pub enum Event<Ids = ChangeIds> {
     Invalidated {
         /// The transaction.
         tx: WritePointer,
-        /// Why.
+        /// The reason.
         cause: InvalidCause,
     },
     /// See [`EventKind::Finished`].
     Finished {
         /// The first pointer of the block.
         first: WritePointer,
-        /// How many.
+        /// Number of pointers.
         count: u64,
     },
-    /// See [`EventKind::Tick`]. Every pointer from the start of the range that `old_end` ends was handed out; none
+    /// See [`EventKind::Tick`]. Every pointer from the start of the range that `old_end` ends was issued; none
     /// between `old_end` and `new_start` ever will be.
     Tick {
         /// The pointer that would have come next.
@@ -112,14 +111,14 @@ pub enum Event<Ids = ChangeIds> {
     },
     /// See [`EventKind::Window`].
     Window {
-        /// The first pointer that may not be handed out.
+        /// The first pointer that may not be issued.
         end: WritePointer,
     },
     /// See [`EventKind::Checkpoint`].
     Checkpoint {
         /// The transaction.
         tx: WritePointer,
-        /// Its further pointer.
+        /// Its new pointer.
         pointer: WritePointer,
     },
     /// See [`EventKind::Truncate`].
@@ -137,13 +136,13 @@ pub enum Event<Ids = ChangeIds> {
         /// The pointer that would have come next.
         floor: WritePointer,
     },
-    /// See [`EventKind::Start`]. What the process before left unaccounted is excluded from here on.
+    /// See [`EventKind::Start`]. Pointers that the previous process left unaccounted are excluded from here on.
     Start {
-        /// Names this run; snapshots are numbered within it.
+        /// ID of this run; snapshots are numbered within it.
         boot: u64,
-        /// The first pointer this run may hand out.
+        /// The first pointer this run may issue.
         first: WritePointer,
-        /// Sequencer time at the start; who survived has at least 5 s from here.
+        /// Sequencer time at the start. Surviving transactions get at least 5 s from here.
         time: SequencerTime,
     },
     /// See [`EventKind::Stop`].
@@ -151,14 +150,14 @@ pub enum Event<Ids = ChangeIds> {
         /// The pointer that would have come next.
         next: WritePointer,
     },
-    /// See [`EventKind::StoreRegistered`]. One that is registered stays as it is.
+    /// See [`EventKind::StoreRegistered`]. Registering again changes nothing.
     StoreRegistered {
         /// Its name.
         name: StoreName,
         /// Wall time, in ms since the Unix epoch.
         at_ms: u64,
     },
-    /// See [`EventKind::StoreCleaned`]. What all stores have cleaned is not excluded any more.
+    /// See [`EventKind::StoreCleaned`]. Transactions that all stores have cleaned leave the invalid set.
     StoreCleaned {
         /// Its name.
         name: StoreName,
@@ -172,11 +171,11 @@ pub enum Event<Ids = ChangeIds> {
         /// Its name.
         name: StoreName,
     },
-    /// See [`EventKind::BatchRecorded`]. It ends by a commit, or invalid on an operator's word.
+    /// See [`EventKind::BatchRecorded`]. The batch ends with a commit, or becomes invalid if an operator discards it.
     BatchRecorded {
         /// The transaction.
         tx: WritePointer,
-        /// What its writes are put under: the transaction's own pointer, or a further one that it took for this.
+        /// The version of its writes: the transaction's own pointer, or one taken for this batch.
         version: WritePointer,
         /// Its writes.
         batch: Arc<Batch>,
@@ -192,17 +191,17 @@ pub enum Event<Ids = ChangeIds> {
     BatchAside {
         /// The transaction.
         tx: WritePointer,
-        /// False if it was taken up again.
+        /// True if the batch enters quarantine, false if it leaves.
         is_aside: bool,
     },
 }
 
-/// Transactions with neighbouring pointers that began together.
+/// Transactions with consecutive pointers that began together.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Begin {
     /// The first one's pointer.
     pub first: WritePointer,
-    /// How many.
+    /// Number of transactions.
     pub count: u32,
     /// SHORT or LONG.
     pub kind: Kind,
@@ -214,7 +213,7 @@ pub struct Begin {
     pub deadline: SequencerTime,
     /// Commit number of the snapshot they began on.
     pub snapshot: CommitNumber,
-    /// Greatest version settled for that snapshot: the bound below which garbage collection may not look for it.
+    /// Greatest version settled for that snapshot. The visibility bound may not pass it while they are open.
     pub settled: WritePointer,
 }
 
@@ -246,7 +245,7 @@ impl<Ids> Event<Ids> {
     }
 }
 
-/// The pointer that the next one in the same group is written against. A fresh one starts each group.
+/// The base for delta-encoding the next pointer of a group. Each group starts with a fresh context.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PointerContext(u64);
 
@@ -353,7 +352,7 @@ impl Begin {
         put_varint(out, self.snapshot.0);
         // Settled versions lie below the pointer, so this distance is never negative.
         put_varint(out, self.first.0.wrapping_sub(self.settled.0));
-        // The later ones of the block are as near as the first, and the next event most likely names the last.
+        // The next event most likely refers to the last pointer of the block.
         context.0 = self.first.0.wrapping_add(u64::from(self.count)).wrapping_sub(1);
     }
 
@@ -382,12 +381,12 @@ impl Begin {
     }
 }
 
-/// Change ids as they stand in a record.
+/// Encoded change IDs, borrowed from a record.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct IdBytes<'a>(&'a [[u8; 8]]);
 
 impl<'a> IdBytes<'a> {
-    /// Ids that stand in somebody's bytes, 8 little-endian bytes each.
+    /// Wraps encoded IDs of 8 little-endian bytes each.
     pub fn new(ids: &'a [[u8; 8]]) -> IdBytes<'a> {
         IdBytes(ids)
     }
@@ -397,7 +396,7 @@ impl<'a> IdBytes<'a> {
         self.0
     }
 
-    /// The ids in order.
+    /// The IDs in order.
     pub fn iter(&self) -> impl ExactSizeIterator<Item = ChangeId> + Clone + 'a {
         self.0.iter().map(|bytes| ChangeId(u64::from_le_bytes(*bytes)))
     }
@@ -407,8 +406,8 @@ impl<'a> Event<IdBytes<'a>> {
     /// Reads the payload of a record.
     ///
     /// # Errors
-    /// If the kind is not known to this version, or the payload is not exactly what its kind asks for. The bytes were
-    /// covered by the log's checksum, so either is a newer writer or a fault of ours, never a torn write.
+    /// If the kind is unknown, or the payload does not match it exactly. The log's checksum covers the bytes, so the
+    /// cause is a newer writer or a bug, never a torn write.
     pub fn decode(
         kind: u8,
         mut bytes: &'a [u8],
@@ -486,7 +485,7 @@ impl<'a> Event<IdBytes<'a>> {
     }
 }
 
-/// Why a payload is no event.
+/// An error in decoding an event.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum EventError {
     /// Written by a newer version.
@@ -498,7 +497,7 @@ pub enum EventError {
     /// The payload ends early.
     #[error("event payload is too short")]
     TooShort,
-    /// The payload goes on past its event.
+    /// The payload has trailing bytes.
     #[error("event payload is too long")]
     TooLong,
     /// A number beyond what its field allows.
@@ -534,7 +533,7 @@ pub fn take_varint(bytes: &mut &[u8]) -> Result<u64, EventError> {
     Err(EventError::OutOfRange)
 }
 
-/// Appends a name: its length in bytes, and those.
+/// Appends a length-prefixed name.
 pub(crate) fn put_name(out: &mut Vec<u8>, name: &StoreName) {
     put_varint(out, name.as_str().len() as u64);
     out.extend_from_slice(name.as_str().as_bytes());
@@ -617,7 +616,7 @@ mod tests {
     }
 
     #[test]
-    fn every_event_reads_back_as_it_was_written() {
+    fn every_event_round_trips() {
         let (mut writing, mut reading) = (PointerContext::default(), PointerContext::default());
         for event in examples() {
             let mut bytes = Vec::new();
@@ -650,7 +649,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_of_four_writes_costs_at_most_48_bytes_in_a_busy_log() {
+    fn four_writes_cost_at_most_48_log_bytes() {
         let mut context = PointerContext::default();
         let mut bytes = Vec::new();
         examples()[3].encode(&mut context, &mut bytes);
@@ -662,7 +661,7 @@ mod tests {
     }
 
     #[test]
-    fn a_payload_that_is_cut_extended_or_of_another_kind_is_refused() {
+    fn truncated_extended_or_unknown_payload_is_rejected() {
         for event in examples() {
             let mut bytes = Vec::new();
             event.encode(&mut PointerContext::default(), &mut bytes);

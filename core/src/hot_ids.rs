@@ -1,17 +1,16 @@
-//! Which change ids conflict most, so that an operator finds the one key that everybody writes.
+//! The change IDs with the most conflicts, so that an operator can find hot keys.
 //!
-//! The sketch is SpaceSaving (Metwally, Agrawal, El Abbadi: *Efficient Computation of Frequent and Top-k Elements in Data
-//! Streams*, 2005). It counts the conflicts of [`HOT_IDS_MAX`] ids. One that is not among them takes the place of the id
-//! with the fewest, and goes on from its count: it may have been there before and lost its place. So what is counted is
-//! never too little, how much it may be too much is known, and an id with more than its share of all conflicts, one in
-//! `HOT_IDS_MAX`, is always there.
+//! The sketch is SpaceSaving (Metwally, Agrawal, El Abbadi: *Efficient Computation of Frequent and Top-k Elements in
+//! Data Streams*, 2005). It counts conflicts for [`HOT_IDS_MAX`] IDs. A new ID replaces the one with the lowest count
+//! and inherits that count, because it may have been evicted before. So a count is never too low, its maximum error is
+//! known, and an ID with more than `1 / HOT_IDS_MAX` of all conflicts is always listed.
 //!
-//! **Fading.** Every ten minutes all counts are halved, rounded down: yesterday's hot key makes room for today's. The time of
-//! a conflict is that of the loser's write pointer.
+//! **Decay.** Every ten minutes all counts are halved and rounded down, so old hot keys give way to new ones. A
+//! conflict's time is that of the loser's write pointer.
 //!
-//! **Who pays.** A commit that passes never comes here. Who lost a conflict notes the one id that it was refused for, after it
-//! has let go of its claims, and only if nobody else is here at that moment: nobody waits, and what was not noted is missing.
-//! So where many lose at once the counts are a sample, and the order is what they are good for.
+//! **Cost.** A successful commit never touches the sketch. A loser records the one ID that it was refused for, after
+//! releasing its claims, and skips that if the sketch is locked. Under contention the counts are therefore a sample,
+//! useful mainly for ranking.
 
 use std::cmp::Reverse;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -19,21 +18,21 @@ use std::sync::{Arc, Mutex, PoisonError};
 use crate::change_set::ChangeId;
 use crate::labels::LabelId;
 
-/// Change ids whose conflicts are counted: 128.
+/// Change IDs whose conflicts are counted: 128.
 pub const HOT_IDS_MAX: usize = 128;
 /// How often the counts are halved: every 10 minutes.
 const HALVED_EVERY_MS: u64 = 600_000;
 
-/// A change id that transactions lose conflicts over.
+/// A change ID that transactions lose conflicts over.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HotId {
-    /// The hash of a key. Whoever knows the keys finds it by [`ChangeId::of`].
+    /// The hash of a key. To identify the key, compare it with [`ChangeId::of`] for each candidate.
     pub id: ChangeId,
-    /// Conflicts that were noted, halved every ten minutes since: at most so many.
+    /// Upper bound on the recorded conflicts, halved every ten minutes.
     pub conflicts: u64,
-    /// By how much that may be too many.
+    /// Maximum amount by which `conflicts` is too high.
     pub overestimate: u64,
-    /// The label of who won the last one, if it had one that is kept.
+    /// The label of the last winner, if it was retained.
     pub label: Option<Arc<str>>,
 }
 
@@ -42,9 +41,9 @@ pub(crate) struct HotIds(Mutex<Sketch>);
 
 #[derive(Clone, Debug)]
 struct Sketch {
-    /// Has its room from the start: a refusal allocates nothing.
+    /// Preallocated, so that a refusal allocates nothing.
     counted: Vec<Counted>,
-    /// Times that the counts would have been halved since 1970.
+    /// Number of halving periods since 1970 that have been applied.
     halved: u64,
 }
 
@@ -63,19 +62,19 @@ impl Default for HotIds {
 }
 
 impl HotIds {
-    /// Notes a conflict, unless somebody else is here.
+    /// Records a conflict, unless another thread holds the lock.
     pub(crate) fn note(&self, at_ms: u64, id: ChangeId, winner: LabelId) {
         if let Ok(mut sketch) = self.0.try_lock() {
-            sketch.fade(at_ms);
+            sketch.decay(at_ms);
             sketch.add(id, winner);
         }
     }
 
-    /// What is counted, as it has faded by now, the id with the most certain conflicts first. Changes nothing.
+    /// The counts as decayed by `now_ms`, highest guaranteed count first. Does not change the sketch.
     pub(crate) fn list(&self, now_ms: u64, text: impl Fn(LabelId) -> Option<Arc<str>>) -> Vec<HotId> {
-        // Nothing panics while the lock is held, so it is never poisoned half-way. Copied, so that it is held for a moment.
+        // Nothing panics under the lock, so the sketch is always consistent. Copy it to release the lock quickly.
         let mut sketch = self.0.lock().unwrap_or_else(PoisonError::into_inner).clone();
-        sketch.fade(now_ms);
+        sketch.decay(now_ms);
         sketch.counted.sort_unstable_by_key(|counted| (Reverse((counted.at_least, counted.at_most)), counted.id));
         let hot = |counted: Counted| HotId {
             id: counted.id,
@@ -88,7 +87,7 @@ impl HotIds {
 }
 
 impl Sketch {
-    fn fade(&mut self, now_ms: u64) {
+    fn decay(&mut self, now_ms: u64) {
         let times = (now_ms / HALVED_EVERY_MS).saturating_sub(self.halved);
         if times == 0 {
             return;
@@ -98,7 +97,7 @@ impl Sketch {
             counted.at_least >>= times.min(63);
             counted.at_most >>= times.min(63);
         }
-        // An id that has no place had no more than the fewest, so where one fades to nothing it has nothing left either.
+        // An unlisted ID had at most the lowest count, so when that decays to zero, so does the unlisted ID's.
         self.counted.retain(|counted| counted.at_most > 0);
     }
 
@@ -133,13 +132,13 @@ mod tests {
         hot.note(at_ms, ChangeId(id), LabelId::NONE);
     }
 
-    /// Ids with their counts and how much these may be too large.
+    /// IDs with their counts and maximum errors.
     fn list(hot: &HotIds, now_ms: u64) -> Vec<(u64, u64, u64)> {
         hot.list(now_ms, |_| None).iter().map(|hot| (hot.id.0, hot.conflicts, hot.overestimate)).collect()
     }
 
     #[test]
-    fn counts_are_halved_every_ten_minutes_and_looking_changes_nothing() {
+    fn counts_halve_every_ten_minutes() {
         let hot = HotIds::default();
         (0..5).for_each(|_| note(&hot, 1, 7));
         note(&hot, 0, 8);
@@ -148,13 +147,13 @@ mod tests {
         assert_eq!(list(&hot, u64::MAX), []);
         assert_eq!(list(&hot, 0), [(7, 5, 0), (8, 1, 0)]);
         note(&hot, 2 * HALVED_EVERY_MS, 9);
-        // Who began earlier and loses now has its conflict now.
+        // A loser that began in an earlier period counts in the current one.
         note(&hot, 0, 9);
         assert_eq!(list(&hot, 0), [(9, 2, 0), (7, 1, 0)]);
     }
 
     #[test]
-    fn who_finds_somebody_there_does_not_wait_and_is_not_counted() {
+    fn locked_sketch_drops_the_sample() {
         let hot = HotIds::default();
         let held = hot.0.lock().unwrap();
         note(&hot, 0, 7);
@@ -165,19 +164,19 @@ mod tests {
     }
 
     #[test]
-    fn bounds_hold_against_counting_everything_and_what_is_hot_is_there() {
+    fn sketch_bounds_hold_against_exact_counts() {
         for seed in 0..20 {
-            let mut dice = fastrand::Rng::with_seed(seed);
+            let mut rng = fastrand::Rng::with_seed(seed);
             let (hot, mut all) = (HotIds::default(), HashMap::<u64, u64>::new());
             let mut now_ms = 0;
             for step in 0..20_000 {
-                if dice.u32(..2_000) == 0 {
-                    let times = dice.u64(1..4);
+                if rng.u32(..2_000) == 0 {
+                    let times = rng.u64(1..4);
                     now_ms += times * HALVED_EVERY_MS;
                     all.values_mut().for_each(|count| *count >>= times);
                 }
-                // Every fiftieth conflict is about id 0, the others about any of a few thousand.
-                let id = if dice.u32(..50) == 0 { 0 } else { dice.u64(1..4_000) };
+                // Every fiftieth conflict is about ID 0, the others about any of a few thousand.
+                let id = if rng.u32(..50) == 0 { 0 } else { rng.u64(1..4_000) };
                 note(&hot, now_ms, id);
                 *all.entry(id).or_default() += 1;
                 if step % 500 != 499 {
@@ -190,10 +189,13 @@ mod tests {
                     assert!((conflicts - overestimate..=*conflicts).contains(&real), "{id}: {real}");
                 }
                 let fewest = listed.iter().map(|(_, conflicts, _)| *conflicts).min().unwrap();
-                let room = if listed.len() < HOT_IDS_MAX { 0 } else { fewest };
+                let unlisted_max = if listed.len() < HOT_IDS_MAX { 0 } else { fewest };
                 let is_listed = |id: &u64| listed.iter().any(|(listed, ..)| listed == id);
                 let missing = all.iter().filter(|(id, _)| !is_listed(id)).map(|(_, real)| *real).max();
-                assert!(missing.unwrap_or(0) <= room, "seed {seed}, step {step}: {missing:?} of {room}");
+                assert!(
+                    missing.unwrap_or(0) <= unlisted_max,
+                    "seed {seed}, step {step}: {missing:?} of {unlisted_max}"
+                );
             }
             assert_eq!(list(&hot, now_ms)[0].0, 0, "seed {seed}: the hot id comes first");
         }

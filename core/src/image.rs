@@ -1,11 +1,13 @@
-//! The published state as bytes: an image, from which recovery starts and after which it replays.
+//! Images: the serialized published state. Recovery loads an image and replays the log after it.
 //!
-//! Version 3, and reads version 2, which had no batches, and 1, which had no checkpoints and no stores either, and did not say until
-//! when the clients of invalid transactions write. Varints as in [`crate::event`]; every list is its length and its items. Invalid
-//! transactions are ascending and written against the one before, about 4 bytes each; the pointers that snapshots
-//! exclude follow from them. The conflict index is not part of the image: its cells may be ahead of what is durable.
-//! Recovery lets every bucket start at the image's commit number and replays the commits after it, so whoever began
-//! earlier is refused as too old and no update is lost.
+//! Writes version 3. Also reads version 2, which has no batches, and version 1, which also lacks checkpoints, stores
+//! and the write deadlines of invalid transactions. Varints are as in [`crate::event`]; a list is its length followed
+//! by its items. Invalid transactions are sorted and delta-encoded, about 4 bytes each; the pointers that snapshots
+//! exclude are derived from them.
+//!
+//! The conflict index is not part of the image, because it may be ahead of the durable state. Recovery starts every
+//! bucket at the image's commit number and replays later commits. A transaction with an older snapshot is refused as
+//! too old, so no update is lost.
 
 use crate::event::{EventError, put_name, put_varint, take_name, take_varint};
 use crate::invalid::{InvalidTransaction, Invalids, WRITES_WITHOUT_DEADLINE_MS};
@@ -24,22 +26,22 @@ const FLAG_DEFERRED: u8 = 2;
 const FLAG_DETACHED: u8 = 4;
 const FLAG_REFUSED: u8 = 8;
 
-/// Why bytes are no image. The log's checksum covers them, so this is a newer writer or a fault of ours.
+/// An error in decoding an image. A checksum covers the bytes, so the cause is a newer writer or a bug.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ImageError {
     /// Written by a newer version.
     #[error("image version {0} is not known to this version, which reads 1 to {VERSION}")]
     Version(u8),
-    /// A field does not read.
+    /// A field cannot be decoded.
     #[error("image is malformed: {0}")]
     Malformed(#[from] EventError),
-    /// The image goes on past its end.
-    #[error("image has {0} bytes too many")]
+    /// The image has trailing bytes.
+    #[error("image has {0} trailing bytes")]
     TooLong(usize),
 }
 
 impl Published {
-    /// The whole state as bytes. Equal states have equal bytes, however they came about: members can compare theirs.
+    /// Serializes the state. Equal states give equal bytes regardless of their history, so members can compare images.
     pub fn save_image(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(4096 + 12 * self.outcomes.len() + 24 * self.open.len());
         out.push(VERSION);
@@ -81,7 +83,7 @@ impl Published {
             }
         }
         put_pairs(&mut out, self.outcomes.words());
-        let mut further: Vec<_> = self.checkpoints.iter().chain(self.invalid.all_further()).collect();
+        let mut further: Vec<_> = self.checkpoints.iter().chain(self.invalid.all_checkpoints()).collect();
         further.sort_unstable_by_key(|(tx, _)| *tx);
         put_varint(&mut out, further.len() as u64);
         for (tx, pointers) in further {
@@ -186,10 +188,10 @@ impl Published {
         Ok(())
     }
 
-    /// Nothing is known of the times until which clients write, so as much is assumed as for a client without a deadline.
+    /// Version 1 has no write deadlines, so every transaction is treated as one without a deadline.
     fn take_invalid_of_version_1(&mut self, bytes: &mut &[u8]) -> Result<(), EventError> {
         let writes_until = self.time.plus_ms(WRITES_WITHOUT_DEADLINE_MS);
-        // Its pointers are those of the transactions that follow.
+        // Skip the pointer set: it is rebuilt from the transactions that follow.
         take_set(bytes)?;
         take_pairs(bytes, |first, end| {
             self.invalid.load_interval(in_range(first)?, in_range(end)?, writes_until);
@@ -215,7 +217,7 @@ impl Published {
                 open.checkpoints = u32::try_from(count).map_err(|_| EventError::OutOfRange)?;
                 self.checkpoints.insert(tx, pointers);
             } else if !pointers.is_empty() && self.invalid.get(WritePointer(tx)).is_some() {
-                self.invalid.load_further(WritePointer(tx), pointers);
+                self.invalid.load_checkpoints(WritePointer(tx), pointers);
             } else {
                 return Err(EventError::OutOfRange);
             }
@@ -224,8 +226,8 @@ impl Published {
     }
 }
 
-/// Writes an invalid transaction against the one before: the distance of the pointers, the distance of the times until
-/// which they are written under, and kind and cause, as they stand in the low bits of the word.
+/// Encodes an invalid transaction relative to the previous one: the pointer delta, then the write deadline's delta with
+/// kind and cause in the low four bits.
 fn put_invalid(out: &mut Vec<u8>, before: (u64, u64), (tx, word): (u64, u64)) -> (u64, u64) {
     let later = (word >> 4).wrapping_sub(before.1 >> 4) as i64;
     put_varint(out, tx - before.0);
@@ -334,7 +336,7 @@ mod tests {
         events.extend((101..600).step_by(6).map(|tx| Event::Aborted { tx: WritePointer(tx) }));
         events.extend([605, 2_001].map(|tx| Event::Invalidated { tx: WritePointer(tx), cause: InvalidCause::Expired }));
         events.push(Event::Refused { tx: WritePointer(606) });
-        // What version 1 could hold ends here.
+        // Version 1 cannot represent the following events.
         if with_checkpoints {
             let checkpoint = |tx, pointer| Event::Checkpoint { tx: WritePointer(tx), pointer: WritePointer(pointer) };
             events.extend([checkpoint(607, 3_000), checkpoint(608, 3_001), checkpoint(607, 3_002)]);
@@ -353,12 +355,12 @@ mod tests {
     }
 
     #[test]
-    fn an_image_does_not_depend_on_the_way_to_its_state() {
+    fn equal_states_have_equal_images() {
         let begin = |first, count| Event::Begin(Begin { deferred: true, ..begin_record(first, count) });
         let mut together = Published::new(64);
         let mut one_by_one = Published::new(64);
         apply(&mut together, begin(1, 1000));
-        (1..=1000).for_each(|tx| apply(&mut one_by_one, begin(tx, 1)));
+        (1..=1000).for_each(|tx| _ = apply(&mut one_by_one, begin(tx, 1)));
         for tx in (1..=1000).step_by(3) {
             let checkpoint = |pointer| Event::Checkpoint { tx: WritePointer(tx), pointer: WritePointer(pointer) };
             apply(&mut together, checkpoint(1000 + tx));
@@ -370,7 +372,7 @@ mod tests {
     }
 
     #[test]
-    fn an_image_reads_back_as_the_state_it_was_taken_of() {
+    fn image_round_trips() {
         let mut state = state(true);
         assert_eq!((state.invalid().intervals.len(), state.stores().len()), (1, 2));
         let read = Published::load_image(&state.save_image(), 4096).unwrap();
@@ -378,10 +380,10 @@ mod tests {
     }
 
     #[test]
-    fn an_image_of_version_1_reads_as_the_state_it_was_taken_of() {
+    fn version_1_image_loads() {
         let mut state = state(false);
         let read = Published::load_image(include_bytes!("../tests/golden/image-1.bin"), 4096).unwrap();
-        // It does not say until when clients write, so a day is assumed.
+        // Version 1 has no write deadlines, so a day is assumed.
         let writes_until = state.time.plus_ms(WRITES_WITHOUT_DEADLINE_MS);
         for (tx, word) in state.invalid.words().collect::<Vec<_>>() {
             let kept = InvalidTransaction { writes_until, ..InvalidTransaction::of_word(word).unwrap() };
@@ -407,9 +409,10 @@ mod tests {
     }
 
     #[test]
-    fn a_pointer_that_there_cannot_be_is_refused_wherever_it_stands() {
+    fn out_of_range_pointer_is_rejected_in_every_list() {
         let beyond = WritePointer::MAX.0 + 1;
-        // Head, jumps, in progress; in version 1 that of invalid ones as well. Then intervals, transactions, open, outcomes.
+        // Header, jumps, in-progress set and, in version 1, invalid set. Then intervals, invalid and open transactions,
+        // outcomes.
         let image = |version: u8, interval: &[u64], invalid: &[u64], outcome: &[u64]| {
             let mut image = vec![version];
             image.extend([0; 12]);
@@ -437,7 +440,7 @@ mod tests {
     }
 
     #[test]
-    fn bytes_that_are_cut_extended_or_newer_are_refused() {
+    fn truncated_extended_or_newer_image_is_rejected() {
         let mut bytes = state(true).save_image();
         for cut in (0..bytes.len()).step_by(7) {
             assert!(Published::load_image(&bytes[..cut], 4096).is_err(), "cut at {cut}");

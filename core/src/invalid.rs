@@ -1,8 +1,9 @@
-//! The invalid transactions of the published state: what snapshots show of them, and what is kept beside.
+//! The invalid transactions of the published state, with their metadata.
 //!
-//! Snapshots need the excluded pointers alone ([`InvalidSet`]). Kept beside, 16 bytes each: whether it is LONG, why it is
-//! invalid, and until when its client may still write. They stand in sorted pages that clones share, so that the state
-//! can be cloned for an image whatever their number. Further pointers of a transaction come and go with it.
+//! Snapshots need only the excluded pointers ([`InvalidSet`]). The metadata takes 16 bytes per transaction: its kind,
+//! the cause, and the time until which its client may still write. It is stored in sorted copy-on-write pages, so
+//! cloning the state for an image is cheap at any size. Checkpoint pointers are added and removed with their
+//! transaction.
 
 use std::sync::Arc;
 
@@ -12,16 +13,16 @@ use crate::pointer::{SequencerTime, WritePointer};
 use crate::snapshot::InvalidSet;
 use crate::transaction::{InvalidCause, Kind};
 
-/// Transactions in one page at most: the unit of copying, 2 kB.
+/// Maximum number of transactions in a page, the unit of copying: 2 kB.
 const PAGE_MAX: usize = 128;
-/// The greatest time that is kept.
+/// The greatest time that fits the encoding.
 const UNTIL_MAX: u64 = (1 << 58) - 1;
 
-/// How long a client may go on writing under a pointer for which no deadline is known: 24 h from when that was found
-/// out. It is the longest deadline of a SHORT, and the default one of a LONG.
+/// Time for which a client may still write under a pointer with no known deadline: 24 h from its invalidation. This is
+/// the maximum timeout of a SHORT transaction and the default timeout of a LONG one.
 pub const WRITES_WITHOUT_DEADLINE_MS: u64 = 24 * 3_600_000;
 
-/// What is kept of an invalid transaction beside its pointers.
+/// Metadata of an invalid transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct InvalidTransaction {
     /// A SHORT may still report a clean rollback; a LONG may not.
@@ -33,7 +34,7 @@ pub struct InvalidTransaction {
 }
 
 impl InvalidTransaction {
-    /// As one word.
+    /// Packs the fields into one word.
     pub(crate) fn word(&self) -> u64 {
         self.writes_until.0.min(UNTIL_MAX) << 4 | (self.cause as u64) << 1 | u64::from(self.kind == Kind::Long)
     }
@@ -45,12 +46,12 @@ impl InvalidTransaction {
     }
 }
 
-/// Something invalid under which its client may still write.
+/// An invalid transaction or interval whose client may still write.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct StillWriting {
     /// The transaction, or the first pointer of an interval.
     pub tx: WritePointer,
-    /// What is kept of it; an interval counts as LONG and unaccounted.
+    /// Its metadata. An interval counts as LONG and unaccounted.
     pub kept: InvalidTransaction,
 }
 
@@ -62,20 +63,20 @@ struct Page {
     entries: Arc<Vec<(u64, u64)>>,
 }
 
-/// The invalid transactions; see the head of this file.
+/// The invalid set and its metadata.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Invalids {
     set: Arc<InvalidSet>,
     pages: Vec<Page>,
-    further: FxHashMap<u64, Vec<WritePointer>>,
-    /// For each interval, until when somebody may write under it.
+    checkpoints: FxHashMap<u64, Vec<WritePointer>>,
+    /// The write deadline of each interval.
     intervals_until: Vec<SequencerTime>,
-    /// Transactions below are known to be past their time. Remembered, so that a question does not walk over them again.
+    /// Transactions below this pointer are past their write deadlines. Cached so that searches skip them.
     past_below: u64,
 }
 
 impl Invalids {
-    /// What snapshots show.
+    /// The set that snapshots share.
     pub(crate) fn set(&self) -> &Arc<InvalidSet> {
         &self.set
     }
@@ -113,35 +114,35 @@ impl Invalids {
         (full + last + whole) as u64
     }
 
-    /// The further pointers of a transaction, ascending.
-    pub(crate) fn further(&self, tx: WritePointer) -> Option<&Vec<WritePointer>> {
-        self.further.get(&tx.0)
+    /// The checkpoint pointers of a transaction, ascending.
+    pub(crate) fn checkpoints(&self, tx: WritePointer) -> Option<&Vec<WritePointer>> {
+        self.checkpoints.get(&tx.0)
     }
 
-    /// Every transaction that has further pointers.
-    pub(crate) fn all_further(&self) -> impl Iterator<Item = (&u64, &Vec<WritePointer>)> {
-        self.further.iter()
+    /// Every transaction that has checkpoint pointers.
+    pub(crate) fn all_checkpoints(&self) -> impl Iterator<Item = (&u64, &Vec<WritePointer>)> {
+        self.checkpoints.iter()
     }
 
-    /// Each interval with the time until which somebody may write under it.
+    /// Each interval with its write deadline.
     pub(crate) fn intervals(&self) -> impl ExactSizeIterator<Item = (u64, u64, SequencerTime)> + '_ {
         self.set.intervals.iter().zip(&self.intervals_until).map(|((first, end), until)| (*first, *end, *until))
     }
 
-    /// Adds a transaction with its further pointers.
-    pub(crate) fn insert(&mut self, tx: WritePointer, kept: InvalidTransaction, further: Vec<WritePointer>) {
+    /// Adds a transaction with its checkpoint pointers.
+    pub(crate) fn insert(&mut self, tx: WritePointer, kept: InvalidTransaction, checkpoints: Vec<WritePointer>) {
         self.insert_word(tx.0, kept.word());
         let set = Arc::make_mut(&mut self.set);
-        for pointer in further.iter().chain([&tx]) {
+        for pointer in checkpoints.iter().chain([&tx]) {
             set.pointers.insert(*pointer);
         }
         set.version += 1;
-        if !further.is_empty() {
-            self.further.insert(tx.0, further);
+        if !checkpoints.is_empty() {
+            self.checkpoints.insert(tx.0, checkpoints);
         }
     }
 
-    /// Adds an interval above all others; one that goes on where the last one ends becomes part of it.
+    /// Adds an interval above all others, and merges it with the last one if they are adjacent.
     pub(crate) fn add_interval(&mut self, first: u64, end: u64, until: SequencerTime) {
         let set = Arc::make_mut(&mut self.set);
         match set.intervals.last_mut() {
@@ -158,31 +159,31 @@ impl Invalids {
         set.version += 1;
     }
 
-    /// Takes a transaction out, with all of its pointers. False if it is not here.
+    /// Removes a transaction with all of its pointers. Returns false if it is not in the set.
     pub(crate) fn remove(&mut self, tx: WritePointer) -> bool {
         if !self.remove_word(tx.0) {
             return false;
         }
         let set = Arc::make_mut(&mut self.set);
-        for pointer in self.further.remove(&tx.0).iter().flatten().chain([&tx]) {
+        for pointer in self.checkpoints.remove(&tx.0).iter().flatten().chain([&tx]) {
             set.pointers.remove(*pointer);
         }
         set.version += 1;
         true
     }
 
-    /// Takes out every transaction that begins below `end`, with all of its pointers, and cuts intervals there.
+    /// Removes every transaction that begins below `end`, with all of its pointers, and trims intervals there.
     pub(crate) fn remove_before(&mut self, end: WritePointer) {
         self.take_below(end, |_| true);
     }
 
-    /// Takes out every transaction whose pointers all lie at or below `bound`, and cuts intervals behind it.
+    /// Removes every transaction whose pointers are all at or below `bound`, and trims intervals to start above it.
     pub(crate) fn prune_to(&mut self, bound: WritePointer) {
         self.take_below(WritePointer(bound.0.saturating_add(1)), |last| last <= bound);
     }
 
-    /// Takes out everything below `end`, but for transactions with further pointers whose last one does not go.
-    fn take_below(&mut self, end: WritePointer, goes: impl Fn(WritePointer) -> bool) {
+    /// Removes everything below `end`. A transaction with checkpoints is removed only if `should_remove` accepts its last one.
+    fn take_below(&mut self, end: WritePointer, should_remove: impl Fn(WritePointer) -> bool) {
         let before = (self.set.pointers.len(), self.set.intervals.first().copied());
         if self.set.pointers.first().is_none_or(|first| first >= end)
             && before.1.is_none_or(|(first, _)| first >= end.0)
@@ -191,16 +192,16 @@ impl Invalids {
         }
         let mut staying = Vec::new();
         let mut going_above = Vec::new();
-        self.further.retain(|tx, further| {
-            let last = *further.last().expect("kept only where there are some");
+        self.checkpoints.retain(|tx, checkpoints| {
+            let last = *checkpoints.last().expect("checkpoint lists are not empty");
             if *tx >= end.0 {
                 return true;
             }
-            if !goes(last) {
+            if !should_remove(last) {
                 staying.push(*tx);
                 return true;
             }
-            going_above.extend(further.iter().copied().filter(|pointer| *pointer >= end));
+            going_above.extend(checkpoints.iter().copied().filter(|pointer| *pointer >= end));
             false
         });
         let staying: Vec<(u64, u64)> =
@@ -219,7 +220,7 @@ impl Invalids {
         }
         for (tx, word) in staying {
             let set = Arc::make_mut(&mut self.set);
-            for pointer in self.further[&tx].iter().chain([&WritePointer(tx)]) {
+            for pointer in self.checkpoints[&tx].iter().chain([&WritePointer(tx)]) {
                 set.pointers.insert(*pointer);
             }
             self.insert_word(tx, word);
@@ -234,14 +235,12 @@ impl Invalids {
         }
     }
 
-    /// Takes everything out.
     pub(crate) fn clear(&mut self) {
         let version = self.set.version + 1;
         *self = Invalids { set: Arc::new(InvalidSet { version, ..InvalidSet::default() }), ..Invalids::default() };
     }
 
-    /// The first transaction or interval under which somebody may have written later than `time`. Times that are asked
-    /// about do not go back.
+    /// The first transaction or interval whose write deadline is after `time`. `time` must not decrease between calls.
     pub(crate) fn first_writing_after(&mut self, time: SequencerTime) -> Option<StillWriting> {
         let writes = |word: &u64| kept(*word).writes_until > time;
         let page = self.page_of(self.past_below).unwrap_or(0);
@@ -258,33 +257,33 @@ impl Invalids {
         single.into_iter().chain(whole).min_by_key(|writing| writing.tx)
     }
 
-    /// Puts back what an image holds: the transactions ascending, then the further pointers of some.
+    /// An empty set, to be filled from an image: first the transactions in ascending order, then their checkpoints.
     pub(crate) fn load(version: u64) -> Invalids {
         Invalids { set: Arc::new(InvalidSet { version, ..InvalidSet::default() }), ..Invalids::default() }
     }
 
-    /// Puts back one transaction without changing the version.
+    /// Restores one transaction without changing the version.
     pub(crate) fn load_transaction(&mut self, tx: WritePointer, kept: InvalidTransaction) {
         self.insert_word(tx.0, kept.word());
         Arc::make_mut(&mut self.set).pointers.insert(tx);
     }
 
-    /// Puts back the further pointers of a transaction.
-    pub(crate) fn load_further(&mut self, tx: WritePointer, further: Vec<WritePointer>) {
+    /// Restores the checkpoint pointers of a transaction.
+    pub(crate) fn load_checkpoints(&mut self, tx: WritePointer, checkpoints: Vec<WritePointer>) {
         let set = Arc::make_mut(&mut self.set);
-        for pointer in &further {
+        for pointer in &checkpoints {
             set.pointers.insert(*pointer);
         }
-        self.further.insert(tx.0, further);
+        self.checkpoints.insert(tx.0, checkpoints);
     }
 
-    /// Puts back one interval.
+    /// Restores one interval.
     pub(crate) fn load_interval(&mut self, first: u64, end: u64, until: SequencerTime) {
         Arc::make_mut(&mut self.set).intervals.push((first, end));
         self.intervals_until.push(until);
     }
 
-    /// The page that holds this transaction, if any does; or else the one before where it would stand.
+    /// The last page that starts at or before this transaction.
     fn page_of(&self, tx: u64) -> Option<usize> {
         self.pages.partition_point(|page| page.first <= tx).checked_sub(1)
     }
@@ -304,7 +303,7 @@ impl Invalids {
             Arc::make_mut(&mut page.entries).insert(place, (tx, word));
             page.first = page.entries[0].0;
         } else if place >= PAGE_MAX / 2 {
-            // What follows in time mostly follows here: the page is left as full as it is.
+            // Later inserts mostly have greater pointers, so split here and keep the lower page as full as possible.
             let mut upper = Vec::with_capacity(PAGE_MAX);
             upper.push((tx, word));
             if place < PAGE_MAX {
@@ -331,7 +330,7 @@ impl Invalids {
         let entries = Arc::make_mut(&mut page.entries);
         entries.remove(place);
         page.first = entries[0].0;
-        // Crumbs become one page again.
+        // Merge adjacent small pages.
         if self.pages.get(at + 1).is_some_and(|next| self.pages[at].entries.len() + next.entries.len() <= PAGE_MAX / 2)
         {
             let next = self.pages.remove(at + 1);
@@ -342,7 +341,7 @@ impl Invalids {
 }
 
 fn kept(word: u64) -> InvalidTransaction {
-    InvalidTransaction::of_word(word).expect("only words of ours are kept")
+    InvalidTransaction::of_word(word).expect("stored metadata is valid")
 }
 
 #[cfg(test)]
@@ -367,7 +366,7 @@ mod tests {
                 .eq(model.iter().map(|(tx, (until, _))| (*tx, *until)))
         );
         let mut pointers: Vec<u64> =
-            model.iter().flat_map(|(tx, (_, further))| further.iter().copied().chain([*tx])).collect();
+            model.iter().flat_map(|(tx, (_, checkpoints))| checkpoints.iter().copied().chain([*tx])).collect();
         pointers.sort();
         assert!(invalids.set().pointers.iter().map(|pointer| pointer.0).eq(pointers), "{context}");
         for page in &invalids.pages {
@@ -388,15 +387,17 @@ mod tests {
                 now += random.u64(..3);
                 match random.u64(..100) {
                     0..80 if !model.contains_key(&tx) => {
-                        let further: Vec<u64> =
+                        let checkpoints: Vec<u64> =
                             (1..=random.u64(..3)).map(|n| tx + n + 100 * random.u64(..30) / n).collect();
-                        let further = if further.is_sorted() { further } else { Vec::new() };
-                        let used = model.values().flat_map(|(_, further)| further).any(|at| further.contains(at));
-                        let further = if used || further.iter().any(|at| at % 100 == 0) { Vec::new() } else { further };
+                        let checkpoints = if checkpoints.is_sorted() { checkpoints } else { Vec::new() };
+                        let used =
+                            model.values().flat_map(|(_, checkpoints)| checkpoints).any(|at| checkpoints.contains(at));
+                        let checkpoints =
+                            if used || checkpoints.iter().any(|at| at % 100 == 0) { Vec::new() } else { checkpoints };
                         let until = now + random.u64(..500);
-                        let pointers = further.iter().copied().map(WritePointer).collect();
+                        let pointers = checkpoints.iter().copied().map(WritePointer).collect();
                         invalids.insert(WritePointer(tx), kept(until), pointers);
-                        model.insert(tx, (until, further));
+                        model.insert(tx, (until, checkpoints));
                     }
                     80..95 => assert_eq!(invalids.remove(WritePointer(tx)), model.remove(&tx).is_some(), "{context}"),
                     95 => {
@@ -409,7 +410,7 @@ mod tests {
                     96 => {
                         let bound = 100 * (low + random.u64(..20)) + random.u64(..3);
                         invalids.prune_to(WritePointer(bound));
-                        model.retain(|tx, (_, further)| *further.last().unwrap_or(tx) > bound);
+                        model.retain(|tx, (_, checkpoints)| *checkpoints.last().unwrap_or(tx) > bound);
                     }
                     97 => low += random.u64(..50),
                     _ => {
@@ -428,7 +429,7 @@ mod tests {
     }
 
     #[test]
-    fn an_interval_holds_back_until_the_last_who_may_have_got_a_pointer_of_it() {
+    fn merged_interval_keeps_the_later_write_deadline() {
         let mut invalids = Invalids::default();
         invalids.add_interval(100, 200, SequencerTime(50));
         invalids.add_interval(200, 300, SequencerTime(70));

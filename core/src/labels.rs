@@ -13,9 +13,9 @@ use dashmap::Entry;
 
 use crate::sync::{AtomicBool, Mutex, MutexGuard, Ordering, ShardedMap, sharded_map};
 
-/// Bytes of a label that count: 64. The rest is cut off, at a character.
+/// Maximum length of a label: 64 bytes. A longer label is truncated at a character boundary.
 pub const LABEL_BYTES_MAX: usize = 64;
-/// Different labels that are remembered in one run: 65 535. Transactions with further ones have none.
+/// Maximum number of distinct labels in one run: 65 535. A transaction with any further label gets none.
 pub const LABELS_MAX: usize = u16::MAX as usize;
 /// The limit in force. Loom models need one that they can reach.
 const CAPACITY: usize = if cfg!(loom) { 1 } else { LABELS_MAX };
@@ -27,12 +27,12 @@ pub enum LabelRetention {
     Off,
     /// While the transaction is open.
     Active,
-    /// And among the last commits, so that a conflict names its winner's.
+    /// Also with recent commits, so that a conflict reports the winner's label.
     #[default]
     Committed,
 }
 
-/// The number of a label; 0 stands for none.
+/// The ID of a label; 0 means no label.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
 pub struct LabelId(pub(crate) u16);
 
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_label_has_one_number_and_is_cut_at_a_character() {
+    fn label_has_one_id_and_truncates_at_a_character() {
         let labels = Labels::new(LabelRetention::Active);
         let (a, b) = (labels.id("a"), labels.id("b"));
         assert_ne!(a, b);

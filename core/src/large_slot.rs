@@ -1,15 +1,15 @@
-//! The ids of the one [`LargeCommit`](crate::LargeCommit) under way, where other commits can see them.
+//! The IDs of the one [`LargeCommit`](crate::LargeCommit) in progress, visible to concurrent commits.
 //!
-//! A large commit checks and stores its ids in slices, so the conflict index alone cannot order it against the commits in between.
+//! A large commit checks and stores its IDs in slices, so the conflict index alone cannot order it against the commits in between.
 //! Each of those looks here while it holds its buckets:
 //!
 //! | the large commit has | the other commit |
 //! |---|---|
-//! | no commit number yet | wins, and notes here that the large one has lost if it stores an id that the large one checks |
-//! | its commit number | is checked against these ids as if they were in the index already |
+//! | no commit number yet | wins, and notes here that the large one has lost if it stores an ID that the large one checks |
+//! | its commit number | is checked against these IDs as if they were in the index already |
 //!
-//! Both take their commit numbers under the lock, so exactly one row applies. The large commit adds an id here before it claims
-//! that id's bucket, and leaves after it has claimed the bucket again to store. So a commit that finds the slot free, or the id
+//! Both take their commit numbers under the lock, so exactly one row applies. The large commit adds an ID here before it claims
+//! that ID's bucket, and leaves after it has claimed the bucket again to store. So a commit that finds the slot free, or the ID
 //! missing, either holds the bucket before the large commit checks it or after it has stored there; the index then decides.
 //!
 //! | field | written by | read by | pair |
@@ -25,7 +25,7 @@ use crate::memory::prefetch;
 use crate::pointer::{CommitNumber, WritePointer};
 use crate::sync::{AtomicBool, Mutex, MutexGuard, Ordering};
 
-/// The lists that an id is in.
+/// The lists that an ID is in.
 const WRITES: u64 = 1;
 const READS: u64 = 2;
 const MARKS: u64 = 4;
@@ -40,7 +40,7 @@ pub(crate) struct LargeSlot {
 #[derive(Default)]
 pub(crate) struct LargeIds {
     /// A hash table with linear probing, at most half full; unlike the standard one it can be prefetched. An entry is 61 bits of an
-    /// id's hash and its lists, 0 if free. Two ids that share those bits make a false conflict, like two keys that share an id.
+    /// ID's hash and its lists, 0 if free. Two IDs that share those bits make a false conflict, like two keys that share an ID.
     entries: Vec<u64>,
     seed: u64,
     /// Why the large commit will be refused.
@@ -49,7 +49,7 @@ pub(crate) struct LargeIds {
 }
 
 impl LargeSlot {
-    /// Takes the slot for a set of `len` ids. False if it is in use.
+    /// Takes the slot for a set of `len` IDs. False if it is in use.
     pub fn take(&self, len: usize, seed: u64) -> bool {
         if self.is_taken.swap(true, Ordering::Acquire) {
             return false;
@@ -107,7 +107,7 @@ impl LargeIds {
         }
     }
 
-    /// A batch was recorded, and holds its ids by the rules of [`crate::batch`].
+    /// A batch was recorded, and holds its IDs by the rules of [`crate::batch`].
     #[cold]
     pub fn note_batch(&mut self, batch: WritePointer, changes: &ChangeSet) {
         if self.is_undecided() {

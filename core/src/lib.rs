@@ -1,7 +1,7 @@
-//! The deciding part of Seriatim: write pointers, snapshots, conflicts, and the state that remembers them.
+//! Seriatim's transaction logic: write pointers, snapshots, conflict detection, and the decided and published states.
 //!
-//! This room reaches for nothing: it opens no socket or file, asks no clock, starts no thread, rolls no dice. Time
-//! arrives as an argument, so one input has one output.
+//! This crate performs no I/O, reads no clock, starts no threads and uses no randomness. Time is passed as an argument,
+//! so the same calls in the same order give the same results.
 #![deny(unsafe_code)]
 
 mod batch;

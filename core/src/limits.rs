@@ -1,4 +1,4 @@
-//! The bounds of the decided state: everything that waits or grows has one.
+//! Limits of the decided state. Every queue and table has one.
 
 use crate::change_set::{CHANGE_IDS_MAX, CHANGE_IDS_WARN};
 use crate::labels::LabelRetention;
@@ -7,23 +7,23 @@ use crate::transaction::{
     BeginError, BeginOptions, Kind, LONG_TIMEOUT_MS_DEFAULT, SHORT_TIMEOUT_MS_DEFAULT, SHORT_TIMEOUT_MS_MAX,
 };
 
-/// The bounds of the decided state. Memory for all of them is reserved at the start and touched when it is used.
+/// Limits of the decided state. Tables reserve their address space at startup and take memory as they are used.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Limits {
-    /// Transactions that may be open at once, those whose end is not published yet included. Default 2^20; at most
-    /// 2^28. Each takes 88 bytes.
+    /// Maximum number of open transactions, including those whose end is not published yet. Default 2^20; at most 2^28.
+    /// Each takes 88 bytes.
     pub open_max: u32,
     /// Bytes of the conflict index, rounded down to a power of two. Default 256 MiB: it remembers the last 16 million
-    /// written change ids. At least 64 bytes, at most 256 GiB.
+    /// written change IDs. At least 64 bytes, at most 256 GiB.
     pub conflict_index_bytes: usize,
-    /// Have the conflict index in large pages, where the system has them (Linux, 2 MiB on x86-64): deciding a commit takes a
-    /// third less time. Its memory is then taken at the start, all of it, which takes 0.05 to 0.6 s; else it is taken as it is
-    /// used. Default false; `seriatim serve` sets it.
+    /// Use huge pages for the conflict index where available (Linux, 2 MiB on x86-64), which cuts the time to decide a
+    /// commit by a third. The whole index is then allocated at startup, which takes 0.05 to 0.6 s, instead of on first
+    /// use. Default false; `seriatim serve` sets it.
     pub large_pages: bool,
     /// State changes that may wait for the log; a power of two. Default 2^16, each 128 bytes; 2 to 2^24.
     pub event_ring_slots: u32,
-    /// The last commits whose transactions are known by commit number, so that a conflict can name its winner; a power
-    /// of two. Default 2^20, each 12 bytes; 1 to 2^28.
+    /// Number of recent commits for which a conflict can name the winning transaction; a power of two. Default 2^20,
+    /// each 12 bytes; 1 to 2^28.
     pub winners: u32,
     /// Deadline of a SHORT transaction that asks for none. Default 30 s.
     pub short_timeout_ms: u64,
@@ -31,16 +31,16 @@ pub struct Limits {
     pub short_timeout_ms_max: u64,
     /// Deadline of a LONG transaction that asks for none. Default 24 h; 0 = no deadline.
     pub long_timeout_ms: u64,
-    /// Change ids in one change set. Default 2^20.
+    /// Change IDs in one change set. Default 2^20.
     pub change_ids_max: usize,
-    /// From this many change ids on a change set is worth a warning. Default 2^16.
+    /// Number of change IDs from which a change set causes a warning. Default 2^16.
     pub change_ids_warn: usize,
-    /// Change ids that all change sets between the two steps of their commits may hold together, each set counted as 36
-    /// more. Default 2^24, 128 MiB. A set beyond is not kept, and its commit is asked to bring its changes along.
+    /// Maximum number of change IDs in all checked sets of two-step commits, with an overhead of 36 for each set.
+    /// Default 2^24, 128 MiB. A set over the limit is not kept, and the client must send it again with the commit.
     pub pending_ids_max: usize,
-    /// Bytes of one batch, its writes and its ids. Default 1 MiB; at most 7 MiB, which a group of the log holds.
+    /// Bytes of one batch, its writes and its IDs. Default 1 MiB; at most 7 MiB, which a group of the log holds.
     pub batch_bytes_max: usize,
-    /// From this many bytes on a batch is worth a warning. Default 64 KiB.
+    /// Size from which a batch causes a warning. Default 64 KiB.
     pub batch_bytes_warn: usize,
     /// Bytes of all batches that are recorded and not applied yet; they are in memory, in the log and in its images. Default
     /// 256 MiB.
@@ -74,49 +74,49 @@ impl Default for Limits {
     }
 }
 
-/// Why limits cannot be worked with.
+/// An invalid combination or value of [`Limits`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum LimitsError {
-    /// A limit outside its own limits.
+    /// A limit is outside its allowed range.
     #[error("{name} = {value} is not between {min} and {max}")]
     OutOfRange {
         /// The field of [`Limits`].
         name: &'static str,
-        /// What it was set to.
+        /// The configured value.
         value: u64,
-        /// The least that it may be.
+        /// The minimum.
         min: u64,
-        /// The most that it may be.
+        /// The maximum.
         max: u64,
     },
-    /// A limit that has to be a power of two and is none.
-    #[error("{name} = {value} is no power of two")]
+    /// A limit must be a power of two and is not.
+    #[error("{name} = {value} is not a power of two")]
     NotPowerOfTwo {
         /// The field of [`Limits`].
         name: &'static str,
-        /// What it was set to.
+        /// The configured value.
         value: u64,
     },
-    /// A limit that may not be greater than another one and is.
+    /// A limit exceeds another limit that bounds it.
     #[error("{lesser} = {value} is greater than {greater} = {max}")]
     Contradiction {
         /// The field of [`Limits`] that is too great.
         lesser: &'static str,
-        /// What it was set to.
+        /// The value of `lesser`.
         value: u64,
         /// The field of [`Limits`] that bounds it.
         greater: &'static str,
-        /// What that one was set to.
+        /// The value of `greater`.
         max: u64,
     },
 }
 
 impl Limits {
-    /// Refuses limits that cannot be worked with.
+    /// Validates the limits.
     ///
     /// # Errors
-    /// If a limit is outside its own limits, or two of them contradict each other.
+    /// If a limit is out of range, or two limits contradict each other.
     pub fn check(&self) -> Result<(), LimitsError> {
         let within = [
             ("open_max", u64::from(self.open_max), 1, 1 << 28),
@@ -182,7 +182,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_defaults_agree_with_each_other_and_contradictions_are_named() {
+    fn defaults_are_valid_and_errors_name_the_limit() {
         let limits = Limits::default();
         assert_eq!(limits.check(), Ok(()));
         let wrong = Limits { short_timeout_ms: limits.short_timeout_ms_max + 1, ..limits.clone() };
@@ -194,20 +194,20 @@ mod tests {
     }
 
     #[test]
-    fn deadlines_follow_kind_and_wish() {
+    fn deadline_follows_kind_and_requested_timeout() {
         let limits = Limits::default();
         let now = SequencerTime(1_000);
-        let ask =
+        let prefetch_next =
             |kind, timeout_ms| limits.deadline(now, &BeginOptions { kind, timeout_ms, ..BeginOptions::default() });
-        assert_eq!(ask(Kind::Short, None), Ok(now.plus_ms(30_000)));
-        assert_eq!(ask(Kind::Short, Some(7)), Ok(now.plus_ms(7)));
-        assert_eq!(ask(Kind::Short, Some(0)), Err(BeginError::TimeoutNotPositive));
+        assert_eq!(prefetch_next(Kind::Short, None), Ok(now.plus_ms(30_000)));
+        assert_eq!(prefetch_next(Kind::Short, Some(7)), Ok(now.plus_ms(7)));
+        assert_eq!(prefetch_next(Kind::Short, Some(0)), Err(BeginError::TimeoutNotPositive));
         let max_ms = limits.short_timeout_ms_max;
-        assert_eq!(ask(Kind::Short, Some(max_ms)), Ok(now.plus_ms(max_ms)));
+        assert_eq!(prefetch_next(Kind::Short, Some(max_ms)), Ok(now.plus_ms(max_ms)));
         let asked_ms = max_ms + 1;
-        assert_eq!(ask(Kind::Short, Some(asked_ms)), Err(BeginError::TimeoutTooLong { asked_ms, max_ms }));
-        assert_eq!(ask(Kind::Long, None), Ok(now.plus_ms(24 * 3_600_000)));
-        assert_eq!(ask(Kind::Long, Some(0)), Ok(SequencerTime::NEVER));
-        assert_eq!(ask(Kind::Long, Some(u64::MAX)), Ok(SequencerTime::NEVER));
+        assert_eq!(prefetch_next(Kind::Short, Some(asked_ms)), Err(BeginError::TimeoutTooLong { asked_ms, max_ms }));
+        assert_eq!(prefetch_next(Kind::Long, None), Ok(now.plus_ms(24 * 3_600_000)));
+        assert_eq!(prefetch_next(Kind::Long, Some(0)), Ok(SequencerTime::NEVER));
+        assert_eq!(prefetch_next(Kind::Long, Some(u64::MAX)), Ok(SequencerTime::NEVER));
     }
 }

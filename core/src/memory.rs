@@ -1,4 +1,4 @@
-//! Two doors to memory: arrays of zeroes that cost nothing until they are used, and a hint to fetch a line early.
+//! Lazily allocated zeroed arrays, and cache prefetching.
 //!
 //! The conflict index and the table of open transactions are large and mostly empty after a start. The operating system
 //! hands out zeroed pages on first touch, and a page starts a cache line.
@@ -12,16 +12,15 @@ use memmap2::{MmapMut, MmapOptions};
 
 use crate::sync::{AtomicU32, AtomicU64};
 
-/// Bytes of a large page on x86-64; elsewhere they are no smaller where there are any.
+/// Size of a huge page on x86-64. Other architectures have none that are smaller.
 pub(crate) const LARGE_PAGE_BYTES: usize = 2 << 20;
 
-/// In which pieces the memory of an array comes.
+/// The page size of an array.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum Pages {
-    /// In small ones, so that no more is taken than is used.
+    /// Normal pages, so that only the used parts take memory.
     Small,
-    /// In large ones where the system has them (Linux, 2 MiB on x86-64). Of a large array that is read at random, the
-    /// processor then knows where every page lies, and waits for its line alone.
+    /// Huge pages where available (Linux, 2 MiB on x86-64). They avoid TLB misses in random reads of a large array.
     Large,
 }
 
@@ -59,7 +58,7 @@ impl<T> ZeroedArray<T> {
         let memory = memory.unwrap_or_else(|error| panic!("{bytes} bytes of memory: {error}"));
         #[cfg(target_os = "linux")]
         if pages == Pages::Large {
-            // A hint: where it is refused the pages are small.
+            // Only a hint: if it fails, the array gets normal pages.
             let _ = memory.advise(memmap2::Advice::HugePage);
         }
         ZeroedArray { memory, len, items: PhantomData }
@@ -72,8 +71,8 @@ impl<T> Deref for ZeroedArray<T> {
 
     #[inline]
     fn deref(&self) -> &[T] {
-        // SAFETY: `new` mapped the bytes of `len` items, and a page is aligned for any `T` of 8 bytes alignment; the system
-        // maps zeroes, and zero is a `T`. Nobody else has the mapping, which lives as long as the array.
+        // SAFETY: `new` mapped `len` items, and a page is aligned for any `T` with an alignment of at most 8. The
+        // mapping starts zeroed, and zero is a valid `T`. It is private and lives as long as the array.
         unsafe { std::slice::from_raw_parts(self.memory.as_ptr().cast(), self.len) }
     }
 }
@@ -101,7 +100,7 @@ impl<T> Deref for ZeroedArray<T> {
     }
 }
 
-/// Asks the processor to fetch the line of `item`, which will be needed soon. A hint, without an effect otherwise.
+/// Prefetches the cache line of `item`. Has no other effect.
 #[inline]
 pub(crate) fn prefetch<T>(item: &T) {
     #[cfg(all(target_arch = "x86_64", not(loom)))]
@@ -120,7 +119,7 @@ mod tests {
     use crate::sync::Ordering::Relaxed;
 
     #[test]
-    fn an_array_is_zero_starts_a_line_and_keeps_what_is_stored() {
+    fn array_is_zeroed_aligned_and_writable() {
         for (len, pages) in [(1, Pages::Small), (7, Pages::Large), (1 << 16, Pages::Large)] {
             let array = ZeroedArray::<[AtomicU64; 8]>::new(len, pages);
             assert_eq!(array.len(), len);

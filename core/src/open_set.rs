@@ -1,9 +1,8 @@
 //! The open transactions of the published state, by pointer and by deadline.
 //!
-//! A hashed timer wheel (Varghese and Lauck 1987, scheme 6): a deadline falls into the slot of its tick. What hangs there are
-//! not transactions but *bunches*: neighbours that began with the same deadline, as those of a turn do. So beginning and
-//! ending touch the transaction and a count of its bunch, and cost the same however many are open. Deadlines beyond one turn
-//! of the wheel are passed over until their turn comes.
+//! Deadlines are tracked in a hashed timer wheel (Varghese and Lauck 1987, scheme 6). Nearby transactions with the same
+//! deadline, such as those of one turn, share one *timer*. So a begin or an end touches only the transaction and its
+//! timer's count, and takes constant time. Deadlines beyond one revolution of the wheel are skipped until they are due.
 
 use std::ops::Range;
 
@@ -14,50 +13,50 @@ use crate::transaction::OpenTransaction;
 
 /// Milliseconds of one slot of the wheel: how late an expiry may be noticed.
 pub const TICK_MS: u64 = 64;
-/// Slots of the wheel: 65 s in one turn, twice the default deadline.
+/// Slots of the wheel: 65 s per revolution, twice the default timeout.
 const SLOTS: usize = 1024;
-/// A transaction that was named as due and is still here is named again after this time.
-const AGAIN_MS: u64 = 1_000;
-/// Pointers from the first of a bunch to its last at most: so many are looked for when it is due.
-const BUNCH_POINTERS: u64 = 256;
-/// The end of a list, and no bunch.
+/// Delay after which an expired transaction that is still open is reported again.
+const REPEAT_MS: u64 = 1_000;
+/// Maximum pointer range of one timer. The whole range is searched when the timer fires.
+const TIMER_POINTERS: u64 = 256;
+/// The end of a list, or no timer.
 const NONE: u32 = u32::MAX;
 
-/// The open transactions; see the head of this file.
+/// Open transactions, indexed by pointer and by deadline.
 #[derive(Clone, Debug)]
 pub struct OpenSet {
     places: PointerMap,
     entries: Vec<Entry>,
     free_entries: Vec<u32>,
-    bunches: Vec<Bunch>,
-    free_bunches: Vec<u32>,
-    /// The bunch that the latest transaction joined.
+    timers: Vec<Timer>,
+    free_timers: Vec<u32>,
+    /// The timer that the latest transaction joined.
     latest: u32,
-    /// First bunch of each slot.
+    /// First timer of each slot.
     slots: Vec<u32>,
     /// The tick up to which slots have been visited.
     visited: u64,
 }
 
-/// A transaction, on a line of its own.
+/// A transaction, on its own cache line.
 #[derive(Clone, Debug)]
 #[repr(align(64))]
 struct Entry {
     transaction: OpenTransaction,
     /// `NONE` if it never comes due.
-    bunch: u32,
+    timer: u32,
 }
 
 #[derive(Clone, Debug)]
-struct Bunch {
+struct Timer {
     first: u64,
     last: u64,
-    /// Those of it that are open.
+    /// Number of its transactions that are still open.
     open: u32,
     deadline: SequencerTime,
-    /// When to look at it: its deadline, or later once it was named.
+    /// Next firing time: the deadline, or later if the timer has fired before.
     due: u64,
-    /// The slot it hangs in.
+    /// The wheel slot whose list contains it.
     slot: u32,
     before: u32,
     after: u32,
@@ -69,8 +68,8 @@ impl Default for OpenSet {
             places: PointerMap::default(),
             entries: Vec::new(),
             free_entries: Vec::new(),
-            bunches: Vec::new(),
-            free_bunches: Vec::new(),
+            timers: Vec::new(),
+            free_timers: Vec::new(),
             latest: NONE,
             slots: vec![NONE; SLOTS],
             visited: 0,
@@ -84,28 +83,28 @@ impl OpenSet {
         self.places.len()
     }
 
-    /// Asks for the memory by which a transaction is found.
+    /// Prefetches a transaction's index entry.
     pub(crate) fn prefetch_place(&self, tx: WritePointer) {
         self.places.prefetch(tx);
     }
 
-    /// Asks for the memory by which neighbours will be found.
+    /// Prefetches the index entries of a range of pointers.
     pub(crate) fn prefetch_places(&self, pointers: Range<u64>) {
         pointers.step_by(pointer_map::WIDTH).for_each(|pointer| self.places.prefetch(WritePointer(pointer)));
     }
 
-    /// Asks for the memory of the transaction itself, which has to be found for that.
+    /// Prefetches the transaction itself. Reads its index entry.
     pub(crate) fn prefetch_entry(&self, tx: WritePointer) {
         if let Some(place) = self.places.get(tx) {
             prefetch(&self.entries[place as usize]);
         }
     }
 
-    /// Asks for the memory of its bunch, for which the transaction has to be looked at.
-    pub(crate) fn prefetch_bunch(&self, tx: WritePointer) {
-        let bunch = self.places.get(tx).map(|place| self.entries[place as usize].bunch);
-        if let Some(bunch) = bunch.filter(|bunch| *bunch != NONE) {
-            prefetch(&self.bunches[bunch as usize]);
+    /// Prefetches a transaction's timer. Reads the transaction.
+    pub(crate) fn prefetch_timer(&self, tx: WritePointer) {
+        let timer = self.places.get(tx).map(|place| self.entries[place as usize].timer);
+        if let Some(timer) = timer.filter(|timer| *timer != NONE) {
+            prefetch(&self.timers[timer as usize]);
         }
     }
 
@@ -114,7 +113,7 @@ impl OpenSet {
         self.places.get(tx).map(|place| &self.entries[place as usize].transaction)
     }
 
-    /// The transaction with this pointer, to be changed in anything but its pointer and deadline.
+    /// The transaction with this pointer. The caller must not change its pointer or deadline.
     pub fn get_mut(&mut self, tx: WritePointer) -> Option<&mut OpenTransaction> {
         self.places.get(tx).map(|place| &mut self.entries[place as usize].transaction)
     }
@@ -130,24 +129,23 @@ impl OpenSet {
         if self.places.get(transaction.tx).is_some() {
             return false;
         }
-        let entry = Entry { transaction, bunch: self.join(&transaction) };
+        let entry = Entry { transaction, timer: self.join(&transaction) };
         let place = put(&mut self.entries, &mut self.free_entries, entry);
         self.places.insert(transaction.tx, place);
         true
     }
 
-    /// Takes a transaction out.
     pub fn remove(&mut self, tx: WritePointer) -> Option<OpenTransaction> {
         let place = self.places.remove(tx)?;
         self.free_entries.push(place);
-        let Entry { transaction, bunch } = &self.entries[place as usize];
-        let (transaction, bunch) = (*transaction, *bunch);
-        if bunch != NONE {
-            self.bunches[bunch as usize].open -= 1;
-            if self.bunches[bunch as usize].open == 0 {
-                self.unhang(bunch);
-                self.free_bunches.push(bunch);
-                if self.latest == bunch {
+        let Entry { transaction, timer } = &self.entries[place as usize];
+        let (transaction, timer) = (*transaction, *timer);
+        if timer != NONE {
+            self.timers[timer as usize].open -= 1;
+            if self.timers[timer as usize].open == 0 {
+                self.unlink(timer);
+                self.free_timers.push(timer);
+                if self.latest == timer {
                     self.latest = NONE;
                 }
             }
@@ -155,7 +153,7 @@ impl OpenSet {
         Some(transaction)
     }
 
-    /// Gives every transaction at least until `earliest`: who survived a restart had no chance to end in between.
+    /// Extends all deadlines to at least `earliest`: clients could not end their transactions during a restart.
     pub fn postpone_to(&mut self, earliest: SequencerTime) {
         let mut all: Vec<OpenTransaction> = self.iter().copied().collect();
         all.sort_unstable_by_key(|open| open.tx);
@@ -166,92 +164,92 @@ impl OpenSet {
         }
     }
 
-    /// Calls `name` with every transaction whose deadline has passed. Who is still here a second later is named again.
-    pub fn for_each_due(&mut self, now: SequencerTime, name: impl FnMut(&OpenTransaction)) {
-        self.for_some_due(now, usize::MAX, name);
+    /// Calls `report` with every transaction whose deadline has passed, and again each second while it stays open.
+    pub fn for_each_due(&mut self, now: SequencerTime, report: impl FnMut(&OpenTransaction)) {
+        self.for_some_due(now, usize::MAX, report);
     }
 
-    /// The same for `count` of them, and the rest of the last bunch. The next call goes on there.
-    pub fn for_some_due(&mut self, now: SequencerTime, mut count: usize, mut name: impl FnMut(&OpenTransaction)) {
+    /// The same, but stops after the timer that reaches `count` transactions. The next call continues there.
+    pub fn for_some_due(&mut self, now: SequencerTime, mut count: usize, mut report: impl FnMut(&OpenTransaction)) {
         let tick = now.0 / TICK_MS;
         let span = tick.saturating_sub(self.visited).min(SLOTS as u64);
         let (mut late, mut visited) = (Vec::new(), tick);
         'slots: for tick in tick - span..tick {
-            let mut bunch = self.slots[tick as usize % SLOTS];
-            while bunch != NONE {
+            let mut timer = self.slots[tick as usize % SLOTS];
+            while timer != NONE {
                 if count == 0 {
                     visited = tick;
                     break 'slots;
                 }
-                let Bunch { due, after, open, .. } = self.bunches[bunch as usize];
+                let Timer { due, after, open, .. } = self.timers[timer as usize];
                 if due <= now.0 {
                     count = count.saturating_sub(open as usize);
-                    late.push(bunch);
+                    late.push(timer);
                 }
-                bunch = after;
+                timer = after;
             }
         }
         self.visited = self.visited.max(visited);
-        for bunch in late {
-            let Bunch { first, last, .. } = self.bunches[bunch as usize];
+        for timer in late {
+            let Timer { first, last, .. } = self.timers[timer as usize];
             let places = (first..=last).filter_map(|pointer| self.places.get(WritePointer(pointer)));
             let entries = places.map(|place| &self.entries[place as usize]);
-            entries.filter(|entry| entry.bunch == bunch).for_each(|entry| name(&entry.transaction));
-            self.unhang(bunch);
-            self.bunches[bunch as usize].due = now.0 + AGAIN_MS;
-            self.hang(bunch);
+            entries.filter(|entry| entry.timer == timer).for_each(|entry| report(&entry.transaction));
+            self.unlink(timer);
+            self.timers[timer as usize].due = now.0 + REPEAT_MS;
+            self.link(timer);
         }
     }
 
-    /// The bunch that a new transaction belongs to: the latest, if it goes on from there, or one of its own.
+    /// The timer for a new transaction: the latest one if deadline and pointer range fit, or else a new one.
     fn join(&mut self, new: &OpenTransaction) -> u32 {
         let (tx, deadline) = (new.tx.0, new.deadline);
         if deadline == SequencerTime::NEVER {
             return NONE;
         }
         if self.latest != NONE {
-            let bunch = &mut self.bunches[self.latest as usize];
-            // One that was named before is looked at late.
-            let is_fresh = bunch.due == bunch.deadline.0;
-            if is_fresh && bunch.deadline == deadline && bunch.last < tx && tx - bunch.first < BUNCH_POINTERS {
-                bunch.last = tx;
-                bunch.open += 1;
+            let timer = &mut self.timers[self.latest as usize];
+            // A timer that has fired is rescheduled, and would report the new transaction late.
+            let is_fresh = timer.due == timer.deadline.0;
+            if is_fresh && timer.deadline == deadline && timer.last < tx && tx - timer.first < TIMER_POINTERS {
+                timer.last = tx;
+                timer.open += 1;
                 return self.latest;
             }
         }
-        let bunch =
-            Bunch { first: tx, last: tx, open: 1, deadline, due: deadline.0, slot: NONE, before: NONE, after: NONE };
-        let place = put(&mut self.bunches, &mut self.free_bunches, bunch);
-        self.hang(place);
+        let timer =
+            Timer { first: tx, last: tx, open: 1, deadline, due: deadline.0, slot: NONE, before: NONE, after: NONE };
+        let place = put(&mut self.timers, &mut self.free_timers, timer);
+        self.link(place);
         self.latest = place;
         place
     }
 
-    /// Puts a bunch at the front of its slot's list.
-    fn hang(&mut self, place: u32) {
-        // A slot is visited once its tick has passed, so what is due at once hangs in the next one to be visited.
-        let slot = (self.bunches[place as usize].due / TICK_MS).max(self.visited) as usize % SLOTS;
+    /// Inserts a timer at the front of its slot's list.
+    fn link(&mut self, place: u32) {
+        // A slot is visited after its tick, so an overdue timer goes into the next slot to be visited.
+        let slot = (self.timers[place as usize].due / TICK_MS).max(self.visited) as usize % SLOTS;
         let first = std::mem::replace(&mut self.slots[slot], place);
         if first != NONE {
-            self.bunches[first as usize].before = place;
+            self.timers[first as usize].before = place;
         }
-        let bunch = &mut self.bunches[place as usize];
-        (bunch.slot, bunch.before, bunch.after) = (slot as u32, NONE, first);
+        let timer = &mut self.timers[place as usize];
+        (timer.slot, timer.before, timer.after) = (slot as u32, NONE, first);
     }
 
-    fn unhang(&mut self, place: u32) {
-        let Bunch { slot, before, after, .. } = self.bunches[place as usize];
+    fn unlink(&mut self, place: u32) {
+        let Timer { slot, before, after, .. } = self.timers[place as usize];
         match before {
             NONE => self.slots[slot as usize] = after,
-            before => self.bunches[before as usize].after = after,
+            before => self.timers[before as usize].after = after,
         }
         if after != NONE {
-            self.bunches[after as usize].before = before;
+            self.timers[after as usize].before = before;
         }
     }
 }
 
-/// Puts an item where one has gone, or at the end.
+/// Stores an item at a free index, or appends it.
 fn put<T>(items: &mut Vec<T>, free: &mut Vec<u32>, item: T) -> u32 {
     match free.pop() {
         Some(place) => {
@@ -271,14 +269,14 @@ mod tests {
     use crate::harness::open_transaction;
 
     fn due(set: &mut OpenSet, now: u64) -> Vec<u64> {
-        let mut named = Vec::new();
-        set.for_each_due(SequencerTime(now), |open| named.push(open.tx.0));
-        named.sort();
-        named
+        let mut reported = Vec::new();
+        set.for_each_due(SequencerTime(now), |open| reported.push(open.tx.0));
+        reported.sort();
+        reported
     }
 
     #[test]
-    fn names_each_transaction_soon_after_its_deadline_and_never_before() {
+    fn expiry_is_reported_soon_after_the_deadline() {
         let mut set = OpenSet::default();
         let deadlines = [1, 100, 101, 5_000, 30_000, 64 * 1024 + 10, 200_000, u64::MAX];
         for (tx, deadline) in deadlines.into_iter().enumerate() {
@@ -303,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn who_is_named_and_stays_is_named_again() {
+    fn expired_transaction_is_reported_until_removed() {
         let mut set = OpenSet::default();
         assert!(set.insert(open_transaction(1, 50)));
         assert_eq!(due(&mut set, 200), [1]);
@@ -315,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn survivors_keep_the_time_they_are_promised() {
+    fn postponing_extends_only_earlier_deadlines() {
         let mut set = OpenSet::default();
         assert!(set.insert(open_transaction(1, 50)));
         assert!(set.insert(open_transaction(2, 90_000)));
@@ -326,38 +324,38 @@ mod tests {
     }
 
     #[test]
-    fn neighbours_with_one_deadline_come_due_together_and_end_one_by_one() {
+    fn shared_timers_match_a_model_under_random_steps() {
         for seed in 1..=4u64 {
-            let mut dice = fastrand::Rng::with_seed(seed);
+            let mut rng = fastrand::Rng::with_seed(seed);
             let mut set = OpenSet::default();
-            // Deadline, and when it was named last.
+            // Deadline and time of the last report.
             let mut model: std::collections::BTreeMap<u64, (u64, Option<u64>)> = Default::default();
             let (mut now, mut next) = (0, 1);
             for _ in 0..2_000 {
-                match dice.u8(..8) {
+                match rng.u8(..8) {
                     0 => {
-                        now += dice.u64(..400);
-                        let named = due(&mut set, now);
-                        for (tx, (deadline, last_named)) in &mut model {
-                            let due = last_named.map_or(*deadline, |at| at + AGAIN_MS);
+                        now += rng.u64(..400);
+                        let reported = due(&mut set, now);
+                        for (tx, (deadline, last_reported)) in &mut model {
+                            let due = last_reported.map_or(*deadline, |at| at + REPEAT_MS);
                             let context = format!("seed {seed}: {tx}, due at {due}, at {now}");
-                            match named.contains(tx) {
+                            match reported.contains(tx) {
                                 true => assert!(due <= now, "{context} named"),
                                 false => assert!(now < due + 2 * TICK_MS, "{context} not named"),
                             }
-                            *last_named = if named.contains(tx) { Some(now) } else { *last_named };
+                            *last_reported = if reported.contains(tx) { Some(now) } else { *last_reported };
                         }
                     }
                     1..=3 => {
-                        if let Some(tx) = model.keys().nth(dice.usize(..model.len().max(1))).copied() {
+                        if let Some(tx) = model.keys().nth(rng.usize(..model.len().max(1))).copied() {
                             model.remove(&tx);
                             assert_eq!(set.remove(WritePointer(tx)).unwrap().tx.0, tx, "seed {seed}");
                         }
                     }
                     _ => {
-                        let deadline = now + [500, 500, 2_000, 90_000][dice.usize(..4)];
-                        for _ in 0..dice.u64(1..20) {
-                            next += [1, 1, 1, 1, 300][dice.usize(..5)];
+                        let deadline = now + [500, 500, 2_000, 90_000][rng.usize(..4)];
+                        for _ in 0..rng.u64(1..20) {
+                            next += [1, 1, 1, 1, 300][rng.usize(..5)];
                             assert!(set.insert(open_transaction(next, deadline)), "seed {seed}");
                             model.insert(next, (deadline, None));
                         }
@@ -367,8 +365,8 @@ mod tests {
             }
             assert!(set.iter().all(|open| model.contains_key(&open.tx.0)));
             model.keys().for_each(|tx| assert!(set.remove(WritePointer(*tx)).is_some()));
-            assert_eq!(set.free_bunches.len(), set.bunches.len(), "seed {seed}: a bunch is left");
-            assert!(set.slots.iter().all(|slot| *slot == NONE), "seed {seed}: a bunch hangs");
+            assert_eq!(set.free_timers.len(), set.timers.len(), "seed {seed}: a timer leaked");
+            assert!(set.slots.iter().all(|slot| *slot == NONE), "seed {seed}: a timer is still linked");
         }
     }
 

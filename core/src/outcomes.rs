@@ -1,8 +1,8 @@
-//! How the last transactions ended.
+//! The outcomes of the most recently ended transactions.
 //!
-//! Outcomes are appended in the order of the ends, in shared chunks, so that an image can be written from a clone. A
-//! chunk knows its smallest and greatest pointer; pointers end nearly in order, so a question about one looks into
-//! one or two chunks. Asking is rare (a lost reply), ending is not: appending is a store of 16 bytes.
+//! Outcomes are appended in the order in which transactions end, to shared chunks, so an image can be written from a
+//! clone. Each chunk records its pointer range. Transactions end nearly in pointer order, so a lookup scans one or two
+//! chunks. Lookups are rare (after a lost reply) and appends are frequent: an append writes 16 bytes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -37,7 +37,7 @@ pub struct Outcomes {
 impl Outcomes {
     /// Keeps at least `max` outcomes and less than 1024 more.
     pub fn new(max: usize) -> Outcomes {
-        // A small memory forgets in small steps.
+        // A small limit gets small chunks, so that eviction stays proportionate.
         Outcomes { chunks: VecDeque::new(), max, chunk: (max / 4).clamp(16, CHUNK) }
     }
 
@@ -52,7 +52,7 @@ impl Outcomes {
         self.push(tx.0, ABORTED);
     }
 
-    /// How a transaction ended: [`Status::Committed`] or [`Status::Aborted`], the latest word on it.
+    /// A transaction's latest outcome: [`Status::Committed`] or [`Status::Aborted`].
     pub fn get(&self, tx: WritePointer) -> Option<Status> {
         let chunks = self.chunks.iter().rev().filter(|chunk| (chunk.min..=chunk.max).contains(&tx.0));
         let word = chunks.flat_map(|chunk| chunk.entries.iter().rev()).find(|(pointer, _)| *pointer == tx.0)?.1;
@@ -95,7 +95,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_last_outcomes_are_kept_and_older_ones_are_not_guessed() {
+    fn recent_outcomes_are_kept_and_older_ones_unknown() {
         let mut outcomes = Outcomes::new(4 * CHUNK);
         for n in 1..=20_000u64 {
             // Ends come nearly in pointer order: neighbours swap.
@@ -112,7 +112,7 @@ mod tests {
     }
 
     #[test]
-    fn the_latest_word_counts() {
+    fn latest_outcome_wins() {
         let mut outcomes = Outcomes::new(CHUNK);
         outcomes.committed(WritePointer(5), CommitNumber(1));
         outcomes.aborted(WritePointer(5));

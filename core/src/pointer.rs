@@ -1,4 +1,4 @@
-//! The numbers everything else is said in: write pointers, commit numbers, sequencer time.
+//! The basic numeric types: write pointers, commit numbers and sequencer time.
 
 use std::fmt;
 
@@ -7,8 +7,8 @@ pub const POINTERS_PER_MS: u64 = 1_000_000;
 
 /// A version that a transaction stamps on its writes, and that transaction's identity.
 ///
-/// `ms_since_epoch * 1_000_000 + n`: strictly increasing, never reused, readable as a birth time, good until the
-/// year 2262. Zero is never handed out.
+/// `ms_since_epoch * 1_000_000 + n`: strictly increasing, never reused, readable as a start time, and sufficient until
+/// the year 2262. Zero is never issued.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default)]
 pub struct WritePointer(pub u64);
 
@@ -16,21 +16,20 @@ impl WritePointer {
     /// The greatest pointer that fits the arithmetic of versioned stores, which often have signed versions.
     pub const MAX: WritePointer = WritePointer(i64::MAX as u64);
 
-    /// The first pointer of a millisecond since the Unix epoch, held at [`WritePointer::MAX`].
+    /// The first pointer of a millisecond since the Unix epoch, saturating at [`WritePointer::MAX`].
     pub fn at_ms(ms_since_epoch: u64) -> WritePointer {
         WritePointer(ms_since_epoch.saturating_mul(POINTERS_PER_MS).min(Self::MAX.0))
     }
 
-    /// The millisecond since the Unix epoch at which this pointer's number lies.
+    /// The time encoded in this pointer, in ms since the Unix epoch.
     pub fn ms_since_epoch(self) -> u64 {
         self.0 / POINTERS_PER_MS
     }
 
-    /// When a transaction that began under this pointer with such a timeout expires: milliseconds since the Unix epoch,
-    /// for a timeout in milliseconds, held at the greatest number.
+    /// The expiry time of a transaction with this pointer and timeout, in ms since the Unix epoch; saturating.
     ///
-    /// An estimate, for people and dashboards: a pointer's number is near its begin and not exactly at it, and the
-    /// sequencer measures deadlines on [`SequencerTime`], which stands while nobody serves.
+    /// An estimate for display: a pointer only approximates its begin time, and deadlines are measured in
+    /// [`SequencerTime`], which stops while no server runs.
     pub fn expiration_ms(self, timeout_ms: u64) -> u64 {
         self.ms_since_epoch().saturating_add(timeout_ms)
     }
@@ -76,7 +75,7 @@ impl SequencerTime {
     /// A time that never comes: the deadline of a transaction that has none.
     pub const NEVER: SequencerTime = SequencerTime(u64::MAX);
 
-    /// This time plus some milliseconds, held at [`SequencerTime::NEVER`].
+    /// Adds milliseconds, saturating at [`SequencerTime::NEVER`].
     pub fn plus_ms(self, ms: u64) -> SequencerTime {
         SequencerTime(self.0.saturating_add(ms))
     }
@@ -87,18 +86,18 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_pointer_tells_its_birth_time() {
+    fn pointer_encodes_its_start_time() {
         let pointer = WritePointer(WritePointer::at_ms(1_700_000_000_123).0 + 999_999);
         assert_eq!(pointer.ms_since_epoch(), 1_700_000_000_123);
         assert_eq!(WritePointer::at_ms(u64::MAX), WritePointer::MAX);
     }
 
     #[test]
-    fn a_pointer_tells_when_its_transaction_expires() {
+    fn expiration_adds_the_timeout_and_saturates() {
         let pointer = WritePointer(WritePointer::at_ms(1_700_000_000_123).0 + 999_999);
         assert_eq!(pointer.expiration_ms(30_000), 1_700_000_030_123);
         assert_eq!(pointer.expiration_ms(0), pointer.ms_since_epoch());
-        // A day, as a LONG one has it.
+        // One day, the default for a LONG transaction.
         assert_eq!(WritePointer::at_ms(1_000).expiration_ms(86_400_000), 86_401_000);
         assert_eq!(WritePointer::MAX.expiration_ms(u64::MAX), u64::MAX);
     }

@@ -1,16 +1,16 @@
-//! A map from write pointers to places in an array, of which a line can be asked for before it is needed.
+//! A hash map from write pointers to array indexes that supports prefetching.
 //!
-//! Open addressing by cache lines: four neighbouring pointers have their home in one line, lines are chosen by a hash. A
-//! pointer that finds its line full goes on to the next, and each line passed on the way counts it, so that a search knows
-//! where to stop and nothing has to be moved when one is taken out.
+//! Open addressing by cache line: four consecutive pointers hash to the same line. If that line is full, the pointer
+//! overflows to the next. Each line counts the entries that overflowed past it, so a search knows where to stop and a
+//! removal moves nothing.
 
 use crate::memory::prefetch;
 use crate::pointer::WritePointer;
 
-/// Entries of a line: so many neighbours are found by one.
+/// Entries per cache line.
 pub(crate) const WIDTH: usize = 4;
 const WIDTH_BITS: u32 = WIDTH.trailing_zeros();
-/// The pointer of a free entry. It is above all that there can be, but anybody may ask for any number.
+/// Marks a free entry. It is not a valid pointer, but a client can still send it in a lookup.
 const FREE: u64 = u64::MAX;
 /// 2^64 by the golden ratio, for Fibonacci hashing (Knuth, volume 3, 6.4).
 const RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -20,16 +20,15 @@ const RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
 struct Line {
     pointers: [u64; WIDTH],
     places: [u32; WIDTH],
-    /// How many entries have their home here or before and stand behind this line.
+    /// Number of entries that overflowed past this line.
     passed: u32,
 }
 
 const EMPTY: Line = Line { pointers: [FREE; WIDTH], places: [0; WIDTH], passed: 0 };
 
-/// See the head of this file.
 #[derive(Clone, Debug)]
 pub(crate) struct PointerMap {
-    /// A power of two of them, at most half full.
+    /// The length is a power of two; at most half of the entries are used.
     lines: Vec<Line>,
     len: usize,
 }
@@ -46,17 +45,16 @@ impl PointerMap {
         self.len
     }
 
-    /// Asks for the memory of a pointer's entry.
+    /// Prefetches a pointer's home line.
     pub(crate) fn prefetch(&self, tx: WritePointer) {
         prefetch(&self.lines[self.home(tx)]);
     }
 
-    /// The place of a pointer.
     pub(crate) fn get(&self, tx: WritePointer) -> Option<u32> {
         self.find(tx).map(|(line, entry)| self.lines[line].places[entry])
     }
 
-    /// Every place, in no order.
+    /// All values, in no order.
     pub(crate) fn places(&self) -> impl Iterator<Item = u32> {
         self.lines.iter().flat_map(|line| {
             let entries = line.pointers.iter().zip(line.places);
@@ -64,7 +62,7 @@ impl PointerMap {
         })
     }
 
-    /// Enters a pointer that is not there.
+    /// Inserts a pointer, which must not be in the map.
     pub(crate) fn insert(&mut self, tx: WritePointer, place: u32) {
         if 2 * (self.len + 1) > WIDTH * self.lines.len() {
             self.grow();
@@ -73,7 +71,6 @@ impl PointerMap {
         self.enter(tx, place);
     }
 
-    /// Takes a pointer out.
     pub(crate) fn remove(&mut self, tx: WritePointer) -> Option<u32> {
         let (found, entry) = self.find(tx)?;
         let mut line = self.home(tx);
@@ -96,7 +93,7 @@ impl PointerMap {
     }
 
     fn enter(&mut self, tx: WritePointer, place: u32) {
-        debug_assert!(tx.0 != FREE && self.find(tx).is_none(), "{tx} is no pointer, or was entered before");
+        debug_assert!(tx.0 != FREE && self.find(tx).is_none(), "{tx} is invalid or already in the map");
         let mut at = self.home(tx);
         loop {
             let line = &mut self.lines[at];
@@ -149,7 +146,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn what_stands_for_nothing_is_not_found() {
+    fn free_marker_is_never_found() {
         let mut map = PointerMap::default();
         map.insert(WritePointer(3), 7);
         assert_eq!((map.get(WritePointer(FREE)), map.remove(WritePointer(FREE)), map.len()), (None, None, 1));
@@ -158,13 +155,13 @@ mod tests {
     #[test]
     fn behaves_like_a_map() {
         for seed in 1..=40u64 {
-            let mut dice = fastrand::Rng::with_seed(seed);
+            let mut rng = fastrand::Rng::with_seed(seed);
             let (mut map, mut model) = (PointerMap::default(), BTreeMap::new());
             // Neighbours, pointers of many milliseconds, and pointers that all have few homes.
             let spread: fn(u64) -> u64 = [|n| n, |n| n / 7 * 1_000_000 + n % 7, |n| n << 40][(seed % 3) as usize];
             for step in 0..4_000u32 {
-                let tx = WritePointer(spread(dice.u64(..600)));
-                match dice.u8(..3) {
+                let tx = WritePointer(spread(rng.u64(..600)));
+                match rng.u8(..3) {
                     0 => assert_eq!(map.remove(tx), model.remove(&tx), "seed {seed} step {step}"),
                     _ if !model.contains_key(&tx) => {
                         map.insert(tx, step);

@@ -1,8 +1,8 @@
-//! One page of a set of pointers: neighbouring chunks, each of 256 pointers, in the form that is shorter.
+//! One page of a pointer set: a run of chunks of 256 pointers each, in the smaller of two representations.
 //!
-//! **Dense** pages hold a bit for each pointer, 40 bytes a chunk: the pointers of a busy sequencer. **Sparse** ones hold the
-//! pointers themselves, 8 bytes each: what expires now and then, a chunk of its own each time. A page starts dense. It
-//! becomes sparse when it is full of chunks that are nearly empty, and dense again when it is full and they are not.
+//! A **dense** page is a bitmap of 40 bytes per chunk, and suits the pointers of a busy sequencer. A **sparse** page
+//! lists pointers at 8 bytes each, and suits occasional expiries that each fall into a different chunk. A page starts
+//! dense. It becomes sparse when it fills with nearly empty chunks, and dense again when it fills with well-used ones.
 
 use std::sync::Arc;
 
@@ -53,8 +53,7 @@ pub(crate) fn place(pointer: u64) -> (usize, u64) {
     ((within / 64) as usize, 1 << (within % 64))
 }
 
-/// What a page holds, ascending, never nothing; see the head of this file. Clones share it: one piece of memory, which is
-/// copied at once when a page that is shared changes.
+/// The contents of a page: sorted and never empty. One allocation, shared by clones and copied on write.
 #[derive(Clone, Debug)]
 enum Content {
     /// Chunks, none of them empty.
@@ -63,7 +62,7 @@ enum Content {
     Sparse(Arc<[u64]>),
 }
 
-/// A page; see the head of this file. Clones share what they hold.
+/// A copy-on-write page.
 #[derive(Clone, Debug)]
 pub(crate) struct Page {
     /// Number of the first chunk, kept here so that a search reads one array.
@@ -128,7 +127,7 @@ impl Page {
         Chunks { content: &self.content, at: 0 }
     }
 
-    /// Takes ascending pointers out, and calls `removed` with each that was here. True if the page became shorter by it.
+    /// Removes sorted pointers and calls `removed` with each one found. Returns true if the page shrank.
     pub fn remove(&mut self, ascending: &[u64], mut removed: impl FnMut(u64)) -> bool {
         let is_shorter = match &mut self.content {
             Content::Dense(shared) => {
@@ -162,23 +161,24 @@ impl Page {
                 is_shorter
             }
         };
-        self.see_first();
+        self.update_first();
         is_shorter
     }
 
-    /// True if nothing is left. Such a page goes at once.
+    /// True if nothing is left. The caller must then drop the page.
     pub fn is_empty(&self) -> bool {
         self.content.len() == 0
     }
 
-    /// Changes the bits of a chunk. Answers what `change` does, and the page that has to follow this one now, if it has
-    /// grown too long.
+    /// Changes the bits of a chunk. Returns the result of `change` and, if this page overflowed, the page to insert
+    /// after it.
     pub fn change<R>(&mut self, number: u64, change: impl FnOnce(&mut ChunkWords) -> R) -> (R, Option<Page>) {
         if let Content::Dense(chunks) = &self.content
             && chunks.len() >= CHUNKS_MAX
             && find(chunks, number).is_err()
         {
-            // Full: short as it is, or split, or left as it is where pointers grow at the end.
+            // The page is full: make it sparse if possible. Otherwise an append starts a new page, and an insert splits
+            // it below.
             if !self.become_sparse() && number > self.last() {
                 let mut words = [0; 4];
                 let answer = change(&mut words);
@@ -213,11 +213,11 @@ impl Page {
                 answer
             }
         };
-        self.see_first();
+        self.update_first();
         (answer, self.split(number))
     }
 
-    /// Splits a page that is too long, so that whoever goes on from `number` upwards leaves a full page behind.
+    /// Splits an oversized page so that ascending inserts from `number` on leave a full page behind.
     fn split(&mut self, number: u64) -> Option<Page> {
         let upper = match &mut self.content {
             Content::Dense(chunks) if chunks.len() > CHUNKS_MAX => {
@@ -233,10 +233,11 @@ impl Page {
                     self.content = Content::Dense(chunks.into());
                     return None;
                 }
-                let Content::Sparse(pointers) = &mut self.content else { unreachable!("it was a moment ago") };
+                let Content::Sparse(pointers) = &mut self.content else { unreachable!("matched as sparse above") };
                 let wanted = pointers.partition_point(|at| at / CHUNK_POINTERS <= number);
                 let wanted = wanted.clamp(POINTERS_MAX / 2, POINTERS_MAX);
-                // A chunk stands in one page: go to where one begins. There are more than 32, none of over 256 pointers.
+                // Split at a chunk boundary: a chunk never spans pages. There are over 32 chunks of at most 256
+                // pointers.
                 let (from, to) = range(pointers, pointers[wanted] / CHUNK_POINTERS);
                 let at = if from > 0 { from } else { to };
                 let (lower, upper) = pointers.split_at(at);
@@ -261,14 +262,14 @@ impl Page {
         is_thin
     }
 
-    /// Takes in the next page if the two together make no more than half a page.
+    /// Merges the next page into this one if together they fill at most half a page.
     pub fn merge(&mut self, next: &Page) -> bool {
         self.content = match (&self.content, &next.content) {
             (Content::Sparse(mine), Content::Sparse(theirs)) if mine.len() + theirs.len() <= POINTERS_MAX / 2 => {
                 Content::Sparse([&mine[..], &theirs[..]].concat().into())
             }
             (Content::Sparse(_), Content::Sparse(_)) => return false,
-            // Of a sparse page at most one chunk for each pointer.
+            // A sparse page has at most one chunk for each pointer.
             (mine, theirs) if mine.len() + theirs.len() <= CHUNKS_MAX / 2 => {
                 Content::Dense(self.chunks().chain(next.chunks()).collect())
             }
@@ -277,7 +278,7 @@ impl Page {
         true
     }
 
-    /// For tests: true if everything is as the head of this file says.
+    /// Checks the page's invariants.
     #[cfg(test)]
     pub fn is_sound(&self) -> bool {
         let is_short = match &self.content {
@@ -294,8 +295,8 @@ impl Page {
         matches!(self.content, Content::Sparse(_))
     }
 
-    /// Keeps [`Page::first`] true after a change, if anything is left.
-    fn see_first(&mut self) {
+    /// Updates [`Page::first`] after a change, unless the page is empty.
+    fn update_first(&mut self) {
         let first = match &self.content {
             Content::Dense(chunks) => chunks.first().map(|chunk| chunk.number),
             Content::Sparse(pointers) => pointers.first().map(|pointer| pointer / CHUNK_POINTERS),
@@ -308,7 +309,7 @@ impl Page {
 #[derive(Clone)]
 pub(crate) struct Chunks<'a> {
     content: &'a Content,
-    /// Of a dense page the next chunk, of a sparse one its first pointer.
+    /// Index of the next chunk or, in a sparse page, of that chunk's first pointer.
     at: usize,
 }
 
@@ -340,7 +341,7 @@ fn find(chunks: &[Chunk], number: u64) -> Result<usize, usize> {
     chunks.binary_search_by_key(&number, |chunk| chunk.number)
 }
 
-/// Where the pointers of a chunk stand.
+/// The index range of a chunk's pointers.
 fn range(pointers: &[u64], number: u64) -> (usize, usize) {
     let from = pointers.partition_point(|pointer| pointer / CHUNK_POINTERS < number);
     let count = pointers[from..].iter().take_while(|pointer| **pointer / CHUNK_POINTERS == number).count();

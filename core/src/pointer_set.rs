@@ -1,13 +1,13 @@
 //! An ordered set of pointers as a persistent bitmap: cloning shares everything, changing copies one small page.
 //!
-//! Pages of neighbouring chunks ([`crate::pointer_page`]) stand in order. A snapshot holds a clone; the next one copies only
-//! the pages that changed in between. Two sets that share pages are compared page by page, which is what makes the
-//! difference between two snapshots cheap to find and small to send.
+//! The set is a sorted list of pages ([`crate::pointer_page`]). A snapshot holds a clone, and the next snapshot copies
+//! only the pages that changed. A comparison skips shared pages, so the delta between two snapshots is cheap to compute
+//! and small to send.
 
 use crate::pointer::WritePointer;
 use crate::pointer_page::{CHUNK_POINTERS, Chunk, ChunkWords, Chunks, Page, bits, chunk_start, place};
 
-/// An ordered set of pointers; see the head of this file.
+/// An ordered set of pointers. Clones share unchanged pages.
 #[derive(Clone, Debug, Default)]
 pub struct PointerSet {
     pages: Vec<Page>,
@@ -31,7 +31,7 @@ impl PointerSet {
         self.len == 0
     }
 
-    /// A 64-bit digest of the members: two sets that differ have different digests, but for chance.
+    /// A 64-bit hash of the members. Different sets have different digests, barring a collision.
     pub fn digest(&self) -> u64 {
         self.digest
     }
@@ -61,7 +61,7 @@ impl PointerSet {
         self.contains(pointer) && self.remove_all(&[pointer.0]) == 1
     }
 
-    /// Removes ascending pointers, touching each page once; how many were members.
+    /// Removes sorted pointers, touching each page once. Returns the number removed.
     pub fn remove_all(&mut self, ascending: &[u64]) -> u64 {
         let before = self.len;
         let mut rest = ascending;
@@ -78,7 +78,7 @@ impl PointerSet {
                 *digest ^= mix(pointer);
             });
             if is_shorter {
-                self.tidy(page);
+                self.compact(page);
             }
         }
         before - self.len
@@ -196,9 +196,9 @@ impl PointerSet {
         (0..4).rev().find_map(top).map(|bit| WritePointer(chunk_start(number) + bit))
     }
 
-    /// The page that holds a chunk, if any does; or else the one before where it would stand.
+    /// The last page that starts at or before this chunk.
     fn page_of(&self, number: u64) -> Option<usize> {
-        // Nearly every question is about the newest pointers, so the last page is looked at first.
+        // Nearly all lookups are for the newest pointers, so try the last page first.
         match self.pages.last()? {
             last if last.first <= number => Some(self.pages.len() - 1),
             _ => self.pages.partition_point(|page| page.first <= number).checked_sub(1),
@@ -219,13 +219,13 @@ impl PointerSet {
         let (answer, next) = self.pages[page].change(number, change);
         match next {
             Some(next) => self.pages.insert(page + 1, next),
-            None => self.tidy(page),
+            None => self.compact(page),
         }
         answer
     }
 
-    /// Drops a page of which nothing is left, and keeps pages from becoming crumbs.
-    fn tidy(&mut self, page: usize) {
+    /// Drops a page if it is empty, or merges it with the next if both are small.
+    fn compact(&mut self, page: usize) {
         if self.pages[page].is_empty() {
             self.pages.remove(page);
         } else if let [page_before, next, ..] = &mut self.pages[page..]
@@ -235,7 +235,7 @@ impl PointerSet {
         }
     }
 
-    /// Counts a chunk whose bits have changed.
+    /// Updates length and digest for a changed chunk.
     fn count(&mut self, number: u64, old: ChunkWords, new: ChunkWords) {
         for (index, (old, new)) in old.into_iter().zip(new).enumerate() {
             self.len = self.len - u64::from(old.count_ones()) + u64::from(new.count_ones());
@@ -264,11 +264,11 @@ impl FromIterator<WritePointer> for PointerSet {
     }
 }
 
-/// A walk over the chunks of a set. A page that is skipped is not looked into.
+/// A cursor over the chunks of a set, which can skip a page without reading it.
 struct Cursor<'a> {
     pages: &'a [Page],
     page: usize,
-    /// What is left of the current page behind `head`; `None` before the page was looked into.
+    /// The current page's chunks after `head`; `None` until the page is read.
     rest: Option<Chunks<'a>>,
     head: Option<Chunk>,
 }
@@ -287,7 +287,7 @@ impl<'a> Cursor<'a> {
         self.head
     }
 
-    /// The current page, if it was not looked into.
+    /// The current page, if it has not been read yet.
     fn page_start(&self) -> Option<&'a Page> {
         if self.rest.is_none() { self.pages.get(self.page) } else { None }
     }
@@ -335,7 +335,7 @@ mod tests {
     }
 
     #[test]
-    fn behaves_like_an_ordered_set_and_its_differences_rebuild_it() {
+    fn set_matches_a_model_and_deltas_rebuild_it() {
         for seed in 1..=40u64 {
             let mut random = fastrand::Rng::with_seed(seed);
             let spread = [300, 5_000, 200_000, 50_000_000][(seed % 4) as usize];
@@ -357,7 +357,7 @@ mod tests {
                         let some = |pointer: &u64| pointer.is_multiple_of(among) && random.bool();
                         let mut removed: Vec<u64> = model.iter().copied().filter(some).collect();
                         let members = removed.len() as u64;
-                        // Some that are no members too.
+                        // Add some non-members.
                         removed.extend((0..5).map(|_| 1_000_000 + random.u64(..spread)).filter(|p| !model.contains(p)));
                         removed.sort_unstable();
                         assert_eq!(set.remove_all(&removed), members, "{context}");
@@ -391,9 +391,9 @@ mod tests {
         }
     }
 
-    /// As pointers come: mostly upwards, now in a throng and now one by one, and some late.
+    /// A realistic pattern: mostly ascending, in bursts or far apart, with some late pointers.
     #[test]
-    fn pages_are_dense_where_pointers_are_and_sparse_where_they_are_not() {
+    fn page_representation_follows_pointer_density() {
         let (mut sparse, mut dense) = (0, 0);
         for seed in 1..=30u64 {
             let mut random = fastrand::Rng::with_seed(seed);
@@ -444,7 +444,7 @@ mod tests {
     }
 
     #[test]
-    fn a_clone_keeps_what_it_saw_and_shares_what_did_not_change() {
+    fn clone_is_isolated_and_shares_unchanged_pages() {
         let mut set: PointerSet = (0..100_000).map(WritePointer).collect();
         let before = set.clone();
         set.remove(WritePointer(50_000));

@@ -1,19 +1,19 @@
-//! The counter that write pointers come from.
+//! The counter that allocates write pointers.
 //!
-//! The argument that carries everything else: a begin **loads its snapshot first and takes its pointer then**. The
-//! snapshot's read pointer R was taken from this counter, ended, and went through the event ring into the snapshot,
-//! which the begin loaded; so the taking of R happened before ours, and by the coherence of one counter our pointer is
-//! greater than R. Hence no transaction is excluded from its own snapshot, and every pointer at or below R that will
-//! ever exist had been handed out when the snapshot was built.
+//! The central ordering rule: a begin **loads its snapshot first and then takes its pointer**. The snapshot's read
+//! pointer R was taken from this counter, ended, and reached the snapshot through the event ring. So the allocation of
+//! R happened before ours, and by coherence on the one counter our pointer is greater than R. Hence no transaction is
+//! excluded from its own snapshot, and every pointer at or below R that will ever exist was allocated before the
+//! snapshot was built.
 //!
-//! A taking is one `fetch_add`, so a begin is wait-free. The end of the durable window is looked at before and after: a
-//! block that crosses it, which takes a race between the two looks, is given back whole, as finished, and was never
-//! handed to anybody. Hence an event may name pointers beyond a durable end, but no answer ever does.
+//! An allocation is one `fetch_add`, and so is wait-free. The end of the durable pointer window is checked before and
+//! after. A block that crosses it, which requires a race between the two checks, is logged as finished and never
+//! reaches a client. So an event may contain pointers beyond the durable window, but a reply never does.
 //!
-//! | field  | written by                        | read by      | pair                                               |
-//! |--------|-----------------------------------|--------------|----------------------------------------------------|
-//! | `next` | whoever takes; the publisher lifts | whoever takes | Relaxed: read-modify-write on one counter is enough |
-//! | `end`  | the publisher                     | whoever takes | Relaxed: it only grows, a stale end refuses          |
+//! | field | written by | read by | ordering |
+//! |---|---|---|---|
+//! | `next` | allocating threads; the publisher's tick | the same | Relaxed: read-modify-write on one counter suffices |
+//! | `end` | the publisher | allocating threads | Relaxed: it only grows, so a stale value only refuses more |
 
 use crossbeam_utils::CachePadded;
 
@@ -24,9 +24,9 @@ use crate::sync::{AtomicU64, Ordering};
 use crate::transaction::Full;
 
 pub(crate) struct Pointers {
-    /// The pointer that is handed out next.
+    /// The pointer that is issued next.
     next: CachePadded<AtomicU64>,
-    /// The first pointer that may not be handed out.
+    /// The first pointer that may not be issued.
     end: CachePadded<AtomicU64>,
 }
 
@@ -39,11 +39,11 @@ impl Pointers {
         }
     }
 
-    /// Takes `count` neighbouring pointers, whose one end will be told through `slot`.
+    /// Allocates `count` consecutive pointers. `slot` will hold the event that accounts for them.
     pub(crate) fn take<'r>(&self, slot: Reserved<'r>, count: u32) -> Result<Block<'r>, Full> {
-        // A look first, so that refusals move nothing: refused begins without number do not run through the pointers.
+        // Check first, so that any number of refused begins consumes no pointers.
         self.check_end(self.next.load(Ordering::Relaxed), count)?;
-        // Relaxed: see the head of this file; the order with the snapshot comes from the loads around.
+        // Relaxed: the caller's snapshot load provides the ordering; see [`crate::pointers`].
         let first = self.next.fetch_add(u64::from(count), Ordering::Relaxed);
         // From here on the block reports itself when it is dropped.
         let block = Block { slot: Some(slot), first: WritePointer(first), count };
@@ -57,12 +57,12 @@ impl Pointers {
         if fits { Ok(()) } else { Err(Full::Window) }
     }
 
-    /// Lifts the counter to the first pointer of this millisecond, or to the end of the window if that is less. The
-    /// answer is the exact range that ended and where the next one starts; `None` if the counter is there already.
+    /// Advances the counter to the first pointer of this millisecond, at most to the end of the window. Returns the
+    /// exact jump, or `None` if the counter is there already.
     ///
-    /// Only the publisher may call this, and writes the answer down before it takes further events. A pointer from the
-    /// new range was taken after the lift, so its end is seen by the publisher after the lift too: had the publisher
-    /// seen it before, the taking would have happened before the lift and got a smaller number.
+    /// Only the publisher may call this, and it must log the result before it drains more events. It cannot have seen
+    /// an event for a pointer of the new range earlier: that pointer would have been allocated before the jump, and so
+    /// be smaller.
     pub(crate) fn tick(&self, now_ms: u64) -> Option<Event> {
         let target = WritePointer::at_ms(now_ms).0.min(self.end.load(Ordering::Relaxed));
         let old = self.next.fetch_max(target, Ordering::Relaxed);
@@ -77,14 +77,14 @@ impl Pointers {
         WritePointer(self.end.load(Ordering::Relaxed))
     }
 
-    /// Moves the end of the window; the new one is durable. An end never goes back.
+    /// Extends the window to `end`, which must be durable. The window never shrinks.
     pub(crate) fn set_end(&self, end: WritePointer) {
         self.end.fetch_max(end.min(WritePointer::MAX).0, Ordering::Relaxed);
     }
 }
 
-/// Pointers that were taken and have no end yet. They become transactions, or are reported as finished when the block
-/// is dropped: every pointer handed out has exactly one end.
+/// Allocated pointers that no event accounts for yet. They become transactions, or are reported as finished when the
+/// block is dropped, so every pointer ends exactly once.
 #[must_use]
 pub(crate) struct Block<'r> {
     slot: Option<Reserved<'r>>,
@@ -97,7 +97,7 @@ impl Block<'_> {
         self.first
     }
 
-    /// The ticket of the event that its end will be.
+    /// The ticket of the block's event.
     pub(crate) fn ticket(&self) -> Ticket {
         self.slot.as_ref().expect("a block has its slot until it ends").ticket()
     }
@@ -106,12 +106,12 @@ impl Block<'_> {
         (self.first.0..self.first.0 + u64::from(self.count)).map(WritePointer)
     }
 
-    /// The pointers are transactions now, as this event says.
+    /// Emits the event that assigns the pointers to transactions.
     pub(crate) fn begun(mut self, event: Event) -> Ticket {
         self.slot.take().expect("a block has its slot until it ends").fill(event)
     }
 
-    /// The pointers will never be transactions.
+    /// Reports the pointers as finished: they never become transactions.
     pub(crate) fn finish(mut self) -> Ticket {
         let finished = self.finished();
         self.slot.take().expect("a block has its slot until it ends").fill(finished)
@@ -154,7 +154,7 @@ mod tests {
     }
 
     #[test]
-    fn a_tick_names_the_exact_jump_and_stops_at_the_window() {
+    fn tick_reports_its_jump_and_stops_at_the_window() {
         let pointers = Pointers::new(WritePointer(1_000_007), WritePointer(3_500_000));
         assert_eq!(pointers.tick(1), None);
         let jump = |old, new| Some(Event::Tick { old_end: WritePointer(old), new_start: WritePointer(new) });

@@ -1,28 +1,28 @@
-//! The commits of a turn: the memory of each is asked for while those before it are decided.
+//! An iterator that prefetches the memory of upcoming commits while earlier ones are decided.
 //!
-//! Where a commit looks its ids up is as good as random in a table far larger than the processor's caches, so deciding one is
-//! mostly waiting for memory. Asked for some commits ahead, a turn waits for all of it together.
+//! A commit reads random buckets of a table far larger than the CPU caches, so most of its time goes to cache misses.
+//! Prefetching a few commits ahead overlaps those misses.
 
 use crate::change_set::{Changes, Submission};
 use crate::conflict::ids;
 use crate::pointer::WritePointer;
 use crate::sequencer::Sequencer;
 
-/// Commits ahead of the one being decided whose memory is asked for. With 4 ids each the processor then waits for some twenty
-/// lines at once, which is about as many as it can.
+/// Prefetch distance, in commits. With 4 IDs each, about twenty cache lines are in flight, which is close to the CPU's
+/// limit.
 const AHEAD: usize = 4;
 
-/// See the head of this file; made by [`Sequencer::turn`].
+/// An iterator over commits that prefetches a few commits ahead; created by [`Sequencer::turn`].
 #[derive(Clone)]
 pub struct PrefetchedCommits<'s, I> {
     sequencer: &'s Sequencer,
     commits: I,
-    /// The same, some commits further.
+    /// The same iterator, a few commits ahead.
     ahead: I,
 }
 
 impl Sequencer {
-    /// Yields these commits as they are, each some time after its memory was asked for: decide them as they come.
+    /// Yields the commits unchanged, each shortly after its memory was prefetched. Decide each as it is yielded.
     pub fn turn<'c, I, C>(&self, commits: I) -> PrefetchedCommits<'_, I::IntoIter>
     where
         I: IntoIterator<Item = (WritePointer, C), IntoIter: Clone>,
@@ -30,11 +30,11 @@ impl Sequencer {
     {
         let commits = commits.into_iter();
         let mut turn = PrefetchedCommits { sequencer: self, ahead: commits.clone(), commits };
-        (0..AHEAD).for_each(|_| turn.ask());
+        (0..AHEAD).for_each(|_| turn.prefetch_next());
         turn
     }
 
-    /// Asks for the memory that a commit will need. Worth it where there is something else to do before.
+    /// Prefetches the memory that a commit will need. Useful only if other work comes before the commit.
     #[inline]
     pub fn prefetch(&self, tx: WritePointer, changes: Changes<'_>) {
         self.table.prefetch(tx);
@@ -49,7 +49,7 @@ where
     I: Iterator<Item = (WritePointer, C)>,
     C: Into<Submission<'c>>,
 {
-    fn ask(&mut self) {
+    fn prefetch_next(&mut self) {
         let Some((tx, submission)) = self.ahead.next() else { return };
         self.sequencer.prefetch(tx, submission.into().changes);
     }
@@ -64,7 +64,7 @@ where
 
     fn next(&mut self) -> Option<(WritePointer, C)> {
         let commit = self.commits.next()?;
-        self.ask();
+        self.prefetch_next();
         Some(commit)
     }
 

@@ -1,10 +1,10 @@
-//! The published state: what is durable, and so what anybody may see.
+//! The published state: the durable state that clients may see.
 //!
-//! One owner advances it, by events alone, once their group is durable; the same code replays the log after a crash
-//! and will run on followers. It decides nothing and looks at no clock. Snapshots, inspection, outcomes and images come
-//! from here; the decided state ([`crate::Sequencer`]) runs ahead of it.
+//! A single owner advances it by applying events once their group is durable. The same code replays the log after a
+//! crash and runs on followers. It makes no decisions and reads no clock. Snapshots, inspection, outcomes and images
+//! come from here; the decided state ([`crate::Sequencer`]) runs ahead of it.
 //!
-//! What is in progress, and how that is known, is in [`accounts`].
+//! [`in_progress`] explains how the pointers in progress are tracked.
 
 mod batches;
 mod in_progress;
@@ -28,7 +28,7 @@ use crate::snapshot::{InvalidSet, Snapshot, SnapshotId};
 use crate::stores::Stores;
 use crate::transaction::{InvalidCause, Kind, OpenTransaction, SURVIVOR_TIMEOUT_MS_MIN, Status};
 
-/// The published state; see the head of this file.
+/// The durable, visible state. It changes only by applying logged events.
 #[derive(Clone, Debug)]
 pub struct Published {
     pub(crate) boot: u64,
@@ -40,25 +40,25 @@ pub struct Published {
     pub(crate) floor: WritePointer,
     /// Sequencer time at the start of this run, and of the last group.
     pub(crate) time: SequencerTime,
-    /// The process before stopped cleanly, here.
+    /// The next pointer of the previous process, if that stopped cleanly.
     pub(crate) stopped_at: Option<WritePointer>,
-    /// Every pointer below that was handed out is in `in_progress` or has ended.
+    /// Every pointer below that was issued is in `in_progress` or has ended.
     pub(crate) known_to: u64,
-    /// The first pointer that no event has named.
+    /// One past the greatest pointer in any event so far.
     pub(crate) named_to: u64,
     /// Jumps of the counter at or above `known_to`: where a range ended, where the next one starts.
     pub(crate) jumps: VecDeque<(u64, u64)>,
     pub(crate) in_progress: InProgress,
     pub(crate) invalid: Invalids,
     pub(crate) open: OpenSet,
-    /// The further pointers of open transactions, ascending.
+    /// The checkpoint pointers of open transactions, ascending.
     pub(crate) checkpoints: FxHashMap<u64, Vec<WritePointer>>,
     pub(crate) outcomes: Outcomes,
     pub(crate) stores: Stores,
     pub(crate) batches: Batches,
 }
 
-/// What the owner of the decided state has to do for an event that was published.
+/// The update that the decided state needs after an event is published.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Applied {
     /// Nothing.
@@ -72,24 +72,24 @@ pub enum Applied {
     },
     /// This transaction was open and is recorded as a batch, durably: its entry in the decided table may go, and it has not ended.
     Recorded(WritePointer),
-    /// Pointers may be handed out up to here.
+    /// Pointers may be issued up to here.
     Window(WritePointer),
     /// These transactions were open and were dropped by a reset.
     Reset(Vec<WritePointer>),
 }
 
-/// Why an event cannot follow the ones before it: the log was written by a faulty or a newer program.
+/// An event that is inconsistent with earlier ones: the log was written by a faulty or a newer program.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ApplyError {
     /// An event ends a transaction that is not open.
     #[error("{event} of transaction {tx}, which is not open")]
     NotOpen {
-        /// What the event is.
+        /// The kind of event.
         event: &'static str,
         /// The transaction it names.
         tx: WritePointer,
     },
-    /// A pointer was handed out twice.
+    /// A pointer was issued twice.
     #[error("pointer {0} was handed out twice")]
     Repeated(WritePointer),
     /// A range of pointers starts before the one before it ended.
@@ -219,14 +219,14 @@ impl Published {
         }
     }
 
-    /// Asks for the memory of what these events end. Worth it for some events at once: transactions end in any order, and one is
-    /// reached by three steps, each of which waits for the one before.
+    /// Prefetches the transactions that these events end. Pass several events at once: transactions end in any order,
+    /// and finding one takes three dependent loads.
     #[inline]
     pub fn prefetch<'e>(&self, events: impl Iterator<Item = &'e Event<IdBytes<'e>>> + Clone) {
         let ended = events.filter_map(ended_by);
         ended.clone().for_each(|tx| self.open.prefetch_place(tx));
         ended.clone().for_each(|tx| self.open.prefetch_entry(tx));
-        ended.for_each(|tx| self.open.prefetch_bunch(tx));
+        ended.for_each(|tx| self.open.prefetch_timer(tx));
     }
 
     /// Notes the sequencer time that a group carries.
@@ -246,7 +246,7 @@ impl Published {
         })
     }
 
-    /// True if the next snapshot would show something else than this one of the same run.
+    /// True if the next snapshot would differ from `snapshot`, which is of the same run.
     pub fn differs_from(&mut self, snapshot: &Snapshot) -> bool {
         (self.read_pointer, self.csn) != (snapshot.read_pointer, snapshot.csn)
             || self.in_progress.set().digest() != snapshot.in_progress.digest()
@@ -258,7 +258,7 @@ impl Published {
         self.stopped_at.is_some()
     }
 
-    /// How a transaction stands in what is durable. What the decided state says of an open one is newer.
+    /// A transaction's durable status. For an open transaction, the decided state may have a newer one.
     pub fn status(&self, tx: WritePointer) -> Status {
         if let Some(open) = self.open.get(tx) {
             return if open.refused { Status::Refused } else { Status::Open };
@@ -283,15 +283,15 @@ impl Published {
         self.invalid.count_before(bound)
     }
 
-    /// What is kept of an invalid transaction.
+    /// The metadata of an invalid transaction.
     pub fn invalid_transaction(&self, tx: WritePointer) -> Option<InvalidTransaction> {
         self.invalid.get(tx)
     }
 
-    /// True if one word about this transaction is enough to forget it: it is invalid, and it is known who it was.
+    /// True if this transaction can be truncated by its pointer: it is invalid and its begin was logged.
     ///
-    /// What a crash left unaccounted is not forgotten by name. An interval stands for transactions of many clients, and to
-    /// the one whose pointer happens to be its first it looks like its own.
+    /// Pointers that a crash left unaccounted cannot be. An interval covers the transactions of many clients, and the
+    /// client that holds its first pointer would mistake the whole interval for its own transaction.
     pub fn may_truncate(&self, tx: WritePointer) -> bool {
         self.invalid.get(tx).is_some_and(|invalid| invalid.cause != InvalidCause::Unaccounted)
     }
@@ -306,18 +306,18 @@ impl Published {
         self.invalid.set()
     }
 
-    /// Number of invalid transactions, with all their pointers counted once, and each interval too.
+    /// Number of invalid transactions and intervals. Checkpoint pointers are not counted.
     pub fn invalid_len(&self) -> u64 {
         self.invalid.transactions() + self.invalid.set().intervals.len() as u64
     }
 
-    /// The first invalid transaction or interval under which somebody may have written later than `time`. Times that are
-    /// asked about do not go back.
+    /// The first invalid transaction or interval whose client may write after `time`. `time` must not decrease between
+    /// calls.
     pub fn first_writing_after(&mut self, time: SequencerTime) -> Option<StillWriting> {
         self.invalid.first_writing_after(time)
     }
 
-    /// The stores that say what they have cleaned.
+    /// The registered stores.
     pub fn stores(&self) -> &Stores {
         &self.stores
     }
@@ -337,9 +337,9 @@ impl Published {
         self.open.get(tx)
     }
 
-    /// The further pointers of an open or invalid transaction, ascending.
+    /// The checkpoint pointers of an open or invalid transaction, ascending.
     pub fn checkpoints(&self, tx: WritePointer) -> &[WritePointer] {
-        self.checkpoints.get(&tx.0).or_else(|| self.invalid.further(tx)).map_or(&[], Vec::as_slice)
+        self.checkpoints.get(&tx.0).or_else(|| self.invalid.checkpoints(tx)).map_or(&[], Vec::as_slice)
     }
 
     /// Calls `name` with every open transaction whose deadline has passed, at most 64 ms late.
@@ -367,12 +367,12 @@ impl Published {
         self.csn
     }
 
-    /// The first pointer that may not be handed out.
+    /// The first pointer that may not be issued.
     pub fn window_end(&self) -> WritePointer {
         self.window_end
     }
 
-    /// The run of the sequencer.
+    /// The ID of the sequencer's current run.
     pub fn boot(&self) -> u64 {
         self.boot
     }
@@ -382,7 +382,7 @@ impl Published {
         self.time
     }
 
-    /// The smallest pointer that a next run may hand out: everything below may have been.
+    /// The smallest pointer that the next run may issue. Any lower pointer may have been issued.
     pub fn first_free(&self) -> WritePointer {
         self.stopped_at.unwrap_or(self.window_end.max(WritePointer(self.named_to)))
     }
@@ -393,7 +393,7 @@ impl Published {
         for pointer in begin.first.0..end {
             let tx = WritePointer(pointer);
             if tx < self.floor {
-                // A reset came between: nobody may end this transaction any more.
+                // A reset intervened, so this transaction can no longer be ended.
                 self.finish(tx, 1);
                 continue;
             }
@@ -428,13 +428,13 @@ impl Published {
             self.invalid.remove(tx);
             self.outcomes.aborted(tx);
         }
-        // Else two clients reported the same rollback; the first one's word stands.
+        // Otherwise this is a repeated report of the same rollback, and changes nothing.
         Ok(Applied::Nothing)
     }
 
     fn checkpoint(&mut self, tx: WritePointer, pointer: WritePointer) -> Result<Applied, ApplyError> {
         if pointer < self.floor {
-            // A reset came between: its transaction is gone.
+            // A reset intervened and dropped the transaction.
             self.finish(pointer, 1);
             return Ok(Applied::Nothing);
         }
@@ -448,7 +448,7 @@ impl Published {
         Ok(Applied::Nothing)
     }
 
-    /// What every store has cleaned stands in nobody's data, so nobody needs to be told to exclude it.
+    /// Removes invalid transactions that every store has cleaned: no version of theirs is left to exclude.
     fn prune(&mut self) {
         if let Some(bound) = self.stores.cleaned_to() {
             self.invalid.prune_to(bound);
@@ -469,7 +469,7 @@ impl Published {
         Applied::Reset(dropped)
     }
 
-    /// A new process takes over. Whatever the one before may have handed out without leaving a word is excluded.
+    /// Starts a new run, and excludes every pointer that the previous run may have issued without logging it.
     fn start(&mut self, boot: u64, first: WritePointer, time: SequencerTime) -> Result<Applied, ApplyError> {
         if first < self.first_free() {
             return Err(ApplyError::Backwards { old_end: self.first_free(), new_start: first });
@@ -484,7 +484,7 @@ impl Published {
         self.jumps.clear();
         self.known_to = first.0;
         self.named_to = first.0;
-        // A run that stopped has accounted for its window: what it left of it is not this run's, which asks for its own.
+        // The new run does not inherit the rest of the old pointer window; it logs its own.
         self.window_end = first;
         self.set_time(time);
         self.open.postpone_to(time.plus_ms(SURVIVOR_TIMEOUT_MS_MIN));
@@ -502,15 +502,14 @@ impl Published {
             self.in_progress.end(tx.0);
             self.invalid.insert(tx, kept, Vec::new());
         }
-        // Nothing in `[named_to, window_end)` was named, but all of it might have been handed out.
+        // No event mentions `[named_to, window_end)`, but any of those pointers may have been issued.
         let (first, end) = (self.named_to.max(self.known_to), self.window_end.0);
         if first < end && self.named_to > 0 {
             self.invalid.add_interval(first, end, writes_until);
         }
     }
 
-    /// Ends a transaction that is open: it is neither open nor in progress any more, nor are its further pointers, which
-    /// come with it.
+    /// Removes a transaction and its checkpoint pointers from the open and in-progress sets, and returns them.
     fn end_open(
         &mut self,
         event: &'static str,
@@ -567,7 +566,7 @@ mod tests {
     }
 
     #[test]
-    fn a_pointer_whose_begin_was_not_seen_is_excluded_all_the_same() {
+    fn pointer_without_a_logged_begin_is_excluded() {
         let mut state = started(100);
         apply(&mut state, begin(103, 1, Kind::Short));
         apply(&mut state, commit(103));
@@ -578,7 +577,7 @@ mod tests {
     }
 
     #[test]
-    fn a_jump_of_the_counter_leaves_no_phantoms() {
+    fn pointers_skipped_by_a_tick_are_not_in_progress() {
         let mut state = started(100);
         apply(&mut state, begin(100, 2, Kind::Short));
         apply(&mut state, Event::Tick { old_end: WritePointer(102), new_start: WritePointer(5_000) });
@@ -592,7 +591,7 @@ mod tests {
     }
 
     #[test]
-    fn a_jump_does_not_go_back_behind_one_that_nobody_has_come_to_yet() {
+    fn tick_overlapping_a_pending_tick_is_rejected() {
         let mut state = started(10);
         let tick =
             |old_end, new_start| Event::Tick { old_end: WritePointer(old_end), new_start: WritePointer(new_start) };
@@ -604,7 +603,7 @@ mod tests {
     }
 
     #[test]
-    fn an_invalid_short_is_cleaned_by_an_abort_and_an_invalid_long_is_not() {
+    fn abort_clears_an_invalid_short_but_not_a_long() {
         let mut state = started(100);
         apply(&mut state, begin(100, 1, Kind::Short));
         apply(&mut state, begin(101, 1, Kind::Long));
@@ -682,7 +681,7 @@ mod tests {
     }
 
     #[test]
-    fn further_pointers_survive_a_crash_with_their_transaction() {
+    fn checkpoints_survive_a_crash() {
         let mut state = started(100);
         apply(&mut state, begin(100, 1, Kind::Short));
         apply(&mut state, checkpoint(100, 103));
@@ -715,19 +714,19 @@ mod tests {
         apply(&mut state, Event::TruncateBefore { bound: WritePointer(500_000) });
         assert_eq!(state.invalid().intervals, [(500_000, 1_000_000)]);
         apply(&mut state, truncate(500_000));
-        assert_eq!(state.invalid().intervals, [(500_000, 1_000_000)], "one client does not speak for all of them");
+        assert_eq!(state.invalid().intervals, [(500_000, 1_000_000)], "one client cannot truncate an interval");
         apply(&mut state, Event::TruncateBefore { bound: WritePointer(1_000_000) });
         assert!(state.invalid().is_empty());
-        assert_eq!(state.open_len(), 2, "who is open is not touched");
+        assert_eq!(state.open_len(), 2, "open transactions are unaffected");
     }
 
     #[test]
-    fn what_a_crash_left_unaccounted_is_not_forgotten_by_name() {
+    fn unaccounted_pointers_cannot_be_truncated_singly() {
         let mut state = started(100);
         apply(&mut state, begin(102, 1, Kind::Short));
         apply(&mut state, commit(102));
         apply(&mut state, Event::Start { boot: 8, first: WritePointer(1_000_000), time: SequencerTime(0) });
-        // 100 and 101 were handed out, 103 may have been: a client holds it, and has rolled its own writes back.
+        // 100 and 101 were issued, 103 may have been: a client holds it, and has rolled its own writes back.
         for tx in [100, 101, 103, 104] {
             assert!(!state.may_truncate(WritePointer(tx)));
             apply(&mut state, Event::Truncate { tx: WritePointer(tx) });
@@ -737,7 +736,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reset_drops_everything_open_and_invalid_and_refuses_what_came_before() {
+    fn reset_drops_open_and_invalid_transactions() {
         let mut state = started(100);
         apply(&mut state, begin(100, 3, Kind::Short));
         apply(&mut state, invalidate(100));
@@ -745,7 +744,7 @@ mod tests {
         let Applied::Reset(mut dropped) = applied else { panic!("{applied:?}") };
         dropped.sort();
         assert_eq!(dropped, [101, 102].map(WritePointer));
-        // A begin that was on its way: taken before the reset, seen after.
+        // A begin in flight: its pointer was taken before the reset, and its event comes after.
         apply(&mut state, begin(105, 1, Kind::Short));
         assert_eq!((state.open_len(), state.invalid().len()), (0, 0));
         assert_eq!(excluded(&mut state), []);
@@ -757,7 +756,7 @@ mod tests {
     }
 
     #[test]
-    fn what_cannot_follow_is_refused() {
+    fn inconsistent_events_are_rejected() {
         let mut state = started(100);
         apply(&mut state, begin(100, 1, Kind::Short));
         assert_eq!(try_apply(&mut state, begin(100, 1, Kind::Short)), Err(ApplyError::Repeated(WritePointer(100))));

@@ -1,4 +1,4 @@
-//! The publisher's side of the decided state: one owner, who carries events to the log and durable state back.
+//! The publisher: the single owner that moves events from the ring to the log, and durable state back to the sequencer.
 
 use std::sync::Arc;
 
@@ -23,16 +23,16 @@ impl Publisher {
         Publisher { sequencer, consumer, replacer }
     }
 
-    /// The sequencer that this is the publisher of.
+    /// The sequencer that it belongs to.
     pub fn sequencer(&self) -> &Arc<Sequencer> {
         &self.sequencer
     }
 
-    /// Lifts the pointers to the clock, but never past the end of the window. `None` if they are there already.
+    /// Advances the pointer counter to the clock, at most to the end of the window. `None` if it is there already.
     ///
-    /// The answer goes into the log **before** any further event is drained: it says which pointers were handed out, and
-    /// an event that is drained later may name one beyond.
-    #[must_use = "the log has to say which pointers were passed over"]
+    /// Log the result **before** draining more events: it records which pointers were issued, and a later event may
+    /// refer to a pointer beyond the jump.
+    #[must_use = "the log must record which pointers were skipped"]
     pub fn tick(&mut self, now_ms: u64) -> Option<Event> {
         self.sequencer.pointers.tick(now_ms)
     }
@@ -43,18 +43,17 @@ impl Publisher {
     /// # Errors
     /// If the ring is full; drain and repeat.
     pub fn push(&mut self, event: Event) -> Result<Ticket, Full> {
-        assert!(!matches!(event, Event::Commit { .. }), "a commit has a number, and only a decision takes one");
+        assert!(!matches!(event, Event::Commit { .. }), "commits must go through the sequencer to get a number");
         self.sequencer.ring.push(|_| event)
     }
 
-    /// Takes out up to `max` events in their order and returns how many there were. Stops before a slot that was taken
-    /// and is not filled yet.
+    /// Removes at most `max` events in order and returns their number. Stops at a slot that is reserved but not filled.
     pub fn drain(&mut self, max: usize, visit: impl FnMut(Ticket, Event)) -> usize {
         self.consumer.drain(max, visit)
     }
 
-    /// Events with lower tickets were drained. Slots that were taken for nothing have tickets and no events, so this may
-    /// be further than the last event that was seen.
+    /// The ticket below which all events were drained. Abandoned slots have tickets but no events, so this may be ahead
+    /// of the last event seen.
     pub fn drained_to(&self) -> Ticket {
         self.consumer.drained_to()
     }
@@ -64,34 +63,33 @@ impl Publisher {
         self.sequencer.ring.next_ticket()
     }
 
-    /// From now on begins start from this snapshot. Everything it holds is durable.
+    /// Makes this the snapshot for new transactions. Its contents must be durable.
     pub fn publish(&mut self, snapshot: Arc<Snapshot>) {
         self.sequencer.current.replace(&mut self.replacer, snapshot);
     }
 
-    /// The greatest version that is settled for every begin that is not published yet, if all events up to and
-    /// including `published` are. Together with the transactions that are open in the published state it bounds what
-    /// garbage collection may look at.
+    /// The greatest version that is settled for every unpublished begin, where `published` is the last published event.
+    /// Together with the open transactions of the published state, it limits garbage collection.
     pub fn settled_floor(&mut self, published: Option<Ticket>) -> WritePointer {
         self.replacer.settled_floor(published, || self.sequencer.ring.next_ticket())
     }
 
-    /// Pointers may be handed out up to, but not including, this one; that is durable. An end never goes back.
+    /// Extends the pointer window to `end`, exclusive, which must be durable. The window never shrinks.
     pub fn set_window_end(&mut self, end: WritePointer) {
         self.sequencer.pointers.set_end(end);
     }
 
-    /// The first pointer that may not be handed out.
+    /// The first pointer that may not be issued.
     pub fn window_end(&self) -> WritePointer {
         self.sequencer.pointers.end()
     }
 
-    /// The pointer that is handed out next.
+    /// The pointer that is issued next.
     pub fn next_pointer(&self) -> WritePointer {
         self.sequencer.pointers.next()
     }
 
-    /// The end of this transaction is published: its entry is freed. Does nothing if it is not in the table.
+    /// Frees the table entry of a transaction whose end is published. Does nothing if there is no entry.
     ///
     /// # Panics
     /// If the transaction is in the table and has not ended.
@@ -99,7 +97,7 @@ impl Publisher {
         self.sequencer.table.forget(tx);
     }
 
-    /// Refuses LONG begins, or lets them in again: as many transactions are invalid as may be.
+    /// Sets whether LONG begins are refused because the invalid set is at its limit.
     pub fn refuse_long(&mut self, refuse: bool) {
         self.sequencer.invalid_full.store(refuse, Ordering::Relaxed);
     }
@@ -107,7 +105,7 @@ impl Publisher {
     /// Drops all open transactions from the decided state. The answer is the floor: transactions below it are unknown
     /// from now on.
     ///
-    /// Nobody may begin or decide at the same time, and whoever calls pushes the [`Event::Reset`] with this floor next.
+    /// No other thread may begin or decide meanwhile, and the caller must push [`Event::Reset`] with this floor next.
     pub fn reset(&mut self) -> WritePointer {
         self.sequencer.table.clear();
         self.sequencer.pending.clear();
@@ -121,7 +119,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_role_moves_between_threads_and_the_sequencer_is_shared() {
+    fn publisher_is_send_and_sequencer_is_sync() {
         fn moves<T: Send>() {}
         fn is_shared<T: Send + Sync>() {}
         moves::<Publisher>();

@@ -1,9 +1,8 @@
-//! Who made the last commits: from commit number to transaction, so that a conflict can name its winner.
+//! A ring that maps recent commit numbers to transactions, so that a conflict can name its winner.
 //!
-//! | field      | written by              | read by             | pair                                                |
-//! |------------|-------------------------|---------------------|-----------------------------------------------------|
-//! | `ring[i]`  | whoever took number `i` | who lost against it | Release/Acquire; the number's own owner wrote it     |
-//! | `labels[i]`| the same                | the same            | as `ring[i]`                                         |
+//! | field | written by | read by | ordering |
+//! |---|---|---|---|
+//! | `ring[i]`, `labels[i]` | the commit with number `i` | commits that lost against it | Release/Acquire |
 
 use crate::labels::LabelId;
 use crate::memory::{Pages, ZeroedArray};
@@ -16,7 +15,7 @@ pub(crate) struct RecentCommits {
 }
 
 impl RecentCommits {
-    /// Room for the last `len` commits, a power of two.
+    /// A ring for the last `len` commits; `len` is a power of two.
     pub(crate) fn new(len: u32) -> RecentCommits {
         assert!(len.is_power_of_two());
         RecentCommits {
@@ -27,20 +26,20 @@ impl RecentCommits {
 
     pub(crate) fn put(&self, csn: CommitNumber, tx: WritePointer, label: LabelId) {
         let place = self.place(csn);
-        // Release, both: who reads either also sees that its number was taken, and so notices a lap.
+        // Release, both: a reader of either also sees that this commit number was taken, and so detects a wraparound.
         self.labels[place].store(u32::from(label.0), Ordering::Release);
         self.ring[place].store(tx.0, Ordering::Release);
     }
 
-    /// The transaction with this commit number, which the caller found in the conflict index, so it was put before.
-    /// `last` is asked for the last commit number that was taken.
+    /// The transaction with this commit number. The caller found the number in the conflict index, so its entry was
+    /// written. `last` returns the last commit number taken.
     pub(crate) fn get(
         &self,
         csn: CommitNumber,
         last: impl FnOnce() -> CommitNumber,
     ) -> Option<(WritePointer, LabelId)> {
         let place = self.place(csn);
-        // Acquire, both: had a later number's owner written here, `last` would show that number.
+        // Acquire, both: if a later commit has overwritten the entry, `last` returns at least its number.
         let tx = self.ring[place].load(Ordering::Acquire);
         let label = self.labels[place].load(Ordering::Acquire);
         let lapped = last().0 >= csn.0 + self.ring.len() as u64;

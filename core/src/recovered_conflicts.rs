@@ -1,4 +1,4 @@
-//! What earlier commits left behind for later ones to be checked against. Recovery fills it while it replays the log.
+//! The conflict state that recovery rebuilds from the log and passes to a new sequencer.
 
 use std::sync::Arc;
 
@@ -13,18 +13,18 @@ use crate::recent_commits::RecentCommits;
 use crate::sequencer::Sequencer;
 use crate::slice_record::{SliceAssembler, SliceRecord};
 
-/// The conflict index and the winners' names, before anybody decides.
+/// The conflict index and the recent commits, before a sequencer uses them.
 pub struct RecoveredConflicts {
     index: ConflictIndex,
     winners: RecentCommits,
     slices: SliceAssembler,
-    /// The last sliced commit, with those of its ids that are not in the index yet.
+    /// The last sliced commit, with those of its IDs that are not in the index yet.
     backlog: Option<(CommitNumber, Vec<[u8; 8]>)>,
 }
 
 impl RecoveredConflicts {
-    /// A history that knows nothing about commits up to `floor`: whoever began on a snapshot before it, and would have
-    /// to be checked, is refused as too old.
+    /// An empty state that lacks the commits up to `floor`. A transaction with an older snapshot and IDs to check is
+    /// refused as too old.
     ///
     /// # Panics
     /// If the limits contradict each other.
@@ -46,23 +46,23 @@ impl RecoveredConflicts {
         (self.index, self.winners)
     }
 
-    /// Commits up to `floor` are missing from here on, as a state with all of them has come from elsewhere.
+    /// Marks the commits up to `floor` as missing, for example because an image from another member covers them.
     pub fn raise_floor(&mut self, floor: CommitNumber) {
         self.index.raise_floor(floor);
         self.slices = SliceAssembler::default();
     }
 
-    /// Takes back the memory of a sequencer that decides no more, if nobody else looks at it. What it decided may never have
-    /// happened, so nothing is known about commits up to `floor`. Clears all of it, which takes a tenth of a second.
+    /// Reuses the memory of a stopped sequencer, if this is the last reference to it. Its decisions may never have
+    /// become durable, so the whole index is cleared, which takes 0.1 s, and lacks the commits up to `floor`.
     pub fn reclaim(sequencer: Arc<Sequencer>, floor: CommitNumber) -> Option<RecoveredConflicts> {
         let (mut index, winners) = Arc::into_inner(sequencer)?.into_parts();
         index.clear(floor);
         Some(RecoveredConflicts::of_parts(index, winners))
     }
 
-    /// The history of a sequencer that decides no more, as of its last published commit. Later commits may never happen and are
-    /// forgotten; if there are any, the whole index is read once. Only ids that share a bucket with theirs become too old to check.
-    /// `slices` holds the published slices of a commit that may still follow.
+    /// The conflict state of a stopped sequencer as of its last published commit. Later commits may never become
+    /// durable and are removed; if there are any, the whole index is read once. Only IDs that share a bucket with
+    /// theirs become too old to check. `slices` holds the published slices of a commit that may still follow.
     pub fn rewind(sequencer: Sequencer, published: CommitNumber, slices: SliceAssembler) -> RecoveredConflicts {
         let decided = sequencer.decided_csn();
         let (mut index, mut winners) = sequencer.into_parts();
@@ -73,25 +73,25 @@ impl RecoveredConflicts {
         RecoveredConflicts { slices, ..RecoveredConflicts::of_parts(index, winners) }
     }
 
-    /// Takes the memory that commits will need before anybody decides; for large pages, of which the system clears one in 0.3 ms,
-    /// and in 100 where it has to make room for it first. Takes a fraction of a second, and two seconds on a busy machine.
+    /// Faults in the index before the first commit. Meant for huge pages: the kernel needs 0.3 ms to zero one, and 100
+    /// ms if it must compact memory first. Takes a fraction of a second, or two seconds on a busy machine.
     pub fn take_memory(&self) {
         self.index.touch();
     }
 
-    /// Asks the memory for the places of ids that are to be added soon.
+    /// Prefetches the buckets of IDs that will be added soon.
     pub fn prefetch(&self, stored: impl IntoIterator<Item = ChangeId>) {
         self.index.prefetch(stored.into_iter());
     }
 
-    /// Adds the commit with this number, with the ids that it stored. Commits are added in their order.
+    /// Adds the commit with this number, with the IDs that it stored. Commits are added in their order.
     pub fn remember(&mut self, csn: CommitNumber, tx: WritePointer, stored: impl IntoIterator<Item = ChangeId>) {
         self.winners.put(csn, tx, LabelId::NONE);
         self.index.remember(csn, stored.into_iter());
     }
 
-    /// Adds a record of a sliced commit; `csn` is the last commit up to and including it. The ids enter the index by
-    /// [`RecoveredConflicts::catch_up`], at the latest when a sequencer starts from this history.
+    /// Adds a record of a sliced commit; `csn` is the last commit up to and including it. The IDs enter the index by
+    /// [`RecoveredConflicts::catch_up`], at the latest when a sequencer starts from this state.
     pub fn remember_sliced(&mut self, csn: CommitNumber, record: SliceRecord<'_>) {
         let ids = self.slices.take(record);
         let SliceRecord::Commit { tx, .. } = record else { return };
@@ -104,7 +104,7 @@ impl RecoveredConflicts {
         }
     }
 
-    /// Moves at most `ids_max` ids of a sliced commit into the index. True when none is left.
+    /// Moves at most `ids_max` IDs of a sliced commit into the index. True when none is left.
     pub fn catch_up(&mut self, ids_max: usize) -> bool {
         let Some((csn, ids)) = &mut self.backlog else { return true };
         let left = ids.len().saturating_sub(ids_max);

@@ -1,9 +1,9 @@
-//! The event ring: the one place where state changes get their order.
+//! The event ring: a bounded multi-producer, single-consumer queue that orders all state changes.
 //!
-//! Whoever changes state takes a slot, and with a commit's slot its commit number, in the same atomic step; so log
-//! order is slot order is the order of commit numbers. The slot is filled at once after it was taken. One consumer
-//! takes events in order and never passes a slot that is not filled yet. Room is found before anything is taken: a full
-//! ring refuses and changes nothing, and a commit number, once taken, always reaches the consumer.
+//! A producer reserves a slot and fills it at once. A commit takes its slot and its commit number in one atomic step,
+//! so slots, commit numbers and the log all have the same order. The consumer removes events in order and never passes
+//! an unfilled slot. Capacity is checked before anything is reserved: a full ring refuses without side effects, and a
+//! commit number, once taken, always reaches the consumer.
 //!
 //! ```text
 //!  head, one word:   [ commit number, low 32 bits | slot number, low 32 bits ]   moved by compare-and-swap
@@ -12,16 +12,17 @@
 //!                    stamp = t + slots  taken out, free for the next lap
 //! ```
 //!
-//! Both halves of the head count modulo 2^32 and are moved separately, so neither carries into the other. The full
-//! numbers follow from the consumer's, which are 64 bits wide: the consumer cannot pass a slot that is not filled, so
-//! whoever took one finds the consumer's position at or below its own and no more than a ring's length away. A thread
-//! that sleeps between reading the head and moving it while exactly 2^32 slots and a multiple of 2^32 commits go by
-//! would find the head unchanged and its room outdated; it then waits at the stamp, which is never ambiguous.
+//! The halves of the head count modulo 2^32 and are incremented separately, so neither carries into the other. The full
+//! numbers are derived from the consumer's 64-bit counters: the consumer cannot pass an unfilled slot, so it is at most
+//! one ring length behind that slot's producer, and never ahead.
+//!
+//! The ABA case: a producer sleeps between reading and swapping the head while exactly 2^32 slots and a multiple of
+//! 2^32 commits pass. Its capacity check is then stale, and it waits on the slot's stamp, which is never ambiguous.
 //!
 //! | field             | written by             | read by       | pair                                              |
 //! |-------------------|------------------------|---------------|---------------------------------------------------|
-//! | `head`            | whoever takes a slot   | the same      | A: AcqRel; brings the positions others have seen  |
-//! | `read`, `commits` | the consumer           | takers        | B: Release/Acquire; slots below were taken out    |
+//! | `head`            | producers              | the same      | A: AcqRel; brings the positions others have seen  |
+//! | `read`, `commits` | the consumer           | producers     | B: Release/Acquire; slots below were taken out    |
 //! | `slots[i].event`  | owner of the slot      | the consumer  | C: `stamp` Release/Acquire                        |
 //! | `slots[i].stamp`  | owner, then consumer   | both          | C, and back to the next owner: Release/Acquire    |
 
@@ -31,12 +32,12 @@ use crossbeam_utils::CachePadded;
 
 use crate::event::Event;
 use crate::pointer::CommitNumber;
-use crate::sync::{AtomicU64, Ordering, UnsafeCell, Wait};
+use crate::sync::{AtomicU64, Backoff, Ordering, UnsafeCell};
 use crate::transaction::Full;
 
-/// Place of a state change in the order of all of them in this run, from 0.
+/// The sequence number of an event within this run, from 0.
 ///
-/// An answer that claims the change may leave when the event with this ticket is durable and published.
+/// A reply that reports the change may be sent once the event with this ticket is durable and published.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct Ticket(pub u64);
 
@@ -46,36 +47,36 @@ pub(crate) struct Ring {
     slots: Box<[Slot]>,
 }
 
-/// What the consumer tells the takers.
+/// The consumer's position, as producers see it.
 struct Consumed {
-    /// Tickets below were taken out.
+    /// All lower tickets were consumed.
     read: AtomicU64,
-    /// The number of the last commit that was taken out.
+    /// The number of the last commit consumed.
     commits: AtomicU64,
 }
 
-/// Two lines, so that neighbours in the ring do not share any.
+/// Two cache lines, so that adjacent slots share none.
 #[repr(align(128))]
 struct Slot {
     stamp: AtomicU64,
-    /// `None` where the slot was taken for nothing; the consumer passes over it.
+    /// `None` if the slot was abandoned; the consumer skips it.
     event: UnsafeCell<Option<Event>>,
 }
 
-// SAFETY: the event is touched only by the one who owns the slot: the taker from compare-and-swap to stamp, then the
-// consumer from stamp to stamp. Events may move between threads. Model: `a_slot_has_one_owner` in core/tests/loom.rs.
+// SAFETY: only the slot's owner accesses the event: the producer from its compare-and-swap to its stamp, then the
+// consumer until the next stamp. Events are `Send`. Model: `a_slot_has_one_owner` in core/tests/loom.rs.
 unsafe impl Sync for Slot {}
 
-/// The one who takes events out. There is one per ring, for only [`ring`] makes it.
+/// The consuming side. Only [`ring`] creates it, so each ring has exactly one.
 pub(crate) struct Consumer {
     ring: Arc<Ring>,
-    /// The next ticket to take out.
+    /// The next ticket to consume.
     next: u64,
-    /// The number of the last commit that was taken out.
+    /// The number of the last commit consumed.
     commits: u64,
 }
 
-/// A ring of so many slots, a power of two from 2 on, whose next commit gets the number after `last`.
+/// A ring of `slots` slots, a power of two of at least 2. Its first commit gets the number after `last`.
 pub(crate) fn ring(slots: u32, last: CommitNumber) -> (Arc<Ring>, Consumer) {
     ring_at(slots, 0, last)
 }
@@ -97,7 +98,7 @@ fn ring_at(slots: u32, first: u64, last: CommitNumber) -> (Arc<Ring>, Consumer) 
     (ring, consumer)
 }
 
-/// A slot that was taken and not filled. Dropping it unfilled makes the consumer pass over it.
+/// A reserved, unfilled slot. If it is dropped unfilled, the consumer skips it.
 pub(crate) struct Reserved<'r> {
     ring: &'r Ring,
     ticket: u64,
@@ -105,7 +106,7 @@ pub(crate) struct Reserved<'r> {
 }
 
 impl Ring {
-    /// Takes a slot for an event that is yet to be made. Until it is filled the consumer stands still before it.
+    /// Reserves a slot for a later event. The consumer cannot pass the slot until it is filled.
     pub(crate) fn reserve(&self) -> Result<Reserved<'_>, Full> {
         self.take(false)
     }
@@ -152,16 +153,16 @@ impl Ring {
         loop {
             // Acquire, pair B: a slot that counts as free was stamped free.
             let read = self.consumed.read.load(Ordering::Acquire);
-            // The consumer was looked at after the head: what it took out meanwhile only adds room. If it passed this
-            // head, the head is outdated, the distance negative, and the exchange below fails.
+            // `read` was loaded after the head, and later consumption only frees slots. If the consumer has passed this
+            // head, the head is stale, the distance is negative, and the exchange below fails.
             let waiting = (head as u32).wrapping_sub(read as u32) as i32;
             if waiting >= self.slots.len() as i32 {
                 return Err(Full::EventRing);
             }
             let commits = (head >> 32).wrapping_add(u64::from(commit));
             let next = pack(commits, u64::from((head as u32).wrapping_add(1)));
-            // AcqRel, pair A: whoever moved the head before had seen the consumer at most a ring's length behind it,
-            // so the base that `full_number` reads next is near.
+            // AcqRel, pair A: the previous producer saw the consumer at most one ring length behind, so the base that
+            // `full_number` reads next is close enough.
             match self.head.compare_exchange_weak(head, next, Ordering::AcqRel, Ordering::Relaxed) {
                 Ok(_) => break,
                 Err(now) => head = now,
@@ -181,18 +182,18 @@ impl Ring {
 
     fn write(&self, ticket: u64, event: Option<Event>) {
         let slot = self.slot(ticket);
-        let mut wait = Wait::default();
-        // Acquire, pair C: the consumer has taken out what was here a lap ago. Room was found before the slot was
-        // taken, so this holds at once but for the case told at the head of this file.
+        let mut wait = Backoff::default();
+        // Acquire, pair C: the consumer has removed the previous lap's event. Capacity was checked at reservation, so
+        // this waits only in the ABA case described in [`crate::ring`].
         while slot.stamp.load(Ordering::Acquire) != ticket {
-            wait.a_moment();
+            wait.snooze();
         }
         slot.event.with_mut(|content| {
-            // SAFETY: this ticket was taken by one compare-and-swap, so it has one owner; the stamp says that the
-            // slot is free for it, and nobody else touches the slot until the stamp below.
+            // SAFETY: one compare-and-swap took this ticket, so it has one owner. The stamp shows that the slot is free
+            // for it, and no other thread accesses the slot until the stamp below.
             unsafe { *content = event }
         });
-        // Release, pair C: who sees the stamp sees the event.
+        // Release, pair C: the stamp publishes the event.
         slot.stamp.store(ticket + 1, Ordering::Release);
     }
 }
@@ -218,7 +219,7 @@ impl Reserved<'_> {
 impl Drop for Reserved<'_> {
     fn drop(&mut self) {
         if self.csn.is_some() {
-            // A number without its event would be a hole in the order of commits, and every snapshot after it wrong.
+            // A commit number without its event would leave a gap in the commit order and corrupt every later snapshot.
             std::process::abort();
         }
         self.ring.write(self.ticket, None);
@@ -226,15 +227,15 @@ impl Drop for Reserved<'_> {
 }
 
 impl Consumer {
-    /// Every slot with a lower ticket was taken out, or passed over because it was taken for nothing.
+    /// The ticket below which every slot was consumed or skipped.
     pub(crate) fn drained_to(&self) -> Ticket {
         Ticket(self.next)
     }
 
-    /// Takes out the next event, if the slot after the last one is filled.
+    /// Removes the next event, if its slot is filled.
     fn pop(&mut self) -> Option<(Ticket, Option<Event>)> {
         let slot = self.ring.slot(self.next);
-        // Acquire, pair C: who sees the stamp sees the event.
+        // Acquire, pair C: the stamp publishes the event.
         if slot.stamp.load(Ordering::Acquire) != self.next + 1 {
             return None;
         }
@@ -249,17 +250,17 @@ impl Consumer {
         Some((ticket, event))
     }
 
-    /// Takes out up to `max` events in order; returns how many. Stops before the first slot that is not filled.
+    /// Removes at most `max` events in order and returns their number. Stops at the first unfilled slot.
     pub(crate) fn drain(&mut self, max: usize, mut visit: impl FnMut(Ticket, Event)) -> usize {
-        /// Takers are told in steps: their line is not taken from them for every event.
+        /// Interval for storing the position, so that the producers' cache line is not invalidated for every event.
         const STEP: u64 = 64;
-        let telling = Telling(self);
+        let guard = PositionGuard(self);
         let mut visited = 0;
         while visited < max
-            && let Some((ticket, event)) = telling.0.pop()
+            && let Some((ticket, event)) = guard.0.pop()
         {
             if ticket.0 % STEP == STEP - 1 {
-                telling.0.tell();
+                guard.0.store_position();
             }
             if let Some(event) = event {
                 visited += 1;
@@ -269,19 +270,19 @@ impl Consumer {
         visited
     }
 
-    fn tell(&self) {
+    fn store_position(&self) {
         // Release, pair B: slots below were stamped free before.
         self.ring.consumed.commits.store(self.commits, Ordering::Release);
         self.ring.consumed.read.store(self.next, Ordering::Release);
     }
 }
 
-/// Tells the takers at the end of a drain, however it ends.
-struct Telling<'c>(&'c mut Consumer);
+/// Stores the consumer's position at the end of a drain, even after a panic.
+struct PositionGuard<'c>(&'c mut Consumer);
 
-impl Drop for Telling<'_> {
+impl Drop for PositionGuard<'_> {
     fn drop(&mut self) {
-        self.0.tell();
+        self.0.store_position();
     }
 }
 
@@ -324,11 +325,7 @@ mod tests {
         assert_eq!(drained(&mut consumer), []);
         drop(second);
         first.fill(aborted(1));
-        assert_eq!(
-            drained(&mut consumer),
-            [(0, aborted(1)), (2, aborted(3))],
-            "a slot taken for nothing is passed over"
-        );
+        assert_eq!(drained(&mut consumer), [(0, aborted(1)), (2, aborted(3))], "an abandoned slot is skipped");
     }
 
     #[test]
@@ -355,7 +352,7 @@ mod tests {
     }
 
     #[test]
-    fn a_slot_is_two_lines() {
+    fn slot_is_two_cache_lines() {
         assert_eq!(size_of::<Slot>(), 128);
     }
 }

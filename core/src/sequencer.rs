@@ -1,25 +1,28 @@
-//! The decided state: begins, commits and ends, decided at once and ahead of the disk.
+//! The decided state: begins, commits and aborts, decided in memory before they are durable.
 //!
-//! Anybody may call a [`Sequencer`] from any thread. What it decides goes into the event ring; the one [`Publisher`]
-//! takes it from there to the log, and publishes it when it is durable. Answers that claim an end carry a [`Ticket`]
-//! and may leave when the event with that ticket is published.
+//! Any thread may call a [`Sequencer`]. Each decision goes into the event ring; the [`Publisher`] moves it to the log
+//! and publishes it once it is durable. A result that reports a transaction's end carries a [`Ticket`], and may be sent
+//! to the client only after that event is published.
 //!
-//! How a step is ordered, and why (the files named say it in full):
+//! The steps of each operation, where to *hold* a transaction is to lock its table entry:
 //!
-//! * **begin**: seat in the table → slot in the ring → snapshot → pointers → entries → slot filled, all under one epoch
-//!   pin. Snapshot before pointers: `pointers.rs`. Slot before entries: its event precedes that of any end.
-//! * **commit**: own the transaction → deadline → claim → check → slot and commit number in one step → state → event →
-//!   store → release. Owned before it is claimed: `table.rs`. Nothing written before all is checked: `conflict.rs`. The
-//!   state moves before the slot is filled, for the entry may be freed as soon as the event is seen.
-//! * **large commit**: the same in slices, `sequencer/large.rs`; other commits meet it in `large_slot.rs`.
-//! * **can_commit**: own → claim → check → release → keep the set → as it was. No event: it is advice, and reserves nothing.
-//! * **checkpoint**: own → slot → pointer → count → event → as it was. Owned, so its event precedes that of any end.
-//! * **record**: own → deadline → hold the ids → claim → check → slot → state → event → release. Nothing is stored: the ids
-//!   are held until the batch is applied, and stored by the commit that follows then. Held before they are claimed: `batch.rs`.
-//! * **abort**, **invalidate**: own → slot → state → event.
+//! - **begin**: reserve table capacity → reserve a ring slot → load the snapshot → take pointers → insert entries →
+//!   fill the slot, all under one epoch pin. `pointers.rs` explains why the snapshot precedes the pointers. The slot
+//!   precedes the entries so that the begin is logged before any end.
+//! - **commit**: hold → check the deadline → claim buckets → check IDs → take slot and commit number in one step → set
+//!   the state → fill the slot → store IDs → release. Holding precedes claiming (`table.rs`), and nothing is stored
+//!   until all IDs pass (`conflict.rs`). The state is set first because the entry may be freed as soon as the event is
+//!   visible.
+//! - **large commit**: the same in slices (`sequencer/large.rs`), ordered against other commits by `large_slot.rs`.
+//! - **can_commit**: hold → claim → check → release → keep the set. It is advisory: no event, no reservation.
+//! - **checkpoint**: hold → slot → pointer → count → event. Holding puts its event before that of any end.
+//! - **record**: hold → deadline → hold the IDs → claim → check → slot → state → event → release. The IDs stay held
+//!   until the batch is applied, and its commit then stores them. `batch.rs` explains why they are held before the
+//!   claim.
+//! - **abort**, **invalidate**: hold → slot → state → event.
 //!
-//! A full ring is found when the slot is taken, which is before anything changed: whatever was owned or claimed is let
-//! go and the answer is `Overloaded`.
+//! A full ring is detected when the slot is reserved, before the transaction's state changes. The operation then
+//! releases its locks and returns `Overloaded`.
 
 mod batches;
 mod large;
@@ -48,17 +51,17 @@ use crate::recovered_conflicts::RecoveredConflicts;
 use crate::ring::{Reserved, Ring, Ticket, ring};
 use crate::snapshot::Snapshot;
 use crate::sync::{AtomicBool, Ordering};
-use crate::table::{CHECKPOINTS_MAX, Ending, Entering, Held, Hold, OpenView, Table};
+use crate::table::{CHECKPOINTS_MAX, Ending, Held, Hold, NewEntry, OpenView, Table};
 use crate::transaction::{BeginError, BeginOptions, CommitError, Full, InvalidCause, Kind, OpenTransaction, Status};
 
-/// The decided state; see the head of this file.
+/// The decided state, shared by all threads. It runs ahead of the log; a [`Publisher`] makes its decisions visible.
 pub struct Sequencer {
     pub(crate) limits: Limits,
     pub(crate) pointers: Pointers,
     pub(crate) table: Table,
     pub(crate) ring: Arc<Ring>,
     pub(crate) current: Current,
-    /// As many transactions are invalid as may be: LONG ones do not begin.
+    /// The invalid set is at its limit, so LONG begins are refused.
     pub(crate) invalid_full: AtomicBool,
     pub(crate) index: ConflictIndex,
     winners: RecentCommits,
@@ -69,10 +72,10 @@ pub struct Sequencer {
     large: LargeSlot,
 }
 
-/// For whom a transaction is begun.
+/// The client that a transaction belongs to.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct Owner {
-    /// Kept with the transaction for [`Sequencer::for_each_open`] and means nothing to the sequencer; 0 after a restart.
+    /// An opaque value, returned by [`Sequencer::for_each_open`]; 0 after a restart.
     pub session: u64,
     /// Its label, from [`Sequencer::label_id`]; none after a restart.
     pub label: LabelId,
@@ -85,172 +88,172 @@ impl From<u64> for Owner {
     }
 }
 
-/// Where a sequencer goes on: what the published state knows after recovery.
+/// A sequencer's initial state, taken from the published state after recovery.
 #[derive(Clone, Debug)]
 pub struct Resume {
-    /// The first pointer to hand out. Greater than 0 and than every pointer handed out before.
+    /// The first pointer to issue. Greater than 0 and than every pointer issued before.
     pub next: WritePointer,
-    /// The first pointer that may not be handed out; durable.
+    /// The first pointer that may not be issued; durable.
     pub window_end: WritePointer,
     /// Number of the last commit.
     pub csn: CommitNumber,
-    /// What was written at or before this commit may be missing in the conflict index: older snapshots are refused.
+    /// Writes at or before this commit may be missing from the conflict index, so older snapshots are refused.
     pub index_floor: CommitNumber,
     /// The snapshot that the first begins start from.
     pub snapshot: Arc<Snapshot>,
     /// Transactions that have not ended.
     pub open: Vec<OpenTransaction>,
-    /// Those that are recorded as batches and not committed.
+    /// Atomic batches that have not committed.
     pub batches: Vec<(WritePointer, Arc<Batch>)>,
 }
 
-/// Transactions that began together: `count` neighbouring pointers from `first` on, on one snapshot.
+/// Transactions that began together: `count` consecutive pointers from `first` on, on one snapshot.
 #[derive(Clone, Debug)]
 pub struct Begun {
     /// The first one's pointer.
     pub first: WritePointer,
-    /// How many.
+    /// Number of transactions.
     pub count: u32,
-    /// What they may read. Its read pointer is less than any of their pointers.
+    /// Their snapshot. Its read pointer is below all of their pointers.
     pub snapshot: Arc<Snapshot>,
     /// When they expire.
     pub deadline: SequencerTime,
-    /// Place of their begin in the order of events. A begin's answer need not wait for it.
+    /// The ticket of the begin event. The reply need not wait for it.
     pub ticket: Ticket,
 }
 
-/// What came of a commit.
+/// The result of a commit.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum Decision {
-    /// It commits. True for others once the ticket is published.
+    /// The transaction commits, and becomes visible once the ticket is published.
     Committed {
         /// Its place in the order of commits.
         csn: CommitNumber,
         /// The event to wait for.
         ticket: Ticket,
     },
-    /// It is refused, for good: a conflict, too old, expired, or refused once before.
+    /// The commit is refused permanently: a conflict, a snapshot that is too old, an expiry or an earlier refusal.
     Refused {
-        /// Why.
+        /// The reason.
         error: CommitError,
         /// The event to wait for.
         ticket: Ticket,
     },
-    /// Nothing changed; the answer may leave at once.
+    /// Nothing changed; the reply may be sent at once.
     Denied(CommitError),
-    /// Somebody ended it already. The published state knows how once this ticket is published.
+    /// The transaction has already ended. The published state has its outcome once this ticket is published.
     Ending {
         /// The event to wait for.
         ticket: Ticket,
     },
-    /// It is not open. The published state may know more.
+    /// The transaction is not open. The published state may have its outcome.
     Unknown,
 }
 
-/// What came of a check before a commit. Nothing changed, whatever it says.
+/// The result of [`Sequencer::can_commit`]. It is advisory and reserves nothing.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum Advice {
-    /// It would commit now. A commit may name the set by this digest.
+    /// The transaction would commit now. A commit may refer to the set by this digest.
     Passes {
         /// The set's [digest](ChangeSet::digest).
         digest: u64,
     },
-    /// It would not. After a conflict wait until all that is decided is published, so that a retry sees the winner.
+    /// It would not commit. After a conflict, wait until all decisions are published, so that a retry sees the winner.
     Fails(CommitError),
-    /// It never will: it was refused, or its deadline has passed. That is said once this ticket is published.
+    /// It can never commit: it was refused or has expired. Reply once this ticket is published.
     Refused {
-        /// Why.
+        /// The reason.
         error: CommitError,
         /// The event to wait for.
         ticket: Ticket,
     },
-    /// Somebody ended it already. The published state knows how once this ticket is published.
+    /// The transaction has already ended. The published state has its outcome once this ticket is published.
     Ending {
         /// The event to wait for.
         ticket: Ticket,
     },
-    /// It is not open. The published state may know more.
+    /// The transaction is not open. The published state may have its outcome.
     Unknown,
 }
 
-/// What came of a checkpoint.
+/// The result of a checkpoint.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum Checkpointing {
-    /// It took this pointer. Nobody may write under it before the ticket is published.
+    /// A new pointer was taken. The client must not write under it before the ticket is published.
     Taken {
-        /// The further write pointer.
+        /// The new write pointer.
         pointer: WritePointer,
         /// The event to wait for.
         ticket: Ticket,
     },
-    /// It was taken before; the published state knows which one once everything decided so far is published.
+    /// The checkpoint exists already. The published state has its pointer once all decisions so far are published.
     Repeated,
-    /// It is refused, for good: the transaction has expired, or its commit was refused before.
+    /// Refused permanently: the transaction has expired, or its commit was refused.
     Refused {
-        /// Why.
+        /// The reason.
         error: CommitError,
         /// The event to wait for.
         ticket: Ticket,
     },
-    /// Nothing changed; the answer may leave at once.
+    /// Nothing changed; the reply may be sent at once.
     Denied(CommitError),
-    /// Somebody ended it already. The published state knows how once this ticket is published.
+    /// The transaction has already ended. The published state has its outcome once this ticket is published.
     Ending {
         /// The event to wait for.
         ticket: Ticket,
     },
-    /// It is not open. The published state may know more.
+    /// The transaction is not open. The published state may have its outcome.
     Unknown,
 }
 
-/// What came of an abort or an invalidation.
+/// The result of an abort or an invalidation.
 #[derive(Clone, PartialEq, Eq, Debug)]
 #[must_use]
 pub enum End {
-    /// It ends like this. True for others once the ticket is published.
+    /// The transaction ends with this status, which becomes visible once the ticket is published.
     Ended {
         /// `Aborted` or `Invalid`.
         status: Status,
         /// The event to wait for.
         ticket: Ticket,
     },
-    /// Somebody ended it already. The published state knows how once this ticket is published.
+    /// The transaction has already ended. The published state has its outcome once this ticket is published.
     Ending {
         /// The event to wait for.
         ticket: Ticket,
     },
-    /// It is not open. The published state may know more.
+    /// The transaction is not open. The published state may have its outcome.
     Unknown,
-    /// Nothing changed; the answer may leave at once.
+    /// Nothing changed; the reply may be sent at once.
     Denied(CommitError),
 }
 
-/// Starts a sequencer that checks against what it sees from now on. Whoever began on a snapshot before
-/// `from.index_floor` is refused as too old.
+/// Starts a sequencer with an empty conflict index. A transaction whose snapshot precedes `from.index_floor` is refused
+/// as too old.
 ///
 /// # Panics
 /// If the limits contradict each other ([`Limits::check`]).
 pub fn resume(limits: Limits, from: Resume) -> (Arc<Sequencer>, Publisher) {
-    let history = RecoveredConflicts::new(&limits, from.index_floor);
-    resume_with(limits, from, history)
+    let recovered = RecoveredConflicts::new(&limits, from.index_floor);
+    resume_with(limits, from, recovered)
 }
 
-/// Starts a sequencer that also checks against a history, which was made with the same limits.
+/// Starts a sequencer with recovered conflict state, which must have been created with the same limits.
 ///
 /// # Panics
 /// If the limits contradict each other ([`Limits::check`]).
-pub fn resume_with(limits: Limits, from: Resume, history: RecoveredConflicts) -> (Arc<Sequencer>, Publisher) {
-    let (mut index, winners) = history.into_parts();
+pub fn resume_with(limits: Limits, from: Resume, recovered: RecoveredConflicts) -> (Arc<Sequencer>, Publisher) {
+    let (mut index, winners) = recovered.into_parts();
     index.raise_floor(from.index_floor);
     let (ring, consumer) = ring(limits.event_ring_slots, from.csn);
     let (current, replacer) = current(from.snapshot);
     let table = Table::new(limits.open_max, from.open.len());
-    let mut seats = table.seats_of_survivors(from.open.len());
+    let mut reservation = table.reserve_recovered(from.open.len());
     for open in &from.open {
-        let entering = Entering {
+        let new_entry = NewEntry {
             kind: open.kind,
             deferred: open.deferred,
             detached: open.detached,
@@ -260,15 +263,15 @@ pub fn resume_with(limits: Limits, from: Resume, history: RecoveredConflicts) ->
             label: LabelId::NONE,
             checkpoints: open.checkpoints,
         };
-        seats.enter_as(open.tx, &entering, open.refused);
+        reservation.enter_as(open.tx, &new_entry, open.refused);
     }
-    drop(seats);
+    drop(reservation);
     let pointers = Pointers::new(from.next, from.window_end);
     let invalid_full = AtomicBool::new(false);
     let (labels, pending) = (Labels::new(limits.labels), PendingSets::new(limits.pending_ids_max));
     let (hot_ids, held_ids) = (HotIds::default(), HeldIds::default());
     for (tx, batch) in &from.batches {
-        held_ids.hold_again(*tx, batch);
+        held_ids.hold_recovered(*tx, batch);
     }
     let sequencer = Arc::new(Sequencer {
         limits,
@@ -294,7 +297,7 @@ impl Sequencer {
         (self.index, self.winners)
     }
 
-    /// The bounds it was made with.
+    /// The limits that it was created with.
     pub fn limits(&self) -> &Limits {
         &self.limits
     }
@@ -302,7 +305,7 @@ impl Sequencer {
     /// Begins `count` transactions on the newest snapshot.
     ///
     /// # Errors
-    /// If the options or the size of the block are out of range, or something is full. Nothing was handed out then.
+    /// If the options or the size of the block are out of range, or a limit is reached. No pointer is issued then.
     pub fn begin(
         &self,
         now: SequencerTime,
@@ -312,17 +315,17 @@ impl Sequencer {
     ) -> Result<Begun, BeginError> {
         let guard = pin();
         self.begin_by(now, options, count, owner.into(), |slot| {
-            // The snapshot first, the pointers then: see the head of `pointers.rs`.
+            // The snapshot must be loaded before the pointers are taken; see [`crate::pointers`].
             let entry = self.current.load(&guard);
             Ok((entry, self.pointers.take(slot, count)?))
         })
     }
 
-    /// Takes `count` neighbouring pointers that are unique and ascending and never become transactions. They are
+    /// Takes `count` consecutive pointers that are unique and ascending and never become transactions. They are
     /// reported as finished at once.
     ///
     /// # Errors
-    /// If the size of the block is out of range, or something is full. Nothing was handed out then.
+    /// If the size of the block is out of range, or a limit is reached. No pointer is issued then.
     pub fn timestamps(&self, count: u32) -> Result<(WritePointer, Ticket), BeginError> {
         self.check_block(count)?;
         let slot = self.ring.reserve().map_err(BeginError::Overloaded)?;
@@ -335,12 +338,12 @@ impl Sequencer {
         self.current.load(&pin()).snapshot.clone()
     }
 
-    /// The number of a label for an [`Owner`], which is remembered from now on.
+    /// Interns a label and returns its ID, for an [`Owner`].
     pub fn label_id(&self, label: &str) -> LabelId {
         self.labels.id(label)
     }
 
-    /// True if [`LABELS_MAX`](crate::LABELS_MAX) labels are remembered: further ones are not kept before the next start.
+    /// True if there are [`LABELS_MAX`](crate::LABELS_MAX) labels. New ones are ignored until the next start.
     pub fn labels_are_full(&self) -> bool {
         self.labels.is_full()
     }
@@ -350,18 +353,18 @@ impl Sequencer {
         self.labels.text(id)
     }
 
-    /// The change ids that most conflicts are about, the surest first, as they have faded by this time (ms since the Unix
-    /// epoch). At most [`HOT_IDS_MAX`](crate::HOT_IDS_MAX), of this run alone.
+    /// The change IDs with the most conflicts in this run, highest guaranteed count first, decayed to `now_ms` (ms
+    /// since the Unix epoch). At most [`HOT_IDS_MAX`](crate::HOT_IDS_MAX).
     pub fn hot_ids(&self, now_ms: u64) -> Vec<HotId> {
         self.hot_ids.list(now_ms, |label| self.labels.text(label))
     }
 
-    /// Checked change sets that wait for their commit.
+    /// Number of checked change sets that wait for their commit.
     pub fn pending_len(&self) -> usize {
         self.pending.len()
     }
 
-    /// Checks what a commit would come to now, and keeps the set for a commit that names it. Reserves nothing.
+    /// Checks whether a commit would succeed now, and keeps the set for a commit by digest. Reserves nothing.
     pub fn can_commit(
         &self,
         now: SequencerTime,
@@ -381,7 +384,7 @@ impl Sequencer {
         Advice::Passes { digest }
     }
 
-    /// Owns a transaction whose changes may be checked now.
+    /// Holds a transaction if its changes may be checked now.
     fn hold_to_check(&self, now: SequencerTime, tx: WritePointer, changes: &ChangeSet) -> Result<Held<'_>, Advice> {
         self.check_len(changes).map_err(Advice::Fails)?;
         let held = match self.table.hold(tx) {
@@ -451,7 +454,7 @@ impl Sequencer {
         }
     }
 
-    /// Owns a transaction that may be committed now.
+    /// Holds a transaction if it may commit now.
     #[inline]
     fn hold_to_commit(&self, now: SequencerTime, tx: WritePointer, named: u32) -> Result<Held<'_>, Decision> {
         let held = match self.table.hold(tx) {
@@ -478,8 +481,8 @@ impl Sequencer {
         Ok(held)
     }
 
-    /// Gives a transaction its `number`th further write pointer, counted from 1. To ask again for one that was taken, as
-    /// after a lost reply, takes nothing.
+    /// Gives a transaction its `number`th checkpoint pointer, counted from 1. Repeating a request, as after a lost
+    /// reply, takes no new pointer.
     pub fn checkpoint(&self, now: SequencerTime, tx: WritePointer, number: u32) -> Checkpointing {
         let held = match self.table.hold(tx) {
             Hold::Held(held) => held,
@@ -527,9 +530,9 @@ impl Sequencer {
         Ok(())
     }
 
-    /// Decides a commit of a transaction that is owned and in time.
+    /// Decides the commit of a held transaction that has not expired.
     fn decide(&self, tx: WritePointer, held: Held<'_>, changes: &ChangeSet, scratch: &mut Scratch) -> Decision {
-        // Whatever allocates or may wait is done before the first claim.
+        // Allocation and blocking happen before the first claim.
         self.drop_pending(tx, &held);
         let label = self.labels.of_committed(held.label());
         let mut stored: ChangeIds = changes.writes.iter().chain(&changes.marks).copied().collect();
@@ -582,7 +585,7 @@ impl Sequencer {
         }
     }
 
-    /// Its change set, if one was checked, is of no more use. If nothing comes of the end, the commit brings its changes.
+    /// Drops the transaction's checked set, if any. If the transaction stays open, its commit must carry the changes.
     fn drop_pending(&self, tx: WritePointer, held: &Held<'_>) {
         if held.has_pending() {
             self.pending.remove(tx);
@@ -599,7 +602,7 @@ impl Sequencer {
         decision(pushed, error)
     }
 
-    /// Its deadline has passed, which nobody says before it is durable; or why that cannot be written down now.
+    /// Invalidates an expired transaction. The reply must wait for the ticket. Fails if the ring is full.
     fn expire(&self, tx: WritePointer, held: Held<'_>) -> Result<(CommitError, Ticket), CommitError> {
         let event = Event::Invalidated { tx, cause: InvalidCause::Expired };
         let pushed = self.push_end(tx, held, Ending::Invalidating, event);
@@ -643,18 +646,18 @@ impl Sequencer {
         })
     }
 
-    /// Where a transaction stands: open, refused, or with an end that is not published (`Deciding`). `None` if it is not
-    /// in the table: ask the published state.
+    /// A transaction's status: open, refused, or `Deciding` if its end is not published. `None` if it is not in the
+    /// table; the published state may then have it.
     pub fn look(&self, tx: WritePointer) -> Option<Status> {
         self.table.look(tx)
     }
 
-    /// All that is known of an open transaction; `None` if it is not in the table.
+    /// The details of an open transaction; `None` if it is not in the table.
     pub fn view(&self, tx: WritePointer) -> Option<OpenView> {
         self.table.view(tx)
     }
 
-    /// Number of open transactions, those included whose end is not published yet.
+    /// Number of open transactions, including those whose end is not published yet.
     pub fn open_len(&self) -> u64 {
         self.table.len()
     }
@@ -664,9 +667,9 @@ impl Sequencer {
         self.ring.last_commit()
     }
 
-    /// Visits every transaction that is open during the whole walk, and maybe some that come or go meanwhile.
+    /// Visits every transaction that is open throughout the scan, and possibly some that begin or end during it.
     ///
-    /// Walks the whole table, 16 MiB by default: ask once for many, not once for each.
+    /// Scans the whole table, 16 MiB by default, so do not call it once per transaction.
     pub fn for_each_open(&self, visit: impl FnMut(&OpenView)) {
         self.table.for_each(visit);
     }
@@ -681,20 +684,20 @@ impl Sequencer {
     ) -> Result<Begun, BeginError> {
         self.check_block(count)?;
         let deadline = self.limits.deadline(now, options)?;
-        // Relaxed: a limit of ten million need not be met to the piece.
+        // Relaxed: a limit of ten million need not be exact.
         if options.kind == Kind::Long && self.invalid_full.load(Ordering::Relaxed) {
             return Err(BeginError::Overloaded(Full::Invalid));
         }
-        let mut seats = self.table.seats(count).map_err(BeginError::Overloaded)?;
+        let mut reservation = self.table.reserve(count).map_err(BeginError::Overloaded)?;
         let slot = self.ring.reserve().map_err(BeginError::Overloaded)?;
         let (entry, block) = load_and_take(slot).map_err(BeginError::Overloaded)?;
         let (first, snapshot) = (block.first(), &entry.snapshot);
         let BeginOptions { kind, deferred, detached, .. } = *options;
         let Owner { session: owner, label } = owner;
-        let entering =
-            Entering { kind, deferred, detached, snapshot: snapshot.csn, deadline, owner, label, checkpoints: 0 };
+        let new_entry =
+            NewEntry { kind, deferred, detached, snapshot: snapshot.csn, deadline, owner, label, checkpoints: 0 };
         for tx in block.pointers() {
-            seats.enter(tx, &entering);
+            reservation.enter(tx, &new_entry);
         }
         let ticket = block.begun(Event::Begin(Begin {
             first,
@@ -719,7 +722,7 @@ impl Sequencer {
     }
 }
 
-/// Checks claimed ids against all commits: those in the index, and a large one that is still being stored.
+/// Checks claimed IDs against all commits: those in the index, and a large one that is still being stored.
 #[inline]
 fn check(
     claims: &Claims<'_>,
@@ -731,7 +734,7 @@ fn check(
     large.map_or(Ok(()), |large| large.check(snapshot, changes))
 }
 
-/// What is said of a transaction that was refused, and when; at once if that was before this run.
+/// The error for a transaction that was refused earlier, and the ticket to wait for if that was in this run.
 fn refused_before(tx: WritePointer, held: &Held<'_>) -> (CommitError, Option<Ticket>) {
     (CommitError::NotInProgress { tx, ended: Status::Refused }, held.refusal())
 }
@@ -743,7 +746,7 @@ fn decision(pushed: Result<Ticket, Full>, error: CommitError) -> Decision {
     }
 }
 
-/// Faults on purpose: models must find them.
+/// Injected bugs, which the loom models must find.
 #[cfg(loom)]
 impl Sequencer {
     /// A begin that takes its pointers before it loads its snapshot.
@@ -761,7 +764,7 @@ impl Sequencer {
         })
     }
 
-    /// A tick by somebody who is not the publisher, and so can only write it down later.
+    /// A tick on a thread other than the publisher's, which can only be logged later.
     pub fn tick_apart(&self, now_ms: u64) -> Option<Event> {
         self.pointers.tick(now_ms)
     }

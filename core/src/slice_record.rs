@@ -1,9 +1,9 @@
-//! Log records of a commit whose change ids are written in slices, so that no group is large.
+//! Log records of a commit whose change IDs are written in slices, so that no group is large.
 //!
 //! | kind | record | payload |
 //! |---|---|---|
-//! | 18 | slice | transaction: varint; ids in its earlier slices: varint; change ids, 8 little-endian bytes each |
-//! | 19 | sliced commit | transaction: varint; ids in all its slices: varint |
+//! | 18 | slice | transaction: varint; IDs in its earlier slices: varint; change IDs, 8 little-endian bytes each |
+//! | 19 | sliced commit | transaction: varint; IDs in all its slices: varint |
 //!
 //! Slices change no state: only the commit does, and it comes after all of them. Other records may lie in between, but no other
 //! commit's slices. A slice at offset 0 discards those before it, whose commit was refused or lost in a crash. Neither record uses
@@ -16,20 +16,20 @@ use crate::pointer::WritePointer;
 /// A record of a commit that is logged in slices.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum SliceRecord<'a> {
-    /// Some of the ids that the commit stores.
+    /// Some of the IDs that the commit stores.
     Slice {
         /// The transaction.
         tx: WritePointer,
-        /// Number of ids in its earlier slices.
+        /// Number of IDs in its earlier slices.
         offset: u64,
-        /// The ids, little-endian.
+        /// The IDs, little-endian.
         ids: &'a [[u8; 8]],
     },
     /// The commit.
     Commit {
         /// The transaction.
         tx: WritePointer,
-        /// Number of ids in its slices.
+        /// Number of IDs in its slices.
         len: u64,
     },
 }
@@ -78,7 +78,7 @@ impl<'a> SliceRecord<'a> {
         }
     }
 
-    /// Its effect on the published state, which holds no change ids.
+    /// Its effect on the published state, which holds no change IDs.
     pub fn published_event(self) -> Option<Event<IdBytes<'static>>> {
         match self {
             SliceRecord::Slice { .. } => None,
@@ -95,7 +95,7 @@ pub struct SliceAssembler {
 }
 
 impl SliceAssembler {
-    /// Takes the next record. For a commit it returns the ids, unless some lie before the place where reading began.
+    /// Takes the next record. For a commit it returns the IDs, unless some lie before the place where reading began.
     pub fn take(&mut self, record: SliceRecord<'_>) -> Option<Vec<[u8; 8]>> {
         let before = std::mem::take(self);
         let follows = |tx, len| (before.tx, before.ids.len() as u64) == (tx, len);

@@ -1,16 +1,16 @@
-//! What one reader may see: a read pointer and the pointers at or below it that do not count.
+//! Snapshots: a read pointer, and the pointers at or below it that are excluded.
 
 use std::sync::Arc;
 
 use crate::pointer::{CommitNumber, WritePointer};
 use crate::pointer_set::PointerSet;
 
-/// Name of a snapshot: the run of the sequencer that built it, and its number in that run.
+/// A snapshot's ID: the sequencer run that built it, and its number in that run.
 ///
 /// Numbers start again with every run, so a difference is only ever applied to a base of the same run.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
 pub struct SnapshotId {
-    /// The boot token: one run of a sequencer.
+    /// The ID of the sequencer run.
     pub boot: u64,
     /// 1, 2, 3 … within that run; 0 names no snapshot.
     pub number: u64,
@@ -50,7 +50,7 @@ impl InvalidSet {
     }
 }
 
-/// What one reader may see. Immutable; clones share their sets.
+/// The set of versions visible to a reader. Immutable; clones share their sets.
 #[derive(Clone, Debug, Default)]
 pub struct Snapshot {
     /// Which snapshot this is.
@@ -59,9 +59,9 @@ pub struct Snapshot {
     pub read_pointer: WritePointer,
     /// The snapshot holds exactly the commits up to this number.
     pub csn: CommitNumber,
-    /// Pointers that were handed out and had not ended: all of those at or below the read pointer, and maybe some above.
+    /// Pointers that were issued and had not ended: all of those at or below the read pointer, and maybe some above.
     pub in_progress: PointerSet,
-    /// Pointers that will never count.
+    /// Pointers of invalid transactions, which are never visible.
     pub invalid: Arc<InvalidSet>,
 }
 
@@ -71,7 +71,7 @@ impl Snapshot {
         version <= self.read_pointer && !self.in_progress.contains(version) && !self.invalid.contains(version)
     }
 
-    /// The greatest version that is settled for this reader: what is at or below it will not change its mind.
+    /// The greatest version that is settled for this reader: every transaction at or below it has ended.
     pub fn settled(&self) -> WritePointer {
         match self.in_progress.first() {
             Some(first) if first <= self.read_pointer => WritePointer(first.0 - 1),
@@ -84,7 +84,7 @@ impl Snapshot {
         self.in_progress.len() + self.invalid.len()
     }
 
-    /// A digest over everything that decides visibility: equal for equal snapshots, different otherwise but for chance.
+    /// A hash of all fields that determine visibility. Different snapshots have different digests, barring a collision.
     pub fn digest(&self) -> u64 {
         let intervals = self.invalid.intervals.iter().flat_map(|(first, end)| [*first, *end]);
         [self.read_pointer.0, self.csn.0, self.in_progress.digest(), self.invalid.pointers.digest()]

@@ -1,9 +1,9 @@
-//! The stores that say what they have cleaned: who decides how far the invalid set may shrink.
+//! Registered stores, whose cleanup progress determines how far the invalid set can be pruned.
 //!
-//! A store registers by name. It then asks how far it may clean, takes the versions of invalid transactions up to that
-//! bound out of its data, makes that durable, and acknowledges the bound. What every registered store has cleaned is
-//! in nobody's data any more, so nobody needs to be told to exclude it: it is forgotten ([`crate::Published::apply`]).
-//! A new store starts at 0 and so holds everything back until its first acknowledgement.
+//! A store registers by name. It then requests the clean bound, durably removes the versions of invalid transactions up
+//! to that bound, and acknowledges it. Once every registered store has cleaned a transaction, no version of it is left
+//! to exclude, and it leaves the invalid set ([`crate::Published::apply`]). A new store starts at bound 0, and so
+//! blocks pruning until its first acknowledgement.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
@@ -21,16 +21,16 @@ pub const STORES_MAX: usize = 1024;
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct StoreName(Arc<str>);
 
-/// A name that no store can have.
+/// A store name that is empty or too long.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the name of a store has 1 to {STORE_NAME_BYTES_MAX} bytes, not {bytes}")]
+#[error("a store name must have 1 to {STORE_NAME_BYTES_MAX} bytes, not {bytes}")]
 pub struct StoreNameError {
-    /// How long it was.
+    /// Its length in bytes.
     pub bytes: usize,
 }
 
 impl StoreName {
-    /// A name.
+    /// Validates a name.
     ///
     /// # Errors
     /// If it is empty or too long.
@@ -59,7 +59,7 @@ impl Borrow<str> for StoreName {
     }
 }
 
-/// What is known of a registered store.
+/// The cleanup progress of a registered store.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct RegisteredStore {
     /// It holds no version of a transaction that is invalid and at or below this pointer.
@@ -73,29 +73,29 @@ pub struct RegisteredStore {
 /// How far a store may clean.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct CleanBound {
-    /// Nobody can write under a pointer up to here any more: whatever a snapshot that was taken *after* this answer holds
-    /// invalid up to here may be taken out of the store, for good.
+    /// The clean bound: no client can still write under a pointer up to here. A store may permanently remove any
+    /// version up to here that is invalid in a snapshot taken *after* this reply.
     pub clean: WritePointer,
-    /// The visibility bound: of the versions of a key up to here, no reader needs any but the newest that such a snapshot
-    /// does not hold invalid.
+    /// The visibility bound: among a key's versions up to here, readers need only the newest one that is not invalid in
+    /// such a snapshot.
     pub visible: WritePointer,
 }
 
-/// Why a sequencer did not do what a store asked. Nothing was done.
+/// The reason why a store's request was refused. Nothing has changed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum StoreRefusal {
     /// It is not registered, or no longer. Register, clean from the start, and acknowledge then.
     #[error("the store is not registered")]
     Unknown,
-    /// Nobody was told in this run of the sequencer that anything may be cleaned up to there. Ask for the bound, and clean.
-    #[error("nobody was told to clean up to {bound}; the greatest bound that was given is {greatest}")]
+    /// This run of the sequencer has not issued such a high clean bound. Request the bound and clean again.
+    #[error("clean bound {bound} was not issued since the server started; the highest issued is {greatest}")]
     NotHandedOut {
-        /// What was acknowledged.
+        /// The acknowledged bound.
         bound: WritePointer,
-        /// The greatest bound that anybody was given.
+        /// The highest bound issued.
         greatest: WritePointer,
     },
-    /// As many stores are registered as may be.
+    /// The limit of registered stores is reached.
     #[error("{max} stores are registered, which is the limit")]
     TooMany {
         /// The limit.
@@ -104,11 +104,11 @@ pub enum StoreRefusal {
 }
 
 impl StoreRefusal {
-    /// As many stores as may be are there.
+    /// The refusal at [`STORES_MAX`] stores.
     pub const FULL: StoreRefusal = StoreRefusal::TooMany { max: STORES_MAX as u64 };
 }
 
-/// The registered stores; see the head of this file.
+/// The registered stores, by name.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Stores {
     by_name: BTreeMap<StoreName, RegisteredStore>,
@@ -120,7 +120,7 @@ impl Stores {
         self.by_name.len()
     }
 
-    /// True if none is registered: then nothing is ever forgotten without an operator's word.
+    /// True if no store is registered. The invalid set is then never pruned automatically.
     pub fn is_empty(&self) -> bool {
         self.by_name.is_empty()
     }
@@ -135,18 +135,18 @@ impl Stores {
         self.by_name.iter()
     }
 
-    /// What every store has cleaned; `None` if there is no store.
+    /// The bound up to which every store has cleaned; `None` if there is no store.
     pub fn cleaned_to(&self) -> Option<WritePointer> {
         self.by_name.values().map(|store| store.bound).min()
     }
 
-    /// Adds a store at bound 0. One that is there stays as it is.
+    /// Adds a store at bound 0, unless it is registered already.
     pub(crate) fn register(&mut self, name: &StoreName, registered_ms: u64) {
         let new = RegisteredStore { registered_ms, ..RegisteredStore::default() };
         self.by_name.entry(name.clone()).or_insert(new);
     }
 
-    /// Notes that a store has cleaned up to a bound, which never goes back. Nothing happens if it is gone.
+    /// Raises a store's bound; it never decreases. Does nothing if the store is not registered.
     pub(crate) fn cleaned(&mut self, name: &StoreName, bound: WritePointer, acknowledged_ms: u64) {
         if let Some(store) = self.by_name.get_mut(name) {
             store.bound = store.bound.max(bound);
@@ -154,7 +154,7 @@ impl Stores {
         }
     }
 
-    /// Takes a store out: its data is gone, or others care for it.
+    /// Unregisters a store whose data is deleted or cleaned by other means.
     pub(crate) fn remove(&mut self, name: &StoreName) {
         self.by_name.remove(name);
     }
@@ -169,7 +169,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_slowest_store_decides_and_no_bound_goes_back() {
+    fn pruning_follows_the_slowest_store() {
         let name = |name| StoreName::new(name).unwrap();
         let (a, b) = (name("a"), name("b"));
         let mut stores = Stores::default();
@@ -189,7 +189,7 @@ mod tests {
     }
 
     #[test]
-    fn a_name_is_neither_empty_nor_long() {
+    fn empty_or_long_store_name_is_rejected() {
         assert_eq!(StoreName::new(""), Err(StoreNameError { bytes: 0 }));
         assert_eq!(StoreName::new(&"ß".repeat(32)).unwrap().as_str().len(), 64);
         assert_eq!(StoreName::new(&"x".repeat(65)), Err(StoreNameError { bytes: 65 }));

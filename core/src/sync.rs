@@ -1,5 +1,5 @@
-//! Where atomics come from: the standard library, or loom when a model runs (`--cfg loom`), so that the models run the
-//! shipped code. No other file of this room names an atomic, a fence or a yield of its own.
+//! Synchronization primitives: the standard library's, or loom's under `--cfg loom`, so that models run the shipped
+//! code. All other files of this crate take their atomics, fences and yields from here.
 
 #[cfg(not(loom))]
 pub(crate) use std::{
@@ -30,10 +30,10 @@ pub(crate) fn sharded_map<K: Eq + std::hash::Hash, V>() -> ShardedMap<K, V> {
     ShardedMap::with_hasher_and_shard_amount(rustc_hash::FxBuildHasher, SHARDS)
 }
 
-/// How often a loop looks again before it lets others run. Every turn of a modelled loop doubles the model.
+/// Number of spins before a thread yields. Under loom, each spin doubles the state space.
 pub(crate) const SPINS: u32 = if cfg!(loom) { 1 } else { 100 };
 
-/// A cell whose content is reached through a closure, as loom wants it in order to watch the accesses.
+/// An `UnsafeCell` with loom's closure-based interface, which lets loom track accesses.
 #[cfg(not(loom))]
 #[derive(Debug)]
 pub(crate) struct UnsafeCell<T>(std::cell::UnsafeCell<T>);
@@ -44,20 +44,19 @@ impl<T> UnsafeCell<T> {
         UnsafeCell(std::cell::UnsafeCell::new(value))
     }
 
-    /// Lends the content to `touch`. Whoever dereferences the pointer has to know that nobody else does.
+    /// Passes a pointer to the contents to `touch`. Dereferencing it requires exclusive access.
     #[inline]
     pub(crate) fn with_mut<R>(&self, touch: impl FnOnce(*mut T) -> R) -> R {
         touch(self.0.get())
     }
 }
 
-/// Waiting for another thread that is about to be done: a few looks, then the processor is offered to others.
+/// Backoff for short waits: spins a few times, then yields.
 #[derive(Debug, Default)]
-pub(crate) struct Wait(u32);
+pub(crate) struct Backoff(u32);
 
-impl Wait {
-    /// Lets a little time pass.
-    pub(crate) fn a_moment(&mut self) {
+impl Backoff {
+    pub(crate) fn snooze(&mut self) {
         self.0 += 1;
         if self.0 > SPINS {
             yield_now();

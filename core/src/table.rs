@@ -1,17 +1,16 @@
-//! The table of open transactions: who is open, and who is ending it.
+//! The concurrent table of open transactions and their states.
 //!
-//! A fixed number of entries, found by pointer. A busy sequencer hands out neighbouring pointers, so a pointer's low
-//! bits spread best: eight neighbours share a bucket, whose state words fill one cache line. A pointer that finds its
-//! bucket full goes on to others, far apart (double hashing: Knuth, volume 3, 6.4): with the clock pointers jump, so whole
-//! ranges of neighbours may lie upon each other, and on the way from bucket to bucket each would pass all of them. Each bucket
-//! passed counts it, so that a search knows where to stop. The table has at least twice as many entries as transactions may
-//! be open; whatever the spread, there is room.
+//! A fixed-size hash table keyed by pointer. A busy sequencer issues consecutive pointers, so their low bits spread
+//! best: eight consecutive pointers share a bucket, whose state words fill one cache line. A full bucket overflows to
+//! distant ones by double hashing (Knuth, volume 3, 6.4). Linear probing would be slow, because pointers jump with the
+//! clock and whole ranges can map to the same buckets. Each bucket counts the entries that overflowed past it, so a
+//! search knows where to stop. The table is at most half full, so an insert always finds a free entry.
 //!
 //! ```text
 //!  state word:   [ pointer, low 61 bits | state, 3 bits ]      0 = free
 //!
 //!   free ─▶ entering ─▶ OPEN ◀──────┐
-//!                        │ ╲        │ nothing came of it
+//!                        │ ╲        │ no decision
 //!                        │  ▼       │
 //!                     DECIDING ─────┴─▶ COMMITTING, ABORTING, INVALIDATING ─▶ free, once that end is published
 //!                        ▲  ╲
@@ -19,17 +18,17 @@
 //!                       REFUSED
 //! ```
 //!
-//! `DECIDING` is the one state that somebody owns. It is entered by compare-and-swap from `OPEN` or `REFUSED`, before
-//! claims and before a place in the event ring, and left by its owner alone; so a transaction has one end, and a commit
-//! number once taken always gets its transaction. Owners never block, so others wait for them by looking again.
+//! `DECIDING` acts as a lock. A thread enters it by compare-and-swap from `OPEN` or `REFUSED`, before it claims buckets
+//! or reserves a ring slot, and only that holder leaves it. So a transaction ends once, and every commit number gets
+//! its transaction. Holders never block for long, so other threads spin.
 //!
-//! | field      | written by                      | read by       | pair                                                  |
-//! |------------|---------------------------------|---------------|-------------------------------------------------------|
-//! | `words[i]` | CAS to enter and to decide; then its owner; the publisher frees | anyone | A: Release/Acquire, brings the fields |
-//! | `fields`   | who enters; the owner (`ticket`) | owner; anyone | A; others read the word again after them (B: fences)  |
-//! | `extras`   | who enters; the owner           | the owner; anyone | as `fields`                                       |
-//! | `passed`   | who enters, who frees           | searches      | Relaxed: who knows a pointer sees that it was entered |
-//! | `open`     | who begins, the publisher       | anyone        | Relaxed: a number of seats                            |
+//! | field | written by | read by | pair |
+//! |---|---|---|---|
+//! | `words[i]` | CAS to insert or hold; the holder; the publisher frees | any thread | A: Release/Acquire, publishes the fields |
+//! | `fields` | the inserter; the holder (`ticket`) | any thread | A; non-holders then reread the word (B: fences) |
+//! | `extras` | the inserter; the holder | any thread | as `fields` |
+//! | `passed` | the inserter; the publisher | searches | Relaxed: a thread that knows a pointer has seen its insert |
+//! | `open` | begins; the publisher | any thread | Relaxed: only a count |
 
 use crossbeam_utils::CachePadded;
 
@@ -43,7 +42,7 @@ mod guards;
 
 pub(crate) use guards::{Ending, Held, Hold};
 
-/// State words in one bucket: a cache line. Models have small ones, for every word looked at doubles the model.
+/// State words per bucket: one cache line. Smaller under loom, where each word read doubles the state space.
 const WIDTH: usize = if cfg!(loom) { 2 } else { 8 };
 /// log2 of [`WIDTH`].
 const WIDTH_BITS: u32 = WIDTH.trailing_zeros();
@@ -61,7 +60,7 @@ const INVALIDATING: u64 = 7;
 const STATE_BITS: u32 = 3;
 const STATE_MASK: u64 = (1 << STATE_BITS) - 1;
 
-/// `fields[BEGUN]`: the commit number of the snapshot, then three flags, then what the state word has no room for.
+/// `fields[BEGUN]`: the snapshot's commit number, three flags, and the pointer's three high bits.
 const BEGUN: usize = 0;
 const DEADLINE: usize = 1;
 const OWNER: usize = 2;
@@ -74,7 +73,7 @@ const FLAG_DEFERRED: u64 = 2 << CSN_BITS;
 const FLAG_DETACHED: u64 = 4 << CSN_BITS;
 const HIGH_SHIFT: u32 = CSN_BITS + 3;
 
-/// Further write pointers that one transaction may take: 32 767.
+/// Maximum number of checkpoints in one transaction: 32 767.
 pub const CHECKPOINTS_MAX: u32 = (1 << 15) - 1;
 
 /// `extras`: the label's number, whether a checked change set is kept, the number of checkpoints.
@@ -88,13 +87,13 @@ pub(crate) struct Table {
     words: ZeroedArray<[AtomicU64; WIDTH]>,
     fields: ZeroedArray<[AtomicU64; 4]>,
     extras: ZeroedArray<AtomicU32>,
-    /// How many entries passed this bucket on their way to their own.
+    /// For each bucket, the number of entries that overflowed past it.
     passed: ZeroedArray<AtomicU32>,
 }
 
-/// What a transaction brings into the table.
+/// The initial fields of a table entry.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Entering {
+pub(crate) struct NewEntry {
     pub(crate) kind: Kind,
     pub(crate) deferred: bool,
     pub(crate) detached: bool,
@@ -110,11 +109,11 @@ pub(crate) struct Entering {
 pub struct OpenView {
     /// The transaction.
     pub tx: WritePointer,
-    /// Whom it was begun for: what [`crate::Sequencer::begin`] was given. 0 after a restart.
+    /// The session passed to [`crate::Sequencer::begin`]; 0 after a restart.
     pub owner: u64,
-    /// Its label; [`crate::Sequencer::label`] knows the text.
+    /// Its label; [`crate::Sequencer::label`] returns the text.
     pub label: LabelId,
-    /// Further write pointers that it took.
+    /// Number of checkpoints that it took.
     pub checkpoints: u32,
     /// SHORT or LONG.
     pub kind: Kind,
@@ -133,8 +132,8 @@ pub struct OpenView {
 impl Table {
     /// A table for `open_max` transactions, or for `survivors` if there are more of them.
     pub(crate) fn new(open_max: u32, survivors: usize) -> Table {
-        let seats = u64::from(open_max).max(survivors as u64);
-        let entries = (2 * seats).next_power_of_two().max(WIDTH as u64) as usize;
+        let capacity = u64::from(open_max).max(survivors as u64);
+        let entries = (2 * capacity).next_power_of_two().max(WIDTH as u64) as usize;
         Table {
             open: CachePadded::new(AtomicU64::new(0)),
             open_max: u64::from(open_max),
@@ -145,12 +144,12 @@ impl Table {
         }
     }
 
-    /// Number of seats taken: open transactions, those included whose end is not published.
+    /// Number of reserved entries: open transactions, including those whose end is not published.
     pub(crate) fn len(&self) -> u64 {
         self.open.load(Ordering::Relaxed)
     }
 
-    /// Asks for the memory of a transaction's entry, where it stands if nobody was there before it.
+    /// Prefetches a transaction's home entry.
     pub(crate) fn prefetch(&self, tx: WritePointer) {
         let bucket = self.home(tx);
         let at = bucket << WIDTH_BITS | tx.0 as usize & (WIDTH - 1);
@@ -159,7 +158,7 @@ impl Table {
         prefetch(&self.extras[at]);
     }
 
-    /// Where a transaction stands; `None` if it is not in the table.
+    /// A transaction's status; `None` if it is not in the table.
     pub(crate) fn look(&self, tx: WritePointer) -> Option<Status> {
         self.find(tx).map(|(_, word)| status(word))
     }
@@ -169,13 +168,13 @@ impl Table {
         loop {
             let (at, word) = self.find(tx)?;
             let view = self.read(at, word);
-            if self.is_still(at, word) {
+            if self.is_unchanged(at, word) {
                 return Some(view);
             }
         }
     }
 
-    /// Visits every transaction that is in the table during the whole walk, and maybe some that come or go meanwhile.
+    /// Visits every transaction that is in the table throughout the scan, and possibly some added or removed during it.
     pub(crate) fn for_each(&self, mut visit: impl FnMut(&OpenView)) {
         if self.len() == 0 {
             return;
@@ -188,7 +187,7 @@ impl Table {
                     break;
                 }
                 let view = self.read(at, word);
-                if self.is_still(at, word) {
+                if self.is_unchanged(at, word) {
                     visit(&view);
                     break;
                 }
@@ -205,15 +204,15 @@ impl Table {
             "transaction {tx} was forgotten in state {} without an end",
             word & STATE_MASK
         );
-        // Release, pair A: whoever enters here next comes after us. Nobody moves a word that has ended, so a store will do.
+        // Release, pair A: orders the next insert after us. No other thread writes an ended word, so a store suffices.
         self.word(at).store(FREE, Ordering::Release);
-        for passed in self.passed_on_the_way(tx, at) {
+        for passed in self.overflow_counters(tx, at) {
             passed.fetch_sub(1, Ordering::Relaxed);
         }
         self.open.fetch_sub(1, Ordering::Relaxed);
     }
 
-    /// Empties the table. Nobody may enter or decide at the same time.
+    /// Empties the table. No other thread may insert or decide meanwhile.
     pub(crate) fn clear(&self) {
         for word in self.words.iter().flatten().filter(|word| word.load(Ordering::Acquire) != FREE) {
             word.store(FREE, Ordering::Release);
@@ -226,14 +225,14 @@ impl Table {
 
     /// The entry of a transaction and its state word, if it has entered.
     fn find(&self, tx: WritePointer) -> Option<(usize, u64)> {
-        for bucket in self.route(tx) {
+        for bucket in self.probe_sequence(tx) {
             for step in 0..WIDTH {
                 let at = bucket << WIDTH_BITS | (tx.0 as usize ^ step) & (WIDTH - 1);
-                // Acquire, pair A: brings the fields.
+                // Acquire, pair A: makes the fields visible.
                 let word = self.word(at).load(Ordering::Acquire);
                 if word & !STATE_MASK == tag(tx) && !matches!(word & STATE_MASK, FREE | ENTERING) {
-                    // Pointers that differ only in what the word has no room for are 73 years apart, but anybody may
-                    // ask for any number.
+                    // Pointers that differ only in the three high bits are 73 years apart, but a client can send any
+                    // number.
                     let same = self.fields[at][BEGUN].load(Ordering::Relaxed) >> HIGH_SHIFT == high(tx);
                     return same.then_some((at, word));
                 }
@@ -246,8 +245,8 @@ impl Table {
     }
 
     /// True if the fields that were read since the word was loaded belong to it.
-    fn is_still(&self, at: usize, word: u64) -> bool {
-        // Acquire, pair B: a field of a later entry was stored after that entry's word was taken, so it shows.
+    fn is_unchanged(&self, at: usize, word: u64) -> bool {
+        // Acquire, pair B: if we read a field of a later entry, we also see the changed word, which was stored first.
         fence(Ordering::Acquire);
         self.word(at).load(Ordering::Relaxed) == word
     }
@@ -270,32 +269,33 @@ impl Table {
         }
     }
 
-    fn enter(&self, tx: WritePointer, entering: &Entering, refused: bool) {
+    fn enter(&self, tx: WritePointer, new_entry: &NewEntry, refused: bool) {
         let (at, entered) = self.take_entry(tx);
-        // Release, pair B: who reads a field stored below and then the word again finds the word taken.
+        // Release, pair B: a thread that reads a field stored below and then rereads the word sees that it changed.
         fence(Ordering::Release);
         let flags = [
-            (entering.kind == Kind::Long, FLAG_LONG),
-            (entering.deferred, FLAG_DEFERRED),
-            (entering.detached, FLAG_DETACHED),
+            (new_entry.kind == Kind::Long, FLAG_LONG),
+            (new_entry.deferred, FLAG_DEFERRED),
+            (new_entry.detached, FLAG_DETACHED),
         ];
-        assert!(entering.snapshot.0 < 1 << CSN_BITS, "commit number {} is out of range", entering.snapshot);
+        assert!(new_entry.snapshot.0 < 1 << CSN_BITS, "commit number {} is out of range", new_entry.snapshot);
         let flags: u64 = flags.iter().filter(|(set, _)| *set).map(|(_, flag)| flag).sum();
         let fields = &self.fields[at];
-        fields[BEGUN].store(entering.snapshot.0 | flags | high(tx) << HIGH_SHIFT, Ordering::Relaxed);
-        fields[DEADLINE].store(entering.deadline.0, Ordering::Relaxed);
-        fields[OWNER].store(entering.owner, Ordering::Relaxed);
+        fields[BEGUN].store(new_entry.snapshot.0 | flags | high(tx) << HIGH_SHIFT, Ordering::Relaxed);
+        fields[DEADLINE].store(new_entry.deadline.0, Ordering::Relaxed);
+        fields[OWNER].store(new_entry.owner, Ordering::Relaxed);
         fields[TICKET].store(0, Ordering::Relaxed);
-        let extra = u32::from(entering.label.0) | entering.checkpoints << CHECKPOINTS_SHIFT;
+        let extra = u32::from(new_entry.label.0) | new_entry.checkpoints << CHECKPOINTS_SHIFT;
         self.extras[at].store(extra, Ordering::Relaxed);
-        // Release, pair A: who finds the transaction finds its fields.
+        // Release, pair A: the state word publishes the fields.
         entered.store(tag(tx) | if refused { REFUSED } else { OPEN }, Ordering::Release);
     }
 
-    /// Takes the first free entry on the pointer's route. There is one, for the caller has a seat.
+    /// Takes the first free entry in the pointer's probe sequence. The caller's reservation guarantees that there is
+    /// one.
     fn take_entry(&self, tx: WritePointer) -> (usize, &AtomicU64) {
         loop {
-            for bucket in self.route(tx) {
+            for bucket in self.probe_sequence(tx) {
                 for step in 0..WIDTH {
                     let at = bucket << WIDTH_BITS | (tx.0 as usize ^ step) & (WIDTH - 1);
                     let word = self.word(at);
@@ -305,27 +305,27 @@ impl Table {
                             .compare_exchange(FREE, tag(tx) | ENTERING, Ordering::Acquire, Ordering::Relaxed)
                             .is_ok()
                     {
-                        for passed in self.passed_on_the_way(tx, at) {
+                        for passed in self.overflow_counters(tx, at) {
                             passed.fetch_add(1, Ordering::Relaxed);
                         }
                         return (at, word);
                     }
                 }
             }
-            // Every bucket was full at the moment it was looked at, though half of the entries are free.
+            // Every bucket was full when probed, although half of the entries are free. Try again.
             yield_now();
         }
     }
 
-    /// The counts of the buckets that a transaction passed on its way to this entry.
-    fn passed_on_the_way(&self, tx: WritePointer, at: usize) -> impl Iterator<Item = &AtomicU32> {
-        self.route(tx).take_while(move |bucket| *bucket != at >> WIDTH_BITS).map(|bucket| &self.passed[bucket])
+    /// The overflow counters of the buckets that precede this entry in the transaction's probe sequence.
+    fn overflow_counters(&self, tx: WritePointer, at: usize) -> impl Iterator<Item = &AtomicU32> {
+        self.probe_sequence(tx).take_while(move |bucket| *bucket != at >> WIDTH_BITS).map(|bucket| &self.passed[bucket])
     }
 
-    /// Every bucket once, in the order in which a transaction looks for a place.
-    fn route(&self, tx: WritePointer) -> impl Iterator<Item = usize> + use<> {
+    /// A transaction's probe sequence, which visits every bucket once.
+    fn probe_sequence(&self, tx: WritePointer) -> impl Iterator<Item = usize> + use<> {
         let (home, buckets) = (self.home(tx), self.words.len());
-        // An odd stride meets all of a power of two.
+        // An odd stride reaches every bucket, since their number is a power of two.
         let stride = ((tx.0 >> WIDTH_BITS).wrapping_mul(RATIO) >> 32) as usize | 1;
         (0..buckets).map(move |step| home.wrapping_add(step.wrapping_mul(stride)) & (buckets - 1))
     }
@@ -370,7 +370,7 @@ mod tests {
     use crate::transaction::Full;
     use std::collections::BTreeMap;
 
-    const ENTERING: Entering = Entering {
+    const ENTERING: NewEntry = NewEntry {
         kind: Kind::Short,
         deferred: false,
         detached: false,
@@ -390,7 +390,7 @@ mod tests {
     }
 
     #[test]
-    fn holds_as_many_as_may_be_open_whatever_their_spread() {
+    fn table_holds_open_max_for_any_pointer_spread() {
         const OPEN_MAX: u32 = 1000;
         let spreads: [fn(u64) -> u64; 6] = [
             |n| 1 + n,
@@ -402,14 +402,14 @@ mod tests {
         ];
         for (index, spread) in spreads.iter().enumerate() {
             let table = Table::new(OPEN_MAX, 0);
-            // Twice, so that the second lot enters what the first has left.
+            // Two rounds, so that the second reuses freed entries.
             for lot in 0..2u64 {
                 let pointers = (0..u64::from(OPEN_MAX)).map(|n| WritePointer(spread(n + lot * u64::from(OPEN_MAX))));
                 let pointers: Vec<WritePointer> = pointers.collect();
-                let mut seats = table.seats(OPEN_MAX).unwrap();
-                pointers.iter().for_each(|tx| seats.enter(*tx, &Entering { owner: tx.0 ^ 1, ..ENTERING }));
-                drop(seats);
-                assert_eq!(table.seats(1).err(), Some(Full::OpenTransactions));
+                let mut reservation = table.reserve(OPEN_MAX).unwrap();
+                pointers.iter().for_each(|tx| reservation.enter(*tx, &NewEntry { owner: tx.0 ^ 1, ..ENTERING }));
+                drop(reservation);
+                assert_eq!(table.reserve(1).err(), Some(Full::OpenTransactions));
                 let mut seen = Vec::new();
                 table.for_each(|view| seen.push((view.tx, view.owner)));
                 seen.sort();
@@ -428,14 +428,14 @@ mod tests {
     }
 
     #[test]
-    fn ranges_that_lie_upon_each_other_hardly_lengthen_the_way() {
+    fn colliding_ranges_keep_probes_short() {
         const RANGES: u64 = 64;
         const NEIGHBOURS: u64 = 1_000;
         let table = Table::new((RANGES * NEIGHBOURS) as u32, 0);
         let apart = table.fields.len() as u64;
         for range in 0..RANGES {
-            let mut seats = table.seats(NEIGHBOURS as u32).unwrap();
-            (1..=NEIGHBOURS).for_each(|n| seats.enter(WritePointer(range * apart + n), &ENTERING));
+            let mut reservation = table.reserve(NEIGHBOURS as u32).unwrap();
+            (1..=NEIGHBOURS).for_each(|n| reservation.enter(WritePointer(range * apart + n), &ENTERING));
         }
         let passed: u64 = table.passed.iter().map(|passed| u64::from(passed.load(Ordering::Relaxed))).sum();
         // Half of the table is full, so every other bucket may be.
@@ -445,8 +445,8 @@ mod tests {
     #[test]
     fn behaves_like_a_map() {
         for seed in 1..=30u64 {
-            let mut dice = fastrand::Rng::with_seed(seed);
-            let mut random = |below: u64| dice.u64(..below);
+            let mut rng = fastrand::Rng::with_seed(seed);
+            let mut random = |below: u64| rng.u64(..below);
             let table = Table::new(24, 0);
             let mut model = BTreeMap::new();
             let range = [64, 4_096, 1 << 50][(seed % 3) as usize];
@@ -454,9 +454,9 @@ mod tests {
                 let context = format!("seed {seed} step {step}");
                 let tx = WritePointer((1 + random(range)) * if seed % 2 == 0 { 1 } else { 512 });
                 match random(5) {
-                    0 | 1 if !model.contains_key(&tx) => match table.seats(1) {
-                        Ok(mut seats) => {
-                            seats.enter(tx, &ENTERING);
+                    0 | 1 if !model.contains_key(&tx) => match table.reserve(1) {
+                        Ok(mut reservation) => {
+                            reservation.enter(tx, &ENTERING);
                             model.insert(tx, Status::Open);
                         }
                         Err(full) => assert_eq!((full, model.len()), (Full::OpenTransactions, 24), "{context}"),
@@ -488,26 +488,26 @@ mod tests {
     }
 
     #[test]
-    fn a_pointer_that_shares_its_low_bits_is_another_transaction() {
+    fn pointers_differing_in_high_bits_are_distinct() {
         let table = Table::new(4, 0);
-        table.seats(1).unwrap().enter(WritePointer(77), &ENTERING);
+        table.reserve(1).unwrap().enter(WritePointer(77), &ENTERING);
         for high in 1..4 {
             assert_eq!(table.look(WritePointer(77 | high << 61)), None);
         }
-        table.seats(1).unwrap().enter(WritePointer(99 | 1 << 61), &ENTERING);
+        table.reserve(1).unwrap().enter(WritePointer(99 | 1 << 61), &ENTERING);
         assert_eq!(table.view(WritePointer(99 | 1 << 61)).unwrap().tx, WritePointer(99 | 1 << 61));
         assert_eq!(table.look(WritePointer(0)), None);
         assert_eq!(table.look(WritePointer(u64::MAX)), None);
     }
 
     #[test]
-    fn what_is_held_and_let_go_is_what_it_was() {
+    fn dropped_guards_restore_the_table() {
         let table = Table::new(4, 0);
-        let mut seats = table.seats(2).unwrap();
-        let entering = Entering { kind: Kind::Long, deferred: true, detached: true, owner: 5, ..ENTERING };
-        seats.enter(WritePointer(10), &entering);
-        drop(seats);
-        assert_eq!(table.len(), 1, "a seat that was not used is given back");
+        let mut reservation = table.reserve(2).unwrap();
+        let new_entry = NewEntry { kind: Kind::Long, deferred: true, detached: true, owner: 5, ..ENTERING };
+        reservation.enter(WritePointer(10), &new_entry);
+        drop(reservation);
+        assert_eq!(table.len(), 1, "an unused reservation is released");
         let before = table.view(WritePointer(10));
         let owner = held(&table, 10);
         assert_eq!(table.look(WritePointer(10)), Some(Status::Deciding));

@@ -1,4 +1,4 @@
-//! What can be asked of a transaction and what it can answer: kinds, options, outcomes, refusals.
+//! Transaction kinds, options, statuses and errors.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +12,7 @@ pub const SHORT_TIMEOUT_MS_DEFAULT: u64 = 30_000;
 pub const SHORT_TIMEOUT_MS_MAX: u64 = 24 * 3_600_000;
 /// Default deadline of a LONG transaction: 24 h; 0 stands for none.
 pub const LONG_TIMEOUT_MS_DEFAULT: u64 = 24 * 3_600_000;
-/// What a transaction that survived a restart has left at least: 5 s.
+/// Minimum time left to a transaction that survived a restart: 5 s.
 pub const SURVIVOR_TIMEOUT_MS_MIN: u64 = 5_000;
 
 /// The two kinds of transaction.
@@ -21,25 +21,24 @@ pub enum Kind {
     /// Has a deadline and takes part in conflict detection.
     #[default]
     Short,
-    /// No conflict detection (a change set is refused), and an abort makes it invalid, for its writes are too many
-    /// to be rolled back.
+    /// Has no conflict detection, and a change set is refused. An abort makes it invalid, because it has too many
+    /// writes to roll back.
     Long,
 }
 
-/// Which anomalies a transaction rules out. It is chosen by what its commit brings along: the sequencer checks what it
-/// is given.
+/// The isolation level. It determines which IDs the client sends with a commit; the sequencer checks all that it
+/// receives.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Hash)]
 pub enum Isolation {
     /// One snapshot for all reads, and no lost updates: of two transactions that overlap and write the same key, one
     /// is refused. Two that read what the other writes may both commit (write skew).
     #[default]
     Snapshot,
-    /// As if the transactions had run one after the other: what was read is checked too. It holds among transactions
-    /// that all ask for it.
+    /// Equivalent to a serial execution: reads are checked too. The guarantee holds among serializable transactions.
     Serializable,
 }
 
-/// How a transaction wishes to begin.
+/// Options for a new transaction.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 pub struct BeginOptions {
     /// SHORT or LONG.
@@ -58,17 +57,17 @@ pub struct BeginOptions {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 #[repr(u8)]
 pub enum InvalidCause {
-    /// Its client, or an operator, said so.
+    /// Its client or an operator invalidated it.
     Asked = 1,
     /// Its deadline passed.
     Expired = 2,
-    /// Its client went away and did not come back within the grace.
+    /// Its client disconnected and did not reconnect within the grace period.
     Disconnected = 3,
-    /// Somebody settled the doubt about it while it was open.
+    /// A settle request for an in-doubt commit found it still open.
     Settled = 4,
     /// It was LONG and aborted.
     LongAborted = 5,
-    /// A crash lost track of it: its pointer may have been handed out, nobody knows to whom.
+    /// Its pointer may have been issued before a crash, but no begin was logged.
     Unaccounted = 6,
 }
 
@@ -80,15 +79,14 @@ impl InvalidCause {
     }
 }
 
-/// Where a transaction stands, as far as the asked side knows.
+/// The status of a transaction, as far as the queried state knows it.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 pub enum Status {
     /// Begun, not ended.
     Open,
     /// An end is decided or being decided, and not durable yet.
     Deciding,
-    /// Recorded with its writes, durably: it will commit when they are applied, and nothing else can become of it but by an operator's
-    /// word.
+    /// Durably recorded as an atomic batch. It commits once its writes are applied, unless an operator discards it.
     Recorded,
     /// Committed, durably, at this place in the order.
     Committed(CommitNumber),
@@ -106,15 +104,15 @@ fn hint(ended: &Status) -> &'static str {
     if *ended == Status::Recorded { " with other writes, which will commit; this request changed nothing" } else { "" }
 }
 
-/// Why a commit did not commit, or a check or a checkpoint was refused.
+/// The reason why a commit, a check or a checkpoint was refused.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CommitError {
-    /// Somebody who committed after this transaction's snapshot wrote one of its keys. Roll back, abort, begin again.
+    /// A transaction that committed after this one's snapshot wrote one of its keys. Roll back, abort and retry.
     #[error("transaction {tx} conflicts on change id {change_id:#018x} with {}, number {csn}", named(winner, label))]
     Conflict {
         /// The transaction that was refused.
         tx: WritePointer,
-        /// The first common id that was found.
+        /// The first common ID that was found.
         change_id: u64,
         /// Commit number of the winner.
         csn: CommitNumber,
@@ -140,7 +138,7 @@ pub enum CommitError {
     Held {
         /// The transaction that was refused.
         tx: WritePointer,
-        /// The first common id that was found.
+        /// The first common ID that was found.
         change_id: u64,
         /// The transaction that was recorded as a batch.
         batch: WritePointer,
@@ -159,40 +157,40 @@ pub enum CommitError {
         /// How it ended, as far as is known.
         ended: Status,
     },
-    /// More change ids than the limit. The transaction stays open.
-    #[error("a change set of {len} ids is over the limit of {max}")]
+    /// More change IDs than the limit. The transaction stays open.
+    #[error("a change set of {len} IDs is over the limit of {max}")]
     ChangeSetTooLarge {
-        /// Ids in the change set.
+        /// IDs in the change set.
         len: u64,
         /// The limit.
         max: u64,
     },
     /// A LONG transaction takes no part in conflict detection. The transaction stays open.
-    #[error("transaction {tx} is LONG and may not bring a change set")]
+    #[error("transaction {tx} is LONG and cannot have a change set")]
     LongWithChanges {
         /// The transaction that was named.
         tx: WritePointer,
     },
-    /// The second step of a commit in two names a change set that is not kept: it was never checked, was replaced, or a
-    /// restart or the bound has dropped it. The transaction stays open; commit it with its changes, in one step.
-    #[error("the checked change set of transaction {tx} is not kept: commit with the changes")]
+    /// A two-step commit refers to a change set that the sequencer does not have: it was never checked, was replaced,
+    /// exceeded the limit or was lost in a restart. The transaction stays open; commit it with its changes.
+    #[error("the checked change set of transaction {tx} is not available: commit with the changes")]
     NeedChanges {
         /// The transaction that was named.
         tx: WritePointer,
     },
-    /// The writes of a batch are more than fits, or for no store, or for too many. The transaction stays open.
+    /// A batch is too large, or writes to no store or too many. The transaction stays open.
     #[error(
         "a batch of {bytes} bytes for {parts} stores is over the limits of {max} bytes and {BATCH_PARTS_MAX} stores, or empty"
     )]
     BatchSize {
-        /// Bytes of its writes and ids.
+        /// Bytes of its writes and IDs.
         bytes: u64,
         /// Stores that it writes to.
         parts: u64,
         /// The limit of bytes.
         max: u64,
     },
-    /// The client does not know of all checkpoints, or of too many. The transaction stays open.
+    /// The client's checkpoint count differs from the sequencer's. The transaction stays open.
     #[error("transaction {tx} has {known} checkpoints, not {named}")]
     CheckpointMismatch {
         /// The transaction that was named.
@@ -202,7 +200,7 @@ pub enum CommitError {
         /// Checkpoints that the request named.
         named: u32,
     },
-    /// As many checkpoints as one transaction may have. The transaction stays open.
+    /// The transaction has reached the checkpoint limit, and stays open.
     #[error("transaction {tx} has {max} checkpoints, which is the limit")]
     TooManyCheckpoints {
         /// The transaction that was named.
@@ -210,14 +208,14 @@ pub enum CommitError {
         /// The limit.
         max: u32,
     },
-    /// The server is full for the moment. Nothing happened; repeat after a pause.
+    /// The server is temporarily overloaded. Nothing has changed; retry after a pause.
     #[error("overloaded: {0}")]
     Overloaded(Full),
 }
 
 fn named(winner: &Option<WritePointer>, label: &Option<Arc<str>>) -> String {
     match (winner, label) {
-        (None, _) => "a transaction that is forgotten".to_owned(),
+        (None, _) => "a transaction that is no longer known".to_owned(),
         (Some(winner), None) => winner.to_string(),
         (Some(winner), Some(label)) => format!("{winner} ({})", crate::text::escape(label)),
     }
@@ -231,7 +229,7 @@ impl CommitError {
     }
 }
 
-/// Why a begin, or a block of timestamps, was refused. Nothing was handed out.
+/// Why a begin, or a block of timestamps, was refused. Nothing was issued.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BeginError {
     /// A SHORT deadline of zero.
@@ -240,56 +238,56 @@ pub enum BeginError {
     /// A deadline beyond the limit.
     #[error("a timeout of {asked_ms} ms is over the limit of {max_ms} ms")]
     TimeoutTooLong {
-        /// What was asked for.
+        /// The requested timeout.
         asked_ms: u64,
         /// The limit for the kind.
         max_ms: u64,
     },
-    /// A block of zero, or of more than fits.
-    #[error("a block of {asked} is not between 1 and {max}")]
+    /// A block that is empty or over the limit.
+    #[error("block size {asked} is not between 1 and {max}")]
     BlockSize {
-        /// What was asked for.
+        /// The requested size.
         asked: u64,
         /// The limit.
         max: u64,
     },
-    /// The server is full for the moment. Repeat after a pause.
+    /// The server is temporarily overloaded. Retry after a pause.
     #[error("overloaded: {0}")]
     Overloaded(Full),
 }
 
-/// Which bound was met.
+/// The resource that is exhausted.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, thiserror::Error)]
 #[repr(u8)]
 pub enum Full {
-    /// The durable window of pointers is used up: the disk has stalled for half a window.
-    #[error("the window of durable pointers is used up")]
+    /// The pointer window is exhausted: the disk has stalled for half a window.
+    #[error("the pointer window is exhausted")]
     Window = 1,
-    /// As many transactions are open as may be.
+    /// The limit of open transactions is reached.
     #[error("too many transactions are open")]
     OpenTransactions = 2,
     /// The event ring is full: the log is not keeping up.
     #[error("the log is not keeping up")]
     EventRing = 3,
-    /// As many transactions are invalid as may be; only LONG begins are refused for it.
+    /// The limit of invalid transactions is reached. Only LONG begins are refused.
     #[error("too many transactions are invalid")]
     Invalid = 4,
-    /// The log has no room for a further segment, or its disk fails to make one; the server's log says which.
-    #[error("the log has no room for a further segment, or its disk fails")]
+    /// A new log segment cannot be created because the disk is full or failing; the server's log says which.
+    #[error("cannot create a log segment: the disk is full or failing")]
     Disk = 5,
-    /// As many fences are waited for as may be.
-    #[error("too many fences are waited for")]
+    /// The limit of waiting fences is reached.
+    #[error("too many fences are pending")]
     Fences = 6,
-    /// As many images are being read as may be.
+    /// The limit of concurrent image downloads is reached.
     #[error("too many images are being read")]
     Images = 7,
-    /// As many writes are recorded and not applied as may be.
-    #[error("too many recorded batches wait to be applied")]
+    /// The size limit of unapplied atomic batches is reached.
+    #[error("too many atomic batches are waiting to be applied")]
     Batches = 8,
 }
 
 impl Full {
-    /// The bound with this number on the wire.
+    /// Decodes the number used on the wire.
     pub fn from_u8(code: u8) -> Option<Full> {
         use Full::*;
         [Window, OpenTransactions, EventRing, Invalid, Disk, Fences, Images, Batches]
@@ -297,16 +295,16 @@ impl Full {
             .find(|f| *f as u8 == code)
     }
 
-    /// How long to wait, at the least, before asking again: sooner there is hardly room.
+    /// The minimum delay before a retry is likely to succeed.
     pub fn retry_after(self) -> Duration {
         Duration::from_millis(match self {
-            // As long as a few groups take, ...
+            // A few group commits.
             Full::EventRing => 2,
-            // a slow one, ...
+            // One slow group commit.
             Full::Window => 20,
-            // some transactions, ...
+            // A few transactions.
             Full::OpenTransactions | Full::Fences | Full::Images | Full::Batches => 100,
-            // or as it takes to clean a store or a disk.
+            // The time to clean a store or free disk space.
             Full::Invalid | Full::Disk => 1_000,
         })
     }
@@ -325,7 +323,7 @@ pub struct OpenTransaction {
     pub detached: bool,
     /// A commit was refused: it may only abort or become invalid.
     pub refused: bool,
-    /// Further write pointers that it took.
+    /// Number of checkpoints that it took.
     pub checkpoints: u32,
     /// When it expires; [`SequencerTime::NEVER`] for a LONG without a deadline.
     pub deadline: SequencerTime,

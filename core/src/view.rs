@@ -1,4 +1,4 @@
-//! What one transaction may see: its snapshot, and of its own versions those that its level of visibility shows.
+//! Visibility within a transaction: its snapshot, plus those of its own versions that its visibility level includes.
 //!
 //! ```text
 //!  visible(v) = in the snapshot(v)  or  own(v) and not (the level excludes the current pointer and v is that one)
@@ -9,17 +9,17 @@ use std::sync::Arc;
 use crate::pointer::WritePointer;
 use crate::snapshot::Snapshot;
 
-/// Which of its own versions a transaction reads. It is the reader's affair: the sequencer never hears of it.
+/// Selects which of its own versions a transaction reads. A client-side setting, never sent to the sequencer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
 pub enum Visibility {
     /// Own versions are read like committed ones, and of several the newest counts.
     #[default]
     Snapshot,
-    /// As `Snapshot`, but what was written under the current write pointer stays out. Before the first checkpoint that
-    /// hides all own versions; after it, what was written since the newest one: a scan does not meet what it writes.
+    /// As `Snapshot`, but hides versions under the current write pointer: all own versions before the first checkpoint,
+    /// and afterwards those since the latest checkpoint. A scan then does not see its own writes.
     SnapshotExcludeCurrent,
-    /// What is visible is the same as in `Snapshot`, but readers get every own version of a key, deletes among them, and
-    /// then the newest committed one.
+    /// The same visibility as `Snapshot`, but a read returns every own version of a key, including deletes, followed by
+    /// the newest committed version.
     SnapshotAll,
 }
 
@@ -30,10 +30,9 @@ impl Visibility {
     }
 }
 
-/// One transaction as a reader and writer of versions sees it. Clones share the snapshot.
+/// A transaction's pointers, snapshot and visibility level. Clones share the snapshot.
 ///
-/// All of its pointers are greater than its snapshot's read pointer, so what is its own is never excluded by the
-/// snapshot, nor in it.
+/// All of its pointers are above the snapshot's read pointer, so the snapshot neither contains nor excludes them.
 #[derive(Clone, Debug)]
 pub struct TransactionView {
     id: WritePointer,
@@ -62,7 +61,7 @@ impl TransactionView {
     /// The same transaction after a further checkpoint. Its level and its snapshot stay.
     ///
     /// # Panics
-    /// If the pointer is not greater than those before it: it was never handed out to this transaction.
+    /// If the pointer is not greater than those before it: it was never issued to this transaction.
     pub fn with_checkpoint(mut self, pointer: WritePointer) -> TransactionView {
         let newest = self.write_pointer();
         assert!(pointer > newest, "checkpoint {pointer} does not come after {newest}");
@@ -70,7 +69,7 @@ impl TransactionView {
         self
     }
 
-    /// Its identity: its first pointer, for life.
+    /// The transaction ID: its first pointer, which never changes.
     pub fn id(&self) -> WritePointer {
         self.id
     }
@@ -80,17 +79,17 @@ impl TransactionView {
         self.checkpoints.last().copied().unwrap_or(self.id)
     }
 
-    /// Its further pointers, ascending.
+    /// Its checkpoint pointers, ascending.
     pub fn checkpoints(&self) -> &[WritePointer] {
         &self.checkpoints
     }
 
-    /// All of its pointers, ascending: under one of these stands whatever it wrote.
+    /// All of its pointers, ascending. Each of its writes has one of them as its version.
     pub fn pointers(&self) -> impl Iterator<Item = WritePointer> + '_ {
         std::iter::once(self.id).chain(self.checkpoints.iter().copied())
     }
 
-    /// What others had committed when it began.
+    /// The snapshot that it began on.
     pub fn snapshot(&self) -> &Arc<Snapshot> {
         &self.snapshot
     }
@@ -125,17 +124,17 @@ impl TransactionView {
         self.write_pointer().max(self.snapshot.read_pointer)
     }
 
-    /// The greatest version that is settled for it: what is at or below it will not change its mind.
+    /// The greatest version that is settled for it: every transaction at or below that version has ended.
     pub fn settled(&self) -> WritePointer {
         self.snapshot.settled().min(WritePointer(self.id.0.saturating_sub(1)))
     }
 
-    /// A store that has dropped from all of its data what this view's snapshot excludes as invalid holds nothing more
-    /// of any invalid transaction up to here.
+    /// The bound up to which a store is free of invalid versions once it has removed, from all of its data, those that
+    /// this snapshot lists as invalid.
     ///
-    /// Below every pointer in progress, for that one may become invalid yet, and at most the greatest invalid one, for
-    /// about those above it the snapshot has said nothing. Never above the read pointer, up to which alone a snapshot
-    /// knows of all that is in progress. With nothing excluded it is the read pointer less one.
+    /// The bound is below every pointer in progress, which may still become invalid. It is at most the greatest invalid
+    /// pointer, since the snapshot says nothing about later ones. It is at most the read pointer, above which the
+    /// in-progress set is incomplete. If nothing is excluded, it is the read pointer minus one.
     pub fn prune_upper_bound(&self) -> WritePointer {
         let snapshot = &self.snapshot;
         let invalid = snapshot.invalid.last();

@@ -1,7 +1,6 @@
-//! What the deciding thread allocates: nothing for a begin, and for a commit the change set it hands on, if that is longer
-//! than eight ids.
+//! Allocations on the deciding thread: none for a begin, and one for a commit that logs more than eight IDs.
 #![cfg(not(loom))]
-#![allow(unsafe_code, reason = "an allocator that counts is one")]
+#![allow(unsafe_code, reason = "implements a counting allocator")]
 
 mod harness;
 
@@ -11,7 +10,7 @@ use std::cell::Cell;
 use harness::{NOW, harness, writes};
 use seriatim_core::*;
 
-/// The system's allocator, counting what each thread asks of it.
+/// The system allocator, with a per-thread allocation count.
 struct Counting;
 
 thread_local! {
@@ -41,7 +40,7 @@ unsafe impl GlobalAlloc for Counting {
 #[global_allocator]
 static COUNTING: Counting = Counting;
 
-/// What `work` allocates on this thread.
+/// Counts the allocations of `work` on this thread.
 fn allocations<R>(work: impl FnOnce() -> R) -> (u64, R) {
     let before = ALLOCATIONS.get();
     let answer = work();
@@ -50,14 +49,14 @@ fn allocations<R>(work: impl FnOnce() -> R) -> (u64, R) {
 
 const ROUNDS: u64 = 1_000;
 
-/// Begins and commits with so many ids; what the begins and what the commits allocated in all rounds after the first.
+/// Runs transactions of `ids` IDs. Returns the allocations of begins and of commits after the first round.
 fn begins_and_commits(ids: u64, block: u32) -> (u64, u64) {
     let limits = Limits { conflict_index_bytes: 1 << 20, event_ring_slots: 1 << 10, ..Limits::default() };
     let (sequencer, mut harness) = harness(limits, 1_000, 1 << 40);
     let (mut scratch, mut by_begins, mut by_commits) = (Scratch::new(), 0, 0);
     for round in 0..=ROUNDS {
         let options = BeginOptions::default();
-        let (by_begin, begun) = allocations(|| sequencer.begin(NOW, &options, block, 0).expect("there is room"));
+        let (by_begin, begun) = allocations(|| sequencer.begin(NOW, &options, block, 0).expect("no limit is reached"));
         let (mut by_turn, first_id) = (0, round * ids * u64::from(block));
         for index in 0..u64::from(block) {
             let changes = writes(&(0..ids).map(|id| first_id + index * ids + id).collect::<Vec<_>>());
@@ -66,7 +65,7 @@ fn begins_and_commits(ids: u64, block: u32) -> (u64, u64) {
             assert!(matches!(decision, Decision::Committed { .. }), "{decision:?}");
             by_turn += by_commit;
         }
-        // Once, the scratch memory grows and the thread enters the epochs.
+        // The first round grows the scratch memory and registers the thread with the epoch collector.
         if round > 0 {
             by_begins += by_begin;
             by_commits += by_turn;
@@ -77,7 +76,7 @@ fn begins_and_commits(ids: u64, block: u32) -> (u64, u64) {
 }
 
 #[test]
-fn a_begin_allocates_nothing_and_a_commit_no_more_than_its_change_set() {
+fn only_commits_of_over_eight_ids_allocate() {
     for block in [1, 16] {
         let commits = ROUNDS * u64::from(block);
         for (ids, by_commits) in [(0, 0), (4, 0), (8, 0), (9, commits), (64, commits)] {
@@ -87,12 +86,12 @@ fn a_begin_allocates_nothing_and_a_commit_no_more_than_its_change_set() {
 }
 
 #[test]
-fn a_refused_commit_and_an_abort_allocate_nothing_either() {
+fn refused_commit_and_abort_do_not_allocate() {
     let limits = Limits { conflict_index_bytes: 1 << 20, event_ring_slots: 1 << 10, ..Limits::default() };
     let (sequencer, mut harness) = harness(limits, 1_000, 1 << 40);
     let (mut scratch, changes) = (Scratch::new(), writes(&[1, 2, 3, 4]));
     for round in 0..=ROUNDS {
-        let begun = sequencer.begin(NOW, &BeginOptions::default(), 2, 0).expect("there is room");
+        let begun = sequencer.begin(NOW, &BeginOptions::default(), 2, 0).expect("no limit is reached");
         let (winner, loser) = (begun.first, WritePointer(begun.first.0 + 1));
         let won = sequencer.commit(NOW, winner, &changes, &mut scratch);
         assert!(matches!(won, Decision::Committed { .. }), "{won:?}");

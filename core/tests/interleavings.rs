@@ -1,4 +1,4 @@
-//! The interleavings that break a naive sequencer, each told as a test.
+//! Interleavings that would break a naive sequencer.
 #![cfg(not(loom))]
 
 mod harness;
@@ -35,10 +35,10 @@ fn csn(decision: Decision) -> u64 {
     }
 }
 
-/// T begins while A's commit waits for the disk. Whatever T gets, it is above what T may read, so a store that orders
-/// versions by pointer keeps T's write above A's.
+/// T begins while A's commit waits for the disk. T's pointer is above every version that T can read, so a store that
+/// orders versions by pointer keeps T's write above A's.
 #[test]
-fn a_write_pointer_is_above_its_read_pointer_and_pointer_order_is_commit_order() {
+fn pointer_order_is_commit_order_for_one_key() {
     let (sequencer, mut harness) = started(small());
     let a = begin(&sequencer);
     let early = begin(&sequencer);
@@ -50,9 +50,9 @@ fn a_write_pointer_is_above_its_read_pointer_and_pointer_order_is_commit_order()
     assert_eq!(late.snapshot.csn, CommitNumber(1));
     for begun in [&a, &early, &t, &late] {
         assert!(begun.first > begun.snapshot.read_pointer);
-        assert!(!begun.snapshot.in_progress.contains(begun.first), "nobody is excluded from its own snapshot");
+        assert!(!begun.snapshot.in_progress.contains(begun.first), "a transaction is excluded from its own snapshot");
     }
-    // Who did not see A loses to A, whatever its pointer; who saw A has the greater pointer.
+    // A transaction that did not see A loses regardless of its pointer. One that saw A has a greater pointer.
     for begun in [early, t] {
         let lost = CommitError::Conflict {
             tx: begun.first,
@@ -80,7 +80,7 @@ fn a_commit_with_a_smaller_pointer_is_seen_by_the_check() {
     harness.publish();
 }
 
-/// Pointers that never become transactions are finished, whatever refused them.
+/// Refused begins leave no pointer in progress, whatever the reason for the refusal.
 #[test]
 fn a_million_refused_begins_leave_nothing_open() {
     let limits = Limits { open_max: 2, ..small() };
@@ -88,7 +88,7 @@ fn a_million_refused_begins_leave_nothing_open() {
     let (a, b) = (begin(&sequencer), begin(&sequencer));
     let mut refused = 0u64;
     let mut ask = |options: &BeginOptions, count| {
-        let error = sequencer.begin(NOW, options, count, 0).expect_err("there is no room");
+        let error = sequencer.begin(NOW, options, count, 0).expect_err("the begin must be refused");
         refused += 1;
         error
     };
@@ -103,13 +103,13 @@ fn a_million_refused_begins_leave_nothing_open() {
         assert!(matches!(sequencer.abort(tx), End::Ended { status: Status::Aborted, .. }));
     }
     harness.publish();
-    // Now there are seats, and the window ends.
+    // Now the table has capacity, but the pointer window is exhausted.
     assert!(sequencer.timestamps(9_998).is_ok());
     for turn in 0..400_000 {
         assert_eq!(ask(&options, 1 + turn % 2), BeginError::Overloaded(Full::Window));
         harness.publish();
     }
-    // And now there is a window, and the ring is full.
+    // Now the window has capacity, but the ring is full.
     harness.publisher.set_window_end(WritePointer(END));
     while sequencer.timestamps(3).is_ok() {}
     for _ in 0..100_000 {
@@ -126,7 +126,7 @@ fn a_million_refused_begins_leave_nothing_open() {
 /// A commit, its expiry and an abort from another connection, in every order: one end, and the losers are told to wait
 /// for it.
 #[test]
-fn a_transaction_has_one_end_whoever_asks_first() {
+fn transaction_ends_once_in_any_request_order() {
     type Ask = fn(&Sequencer, WritePointer) -> Option<Ticket>;
     let commit: Ask = |sequencer, tx| match commit(sequencer, tx, &[1]) {
         Decision::Committed { .. } => None,
@@ -152,8 +152,8 @@ fn a_transaction_has_one_end_whoever_asks_first() {
     for order in [[0, 1, 2], [0, 2, 1], [1, 0, 2], [1, 2, 0], [2, 0, 1], [2, 1, 0]] {
         let (sequencer, mut harness) = started(small());
         let tx = begin(&sequencer).first;
-        let told = order.map(|ask| asks[ask](&sequencer, tx));
-        assert_eq!(told, [None, Some(Ticket(1)), Some(Ticket(1))], "{order:?}");
+        let returned = order.map(|ask| asks[ask](&sequencer, tx));
+        assert_eq!(returned, [None, Some(Ticket(1)), Some(Ticket(1))], "{order:?}");
         assert_eq!(sequencer.look(tx), Some(Status::Deciding));
         harness.publish();
         assert_eq!(harness.ends, 1);
@@ -165,9 +165,9 @@ fn a_transaction_has_one_end_whoever_asks_first() {
     }
 }
 
-/// The deadline is checked when the commit takes hold of its transaction, and passing it is an end like others.
+/// The deadline is checked once the commit holds its transaction. Expiry then ends the transaction.
 #[test]
-fn a_commit_at_its_deadline_is_refused_and_the_transaction_invalid() {
+fn commit_at_the_deadline_expires_the_transaction() {
     let (sequencer, mut harness) = started(small());
     let (a, b) = (begin(&sequencer), begin(&sequencer));
     let mut scratch = Scratch::new();
@@ -183,9 +183,9 @@ fn a_commit_at_its_deadline_is_refused_and_the_transaction_invalid() {
     assert_eq!(sequencer.decided_csn(), CommitNumber(1), "an expiry takes no commit number");
 }
 
-/// A refusal is an end of sorts: it comes after its winner in the log, and the transaction may then only end.
+/// A refusal is logged after its winner, and afterwards the transaction can only abort or be invalidated.
 #[test]
-fn a_refusal_follows_its_winner_and_lasts() {
+fn refusal_follows_its_winner_and_is_final() {
     let (sequencer, mut harness) = started(small());
     let (a, b) = (begin(&sequencer).first, begin(&sequencer).first);
     let Decision::Committed { ticket: won, .. } = commit(&sequencer, a, &[1]) else { panic!() };
@@ -201,9 +201,9 @@ fn a_refusal_follows_its_winner_and_lasts() {
     assert_eq!(sequencer.open_len(), 0);
 }
 
-/// A check counts as a commit does; who passes, or is refused once more, does not.
+/// A failed check counts like a failed commit. A success or a repeated refusal does not count.
 #[test]
-fn every_lost_conflict_is_counted_for_its_change_id_with_the_label_of_who_won() {
+fn conflicts_are_counted_with_the_winners_label() {
     let (sequencer, _harness) = started(small());
     let label = sequencer.label_id("nightly");
     let begin_labelled = || sequencer.begin(NOW, &BeginOptions::default(), 1, Owner { session: 0, label }).unwrap();
@@ -223,7 +223,7 @@ fn every_lost_conflict_is_counted_for_its_change_id_with_the_label_of_who_won() 
 /// Threads begin and commit for each other, so a commit's thread is not its begin's. In the order of the ring every
 /// begin precedes its commit and commit numbers ascend without a hole.
 #[test]
-fn the_log_holds_begins_before_commits_and_commits_in_their_order() {
+fn log_orders_concurrent_begins_and_commits() {
     const THREADS: u64 = 3;
     const ROUNDS: u64 = 4_000;
     let limits = Limits { open_max: 1 << 10, event_ring_slots: 256, conflict_index_bytes: 64 << 20, ..small() };
@@ -235,7 +235,7 @@ fn the_log_holds_begins_before_commits_and_commits_in_their_order() {
             let (sequencer, sender, receiver) = (sequencer.clone(), sender.clone(), receiver.clone());
             thread::spawn(move || {
                 let mut random = Random::new(seed + 1);
-                let mut told = Vec::new();
+                let mut returned = Vec::new();
                 let mut left = ROUNDS;
                 while left > 0 {
                     if let Ok(begun) = sequencer.begin(NOW, &BeginOptions::default(), 1, seed) {
@@ -245,13 +245,13 @@ fn the_log_holds_begins_before_commits_and_commits_in_their_order() {
                     let taken = receiver.lock().unwrap().try_recv();
                     if let Ok(tx) = taken {
                         match commit(&sequencer, tx, &[random.below(1 << 40)]) {
-                            Decision::Committed { csn, ticket } => told.push((ticket, tx, csn)),
+                            Decision::Committed { csn, ticket } => returned.push((ticket, tx, csn)),
                             Decision::Denied(CommitError::Overloaded(Full::EventRing)) => sender.send(tx).unwrap(),
                             other => panic!("{other:?}"),
                         }
                     }
                 }
-                told
+                returned
             })
         })
         .collect();
@@ -267,16 +267,15 @@ fn the_log_holds_begins_before_commits_and_commits_in_their_order() {
         _ => None,
     });
     let drained: Vec<_> = commits.zip(1..).map(|((ticket, tx), csn)| (ticket, tx, CommitNumber(csn))).collect();
-    let mut told: Vec<_> = workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect();
-    told.sort();
-    assert_eq!(drained, told, "the n-th commit in the log has number n");
+    let mut returned: Vec<_> = workers.into_iter().flat_map(|worker| worker.join().unwrap()).collect();
+    returned.sort();
+    assert_eq!(drained, returned, "the n-th commit in the log has number n");
     // `Harness::publish` refuses a commit whose begin did not come before, so every begin did.
 }
 
-/// A full bucket and an id that it does not hold: two transactions bring it, and one of them gets it. A refused commit
-/// has changed nothing.
+/// Two transactions insert the same ID into a full bucket, and one wins. The refused commit changes nothing.
 #[test]
-fn two_inserts_of_one_id_into_a_full_bucket_meet_and_a_refused_commit_restores_nothing() {
+fn inserts_of_one_id_into_a_full_bucket_conflict() {
     let (sequencer, mut harness) = started(Limits { conflict_index_bytes: 64, ..small() });
     for id in 1..=4 {
         let tx = begin(&sequencer).first;
@@ -285,16 +284,16 @@ fn two_inserts_of_one_id_into_a_full_bucket_meet_and_a_refused_commit_restores_n
     }
     let [a, b, c, d] = [(); 4].map(|()| begin(&sequencer).first);
     assert_eq!(csn(commit(&sequencer, a, &[50])), 5);
-    // B would insert 60 and loses on 50: 60 must not be there after it, nor anything that was there be gone.
+    // B would insert 60 but loses on 50, so it must neither insert nor evict anything.
     assert!(matches!(refusal(commit(&sequencer, b, &[60, 50])), CommitError::Conflict { change_id: 50, .. }));
-    assert_eq!(csn(commit(&sequencer, c, &[60])), 6, "what a refused commit wanted to write stands in nobody's way");
+    assert_eq!(csn(commit(&sequencer, c, &[60])), 6, "a refused commit causes no conflict");
     assert!(matches!(refusal(commit(&sequencer, d, &[50])), CommitError::Conflict { change_id: 50, .. }));
     harness.publish();
 }
 
-/// An index of two cells: nothing is committed that should not be, and whoever began after the mark goes on.
+/// With an index of two buckets, no conflict is missed, and transactions that began after the mark still commit.
 #[test]
-fn a_full_index_refuses_who_is_too_old_and_nobody_else() {
+fn full_index_refuses_only_old_snapshots() {
     let (sequencer, mut harness) = started(Limits { conflict_index_bytes: 128, ..small() });
     let old = begin(&sequencer).first;
     for n in 1..=20 {
@@ -325,7 +324,7 @@ fn reads_are_checked_as_writes_are() {
 
 /// Marks are stored and not checked: two writers of one range do not conflict, but with its reader they do.
 #[test]
-fn marks_are_for_those_who_read_them() {
+fn marks_conflict_only_with_reads() {
     let (sequencer, _harness) = started(small());
     let [a, b, reader] = [(); 3].map(|()| begin(&sequencer).first);
     let range = ChangeId(900);
@@ -343,7 +342,7 @@ fn marks_are_for_those_who_read_them() {
 
 /// Recovery replays commits into the index; what it could not see is below the floor.
 #[test]
-fn a_survivor_is_checked_against_what_recovery_replayed() {
+fn recovered_transaction_sees_replayed_conflicts() {
     let limits = small();
     let mut history = RecoveredConflicts::new(&limits, CommitNumber(10));
     history.remember(CommitNumber(11), WritePointer(500), [ChangeId(7)]);
@@ -381,7 +380,7 @@ fn a_survivor_is_checked_against_what_recovery_replayed() {
 
 /// LONG transactions: no change set, an abort makes them invalid, and none begins when too many are invalid.
 #[test]
-fn a_long_transaction_commits_nothing_to_check_and_aborts_to_invalid() {
+fn long_transaction_has_no_changes_and_aborts_to_invalid() {
     let (sequencer, mut harness) = started(small());
     let options = BeginOptions { kind: Kind::Long, timeout_ms: Some(0), ..BeginOptions::default() };
     let long = sequencer.begin(NOW, &options, 2, 0).unwrap();
@@ -400,7 +399,7 @@ fn a_long_transaction_commits_nothing_to_check_and_aborts_to_invalid() {
     assert!(sequencer.begin(NOW, &BeginOptions::default(), 1, 0).is_ok());
 }
 
-/// A transaction takes as many checkpoints as may be, none more, and commits with all of them.
+/// A transaction takes the maximum number of checkpoints and commits with all of them.
 #[test]
 fn checkpoints_are_bounded_and_the_last_of_them_commits() {
     let (sequencer, mut harness) = started(small());
@@ -426,7 +425,7 @@ fn checkpoints_are_bounded_and_the_last_of_them_commits() {
     assert!(snapshot.is_visible(last) && snapshot.excluded_len() == 0);
 }
 
-/// A replaced snapshot counts for the bound until whoever began on it is published.
+/// A replaced snapshot holds back the visibility bound until all begins that used it are published.
 #[test]
 fn the_floor_waits_for_begins_that_are_not_published() {
     let (sequencer, mut harness) = started(small());
@@ -445,9 +444,9 @@ fn the_floor_waits_for_begins_that_are_not_published() {
     }
 }
 
-/// Whatever is asked for ahead, no commit of a turn is left out, doubled or moved.
+/// Prefetching does not drop, repeat or reorder commits.
 #[test]
-fn a_turn_yields_its_commits_as_they_are() {
+fn prefetching_preserves_the_commits() {
     let (sequencer, _harness) = started(small());
     let changes = writes(&[1, 2]);
     for len in 0..10 {
@@ -495,7 +494,7 @@ fn sliced_commit_decides_like_a_whole_one() {
                     0 => is_commit(sequencer.commit(NOW, other, &changes, scratch)),
                     1 => matches!(sequencer.can_commit(NOW, other, &changes, scratch), Advice::Passes { .. }),
                     _ => {
-                        // A batch that read an id refuses its writer only while it is held, so one that commits reads none.
+                        // A batch that read an ID refuses its writer only while it is held, so one that commits reads none.
                         let reads = if way == 2 { changes.reads.clone() } else { ChangeIds::new() };
                         let batch =
                             std::sync::Arc::new(Batch { changes: ChangeSet { reads, ..changes }, parts, at_ms: 0 });

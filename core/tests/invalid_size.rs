@@ -1,5 +1,5 @@
-//! What an invalid transaction costs in memory and in an image: a million neighbours, and a million that are a millisecond
-//! apart.
+//! Size of an invalid transaction in memory and in an image, for a million consecutive pointers and for a million that
+//! are a millisecond apart.
 
 mod harness;
 
@@ -12,7 +12,7 @@ use seriatim_core::*;
 
 const TRANSACTIONS: u64 = 1_000_000;
 
-/// So many invalid transactions, each so far from the one before; they began in order and expired nearly so.
+/// A state with invalid transactions `distance` pointers apart, which began in order and expired nearly in order.
 fn state(distance: u64) -> Published {
     let first = 1_790_000_000_000 * POINTERS_PER_MS;
     let mut state = started(16, SequencerTime(0), first, first + TRANSACTIONS * distance + 1);
@@ -37,14 +37,14 @@ fn state(distance: u64) -> Published {
     state
 }
 
-/// Memory of this process that is in use, in bytes.
+/// Resident memory of this process, in bytes.
 fn resident() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).unwrap();
     line.trim().strip_suffix(" kB").unwrap().parse::<u64>().unwrap() * 1024
 }
 
-/// Measures in a process of its own: what an earlier state has freed would be taken again unseen.
+/// Each measurement runs in its own process, because reuse of freed memory would hide the cost.
 const DISTANCE: &str = "SERIATIM_TEST_DISTANCE";
 
 #[test]

@@ -1,7 +1,7 @@
-//! Models of the decided state: loom runs the shipped code through every interleaving up to a number of preemptions,
-//! and through every value that the memory model lets a load see. Each model names what nobody may ever see, and which
-//! outcomes have to turn up, so that a model that explores nothing fails too. Two faults planted on purpose, and those that
-//! `core/mutants.sh` makes of a copy of the code, show that the models look where it matters.
+//! Loom models of the decided state. Loom runs the shipped code through every interleaving up to a preemption bound,
+//! and with every value that the memory model allows a load to return. Each model states an invariant and the outcomes
+//! that must occur, so a model that explores nothing fails too. Two injected bugs and the mutants of `core/mutants.sh`
+//! show that the models can detect errors.
 //!
 //! Run by `cargo loom`; nothing of this is compiled otherwise.
 #![cfg(loom)]
@@ -18,11 +18,11 @@ use seriatim_core::*;
 
 const FIRST: u64 = 999_997;
 
-/// One run of a model: how it came out, or what was seen that nobody may see. A run does not panic: loom's objects do
-/// not survive an unwinding.
+/// The outcome of one execution, or the violated invariant. An execution must not panic: loom's objects do not survive
+/// unwinding.
 type Seen = Result<&'static str, String>;
 
-/// Runs a model through its interleavings; how often each outcome was seen.
+/// Explores a model and counts each outcome.
 fn explore(preemptions: usize, run: impl Fn() -> Seen + Sync + Send + 'static) -> BTreeMap<Seen, usize> {
     let mut builder = loom::model::Builder::new();
     builder.preemption_bound = Some(preemptions);
@@ -40,9 +40,9 @@ fn explore(preemptions: usize, run: impl Fn() -> Seen + Sync + Send + 'static) -
     seen
 }
 
-/// Nothing but these outcomes is seen, and each of them is.
+/// Asserts that exactly these outcomes occur.
 fn model(preemptions: usize, outcomes: &[&'static str], run: impl Fn() -> Seen + Sync + Send + 'static) {
-    // Code that was broken on purpose (core/mutants.sh) may have more interleavings than anybody waits for.
+    // Stop at the first violation in a mutant (core/mutants.sh), which may have too many interleavings to finish.
     let is_mutant = std::env::var_os("MUTANT").is_some();
     let run = move || {
         let outcome = run();
@@ -59,7 +59,7 @@ fn model(preemptions: usize, outcomes: &[&'static str], run: impl Fn() -> Seen +
     assert_eq!(seen, expected);
 }
 
-/// The model fails, and for this reason.
+/// Asserts that the model fails, and only for this reason.
 fn model_fails(preemptions: usize, reason: &str, run: impl Fn() -> Seen + Sync + Send + 'static) {
     let seen = explore(preemptions, run);
     let faults: Vec<&String> = seen.keys().filter_map(|outcome| outcome.as_ref().err()).collect();
@@ -67,7 +67,7 @@ fn model_fails(preemptions: usize, reason: &str, run: impl Fn() -> Seen + Sync +
     assert!(faults.iter().all(|fault| fault.contains(reason)), "found for another reason: {faults:?}");
 }
 
-fn claim(holds: bool, otherwise: impl FnOnce() -> String) -> Result<(), String> {
+fn ensure(holds: bool, otherwise: impl FnOnce() -> String) -> Result<(), String> {
     if holds { Ok(()) } else { Err(otherwise()) }
 }
 
@@ -80,8 +80,8 @@ fn harness(limits: Limits) -> (Arc<Sequencer>, Harness) {
     harness::harness(limits, FIRST, 3_000_000)
 }
 
-/// Nothing is excluded but what was handed out, which is known to be at most these.
-fn phantom_beside(harness: &mut Harness, handed_out: &[u64]) -> Result<(), String> {
+/// Fails if a pointer other than those in `handed_out` is in progress.
+fn only_in_progress(harness: &mut Harness, handed_out: &[u64]) -> Result<(), String> {
     let snapshot = harness.published.next_snapshot();
     match snapshot.in_progress.iter().find(|pointer| !handed_out.contains(&pointer.0)) {
         Some(phantom) => Err(format!("phantom {phantom} in progress")),
@@ -91,7 +91,7 @@ fn phantom_beside(harness: &mut Harness, handed_out: &[u64]) -> Result<(), Strin
 
 fn every_number_has_its_commit(harness: &Harness) -> Result<(), String> {
     let (published, decided) = (harness.published.csn(), harness.publisher.sequencer().decided_csn());
-    claim(published == decided, || format!("{decided} commits were decided and {published} published"))
+    ensure(published == decided, || format!("{decided} commits were decided and {published} published"))
 }
 
 fn begin_against_publish(begin: fn(&Sequencer) -> Begun) -> impl Fn() -> Seen {
@@ -105,7 +105,7 @@ fn begin_against_publish(begin: fn(&Sequencer) -> Begun) -> impl Fn() -> Seen {
         harness.publish();
         let begun = beginner.join().unwrap();
         let (write, read) = (begun.first, begun.snapshot.read_pointer);
-        claim(write > read, || format!("write pointer {write} is not above its read pointer {read}"))?;
+        ensure(write > read, || format!("write pointer {write} is not above its read pointer {read}"))?;
         Ok(if read.0 == 0 { "began on the older snapshot" } else { "began on the newer snapshot" })
     }
 }
@@ -118,38 +118,37 @@ fn a_write_pointer_is_above_its_read_pointer() {
 }
 
 #[test]
-fn fault_add_before_load_is_found() {
+fn injected_pointer_before_snapshot_is_found() {
     let faulty = |sequencer: &Sequencer| sequencer.begin_add_before_load(NOW, &BeginOptions::default(), 1, 0).unwrap();
     model_fails(2, "is not above its read pointer", begin_against_publish(faulty));
 }
 
-/// Begins and commits; the pointer.
+/// Begins and commits a transaction, and returns its pointer.
 fn begin_and_commit(sequencer: &Sequencer) -> WritePointer {
     let begun = begin(sequencer);
     assert!(matches!(commit(sequencer, begun.first, &[]), Decision::Committed { csn: CommitNumber(1), .. }));
     begun.first
 }
 
-/// Never: a finished pointer beyond the ranges that were written down, which would make pointers that nobody has look
-/// in progress.
+/// Never: a finished pointer beyond the logged ranges, which would put pointers in progress that were never issued.
 #[test]
-fn a_tick_leaves_no_phantom() {
+fn tick_puts_no_skipped_pointer_in_progress() {
     model(3, &["began after the tick", "began before the tick"], || {
         let (sequencer, mut harness) = harness(limits());
         let client = thread::spawn(move || begin_and_commit(&sequencer));
         harness.tick(1);
         harness.publish();
-        phantom_beside(&mut harness, &[FIRST, 1_000_000])?;
+        only_in_progress(&mut harness, &[FIRST, 1_000_000])?;
         let tx = client.join().unwrap();
         harness.publish();
-        phantom_beside(&mut harness, &[])?;
-        claim(harness.published.read_pointer() == tx, || format!("{tx} committed and is not visible"))?;
+        only_in_progress(&mut harness, &[])?;
+        ensure(harness.published.read_pointer() == tx, || format!("{tx} committed and is not visible"))?;
         Ok(if tx.0 == FIRST { "began before the tick" } else { "began after the tick" })
     });
 }
 
 #[test]
-fn fault_separate_ticker_is_found() {
+fn injected_tick_on_another_thread_is_found() {
     model_fails(2, "phantom", || {
         let (sequencer, mut harness) = harness(limits());
         let written = Arc::new(loom::sync::Mutex::new(None));
@@ -165,7 +164,7 @@ fn fault_separate_ticker_is_found() {
             harness.apply(tick);
         }
         harness.publish();
-        let found = phantom_beside(&mut harness, &[FIRST, 1_000_000]);
+        let found = only_in_progress(&mut harness, &[FIRST, 1_000_000]);
         ticker.join().unwrap();
         client.join().unwrap();
         found.map(|()| "no phantom")
@@ -187,11 +186,11 @@ fn against_commit(end: fn(&Sequencer, WritePointer) -> End) -> impl Fn() -> Seen
             (Decision::Ending { ticket: seen }, End::Ended { ticket, .. }) => (seen, ticket, "the other end"),
             both => return Err(format!("two ends or none: {both:?}")),
         };
-        claim(seen == ticket, || format!("the loser was told {seen:?} of {ticket:?}"))?;
+        ensure(seen == ticket, || format!("the loser was told {seen:?} of {ticket:?}"))?;
         harness.publish();
-        claim(harness.ends == 1, || format!("ends: {:?}", harness.ends))?;
+        ensure(harness.ends == 1, || format!("ends: {:?}", harness.ends))?;
         every_number_has_its_commit(&harness)?;
-        claim(sequencer.open_len() == 0, || "an entry is left".into())?;
+        ensure(sequencer.open_len() == 0, || "an entry is left".into())?;
         Ok(winner)
     }
 }
@@ -208,7 +207,7 @@ fn commit_and_abort_have_one_winner() {
     model(3, &["the commit", "the other end"], against_commit(|sequencer, tx| sequencer.abort(tx)));
 }
 
-/// A checkpoint against the end of its transaction: `end` answers true if it was the end.
+/// Races a checkpoint against `end`, which returns true if it ended the transaction.
 fn against_checkpoint(end: fn(&Sequencer, WritePointer) -> bool) -> impl Fn() -> Seen {
     move || {
         let (sequencer, mut harness) = harness(limits());
@@ -222,12 +221,12 @@ fn against_checkpoint(end: fn(&Sequencer, WritePointer) -> bool) -> impl Fn() ->
         // Panics if the checkpoint follows the end.
         harness.publish();
         if !ended {
-            claim(matches!(taken, Checkpointing::Taken { .. }), || format!("neither: {taken:?}"))?;
-            claim(matches!(sequencer.abort(tx), End::Ended { .. }), || "it has not ended".into())?;
+            ensure(matches!(taken, Checkpointing::Taken { .. }), || format!("neither: {taken:?}"))?;
+            ensure(matches!(sequencer.abort(tx), End::Ended { .. }), || "it has not ended".into())?;
             harness.publish();
         }
-        phantom_beside(&mut harness, &[])?;
-        claim(sequencer.open_len() == 0, || "an entry is left".into())?;
+        only_in_progress(&mut harness, &[])?;
+        ensure(sequencer.open_len() == 0, || "an entry is left".into())?;
         match taken {
             Checkpointing::Taken { .. } if ended => Ok("the checkpoint, then the end"),
             Checkpointing::Taken { .. } => Ok("the checkpoint, and the end was refused"),
@@ -253,7 +252,7 @@ fn a_commit_counts_the_checkpoints_before_it() {
 
 /// Never: a commit of a set that another check has replaced, or a checked set that outlives its transaction.
 #[test]
-fn a_commit_in_two_steps_takes_the_set_that_it_names() {
+fn two_step_commit_takes_the_set_with_its_digest() {
     model(3, &["committed what it named", "was asked for its changes"], || {
         let (sequencer, mut harness) = harness(limits());
         let (tx, rival) = (begin(&sequencer).first, begin(&sequencer).first);
@@ -270,13 +269,13 @@ fn a_commit_in_two_steps_takes_the_set_that_it_names() {
         harness.publish();
         match (decision, advice) {
             (Decision::Committed { .. }, Advice::Passes { .. } | Advice::Ending { .. } | Advice::Unknown) => {
-                claim(sequencer.pending_len() == 0, || "a set was left behind".into())?;
+                ensure(sequencer.pending_len() == 0, || "a set was left behind".into())?;
                 let free = commit(&sequencer, rival, &[2]);
-                claim(matches!(free, Decision::Committed { .. }), || format!("took what it did not name: {free:?}"))?;
+                ensure(matches!(free, Decision::Committed { .. }), || format!("took what it did not name: {free:?}"))?;
                 Ok("committed what it named")
             }
             (Decision::Denied(CommitError::NeedChanges { .. }), Advice::Passes { .. }) => {
-                claim(sequencer.pending_len() == 1, || "the second set is gone".into())?;
+                ensure(sequencer.pending_len() == 1, || "the second set is gone".into())?;
                 Ok("was asked for its changes")
             }
             both => Err(format!("{both:?}")),
@@ -284,7 +283,7 @@ fn a_commit_in_two_steps_takes_the_set_that_it_names() {
     });
 }
 
-/// Two transactions on one snapshot commit these ids at the same time; exactly one of them wins.
+/// Two transactions on one snapshot commit these IDs at the same time; exactly one of them wins.
 fn two_commits(before: &[u64], first: &'static [u64], second: &'static [u64]) -> Seen {
     let (sequencer, mut harness) = harness(limits());
     for id in before {
@@ -313,15 +312,15 @@ fn two_commits(before: &[u64], first: &'static [u64], second: &'static [u64]) ->
     }
 }
 
-/// Never: two commits of one id on one snapshot, or none.
+/// Never: two commits of one ID on one snapshot, or none.
 #[test]
-fn of_two_commits_with_a_common_id_one_wins() {
+fn commits_with_a_common_id_have_one_winner() {
     model(3, &["the first", "the second"], || two_commits(&[], &[1, 2], &[2, 3]));
 }
 
-/// Never: two cells for one id, because each of two commits put it in the place of another one.
+/// Never: two entries for one ID, because two commits each evicted a different entry.
 #[test]
-fn of_two_commits_of_one_new_id_into_a_full_bucket_one_wins() {
+fn inserts_into_a_full_bucket_have_one_winner() {
     model(3, &["the first", "the second"], || two_commits(&[1, 2, 3, 4], &[5], &[5]));
 }
 
@@ -346,20 +345,22 @@ fn a_slot_has_one_owner() {
                 }
             });
         };
-        let mut told = Vec::from_iter(take(&sequencer, 4));
+        let mut returned = Vec::from_iter(take(&sequencer, 4));
         drain(&mut harness, &mut drained);
-        told.extend(takers.into_iter().filter_map(|taker| taker.join().unwrap()));
+        returned.extend(takers.into_iter().filter_map(|taker| taker.join().unwrap()));
         drain(&mut harness, &mut drained);
-        told.sort();
-        claim(drained == told, || format!("drained {drained:?} of {told:?}"))?;
-        claim(told.iter().map(|(ticket, ..)| ticket.0).eq(0..told.len() as u64), || format!("a hole in {told:?}"))?;
-        Ok(["no event", "one event", "two events", "three events"][told.len()])
+        returned.sort();
+        ensure(drained == returned, || format!("drained {drained:?} of {returned:?}"))?;
+        ensure(returned.iter().map(|(ticket, ..)| ticket.0).eq(0..returned.len() as u64), || {
+            format!("a hole in {returned:?}")
+        })?;
+        Ok(["no event", "one event", "two events", "three events"][returned.len()])
     });
 }
 
-/// Never: an end that hits the transaction that got the entry of an ended one.
+/// Never: a late abort that hits a new transaction in a reused table entry.
 #[test]
-fn a_late_end_does_not_meet_the_next_transaction() {
+fn late_abort_ignores_a_reused_entry() {
     model(3, &["ending", "unknown"], || {
         let (sequencer, mut harness) = harness(Limits { open_max: 1, ..limits() });
         let tx = begin(&sequencer).first;
@@ -374,7 +375,7 @@ fn a_late_end_does_not_meet_the_next_transaction() {
         let next = begin(&sequencer).first;
         let late = late.join().unwrap();
         let status = sequencer.look(next);
-        claim(status == Some(Status::Open), || format!("the next one is {status:?}"))?;
+        ensure(status == Some(Status::Open), || format!("the next one is {status:?}"))?;
         match late {
             End::Unknown => Ok("unknown"),
             End::Ending { ticket: Ticket(1) } => Ok("ending"),
@@ -383,9 +384,9 @@ fn a_late_end_does_not_meet_the_next_transaction() {
     });
 }
 
-/// Never: a bound beyond what a begin that is not published may still read.
+/// Never: a visibility bound above the settled version of an unpublished begin.
 #[test]
-fn the_floor_stays_below_begins_on_their_way() {
+fn floor_stays_below_unpublished_begins() {
     let outcomes = [
         "began on the newer snapshot, the floor moved",
         "began on the newer snapshot, the floor stayed",
@@ -414,10 +415,9 @@ fn the_floor_stays_below_begins_on_their_way() {
     });
 }
 
-/// Never: a commit over an id whose last write its snapshot does not hold, because another commit took the id's place in
-/// the index meanwhile.
+/// Never: a missed conflict because a concurrent commit evicted the ID.
 #[test]
-fn what_is_evicted_is_not_overlooked() {
+fn eviction_hides_no_conflict() {
     model(3, &["conflict", "too old"], || {
         let (sequencer, mut harness) = harness(limits());
         let old = begin(&sequencer).first;
@@ -433,7 +433,7 @@ fn what_is_evicted_is_not_overlooked() {
         });
         let decision = commit(&sequencer, old, &[1]);
         let evicted = evictor.join().unwrap();
-        claim(matches!(evicted, Decision::Committed { .. }), || format!("the evicting one: {evicted:?}"))?;
+        ensure(matches!(evicted, Decision::Committed { .. }), || format!("the evicting one: {evicted:?}"))?;
         match decision {
             Decision::Refused { error: CommitError::Conflict { .. }, .. } => Ok("conflict"),
             Decision::Refused { error: CommitError::TooOld { .. }, .. } => Ok("too old"),
@@ -442,7 +442,7 @@ fn what_is_evicted_is_not_overlooked() {
     });
 }
 
-/// Never: a trace in the index of a commit that was refused, which would refuse others for what nobody wrote.
+/// Never: an index entry from a refused commit, which would cause false conflicts.
 #[test]
 fn a_refused_commit_leaves_no_trace() {
     model(3, &["free"], || {
@@ -459,20 +459,19 @@ fn a_refused_commit_leaves_no_trace() {
         let free = commit(&sequencer, other, &[5]);
         let lost = loser.join().unwrap();
         let is_conflict = matches!(lost, Decision::Refused { error: CommitError::Conflict { .. }, .. });
-        claim(is_conflict, || format!("the loser: {lost:?}"))?;
+        ensure(is_conflict, || format!("the loser: {lost:?}"))?;
         harness.publish();
         every_number_has_its_commit(&harness)?;
         match free {
             Decision::Committed { csn: CommitNumber(2), .. } => Ok("free"),
-            other => Err(format!("refused for what nobody committed: {other:?}")),
+            other => Err(format!("false conflict: {other:?}")),
         }
     });
 }
 
-/// Never: an invalid transaction forgotten, because what it wrote was cleaned, while a begin on its way may still read below
-/// what was cleaned.
+/// Never: truncation of an invalid transaction that is not yet settled for an unpublished begin.
 #[test]
-fn a_truncation_waits_for_begins_on_their_way() {
+fn truncation_waits_for_unpublished_begins() {
     model(2, &["began after it was forgotten", "began before, and is published", "began before, and it stays"], || {
         let (sequencer, mut harness) = harness(limits());
         let lost = begin(&sequencer).first;
@@ -483,7 +482,7 @@ fn a_truncation_waits_for_begins_on_their_way() {
         });
         sequencer.timestamps(1).unwrap();
         let published = harness.publish().last().map(|(ticket, _)| *ticket);
-        // As the server does: what is open holds the bound back, and what was not published yet too.
+        // As in the server, both open transactions and unpublished begins hold the bound back.
         let floor = harness.publisher.settled_floor(published);
         let open = harness.published.open().map(|open| open.settled).min().unwrap_or(floor);
         let bound = WritePointer(floor.min(open).0 + 1);
@@ -503,7 +502,7 @@ fn a_truncation_waits_for_begins_on_their_way() {
     });
 }
 
-/// Never: a commit in slices and a small one both write an id, wherever the small one falls between check, commit and store.
+/// Never: a commit in slices and a small one both write an ID, wherever the small one falls between check, commit and store.
 #[test]
 fn sliced_and_small_commit_have_one_winner() {
     model(3, &["the sliced commit", "the small commit"], || {

@@ -1,5 +1,5 @@
-//! Two threads and a publisher beside them: of two overlapping transactions with a common id at most one commits, no
-//! snapshot shows half of anything, and every transaction has one end.
+//! Stress tests on real threads: the first committer wins, snapshots are prefixes of the commit order, every
+//! transaction ends once, and limits stay exact.
 #![cfg(not(loom))]
 
 mod harness;
@@ -105,7 +105,7 @@ fn first_committer_wins(conflict_index_bytes: usize, ids: u64) {
     assert_eq!((sequencer.open_len(), sequencer.snapshot().in_progress.len()), (0, 0));
 }
 
-/// Two threads end the same transactions in their own ways at the same time.
+/// One thread commits the same transactions that another aborts.
 #[test]
 fn every_transaction_has_one_end() {
     // Long enough that both threads are awake for most of it.
@@ -182,7 +182,7 @@ fn first_committer_wins_on_a_few_hot_ids() {
 }
 
 #[test]
-fn first_committer_wins_in_an_index_that_forgets() {
+fn first_committer_wins_with_evictions() {
     first_committer_wins(256, 200);
 }
 

@@ -1,4 +1,4 @@
-//! Rules of this room that a compiler does not check. Those of all rooms stand in `cli/tests/tidy.rs`.
+//! Rules for this crate that the compiler does not check. Workspace-wide rules are in `cli/tests/tidy.rs`.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -38,12 +38,12 @@ fn atomics_come_through_sync() {
     }
 }
 
-/// No socket, file, clock or thread of its own: one input has one output.
+/// The crate must stay deterministic.
 #[test]
-fn core_reaches_for_nothing() {
+fn core_uses_no_io_clock_or_threads() {
     for (path, text) in sources() {
         for reach in ["std::net", "std::fs", "std::io", "SystemTime", "Instant::now", "thread::spawn"] {
-            assert!(!text.contains(reach), "{}: `{reach}` belongs to another room", path.display());
+            assert!(!text.contains(reach), "{}: `{reach}` belongs to another crate", path.display());
         }
     }
 }

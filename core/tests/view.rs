@@ -1,16 +1,16 @@
-//! Visibility by values: what a transaction sees of its snapshot and of itself, level by level.
+//! The versions that a transaction sees at each visibility level.
 //!
-//! The values are those of Apache Tephra's own suite for its transaction value; rows count its scenarios.
+//! The values come from Apache Tephra's tests of its transaction type; the rows number its scenarios.
 //!
 //! | Tephra row | test |
 //! |---|---|
 //! | 62 | `snapshot_level_shows_every_own_checkpoint` |
 //! | 63 | `snapshot_level_shows_the_own_pointer_without_checkpoints` |
 //! | 64 | `exclude_current_hides_only_the_newest_checkpoint` |
-//! | 65 | `exclude_current_hides_all_own_writes_before_the_first_checkpoint` |
+//! | 65 | `exclude_current_without_checkpoints_hides_own_writes` |
 //! | 66 | `snapshot_all_sees_what_snapshot_sees` |
-//! | 67 | `the_greatest_version_of_an_all_visible_view_does_not_overflow` |
-//! | 68 | `the_prune_bound_stays_below_what_is_open_and_at_what_is_invalid` |
+//! | 67 | `all_visible_view_does_not_overflow` |
+//! | 68 | `prune_bound_respects_open_and_invalid_pointers` |
 
 use std::sync::Arc;
 
@@ -34,8 +34,8 @@ fn view(visibility: Visibility, checkpoints: &[u64]) -> TransactionView {
     checkpoints.iter().fold(view, |view, checkpoint| view.with_checkpoint(WritePointer(*checkpoint)))
 }
 
-/// Of all versions from 80 to 300, those that are visible, are exactly the committed ones and these own ones.
-fn sees_of_its_own(view: &TransactionView, own: &[u64]) {
+/// Asserts that, from 80 to 300, exactly the committed versions and `own` are visible.
+fn assert_own_visible(view: &TransactionView, own: &[u64]) {
     for version in 80..=300 {
         let committed = version <= 100 && !matches!(version, 90 | 95);
         let expected = committed || own.contains(&version);
@@ -46,7 +46,7 @@ fn sees_of_its_own(view: &TransactionView, own: &[u64]) {
 #[test]
 fn snapshot_level_shows_every_own_checkpoint() {
     let view = view(Visibility::Snapshot, &[220, 250]);
-    sees_of_its_own(&view, &[200, 220, 250]);
+    assert_own_visible(&view, &[200, 220, 250]);
     assert_eq!((view.id(), view.write_pointer()), (WritePointer(200), WritePointer(250)));
     assert!(view.pointers().map(|pointer| pointer.0).eq([200, 220, 250]));
 }
@@ -54,31 +54,31 @@ fn snapshot_level_shows_every_own_checkpoint() {
 #[test]
 fn snapshot_level_shows_the_own_pointer_without_checkpoints() {
     let view = view(Visibility::Snapshot, &[]);
-    sees_of_its_own(&view, &[200]);
+    assert_own_visible(&view, &[200]);
     assert_eq!(view.write_pointer(), view.id());
 }
 
 #[test]
 fn exclude_current_hides_only_the_newest_checkpoint() {
     let view = view(Visibility::SnapshotExcludeCurrent, &[220, 250]);
-    sees_of_its_own(&view, &[200, 220]);
-    assert!(view.is_own(WritePointer(250)), "hidden is not foreign");
+    assert_own_visible(&view, &[200, 220]);
+    assert!(view.is_own(WritePointer(250)), "a hidden version is still its own");
 }
 
 #[test]
-fn exclude_current_hides_all_own_writes_before_the_first_checkpoint() {
-    sees_of_its_own(&view(Visibility::SnapshotExcludeCurrent, &[]), &[]);
+fn exclude_current_without_checkpoints_hides_own_writes() {
+    assert_own_visible(&view(Visibility::SnapshotExcludeCurrent, &[]), &[]);
 }
 
 #[test]
 fn snapshot_all_sees_what_snapshot_sees() {
-    sees_of_its_own(&view(Visibility::SnapshotAll, &[220, 250]), &[200, 220, 250]);
-    sees_of_its_own(&view(Visibility::SnapshotAll, &[]), &[200]);
+    assert_own_visible(&view(Visibility::SnapshotAll, &[220, 250]), &[200, 220, 250]);
+    assert_own_visible(&view(Visibility::SnapshotAll, &[]), &[200]);
     assert!(Visibility::SnapshotAll.shows_all_own() && !Visibility::Snapshot.shows_all_own());
 }
 
 #[test]
-fn the_greatest_version_of_an_all_visible_view_does_not_overflow() {
+fn all_visible_view_does_not_overflow() {
     let all = TransactionView::all_visible();
     assert_eq!(all.version_max(), WritePointer::MAX);
     for version in [WritePointer(0), WritePointer(1), WritePointer(WritePointer::MAX.0 - 1), WritePointer::MAX] {
@@ -90,7 +90,7 @@ fn the_greatest_version_of_an_all_visible_view_does_not_overflow() {
 }
 
 #[test]
-fn the_prune_bound_stays_below_what_is_open_and_at_what_is_invalid() {
+fn prune_bound_respects_open_and_invalid_pointers() {
     let bound = |read_pointer, id, invalid: &[u64], in_progress: &[u64]| {
         TransactionView::new(WritePointer(id), snapshot(read_pointer, invalid, in_progress)).prune_upper_bound().0
     };
@@ -114,13 +114,13 @@ fn a_checkpoint_leaves_level_and_snapshot_as_they_are() {
     let after = before.clone().with_checkpoint(WritePointer(250));
     assert_eq!(after.visibility(), before.visibility());
     assert!(Arc::ptr_eq(after.snapshot(), before.snapshot()));
-    // What was hidden as current is shown now; the earlier view knows nothing of it.
+    // The previously current version is now visible; the earlier view is unchanged.
     assert!(after.is_visible(WritePointer(220)) && !before.is_visible(WritePointer(220)));
     assert_eq!(before.checkpoints(), [WritePointer(220)]);
 }
 
 #[test]
 #[should_panic(expected = "does not come after")]
-fn a_checkpoint_that_was_never_handed_out_is_a_mistake() {
+fn out_of_order_checkpoint_panics() {
     let _ = view(Visibility::Snapshot, &[220]).with_checkpoint(WritePointer(210));
 }

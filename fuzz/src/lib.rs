@@ -1,4 +1,4 @@
-//! What the targets of the wire share: memory with a limit, good frames to start from, and what written frames owe.
+//! Shared code of the protocol fuzz targets: a memory limit, the seed corpus and a re-encoding check.
 
 use std::alloc::System;
 use std::fs;
@@ -10,7 +10,7 @@ use seriatim_wire::{BODY_BYTES_MAX, Frame, Frames, HEADER_BYTES};
 #[global_allocator]
 static MEMORY: Cap<System> = Cap::new(System, usize::MAX);
 
-/// Does something that may take so many bytes of memory. More are not given, which ends the process.
+/// Runs `work` with at most `bytes` of additional memory. Exceeding the limit aborts the process.
 pub fn within<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     MEMORY.set_limit(MEMORY.allocated() + bytes).expect("nothing else runs");
     let done = work();
@@ -18,7 +18,7 @@ pub fn within<T>(bytes: usize, work: impl FnOnce() -> T) -> T {
     done
 }
 
-/// Puts good frames where the fuzzer looks for inputs to begin with.
+/// Writes valid frames to the target's seed corpus.
 pub fn begin_with(target: &str, frames: &[Vec<u8>]) {
     let corpus = Path::new("corpus").join(target);
     fs::create_dir_all(&corpus).expect("the corpus has a folder");
@@ -27,8 +27,8 @@ pub fn begin_with(target: &str, frames: &[Vec<u8>]) {
     }
 }
 
-/// What was read and written again is the shortest form of the same, and stays as it is when that is done once more. So a
-/// frame that was in that form comes back byte by byte.
+/// Checks that re-encoding a frame gives its shortest form and is idempotent. A frame that is in that form already must
+/// come back byte for byte.
 pub fn check_written(read: &Frame<'_>, write: impl Fn(&Frame<'_>) -> Vec<u8>) {
     let written = write(read);
     let again = Frames::new(&written, BODY_BYTES_MAX).next().expect("a header").expect("a whole frame");

@@ -1,4 +1,4 @@
-//! Records are replayed: each is refused, or applied to a state that can be saved and read again; never a panic.
+//! Fuzzes replay: each record is rejected, or leads to a state whose image round-trips. Nothing may panic.
 //!
 //! An input is a list of records: kind, length, payload. The first byte of each tells whether a group begins with it.
 #![no_main]
@@ -7,11 +7,11 @@ use libfuzzer_sys::fuzz_target;
 use seriatim_core::event::{Event, IdBytes, PointerContext};
 use seriatim_core::{Published, SliceRecord};
 
-/// Pointers that are handed out and not finished stand in memory one by one, so a record that is a lie about billions of them
-/// takes its time. Checksums keep accidents from being such lies.
+/// Limit on pointers. Each pointer in progress takes memory, so a record that claims billions would be slow. In a real
+/// log, checksums keep corruption from producing such records.
 const POINTERS_MAX: u64 = 1 << 14;
 
-/// The greatest pointer that an event speaks of.
+/// The greatest pointer that an event refers to.
 fn reach(event: &Event<IdBytes<'_>>) -> u64 {
     match event {
         Event::Begin(begin) => begin.first.0.saturating_add(u64::from(begin.count)),
@@ -60,6 +60,6 @@ fuzz_target!(|input: &[u8]| {
         }
     }
     let saved = published.save_image();
-    let again = Published::load_image(&saved, 64).expect("what was saved just now");
+    let again = Published::load_image(&saved, 64).expect("a saved image loads");
     assert!(again.save_image() == saved, "an image that changes when it is read");
 });

@@ -1,6 +1,6 @@
-//! An image is read: it is refused, or its state is one that can be saved and read again; never a panic.
+//! Fuzzes image loading: an image is rejected, or its state round-trips. Nothing may panic.
 //!
-//! By the first byte the input is a whole file, or the content of one whose checksums are right.
+//! The first byte selects whether the input is a whole file, or contents that get valid checksums.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -20,7 +20,7 @@ fuzz_target!(|input: &[u8]| {
     let Ok(image) = ImageFile::read(&file) else { return };
     let Ok(mut state) = Published::load_image(image.content, OUTCOMES_MAX_DEFAULT) else { return };
     let saved = state.save_image();
-    let again = Published::load_image(&saved, OUTCOMES_MAX_DEFAULT).expect("what was saved just now");
+    let again = Published::load_image(&saved, OUTCOMES_MAX_DEFAULT).expect("a saved image loads");
     assert!(again.save_image() == saved, "an image that changes when it is read");
     state.next_snapshot();
 });

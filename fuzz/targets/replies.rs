@@ -1,7 +1,7 @@
-//! What servers send is read as a client reads it: refused or read whole, with memory that goes with its bytes, and never a
+//! Fuzzes reply decoding: a reply is rejected or fully decoded, with memory proportional to its size. Nothing may
 //! panic.
 //!
-//! An input is what arrives on a connection. Snapshots are differences from number 1 of the samples, where they are any.
+//! An input is a connection's byte stream. Snapshot deltas use sample snapshot 1 as their base.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -12,16 +12,16 @@ use seriatim_wire::{
     samples,
 };
 
-/// Bytes of memory for each byte of a reply, at most, and for any reply: a byte may stand for a chunk of a snapshot.
+/// Memory allowed per byte of a reply, and per reply. One byte can encode a chunk of a snapshot.
 const MEMORY_PER_BYTE: usize = 64;
 const MEMORY_ANYWAY: usize = 16 << 10;
 
-/// What two snapshots that are the same have in common.
+/// The fields by which snapshots are compared.
 fn essence(snapshot: &Snapshot) -> (SnapshotId, WritePointer, CommitNumber, u64) {
     (snapshot.id, snapshot.read_pointer, snapshot.csn, snapshot.digest())
 }
 
-/// Reads a snapshot, which can be written and read again.
+/// Decodes a snapshot and checks that it round-trips.
 fn check_snapshot(bytes: &SnapshotBytes<'_>) {
     let base = samples::snapshot(1);
     let memory = MEMORY_PER_BYTE * bytes.0.len() + MEMORY_ANYWAY;
@@ -36,7 +36,7 @@ fn check_snapshot(bytes: &SnapshotBytes<'_>) {
     }
 }
 
-/// Walks over everything that a reply says, as a client does.
+/// Iterates over all items of a reply, as a client does.
 fn walk(frame: &Frame<'_>) -> Result<(), DecodeError> {
     let (promised, found) = match Reply::decode(frame)? {
         Reply::Commit(outcomes) => (outcomes.len(), outcomes.count()),
@@ -98,7 +98,7 @@ fuzz_target!(init: begin_with("replies", &samples::replies()), |input: &[u8]| {
         }
         match Reply::decode(&frame) {
             Ok(Reply::Begin(Ok((_, snapshot))) | Reply::Snapshot(snapshot)) => check_snapshot(&snapshot),
-            // Later versions may say more in its flags and behind its end, which is passed over.
+            // The decoder skips flags and trailing numbers of later versions, so this reply need not round-trip.
             Ok(Reply::State(_)) => continue,
             _ => {}
         }

@@ -1,7 +1,7 @@
-//! What clients send is read as a server reads it: refused or read whole, with no memory or, for batches, as much as came, and
-//! never a panic.
+//! Fuzzes request decoding: a request is rejected or fully decoded. Only batches may allocate, in proportion to their
+//! size. Nothing may panic.
 //!
-//! An input is what arrives on a connection.
+//! An input is a connection's byte stream.
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
@@ -9,19 +9,19 @@ use seriatim_core::{Changes, Submission};
 use seriatim_fuzz::{begin_with, check_written, within};
 use seriatim_wire::{Frame, FrameBuffer, Frames, Op, Request, request, samples};
 
-/// What a server takes of a body here.
+/// Maximum body size in this target.
 const BODY_MAX: u32 = 1 << 20;
 
 /// Memory that reading a request may take.
 fn memory_for(frame: &Frame<'_>) -> usize {
     match Op::from_u8(frame.op) {
-        // A batch is kept, and many stores are named.
+        // These requests own a change set or a list of stores.
         Some(Op::Record | Op::LeaseBatches) => 4 * frame.body.len() + (4 << 10),
         _ => 0,
     }
 }
 
-/// Walks over everything that a request names, where it lies.
+/// Iterates over all items of a request without copying them.
 fn walk(request: &Request<'_>) {
     let (promised, found) = match request {
         Request::Commit(items) | Request::CanCommit(items) => (items.len(), items.clone().count()),
@@ -78,7 +78,7 @@ fn written(frame: &Frame<'_>) -> Vec<u8> {
 fuzz_target!(
     init: begin_with("requests", &samples::requests(samples::pointer(0), &mut fastrand::Rng::with_seed(1))),
     |input: &[u8]| {
-        // Memory follows what came, whatever length a header claims.
+        // Memory use follows the bytes received, not the length in a header.
         let mut buffer = FrameBuffer::new(BODY_MAX);
         within(4 * input.len() + (64 << 10), || {
             input.chunks(1_000).for_each(|piece| buffer.extend(piece));
@@ -88,7 +88,7 @@ fuzz_target!(
         while let Ok(Some(frame)) = frames.next() {
             assert_eq!(buffer.next_frame().ok().flatten(), Some(frame));
             match within(memory_for(&frame), || Request::decode(&frame).inspect(walk)) {
-                // What a later version says is not read to its end.
+                // A hello of another version is only partly decoded.
                 Ok(Request::Hello(hello)) if hello.choose_version().is_none() => {}
                 Ok(_) => check_written(&frame, written),
                 Err(_) => {}

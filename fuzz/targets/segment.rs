@@ -1,7 +1,7 @@
-//! A data directory with changed bytes is opened: it is refused, or what it holds is read to its end, and never a panic.
+//! Fuzzes recovery: a corrupted data directory is rejected or read to its end. Nothing may panic.
 //!
-//! An input is a list of edits to a small log of three segments and an image, or a whole segment of its own. By the first
-//! byte checksums are made right again afterwards, as no mutation would find its way past them.
+//! An input is a list of edits to a small log of three segments and an image, or a whole segment. The first byte
+//! selects whether checksums are repaired afterwards, since random mutations would never pass them.
 #![no_main]
 
 use std::sync::OnceLock;
@@ -9,9 +9,9 @@ use std::sync::OnceLock;
 use libfuzzer_sys::fuzz_target;
 use seriatim_wal::{FileName, Log, MemoryStorage, Options, Stamp, fuzzing};
 
-/// Bytes of the segments: as few as may be.
+/// The minimum segment size.
 const SEGMENT_BYTES: u64 = 64 << 10;
-/// Bytes of one edit: file, place (3), what to do, with what.
+/// Bytes of one edit: file, offset (3), operation, operand.
 const EDIT_BYTES: usize = 6;
 
 fn options() -> Options {
@@ -33,17 +33,17 @@ fn base() -> &'static [(FileName, Vec<u8>)] {
             drop(recovered);
             for number in 0..4u8 {
                 for record in 0..number {
-                    log.append(record, &vec![number; 20 * usize::from(record)]).expect("room");
+                    log.append(record, &vec![number; 20 * usize::from(record)]).expect("the log has space");
                 }
                 let commits = log.appended().0;
-                if log.submit(&stamp(commits)).expect("room").is_some() {
+                if log.submit(&stamp(commits)).expect("the log has space").is_some() {
                     log.wait().expect("memory");
                 }
             }
             if log.save_image(log.durable(), Box::new(|out| out.write_all(b"the state"))).is_ok() {
                 while log.image_saved().is_none() {}
             }
-            log.close_group(&stamp(log.appended().0)).expect("room");
+            log.close_group(&stamp(log.appended().0)).expect("the log has space");
             log.wait().expect("memory");
         }
         let trimmed = |mut file: Vec<u8>| {
@@ -104,7 +104,7 @@ fuzz_target!(|input: &[u8]| {
     if mode & 4 == 0 {
         return;
     }
-    // What is found is there again after a copy of its last group and a record more.
+    // The recovered records must survive a reopen, which copies the last group, and one more append.
     storage.assume_page_cache();
     let Ok((mut log, recovered)) = Log::open(storage.clone(), options()) else { return };
     drop(recovered);
@@ -114,6 +114,6 @@ fuzz_target!(|input: &[u8]| {
     log.wait().expect("memory");
     found.push((log.durable().0, 9, b"one more".to_vec()));
     drop(log);
-    let (_, recovered) = Log::open(storage, options()).expect("what was opened and went on");
-    assert!(read(&recovered) == found, "another log after a record more");
+    let (_, recovered) = Log::open(storage, options()).expect("the log reopens after an append");
+    assert!(read(&recovered) == found, "records changed after an append");
 });

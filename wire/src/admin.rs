@@ -1,5 +1,4 @@
-//! What operators ask of a server: to forget invalid transactions, to wait for everybody, to hand out its state, to say what
-//! conflicts are about.
+//! Messages of admin operations: truncation, fences, image downloads and hot change IDs.
 
 use seriatim_core::{ChangeId, HotId, WritePointer};
 
@@ -7,15 +6,15 @@ use crate::bytes::{Reader, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
 use crate::outcome::take_label;
 
-/// The most bytes of one page of an image: 1 MiB.
+/// The maximum number of bytes of one page of an image: 1 MiB.
 pub const IMAGE_PAGE_BYTES_MAX: usize = 1 << 20;
 
-/// What came of forgetting everything invalid before a pointer.
+/// The result of truncating the invalid set below a pointer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Truncated {
-    /// So many transactions and intervals were forgotten, or cut.
+    /// The number of transactions and intervals that were removed or trimmed.
     Done(u64),
-    /// Nothing was: this one began before the pointer, is open, and may still become invalid.
+    /// Nothing was removed: this transaction is below the pointer, is open, and may still become invalid.
     InProgress(WritePointer),
 }
 
@@ -42,12 +41,12 @@ impl Truncated {
     }
 }
 
-/// What came of waiting for a fence.
+/// The result of a fence.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Fenced {
-    /// Every transaction that was open when it was asked has ended.
+    /// Every transaction that was open at the time of the request has ended.
     Passed,
-    /// The time was up, and so many of them are open.
+    /// The fence timed out with this number of those transactions still open.
     TimedOut(u64),
 }
 
@@ -74,7 +73,7 @@ impl Fenced {
 /// Asks for a part of an image of the published state.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ImageRequest {
-    /// The image that an earlier page was of, or 0 for a new one.
+    /// The image number from an earlier page, or 0 for a new image.
     pub number: u64,
     /// The first byte asked for.
     pub offset: u64,
@@ -83,7 +82,7 @@ pub struct ImageRequest {
 /// A part of an image, at most [`IMAGE_PAGE_BYTES_MAX`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ImagePage<'a> {
-    /// Which image; the next page names it.
+    /// The image number, for requesting the next page.
     pub number: u64,
     /// Bytes of the whole image.
     pub total: u64,

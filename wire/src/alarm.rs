@@ -1,29 +1,29 @@
-//! What is wrong with a server that somebody has to look after: the same names in its metrics, its log, `status` and its page.
+//! Alarms: conditions that need an operator. Each has the same name in metrics, the log, `status` and the live page.
 
 use std::fmt;
 
-/// Something that somebody has to look after. It holds until it is over, whoever has seen it.
+/// A condition that needs an operator. It stays active until its cause is gone, and cannot be acknowledged.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 #[repr(u8)]
 pub enum Alarm {
-    /// The log has no room for a further segment.
+    /// There is no disk space for a new log segment.
     DiskFull = 0,
-    /// No member of the cluster leads, as far as this one knows.
+    /// This member knows of no cluster leader.
     NoQuorum = 1,
     /// The server's certificate has expired.
     CertificateExpired = 2,
-    /// It will within two weeks.
+    /// The server's certificate expires within two weeks.
     CertificateExpires = 3,
-    /// A server of this directory panicked within the last day.
+    /// A server panicked on this data directory within the last day.
     Panicked = 4,
     /// A transaction has been open for more than an hour.
     OldTransaction = 5,
-    /// Batches wait for an operator.
+    /// Atomic batches are quarantined.
     BatchesQuarantined = 6,
 }
 
 impl Alarm {
-    /// Every one, the most urgent first.
+    /// All variants, the most urgent first.
     pub const ALL: [Alarm; 7] = [
         Alarm::DiskFull,
         Alarm::NoQuorum,
@@ -47,39 +47,39 @@ impl Alarm {
         }
     }
 
-    /// What is the case.
+    /// A description of the condition.
     pub fn what(self) -> &'static str {
         match self {
-            Alarm::DiskFull => "the disk has no room for a further segment of the log: new work is refused",
-            Alarm::NoQuorum => "nobody leads the cluster, as far as this member knows: nothing is decided",
-            Alarm::CertificateExpired => "the server's certificate has expired: clients that check it do not connect",
+            Alarm::DiskFull => "no disk space for a new log segment: new work is refused",
+            Alarm::NoQuorum => "this member knows of no cluster leader: transactions cannot begin or commit",
+            Alarm::CertificateExpired => "the server's certificate has expired: clients that verify it cannot connect",
             Alarm::CertificateExpires => "the server's certificate expires within 14 days",
-            Alarm::Panicked => "a server of this directory panicked within the last 24 hours",
+            Alarm::Panicked => "a server using this data directory panicked within the last 24 hours",
             Alarm::OldTransaction => {
                 "a transaction has been open for more than an hour: stores keep old versions for it"
             }
-            Alarm::BatchesQuarantined => "recorded batches were set aside: what they write stays excluded",
+            Alarm::BatchesQuarantined => "atomic batches are quarantined: their writes stay invisible",
         }
     }
 
-    /// What to do about it.
+    /// The operator's next step.
     pub fn next_step(self) -> &'static str {
         match self {
-            Alarm::DiskFull => "free space on the disk of the data directory; the server goes on by itself",
+            Alarm::DiskFull => "free space on the disk of the data directory; the server resumes automatically",
             Alarm::NoQuorum => {
-                "`seriatim cluster status` names who is away: start them, or look at the network and the cluster secret"
+                "`seriatim cluster status` shows unreachable members: start them, or check the network and the cluster secret"
             }
             Alarm::CertificateExpired | Alarm::CertificateExpires => {
                 "renew the files of --tls-cert and --tls-key, then send the server SIGHUP"
             }
             Alarm::Panicked => {
-                "see the file `panicked` in the data directory, and report it; without it the next start does not tell of it"
+                "report the file `panicked` in the data directory as a bug; delete it to clear the alarm at the next start"
             }
             Alarm::OldTransaction => {
-                "find it with `seriatim tx ls`, and end it with `seriatim tx invalidate` if nobody needs it"
+                "find it with `seriatim tx ls`, and end it with `seriatim tx invalidate` if it is abandoned"
             }
             Alarm::BatchesQuarantined => {
-                "see `seriatim batch ls --quarantined`; `batch retry` and `batch discard` end it"
+                "list them with `seriatim batch ls --quarantined`, then use `batch retry` or `batch discard`"
             }
         }
     }
@@ -118,11 +118,11 @@ impl AlarmInfo {
         next_step: "`seriatim cluster status` shows which members are behind: check their disks and the network",
     };
 
-    /// A further segment of the log cannot be made, and not for lack of space.
+    /// Creating a log segment fails for a reason other than disk space.
     pub const DISK_FAILING: AlarmInfo = AlarmInfo {
         bit: 9,
         name: "disk_failing",
-        what: "making a further segment of the log fails, and not for lack of space: new work is refused",
+        what: "creating a log segment fails for a reason other than disk space: new work is refused",
         next_step: "the server's log names the cause: check the disk (`dmesg`), permissions and the limit of open files",
     };
 
@@ -161,17 +161,17 @@ impl fmt::Display for AlarmInfo {
     }
 }
 
-/// Those that hold at one moment.
+/// A set of active alarms.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
 pub struct Alarms(pub u64);
 
 impl Alarms {
-    /// With this one, if it holds.
+    /// Adds the alarm if `holds` is true.
     pub fn with(self, alarm: Alarm, holds: bool) -> Alarms {
         Alarms(self.0 | u64::from(holds) << alarm as u8)
     }
 
-    /// True if it holds.
+    /// True if the alarm is active.
     pub fn has(self, alarm: Alarm) -> bool {
         self.0 >> alarm as u8 & 1 == 1
     }
@@ -202,7 +202,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn each_alarm_has_a_bit_and_a_name_of_its_own() {
+    fn alarm_bits_and_names_are_unique() {
         for (place, alarm) in Alarm::ALL.into_iter().enumerate() {
             let alone = Alarms::default().with(alarm, true);
             assert_eq!((alarm as usize, alone.0), (place, 1 << place));

@@ -1,4 +1,4 @@
-//! What is said of atomic batches: writes that are recorded, leases for those who apply them, and an operator's word.
+//! Messages for atomic batches: recording, applier leases and admin operations.
 
 use seriatim_core::{
     BATCH_PARTS_MAX, ChangeSet, CommitError, STORE_NAME_BYTES_MAX, STORES_MAX, Status, StoreName, WritePointer,
@@ -16,29 +16,29 @@ use crate::stores::{check_name, take_bool, take_name};
 pub struct RecordRequest<'a> {
     /// The transaction.
     pub tx: WritePointer,
-    /// It read nothing: it is put above whatever is committed, and conflicts with nobody.
+    /// The batch read nothing: it gets a version above all commits and is not checked against them.
     pub blind: bool,
     /// Checkpoints that the client knows of.
     pub checkpoints: u32,
     /// Its changes, as in a commit.
     pub changes: ChangeSet,
-    /// Stores, and what is written to each; see [`Writes`](crate::Writes).
+    /// The writes for each store; see [`Writes`](crate::Writes).
     pub parts: Vec<(&'a str, &'a [u8])>,
 }
 
-/// What an operator does with a batch.
+/// An admin operation on a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 #[repr(u8)]
 pub enum BatchAction {
-    /// Nobody applies it until it is taken up again.
+    /// Quarantines the batch: no applier gets it until it is retried.
     SetAside = 0,
-    /// Takes it up again, and at once.
+    /// Makes the batch available to appliers at once.
     Retry = 1,
-    /// It will never be applied: it becomes invalid, and what stands of it is excluded for good.
+    /// Invalidates the batch. Writes that were already applied stay invisible.
     Discard = 2,
 }
 
-/// A request that is about batches.
+/// A request about batches.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BatchRequest<'a> {
     /// See [`Op::Record`].
@@ -47,9 +47,9 @@ pub enum BatchRequest<'a> {
     Lease {
         /// Stores that the applier reaches.
         stores: Vec<&'a str>,
-        /// Batches at most.
+        /// Maximum number of batches.
         max: u32,
-        /// For how long, in ms; at most 30 s.
+        /// Lease duration in ms; at most 30 s.
         lease_ms: u64,
     },
     /// See [`Op::BatchApplied`].
@@ -63,23 +63,23 @@ pub enum BatchRequest<'a> {
     Failed {
         /// The transaction.
         tx: WritePointer,
-        /// The writes do not read, so nobody will ever apply them: an operator has to look.
+        /// The writes cannot be decoded, so no applier can succeed and the batch needs an operator.
         unreadable: bool,
     },
     /// See [`Op::ListBatches`].
     List {
-        /// Those after this one.
+        /// List only batches with greater pointers.
         after: WritePointer,
-        /// At most so many.
+        /// Maximum number of batches.
         max: u32,
-        /// With their writes.
+        /// Include their writes.
         with_writes: bool,
     },
     /// See [`Op::ManageBatch`].
     Manage {
         /// The transaction.
         tx: WritePointer,
-        /// What to do with it.
+        /// The operation.
         act: BatchAction,
     },
 }
@@ -112,7 +112,7 @@ impl<'a> BatchRequest<'a> {
         }
     }
 
-    /// Bytes that the server has to write for it: those of the writes and ids of a record.
+    /// Bytes of writes and IDs that the server must log; 0 except for `Record`.
     pub fn recorded_bytes(&self) -> usize {
         match self {
             BatchRequest::Record(record) => {
@@ -186,11 +186,11 @@ impl<'a> BatchRequest<'a> {
                     0 => BatchAction::SetAside,
                     1 => BatchAction::Retry,
                     2 => BatchAction::Discard,
-                    _ => return Err(DecodeError::UnknownNumber { what: "what to do with a batch", code: code.into() }),
+                    _ => return Err(DecodeError::UnknownNumber { what: "batch action", code: code.into() }),
                 };
                 BatchRequest::Manage { tx, act }
             }
-            other => unreachable!("{other:?} is about no batch"),
+            other => unreachable!("{other:?} is not a batch operation"),
         })
     }
 }
@@ -210,12 +210,12 @@ fn take_record<'a>(reader: &mut Reader<'a>) -> Result<RecordRequest<'a>, DecodeE
     Ok(RecordRequest { tx: item.tx, blind, checkpoints: item.checkpoints, changes: item.change_set(), parts })
 }
 
-/// What a batch was recorded as.
+/// The result of recording a batch.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Recorded {
-    /// What its writes are put under.
+    /// The version of its writes.
     pub version: WritePointer,
-    /// For so long nobody else applies it, in ms from when it was recorded.
+    /// Duration of the recording client's exclusive lease, in ms from the recording.
     pub lease_ms: u64,
 }
 
@@ -224,21 +224,21 @@ pub struct Recorded {
 pub struct BatchInfo {
     /// The transaction.
     pub tx: WritePointer,
-    /// What its writes are put under.
+    /// The version of its writes.
     pub version: WritePointer,
     /// When it was recorded, in ms since the Unix epoch.
     pub at_ms: u64,
-    /// How often somebody has tried to apply it and failed, in this run of the server.
+    /// Number of failed attempts to apply it in this run of the server.
     pub failed: u32,
     /// The parts that are applied: one bit for each, the lowest for the first.
     pub applied: u64,
-    /// It waits for an operator.
+    /// True if it is quarantined and waits for an operator.
     pub is_aside: bool,
     /// Its parts.
     pub parts: Vec<PartInfo>,
 }
 
-/// What a batch writes to one store.
+/// A batch's writes to one store.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct PartInfo {
     /// The store.
@@ -252,9 +252,9 @@ pub struct PartInfo {
 /// The answer to a [`BatchRequest`].
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum BatchReply {
-    /// To `Record`. What was recorded before is told again.
+    /// To `Record`. A repeated request gets the earlier result.
     Recorded(Result<Recorded, CommitError>),
-    /// To `Lease`: those that are the applier's for the time. Parts that are for other stores, or applied, come without writes.
+    /// To `Lease`: the leased batches. Parts that are applied or belong to other stores come without writes.
     Leased(Vec<BatchInfo>),
     /// To `Applied`: `Committed` once all parts are applied, `Recorded` before.
     Applied(Status),
@@ -262,7 +262,7 @@ pub enum BatchReply {
     Failed(Status),
     /// To `List`.
     Listed(Vec<BatchInfo>),
-    /// To `Manage`: how the transaction stands.
+    /// To `Manage`: the transaction's status.
     Managed(Status),
 }
 
@@ -298,7 +298,7 @@ impl BatchReply {
                 let version = take_commit_error(reader, Reader::pointer)?;
                 let lease_ms = reader.varint()?;
                 if version.is_err() && lease_ms != 0 {
-                    return Err(DecodeError::OutOfRange { what: "lease of what was refused", value: lease_ms });
+                    return Err(DecodeError::OutOfRange { what: "lease of a refused batch", value: lease_ms });
                 }
                 BatchReply::Recorded(version.map(|version| Recorded { version, lease_ms }))
             }
@@ -307,7 +307,7 @@ impl BatchReply {
             Op::BatchApplied => BatchReply::Applied(take_status(reader)?),
             Op::BatchFailed => BatchReply::Failed(take_status(reader)?),
             Op::ManageBatch => BatchReply::Managed(take_status(reader)?),
-            other => unreachable!("{other:?} is about no batch"),
+            other => unreachable!("{other:?} is not a batch operation"),
         })
     }
 }

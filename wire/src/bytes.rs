@@ -1,4 +1,4 @@
-//! Reading foreign bytes with every step checked, and the few ways of writing numbers.
+//! A bounds-checked reader for untrusted bytes, and encoders for numbers and text.
 
 use seriatim_core::WritePointer;
 use seriatim_core::event::take_varint;
@@ -7,7 +7,7 @@ use crate::error::DecodeError;
 
 pub(crate) use seriatim_core::event::put_varint;
 
-/// What is left to read of a body.
+/// The unread part of a body.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Reader<'a>(pub &'a [u8]);
 
@@ -74,19 +74,19 @@ impl<'a> Reader<'a> {
         Ok(bytes)
     }
 
-    /// `count` words of 8 bytes, where they lie.
+    /// Borrows `count` words of 8 bytes.
     pub fn words(&mut self, count: u64) -> Result<&'a [[u8; 8]], DecodeError> {
         let bytes = self.bytes(count.checked_mul(8).ok_or(DecodeError::TooShort)?)?;
         Ok(bytes.as_chunks().0)
     }
 
-    /// Text after its length in bytes.
+    /// Length-prefixed UTF-8 text.
     pub fn text(&mut self, what: &'static str) -> Result<&'a str, DecodeError> {
         let length = self.varint()?;
         std::str::from_utf8(self.bytes(length)?).map_err(|_| DecodeError::NotText { what })
     }
 
-    /// Whatever is left.
+    /// All remaining bytes.
     pub fn rest(&mut self) -> &'a [u8] {
         std::mem::take(&mut self.0)
     }

@@ -1,6 +1,6 @@
 //! Former names of public items, for programs that use them.
 //!
-//! Re-exports cannot warn. They stand where a type alias would not do: for a trait, a tuple constructor or `use Enum::*`.
+//! Re-exports cannot warn. They are used where a type alias fails: for a trait, a tuple constructor or `use Enum::*`.
 
 pub use crate::BatchAction as BatchAct;
 pub use crate::SequencerId as StoreId;

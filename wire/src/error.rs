@@ -1,27 +1,25 @@
-//! What can be wrong with bytes, and how a server says that something is.
+//! Decoding errors, error codes and error replies.
 
 use seriatim_core::event::EventError;
 
 use crate::bytes::{Reader, put_text, put_varint};
 use crate::frame::FrameWriter;
 
-/// What somebody hears who asks a web server: the first bytes of its answer would be a length.
+/// The first bytes of an HTTP response, read as a frame length.
 const HTTP: u64 = u32::from_le_bytes(*b"HTTP") as u64;
 
 fn too_large(len: u64, max: u64) -> String {
     match len {
-        HTTP => {
-            "who answers speaks HTTP: is that the admin port, and clients are served at the one before it?".to_owned()
-        }
+        HTTP => "the peer speaks HTTP: this may be the admin port; the client port is usually one lower".to_owned(),
         _ => format!("a frame of {len} bytes is over the limit of {max}"),
     }
 }
 
-/// Why bytes are no frame, request or reply of this version.
+/// An error in decoding a frame, request or reply.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum DecodeError {
-    /// A header announces more than the limit. Nothing was allocated for it; where the next frame starts is lost.
+    /// A header announces a length over the limit. Nothing was allocated, and the next frame boundary is unknown.
     #[error("{}", too_large(*len, *max))]
     FrameTooLarge {
         /// Bytes that the header announces.
@@ -35,24 +33,24 @@ pub enum DecodeError {
     /// Flags that this version does not know.
     #[error("{what} has unknown flags {flags:#x}")]
     UnknownFlags {
-        /// Whose flags.
+        /// The structure that has the flags.
         what: &'static str,
-        /// All of them.
+        /// All of its flags.
         flags: u32,
     },
-    /// A number that stands for nothing in this version.
-    #[error("{code} is no {what}")]
+    /// An enumeration value that this version does not know.
+    #[error("unknown {what}: {code}")]
     UnknownNumber {
-        /// What it should have stood for.
+        /// The field.
         what: &'static str,
         /// The number.
         code: u64,
     },
     /// The bytes end early.
-    #[error("the body ends early")]
+    #[error("the message body is truncated")]
     TooShort,
-    /// The bytes go on past the end.
-    #[error("the body goes on for {extra} bytes past its end")]
+    /// The body has trailing bytes.
+    #[error("the message body has {extra} trailing bytes")]
     TooLong {
         /// Bytes left over.
         extra: u64,
@@ -62,7 +60,7 @@ pub enum DecodeError {
     OutOfRange {
         /// The field.
         what: &'static str,
-        /// What it holds.
+        /// Its value.
         value: u64,
     },
     /// A count that is encoded correctly and does not fit 32 bits. A server refuses the request and keeps the connection.
@@ -70,7 +68,7 @@ pub enum DecodeError {
     CountTooLarge {
         /// The field.
         what: &'static str,
-        /// What it holds.
+        /// Its value.
         value: u64,
     },
     /// Bytes that should be UTF-8 and are not.
@@ -79,26 +77,26 @@ pub enum DecodeError {
         /// The field.
         what: &'static str,
     },
-    /// A hello that does not begin as one: the peer speaks something else.
+    /// A hello without the magic number: the peer uses another protocol.
     #[error("{0:#010x} is not the magic number of this protocol")]
     BadMagic(u32),
-    /// A snapshot was sent as a difference from one that the reader did not name. Reading it anyway would hide or show
-    /// the wrong versions. Forget all snapshots of this connection and ask for a whole one.
-    #[error("snapshot {new} is a difference from {named}, but {have:?} was offered as its base")]
+    /// A snapshot delta refers to a base other than the receiver's. Applying it would hide or show the wrong versions.
+    /// Discard this connection's snapshots and request a full one.
+    #[error("snapshot {new} is a delta from snapshot {named}, but the local base is {have:?}")]
     WrongBase {
         /// Number of the snapshot sent.
         new: u64,
         /// Number of the base it was made from.
         named: u64,
-        /// Number of the base at hand, if there is one.
+        /// Number of the receiver's base, if it has one.
         have: Option<u64>,
     },
-    /// What was put together is not what the sender has. Forget it, and ask for a whole snapshot.
-    #[error("snapshot {number} has digest {computed:#018x}, its sender says {sent:#018x}")]
+    /// The reconstructed snapshot differs from the sender's. Discard it and request a full one.
+    #[error("snapshot {number} has digest {computed:#018x}, but the sender computed {sent:#018x}")]
     DigestMismatch {
         /// Number of the snapshot.
         number: u64,
-        /// Digest of what was put together here.
+        /// Digest of the reconstructed snapshot.
         computed: u64,
         /// Digest that came with it.
         sent: u64,
@@ -106,7 +104,7 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    /// The code under which a server answers a request with this fault.
+    /// The error code with which a server replies.
     pub fn code(&self) -> ErrorCode {
         match self {
             DecodeError::FrameTooLarge { .. } => ErrorCode::FrameTooLarge,
@@ -117,7 +115,7 @@ impl DecodeError {
         }
     }
 
-    /// The error frame's numbers for this fault, see [`ErrorReply::asked`]: what was met and what would have been right.
+    /// The values of [`ErrorReply::asked`] and [`ErrorReply::limit`] for this error.
     pub fn numbers(&self) -> (u64, u64) {
         match *self {
             DecodeError::FrameTooLarge { len, max } => (len, max),
@@ -137,44 +135,44 @@ impl From<EventError> for DecodeError {
     }
 }
 
-/// Why a server did not do what a request asked. The numbers are for ever; `PROTOCOL.md` says what to do about each.
+/// The reason why a server rejected a request. The numbers never change; `PROTOCOL.md` says how to handle each.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 #[non_exhaustive]
 pub enum ErrorCode {
-    /// The announced frame is over the limit. Closes.
+    /// The announced frame is over the limit. Closes the connection.
     FrameTooLarge,
-    /// The operation is not known to this server. The connection stays.
+    /// The operation is not known to this server. The connection stays open.
     UnknownOp,
-    /// No version of the client's range is spoken here. Closes.
+    /// The server supports no version in the client's range. Closes the connection.
     BadVersion,
-    /// Something other than a hello came first, or a second hello. Closes.
+    /// Something other than a hello came first, or a second hello. Closes the connection.
     NotHello,
-    /// The body is not what its operation asks for; nothing of the frame was done. Closes.
+    /// The body is invalid for its operation; no part of the frame was executed. Closes the connection.
     Malformed,
-    /// A count is over its limit; nothing was done. The connection stays.
+    /// A count is over its limit; nothing was done. The connection stays open.
     LimitExceeded,
-    /// Full for the moment; nothing was done. Repeat after a pause.
+    /// Temporary overload; nothing was done. Retry after a pause.
     Overloaded,
-    /// The log has no room for another segment; nothing was done. Repeat when there is space.
+    /// There is no disk space for a new log segment; nothing was done. Retry when there is space.
     DiskFull,
-    /// The server is stopping. Connect again; settle what was in flight.
+    /// The server is stopping. Reconnect and settle in-doubt commits.
     ShuttingDown,
-    /// This is not the store that the client wants.
+    /// The server's sequencer ID is not the one that the client expects.
     WrongStore,
-    /// This member of a cluster does not lead: nothing was done. The message is the address where clients reach the one
-    /// that does, or empty while nobody is known to. With id 0 the member led until now, and what had no reply is in doubt.
+    /// This member is not the leader; nothing was done. The message is the leader's client address, or empty if no
+    /// leader is known. With request ID 0, the member has just lost leadership, and unanswered requests are in doubt.
     /// Closes.
     NotLeader,
-    /// The token does not allow this, or is none of the server's: [`ErrorReply::asked`] is the number of the [`Role`] that
-    /// it takes, [`ErrorReply::limit`] that of the one there is, or 0. Closes in place of the hello's reply.
+    /// The token is unknown or does not permit the request. [`ErrorReply::asked`] is the number of the required
+    /// [`Role`], and [`ErrorReply::limit`] that of the client's role, or 0. Closes if it replies to the hello.
     ///
     /// [`Role`]: crate::Role
     Unauthorized,
-    /// The log failed and the server ends. Settle what was in flight when one serves again.
+    /// The log failed and the server is exiting. Settle in-doubt commits once a server is available.
     LogFailed,
-    /// As many connections are open as may be. Closes.
+    /// The connection limit is reached. Closes the connection.
     TooManyConnections,
-    /// The client does not read its replies. Closes.
+    /// The client does not read its replies. Closes the connection.
     SlowReader,
     /// A code of a newer server.
     Other(u16),
@@ -213,7 +211,7 @@ impl ErrorCode {
         CODES.iter().find(|(_, known)| *known == number).map_or(ErrorCode::Other(number), |(code, _)| *code)
     }
 
-    /// True if the connection is of no use after this error.
+    /// True if the connection closes after this error.
     pub fn closes(self) -> bool {
         use ErrorCode::*;
         matches!(
@@ -237,18 +235,18 @@ impl ErrorCode {
     }
 }
 
-/// The reply to a request as a whole that was not done.
+/// The reply to a request that was rejected as a whole.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct ErrorReply<'a> {
-    /// Why.
+    /// The reason.
     pub code: ErrorCode,
     /// The server closes the connection after this frame.
     pub closes: bool,
-    /// What was asked for or met, where that is a number; its meaning goes with the code.
+    /// The requested or received value, if any; its meaning depends on the code.
     pub asked: u64,
-    /// What would have been right, where that is a number.
+    /// The allowed or expected value, if any.
     pub limit: u64,
-    /// For people. Programs go by the code.
+    /// A human-readable description. Programs should use the code.
     pub message: &'a str,
 }
 
@@ -258,7 +256,7 @@ impl<'a> ErrorReply<'a> {
         ErrorReply { code, closes: code.closes(), asked: 0, limit: 0, message }
     }
 
-    /// The same error with what was asked for and what would have been right; their meaning goes with the code.
+    /// Sets `asked` and `limit`, whose meaning depends on the code.
     pub fn with_numbers(self, asked: u64, limit: u64) -> ErrorReply<'a> {
         ErrorReply { asked, limit, ..self }
     }
@@ -299,7 +297,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_code_has_a_number_of_its_own() {
+    fn error_codes_round_trip() {
         for (code, number) in CODES {
             assert_eq!(code.to_u16(), number);
             assert_eq!(ErrorCode::from_u16(number), code);

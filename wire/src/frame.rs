@@ -1,26 +1,25 @@
-//! The frame: 16 bytes of header, then a body whose meaning goes with the header's op.
+//! Frames: a 16-byte header, followed by a body whose format depends on the operation.
 //!
 //! ```text
 //!  0        4     5      6          8            16
 //! ┌────────┬─────┬──────┬──────────┬────────────┬──────────┐
-//! │ len u32│op u8│flags │ zero u16 │ request id │ body …   │   len counts the body alone
+//! │ len u32│op u8│flags │ zero u16 │ request ID │ body …   │   len counts the body alone
 //! └────────┴─────┴──────┴──────────┴────────────┴──────────┘
 //! ```
 
 use crate::error::DecodeError;
 use crate::{BODY_BYTES_MAX, HEADER_BYTES};
 
-/// Flag of a reply that goes on in the next frame: a snapshot of millions of exclusions does not fit one.
+/// Reply flag: the reply continues in the next frame. A snapshot with millions of exclusions needs several frames.
 pub const FLAG_MORE: u8 = 1;
-/// In a request: nobody waits for the answer. What it changes is written with whatever somebody waits for next, or after a
-/// moment.
+/// Request flag: the reply is not urgent. The change is logged with the next urgent record, or after a short delay.
 pub const FLAG_DEFER_SYNC: u8 = 1;
 
-/// What a request asks for. A reply carries its request's op with the highest bit set.
+/// A request's operation. A reply carries the same code with the highest bit set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 #[repr(u8)]
 pub enum Op {
-    /// Says who is there; comes first, and once.
+    /// The handshake: the first request of a connection, sent once.
     Hello = 1,
     /// Begins transactions.
     Begin = 2,
@@ -28,63 +27,63 @@ pub enum Op {
     Commit = 3,
     /// Ends transactions whose writes were rolled back.
     Abort = 4,
-    /// Ends transactions whose writes may stand.
+    /// Ends transactions whose writes may remain in stores.
     Invalidate = 5,
-    /// Looks where transactions stand.
+    /// Returns the status of transactions.
     Status = 6,
-    /// Ends doubts about transactions.
+    /// Resolves in-doubt commits.
     Settle = 7,
-    /// Asks for the newest snapshot, without beginning anything.
+    /// Returns the newest snapshot without beginning a transaction.
     Snapshot = 8,
-    /// Takes numbers that are unique and grow.
+    /// Allocates unique, increasing numbers.
     Timestamps = 9,
-    /// Asks for the server's counters.
+    /// Returns the server's counters.
     State = 10,
-    /// Asks which transactions are open or invalid.
+    /// Lists open or invalid transactions.
     List = 11,
-    /// Drops everything that is open and invalid.
+    /// Drops all open and invalid transactions.
     Reset = 12,
-    /// Asks for the same bytes back.
+    /// Echoes the body.
     Ping = 13,
-    /// Checks what commits would come to, and keeps their change sets.
+    /// Checks whether commits would succeed, and keeps their change sets.
     CanCommit = 14,
     /// Takes further write pointers.
     Checkpoint = 15,
-    /// Forgets invalid transactions one by one.
+    /// Removes the given transactions from the invalid set.
     Truncate = 16,
-    /// Forgets invalid transactions up to a pointer.
+    /// Removes all transactions below a pointer from the invalid set.
     TruncateBefore = 17,
-    /// Waits until every transaction that was open when it was asked has ended.
+    /// Waits until all currently open transactions have ended.
     Fence = 18,
     /// Reads the published state, page by page.
     Image = 19,
-    /// Registers a store, which says from then on what it has cleaned.
+    /// Registers a store, which then reports its cleanup progress.
     RegisterStore = 20,
-    /// Takes a store out.
+    /// Unregisters a store.
     RemoveStore = 21,
-    /// Asks how far stores may clean.
+    /// Returns the clean bound and the visibility bound.
     CleanBound = 22,
-    /// Says that a store holds nothing of invalid transactions up to a pointer.
+    /// Reports that a store has no invalid versions up to a pointer.
     StoreCleaned = 23,
-    /// Asks who keeps the invalid set from becoming smaller.
+    /// Reports what blocks pruning of the invalid set.
     Pruning = 24,
-    /// Asks which change ids conflict most.
+    /// Returns the change IDs with the most conflicts.
     HotIds = 25,
-    /// Asks a member of a cluster what it knows of the others.
+    /// Returns a member's view of its cluster.
     Members = 26,
-    /// Changes who the members are, or who leads them.
+    /// Changes the membership or transfers leadership.
     ChangeMembers = 27,
-    /// Records a transaction with its writes, to be applied by whoever likes.
+    /// Records a transaction with its writes as an atomic batch.
     Record = 28,
-    /// Takes recorded batches, to apply them.
+    /// Leases atomic batches to an applier.
     LeaseBatches = 29,
-    /// Says that parts of a batch are applied, durably.
+    /// Reports that parts of a batch are durably applied.
     BatchApplied = 30,
-    /// Gives a batch back that could not be applied.
+    /// Gives up the lease on a batch that could not be applied.
     BatchFailed = 31,
-    /// Asks which batches are recorded and not committed.
+    /// Lists uncommitted batches.
     ListBatches = 32,
-    /// Sets a batch aside, takes it up again, or gives it up.
+    /// Quarantines, retries or discards a batch.
     ManageBatch = 33,
 }
 
@@ -125,7 +124,7 @@ const OPS: [Op; 33] = [
 ];
 
 impl Op {
-    /// The bit that makes a request's op its reply's.
+    /// The bit that marks a reply.
     pub const REPLY: u8 = 0x80;
 
     /// Op of an error frame, which may be the reply to any request.
@@ -137,7 +136,7 @@ impl Op {
     }
 }
 
-/// One frame, where it lies.
+/// A frame, borrowed from its buffer.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Frame<'a> {
     /// See [`Op`]; a reply's with [`Op::REPLY`], an error's [`Op::ERROR`].
@@ -146,11 +145,11 @@ pub struct Frame<'a> {
     pub flags: u8,
     /// Chosen by the client, echoed by the server.
     pub id: u64,
-    /// What follows the header.
+    /// The bytes after the header.
     pub body: &'a [u8],
 }
 
-/// Takes the complete frames off the front of some bytes.
+/// Splits a byte slice into complete frames.
 #[derive(Clone, Debug)]
 pub struct Frames<'a> {
     rest: &'a [u8],
@@ -164,7 +163,7 @@ impl<'a> Frames<'a> {
         Frames { rest: bytes, taken: 0, body_max }
     }
 
-    /// From here on bodies hold at most `body_max` bytes.
+    /// Sets the body size limit for later frames.
     pub fn allow(&mut self, body_max: u32) {
         self.body_max = body_max;
     }
@@ -177,7 +176,7 @@ impl<'a> Frames<'a> {
     /// The next frame; `None` until more bytes arrive.
     ///
     /// # Errors
-    /// If a header is none of this protocol. Where the next frame starts is lost then: the connection has to close.
+    /// If a header is invalid. The next frame boundary is then unknown, and the connection must close.
     #[expect(clippy::should_implement_trait, reason = "an error ends the walk, which an iterator cannot say")]
     pub fn next(&mut self) -> Result<Option<Frame<'a>>, DecodeError> {
         let Some((header, rest)) = self.rest.split_first_chunk::<HEADER_BYTES>() else { return Ok(None) };
@@ -211,7 +210,7 @@ impl<'o> FrameWriter<'o> {
         FrameWriter::open(out, op as u8, id)
     }
 
-    /// Nobody waits for the answer: [`FLAG_DEFER_SYNC`].
+    /// Sets [`FLAG_DEFER_SYNC`]: the reply is not urgent.
     pub fn patient(self) -> FrameWriter<'o> {
         self.out[self.start + 5] = FLAG_DEFER_SYNC;
         self
@@ -233,7 +232,7 @@ impl<'o> FrameWriter<'o> {
         FrameWriter { out, start }
     }
 
-    /// Where the body goes. Only append.
+    /// The output buffer. The caller may only append to it.
     pub fn body(&mut self) -> &mut Vec<u8> {
         self.out
     }
@@ -241,7 +240,7 @@ impl<'o> FrameWriter<'o> {
     /// Writes the length.
     ///
     /// # Panics
-    /// If a request's body passed [`BODY_BYTES_MAX`]: who builds requests counts what goes in.
+    /// If a request's body exceeds [`BODY_BYTES_MAX`]. The caller must track the size.
     pub fn finish(self) {
         finish(self.out, self.start, BODY_BYTES_MAX as usize);
     }
@@ -286,7 +285,7 @@ mod tests {
     }
 
     #[test]
-    fn a_reply_over_the_limit_goes_out_in_parts_that_join_to_the_same_bytes() {
+    fn oversized_reply_splits_and_rejoins() {
         for body_len in 0..70usize {
             let content: Vec<u8> = (0..body_len as u8).collect();
             let mut out = vec![0xee; 3];

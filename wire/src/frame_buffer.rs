@@ -1,4 +1,4 @@
-//! Bytes as they come off a socket, and the complete frames among them.
+//! A receive buffer that reassembles frames from a byte stream.
 
 use std::io::{self, Read};
 
@@ -6,10 +6,10 @@ use crate::HEADER_BYTES;
 use crate::error::DecodeError;
 use crate::frame::{Frame, Frames};
 
-/// Room that is made for one read: 16 KiB. A frame that is larger makes the buffer grow as its bytes arrive.
+/// Minimum buffer space for one read: 16 KiB. For a larger frame, the buffer grows as bytes arrive.
 const READ_BYTES: usize = 16 << 10;
 
-/// What an empty buffer keeps of its memory at most: 64 KiB.
+/// Maximum memory that an empty buffer retains: 64 KiB.
 const KEEP_BYTES: usize = 64 << 10;
 
 /// Memory that is zeroed at once at most, since each new page is a page fault: 256 KiB.
@@ -17,11 +17,11 @@ const GROW_BYTES: usize = 256 << 10;
 
 /// Collects bytes and hands out complete frames, in order.
 ///
-/// Memory follows the bytes that came, never the length that a header claims: at most twice what is buffered plus one
-/// read. A new or [`released`](FrameBuffer::release) buffer holds no memory at all.
+/// Memory use follows the bytes received, never the length in a header: at most twice the buffered bytes plus one read.
+/// A new or [`released`](FrameBuffer::release) buffer holds no memory.
 #[derive(Debug)]
 pub struct FrameBuffer {
-    /// Initialised throughout; `start..end` holds what came and was not taken.
+    /// Fully initialised; `start..end` holds the unconsumed bytes.
     bytes: Vec<u8>,
     start: usize,
     end: usize,
@@ -34,22 +34,22 @@ impl FrameBuffer {
         FrameBuffer { bytes: Vec::new(), start: 0, end: 0, body_max }
     }
 
-    /// From here on bodies hold at most `body_max` bytes.
+    /// Sets the body size limit for later frames.
     pub fn allow(&mut self, body_max: u32) {
         self.body_max = body_max;
     }
 
-    /// Bytes that came and were not taken.
+    /// Number of unconsumed bytes.
     pub fn len(&self) -> usize {
         self.end - self.start
     }
 
-    /// True if no byte waits.
+    /// True if all bytes are consumed.
     pub fn is_empty(&self) -> bool {
         self.len() == 0
     }
 
-    /// The bytes that came and were not taken.
+    /// The unconsumed bytes.
     pub fn bytes(&self) -> &[u8] {
         &self.bytes[self.start..self.end]
     }
@@ -61,24 +61,24 @@ impl FrameBuffer {
 
     /// Appends bytes.
     pub fn extend(&mut self, bytes: &[u8]) {
-        self.make_room(bytes.len());
+        self.reserve(bytes.len());
         self.bytes[self.end..self.end + bytes.len()].copy_from_slice(bytes);
         self.end += bytes.len();
     }
 
-    /// Room to read into, 16 KiB or more; [`filled`](FrameBuffer::filled) says afterwards how much of it was used.
+    /// Free space to read into, at least 16 KiB. Call [`filled`](FrameBuffer::filled) afterwards.
     pub fn room(&mut self) -> &mut [u8] {
-        self.make_room(READ_BYTES);
+        self.reserve(READ_BYTES);
         &mut self.bytes[self.end..]
     }
 
-    /// The first `count` bytes of the room were filled.
+    /// Marks the first `count` bytes of the free space as received.
     pub fn filled(&mut self, count: usize) {
         self.end += count;
-        assert!(self.end <= self.bytes.len(), "filled {count} bytes, more than there was room for");
+        assert!(self.end <= self.bytes.len(), "filled {count} bytes, more than the free space");
     }
 
-    /// Reads once, again if a signal came between; 0 means that the other side has closed.
+    /// Reads once, retrying if a signal interrupts. Returns 0 if the peer has closed.
     ///
     /// # Errors
     /// Those of the reader.
@@ -106,33 +106,33 @@ impl FrameBuffer {
         Ok(frame)
     }
 
-    /// The complete frames, all at once, where they lie; [`consume`](FrameBuffer::consume) takes them off afterwards.
+    /// Borrows all complete frames. Remove them afterwards with [`consume`](FrameBuffer::consume).
     pub fn frames(&self) -> Frames<'_> {
         Frames::new(&self.bytes[self.start..self.end], self.body_max)
     }
 
-    /// Bytes of the frame at the front once it is whole, its header included, as the header says; `None` until that has come.
+    /// The size of the first frame according to its header, header included; `None` until the header has arrived.
     pub fn announced(&self) -> Option<usize> {
         let header = self.bytes[self.start..self.end].first_chunk::<HEADER_BYTES>()?;
         let [l0, l1, l2, l3, ..] = *header;
         Some(HEADER_BYTES + u32::from_le_bytes([l0, l1, l2, l3]) as usize)
     }
 
-    /// Takes off as many bytes as [`Frames::taken`] says.
+    /// Removes `count` bytes, as returned by [`Frames::taken`].
     pub fn consume(&mut self, count: usize) {
         assert!(count <= self.len(), "consumed {count} bytes of {}", self.len());
         self.start += count;
     }
 
-    /// Gives back the memory if no byte waits. For connections that fell idle.
+    /// Frees the memory if the buffer is empty. Meant for idle connections.
     pub fn release(&mut self) {
         if self.is_empty() {
             *self = FrameBuffer::new(self.body_max);
         }
     }
 
-    /// Makes room for `count` bytes behind `end`.
-    fn make_room(&mut self, count: usize) {
+    /// Ensures `count` bytes of space after `end`.
+    fn reserve(&mut self, count: usize) {
         if self.is_empty() {
             (self.start, self.end) = (0, 0);
             if self.bytes.len() > KEEP_BYTES && count <= KEEP_BYTES {
@@ -146,7 +146,7 @@ impl FrameBuffer {
             self.bytes.copy_within(self.start..self.end, 0);
             (self.start, self.end) = (0, self.len());
         }
-        // The capacity doubles, which keeps the moving linear in what arrives, however small the reads are.
+        // The capacity doubles, so copying stays linear in the bytes received, however small the reads are.
         let wanted = self.end + count.max(self.end.min(GROW_BYTES));
         if self.bytes.len() < wanted {
             self.bytes.resize(wanted, 0);
@@ -170,7 +170,7 @@ mod tests {
     }
 
     #[test]
-    fn frames_come_out_whole_however_the_bytes_are_cut() {
+    fn frames_reassemble_from_reads_of_any_size() {
         let bodies: Vec<Vec<u8>> = [0, 1, 15, 16, 17, 5000, 40_000, 3].map(|n| vec![n as u8; n]).to_vec();
         let stream: Vec<u8> = bodies.iter().enumerate().flat_map(|(id, body)| frame(id as u64, body)).collect();
         for step in [1, 7, 16, 17, 1000, 16_384, stream.len()] {
@@ -203,7 +203,7 @@ mod tests {
     }
 
     #[test]
-    fn memory_follows_the_bytes_that_came_and_not_the_length_that_is_claimed() {
+    fn memory_follows_received_bytes_not_the_header() {
         let mut buffer = FrameBuffer::new(16 << 20);
         let huge = frame(1, &vec![7; 16 << 20]);
         buffer.extend(&huge[..1000]);

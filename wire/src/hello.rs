@@ -1,7 +1,7 @@
-//! The first exchange of a connection: who is there, which version is spoken, which limits hold.
+//! The handshake: client identity, version negotiation and server limits.
 //!
-//! These two bodies never change their beginnings, in no version, and whoever reads them ignores what follows: that
-//! is how later versions add to them.
+//! The leading fields of these two bodies are the same in every version. Decoders ignore trailing bytes, so later
+//! versions can add fields.
 
 use std::fmt;
 
@@ -10,7 +10,7 @@ use crate::error::DecodeError;
 use crate::frame::{FrameWriter, Op};
 use crate::{BLOCK_MAX_DEFAULT, BODY_BYTES_MAX, MAGIC, VERSION};
 
-/// Which store a server serves: random, made with the data directory, for life.
+/// A sequencer's identity: a random number that is created with the data directory and never changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, Default)]
 pub struct SequencerId(pub u128);
 
@@ -20,7 +20,7 @@ impl fmt::Display for SequencerId {
     }
 }
 
-/// What a client says first. Its `Debug` output holds no credentials.
+/// A client's first request. Its `Debug` output omits the credentials.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub struct Hello<'a> {
     /// The oldest version that the client speaks.
@@ -29,11 +29,11 @@ pub struct Hello<'a> {
     pub version_max: u16,
     /// Chosen at random by the client, kept over its reconnects: transactions belong to it, not to the connection.
     pub session: u64,
-    /// The store that the client expects, if it knows; a server of another one refuses.
+    /// The sequencer ID that the client expects, if known. A server with another ID rejects the hello.
     pub store: Option<SequencerId>,
-    /// Name for people, shown where the client's transactions are listed. At most 64 bytes count.
+    /// A human-readable name, shown in transaction lists. Truncated to 64 bytes.
     pub label: &'a str,
-    /// The client's token, by which a server knows its role. Empty where none is asked for.
+    /// The authentication token, which determines the client's role. Empty if the server requires none.
     pub credentials: &'a [u8],
 }
 
@@ -88,7 +88,7 @@ impl<'a> Hello<'a> {
             return Err(DecodeError::BadMagic(magic));
         }
         let (version_min, version_max, session) = (reader.u16()?, reader.u16()?, reader.u64()?);
-        // What follows is read only if the versions meet: a later one may put something else there.
+        // Decode the rest only if there is a common version: a later version may have another layout.
         let mut hello = Hello { version_min, version_max, session, store: None, label: "", credentials: &[] };
         if hello.choose_version().is_none() {
             return Ok(hello);
@@ -107,18 +107,18 @@ impl<'a> Hello<'a> {
     }
 }
 
-/// Bounds that a server tells its clients.
+/// The limits that a server announces to its clients.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HelloLimits {
     /// Bytes of a request's body. At most, and by default, [`BODY_BYTES_MAX`].
     pub body_bytes: u32,
-    /// Change ids in one change set, all lists together. Default 2^20.
+    /// Change IDs in one change set, all lists together. Default 2^20.
     pub change_ids: u32,
     /// Transactions in one begin. Default [`BLOCK_MAX_DEFAULT`].
     pub block: u32,
-    /// Age in ms past which nobody may read through a snapshot that no open transaction holds. Default 60 s.
+    /// Maximum age in ms for reading through a snapshot that no open transaction holds. Default 60 s.
     pub snapshot_age_ms: u32,
-    /// Time in ms that a client has to come back before its open transactions end. Default 5 s.
+    /// Time in ms for a client to reconnect before its open transactions end. Default 5 s.
     pub grace_ms: u32,
 }
 
@@ -134,18 +134,18 @@ impl Default for HelloLimits {
     }
 }
 
-/// What a server answers to a hello.
+/// The server's reply to a hello.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HelloReply {
-    /// The version that is spoken from here on.
+    /// The negotiated version.
     pub version: u16,
-    /// The store that is served.
+    /// The sequencer ID.
     pub store: SequencerId,
-    /// Names this run of the server; snapshots are numbered within it.
+    /// ID of this run of the server; snapshots are numbered within it.
     pub boot: u64,
     /// The server's wall clock, in ms since the Unix epoch.
     pub server_time_ms: u64,
-    /// Its bounds.
+    /// The server's limits.
     pub limits: HelloLimits,
 }
 

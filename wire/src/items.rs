@@ -1,4 +1,4 @@
-//! The many things that one frame names: pointers, and commits with their change sets.
+//! The repeated items of a request: pointers, checkpoints, and commits with their change sets.
 
 use seriatim_core::event::IdBytes;
 use seriatim_core::{ChangeId, ChangeIds, ChangeSet, Changes, Submission, WritePointer};
@@ -6,7 +6,7 @@ use seriatim_core::{ChangeId, ChangeIds, ChangeSet, Changes, Submission, WritePo
 use crate::bytes::{Reader, put_u64, put_varint};
 use crate::error::DecodeError;
 
-/// Pointers where they lie, 8 bytes each.
+/// Pointers borrowed from a frame, 8 bytes each.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Pointers<'a>(&'a [[u8; 8]]);
 
@@ -16,7 +16,7 @@ impl<'a> Pointers<'a> {
         if rest.is_empty() { Ok(Pointers(pointers)) } else { Err(DecodeError::TooShort) }
     }
 
-    /// How many.
+    /// Number of pointers.
     pub fn len(&self) -> usize {
         self.0.len()
     }
@@ -37,14 +37,14 @@ const FLAG_MARKS: u8 = 2;
 const FLAG_CHECKPOINTS: u8 = 4;
 const FLAG_CHECKED: u8 = 8;
 
-/// One transaction that asks to commit, its ids where they lie.
+/// One transaction of a commit request. Its IDs are borrowed from the frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct CommitItem<'a> {
     /// The transaction.
     pub tx: WritePointer,
     /// Checkpoints that the client knows of.
     pub checkpoints: u32,
-    /// Digest of a change set that was checked before and stands for the lists, which are empty then.
+    /// The digest of a previously checked change set. If present, the lists are empty.
     pub checked: Option<u64>,
     /// See [`ChangeSet::writes`].
     pub writes: IdBytes<'a>,
@@ -61,18 +61,18 @@ impl<'a> CommitItem<'a> {
         take_commit_item(&mut reader).ok().map(|item| (item, body.len() - reader.0.len()))
     }
 
-    /// Number of ids in its lists.
+    /// Number of IDs in its lists.
     pub fn ids_len(&self) -> usize {
         self.writes.bytes().len() + self.reads.bytes().len() + self.marks.bytes().len()
     }
 
-    /// The change set in memory of its own; up to eight ids in a list need no allocation.
+    /// An owned copy of the change set. A list of at most eight IDs needs no allocation.
     pub fn change_set(&self) -> ChangeSet {
         ChangeSet { writes: ids_of(self.writes), reads: ids_of(self.reads), marks: ids_of(self.marks) }
     }
 }
 
-/// Ids in memory of their own. Few are the rule, and to fill an array is four times cheaper than to collect.
+/// Copies IDs. Most lists are short, and filling an array is four times faster than collecting.
 fn ids_of(bytes: IdBytes<'_>) -> ChangeIds {
     let ids = bytes.iter();
     let mut few = [ChangeId(0); 8];
@@ -117,7 +117,7 @@ pub fn put_commit_item<'c>(body: &mut Vec<u8>, tx: WritePointer, submission: imp
     body[place] = flags;
 }
 
-/// Appends the lists of a change set; the flags that say which there are.
+/// Appends the lists of a change set, and returns the flags for those present.
 fn put_changes(body: &mut Vec<u8>, changes: &ChangeSet) -> u8 {
     let ChangeSet { writes, reads, marks } = changes;
     put_varint(body, writes.len() as u64);
@@ -135,7 +135,7 @@ fn put_changes(body: &mut Vec<u8>, changes: &ChangeSet) -> u8 {
 pub(crate) fn take_commit_item<'a>(reader: &mut Reader<'a>) -> Result<CommitItem<'a>, DecodeError> {
     let tx = reader.pointer()?;
     let flags = reader.u8()?;
-    // What was checked before has its lists already.
+    // A commit by digest has no lists.
     let both = flags & FLAG_CHECKED != 0 && flags & (FLAG_READS | FLAG_MARKS) != 0;
     if flags & !(FLAG_READS | FLAG_MARKS | FLAG_CHECKPOINTS | FLAG_CHECKED) != 0 || both {
         return Err(DecodeError::UnknownFlags { what: "commit item", flags: u32::from(flags) });
@@ -164,7 +164,7 @@ pub fn put_checkpoint_item(body: &mut Vec<u8>, tx: WritePointer, number: u32) {
     put_varint(body, u64::from(number));
 }
 
-/// The checkpoints of a request, checked as a whole and walked without an allocation.
+/// An iterator over a request's checkpoints. All are validated in advance; it does not allocate.
 #[derive(Clone, Debug)]
 pub struct Checkpoints<'a> {
     rest: Reader<'a>,
@@ -201,7 +201,7 @@ impl Iterator for Checkpoints<'_> {
 
 impl ExactSizeIterator for Checkpoints<'_> {}
 
-/// The transactions of a commit, checked as a whole and walked without an allocation.
+/// An iterator over a commit request's transactions. All are validated in advance; it does not allocate.
 #[derive(Clone, Debug)]
 pub struct CommitItems<'a> {
     rest: Reader<'a>,
@@ -218,12 +218,12 @@ impl<'a> CommitItems<'a> {
         Ok(CommitItems { rest: Reader(body), left })
     }
 
-    /// Bytes that those take which were not walked yet.
+    /// Size of the remaining items, in bytes.
     pub fn bytes(&self) -> usize {
         self.rest.0.len()
     }
 
-    /// The items of a check, which bring their changes and count no checkpoints.
+    /// Decodes the items of a check, which may have neither a digest nor a checkpoint count.
     pub(crate) fn of_checks(body: &'a [u8]) -> Result<CommitItems<'a>, DecodeError> {
         let items = CommitItems::decode(body)?;
         let wrong = |item: CommitItem<'_>| item.checked.is_some() || item.checkpoints > 0;
@@ -260,7 +260,7 @@ mod tests {
     }
 
     #[test]
-    fn items_read_back_as_they_were_written() {
+    fn commit_items_round_trip() {
         let sets: Vec<ChangeSet> = [(0, 0, 0), (4, 0, 0), (0, 3, 0), (1, 0, 2), (300, 200, 100), (2, 1, 1)]
             .map(|(w, r, m)| change_set(w, r, m))
             .into();
@@ -278,7 +278,7 @@ mod tests {
     }
 
     #[test]
-    fn checkpoints_and_a_digest_read_back_and_exclude_lists() {
+    fn digest_item_round_trips_and_rejects_lists() {
         let set = change_set(2, 1, 0);
         let submissions = [
             Submission { changes: Changes::Checked(u64::MAX), checkpoints: 0 },
@@ -301,7 +301,7 @@ mod tests {
     }
 
     #[test]
-    fn a_count_beyond_the_bytes_is_refused_before_the_first_item_is_handed_out() {
+    fn oversized_count_rejects_the_whole_request() {
         let mut body = Vec::new();
         put_commit_item(&mut body, WritePointer(1), &change_set(2, 0, 0));
         put_commit_item(&mut body, WritePointer(2), &change_set(0, 0, 0));

@@ -1,17 +1,17 @@
-//! The protocol's bytes: frames, requests and replies. No sockets.
+//! Encoding and decoding of the client protocol: frames, requests and replies. No sockets.
 //!
-//! `wire/PROTOCOL.md` gives every byte; this crate writes and reads them. It knows `core`'s words and nothing else of
-//! the house: who has bytes and wants requests, or has replies and wants bytes, comes here.
+//! `wire/PROTOCOL.md` specifies every byte. Both the server and the client use this crate, whose only dependency in the
+//! workspace is `core`.
 //!
 //! ```text
 //! server:  bytes ──▶ FrameBuffer ──▶ Frame ──▶ Request::decode ──▶ …decides… ──▶ reply::* ──▶ bytes
 //! client:  request::* ──▶ bytes ──▶ … ──▶ bytes ──▶ FrameBuffer ──▶ Frame ──▶ Reply::decode
 //! ```
 //!
-//! - Every byte that comes in is somebody else's: each read is checked, nothing is allocated for what a length or
-//!   count merely claims, and a frame is checked as a whole before its first item is handed out, so that a broken
-//!   frame has done nothing.
-//! - Reading a request allocates nothing: items are walked where they lie. Batches, which are kept, take as much as came.
+//! - All input is untrusted. Every read is bounds-checked, and no allocation is based on a length or count alone. A
+//!   frame is validated completely before its first item is returned, so a malformed frame has no effect.
+//! - Decoding a request allocates nothing: items are borrowed from the frame. Batches are the exception, and allocate
+//!   in proportion to their size.
 //!
 //! **Not goals**: no encryption, no compression beyond what [`encode_snapshot`] does, no versions before 1.
 #![forbid(unsafe_code)]
@@ -38,6 +38,7 @@ mod state;
 mod stores;
 mod writes;
 
+pub use admin::{Fenced, IMAGE_PAGE_BYTES_MAX, ImagePage, ImageRequest, Truncated};
 pub use alarm::{Alarm, AlarmInfo, Alarms};
 pub use batches::{BatchAction, BatchInfo, BatchReply, BatchRequest, PartInfo, RecordRequest, Recorded};
 #[doc(hidden)]
@@ -57,11 +58,9 @@ pub use outcome::{Bools, Outcomes, Results, Statuses};
 pub use reply::{Block, Reply};
 pub use request::{BeginRequest, Request};
 pub use role::Role;
+pub use seriatim_core::{CleanBound, StoreRefusal};
 pub use snapshot::{SnapshotBytes, decode_snapshot, encode_snapshot};
 pub use state::{ListKind, ListRequest, Listing, State, TransactionInfo};
-// What stores are answered, in core's words.
-pub use admin::{Fenced, IMAGE_PAGE_BYTES_MAX, ImagePage, ImageRequest, Truncated};
-pub use seriatim_core::{CleanBound, StoreRefusal};
 pub use stores::{CleanHolder, PruneReport, StoreReply, StoreRequest};
 pub use writes::{Writes, put_write};
 
@@ -74,11 +73,11 @@ pub const MAGIC: u32 = u32::from_le_bytes(*b"SRTM");
 /// Bytes of a frame's header.
 pub const HEADER_BYTES: usize = 16;
 
-/// The most bytes that a frame may hold after its header: 16 MiB.
+/// The maximum number of bytes that a frame may hold after its header: 16 MiB.
 pub const BODY_BYTES_MAX: u32 = 16 << 20;
 
-/// The most bytes that a hello may hold after its header: 16 KiB. Nobody who has not been let in is lent more.
+/// Maximum size of a hello's body, and so of any body before authentication: 16 KiB.
 pub const HELLO_BYTES_MAX: u32 = 16 << 10;
 
-/// The most transactions in one begin that a client may ask for before it has heard the server's limit.
+/// Maximum number of transactions in one begin until the client has received the server's limit.
 pub const BLOCK_MAX_DEFAULT: u32 = 1024;

@@ -1,49 +1,49 @@
-//! What the members of a cluster tell of each other, and how an operator changes who they are.
+//! Messages for cluster status and membership changes.
 
 use std::fmt;
 
 use crate::bytes::{Reader, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
 
-/// The most members that a reply names. Clusters have three or five.
+/// The maximum number of members that a reply names. Clusters have three or five.
 pub const MEMBERS_MAX: usize = 64;
 
-/// The most bytes that an address of a member, or the name of its rack, may take.
+/// The maximum number of bytes that an address of a member, or the name of its rack, may take.
 pub const MEMBER_TEXT_BYTES_MAX: usize = 255;
 
-/// What one member knows of its cluster.
+/// One member's view of its cluster.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Members {
-    /// Id of the member that answers; 0 if it is a server of its own, and then all the rest is empty.
+    /// ID of the replying member. 0 for a standalone server, whose other fields are empty.
     pub me: u64,
-    /// Id of the member that leads, 0 while none is known to.
+    /// ID of the leader, or 0 if none is known.
     pub leader: u64,
-    /// The token under which it leads: it grows with every new leader.
+    /// The Raft term, which grows with every new leader.
     pub token: u64,
-    /// How far the log is agreed on, as far as this member knows.
+    /// This member's commit index.
     pub committed: u64,
-    /// How far this member has applied it.
+    /// The index up to which this member has applied the log.
     pub applied: u64,
-    /// The members in the order of their ids.
+    /// The members in the order of their IDs.
     pub lines: Vec<MemberInfo>,
 }
 
-/// One member, as another or itself sees it.
+/// The status of one member.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct MemberInfo {
-    /// Its id, never 0.
+    /// Its ID, never 0.
     pub id: u64,
     /// `host:port` where the other members reach it.
     pub peer: String,
     /// `host:port` where clients reach it.
     pub client: String,
-    /// What it shares with members that fail together with it; may be empty.
+    /// Its failure domain, such as a rack or zone; may be empty.
     pub rack: String,
     /// Whether it has a vote.
     pub role: MemberRole,
-    /// How far its log is known to be the leader's. The leader alone knows; 0 from others.
+    /// The index up to which its log matches the leader's. 0 unless the leader replies.
     pub matched: u64,
-    /// How many ms ago the leader heard from it. `None` from others, and if it never did.
+    /// Time in ms since the leader's last message from it. `None` if there was none, or another member replies.
     pub heard_ms: Option<u64>,
 }
 
@@ -53,7 +53,7 @@ pub enum MemberRole {
     /// It counts for the majority, and may lead.
     #[default]
     Voter,
-    /// It receives the log, and counts for nothing until it is promoted.
+    /// It receives the log, but does not vote until it is promoted.
     Learner,
 }
 
@@ -73,29 +73,29 @@ impl fmt::Display for MemberRole {
     }
 }
 
-/// One change of who the members are, or of who leads them. What is the case already is done at once, an [`Add`] of the same
-/// member as well: so it may be asked twice.
+/// A membership change or a leadership transfer. A change that is already in effect succeeds at once, including an
+/// [`Add`] of the same member, so requests can be repeated.
 ///
 /// [`Add`]: MembersChange::Add
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum MembersChange<'a> {
-    /// Takes in a member, as a learner.
+    /// Adds a member as a learner.
     Add {
-        /// An id that no member has or had, never 0.
+        /// An ID that no member has or had, never 0.
         id: u64,
         /// `host:port` where the other members reach it.
         peer: &'a str,
         /// `host:port` where clients reach it.
         client: &'a str,
-        /// What it shares with members that fail together with it; may be empty.
+        /// Its failure domain, such as a rack or zone; may be empty.
         rack: &'a str,
     },
-    /// Gives a learner its vote.
+    /// Promotes a learner to a voter.
     Promote {
         /// The learner.
         id: u64,
     },
-    /// Takes a member out.
+    /// Removes a member.
     Remove {
         /// The member.
         id: u64,
@@ -107,48 +107,48 @@ pub enum MembersChange<'a> {
     },
 }
 
-/// Why members were not changed. Each says what to do next.
+/// The reason why a membership change was refused. Each message gives the next step.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum MembersRefusal {
-    /// The server is no member of a cluster.
-    #[error("this server is no member of a cluster: start one as a cluster first, then add others to it")]
+    /// The server is standalone.
+    #[error("this server is not a cluster member: start a cluster first, then add members to it")]
     NoCluster,
-    /// No member has this id.
-    #[error("no member has this id: look at the members, and name one of them")]
+    /// No member has this ID.
+    #[error("no member has this ID: `seriatim cluster status` lists the members")]
     NotFound,
-    /// Another member has this id or one of the addresses, or had the id.
+    /// Another member has this ID or one of the addresses, or had the ID.
     #[error(
-        "another member has this id or address, or had the id before: take another id, or remove that member first"
+        "another member has this ID or address, or had the ID before: choose another ID, or remove that member first"
     )]
     AlreadyThere,
-    /// One change at a time.
-    #[error("another change of the members is under way: repeat when the members show it done")]
+    /// Another change is in progress.
+    #[error("another membership change is in progress: retry when it has finished")]
     ChangeUnderWay,
     /// The member lacks too much of the log to vote or lead.
-    #[error("the member is {behind} entries behind, or does not answer: wait until it has caught up, then repeat")]
+    #[error("the member is {behind} entries behind, or unreachable: retry when it has caught up")]
     NotCaughtUp {
         /// Entries of the log that it lacks.
         behind: u64,
     },
-    /// Without it nobody could vote.
-    #[error("this is the last member with a vote: promote another one first")]
+    /// The change would leave no voter.
+    #[error("this member is the last voter: promote another member first")]
     LastVoter,
-    /// Those that are left and answer would be no majority: the cluster would stand still.
-    #[error("of {voters} voters left only {heard} would answer, no majority: bring the silent ones back first")]
+    /// The remaining reachable voters would not be a majority, so the cluster would become unavailable.
+    #[error("no majority: only {heard} of {voters} voters would be reachable; restore the unreachable members first")]
     NoMajority {
         /// Voters after the change.
         voters: u64,
-        /// Those of them that the leader hears.
+        /// Those of them that the leader can reach.
         heard: u64,
     },
     /// A learner cannot lead.
-    #[error("the member has no vote: promote it first")]
+    #[error("the member is a learner: promote it first")]
     NotVoter,
-    /// An id of 0, or an address that is none.
-    #[error("ids start at 1, and an address is host:port of at most {MEMBER_TEXT_BYTES_MAX} bytes: mend the request")]
+    /// The ID is 0, or an address is malformed.
+    #[error("invalid member: IDs start at 1, and an address is host:port of at most {MEMBER_TEXT_BYTES_MAX} bytes")]
     NoSuchAddress,
-    /// It was not agreed on in time, and may come into effect yet.
-    #[error("the members did not agree in time, and may do so yet: look at the members before you repeat")]
+    /// The change was not committed in time, and may still take effect.
+    #[error("the change timed out and may still take effect: check `seriatim cluster status` before you retry")]
     TimedOut,
 }
 
@@ -170,7 +170,7 @@ impl<'a> MembersChange<'a> {
         }
     }
 
-    /// Refuses what is wrong whoever the members are.
+    /// Performs the checks that do not depend on the current membership.
     ///
     /// # Errors
     /// [`MembersRefusal::NoSuchAddress`].
@@ -210,13 +210,13 @@ impl<'a> MembersChange<'a> {
             1 => MembersChange::Promote { id },
             2 => MembersChange::Remove { id },
             3 => MembersChange::Transfer { id },
-            code => return Err(DecodeError::UnknownNumber { what: "change of members", code: u64::from(code) }),
+            code => return Err(DecodeError::UnknownNumber { what: "membership change", code: u64::from(code) }),
         })
     }
 }
 
 impl Members {
-    /// The member that leads, if one is known to.
+    /// The leader, if known.
     pub fn leading(&self) -> Option<&MemberInfo> {
         self.lines.iter().find(|line| line.id == self.leader)
     }
@@ -299,7 +299,7 @@ pub(crate) fn take_changed(reader: &mut Reader<'_>) -> Result<Result<(), Members
         9 => MembersRefusal::NoSuchAddress,
         10 => MembersRefusal::TimedOut,
         code => {
-            return Err(DecodeError::UnknownNumber { what: "answer to a change of members", code: u64::from(code) });
+            return Err(DecodeError::UnknownNumber { what: "result of a membership change", code: u64::from(code) });
         }
     }))
 }

@@ -1,4 +1,4 @@
-//! How transactions ended, one after the other, in replies.
+//! Encoding of per-transaction results in replies: statuses, outcomes and errors.
 
 use std::sync::Arc;
 
@@ -43,10 +43,10 @@ pub(crate) fn take_status(reader: &mut Reader<'_>) -> Result<Status, DecodeError
 
 fn take_full(reader: &mut Reader<'_>) -> Result<Full, DecodeError> {
     let code = reader.u8()?;
-    Full::from_u8(code).ok_or(DecodeError::UnknownNumber { what: "bound", code: u64::from(code) })
+    Full::from_u8(code).ok_or(DecodeError::UnknownNumber { what: "overload reason", code: u64::from(code) })
 }
 
-/// Writes a refused begin. 0 is kept for one that was not refused.
+/// Encodes a begin error. Tag 0 is reserved for success.
 pub(crate) fn put_begin_error(body: &mut Vec<u8>, error: &BeginError) {
     match *error {
         BeginError::TimeoutNotPositive => body.push(1),
@@ -93,7 +93,7 @@ fn take_outcome(reader: &mut Reader<'_>, last: &mut u64) -> Result<Result<Commit
     })
 }
 
-/// Writes what a check of a commit came to.
+/// Encodes the result of a check.
 pub(crate) fn put_advice(body: &mut Vec<u8>, advice: &Result<(), CommitError>) {
     match advice {
         Ok(()) => body.push(0),
@@ -101,7 +101,7 @@ pub(crate) fn put_advice(body: &mut Vec<u8>, advice: &Result<(), CommitError>) {
     }
 }
 
-/// Writes what a checkpoint came to.
+/// Encodes the result of a checkpoint.
 pub(crate) fn put_checkpoint(body: &mut Vec<u8>, checkpoint: &Result<WritePointer, CommitError>) {
     match checkpoint {
         Ok(pointer) => {
@@ -112,7 +112,7 @@ pub(crate) fn put_checkpoint(body: &mut Vec<u8>, checkpoint: &Result<WritePointe
     }
 }
 
-/// Writes a refusal. 0 is kept for what was not refused.
+/// Encodes a commit error. Tag 0 is reserved for success.
 fn put_commit_error(body: &mut Vec<u8>, error: &CommitError) {
     let mut put = |code: u8, tx: &WritePointer| {
         body.push(code);
@@ -161,7 +161,7 @@ fn put_commit_error(body: &mut Vec<u8>, error: &CommitError) {
     }
 }
 
-/// Reads a refusal, or with `take` what was not refused.
+/// Decodes a commit error or, with `take`, the successful result.
 pub(crate) fn take_commit_error<'a, T>(
     reader: &mut Reader<'a>,
     take: impl FnOnce(&mut Reader<'a>) -> Result<T, DecodeError>,
@@ -205,7 +205,7 @@ pub(crate) fn take_label(reader: &mut Reader<'_>) -> Result<Option<Arc<str>>, De
     Ok(Some(reader.text("label")?).filter(|label| !label.is_empty()).map(Arc::from))
 }
 
-/// What each transaction of a commit came to, in the order of the request.
+/// The outcomes of a commit request, in request order.
 #[derive(Clone, Debug)]
 pub struct Outcomes<'a> {
     rest: Reader<'a>,
@@ -217,7 +217,7 @@ impl<'a> Outcomes<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Outcomes<'a>, DecodeError> {
         let (mut reader, mut last, mut left) = (Reader(body), 0, 0);
         while !reader.is_empty() {
-            // The result tells of the transaction; the question mark is about the bytes.
+            // Only decoding errors matter here; the inner result is the transaction's outcome.
             let _ = take_outcome(&mut reader, &mut last)?;
             left += 1;
         }
@@ -240,7 +240,7 @@ impl Iterator for Outcomes<'_> {
 
 impl ExactSizeIterator for Outcomes<'_> {}
 
-/// What each check or checkpoint of a frame came to, in the order of the request.
+/// The results of checks or checkpoints, in request order.
 #[derive(Clone, Debug)]
 pub struct Results<'a, T> {
     rest: Reader<'a>,
@@ -289,7 +289,7 @@ impl<T> Iterator for Results<'_, T> {
 
 impl<T> ExactSizeIterator for Results<'_, T> {}
 
-/// Where each named transaction stands, in the order of the request.
+/// Transaction statuses, in request order.
 #[derive(Clone, Debug)]
 pub struct Statuses<'a> {
     rest: Reader<'a>,
@@ -322,7 +322,7 @@ impl Iterator for Statuses<'_> {
 
 impl ExactSizeIterator for Statuses<'_> {}
 
-/// A yes or no for each named transaction, in the order of the request.
+/// One boolean for each transaction, in request order.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Bools<'a>(&'a [u8]);
 
@@ -330,7 +330,7 @@ impl<'a> Bools<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Bools<'a>, DecodeError> {
         match body.iter().find(|byte| **byte > 1) {
             None => Ok(Bools(body)),
-            Some(byte) => Err(DecodeError::UnknownNumber { what: "yes or no", code: u64::from(*byte) }),
+            Some(byte) => Err(DecodeError::UnknownNumber { what: "boolean value", code: u64::from(*byte) }),
         }
     }
 
@@ -339,7 +339,7 @@ impl<'a> Bools<'a> {
         self.0.iter().map(|byte| *byte == 1)
     }
 
-    /// How many.
+    /// Number of values.
     pub fn len(&self) -> usize {
         self.0.len()
     }
@@ -409,7 +409,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_outcome_reads_back_with_its_values() {
+    fn outcomes_round_trip() {
         let (mut body, mut last) = (Vec::new(), 0);
         for outcome in examples::outcomes() {
             put_outcome(&mut body, &outcome, &mut last);
@@ -420,7 +420,7 @@ mod tests {
     }
 
     #[test]
-    fn checks_and_checkpoints_read_back_with_their_values() {
+    fn check_and_checkpoint_results_round_trip() {
         let errors: Vec<CommitError> = examples::outcomes().into_iter().filter_map(Result::err).collect();
         let checks: Vec<_> = [Ok(())].into_iter().chain(errors.iter().cloned().map(Err)).collect();
         let checkpoints: Vec<_> = [Ok(WritePointer(77))].into_iter().chain(errors.into_iter().map(Err)).collect();
@@ -441,7 +441,7 @@ mod tests {
     }
 
     #[test]
-    fn every_status_and_every_refused_begin_reads_back() {
+    fn statuses_and_begin_errors_round_trip() {
         let mut body = Vec::new();
         for status in examples::statuses() {
             put_status(&mut body, status);

@@ -1,4 +1,4 @@
-//! Replies: what a server sends. Each function appends one whole frame.
+//! Encoding and decoding of replies. Each function appends one complete reply.
 
 use seriatim_core::{BeginError, CommitError, CommitNumber, HotId, Snapshot, Status, WritePointer};
 
@@ -17,12 +17,12 @@ use crate::snapshot::{SnapshotBytes, encode_snapshot};
 use crate::state::{Listing, State, TransactionInfo};
 use crate::stores::StoreReply;
 
-/// Neighbouring pointers.
+/// A range of consecutive pointers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Block {
-    /// The first.
+    /// The first pointer.
     pub first: WritePointer,
-    /// How many.
+    /// Number of pointers.
     pub count: u64,
 }
 
@@ -46,7 +46,7 @@ impl Block {
     }
 }
 
-/// A reply as it was read; items lie where the frame lies.
+/// A decoded reply. Its items are borrowed from the frame.
 #[derive(Clone, Debug)]
 pub enum Reply<'a> {
     /// See [`Op::Hello`].
@@ -90,7 +90,7 @@ pub enum Reply<'a> {
     Fence(Fenced),
     /// See [`Op::Image`].
     Image(ImagePage<'a>),
-    /// What registered stores hear.
+    /// A reply about registered stores.
     Store(StoreReply),
     /// See [`Op::HotIds`].
     HotIds(Vec<HotId>),
@@ -98,17 +98,17 @@ pub enum Reply<'a> {
     Members(Members),
     /// See [`Op::ChangeMembers`].
     ChangeMembers(Result<(), MembersRefusal>),
-    /// What is said of batches.
+    /// A reply about atomic batches.
     Batch(BatchReply),
-    /// The request was not done.
+    /// The request was rejected.
     Error(ErrorReply<'a>),
 }
 
 impl<'a> Reply<'a> {
-    /// Reads a reply of one frame, see [`Reply::decode_body`] for one of many.
+    /// Decodes a single-frame reply. Use [`Reply::decode_body`] for a reply of several frames.
     ///
     /// # Errors
-    /// If the frame is no complete reply of this version.
+    /// If the frame is not a complete, valid reply.
     pub fn decode(frame: &Frame<'a>) -> Result<Reply<'a>, DecodeError> {
         if frame.flags != 0 {
             return Err(DecodeError::UnknownFlags { what: "reply", flags: u32::from(frame.flags) });
@@ -121,7 +121,7 @@ impl<'a> Reply<'a> {
     /// Everything is checked but the snapshot of a begin, which is checked when it is decoded against its base.
     ///
     /// # Errors
-    /// If the op or the body is none of this version.
+    /// If the operation is unknown or the body is invalid.
     pub fn decode_body(op: u8, body: &'a [u8]) -> Result<Reply<'a>, DecodeError> {
         if op == Op::ERROR {
             return ErrorReply::decode(body).map(Reply::Error);
@@ -169,7 +169,7 @@ impl<'a> Reply<'a> {
     }
 }
 
-/// Appends the reply to a begin, for a client that named `base` and whose base is still at hand.
+/// Appends the reply to a begin. `base` is the client's snapshot, if the server still has it.
 pub fn begin(out: &mut Vec<u8>, id: u64, block: Block, new: &Snapshot, base: Option<&Snapshot>) {
     let mut frame = FrameWriter::reply(out, Op::Begin, id);
     frame.body().push(0);
@@ -194,7 +194,7 @@ pub fn begin_refused(out: &mut Vec<u8>, id: u64, error: &BeginError) {
     frame.finish();
 }
 
-/// Appends the reply to a commit: what each of its transactions came to, in its order.
+/// Appends the reply to a commit: the outcomes in request order.
 pub fn commit(out: &mut Vec<u8>, id: u64, outcomes: impl IntoIterator<Item = Result<CommitNumber, CommitError>>) {
     let mut frame = FrameWriter::reply(out, Op::Commit, id);
     let mut last = 0;
@@ -204,7 +204,7 @@ pub fn commit(out: &mut Vec<u8>, id: u64, outcomes: impl IntoIterator<Item = Res
     frame.finish();
 }
 
-/// Appends the reply to [`Op::Abort`], [`Op::Status`] or [`Op::Settle`]: where each transaction stands, in its order.
+/// Appends the reply to [`Op::Abort`], [`Op::Status`] or [`Op::Settle`]: the statuses in request order.
 pub fn statuses(out: &mut Vec<u8>, op: Op, id: u64, statuses: impl IntoIterator<Item = Status>) {
     let mut frame = FrameWriter::reply(out, op, id);
     for status in statuses {
@@ -221,7 +221,7 @@ pub fn bools(out: &mut Vec<u8>, op: Op, id: u64, ended: impl IntoIterator<Item =
     frame.finish();
 }
 
-/// Appends the newest snapshot, for a client that named `base` and whose base is still at hand.
+/// Appends the newest snapshot. `base` is the client's snapshot, if the server still has it.
 pub fn snapshot(out: &mut Vec<u8>, id: u64, new: &Snapshot, base: Option<&Snapshot>) {
     let mut frame = FrameWriter::reply(out, Op::Snapshot, id);
     encode_snapshot(frame.body(), new, base);
@@ -280,7 +280,7 @@ pub fn ping(out: &mut Vec<u8>, id: u64, bytes: &[u8]) {
     frame.finish();
 }
 
-/// Appends the reply to a check: what each commit would come to, in its order.
+/// Appends the reply to a check: the results in request order.
 pub fn can_commit(out: &mut Vec<u8>, id: u64, checks: impl IntoIterator<Item = Result<(), CommitError>>) {
     let mut frame = FrameWriter::reply(out, Op::CanCommit, id);
     checks.into_iter().for_each(|check| put_advice(frame.body(), &check));
@@ -315,14 +315,14 @@ pub fn image(out: &mut Vec<u8>, id: u64, page: ImagePage<'_>) {
     frame.finish();
 }
 
-/// Appends the change ids that conflict most.
+/// Appends the change IDs that conflict most.
 pub fn hot_ids<'h>(out: &mut Vec<u8>, id: u64, hot: impl IntoIterator<Item = &'h HotId>) {
     let mut frame = FrameWriter::reply(out, Op::HotIds, id);
     hot.into_iter().for_each(|hot| put_hot_id(frame.body(), hot));
     frame.finish();
 }
 
-/// Appends what a member knows of its cluster.
+/// Appends a member's view of its cluster.
 pub fn members(out: &mut Vec<u8>, id: u64, members: &Members) {
     let mut frame = FrameWriter::reply(out, Op::Members, id);
     members.encode(frame.body());
@@ -336,14 +336,14 @@ pub fn change_members(out: &mut Vec<u8>, id: u64, changed: Result<(), MembersRef
     frame.finish();
 }
 
-/// Appends what a registered store hears.
+/// Appends a reply about registered stores.
 pub fn store(out: &mut Vec<u8>, id: u64, reply: &StoreReply) {
     let mut frame = FrameWriter::reply(out, reply.op(), id);
     reply.encode(frame.body());
     frame.finish();
 }
 
-/// Appends what is said of batches.
+/// Appends a reply about atomic batches.
 pub fn batch(out: &mut Vec<u8>, id: u64, reply: &BatchReply) {
     let mut frame = FrameWriter::reply(out, reply.op(), id);
     reply.encode(frame.body());

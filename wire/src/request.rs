@@ -1,4 +1,4 @@
-//! Requests: what a client sends. Each function appends one whole frame.
+//! Encoding and decoding of requests. Each function appends one complete frame.
 
 use seriatim_core::{BeginOptions, ChangeSet, Kind, SnapshotId, Submission, WritePointer};
 
@@ -13,20 +13,20 @@ use crate::members::MembersChange;
 use crate::state::ListRequest;
 use crate::stores::StoreRequest;
 
-/// Asks for one or more transactions with the same options, on one snapshot, with neighbouring pointers.
+/// Asks for one or more transactions with the same options, on one snapshot, with consecutive pointers.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct BeginRequest<'a> {
-    /// How they wish to begin.
+    /// Options for all of the transactions.
     pub options: BeginOptions,
-    /// How many; at most the block of the server's [`HelloLimits`](crate::HelloLimits).
+    /// Number of transactions; at most `block` of the server's [`HelloLimits`](crate::HelloLimits).
     pub count: u32,
-    /// A snapshot that the client has, to be told the difference only.
+    /// A snapshot that the client has, so that the server can send a delta.
     pub base: Option<SnapshotId>,
-    /// A label of their own, instead of the session's; 64 bytes count.
+    /// A label that overrides the session's. Truncated to 64 bytes.
     pub label: Option<&'a str>,
 }
 
-/// A request as it was read; items lie where the frame lies.
+/// A decoded request. Its items are borrowed from the frame.
 #[derive(Clone, Debug)]
 pub enum Request<'a> {
     /// See [`Op::Hello`].
@@ -35,7 +35,7 @@ pub enum Request<'a> {
     Begin(BeginRequest<'a>),
     /// See [`Op::Commit`].
     Commit(CommitItems<'a>),
-    /// See [`Op::Abort`]. The client says that no write of these stands in any store.
+    /// See [`Op::Abort`]. The client asserts that no write of these transactions remains in any store.
     Abort(Pointers<'a>),
     /// See [`Op::Invalidate`].
     Invalidate(Pointers<'a>),
@@ -50,7 +50,7 @@ pub enum Request<'a> {
     },
     /// See [`Op::Timestamps`].
     Timestamps {
-        /// How many.
+        /// Number of timestamps.
         count: u64,
     },
     /// See [`Op::State`].
@@ -59,7 +59,7 @@ pub enum Request<'a> {
     List(ListRequest),
     /// See [`Op::Reset`].
     Reset {
-        /// The store that is meant; a server of another one refuses.
+        /// The sequencer ID. A server with another ID rejects the request.
         store: SequencerId,
     },
     /// See [`Op::Ping`].
@@ -68,9 +68,9 @@ pub enum Request<'a> {
     CanCommit(CommitItems<'a>),
     /// See [`Op::Checkpoint`]: transactions, and which of its checkpoints each asks for, counted from 1.
     Checkpoint(Checkpoints<'a>),
-    /// See [`Op::Truncate`]. Whoever asks says that nothing of these stands in any store.
+    /// See [`Op::Truncate`]. The client asserts that no write of these transactions remains in any store.
     Truncate(Pointers<'a>),
-    /// See [`Op::TruncateBefore`]. Whoever asks says that nothing of these stands in any store.
+    /// See [`Op::TruncateBefore`]. The client asserts that no write of these transactions remains in any store.
     TruncateBefore {
         /// The first pointer that is kept.
         bound: WritePointer,
@@ -82,7 +82,7 @@ pub enum Request<'a> {
     },
     /// See [`Op::Image`].
     Image(ImageRequest),
-    /// What is about registered stores.
+    /// A request about registered stores.
     Store(StoreRequest<'a>),
     /// See [`Op::HotIds`].
     HotIds,
@@ -90,15 +90,15 @@ pub enum Request<'a> {
     Members,
     /// See [`Op::ChangeMembers`].
     ChangeMembers(MembersChange<'a>),
-    /// What is about batches.
+    /// A request about atomic batches.
     Batch(BatchRequest<'a>),
 }
 
 impl<'a> Request<'a> {
-    /// Reads a frame's body as its op asks, and checks all of it.
+    /// Decodes and validates a whole request.
     ///
     /// # Errors
-    /// If the op is unknown, or the body is not what the op asks for. Nothing of the frame has been handed out then.
+    /// If the operation is unknown or the body is invalid. No item is returned then.
     pub fn decode(frame: &Frame<'a>) -> Result<Request<'a>, DecodeError> {
         let op = Op::from_u8(frame.op).ok_or(DecodeError::UnknownOp(frame.op))?;
         if frame.flags & !FLAG_DEFER_SYNC != 0 {
@@ -207,7 +207,7 @@ pub fn commit<'c, S: Into<Submission<'c>>>(
     put_items(out, Op::Commit, id, items);
 }
 
-/// Appends a check of what commits would come to, answered in their order.
+/// Appends a request to check whether commits would succeed. Results come in the same order.
 ///
 /// # Panics
 /// As [`commit`].
@@ -228,7 +228,7 @@ fn put_items<'c, S: Into<Submission<'c>>>(
     frame.finish();
 }
 
-/// Appends a request for further pointers: of each transaction its checkpoint with this number, counted from 1.
+/// Appends a checkpoint request. Each item is a transaction and a checkpoint number, counted from 1.
 pub fn checkpoint(out: &mut Vec<u8>, id: u64, items: impl IntoIterator<Item = (WritePointer, u32)>) {
     let mut frame = FrameWriter::request(out, Op::Checkpoint, id);
     for (tx, number) in items {
@@ -237,14 +237,14 @@ pub fn checkpoint(out: &mut Vec<u8>, id: u64, items: impl IntoIterator<Item = (W
     frame.finish();
 }
 
-/// Appends a request to forget everything invalid below a pointer.
+/// Appends a request to truncate the invalid set below a pointer.
 pub fn truncate_before(out: &mut Vec<u8>, id: u64, bound: WritePointer) {
     let mut frame = FrameWriter::request(out, Op::TruncateBefore, id);
     put_u64(frame.body(), bound.0);
     frame.finish();
 }
 
-/// Appends a request to wait until all that is open now has ended.
+/// Appends a request to wait until all currently open transactions have ended.
 pub fn fence(out: &mut Vec<u8>, id: u64, timeout_ms: u64) {
     let mut frame = FrameWriter::request(out, Op::Fence, id);
     put_varint(frame.body(), timeout_ms);
@@ -259,14 +259,14 @@ pub fn image(out: &mut Vec<u8>, id: u64, request: ImageRequest) {
     frame.finish();
 }
 
-/// Appends a request that is about registered stores.
+/// Appends a request about registered stores.
 pub fn store(out: &mut Vec<u8>, id: u64, request: StoreRequest<'_>) {
     let mut frame = FrameWriter::request(out, request.op(), id);
     request.encode(frame.body());
     frame.finish();
 }
 
-/// Appends a request that is about batches.
+/// Appends a request about batches.
 ///
 /// # Panics
 /// If it is over [`BODY_BYTES_MAX`](crate::BODY_BYTES_MAX).
@@ -289,7 +289,7 @@ pub fn pointers(out: &mut Vec<u8>, op: Op, id: u64, pointers: impl IntoIterator<
     frame.finish();
 }
 
-/// As [`with_body`], where nobody waits for the answer.
+/// As [`with_body`], with [`FLAG_DEFER_SYNC`] set.
 pub fn patient_with_body(out: &mut Vec<u8>, op: Op, id: u64, body: &[u8]) {
     let mut frame = FrameWriter::request(out, op, id).patient();
     frame.body().extend_from_slice(body);
@@ -329,7 +329,7 @@ fn take_base(reader: &mut Reader<'_>) -> Result<Option<SnapshotId>, DecodeError>
     }
 }
 
-/// Appends a request for `count` numbers that are unique and grow.
+/// Appends a request for `count` unique, increasing numbers.
 pub fn timestamps(out: &mut Vec<u8>, id: u64, count: u64) {
     let mut frame = FrameWriter::request(out, Op::Timestamps, id);
     put_varint(frame.body(), count);
@@ -341,12 +341,12 @@ pub fn state(out: &mut Vec<u8>, id: u64) {
     FrameWriter::request(out, Op::State, id).finish();
 }
 
-/// Appends a request for the change ids that conflict most.
+/// Appends a request for the change IDs that conflict most.
 pub fn hot_ids(out: &mut Vec<u8>, id: u64) {
     FrameWriter::request(out, Op::HotIds, id).finish();
 }
 
-/// Appends a question for the members of a cluster.
+/// Appends a request for the cluster's members.
 pub fn members(out: &mut Vec<u8>, id: u64) {
     FrameWriter::request(out, Op::Members, id).finish();
 }
@@ -365,12 +365,12 @@ pub fn list(out: &mut Vec<u8>, id: u64, request: &ListRequest) {
     frame.finish();
 }
 
-/// Appends a request to drop everything that is open and invalid in this store.
+/// Appends a request to drop all open and invalid transactions of the sequencer with this ID.
 pub fn reset(out: &mut Vec<u8>, id: u64, store: SequencerId) {
     with_body(out, Op::Reset, id, &store.0.to_le_bytes());
 }
 
-/// Appends a request for the same bytes back.
+/// Appends an echo request.
 pub fn ping(out: &mut Vec<u8>, id: u64, bytes: &[u8]) {
     with_body(out, Op::Ping, id, bytes);
 }

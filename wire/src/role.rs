@@ -1,13 +1,13 @@
-//! What a connection may do.
+//! Authorization roles.
 
 use std::fmt;
 
-/// What a connection may do, by the token of its hello. Each role may do what the ones before it may.
+/// A connection's role, determined by the token in its hello. Each role includes the rights of those before it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Hash)]
 pub enum Role {
-    /// Runs transactions of its own, and cleans stores.
+    /// Runs its own transactions and cleans stores.
     Client,
-    /// Sees and ends everybody's transactions, forgets, resets.
+    /// Also lists and ends any client's transactions, truncates the invalid set and resets the sequencer.
     Admin,
 }
 

@@ -1,4 +1,4 @@
-//! One frame of every kind, as good ones are: for tests, and for those who break them.
+//! Valid sample frames of every kind, for tests and as seeds for fuzzing.
 
 use std::sync::Arc;
 
@@ -6,7 +6,7 @@ use seriatim_core::*;
 
 use crate::*;
 
-/// A time in the range that pointers really have.
+/// A realistic time for pointers.
 pub const NOW_MS: u64 = 1_790_000_000_000;
 
 /// The `n`th pointer from [`NOW_MS`] on.
@@ -14,7 +14,7 @@ pub fn pointer(n: u64) -> WritePointer {
     WritePointer(NOW_MS * POINTERS_PER_MS + n)
 }
 
-/// A snapshot with something of everything.
+/// A snapshot with every kind of exclusion.
 pub fn snapshot(number: u64) -> Snapshot {
     Snapshot {
         id: SnapshotId { boot: 77, number },
@@ -29,7 +29,7 @@ pub fn snapshot(number: u64) -> Snapshot {
     }
 }
 
-/// Ids of up to 40 keys of each kind.
+/// IDs of up to 40 keys of each kind.
 pub fn change_set(random: &mut fastrand::Rng) -> ChangeSet {
     let mut ids = || (0..[0, 1, 4, 9, 40][random.usize(..5)]).map(|_| ChangeId(random.u64(..))).collect();
     ChangeSet { writes: ids(), reads: ids(), marks: ids() }
@@ -171,7 +171,7 @@ pub fn state() -> State {
     }
 }
 
-/// Change ids with conflicts.
+/// Change IDs with conflicts.
 pub fn hot_ids() -> Vec<HotId> {
     let hot = HotId { id: ChangeId(u64::MAX), conflicts: 1 << 40, overestimate: 0, label: Some("nightly".into()) };
     vec![hot, HotId { id: ChangeId(0), conflicts: 300, overestimate: 300, label: None }]
@@ -218,7 +218,7 @@ pub fn statuses() -> Vec<Status> {
         .collect()
 }
 
-/// Everything that a commit may come to.
+/// Every kind of commit outcome.
 pub fn outcomes() -> Vec<Result<CommitNumber, CommitError>> {
     let tx = pointer(3);
     let mut outcomes = vec![
@@ -245,7 +245,7 @@ pub fn outcomes() -> Vec<Result<CommitNumber, CommitError>> {
     outcomes
 }
 
-/// One reply of every kind, each a whole frame. Snapshots are differences from number 1 where they are differences.
+/// One complete reply frame of every kind. Snapshot deltas use snapshot 1 as their base.
 pub fn replies() -> Vec<Vec<u8>> {
     let hello = HelloReply {
         version: 1,
@@ -319,7 +319,7 @@ pub fn members_changes() -> [MembersChange<'static>; 4] {
     ]
 }
 
-/// One of each answer to them.
+/// Every result of a membership change.
 pub fn members_changed() -> [Result<(), MembersRefusal>; 11] {
     use MembersRefusal::*;
     let numbers = [NotCaughtUp { behind: 1 << 40 }, NoMajority { voters: 4, heard: 2 }];
@@ -329,7 +329,7 @@ pub fn members_changed() -> [Result<(), MembersRefusal>; 11] {
     [Ok(()), alone, unknown, there, busy, behind, last, few, learner, address, late]
 }
 
-/// What the leader of two knows.
+/// The leader's view of a two-member cluster.
 pub fn members() -> Members {
     let member = |id: u64, name: &str, role| MemberInfo {
         id,

@@ -1,8 +1,8 @@
-//! Snapshots on the wire: nothing if the reader has it, else the difference from one that it has, else the whole.
+//! Snapshot encoding: "unchanged" if the receiver has the snapshot, a delta if it has an older one, or else in full.
 //!
-//! A snapshot's two sets are bitmaps in chunks of 256 pointers, and neighbouring snapshots share nearly all of them.
-//! What goes out is the chunks that differ, each with its new bits in the shortest of four forms, so a difference is
-//! as long as what changed and a whole is the difference from nothing.
+//! A snapshot's two sets are bitmaps in chunks of 256 pointers, and successive snapshots share nearly all chunks. Only
+//! the differing chunks are sent, each in the shortest of four forms. So a delta is proportional to the change, and a
+//! full snapshot is the delta from the empty one.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ const FLAG_DIGEST: u8 = 1;
 const FLAG_INVALID: u8 = 2;
 const FLAG_INTERVALS: u8 = 4;
 
-/// A difference carries a digest when it passes a multiple of this number, so at least every 64th does.
+/// A delta carries a digest when the snapshot number crosses a multiple of this, so at least every 64th does.
 const DIGEST_EVERY: u64 = 64;
 
 /// Two bits at the bottom of a chunk's header: how its bits are written.
@@ -32,9 +32,9 @@ const FORM_BITS: u32 = 2;
 /// Greatest number that a chunk can have: its pointers must fit 64 bits.
 const CHUNK_NUMBER_MAX: u64 = u64::MAX >> 8;
 
-/// Appends a snapshot for a reader that has `base`, or nothing.
+/// Appends a snapshot, as a delta if the receiver has a `base`.
 ///
-/// A base of another boot, one newer than `new`, and number 0 (which names no snapshot) count as nothing.
+/// A base is ignored if it is from another run, is newer than `new`, or has number 0.
 pub fn encode_snapshot(out: &mut Vec<u8>, new: &Snapshot, base: Option<&Snapshot>) {
     let fits = |base: &&Snapshot| base.id.boot == new.id.boot && (1..=new.id.number).contains(&base.id.number);
     match base.filter(fits) {
@@ -59,7 +59,7 @@ pub fn encode_snapshot(out: &mut Vec<u8>, new: &Snapshot, base: Option<&Snapshot
 }
 
 fn put_content(out: &mut Vec<u8>, new: &Snapshot, base: &Snapshot, digest: bool) {
-    // The version stands for the content, which is too long to compare; only from nothing it says too little.
+    // Compare versions, since the sets are too large to compare. Against the empty base, version 0 proves nothing.
     let invalid = if base.id.number == 0 {
         new.invalid.version != 0 || !new.invalid.is_empty()
     } else {
@@ -137,7 +137,7 @@ fn mask_of(bytes: &[u8; 32]) -> u32 {
     bytes.iter().enumerate().map(|(index, byte)| u32::from(*byte != 0) << index).sum()
 }
 
-/// An encoded snapshot, where it lies.
+/// An encoded snapshot, borrowed from a frame.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SnapshotBytes<'a>(pub &'a [u8]);
 
@@ -169,11 +169,11 @@ impl SnapshotBytes<'_> {
 
 /// Reads what [`encode_snapshot`] wrote, given the base that the request had named.
 ///
-/// Memory grows with the bytes at hand: about 40 bytes for every two of them at worst.
+/// Memory use is proportional to the input: at worst about 40 bytes for every two.
 ///
 /// # Errors
-/// [`DecodeError::WrongBase`] if the bytes are a difference from another snapshot, [`DecodeError::DigestMismatch`] if
-/// what was put together is not what the sender has, and others if the bytes are no snapshot.
+/// [`DecodeError::WrongBase`] if the delta has another base, [`DecodeError::DigestMismatch`] if the result differs from
+/// the sender's snapshot, and other errors for malformed bytes.
 pub fn decode_snapshot(bytes: &[u8], base: Option<&Snapshot>) -> Result<Snapshot, DecodeError> {
     let mut reader = Reader(bytes);
     match reader.u8()? {
@@ -289,7 +289,7 @@ fn take_words(reader: &mut Reader<'_>, header: u64) -> Result<ChunkWords, Decode
 
 fn take_intervals(reader: &mut Reader<'_>) -> Result<Vec<(u64, u64)>, DecodeError> {
     let count = reader.varint()?;
-    // Each takes two bytes at least, so this many fit or the count lies.
+    // An interval takes at least two bytes, which bounds a valid count.
     if count > reader.0.len() as u64 / 2 {
         return Err(DecodeError::TooShort);
     }

@@ -1,4 +1,4 @@
-//! What a server tells about itself: counters, and lists of what is open or invalid.
+//! Server status messages: counters, and lists of open or invalid transactions.
 
 use std::sync::Arc;
 
@@ -10,13 +10,12 @@ use crate::error::DecodeError;
 use crate::hello::SequencerId;
 use crate::outcome::{put_status, take_label, take_status};
 
-/// A server's counters at one moment: of its published state, which is durable, but for the open transactions and the
-/// pointer that comes next.
+/// A server's counters. All come from the published state, except the open transactions and the next pointer.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct State {
-    /// The store.
+    /// The sequencer ID.
     pub store: SequencerId,
-    /// Names this run of the server.
+    /// ID of this run of the server.
     pub boot: u64,
     /// Time since the start, in ms.
     pub uptime_ms: u64,
@@ -32,10 +31,10 @@ pub struct State {
     pub csn: CommitNumber,
     /// The write pointer that comes next, if the clock does not move first.
     pub next_pointer: WritePointer,
-    /// The first write pointer that may not be handed out yet.
+    /// The first write pointer that may not be issued yet.
     pub window_end: WritePointer,
-    /// The visibility bound: of the versions of a key at or below it, no reader needs any but the newest that is not
-    /// invalid. 0 for the first minute of a run: snapshots of the run before may still be read through.
+    /// The visibility bound: among a key's versions at or below it, readers need only the newest valid one. 0 for the
+    /// first minute of a run, while clients may still read through snapshots of the previous run.
     pub visibility_bound: WritePointer,
     /// Open transactions.
     pub open: u64,
@@ -49,13 +48,13 @@ pub struct State {
     pub connections: u64,
     /// Number of the last record of the log that is durable.
     pub durable_lsn: u64,
-    /// What somebody has to look after.
+    /// The active alarms.
     pub alarms: Alarms,
-    /// True if what is acknowledged survives the process and the machine.
+    /// True if acknowledged commits survive a crash of the process or the machine.
     pub durable: bool,
-    /// Which way the log is written, for people.
+    /// A human-readable description of how the log is written.
     pub storage: String,
-    /// The server's version, for people.
+    /// The server's version, for display.
     pub version: String,
 }
 
@@ -132,7 +131,7 @@ pub struct ListRequest {
     pub kind: ListKind,
     /// Only those with greater pointers: the last one of the page before, or 0.
     pub after: WritePointer,
-    /// At most so many; the server may send fewer.
+    /// Maximum number of entries; the server may send fewer.
     pub max: u32,
 }
 
@@ -148,7 +147,7 @@ impl ListRequest {
         let kind = match reader.u8()? {
             0 => ListKind::Open,
             1 => ListKind::Invalid,
-            code => return Err(DecodeError::UnknownNumber { what: "list", code: u64::from(code) }),
+            code => return Err(DecodeError::UnknownNumber { what: "list kind", code: u64::from(code) }),
         };
         let request = ListRequest { kind, after: reader.pointer()?, max: reader.u32()? };
         reader.finish()?;
@@ -156,14 +155,14 @@ impl ListRequest {
     }
 }
 
-/// One line of a list.
+/// One entry of a transaction list.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct TransactionInfo {
     /// The transaction, or the first pointer of an interval that a crash left unaccounted.
     pub tx: WritePointer,
     /// Pointers: 1, or the length of the interval.
     pub count: u64,
-    /// Where it stands.
+    /// Its status.
     pub status: Status,
     /// SHORT or LONG.
     pub kind: Kind,
@@ -177,7 +176,7 @@ pub struct TransactionInfo {
     pub session: u64,
     /// Commit number of its snapshot, 0 if unknown.
     pub snapshot: CommitNumber,
-    /// Further write pointers that it took.
+    /// Number of checkpoints that it took.
     pub checkpoints: u32,
     /// Its label, if it has one that is kept.
     pub label: Option<Arc<str>>,

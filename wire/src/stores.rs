@@ -1,4 +1,4 @@
-//! What registered stores say to a server and hear from it: how far they may clean, how far they have, who blocks.
+//! Messages for registered stores: clean bounds, cleanup progress and the pruning report.
 
 use seriatim_core::{
     CleanBound, InvalidCause, Kind, RegisteredStore, STORE_NAME_BYTES_MAX, StoreName, StoreRefusal, WritePointer,
@@ -10,7 +10,7 @@ use crate::frame::Op;
 use crate::outcome::{put_status, take_status};
 use crate::state::TransactionInfo;
 
-/// A request that is about registered stores.
+/// A request about registered stores.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum StoreRequest<'a> {
     /// See [`Op::RegisterStore`].
@@ -48,7 +48,7 @@ impl<'a> StoreRequest<'a> {
         }
     }
 
-    /// True if the server remembers it on disk.
+    /// True if the request changes durable state.
     pub fn changes(&self) -> bool {
         !matches!(self, StoreRequest::CleanBound | StoreRequest::Pruning)
     }
@@ -71,7 +71,7 @@ impl<'a> StoreRequest<'a> {
             Op::StoreCleaned => StoreRequest::Cleaned { name: take_name(reader)?, bound: reader.pointer()? },
             Op::CleanBound => StoreRequest::CleanBound,
             Op::Pruning => StoreRequest::Pruning,
-            other => unreachable!("{other:?} is about no store"),
+            other => unreachable!("{other:?} is not a store operation"),
         })
     }
 }
@@ -129,25 +129,25 @@ impl StoreReply {
             }
             Op::StoreCleaned => StoreReply::Cleaned(take_refusal(reader)?.map_or(Ok(()), Err)),
             Op::Pruning => StoreReply::Pruning(Box::new(PruneReport::take(reader)?)),
-            other => unreachable!("{other:?} is about no store"),
+            other => unreachable!("{other:?} is not a store operation"),
         })
     }
 }
 
-/// Who keeps the invalid set from becoming smaller.
+/// A report on what blocks pruning of the invalid set.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PruneReport {
     /// How far stores may clean now.
     pub bounds: CleanBound,
     /// Invalid transactions, and intervals.
     pub invalid: u64,
-    /// What holds the clean bound back.
+    /// The reason why the clean bound is not higher.
     pub holder: CleanHolder,
     /// The registered stores in the order of their names.
     pub stores: Vec<(StoreName, RegisteredStore)>,
 }
 
-/// What holds the clean bound back.
+/// The reason why the clean bound is not higher.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub enum CleanHolder {
     /// Nothing: everything up to the newest finished pointer may be cleaned.
@@ -159,14 +159,14 @@ pub enum CleanHolder {
     Deciding(WritePointer),
     /// This transaction is recorded with its writes, not all of which are applied.
     Recorded(WritePointer),
-    /// This transaction was recorded and is committed, but somebody who applies its writes once more may be late.
+    /// This batch has committed, but a late applier may still repeat its writes.
     Applying {
-        /// The transaction, or an older one that was recorded.
+        /// The batch, or an older one.
         tx: WritePointer,
-        /// Time until it holds nothing back any more, in ms of sequencer time.
+        /// Time until it stops blocking the bound, in ms of sequencer time.
         remaining_ms: u64,
     },
-    /// This invalid transaction, or interval: its client may still write, or a write of it may still be on its way.
+    /// The client of this invalid transaction or interval may still write, or have a write in flight.
     Writing {
         /// The transaction, or the first pointer of an interval that a crash left unaccounted.
         tx: WritePointer,
@@ -174,13 +174,13 @@ pub enum CleanHolder {
         kind: Kind,
         /// Why it is invalid.
         cause: InvalidCause,
-        /// Time until it holds nothing back any more, in ms of sequencer time.
+        /// Time until it stops blocking the bound, in ms of sequencer time.
         remaining_ms: u64,
     },
 }
 
 impl PruneReport {
-    /// The store that has cleaned least: what it has not cleaned stays in the invalid set.
+    /// The store with the lowest bound, which limits pruning.
     pub fn slowest(&self) -> Option<&(StoreName, RegisteredStore)> {
         self.stores.iter().min_by_key(|(_, store)| store.bound)
     }
@@ -277,7 +277,7 @@ fn take_refusal(reader: &mut Reader<'_>) -> Result<Option<StoreRefusal>, DecodeE
         1 => StoreRefusal::Unknown,
         2 => StoreRefusal::NotHandedOut { bound: reader.pointer()?, greatest: reader.pointer()? },
         3 => StoreRefusal::TooMany { max: reader.varint()? },
-        code => return Err(DecodeError::UnknownNumber { what: "answer to a store", code: u64::from(code) }),
+        code => return Err(DecodeError::UnknownNumber { what: "result of a store request", code: u64::from(code) }),
     }))
 }
 
@@ -300,6 +300,6 @@ fn too_long(bytes: usize) -> DecodeError {
 pub(crate) fn take_bool(reader: &mut Reader<'_>) -> Result<bool, DecodeError> {
     match reader.u8()? {
         code @ 0..=1 => Ok(code == 1),
-        code => Err(DecodeError::UnknownNumber { what: "yes or no", code: u64::from(code) }),
+        code => Err(DecodeError::UnknownNumber { what: "boolean value", code: u64::from(code) }),
     }
 }

@@ -1,12 +1,12 @@
-//! The writes of a batch to one store, as those who record and those who apply have agreed on them. The server does not look.
+//! Encoding of a batch's writes to one store, shared by recording clients and appliers. The server does not decode it.
 //!
-//! Each write is a whole value or a removal: put twice, or after a newer one, it changes nothing. What could not be repeated, as adding
-//! to a number, has no place here.
+//! Each write is a full value or a delete, so applying it twice, or after a newer version, changes nothing. Operations
+//! that are not idempotent, such as increments, are not supported.
 
 use crate::bytes::{Reader, put_varint};
 use crate::error::DecodeError;
 
-/// Appends one write: the key's value from now on, or none.
+/// Appends one write. A value of `None` deletes the key.
 pub fn put_write(out: &mut Vec<u8>, key: &[u8], value: Option<&[u8]>) {
     put_varint(out, key.len() as u64);
     out.extend_from_slice(key);
@@ -14,15 +14,15 @@ pub fn put_write(out: &mut Vec<u8>, key: &[u8], value: Option<&[u8]>) {
     out.extend_from_slice(value.unwrap_or_default());
 }
 
-/// The writes that [`put_write`] has appended, where they lie.
+/// An iterator over borrowed writes that [`put_write`] encoded.
 #[derive(Clone, Copy, Debug)]
 pub struct Writes<'a>(Reader<'a>);
 
 impl<'a> Writes<'a> {
-    /// Reads them, all or none.
+    /// Validates all writes before any is returned.
     ///
     /// # Errors
-    /// If the bytes are no writes, or those of a newer version.
+    /// If the bytes are malformed or from a newer version.
     pub fn new(bytes: &'a [u8]) -> Result<Writes<'a>, DecodeError> {
         let mut reader = Reader(bytes);
         while !reader.is_empty() {
@@ -52,7 +52,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn writes_read_back_all_or_none() {
+    fn writes_round_trip_and_reject_truncation() {
         let writes: [(&[u8], Option<&[u8]>); 4] =
             [(b"a", Some(b"1")), (b"", Some(b"")), (b"b", None), (&[7; 300], Some(&[8; 300]))];
         let mut bytes = Vec::new();

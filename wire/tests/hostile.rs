@@ -1,4 +1,4 @@
-//! Bytes from strangers: whatever arrives is read or refused, never a panic, and never costs more than it brought.
+//! Untrusted input is decoded or rejected, never causes a panic, and takes memory only in proportion to its size.
 
 use crate::common::{Random, frame, replies, requests, snapshot};
 use seriatim_wire::*;
@@ -54,7 +54,7 @@ fn use_both(frame: &Frame<'_>) -> (bool, bool) {
 }
 
 #[test]
-fn good_frames_are_read() {
+fn valid_frames_decode() {
     for bytes in requests() {
         assert!(use_request(&frame(&bytes)).is_ok(), "{bytes:02x?}");
         assert!(use_reply(&frame(&bytes)).is_err(), "a request taken for a reply: {bytes:02x?}");
@@ -68,7 +68,7 @@ fn good_frames_are_read() {
 }
 
 #[test]
-fn random_bytes_are_refused_or_read_but_never_a_panic() {
+fn random_bytes_never_panic() {
     let ops: Vec<u8> = (0..=34).chain(0x80..=0xa2).chain([0xff]).collect();
     let mut read = 0;
     for seed in 0..60_000u64 {
@@ -89,7 +89,7 @@ fn random_bytes_are_refused_or_read_but_never_a_panic() {
 }
 
 #[test]
-fn good_frames_with_broken_bytes_are_refused_or_read_but_never_a_panic() {
+fn corrupted_frames_never_panic() {
     let frames: Vec<Vec<u8>> = requests().into_iter().chain(replies()).collect();
     for seed in 0..120_000u64 {
         let mut random = Random::new(seed ^ 0x5eed_0000_0000);
@@ -124,7 +124,7 @@ fn good_frames_with_broken_bytes_are_refused_or_read_but_never_a_panic() {
 }
 
 #[test]
-fn every_cut_of_a_frame_is_refused_or_means_fewer_items() {
+fn truncated_request_is_rejected_or_has_fewer_items() {
     for bytes in requests() {
         let whole = use_request(&frame(&bytes)).unwrap();
         for end in HEADER_BYTES..bytes.len() {
@@ -138,9 +138,9 @@ fn every_cut_of_a_frame_is_refused_or_means_fewer_items() {
     }
 }
 
-/// Whoever subtracts one from the other may rely on it.
+/// Callers may subtract the overestimate from the count without overflow.
 #[test]
-fn no_hot_id_has_more_conflicts_too_many_than_it_has() {
+fn overestimate_above_the_count_is_rejected() {
     let mut body = vec![7; 8];
     body.extend([4, 5, 0]);
     let refused = DecodeError::OutOfRange { what: "overestimate of conflicts", value: 5 };
@@ -152,8 +152,8 @@ fn no_hot_id_has_more_conflicts_too_many_than_it_has() {
 }
 
 #[test]
-fn counts_that_lie_cost_no_memory() {
-    // A commit of 2^60 writes, and a snapshot of 2^60 intervals: refused for what they hold, not for what they claim.
+fn oversized_counts_allocate_nothing() {
+    // A commit that claims 2^60 writes and a snapshot that claims 2^60 intervals are rejected as truncated.
     let mut commit = vec![0; 9];
     commit.extend([0xff; 8]);
     commit.push(0x0f);

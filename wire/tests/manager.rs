@@ -1,11 +1,11 @@
-//! Checks, checkpoints, truncation, fences and images read back as they were written.
+//! Round trips of checks, checkpoints, truncation, fences and images.
 
 use crate::common::{answer, change_set, frame, pointer, read, written};
 use seriatim_core::*;
 use seriatim_wire::*;
 
 #[test]
-fn submissions_of_every_form_read_back() {
+fn submissions_round_trip() {
     let mut random = crate::common::Random::new(11);
     for n in 0..200 {
         let (tx, changes) = (pointer(n), change_set(&mut random));
@@ -29,13 +29,13 @@ fn submissions_of_every_form_read_back() {
 }
 
 #[test]
-fn a_check_brings_its_changes_and_nothing_else() {
+fn check_rejects_digests_and_checkpoints() {
     let mut random = crate::common::Random::new(12);
     let sets: Vec<(WritePointer, ChangeSet)> = (0..20).map(|n| (pointer(n), change_set(&mut random))).collect();
     let bytes = written(|out| request::can_commit(out, 1, sets.iter().map(|(tx, set)| (*tx, set))));
     let Request::CanCommit(items) = read(&bytes) else { panic!("not a check") };
     assert!(items.map(|item| (item.tx, item.change_set())).eq(sets.iter().cloned()));
-    // The same items of a commit that names a digest, or counts checkpoints, are no check.
+    // A check may have neither a digest nor a checkpoint count.
     for submission in [
         Submission { changes: Changes::Checked(7), checkpoints: 0 },
         Submission { checkpoints: 1, ..Submission::from(&sets[0].1) },
@@ -47,7 +47,7 @@ fn a_check_brings_its_changes_and_nothing_else() {
 }
 
 #[test]
-fn questions_of_operators_read_back() {
+fn checkpoint_and_admin_requests_round_trip() {
     let items = [(pointer(1), 1), (pointer(2), u32::MAX)];
     let bytes = written(|out| request::checkpoint(out, 1, items));
     let Request::Checkpoint(read_back) = read(&bytes) else { panic!("not a checkpoint") };
@@ -67,7 +67,7 @@ fn questions_of_operators_read_back() {
 }
 
 #[test]
-fn answers_to_them_read_back() {
+fn check_checkpoint_and_admin_replies_round_trip() {
     let tx = pointer(9);
     let conflict = CommitError::Conflict {
         tx,

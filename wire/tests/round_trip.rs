@@ -1,4 +1,4 @@
-//! What is written reads back the same, and the examples of `PROTOCOL.md` are what is written.
+//! Messages round-trip, and the examples in `PROTOCOL.md` match the encoder.
 
 use crate::common::{
     answer, change_set, frame, hot_ids, listed, outcomes, pointer, read, snapshot, state, statuses, written,
@@ -7,7 +7,7 @@ use seriatim_core::*;
 use seriatim_wire::*;
 
 #[test]
-fn hello_and_its_reply_read_back_and_skip_what_a_later_version_adds() {
+fn handshake_round_trips_and_ignores_trailing_bytes() {
     let hello = Hello { store: Some(SequencerId(1 << 127)), label: "bank", credentials: b"c", ..Hello::new(u64::MAX) };
     let mut bytes = written(|out| hello.encode(out, 1));
     let longer = (bytes.len() as u32 - HEADER_BYTES as u32 + 3).to_le_bytes();
@@ -30,7 +30,7 @@ fn hello_and_its_reply_read_back_and_skip_what_a_later_version_adds() {
 }
 
 #[test]
-fn a_hello_of_another_version_is_read_as_far_as_needed_to_refuse_it() {
+fn hello_of_another_version_is_partly_decoded() {
     let mut bytes = written(|out| Hello { version_min: 2, version_max: 9, ..Hello::new(5) }.encode(out, 1));
     bytes[HEADER_BYTES + 16] = 0xff; // flags, which may mean anything there
     let Request::Hello(hello) = read(&bytes) else { panic!("not a hello") };
@@ -42,7 +42,7 @@ fn a_hello_of_another_version_is_read_as_far_as_needed_to_refuse_it() {
 }
 
 #[test]
-fn every_combination_of_begin_options_reads_back() {
+fn begin_options_round_trip() {
     for bits in 0..64u32 {
         let has = |bit: u32| bits & (1 << bit) != 0;
         let options = BeginOptions {
@@ -63,7 +63,7 @@ fn every_combination_of_begin_options_reads_back() {
 }
 
 #[test]
-fn requests_that_name_transactions_read_back() {
+fn transaction_requests_round_trip() {
     let mut random = crate::common::Random::new(7);
     let sets: Vec<(WritePointer, ChangeSet)> = (0..50).map(|n| (pointer(n), change_set(&mut random))).collect();
     let bytes = written(|out| request::commit(out, 1, sets.iter().map(|(tx, set)| (*tx, set))));
@@ -87,7 +87,7 @@ fn requests_that_name_transactions_read_back() {
 }
 
 #[test]
-fn the_other_requests_read_back() {
+fn other_requests_round_trip() {
     let base = Some(SnapshotId { boot: 8, number: 9 });
     assert!(
         matches!(read(&written(|out| request::snapshot(out, 1, base))), Request::Snapshot { base: b } if b == base)
@@ -106,7 +106,7 @@ fn the_other_requests_read_back() {
 }
 
 #[test]
-fn replies_read_back() {
+fn replies_round_trip() {
     let block = Block { first: pointer(9), count: 3 };
     let bytes = written(|out| reply::begin(out, 1, block, &snapshot(4), None));
     let Reply::Begin(Ok((read, encoded))) = answer(&bytes) else { panic!("not a begin") };
@@ -147,7 +147,7 @@ fn replies_read_back() {
 }
 
 #[test]
-fn a_state_of_a_newer_or_older_server_reads_with_what_both_know() {
+fn state_of_a_newer_or_older_server_decodes() {
     let mut bytes = written(|out| reply::state(out, 1, &state()));
     let count_at = HEADER_BYTES + 16 + 8 + 1 + 5 + 6;
     assert_eq!(bytes[count_at], 16);
@@ -161,7 +161,7 @@ fn a_state_of_a_newer_or_older_server_reads_with_what_both_know() {
 }
 
 #[test]
-fn the_examples_in_the_protocol_page_are_what_is_written() {
+fn protocol_page_examples_match_the_encoder() {
     let short = BeginOptions::default();
     let base = Some(SnapshotId { boot: 77, number: 41 });
     let tx = WritePointer(1_790_000_000_000_000_001);
@@ -238,7 +238,7 @@ fn the_examples_in_the_protocol_page_are_what_is_written() {
 }
 
 #[test]
-fn what_stores_hear_reads_back_as_it_was_written() {
+fn store_replies_round_trip_and_bad_names_fail() {
     for said in crate::common::store_replies() {
         let bytes = written(|out| reply::store(out, 1, &said));
         let Reply::Store(read) = Reply::decode(&frame(&bytes)).unwrap() else { panic!("{said:?} is of another kind") };
@@ -253,7 +253,7 @@ fn what_stores_hear_reads_back_as_it_was_written() {
 }
 
 #[test]
-fn what_is_asked_and_told_of_members_reads_back_as_it_was_written() {
+fn membership_messages_round_trip() {
     assert!(matches!(read(&written(|out| request::members(out, 1))), Request::Members));
     for change in crate::common::members_changes() {
         let bytes = written(|out| request::change_members(out, 1, &change));
@@ -271,7 +271,7 @@ fn what_is_asked_and_told_of_members_reads_back_as_it_was_written() {
 }
 
 #[test]
-fn members_that_are_too_many_or_have_no_address_are_refused() {
+fn too_many_members_or_bad_addresses_are_rejected() {
     let long = format!("{}:1", "x".repeat(254));
     let mut many = crate::common::members();
     many.lines = vec![many.lines[0].clone(); MEMBERS_MAX + 1];

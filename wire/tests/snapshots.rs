@@ -1,4 +1,4 @@
-//! Snapshots over the wire: what arrives is what was sent, whichever base it was made from, and it is small.
+//! Snapshot encoding: round trips from any base, and encoded sizes.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -63,7 +63,7 @@ fn step(random: &mut Random, at: &Snapshot) -> Snapshot {
 }
 
 #[test]
-fn differences_from_any_base_and_wholes_read_back_as_they_were_sent() {
+fn deltas_and_full_snapshots_round_trip() {
     for seed in 0..25 {
         let mut random = Random::new(seed);
         let mut recent = vec![Snapshot { id: SnapshotId { boot: 9, number: 1 }, ..Snapshot::default() }];
@@ -78,14 +78,14 @@ fn differences_from_any_base_and_wholes_read_back_as_they_were_sent() {
             let bytes = encoded(new, None);
             assert!(SnapshotBytes(&bytes).is_whole());
             assert_same(&decode_snapshot(&bytes, None).expect(&context), new, &context);
-            // A reader offers the base that it had named; a whole does not need it.
+            // The receiver passes the base that it requested; a full snapshot ignores it.
             assert_same(&decode_snapshot(&bytes, Some(base)).expect(&context), new, &context);
         }
     }
 }
 
 #[test]
-fn a_base_that_cannot_be_one_gets_a_whole() {
+fn unusable_base_gets_a_full_snapshot() {
     let new = crate::common::snapshot(10);
     let other_boot = Snapshot { id: SnapshotId { boot: 78, number: 9 }, ..new.clone() };
     let newer = crate::common::snapshot(11);
@@ -96,14 +96,14 @@ fn a_base_that_cannot_be_one_gets_a_whole() {
 }
 
 #[test]
-fn a_whole_tells_the_invalid_set_even_if_its_version_is_zero() {
+fn full_snapshot_includes_an_invalid_set_of_version_0() {
     let mut new = crate::common::snapshot(1);
     Arc::make_mut(&mut new.invalid).version = 0;
     assert_same(&decode_snapshot(&encoded(&new, None), None).unwrap(), &new, "version 0");
 }
 
 #[test]
-fn a_difference_against_the_wrong_base_is_an_error_and_no_snapshot() {
+fn delta_against_the_wrong_base_is_rejected() {
     let (one, two) = (crate::common::snapshot(1), crate::common::snapshot(2));
     let mut three = crate::common::snapshot(3);
     three.in_progress.remove(pointer(4_000));
@@ -160,7 +160,7 @@ fn at_least_every_64th_difference_carries_a_digest() {
 
 /// 100 000 transactions a second, 1 000 open, ended in random order; sixteen connections that begin 64 at a time.
 #[test]
-fn a_busy_begin_costs_at_most_64_bytes_and_a_quiet_one_at_most_32() {
+fn begin_reply_takes_at_most_64_bytes_busy_and_32_idle() {
     const CONNECTIONS: usize = 16;
     const FRAME: u64 = 64;
     let mut random = Random::new(3);
@@ -206,13 +206,13 @@ fn a_busy_begin_costs_at_most_64_bytes_and_a_quiet_one_at_most_32() {
     reply::begin(&mut quiet, 1, Block { first: next, count: 1 }, &newest, Some(&newest));
     let quiet = quiet.len() - HEADER_BYTES;
     let whole = encoded(&newest, None).len();
-    println!("bytes per begin: busy {busy:.1}, quiet {quiet}; a whole with 100 000 invalid {whole}");
+    println!("bytes per begin: busy {busy:.1}, quiet {quiet}; a full snapshot with 100 000 invalid {whole}");
     assert!(busy <= 64.0 && quiet <= 32, "busy {busy:.1}, quiet {quiet}");
-    assert!(whole < 8 * 100_000, "a whole of {whole} bytes is no better than a list");
+    assert!(whole < 8 * 100_000, "a full snapshot of {whole} bytes is no better than a list");
 }
 
 #[test]
-fn a_whole_too_long_for_one_frame_arrives_in_parts() {
+fn oversized_snapshot_spans_several_frames() {
     let mut random = Random::new(11);
     let mut invalid = InvalidSet { version: 1, ..InvalidSet::default() };
     let mut at = pointer(0).0;
@@ -241,7 +241,7 @@ fn a_whole_too_long_for_one_frame_arrives_in_parts() {
     assert_same(&decode_snapshot(bytes.0, None).unwrap(), &new, "in parts");
 }
 
-/// What a new reader is sent of a million invalid transactions: neighbours, and such that are a millisecond apart.
+/// Size of a full snapshot with a million invalid transactions, consecutive or a millisecond apart.
 #[test]
 fn an_invalid_transaction_takes_few_bytes_on_the_wire() {
     const TRANSACTIONS: u64 = 1_000_000;

@@ -1,4 +1,4 @@
-//! The tests of this room in one program: each of its own would build the room once more.
+//! All integration tests of this crate in one binary, to save build time.
 
 mod common;
 mod hostile;

@@ -1,4 +1,4 @@
-//! Batches that are recorded and not committed, and what is remembered of those that are.
+//! Atomic batches in the published state: uncommitted batches, and the lease deadlines of ended ones.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -10,9 +10,9 @@ use crate::invalid::InvalidTransaction;
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::transaction::{InvalidCause, Kind};
 
-/// Batches that are committed within this time are remembered together, in ms.
+/// Batches that end within this period share one lease deadline, in ms.
 const LATE_STEP_MS: u64 = 10_000;
-/// For so long it is remembered that appliers may write: no write is on its way for longer. 25 h.
+/// Retention of a lease deadline: 25 h. No write stays in flight longer.
 const LATE_KEPT_MS: u64 = 25 * 3_600_000;
 
 /// A transaction that is recorded with its writes.
@@ -20,26 +20,25 @@ const LATE_KEPT_MS: u64 = 25 * 3_600_000;
 pub struct RecordedBatch {
     /// Its writes.
     pub batch: Arc<Batch>,
-    /// What they are put under.
+    /// The version of its writes.
     pub version: WritePointer,
     /// Commit number of the snapshot that it began on.
     pub snapshot: CommitNumber,
     /// The parts that are applied, durably: one bit for each.
     pub applied: u64,
-    /// It waits for an operator.
+    /// True if it is quarantined and waits for an operator.
     pub is_aside: bool,
-    /// Its further pointers, ascending.
+    /// Its checkpoint pointers, ascending.
     further: Vec<WritePointer>,
 }
 
-/// See the head of this file.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Batches {
     recorded: BTreeMap<WritePointer, RecordedBatch>,
     bytes: usize,
-    /// How many wait for an operator.
+    /// Number of quarantined batches.
     aside: usize,
-    /// Until when appliers of committed batches may write, and from which pointer on: ascending times.
+    /// For ended batches: the time until which appliers may write, and the lowest pointer affected. Sorted by time.
     late: VecDeque<(SequencerTime, WritePointer)>,
 }
 
@@ -57,7 +56,7 @@ impl Batches {
         Some(recorded)
     }
 
-    /// None is recorded any more. Appliers of those that were may still write.
+    /// Drops all batches, and notes that their appliers may still write.
     pub fn clear(&mut self, now: SequencerTime) {
         if let Some(first) = self.pointers().min() {
             self.remember(now, now.plus_ms(BATCH_LEASE_MS_MAX), first);
@@ -66,7 +65,7 @@ impl Batches {
         (self.bytes, self.aside) = (0, 0);
     }
 
-    /// Appliers may write under this pointer until then.
+    /// Notes that appliers may write under `tx` until `until`.
     fn remember(&mut self, now: SequencerTime, until: SequencerTime, tx: WritePointer) {
         while self.late.front().is_some_and(|(until, _)| until.plus_ms(LATE_KEPT_MS) < now) {
             self.late.pop_front();
@@ -77,7 +76,7 @@ impl Batches {
         }
     }
 
-    /// All pointers of all of them.
+    /// The pointers of all uncommitted batches.
     pub fn pointers(&self) -> impl Iterator<Item = WritePointer> {
         self.recorded.iter().flat_map(|(tx, recorded)| [*tx].into_iter().chain(recorded.further.iter().copied()))
     }
@@ -133,41 +132,42 @@ impl Published {
         self.batches.recorded.get(&tx)
     }
 
-    /// The one that this is a pointer of.
+    /// The batch that owns this pointer.
     pub fn batch_with(&self, pointer: WritePointer) -> Option<WritePointer> {
         let is_its =
             |(tx, recorded): &(&WritePointer, &RecordedBatch)| **tx == pointer || recorded.further.contains(&pointer);
         self.batches.recorded.iter().find(is_its).map(|(tx, _)| *tx)
     }
 
-    /// Those that are recorded and not committed, after this one, ascending.
+    /// The uncommitted batches after `tx`, ascending.
     pub fn batches_after(&self, tx: WritePointer) -> impl Iterator<Item = (WritePointer, &RecordedBatch)> {
         use std::ops::Bound::{Excluded, Unbounded};
         self.batches.recorded.range((Excluded(tx), Unbounded)).map(|(tx, recorded)| (*tx, recorded))
     }
 
-    /// How many there are.
+    /// Number of uncommitted batches.
     pub fn batches_len(&self) -> usize {
         self.batches.recorded.len()
     }
 
-    /// How many of them wait for an operator.
+    /// Number of quarantined batches.
     pub fn batches_aside(&self) -> usize {
         self.batches.aside
     }
 
-    /// What they take in memory, roughly.
+    /// Approximate memory use of the uncommitted batches, in bytes.
     pub fn batches_bytes(&self) -> usize {
         self.batches.bytes
     }
 
-    /// The first pointer under which an applier of a committed batch may have written later than `time`, and until when he may.
+    /// The first pointer under which an applier of a committed batch may write after `time`, and that applier's
+    /// deadline.
     pub fn first_applied_after(&self, time: SequencerTime) -> Option<(WritePointer, SequencerTime)> {
         let late = self.batches.late.iter().filter(|(until, _)| *until > time);
         late.map(|(until, first)| (*first, *until)).min()
     }
 
-    /// It is open no more, and still excluded.
+    /// Turns an open transaction into a batch. Its pointers stay excluded.
     pub(super) fn record(
         &mut self,
         tx: WritePointer,
@@ -188,7 +188,7 @@ impl Published {
         Ok(Applied::Recorded(tx))
     }
 
-    /// What a commit does to a batch, if this is one.
+    /// Commits `tx` if it is a batch.
     pub(super) fn commit_recorded(&mut self, tx: WritePointer) -> Option<Applied> {
         let recorded = self.end_recorded(tx)?;
         self.csn.0 += 1;
@@ -197,8 +197,8 @@ impl Published {
         Some(Applied::Ended { tx, snapshot: recorded.snapshot })
     }
 
-    /// What an invalidation does to a batch, if this is one. Some of its writes may stand in stores, and nobody takes them back: it
-    /// is invalid as a LONG one is.
+    /// Invalidates `tx` if it is a batch. Some of its writes may be in stores and will not be rolled back, so it counts
+    /// as a LONG transaction.
     pub(super) fn discard_recorded(&mut self, tx: WritePointer, cause: InvalidCause) -> Option<Applied> {
         let RecordedBatch { snapshot, further, .. } = self.end_recorded(tx)?;
         let writes_until = self.time.plus_ms(BATCH_LEASE_MS_MAX);

@@ -1,20 +1,20 @@
-//! What is in progress: handed out and not ended.
+//! Tracks the pointers in progress: issued and not ended.
 //!
-//! Pointers are handed out without a hole inside a range, and the publisher writes every jump between ranges down
-//! ([`crate::event::Event::Tick`]) before it sees an event beyond it. So when a pointer ends, everything below it that was
-//! handed out is known exactly: [`Published::account_to`] marks it in progress, whether or not its own begin has been seen.
-//! That is why a begin has nothing to register.
+//! Pointers are issued without gaps within a range, and the publisher logs every jump between ranges
+//! ([`crate::event::Event::Tick`]) before it sees an event beyond the jump. So when a pointer ends, the set of issued
+//! pointers below it is known exactly. [`Published::account_to`] marks them in progress whether or not their begins
+//! have been seen, which is why a begin need not register itself.
 
 use super::{Applied, ApplyError, Published};
 use crate::pointer::WritePointer;
 use crate::pointer_set::PointerSet;
 use crate::transaction::OpenTransaction;
 
-/// Ends that are collected at most before they are taken out of the set.
+/// Maximum number of ended pointers that are buffered before removal from the set.
 const ENDED_MAX: usize = 4096;
 
-/// The pointers in progress. Those that end are collected, and taken out together before anybody looks: transactions end in
-/// any order, and a page of the set that many of them stand in is so copied once for a snapshot, not looked for by each.
+/// The pointers in progress. Ended pointers are buffered and removed together before the set is read. Transactions end
+/// in any order, so this finds and copies each page once per snapshot instead of searching once per transaction.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct InProgress {
     set: PointerSet,
@@ -90,8 +90,8 @@ impl Published {
         self.read_pointer = self.read_pointer.max(WritePointer(end - 1));
     }
 
-    /// Takes `[first, end)` out of what is in progress, and marks everything below that was handed out and is not known
-    /// yet. Who ends in the order of pointers never enters the set.
+    /// Ends `[first, end)`, and marks all untracked issued pointers below it as in progress. Transactions that end in
+    /// pointer order never enter the set.
     pub(super) fn account_for(&mut self, first: u64, end: u64) {
         self.account_to(first);
         if self.known_to == first && self.jumps.front().is_none_or(|(old_end, _)| *old_end >= end) {
@@ -102,7 +102,7 @@ impl Published {
         (first..end).for_each(|pointer| self.in_progress.end(pointer));
     }
 
-    /// Marks every pointer below `end` that was handed out and is not known yet as in progress.
+    /// Marks every pointer below `end` that was issued and is not known yet as in progress.
     pub(super) fn account_to(&mut self, end: u64) {
         while self.known_to < end {
             match self.jumps.front().copied() {

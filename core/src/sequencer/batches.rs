@@ -1,4 +1,4 @@
-//! Commits whose writes are recorded with them and applied later; see the head of `batch.rs`.
+//! Records, commits and discards atomic batches; see [`crate::batch`].
 
 use std::sync::Arc;
 
@@ -13,14 +13,14 @@ use crate::table::Ending;
 use crate::transaction::{CommitError, Full, InvalidCause, Kind};
 
 impl Sequencer {
-    /// Records a transaction with its writes, which whoever likes applies from then on: it will commit when they are. The
-    /// answer is what they are put under, and the event to wait for.
+    /// Records a transaction with its writes as an atomic batch, which commits once appliers have applied them. Returns
+    /// the version of the writes and the event to wait for.
     ///
-    /// A `blind` one read nothing that others may have changed since, so it is not checked against them. It takes a further
-    /// pointer while its ids are claimed, and so lies above whatever was committed before.
+    /// A `blind` batch depends on no reads, so it is not checked against earlier commits. It takes a new pointer while
+    /// its IDs are claimed, which puts its version above all earlier commits.
     ///
     /// # Errors
-    /// What a commit would have come to that is not recorded.
+    /// The decision, as for a commit, if the batch is not recorded.
     pub fn record(
         &self,
         now: SequencerTime,
@@ -67,10 +67,10 @@ impl Sequencer {
         })
     }
 
-    /// Commits a recorded batch, all of which is applied, durably. Whoever owns the published state calls this, and once.
+    /// Commits a batch whose parts are all durably applied. The owner of the published state calls this exactly once.
     ///
     /// # Errors
-    /// If there is no room; nothing happened.
+    /// If the event ring is full; nothing has changed.
     pub fn commit_recorded(
         &self,
         tx: WritePointer,
@@ -89,16 +89,15 @@ impl Sequencer {
         }
         claims.store(csn, &batch.changes);
         drop(claims);
-        // From here on the index has them.
+        // The conflict index now covers these IDs.
         self.held_ids.release(tx, batch);
         Ok((csn, ticket))
     }
 
-    /// Ends a recorded batch that will never be applied: it becomes invalid. Whoever owns the published state calls this, and
-    /// once.
+    /// Invalidates a batch that will never be applied. The owner of the published state calls this exactly once.
     ///
     /// # Errors
-    /// If there is no room; nothing happened.
+    /// If the event ring is full; nothing has changed.
     pub fn discard_recorded(&self, tx: WritePointer, batch: &Batch) -> Result<Ticket, Full> {
         let ticket = self.ring.push(|_| Event::Invalidated { tx, cause: InvalidCause::Asked })?;
         self.held_ids.release(tx, batch);

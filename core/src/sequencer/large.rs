@@ -23,9 +23,9 @@ pub struct LargeCommit<C: Borrow<ChangeSet>> {
     snapshot: CommitNumber,
     checkpoints: u32,
     changes: C,
-    /// Ids that are checked; after the commit, ids that are stored.
+    /// IDs that are checked; after the commit, IDs that are stored.
     done: usize,
-    /// The event's ids, collected while they are checked.
+    /// The event's IDs, collected while they are checked.
     stored: ChangeIds,
     csn: Option<CommitNumber>,
     scratch: Scratch,
@@ -33,10 +33,10 @@ pub struct LargeCommit<C: Borrow<ChangeSet>> {
 
 impl Sequencer {
     /// Starts a commit in slices. `checkpoints` is the number that the client knows of. `seed` keys a hash table of the
-    /// ids: a random one keeps a client from choosing ids that collide.
+    /// IDs: a random one keeps a client from choosing IDs that collide.
     ///
     /// # Errors
-    /// The decision, where it does not depend on the ids; `Overloaded` while another [`LargeCommit`] exists.
+    /// The decision, where it does not depend on the IDs; `Overloaded` while another [`LargeCommit`] exists.
     pub fn start_large<C: Borrow<ChangeSet>>(
         self: &Arc<Sequencer>,
         now: SequencerTime,
@@ -75,7 +75,7 @@ impl Sequencer {
         self.pending.get(tx, digest)
     }
 
-    /// One slice of [`Sequencer::can_commit`]: checks at most `ids_max` ids from `done` on, and advances `done`. `None` until the
+    /// One slice of [`Sequencer::can_commit`]: checks at most `ids_max` IDs from `done` on, and advances `done`. `None` until the
     /// advice is known.
     pub fn can_commit_slice(
         &self,
@@ -103,7 +103,7 @@ impl Sequencer {
         })
     }
 
-    /// Visits at most `ids_max` ids from `done` on, as sets that are small enough to be claimed without sorting.
+    /// Visits at most `ids_max` IDs from `done` on, as sets that are small enough to be claimed without sorting.
     fn for_each_slice(&self, changes: &ChangeSet, done: &mut usize, ids_max: usize, mut visit: impl FnMut(&ChangeSet)) {
         let (end, mut slice) = (done.saturating_add(ids_max).min(changes.len()), ChangeSet::default());
         while *done < end {
@@ -117,7 +117,7 @@ impl Sequencer {
 }
 
 impl<C: Borrow<ChangeSet>> LargeCommit<C> {
-    /// Checks at most `ids_max` further ids. True when all are checked or the commit has lost.
+    /// Checks at most `ids_max` further IDs. True when all are checked or the commit has lost.
     pub fn check(&mut self, ids_max: usize) -> bool {
         if self.csn.is_some() || self.has_lost() {
             return true;
@@ -139,12 +139,12 @@ impl<C: Borrow<ChangeSet>> LargeCommit<C> {
         self.sequencer.large.lock().lost.is_some()
     }
 
-    /// The ids that its event will hold, once all are checked.
+    /// The IDs that its event will hold, once all are checked.
     pub fn stored(&self) -> &[ChangeId] {
         &self.stored
     }
 
-    /// Decides the commit, after checking the ids that are left.
+    /// Decides the commit, after checking the IDs that are left.
     pub fn commit(&mut self, now: SequencerTime) -> Decision {
         self.check(usize::MAX);
         let (sequencer, tx) = (&self.sequencer, self.tx);
@@ -169,7 +169,7 @@ impl<C: Borrow<ChangeSet>> LargeCommit<C> {
         }
     }
 
-    /// Stores at most `ids_max` further ids in the conflict index. True when none is left, or it did not commit.
+    /// Stores at most `ids_max` further IDs in the conflict index. True when none is left, or it did not commit.
     pub fn store(&mut self, ids_max: usize) -> bool {
         let Some(csn) = self.csn else { return true };
         let (sequencer, changes) = (&self.sequencer, self.changes.borrow());

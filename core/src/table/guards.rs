@@ -1,22 +1,22 @@
-//! What a decider has in its hands: seats for transactions about to begin, and a transaction about to end.
+//! Guards for the table: capacity reserved for new transactions, and the exclusive right to decide one.
 
 use super::{
-    ABORTING, BEGUN, CHECKPOINTS_SHIFT, COMMITTING, DEADLINE, DECIDING, Entering, FLAG_PENDING, INVALIDATING,
-    LABEL_MASK, OPEN, REFUSED, STATE_MASK, TICKET, Table, kind, snapshot, tag,
+    ABORTING, BEGUN, CHECKPOINTS_SHIFT, COMMITTING, DEADLINE, DECIDING, FLAG_PENDING, INVALIDATING, LABEL_MASK,
+    NewEntry, OPEN, REFUSED, STATE_MASK, TICKET, Table, kind, snapshot, tag,
 };
 use crate::labels::LabelId;
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::ring::Ticket;
-use crate::sync::{Ordering, Wait};
+use crate::sync::{Backoff, Ordering};
 use crate::transaction::{Full, Kind};
 
-/// Seats that were taken for transactions about to begin; those not used are given back.
-pub(crate) struct Seats<'t> {
+/// Table capacity reserved for new transactions. Dropping it releases the unused part.
+pub(crate) struct Reservation<'t> {
     table: &'t Table,
     left: u64,
 }
 
-/// What came of the attempt to own a transaction.
+/// The result of an attempt to hold a transaction.
 pub(crate) enum Hold<'t> {
     Held(Held<'t>),
     /// It was ended by the event with this ticket.
@@ -24,7 +24,7 @@ pub(crate) enum Hold<'t> {
     Absent,
 }
 
-/// A transaction in the hands of the one who decides. Dropped without a decision it is what it was before.
+/// Exclusive access to a transaction. Dropping it without a decision restores the previous state.
 pub(crate) struct Held<'t> {
     table: &'t Table,
     at: usize,
@@ -41,8 +41,8 @@ pub(crate) enum Ending {
 }
 
 impl Table {
-    /// Takes seats for `count` transactions.
-    pub(crate) fn seats(&self, count: u32) -> Result<Seats<'_>, Full> {
+    /// Reserves capacity for `count` transactions.
+    pub(crate) fn reserve(&self, count: u32) -> Result<Reservation<'_>, Full> {
         let mut open = self.open.load(Ordering::Relaxed);
         loop {
             let after = open + u64::from(count);
@@ -50,35 +50,35 @@ impl Table {
                 return Err(Full::OpenTransactions);
             }
             match self.open.compare_exchange_weak(open, after, Ordering::Relaxed, Ordering::Relaxed) {
-                Ok(_) => return Ok(Seats { table: self, left: u64::from(count) }),
+                Ok(_) => return Ok(Reservation { table: self, left: u64::from(count) }),
                 Err(now) => open = now,
             }
         }
     }
 
-    /// Seats for transactions that survived a restart: they stay open even if the limit is smaller now.
-    pub(crate) fn seats_of_survivors(&self, count: usize) -> Seats<'_> {
+    /// Reserves capacity for transactions that survived a restart, even if they exceed the current limit.
+    pub(crate) fn reserve_recovered(&self, count: usize) -> Reservation<'_> {
         self.open.fetch_add(count as u64, Ordering::Relaxed);
-        Seats { table: self, left: count as u64 }
+        Reservation { table: self, left: count as u64 }
     }
 
-    /// Makes the caller the owner of a transaction, waiting while somebody else decides about it.
+    /// Holds a transaction, waiting while another thread holds it.
     pub(crate) fn hold(&self, tx: WritePointer) -> Hold<'_> {
-        let mut wait = Wait::default();
+        let mut wait = Backoff::default();
         loop {
             let Some((at, word)) = self.find(tx) else { return Hold::Absent };
             match word & STATE_MASK {
                 OPEN | REFUSED => {
                     let deciding = tag(tx) | DECIDING;
-                    // AcqRel, pair A: brings the fields, and what the owner before did.
+                    // AcqRel, pair A: makes the fields and the previous holder's writes visible.
                     if self.word(at).compare_exchange(word, deciding, Ordering::AcqRel, Ordering::Relaxed).is_ok() {
                         return Hold::Held(Held { table: self, at, before: word });
                     }
                 }
-                DECIDING => wait.a_moment(),
+                DECIDING => wait.snooze(),
                 _ => {
                     let ticket = self.fields[at][TICKET].load(Ordering::Relaxed);
-                    if self.is_still(at, word) {
+                    if self.is_unchanged(at, word) {
                         return Hold::Ended(Ticket(ticket - 1));
                     }
                 }
@@ -87,20 +87,20 @@ impl Table {
     }
 }
 
-impl Seats<'_> {
+impl Reservation<'_> {
     /// Enters one transaction, open.
-    pub(crate) fn enter(&mut self, tx: WritePointer, entering: &Entering) {
-        self.enter_as(tx, entering, false);
+    pub(crate) fn enter(&mut self, tx: WritePointer, new_entry: &NewEntry) {
+        self.enter_as(tx, new_entry, false);
     }
 
     /// Enters one transaction, open or refused.
-    pub(crate) fn enter_as(&mut self, tx: WritePointer, entering: &Entering, refused: bool) {
-        self.left = self.left.checked_sub(1).expect("a transaction has a seat");
-        self.table.enter(tx, entering, refused);
+    pub(crate) fn enter_as(&mut self, tx: WritePointer, new_entry: &NewEntry, refused: bool) {
+        self.left = self.left.checked_sub(1).expect("capacity was reserved");
+        self.table.enter(tx, new_entry, refused);
     }
 }
 
-impl Drop for Seats<'_> {
+impl Drop for Reservation<'_> {
     fn drop(&mut self) {
         if self.left > 0 {
             self.table.open.fetch_sub(self.left, Ordering::Relaxed);
@@ -130,12 +130,12 @@ impl Held<'_> {
         LabelId((self.extra() & LABEL_MASK) as u16)
     }
 
-    /// Further write pointers that it took.
+    /// Number of checkpoints that it took.
     pub(crate) fn checkpoints(&self) -> u32 {
         self.extra() >> CHECKPOINTS_SHIFT
     }
 
-    /// One further write pointer was taken; there is room for it.
+    /// Counts one more checkpoint. The caller has checked the limit.
     pub(crate) fn add_checkpoint(&self) {
         self.set_extra(self.extra() + (1 << CHECKPOINTS_SHIFT));
     }
@@ -150,7 +150,7 @@ impl Held<'_> {
         self.set_extra(if kept { others | FLAG_PENDING } else { others });
     }
 
-    // Relaxed, both: only the owner writes, and the next one comes after it (pair A).
+    // Relaxed, both: only the holder writes, and pair A orders successive holders.
     fn extra(&self) -> u32 {
         self.table.extras[self.at].load(Ordering::Relaxed)
     }
@@ -164,20 +164,20 @@ impl Held<'_> {
         self.field(TICKET).checked_sub(1).map(Ticket)
     }
 
-    /// It ends, by the event with this ticket, which the consumer has not got yet: the entry may be freed as soon as it
-    /// has.
+    /// Marks the transaction as ended by this event. Call before filling the slot: the entry may be freed as soon as
+    /// the consumer sees the event.
     pub(crate) fn end(self, ending: Ending, ticket: Ticket) {
         self.leave(ending as u64, ticket);
     }
 
-    /// Its commit is refused by the event with this ticket.
+    /// Marks the commit as refused by this event.
     pub(crate) fn refuse(self, ticket: Ticket) {
         self.leave(REFUSED, ticket);
     }
 
     fn leave(self, state: u64, ticket: Ticket) {
         self.table.fields[self.at][TICKET].store(ticket.0 + 1, Ordering::Relaxed);
-        // Release, pair A: who sees the state sees its ticket.
+        // Release, pair A: the state publishes the ticket.
         self.table.word(self.at).store(self.before & !STATE_MASK | state, Ordering::Release);
         std::mem::forget(self);
     }
@@ -189,7 +189,7 @@ impl Held<'_> {
 
 impl Drop for Held<'_> {
     fn drop(&mut self) {
-        // Release, pair A: the next owner comes after this one.
+        // Release, pair A: orders the next holder after this one.
         self.table.word(self.at).store(self.before, Ordering::Release);
     }
 }

@@ -171,7 +171,7 @@ fn update_decided(publisher: &mut Publisher, applied: Applied) -> usize {
 
 /// Begins one SHORT transaction.
 pub fn begin(sequencer: &Sequencer) -> Begun {
-    sequencer.begin(NOW, &BeginOptions::default(), 1, 0).expect("there is room")
+    sequencer.begin(NOW, &BeginOptions::default(), 1, 0).expect("no limit is reached")
 }
 
 /// A change set with these IDs.
@@ -201,11 +201,10 @@ pub fn check_keeps(sequencer: &Sequencer, tx: WritePointer, ids: &[u64]) -> bool
     }
 }
 
-/// Dice with a seed.
+/// A seeded random number generator.
 pub struct Random(fastrand::Rng);
 
 impl Random {
-    /// Dice that fall as this seed says.
     pub fn new(seed: u64) -> Random {
         Random(fastrand::Rng::with_seed(seed))
     }
@@ -215,7 +214,7 @@ impl Random {
         self.0.u64(..bound)
     }
 
-    /// True once in so many times.
+    /// True with probability `1 / times`.
     pub fn one_in(&mut self, times: u64) -> bool {
         self.below(times) == 0
     }

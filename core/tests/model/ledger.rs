@@ -1,4 +1,4 @@
-//! What should be published: every transaction by its pointer, as plainly as can be.
+//! A simple reference model of the published state.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -70,7 +70,7 @@ impl Ledger {
             Event::Finished { first, count } => (first.0..first.0 + count).for_each(|pointer| self.name(pointer)),
             Event::Window { end } => self.window_end = self.window_end.max(end.0),
             Event::Truncate { tx } => {
-                // Unaccounted ones go by bounds alone.
+                // Unaccounted transactions can only be truncated by a bound.
                 if self.invalid.get(&tx.0).is_some_and(|entry| entry.cause != Some(InvalidCause::Unaccounted)) {
                     self.invalid.remove(&tx.0);
                 }
@@ -117,7 +117,7 @@ impl Ledger {
         self.intervals = cut.filter(|(first, end)| first < end).collect();
     }
 
-    /// A new process starts. What the one before handed out without a durable word is invalid.
+    /// Starts a new run. Pointers that the previous run issued without a durable event become invalid.
     pub fn restart(&mut self, handed_out: &[u64], first: u64, window_end: u64) {
         for pointer in handed_out.iter().filter(|p| **p < self.named_to && **p >= self.floor) {
             if !self.named.contains(pointer) {
@@ -135,7 +135,7 @@ impl Ledger {
         self.named.clear();
     }
 
-    /// Everything that is excluded for good, pointer by pointer.
+    /// All pointers of invalid transactions.
     pub fn invalid_pointers(&self) -> BTreeSet<u64> {
         self.invalid.values().flat_map(|entry| entry.pointers.iter().copied()).collect()
     }

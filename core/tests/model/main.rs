@@ -1,6 +1,6 @@
-//! The decided state against a naive sequencer: random steps, every answer and every event foretold exactly. Publishing
-//! lags behind by random amounts, everything is small so that everything is often full, and now and then the process
-//! dies with all that was not published.
+//! Model-based test: runs random steps on the sequencer and on a naive reference, and compares every result and event.
+//! Publishing lags by random amounts, limits are small so that they are often reached, and occasional crashes lose all
+//! unpublished events.
 #![cfg(not(loom))]
 
 #[path = "../harness/mod.rs"]
@@ -24,7 +24,7 @@ const STEPS: u64 = 1_500;
 const STORES: [&str; 3] = ["ash", "birch", "cedar"];
 const LABELS: [Option<&str>; 4] = [None, Some("north"), Some("south"), Some("west")];
 
-/// How the steps of one run came out, to see that each of them came about.
+/// Number of steps by outcome, to verify that every outcome occurs.
 type Counts = BTreeMap<&'static str, u64>;
 
 struct Run {
@@ -114,8 +114,9 @@ impl Run {
         let expected = self.naive.begin(self.now, &options, count, (session, label), &snapshot);
         let label = label.map_or(LabelId::NONE, |label| self.sequencer.label_id(label));
         let begun = self.sequencer.begin(self.now, &options, count, Owner { session, label });
-        let told = begun.as_ref().map(|begun| (begun.first.0, begun.deadline, begun.ticket.0)).map_err(|error| *error);
-        assert_eq!(told, expected);
+        let returned =
+            begun.as_ref().map(|begun| (begun.first.0, begun.deadline, begun.ticket.0)).map_err(|error| *error);
+        assert_eq!(returned, expected);
         let Ok(begun) = begun else { return "begin refused" };
         assert!(begun.first > begun.snapshot.read_pointer);
         assert_eq!(begun.snapshot.id, snapshot.id);
@@ -201,10 +202,10 @@ impl Run {
         }
     }
 
-    /// An event of the publisher's own.
+    /// Pushes an event through the publisher.
     fn push(&mut self, event: Event) -> bool {
         let pushed = self.harness.publisher.push(event.clone());
-        let expected = self.naive.room().map(|()| Ticket(self.naive.push(Some(event))));
+        let expected = self.naive.check_capacity().map(|()| Ticket(self.naive.push(Some(event))));
         assert_eq!(pushed, expected);
         pushed.is_ok()
     }
@@ -216,7 +217,7 @@ impl Run {
     }
 
     fn truncate(&mut self) -> &'static str {
-        // Now and then one that is open, or gone: nothing happens to those.
+        // Sometimes pick an open or ended transaction, which must be unaffected.
         let tx = match self.some_invalid() {
             Some(tx) if !self.random.one_in(5) => tx,
             _ => self.some_tx(),
@@ -225,7 +226,7 @@ impl Run {
     }
 
     fn truncate_before(&mut self) -> &'static str {
-        // As the server does, only where nobody who began below is open.
+        // As in the server, the bound never passes an open transaction.
         let open = self.naive.table.keys().next().copied().unwrap_or(self.naive.next);
         let bound = WritePointer(open.saturating_sub(self.random.below(60)));
         if self.push(Event::TruncateBefore { bound }) { "truncated before" } else { "truncation overloaded" }
@@ -234,10 +235,10 @@ impl Run {
     fn store(&mut self) -> &'static str {
         let name = StoreName::new(STORES[self.random.below(3) as usize]).unwrap();
         let at_ms = self.now.0;
-        let (event, said) = match self.random.below(14) {
+        let (event, outcome) = match self.random.below(14) {
             0 => (Event::StoreRemoved { name }, "store removed"),
             1..=2 => (Event::StoreRegistered { name, at_ms }, "store registered"),
-            // As the server does, only up to where everybody has ended.
+            // As in the server, the bound never passes the settled version.
             _ => {
                 let settled = self.sequencer.snapshot().settled().0;
                 let bound = WritePointer(settled.saturating_sub(self.random.below(40)));
@@ -246,7 +247,7 @@ impl Run {
         };
         let invalid = self.ledger.invalid.len();
         match self.push(event) {
-            true if invalid > 0 => said,
+            true if invalid > 0 => outcome,
             true => "store, and nothing was invalid",
             false => "store overloaded",
         }
@@ -285,13 +286,13 @@ impl Run {
 
     fn timestamps(&mut self) -> &'static str {
         let count = 1 + self.random.below(5) as u32;
-        let told = self.sequencer.timestamps(count).map(|(first, ticket)| (first.0, ticket.0));
+        let returned = self.sequencer.timestamps(count).map(|(first, ticket)| (first.0, ticket.0));
         let expected = self.naive.take(count).map_err(BeginError::Overloaded).map(|first| {
             let finished = Event::Finished { first: WritePointer(first), count: count.into() };
             (first, self.naive.push(Some(finished)))
         });
-        assert_eq!(told, expected);
-        if told.is_ok() { "timestamps" } else { "timestamps refused" }
+        assert_eq!(returned, expected);
+        if returned.is_ok() { "timestamps" } else { "timestamps refused" }
     }
 
     fn tick(&mut self) -> &'static str {
@@ -310,18 +311,18 @@ impl Run {
     }
 
     fn reset(&mut self) -> &'static str {
-        if self.naive.room().is_err() || !self.random.one_in(3) {
+        if self.naive.check_capacity().is_err() || !self.random.one_in(3) {
             return "no reset";
         }
         let floor = self.harness.publisher.reset();
         assert_eq!(floor, WritePointer(self.naive.next));
-        self.harness.publisher.push(Event::Reset { floor }).expect("there is room");
+        self.harness.publisher.push(Event::Reset { floor }).expect("no limit is reached");
         self.naive.push(Some(Event::Reset { floor }));
         self.naive.table.clear();
         "reset"
     }
 
-    /// Everything that is not published is lost; a new process goes on from what is.
+    /// Loses all unpublished events and restarts from the published state.
     fn crash(&mut self) -> &'static str {
         if !self.random.one_in(3) {
             return "no crash";
@@ -334,7 +335,7 @@ impl Run {
         "crash"
     }
 
-    /// Whatever can be looked at agrees.
+    /// Compares all observable state.
     fn compare(&mut self) {
         let tx = self.some_tx();
         assert_eq!(self.sequencer.look(WritePointer(tx)), self.naive.look(tx));
@@ -399,13 +400,13 @@ fn run(seed: u64, exact_index: bool, counts: &mut Counts) {
     let mut run = Run::new(seed, exact_index);
     for step in 0..STEPS {
         // A failed assertion says which run it was in.
-        let said = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-            let said = run.step();
+        let outcome = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
+            let outcome = run.step();
             run.compare();
-            said
+            outcome
         }));
-        match said {
-            Ok(said) => *counts.entry(said).or_default() += 1,
+        match outcome {
+            Ok(outcome) => *counts.entry(outcome).or_default() += 1,
             Err(panic) => {
                 eprintln!("seed {seed}, step {step}, exact index {exact_index}");
                 std::panic::resume_unwind(panic);
@@ -414,7 +415,7 @@ fn run(seed: u64, exact_index: bool, counts: &mut Counts) {
     }
 }
 
-/// Runs these seeds on two threads; how the steps of all of them came out.
+/// Runs these seeds on two threads and counts the outcomes.
 fn run_all(seeds: std::ops::RangeInclusive<u64>, exact_index: bool) -> Counts {
     let share = |odd: u64| {
         let mut counts = Counts::new();
@@ -425,12 +426,12 @@ fn run_all(seeds: std::ops::RangeInclusive<u64>, exact_index: bool) -> Counts {
         let other = scope.spawn(|| share(1));
         let mut counts = share(0);
         let others = other.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic));
-        others.into_iter().for_each(|(said, count)| *counts.entry(said).or_default() += count);
+        others.into_iter().for_each(|(outcome, count)| *counts.entry(outcome).or_default() += count);
         counts
     })
 }
 
-/// So many runs were asked for, by `core/model.sh`; else as many as take a moment.
+/// The number of runs requested through `core/model.sh`, or `usual`.
 fn runs(usual: u64) -> u64 {
     let asked = std::env::var("MODEL_STEPS").ok();
     let runs = asked.map_or(usual, |steps| steps.parse::<u64>().expect("a number of steps").div_ceil(STEPS));
@@ -441,12 +442,12 @@ fn runs(usual: u64) -> u64 {
 #[test]
 fn behaves_like_a_naive_sequencer() {
     let counts = run_all(1..=runs(200), true);
-    assert!(counts.len() >= 56, "some kind of answer never came about: {counts:#?}");
-    assert!(counts.values().all(|count| *count >= 10), "some kind of answer hardly ever came about: {counts:#?}");
+    assert!(counts.len() >= 56, "an outcome never occurred: {counts:#?}");
+    assert!(counts.values().all(|count| *count >= 10), "an outcome is too rare: {counts:#?}");
 }
 
 #[test]
-fn a_tiny_index_refuses_more_but_never_commits_what_it_should_not() {
+fn tiny_index_never_misses_a_conflict() {
     let counts = run_all(1..=runs(100), false);
     assert!(counts["too old"] > 100 && counts["committed"] > 100, "{counts:#?}");
 }

@@ -1,4 +1,4 @@
-//! What the sequencer should be, written so that it can be seen to be right.
+//! A reference model of the decided state, simple enough to verify by reading.
 
 use std::collections::{BTreeMap, HashMap, VecDeque};
 
@@ -31,14 +31,14 @@ pub struct Naive {
     pub csn: u64,
     /// Open, refused, and ended but not published (status as it will be).
     pub table: BTreeMap<u64, Tx>,
-    /// Events on their way to the publisher; `None` where a slot was taken for nothing.
+    /// Events not yet drained; `None` for an abandoned slot.
     pub ring: VecDeque<Option<Event>>,
     pub next_ticket: u64,
-    /// Change id to the last commit that wrote it, in this run.
+    /// Change ID to the last commit that wrote it, in this run.
     pub index: HashMap<u64, u64>,
     pub floor: u64,
     pub winners: BTreeMap<u64, (u64, Option<&'static str>)>,
-    /// Every pointer that was handed out in this run.
+    /// Every pointer that was issued in this run.
     pub handed_out: Vec<u64>,
 }
 
@@ -60,7 +60,7 @@ impl Naive {
         }
     }
 
-    pub fn room(&self) -> Result<(), Full> {
+    pub fn check_capacity(&self) -> Result<(), Full> {
         if self.ring.len() < self.limits.event_ring_slots as usize { Ok(()) } else { Err(Full::EventRing) }
     }
 
@@ -71,7 +71,7 @@ impl Naive {
     }
 
     pub fn take(&mut self, count: u32) -> Result<u64, Full> {
-        self.room()?;
+        self.check_capacity()?;
         if self.next + u64::from(count) > self.window_end {
             self.push(None);
             return Err(Full::Window);
@@ -132,10 +132,10 @@ impl Naive {
         Ok((first, deadline, ticket))
     }
 
-    /// The end, or the refusal, of a transaction in the table. Whatever comes of it, its checked set is gone.
+    /// Ends or refuses a transaction in the table. Its checked set is dropped even if the ring is full.
     fn end(&mut self, tx: u64, status: Status, event: Event) -> Result<u64, Full> {
         self.table.get_mut(&tx).expect("it is in the table").pending = None;
-        self.room()?;
+        self.check_capacity()?;
         let ticket = self.push(Some(event));
         let entry = self.table.get_mut(&tx).expect("it is in the table");
         (entry.status, entry.ticket) = (status, Some(ticket));
@@ -148,15 +148,15 @@ impl Naive {
         ticket.map(|ticket| (CommitError::Expired { tx }, ticket)).map_err(CommitError::Overloaded)
     }
 
-    /// Why these changes would not commit. `said` is a refusal of the real one, which counts only where the index may
-    /// have forgotten.
-    fn fault(&self, at: u64, changes: &ChangeSet, said: Option<&CommitError>) -> Option<CommitError> {
+    /// The error for these changes, if any. `actual` is the real sequencer's error, which is accepted only where an
+    /// eviction can explain it.
+    fn fault(&self, at: u64, changes: &ChangeSet, actual: Option<&CommitError>) -> Option<CommitError> {
         let (tx, entry) = (WritePointer(at), &self.table[&at]);
-        if let Some(said @ CommitError::TooOld { mark, .. }) = said
+        if let Some(actual @ CommitError::TooOld { mark, .. }) = actual
             && !self.exact_index
         {
-            assert!(entry.snapshot < mark.0, "{said}");
-            return Some(said.clone());
+            assert!(entry.snapshot < mark.0, "{actual}");
+            return Some(actual.clone());
         }
         changes.writes.iter().chain(&changes.reads).find_map(|id| match self.index.get(&id.0) {
             Some(csn) if *csn > entry.snapshot => {
@@ -181,8 +181,8 @@ impl Naive {
         if len > max { Err(CommitError::ChangeSetTooLarge { len, max }) } else { Ok(()) }
     }
 
-    /// What a check comes to, with what the real one said.
-    pub fn can_commit(&mut self, now: SequencerTime, at: u64, changes: &ChangeSet, said: &Advice) -> Advice {
+    /// The expected result of a check, given the real sequencer's.
+    pub fn can_commit(&mut self, now: SequencerTime, at: u64, changes: &ChangeSet, actual: &Advice) -> Advice {
         let tx = WritePointer(at);
         if let Err(error) = self.check_len(changes) {
             return Advice::Fails(error);
@@ -208,8 +208,8 @@ impl Naive {
         if entry.kind == Kind::Long && !changes.is_empty() {
             return Advice::Fails(CommitError::LongWithChanges { tx });
         }
-        let said = if let Advice::Fails(error) = said { Some(error) } else { None };
-        if let Some(error) = self.fault(at, changes, said) {
+        let actual = if let Advice::Fails(error) = actual { Some(error) } else { None };
+        if let Some(error) = self.fault(at, changes, actual) {
             return Advice::Fails(error);
         }
         self.table.get_mut(&at).expect("it is there").pending = None;
@@ -220,8 +220,8 @@ impl Naive {
         Advice::Passes { digest: changes.digest() }
     }
 
-    /// What a commit comes to, with what the real one said.
-    pub fn commit(&mut self, now: SequencerTime, at: u64, submission: Submission<'_>, said: &Decision) -> Decision {
+    /// The expected result of a commit, given the real sequencer's.
+    pub fn commit(&mut self, now: SequencerTime, at: u64, submission: Submission<'_>, actual: &Decision) -> Decision {
         let tx = WritePointer(at);
         if let Changes::Given(changes) = submission.changes
             && let Err(error) = self.check_len(changes)
@@ -260,8 +260,8 @@ impl Naive {
                 None => return Decision::Denied(CommitError::NeedChanges { tx }),
             },
         };
-        let said = if let Decision::Refused { error, .. } = said { Some(error) } else { None };
-        if let Some(error) = self.fault(at, &changes, said) {
+        let actual = if let Decision::Refused { error, .. } = actual { Some(error) } else { None };
+        if let Some(error) = self.fault(at, &changes, actual) {
             return match self.end(at, Status::Refused, Event::Refused { tx }) {
                 Ok(ticket) => Decision::Refused { error, ticket: Ticket(ticket) },
                 Err(full) => Decision::Denied(CommitError::Overloaded(full)),
@@ -344,7 +344,7 @@ impl Naive {
         })
     }
 
-    /// Takes out as the publisher would; ends leave the table.
+    /// Drains events as the publisher does, and removes ended transactions from the table.
     pub fn drain(&mut self, max: usize) -> Vec<(Ticket, Event)> {
         let mut drained = Vec::new();
         while drained.len() < max && !self.ring.is_empty() {
@@ -363,7 +363,7 @@ impl Naive {
         drained
     }
 
-    /// A new process goes on from what was published.
+    /// Restarts from the published state.
     pub fn restart(&mut self, first: u64, window_end: u64, csn: u64, open: impl Iterator<Item = OpenTransaction>) {
         let entries = open.map(|open| {
             let OpenTransaction { kind, deadline, checkpoints, snapshot, .. } = open;

@@ -1,4 +1,4 @@
-//! What the tests of this crate share: random numbers by seed, and frames of every kind.
+//! Shared test helpers: seeded random numbers, sample frames, encoding and decoding.
 #![allow(dead_code, unused_imports, reason = "each test takes what it needs")]
 
 use seriatim_core::ChangeSet;
@@ -8,7 +8,7 @@ pub use seriatim_wire::samples::{
 };
 use seriatim_wire::{BODY_BYTES_MAX, Frame, Frames, Reply, Request, samples};
 
-/// Dice with a seed.
+/// A seeded random number generator.
 pub struct Random(fastrand::Rng);
 
 impl Random {
