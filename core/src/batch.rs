@@ -26,7 +26,7 @@ use smallvec::SmallVec;
 
 use crate::change_set::{ChangeId, ChangeIds, ChangeSet};
 use crate::conflict::Verdict;
-use crate::event::{EventError, put_name, put_varint, take_name, take_varint};
+use crate::encoding::{EventError, put_name, put_varint, take_name, take_varint};
 use crate::pointer::WritePointer;
 use crate::stores::StoreName;
 use crate::sync::{AtomicU64, Ordering};

@@ -10,6 +10,8 @@ use std::sync::Arc;
 
 use crate::batch::Batch;
 use crate::change_set::{ChangeId, ChangeIds};
+pub use crate::encoding::{EventError, put_varint, take_varint};
+use crate::encoding::{put_name, take_byte, take_name};
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::stores::StoreName;
 use crate::transaction::{InvalidCause, Kind};
@@ -483,73 +485,6 @@ impl<'a> Event<IdBytes<'a>> {
         };
         if rest.is_empty() { Ok(event) } else { Err(EventError::TooLong) }
     }
-}
-
-/// An error in decoding an event.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-pub enum EventError {
-    /// Written by a newer version.
-    #[error("event kind {0} is not known to this version")]
-    UnknownKind(u8),
-    /// Written by a newer version.
-    #[error("event flags {0:#04x} are not known to this version")]
-    UnknownFlags(u8),
-    /// The payload ends early.
-    #[error("event payload is too short")]
-    TooShort,
-    /// The payload has trailing bytes.
-    #[error("event payload is too long")]
-    TooLong,
-    /// A number beyond what its field allows.
-    #[error("event holds a number out of range")]
-    OutOfRange,
-}
-
-/// Appends an unsigned LEB128 varint.
-pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
-    while value >= 0x80 {
-        out.push(value as u8 | 0x80);
-        value >>= 7;
-    }
-    out.push(value as u8);
-}
-
-/// Takes an unsigned LEB128 varint off the front.
-///
-/// # Errors
-/// If the bytes end inside it, or it is over 64 bits.
-pub fn take_varint(bytes: &mut &[u8]) -> Result<u64, EventError> {
-    let mut value = 0;
-    for shift in (0..64).step_by(7) {
-        let byte = take_byte(bytes)?;
-        if shift == 63 && byte > 1 {
-            return Err(EventError::OutOfRange);
-        }
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return Ok(value);
-        }
-    }
-    Err(EventError::OutOfRange)
-}
-
-/// Appends a length-prefixed name.
-pub(crate) fn put_name(out: &mut Vec<u8>, name: &StoreName) {
-    put_varint(out, name.as_str().len() as u64);
-    out.extend_from_slice(name.as_str().as_bytes());
-}
-
-pub(crate) fn take_name(bytes: &mut &[u8]) -> Result<StoreName, EventError> {
-    let length = usize::try_from(take_varint(bytes)?).map_err(|_| EventError::OutOfRange)?;
-    let name = bytes.split_off(..length).ok_or(EventError::TooShort)?;
-    let name = std::str::from_utf8(name).map_err(|_| EventError::OutOfRange)?;
-    StoreName::new(name).map_err(|_| EventError::OutOfRange)
-}
-
-fn take_byte(bytes: &mut &[u8]) -> Result<u8, EventError> {
-    let (first, rest) = bytes.split_first().ok_or(EventError::TooShort)?;
-    *bytes = rest;
-    Ok(*first)
 }
 
 #[cfg(test)]

@@ -9,7 +9,7 @@
 //! bucket at the image's commit number and replays later commits. A transaction with an older snapshot is refused as
 //! too old, so no update is lost.
 
-use crate::event::{EventError, put_name, put_varint, take_name, take_varint};
+use crate::encoding::{EventError, put_name, put_varint, take_name, take_varint};
 use crate::invalid::{InvalidTransaction, Invalids, WRITES_WITHOUT_DEADLINE_MS};
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::pointer_page::{CHUNK_POINTERS, ChunkWords};

@@ -10,6 +10,7 @@ mod conflict;
 #[allow(unsafe_code)]
 mod current;
 mod deprecated;
+mod encoding;
 pub mod event;
 mod hot_ids;
 mod image;

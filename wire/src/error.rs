@@ -1,9 +1,6 @@
-//! Decoding errors, error codes and error replies.
+//! Decoding errors and error codes.
 
 use seriatim_core::event::EventError;
-
-use crate::bytes::{Reader, put_text, put_varint};
-use crate::frame::FrameWriter;
 
 /// The first bytes of an HTTP response, read as a frame length.
 const HTTP: u64 = u32::from_le_bytes(*b"HTTP") as u64;
@@ -115,7 +112,7 @@ impl DecodeError {
         }
     }
 
-    /// The values of [`ErrorReply::asked`] and [`ErrorReply::limit`] for this error.
+    /// The values of `asked` and `limit` in the [`ErrorReply`](crate::ErrorReply) for this error.
     pub fn numbers(&self) -> (u64, u64) {
         match *self {
             DecodeError::FrameTooLarge { len, max } => (len, max),
@@ -167,6 +164,8 @@ pub enum ErrorCode {
     /// [`Role`], and [`ErrorReply::limit`] that of the client's role, or 0. Closes if it replies to the hello.
     ///
     /// [`Role`]: crate::Role
+    /// [`ErrorReply::asked`]: crate::ErrorReply::asked
+    /// [`ErrorReply::limit`]: crate::ErrorReply::limit
     Unauthorized,
     /// The log failed and the server is exiting. Settle in-doubt commits once a server is available.
     LogFailed,
@@ -232,63 +231,6 @@ impl ErrorCode {
     pub fn is_retryable(self) -> bool {
         use ErrorCode::*;
         matches!(self, Overloaded | DiskFull | ShuttingDown | NotLeader | LogFailed | TooManyConnections | SlowReader)
-    }
-}
-
-/// The reply to a request that was rejected as a whole.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub struct ErrorReply<'a> {
-    /// The reason.
-    pub code: ErrorCode,
-    /// The server closes the connection after this frame.
-    pub closes: bool,
-    /// The requested or received value, if any; its meaning depends on the code.
-    pub asked: u64,
-    /// The allowed or expected value, if any.
-    pub limit: u64,
-    /// A human-readable description. Programs should use the code.
-    pub message: &'a str,
-}
-
-impl<'a> ErrorReply<'a> {
-    /// An error that closes if its code says so, without numbers.
-    pub fn new(code: ErrorCode, message: &'a str) -> ErrorReply<'a> {
-        ErrorReply { code, closes: code.closes(), asked: 0, limit: 0, message }
-    }
-
-    /// Sets `asked` and `limit`, whose meaning depends on the code.
-    pub fn with_numbers(self, asked: u64, limit: u64) -> ErrorReply<'a> {
-        ErrorReply { asked, limit, ..self }
-    }
-
-    /// Appends the error as a whole frame. `id` is the request's, or 0 if it answers none.
-    pub fn encode(&self, out: &mut Vec<u8>, id: u64) {
-        let mut frame = FrameWriter::error(out, id);
-        let body = frame.body();
-        body.extend_from_slice(&self.code.to_u16().to_le_bytes());
-        body.push(u8::from(self.closes));
-        put_varint(body, self.asked);
-        put_varint(body, self.limit);
-        put_text(body, self.message);
-        frame.finish();
-    }
-
-    pub(crate) fn decode(body: &'a [u8]) -> Result<ErrorReply<'a>, DecodeError> {
-        let mut reader = Reader(body);
-        let code = ErrorCode::from_u16(reader.u16()?);
-        let flags = reader.u8()?;
-        if flags > 1 {
-            return Err(DecodeError::UnknownFlags { what: "error", flags: u32::from(flags) });
-        }
-        let reply = ErrorReply {
-            code,
-            closes: flags & 1 != 0,
-            asked: reader.varint()?,
-            limit: reader.varint()?,
-            message: reader.text("error message")?,
-        };
-        reader.finish()?;
-        Ok(reply)
     }
 }
 

@@ -7,8 +7,8 @@
 //! └────────┴─────┴──────┴──────────┴────────────┴──────────┘
 //! ```
 
+use crate::constants::{BODY_BYTES_MAX, HEADER_BYTES};
 use crate::error::DecodeError;
-use crate::{BODY_BYTES_MAX, HEADER_BYTES};
 
 /// Reply flag: the reply continues in the next frame. A snapshot with millions of exclusions needs several frames.
 pub const FLAG_MORE: u8 = 1;

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read};
 
-use crate::HEADER_BYTES;
+use crate::constants::HEADER_BYTES;
 use crate::error::DecodeError;
 use crate::frame::{Frame, Frames};
 

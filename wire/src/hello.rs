@@ -6,9 +6,9 @@
 use std::fmt;
 
 use crate::bytes::{Reader, put_text, put_u64, put_varint};
+use crate::constants::{BLOCK_MAX_DEFAULT, BODY_BYTES_MAX, MAGIC, VERSION};
 use crate::error::DecodeError;
 use crate::frame::{FrameWriter, Op};
-use crate::{BLOCK_MAX_DEFAULT, BODY_BYTES_MAX, MAGIC, VERSION};
 
 /// A sequencer's identity: a random number that is created with the data directory and never changes.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash, Default)]

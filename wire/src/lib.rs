@@ -20,8 +20,10 @@ mod admin;
 mod alarm;
 mod batches;
 mod bytes;
+mod constants;
 mod deprecated;
 mod error;
+mod error_reply;
 mod frame;
 mod frame_buffer;
 mod hello;
@@ -41,9 +43,11 @@ mod writes;
 pub use admin::{Fenced, IMAGE_PAGE_BYTES_MAX, ImagePage, ImageRequest, Truncated};
 pub use alarm::{Alarm, AlarmInfo, Alarms};
 pub use batches::{BatchAction, BatchInfo, BatchReply, BatchRequest, PartInfo, RecordRequest, Recorded};
+pub use constants::{BLOCK_MAX_DEFAULT, BODY_BYTES_MAX, HEADER_BYTES, HELLO_BYTES_MAX, MAGIC, VERSION};
 #[doc(hidden)]
 pub use deprecated::*;
-pub use error::{DecodeError, ErrorCode, ErrorReply};
+pub use error::{DecodeError, ErrorCode};
+pub use error_reply::ErrorReply;
 pub use frame::{FLAG_DEFER_SYNC, FLAG_MORE, Frame, FrameWriter, Frames, Op};
 pub use frame_buffer::FrameBuffer;
 pub use hello::{Hello, HelloLimits, HelloReply, SequencerId};
@@ -63,21 +67,3 @@ pub use snapshot::{SnapshotBytes, decode_snapshot, encode_snapshot};
 pub use state::{ListKind, ListRequest, Listing, State, TransactionInfo};
 pub use stores::{CleanHolder, PruneReport, StoreReply, StoreRequest};
 pub use writes::{Writes, put_write};
-
-/// The protocol's version; there has been no other.
-pub const VERSION: u16 = 1;
-
-/// First bytes of a hello's body: `SRTM`.
-pub const MAGIC: u32 = u32::from_le_bytes(*b"SRTM");
-
-/// Bytes of a frame's header.
-pub const HEADER_BYTES: usize = 16;
-
-/// The maximum number of bytes that a frame may hold after its header: 16 MiB.
-pub const BODY_BYTES_MAX: u32 = 16 << 20;
-
-/// Maximum size of a hello's body, and so of any body before authentication: 16 KiB.
-pub const HELLO_BYTES_MAX: u32 = 16 << 10;
-
-/// Maximum number of transactions in one begin until the client has received the server's limit.
-pub const BLOCK_MAX_DEFAULT: u32 = 1024;

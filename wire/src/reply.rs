@@ -5,7 +5,8 @@ use seriatim_core::{BeginError, CommitError, CommitNumber, HotId, Snapshot, Stat
 use crate::admin::{Fenced, ImagePage, Truncated, put_hot_id, take_hot_ids};
 use crate::batches::BatchReply;
 use crate::bytes::{Reader, put_u64, put_varint};
-use crate::error::{DecodeError, ErrorReply};
+use crate::error::DecodeError;
+use crate::error_reply::ErrorReply;
 use crate::frame::{Frame, FrameWriter, Op};
 use crate::hello::HelloReply;
 use crate::members::{Members, MembersRefusal, put_changed, take_changed};

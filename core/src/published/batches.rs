@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use super::{Applied, ApplyError, Published};
 use crate::batch::{BATCH_LEASE_MS_MAX, Batch};
-use crate::event::{EventError, put_varint, take_varint};
+use crate::encoding::{EventError, put_varint, take_varint};
 use crate::invalid::InvalidTransaction;
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::transaction::{InvalidCause, Kind};
