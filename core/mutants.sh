@@ -88,8 +88,8 @@ mutant "capacity is checked and reserved in two steps" racing_checks_keep_the_li
     'add(self.usage.load(Ordering::Relaxed)).map(|_| self.usage.fetch_add(amount, Ordering::Relaxed)).is_some()'
 mutant "the label limit is not checked under the lock" racing_labels_keep_the_limit_exact labels.rs \
     'Entry::Vacant(_) if texts.len() == CAPACITY' 'Entry::Vacant(_) if false'
-mutant "the full flag is read after the lookup" racing_threads_agree_on_the_last_label labels.rs \
-    'if was_full {' 'if was_full || self.is_full() {'
+mutant "a label added by another thread is missed" racing_threads_agree_on_the_last_label labels.rs \
+    'Entry::Occupied(known) => *known.get()' 'Entry::Occupied(_) => LabelId::NONE'
 mutant "a sliced commit misses what commits after its check" sliced_and_small_commit_have_one_winner large_slot.rs \
     'self.csn.is_none() && self.lost.is_none()' 'false'
 mutant "a sliced commit leaves before it has stored" sliced_and_small_commit_have_one_winner sequencer/large.rs \

@@ -11,7 +11,7 @@ use std::sync::{Arc, PoisonError};
 
 use dashmap::Entry;
 
-use crate::sync::{AtomicBool, Mutex, MutexGuard, Ordering, ShardedMap, sharded_map};
+use crate::sync::{AtomicBool, Mutex, MutexGuard, Ordering, ShardedMap};
 
 /// Maximum length of a label: 64 bytes. A longer label is truncated at a character boundary.
 pub const LABEL_BYTES_MAX: usize = 64;
@@ -52,7 +52,7 @@ pub(crate) struct Labels {
 
 impl Labels {
     pub(crate) fn new(retention: LabelRetention) -> Labels {
-        Labels { retention, ids: sharded_map(), texts: Mutex::default(), is_full: AtomicBool::new(false) }
+        Labels { retention, ids: ShardedMap::new(), texts: Mutex::default(), is_full: AtomicBool::new(false) }
     }
 
     /// The ID of a label, which is added if it is new.

@@ -17,7 +17,7 @@ use crossbeam_utils::CachePadded;
 
 use crate::change_set::ChangeSet;
 use crate::pointer::WritePointer;
-use crate::sync::{AtomicU64, Ordering, ShardedMap, sharded_map};
+use crate::sync::{AtomicU64, Ordering, ShardedMap};
 
 /// Overhead of one set, counted in IDs: map entry, reference counts and spare capacity. Measured as just over 280 bytes
 /// with a million sets of one ID each.
@@ -47,7 +47,7 @@ impl Checked {
 
 impl PendingSets {
     pub(crate) fn new(ids_max: usize) -> PendingSets {
-        PendingSets { sets: sharded_map(), usage: CachePadded::default(), ids_max: ids_max as u64 }
+        PendingSets { sets: ShardedMap::new(), usage: CachePadded::default(), ids_max: ids_max as u64 }
     }
 
     /// Stores a set; `replaces` says whether the transaction has one already. Returns false if the new set exceeds the

@@ -1,6 +1,12 @@
 //! Synchronization primitives: the standard library's, or loom's under `--cfg loom`, so that models run the shipped
 //! code. All other files of this crate take their atomics, fences and yields from here.
 
+use std::hash::Hash;
+use std::ops::Deref;
+
+use dashmap::DashMap;
+use rustc_hash::FxBuildHasher;
+
 #[cfg(not(loom))]
 pub(crate) use std::{
     hint::spin_loop,
@@ -18,16 +24,37 @@ pub(crate) use loom::{
     thread::yield_now,
 };
 
-/// A concurrent hash map with a fixed hasher.
+/// A [`DashMap`] with a fixed hasher and shard count. The defaults depend on randomness and on the processor count.
 ///
 /// Loom does not see the shard locks, and treats each map operation as one indivisible step. Never use another primitive
 /// of this module while holding a reference into the map: loom could switch threads there and deadlock.
-pub(crate) type ShardedMap<K, V> = dashmap::DashMap<K, V, rustc_hash::FxBuildHasher>;
+pub(crate) struct ShardedMap<K, V> {
+    map: DashMap<K, V, FxBuildHasher>,
+    /// Written before each operation, so that loom explores the orders of operations on this map.
+    #[cfg(loom)]
+    accesses: AtomicU64,
+}
 
-/// An empty map. The shard count is fixed because the default depends on the machine's processor count.
-pub(crate) fn sharded_map<K: Eq + std::hash::Hash, V>() -> ShardedMap<K, V> {
-    const SHARDS: usize = 16;
-    ShardedMap::with_hasher_and_shard_amount(rustc_hash::FxBuildHasher, SHARDS)
+impl<K: Eq + Hash, V> ShardedMap<K, V> {
+    pub(crate) fn new() -> ShardedMap<K, V> {
+        const SHARDS: usize = 16;
+        ShardedMap {
+            map: DashMap::with_hasher_and_shard_amount(FxBuildHasher, SHARDS),
+            #[cfg(loom)]
+            accesses: AtomicU64::new(0),
+        }
+    }
+}
+
+impl<K, V> Deref for ShardedMap<K, V> {
+    type Target = DashMap<K, V, FxBuildHasher>;
+
+    #[inline]
+    fn deref(&self) -> &Self::Target {
+        #[cfg(loom)]
+        self.accesses.fetch_add(1, Ordering::Relaxed);
+        &self.map
+    }
 }
 
 /// Number of spins before a thread yields. Under loom, each spin doubles the state space.
