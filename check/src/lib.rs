@@ -28,7 +28,6 @@ pub mod workload;
 use std::process::ExitCode;
 
 use self::harness::{child_process, store_host};
-use self::harness::{server, store_host as host};
 use self::workload::WorkloadCommand;
 use seriatim_console::output::Outcome;
 

@@ -341,7 +341,7 @@ fn damaged_or_foreign_archive_is_reported() {
     done(&["create", "--data", source.to_str().unwrap(), "--to", &archive]);
     assert_eq!(done(&["verify", &archive])["ok"], true);
     let error = refused(&["create", "--data", other.to_str().unwrap(), "--to", &archive]);
-    assert!(error.contains("belongs to store"), "{error}");
+    assert!(error.contains("belongs to sequencer"), "{error}");
 
     let segment = first_segment(&archive);
     let mut bytes = std::fs::read(&segment).unwrap();
@@ -409,7 +409,7 @@ fn archive_that_a_server_has_used_is_refused() {
     let _kept = mistaken.kill();
     client.begin(BeginOptions::default()).unwrap().commit(&changes(3)).unwrap();
     let error = refused(&["create", "--data", source, "--to", &archive]);
-    assert!(error.contains("was served, and no archive"), "{error}");
+    assert!(error.contains("was used as a data directory and is not an archive"), "{error}");
     for command in [&["verify", &archive][..], &["ls", &archive], &["restore", &archive, "--to", &data]] {
         let error = refused(command);
         assert!(error.contains("wal verify"), "{command:?}: {error}");

@@ -58,7 +58,7 @@ fn malformed_history_exits_with_1_and_names_the_line() {
     assert!(err.contains("line 1") && err.contains("commit number 7"));
     let (code, out, err) = check_history("", &[]);
     assert_eq!((code, out.as_str()), (1, ""));
-    assert!(err.contains("nothing to judge"), "{err}");
+    assert!(err.contains("nothing to check"), "{err}");
     assert_eq!(ended(check(&["history", "/nowhere/at/all"]).output().unwrap()).0, 1);
     assert_eq!(ended(check(&["history"]).output().unwrap()).0, 2);
 }

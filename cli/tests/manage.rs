@@ -67,7 +67,7 @@ fn image_is_dumped_and_shown_unless_damaged() {
         let (code, output) = show(&image[..cut], &[]);
         let error = String::from_utf8_lossy(&output.stderr).into_owned();
         assert_eq!(code, 1, "{error}");
-        assert!(error.contains("no image file") || error.contains("damaged"), "{error}");
+        assert!(error.contains("not an image file") || error.contains("damaged"), "{error}");
     }
 }
 
@@ -127,7 +127,7 @@ fn store_can_be_registered_acknowledged_and_removed() {
     assert_eq!((&blocked["holder"]["what"], &blocked["stores"][0]["bound"]), (&"nothing".into(), &0.into()));
     let (code, output) = served.ask(&["store", "ack", "purses", &(bound + 1).to_string(), "--yes"]);
     assert_eq!(code, 1);
-    assert!(String::from_utf8_lossy(&output.stderr).contains("nobody was told"), "{output:?}");
+    assert!(String::from_utf8_lossy(&output.stderr).contains("was not issued"), "{output:?}");
     let ack = ["store", "ack", "purses", &bound.to_string()];
     assert_eq!(served.ask(&ack).0, 1, "--yes is required");
     assert_eq!(served.json(&[&ack[..], &["--dry-run"]].concat()).1["done"], false);
@@ -250,10 +250,10 @@ fn standalone_server_is_found_but_refuses_member_changes() {
     assert_eq!((code, &members["told_by"], &members["leader"]), (0, &0.into(), &Value::Null));
     let add = ["cluster", "add", "2", "--peer", "b:7602", "--client", "b:7600"];
     for (arguments, says) in [
-        (&add[..], "no member of a cluster"),
-        (&["cluster", "promote", "0"], "ids start at 1"),
+        (&add[..], "not a cluster member"),
+        (&["cluster", "promote", "0"], "IDs start at 1"),
         (&["cluster", "remove", "1"], "--yes"),
-        (&["cluster", "remove", "1", "--yes"], "no member of a cluster"),
+        (&["cluster", "remove", "1", "--yes"], "not a cluster member"),
     ] {
         let (code, output) = served.ask(arguments);
         let error = String::from_utf8_lossy(&output.stderr);

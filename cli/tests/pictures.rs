@@ -49,10 +49,10 @@ fn sweep_runs_all_combinations_and_renders_as_one_page() {
         "Median latency by throughput",
         "p99 by throughput",
         "Percentiles",
-        "Throughput by how many are open",
-        "p99 by how many are open",
-        "Throughput by how many are invalid",
-        "p99 by how many are invalid",
+        "Throughput by number of open transactions",
+        "p99 by number of open transactions",
+        "Throughput by number of invalid transactions",
+        "p99 by number of invalid transactions",
         "p99 of each second",
     ] {
         assert_eq!(page.matches(&format!(">\n{title}\n<")).count(), 1, "{title}");

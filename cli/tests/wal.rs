@@ -120,7 +120,7 @@ fn empty_directory_and_invalid_image_are_reported() {
         let (code, output) = seriatim(&["wal", command, path]);
         let error = String::from_utf8(output.stderr).unwrap();
         assert_eq!(code, 1, "{command}");
-        assert!(error.contains("no data directory"), "{error}");
+        assert!(error.contains("not a data directory"), "{error}");
     }
     std::fs::write(directory.path().join("image"), b"not one").unwrap();
     let (code, verified) = json(&["image", "verify", directory.path().join("image").to_str().unwrap()]);

@@ -132,16 +132,5 @@ pub fn print_error(error: &dyn Error) {
 
 /// An error and what caused it, in one line.
 pub fn chain(error: &dyn Error) -> String {
-    let mut line = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        let text = error.to_string();
-        // Transparent errors repeat what stands already.
-        if !line.ends_with(&text) {
-            line.push_str(": ");
-            line.push_str(&text);
-        }
-        cause = error.source();
-    }
-    line
+    seriatim_core::text::with_causes(error)
 }

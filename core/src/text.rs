@@ -1,6 +1,13 @@
 //! Escaping of untrusted text (labels, store names, messages of servers) for terminals, logs and pages.
 
+mod errors;
+
 use std::borrow::Cow;
+
+pub use self::errors::{conflict_winner, invalid_reason, with_causes};
+
+/// [`quote`] shows at most this many bytes of its input.
+const QUOTED_BYTES_MAX: usize = 128;
 
 /// Whether a character can control a terminal, break a line, reorder the text around it or hide in it.
 ///
@@ -28,6 +35,23 @@ pub fn escape(text: &str) -> Cow<'_, str> {
         }
     }
     Cow::Owned(escaped)
+}
+
+/// A key or name in double quotes. Printable UTF-8 stays text; anything else is written like a Rust byte string.
+/// Input of more than 128 bytes is cut and followed by its length.
+pub fn quote(bytes: impl AsRef<[u8]>) -> String {
+    let bytes = bytes.as_ref();
+    let shown = match str::from_utf8(bytes) {
+        Ok(text) if !text.contains(needs_escape) => {
+            let end = (0..=QUOTED_BYTES_MAX).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
+            text[..end].replace('\\', r"\\").replace('"', "\\\"")
+        }
+        _ => bytes[..bytes.len().min(QUOTED_BYTES_MAX)].escape_ascii().to_string(),
+    };
+    match bytes.len() {
+        ..=QUOTED_BYTES_MAX => format!("\"{shown}\""),
+        len => format!("\"{shown}\"... ({len} bytes)"),
+    }
 }
 
 #[cfg(test)]

@@ -239,6 +239,5 @@ fn run_scenarios(args: &ScenariosArgs) -> io::Result<ExitCode> {
 
 /// Formats an error with its causes.
 fn chain(error: &dyn std::error::Error) -> String {
-    let causes = std::iter::successors(error.source(), |cause| cause.source());
-    causes.fold(error.to_string(), |text, cause| format!("{text}: {cause}"))
+    seriatim_core::text::with_causes(error)
 }

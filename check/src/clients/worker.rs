@@ -20,8 +20,8 @@ use super::history_recorder::Scribe;
 use super::messages::{Message, Order};
 use super::record;
 use crate::error::CheckError;
-use crate::host::HostedStore;
-use crate::server::connect;
+use crate::harness::server::connect;
+use crate::harness::store_host::HostedStore;
 use seriatim_console::output::chain;
 
 /// Arguments of every client process.
