@@ -31,7 +31,7 @@ MESSAGES = """net/src/failure.rs net/src/tokens.rs net/src/transport/tls.rs wal/
     kv/src/error.rs kv/src/store.rs wire/src/members.rs quorum/src/raft/bootstrap.rs quorum/src/raft/persistent_state.rs
     quorum/src/two_phase.rs cli/src/time_arg.rs""".split()
 SETTINGS = "packaging/seriatim.toml"
-LOGGING = ("cli/src", "console/src", "net/src", "wal/src", "quorum/src")
+LOGGING = ("cli/src", "console/src", "server/src", "net/src", "wal/src", "quorum/src")
 ADDRESS = "127.0.0.1:7600"  # the address in the pages, so that their examples run unchanged
 COMMAND_TIMEOUT = 120  # seconds
 

@@ -57,7 +57,7 @@ pub fn run(command: &BenchCommand) -> Outcome {
 
 fn over_network(load: &Load, args: &LoadArgs) -> Outcome {
     let mut progress = Progress::new();
-    let result = drive_server(load, args.server.target()?, &mut |moment| progress.show(moment));
+    let result = drive_server(load, args::target(&args.server)?, &mut |moment| progress.show(moment));
     progress.clear();
     let advice = match &result {
         Err(Failed { error: Error::Connect { source, .. } | Error::Io { source, .. }, partial: None }) => {

@@ -10,9 +10,9 @@ use clap::{Arg, Args, FromArgMatches, Subcommand};
 use serde::Serialize;
 use seriatim_files::secret::printable;
 
-use crate::serve::ServeArgs;
-use crate::settings::{self, Layers, all, is_switch, name};
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, print_error};
+use seriatim_server::serve::ServeArgs;
+use seriatim_server::settings::{self, Layers, all, is_switch, name};
 
 /// Settings whose value may be, by mistake, the secret instead of the name of its file.
 const SECRET_FILES: [&str; 4] = ["tls-key", "tokens", "cluster-secret", "join-token-file"];
@@ -130,7 +130,7 @@ fn page() -> String {
         let what = description(arg).replace('|', "\\|").replace('<', "&lt;");
         writeln!(page, "| `{}` | {default} | {what}{choices} |", name(arg)).expect("writing to a String cannot fail");
     }
-    page + "\n" + include_str!("settings/inputs.md")
+    page + "\n" + include_str!("config/inputs.md")
 }
 
 /// The flags of `config show` that are server settings.
@@ -212,7 +212,7 @@ fn show(args: &ShowArgs) -> Outcome {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::settings::variable;
+    use seriatim_server::settings::variable;
 
     #[test]
     fn default_file_is_valid_toml_when_uncommented() {

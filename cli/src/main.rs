@@ -21,8 +21,6 @@ mod format;
 mod image;
 mod invalid;
 mod replay;
-mod serve;
-mod settings;
 mod status;
 mod store;
 mod time_arg;
@@ -40,12 +38,8 @@ use std::ffi::OsString;
 
 use seriatim_console::logs::{self, LogFormat};
 use seriatim_console::output;
-use settings::Layers;
-
-/// The Git commit of the build, or `unknown`.
-pub const REVISION: &str = env!("SERIATIM_REVISION");
-/// The output of `--version`.
-pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("SERIATIM_REVISION"), ")");
+use seriatim_server::settings::{self, Layers};
+use seriatim_server::{VERSION, serve};
 
 /// The end of the top-level help.
 const GUIDE: &str = "Examples:

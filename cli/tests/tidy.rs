@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Each crate with its dependencies, those of its tests included. A crate may depend only on earlier ones.
-const CRATES: [(&str, &[&str]); 16] = [
+const CRATES: [(&str, &[&str]); 17] = [
     ("core", &[]),
     ("files", &[]),
     ("wal", &[]),
@@ -19,9 +19,10 @@ const CRATES: [(&str, &[&str]); 16] = [
     ("sim", &["core", "wal", "quorum", "wire", "net", "client", "history"]),
     ("benches", &["core", "wal", "wire", "net"]),
     ("compat", &["core", "wal", "quorum", "wire", "net", "client", "kv", "perf", "history", "sim"]),
-    ("console", &["core", "files", "client", "perf"]),
+    ("console", &["core", "files", "client"]),
+    ("server", &["core", "files", "wal", "quorum", "wire", "net", "client", "console"]),
     ("check", &["core", "wal", "wire", "net", "client", "kv", "perf", "history", "console"]),
-    ("cli", &["console", "check", "core", "files", "wal", "quorum", "wire", "net", "client", "kv", "perf", "history"]),
+    ("cli", &["console", "server", "check", "core", "files", "wal", "quorum", "wire", "net", "client", "kv", "perf"]),
 ];
 
 /// The only files with unsafe code. Each entry says why safe code is not enough.

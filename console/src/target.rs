@@ -10,7 +10,6 @@ use clap::Args;
 use seriatim_client::{Cause, Client, ClientOptions, Tls, TlsError, Token};
 use seriatim_files::secret::printable;
 use seriatim_files::tls::{explain, explain_io, explain_pem};
-use seriatim_perf::Target;
 
 use crate::output::chain;
 use crate::small_file;
@@ -129,16 +128,9 @@ impl ServerArgs {
         }
     }
 
-    /// The target for a load generator: in a cluster, the leader.
-    pub fn target(&self) -> Result<Target, Box<dyn Error>> {
-        let (token, tls) = self.credentials()?;
-        let address = self.leader().unwrap_or_else(|| self.addr.clone());
-        Ok(Target { address: address.as_str().into(), token, tls })
-    }
-
     /// The address of the standalone server that answers, or of the leader if the cluster has one within
-    /// [`LEADER_WITHIN`].
-    fn leader(&self) -> Option<String> {
+    /// 5 s.
+    pub fn leader(&self) -> Option<String> {
         let client = Client::connect(self.addr.as_str(), self.options(LEADER_WITHIN).ok()?).ok()?;
         if client.members().ok()?.me == 0 {
             return Some(client.address().to_string());
@@ -148,7 +140,7 @@ impl ServerArgs {
         client.members().ok()?.leading().map(|leader| leader.client.clone())
     }
 
-    fn credentials(&self) -> Result<Credentials, Box<dyn Error>> {
+    pub fn credentials(&self) -> Result<Credentials, Box<dyn Error>> {
         if let Some(read) = self.credentials.get() {
             return Ok(read.clone());
         }

@@ -126,7 +126,7 @@ pub fn run(args: &SweepArgs) -> Outcome {
     }
     // Validate all loads first, so that a mistake in the last one does not cost an hour.
     loads.iter().try_for_each(Load::check)?;
-    let address = args.server.target()?;
+    let address = super::args::target(&args.server)?;
     let (mut sweep, mut failed) = (Sweep { runs: Vec::new(), complete: true }, None);
     for (index, load) in loads.iter().enumerate() {
         let mut progress = Progress::of(index + 1, loads.len());
