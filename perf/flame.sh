@@ -27,12 +27,12 @@ case $program in
     seriatim) package=seriatim-cli ;;
     *) package=$program ;;
 esac
-RUSTFLAGS="-C force-frame-pointers=yes" cargo build --quiet --release --target-dir target/flame -p "$package"
+RUSTFLAGS="-C force-frame-pointers=yes" cargo build --quiet --profile profiling --target-dir target/flame -p "$package"
 
 recorded=$(mktemp)
 trap 'rm -f "$recorded"' EXIT
 # Keep the recording if a signal stops the command.
-perf record --quiet -e cpu-clock -F 999 --call-graph fp -o "$recorded" -- "target/flame/release/$program" "$@" || true
+perf record --quiet -e cpu-clock -F 999 --call-graph fp -o "$recorded" -- "target/flame/profiling/$program" "$@" || true
 perf script -i "$recorded" 2>/dev/null | "$tools/bin/inferno-collapse-perf" --quiet >"$recorded.folded"
 "$tools/bin/inferno-flamegraph" --title "$program $*" "$recorded.folded" >"$out"
 rm -f "$recorded.folded"

@@ -8,6 +8,7 @@ fn git(arguments: &[&str]) -> Option<String> {
 }
 
 fn main() {
+    println!("cargo::rustc-env=SERIATIM_TARGET={}", std::env::var("TARGET").expect("cargo sets it"));
     println!("cargo::rerun-if-env-changed=SERIATIM_REVISION");
     // Packages are built from a source archive and set the variable.
     let given = std::env::var("SERIATIM_REVISION").ok();

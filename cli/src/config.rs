@@ -133,11 +133,6 @@ fn page() -> String {
     page + "\n" + include_str!("config/inputs.md")
 }
 
-/// The flags of `config show` that are server settings.
-pub fn without_origin(flags: &[OsString]) -> Vec<OsString> {
-    flags.iter().filter(|flag| *flag != "--origin").cloned().collect()
-}
-
 /// Parses flags as `serve` does.
 fn read(flags: &[OsString], layers: &Layers) -> Result<clap::ArgMatches, Box<dyn Error>> {
     let flags = std::iter::once(OsString::from("serve")).chain(layers.flags()).chain(flags.iter().cloned());
@@ -174,7 +169,7 @@ struct Setting {
 
 fn show(args: &ShowArgs) -> Outcome {
     // `args` has the layers already merged. Parse again to find the source of each setting.
-    let given = without_origin(&std::env::args_os().skip(3).collect::<Vec<_>>());
+    let given = settings::without_origin(&std::env::args_os().skip(3).collect::<Vec<_>>());
     let layers = Layers::load(&given)?;
     let matches = read(&given, &layers)?;
     let command = settings::command();

@@ -34,12 +34,10 @@ mod wal;
 use std::process::ExitCode;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use std::ffi::OsString;
 
 use seriatim_console::logs::{self, LogFormat};
-use seriatim_console::output;
-use seriatim_server::settings::{self, Layers};
-use seriatim_server::{VERSION, serve};
+use seriatim_console::output::Outcome;
+use seriatim_server::{VERSION, entry, serve, settings};
 
 /// The end of the top-level help.
 const GUIDE: &str = "Examples:
@@ -60,9 +58,7 @@ struct Arguments {
 #[derive(Subcommand)]
 enum Command {
     /// Run a server
-    #[command(
-        after_help = "Examples:\n  seriatim serve --dev                              run an in-memory server for experiments\n  seriatim serve --data /var/lib/seriatim --listen 10.0.0.5:7600 --tokens tokens --tls-cert cert.pem --tls-key key.pem\n  seriatim serve -c /etc/seriatim/seriatim.toml"
-    )]
+    #[command(after_help = serve::EXAMPLES)]
     Serve(serve::ServeArgs),
     /// Show the status of a server
     #[command(
@@ -165,30 +161,22 @@ enum Command {
 }
 
 fn main() -> ExitCode {
-    let command = match read_arguments(std::env::args_os().collect()) {
-        Ok(arguments) => arguments.command,
-        Err(error) => {
-            output::print_error(error.as_ref());
-            return ExitCode::from(2);
-        }
-    };
-    // Clients depend on these two commands, so they must not block on a log collector.
-    if matches!(command, Command::Serve(_) | Command::Replay(_))
-        && let Err(error) = logs::write_in_background()
-    {
-        logs::write_line(&format!("seriatim: start a thread: {error}"));
-        return ExitCode::from(1);
+    entry::main(run)
+}
+
+fn run(Arguments { command }: Arguments) -> Outcome {
+    if matches!(command, Command::Replay(_)) {
+        entry::log_in_background()?;
     }
-    match &command {
-        // A server logs its activity; other commands log only problems.
-        Command::Serve(args) => logs::start("info", args.log_format()),
-        _ => logs::start("warn", LogFormat::Text),
+    // A server logs its activity; other commands log only problems.
+    if !matches!(command, Command::Serve(_)) {
+        logs::start("warn", LogFormat::Text);
     }
-    if matches!(command, Command::Serve(_) | Command::Config(_)) {
+    if matches!(command, Command::Config(_)) {
         settings::warn_misspelt_variables();
     }
-    let outcome = match command {
-        Command::Serve(args) => serve::run(&args),
+    match command {
+        Command::Serve(args) => entry::run_server(&args),
         Command::Status(args) => status::run(&args),
         Command::Top(args) => top::run(&args),
         Command::Bench(command) => bench::run(&command),
@@ -209,31 +197,5 @@ fn main() -> ExitCode {
         Command::Completions(args) => completions::completions(&args, Arguments::command()),
         Command::Man(args) => completions::man(&args, Arguments::command()),
         Command::Parse(args) => completions::parse(&args, Arguments::command()),
-    };
-    let code = outcome.unwrap_or_else(|error| {
-        output::print_error(error.as_ref());
-        ExitCode::from(1)
-    });
-    logs::drain();
-    code
-}
-
-/// Parses the command line. For a server, settings from the environment and the file are inserted before the flags. A
-/// usage error exits the process.
-fn read_arguments(mut given: Vec<OsString>) -> Result<Arguments, Box<dyn std::error::Error>> {
-    settings::arguments::refuse_keys(&given)?;
-    let word = |place: usize| given.get(place).and_then(|word| word.to_str());
-    let settings_from = match (word(1), word(2)) {
-        (Some("serve"), _) => 2,
-        (Some("config"), Some("show")) => 3,
-        _ => return Ok(settings::arguments::parse(given).unwrap_or_else(|error| error.exit())),
-    };
-    let layers = Layers::load(&config::without_origin(&given[settings_from..]))?;
-    given.splice(settings_from..settings_from, layers.flags());
-    settings::arguments::parse(given).or_else(|error| {
-        let origin_notes = layers.origin_notes(&error.render().to_string());
-        let _ = error.print();
-        output::write_stderr(&origin_notes);
-        std::process::exit(error.exit_code())
-    })
+    }
 }

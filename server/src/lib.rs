@@ -5,6 +5,7 @@
 // These macros panic on a closed or full stream; `seriatim_console::output` has the replacements.
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
+pub mod entry;
 pub mod serve;
 pub mod settings;
 

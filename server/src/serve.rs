@@ -35,6 +35,12 @@ use seriatim_console::open_files::{OTHER_FILES, raise_limit};
 use seriatim_console::output::{Outcome, OutputArgs, chain};
 use warnings::{DISK_ONLY, Given, MEMBER_ONLY};
 
+/// The end of the help of `serve`.
+pub const EXAMPLES: &str = "Examples:
+  seriatim serve --dev                              run an in-memory server for experiments
+  seriatim serve --data /var/lib/seriatim --listen 10.0.0.5:7600 --tokens tokens --tls-cert cert.pem --tls-key key.pem
+  seriatim serve -c /etc/seriatim/seriatim.toml";
+
 /// Run a server in the foreground
 #[derive(Args)]
 #[command(args_override_self = true)]

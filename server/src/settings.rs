@@ -301,6 +301,11 @@ fn text(value: &toml::Value) -> Option<String> {
     }
 }
 
+/// The flags of `config show` that are server settings.
+pub fn without_origin(flags: &[OsString]) -> Vec<OsString> {
+    flags.iter().filter(|flag| *flag != "--origin").cloned().collect()
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,6 +9,7 @@ use seriatim_perf::Arrival;
 
 use seriatim_console::output::{OutputArgs, parse_id};
 use seriatim_console::target::ServerArgs;
+use seriatim_perf::Target;
 
 #[derive(Args)]
 pub struct LoadArgs {

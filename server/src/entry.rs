@@ -1,0 +1,58 @@
+//! The start and end of a process, shared by `seriatim` and `seriatim-server`.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use clap::Parser;
+use seriatim_console::logs;
+use seriatim_console::output::{self, Outcome};
+
+use crate::serve::{self, ServeArgs};
+use crate::settings::{self, Layers};
+
+/// Parses the process's arguments, runs `command` and prints its error.
+pub fn main<P: Parser>(command: impl FnOnce(P) -> Outcome) -> ExitCode {
+    let fail = |error: Box<dyn std::error::Error>, code: u8| {
+        output::print_error(error.as_ref());
+        ExitCode::from(code)
+    };
+    let code = match read_arguments(std::env::args_os().collect()) {
+        Ok(arguments) => command(arguments).unwrap_or_else(|error| fail(error, 1)),
+        Err(error) => fail(error, 2),
+    };
+    logs::drain();
+    code
+}
+
+/// Starts logging, and runs a server until it stops.
+pub fn run_server(args: &ServeArgs) -> Outcome {
+    log_in_background()?;
+    logs::start("info", args.log_format());
+    settings::warn_misspelt_variables();
+    serve::run(args)
+}
+
+/// Keeps a command that clients depend on from blocking on a log collector.
+pub fn log_in_background() -> Result<(), String> {
+    logs::write_in_background().map_err(|error| format!("start a thread: {error}"))
+}
+
+/// Parses the command line. For a server, settings from the environment and the file are inserted before the flags. A
+/// usage error exits the process.
+fn read_arguments<P: Parser>(mut given: Vec<OsString>) -> Result<P, Box<dyn std::error::Error>> {
+    settings::arguments::refuse_keys(&given)?;
+    let word = |place: usize| given.get(place).and_then(|word| word.to_str());
+    let settings_from = match (word(1), word(2)) {
+        (Some("serve"), _) => 2,
+        (Some("config"), Some("show")) => 3,
+        _ => return Ok(settings::arguments::parse(given).unwrap_or_else(|error| error.exit())),
+    };
+    let layers = Layers::load(&settings::without_origin(&given[settings_from..]))?;
+    given.splice(settings_from..settings_from, layers.flags());
+    settings::arguments::parse(given).or_else(|error| {
+        let origin_notes = layers.origin_notes(&error.render().to_string());
+        let _ = error.print();
+        output::write_stderr(&origin_notes);
+        std::process::exit(error.exit_code())
+    })
+}
