@@ -35,7 +35,8 @@ use crate::failure::{Failure, StartError};
 use crate::group_commit::GroupCommit;
 use crate::monitoring::alarms::StallAlarm;
 use crate::monitoring::large_sets::LargeSets;
-use crate::recovery::{Options, RecoveryReport, recover};
+use crate::options::Options;
+use crate::recovery::{RecoveryReport, recover};
 use crate::testing::NoBugs;
 
 /// How often the keeper looks.

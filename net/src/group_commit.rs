@@ -12,10 +12,11 @@
 //! and a reply that claims what ticket `t` claims may leave once `t < released_to`: its group is durable, the published
 //! state holds it, and the snapshot that begins from now on start from shows it.
 
-pub(crate) mod append_guard;
 pub(crate) mod batches;
 pub(crate) mod bounds;
 pub(crate) mod fences;
+#[cfg(feature = "cluster")]
+mod follower;
 pub(crate) mod maintenance;
 mod slices;
 
@@ -32,24 +33,22 @@ use seriatim_core::{
 use seriatim_quorum::{Outcome, Prepared, Quorum, QuorumCommit, ReplicatedLog};
 use seriatim_wal::{AppendError, Log, SaveError, SequencerId, Storage, SubmitError};
 
+use crate::append_guard::AppendGuard;
 use crate::clock::Now;
 use crate::failure::Failure;
-use crate::group_commit::append_guard::AppendGuard;
-use crate::group_commit::batches::Appliers;
-use crate::group_commit::bounds::Bounds;
-use crate::group_commit::fences::Fences;
-use crate::group_commit::maintenance::Statistics;
 use crate::monitoring::log_limiter::LogLimiter;
 use crate::monitoring::tally::Tally;
-use crate::recovery::replay::{apply_event, apply_group};
-use crate::recovery::{Options, Ready, Run, stamp};
+use crate::options::Options;
+use crate::recovery::Ready;
+use crate::replay::{apply_event, apply_group};
+use crate::run::{Run, WINDOW_IDLE_MS, WINDOW_MS, stamp, window_ms};
 use crate::testing::BugHooks;
+use batches::Appliers;
+use bounds::Bounds;
+use fences::Fences;
+use maintenance::Statistics;
 use slices::LoggedSlices;
 
-/// How far ahead of the clock the window of durable pointers reaches while pointers are asked for: 2 s, or more on a slow disk.
-pub const WINDOW_MS: u64 = 2_000;
-/// How far ahead it reaches while nobody asks: 30 s, so that an idle sequencer writes four times a minute.
-pub const WINDOW_IDLE_MS: u64 = 30_000;
 /// A counter further ahead of the clock than this gets no more window than it needs: 60 s.
 const COUNTER_AHEAD_MS_MAX: u64 = 60_000;
 /// The window of a counter that is too far ahead: 100 ms, which at a million pointers a millisecond is plenty.
@@ -720,12 +719,6 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
             }
         }
     }
-}
-
-/// Length of the pointer window when a group takes `sync` to become durable. The window is renewed when half of it is left,
-/// and that half has to outlast the group in flight and the renewal's own group, even if both take twice as long.
-pub(crate) fn window_ms(sync: Duration) -> u64 {
-    (sync.as_millis() as u64 * 8).clamp(WINDOW_MS, WINDOW_IDLE_MS)
 }
 
 /// Events drained from the ring at once.

@@ -43,8 +43,8 @@ use crate::monitoring::alarms::StallAlarm;
 use crate::monitoring::counts::Counts;
 use crate::monitoring::log_limiter::LogLimiter;
 use crate::monitoring::rejections::Rejection;
-use crate::pipeline::sessions::Sessions;
-use crate::recovery::{Options, RecoveryReport, recover};
+use crate::options::Options;
+use crate::recovery::{RecoveryReport, recover};
 use crate::request_handler::{RequestHandler, Step};
 use crate::testing::BugHooks;
 use crate::transport::connection::{Connection, OUTPUT_BYTES_MAX, Phase, SLOW_READER_AFTER};
@@ -53,6 +53,7 @@ use admission::Admission;
 use backpressure::BufferLimits;
 use large::{LARGE_BYTES, LargeRequests, is_large};
 use leadership::Agreement;
+use sessions::Sessions;
 use sliced::{Named, SlicedQueue};
 
 /// The longest a turn waits for something to happen: housekeeping is due then.

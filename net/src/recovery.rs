@@ -4,90 +4,29 @@
 //! [`Event::Start`], which excludes whatever the run before left unaccounted, and the first window of pointers. Only
 //! when that group is durable is anybody served.
 
+#[cfg(feature = "cluster")]
+pub(crate) mod member;
 pub(crate) mod memory_check;
-pub(crate) mod replay;
 pub(crate) mod restoration;
 pub(crate) mod saved_state;
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::event::Event;
-use seriatim_core::{
-    CommitNumber, Kind, Limits, OUTCOMES_MAX_DEFAULT, Published, Publisher, RecoveredConflicts, Resume, SliceRecord,
-    Snapshot, WritePointer, resume_with,
-};
+use seriatim_core::{CommitNumber, Kind, Limits, Published, RecoveredConflicts, SliceRecord, WritePointer};
 use seriatim_quorum::{Quorum, Solo};
-use seriatim_wal::{Log, Options as LogOptions, Recovered, SequencerId, Stamp, Storage};
+use seriatim_wal::{Log, Recovered, SequencerId, Storage};
 
+use crate::append_guard::AppendGuard;
 use crate::clock::{Clock, Now, START_AHEAD_MS_MAX, STEP_MS_MAX, Times};
 use crate::failure::{Failure, StartError};
-use crate::group_commit::append_guard::AppendGuard;
-use crate::group_commit::batches::BatchBug;
-use crate::group_commit::{WINDOW_MS, window_ms};
-use crate::monitoring::counts::Count;
-use crate::recovery::replay::{apply_group, remember, remember_slices, replay_error};
+use crate::options::Options;
+use crate::replay::{apply_group, remember, remember_slices, replay_error};
+use crate::run::{Mark, Run, stamp};
 use crate::testing::BugHooks;
 
 /// How often a long replay says how far it is.
 const TELL_EVERY: Duration = Duration::from_secs(1);
-
-/// How a pipeline is set up.
-#[derive(Clone, Debug)]
-pub struct Options {
-    /// Bounds of the decided state.
-    pub limits: Limits,
-    /// Outcomes kept. Default 2^20.
-    pub outcomes_max: usize,
-    /// Transactions that may be invalid before LONG begins are refused. Default 10 million.
-    pub invalid_max: u64,
-    /// Maximum age of a snapshot that somebody reads through without a transaction, in ms. Default 60 s. Versions that
-    /// such a reader may need are kept a second longer.
-    pub snapshot_age_ms: u32,
-    /// How long after its deadline a write of an invalid transaction may still reach a store, in ms. Default 300 s. Before
-    /// that it is neither cleaned out of stores nor forgotten. A closed TCP connection retransmits for over 100 s.
-    pub write_delay_ms: u64,
-    /// How fast recorded batches are handed out to those who apply them for others, in bytes a second, each batch counted as
-    /// 512 more. Default 4 MiB.
-    pub replay_bytes_s: u64,
-    /// A planted bug, for checks that have to find it.
-    #[doc(hidden)]
-    pub batch_plant: Option<BatchBug>,
-    /// Settings of the log.
-    pub log: LogOptions,
-    /// Follow the wall clock at start however far it is ahead of the last durable time.
-    pub accept_clock: bool,
-    /// Take part in a cluster. Default: a single server.
-    #[cfg(feature = "cluster")]
-    pub cluster: Option<crate::cluster::ClusterOptions>,
-    /// When the server's certificate expires, in s since the Unix epoch, written by who reads it; 0 without one.
-    pub certificate_until_s: Arc<Count>,
-    /// When a server of this directory last panicked, in ms since the Unix epoch. Default 0: none is known to have.
-    pub panicked_ms: u64,
-    /// Called about once a second while a long log is replayed, with the commits replayed so far. Default: nothing.
-    pub on_replay: fn(u64),
-}
-
-impl Default for Options {
-    fn default() -> Options {
-        Options {
-            limits: Limits::default(),
-            outcomes_max: OUTCOMES_MAX_DEFAULT,
-            invalid_max: 10_000_000,
-            snapshot_age_ms: 60_000,
-            write_delay_ms: 300_000,
-            replay_bytes_s: 4 << 20,
-            batch_plant: None,
-            log: LogOptions::default(),
-            accept_clock: false,
-            #[cfg(feature = "cluster")]
-            cluster: None,
-            certificate_until_s: Arc::default(),
-            panicked_ms: 0,
-            on_replay: |_| (),
-        }
-    }
-}
 
 /// What recovery found and made.
 pub struct Ready<S: Storage> {
@@ -98,16 +37,6 @@ pub struct Ready<S: Storage> {
     pub(crate) store: SequencerId,
     /// For the operator: what was found.
     pub report: RecoveryReport,
-}
-
-/// The decided state of one run, and what it begins with.
-pub(crate) struct Run {
-    pub(crate) publisher: Publisher,
-    pub(crate) snapshot: Arc<Snapshot>,
-    /// The first pointer that its mark names; `None` if it left no mark.
-    pub(crate) first: Option<WritePointer>,
-    /// Nobody decides here: this is what commits will be checked against when somebody does.
-    pub(crate) following: Option<RecoveredConflicts>,
 }
 
 /// What was found in a data directory.
@@ -162,9 +91,9 @@ pub(crate) fn recover<S: Storage, B: BugHooks>(
     let store = recovered.store;
     drop(recovered);
     #[cfg(feature = "cluster")]
-    if crate::cluster::is_member(&replayed, options)? {
+    if member::is_member(&replayed, options)? {
         memory_check::check_tables(&options.limits)?;
-        return crate::cluster::take_part(log, replayed, store, options, clock);
+        return member::take_part(log, replayed, store, options, clock);
     }
     let Replayed { mut published, history, report, .. } = replayed;
 
@@ -192,65 +121,6 @@ pub(crate) fn recover<S: Storage, B: BugHooks>(
     Ok(Ready { run, published, log: Quorum::Solo(Solo::new(log)), times: Some(times), store, report })
 }
 
-/// What a run leaves in the log before it serves anybody: that it began, and how far its first pointers may go.
-#[derive(Clone, Copy)]
-pub(crate) struct Mark {
-    boot: u64,
-    pub(crate) first: WritePointer,
-    window_end: WritePointer,
-    /// When `window_end` was chosen, in monotonic time.
-    made_at: Duration,
-}
-
-impl Mark {
-    pub(crate) fn new(published: &Published, boot: u64, now: Now) -> Mark {
-        let first = WritePointer(published.first_free().0.max(WritePointer::at_ms(now.wall_ms).0).max(1));
-        let window_end = WritePointer::at_ms(now.wall_ms.max(first.ms_since_epoch()) + WINDOW_MS);
-        Mark { boot, first, window_end, made_at: now.monotonic }
-    }
-
-    pub(crate) fn events(&self, now: Now) -> Vec<Event> {
-        vec![Event::Start { boot: self.boot, first: self.first, time: now.sequencer }, self.window()]
-    }
-
-    pub(crate) fn window(&self) -> Event {
-        Event::Window { end: self.window_end }
-    }
-
-    /// The disk took as long over this as the window lasts.
-    pub(crate) fn is_short(&self, now: Now) -> bool {
-        self.window_end < WritePointer::at_ms(now.wall_ms + WINDOW_MS / 2)
-    }
-
-    /// The same with a window that is open for whoever comes first; once that is in the log.
-    pub(crate) fn with_longer_window(&self, now: Now) -> Mark {
-        let ahead_ms = window_ms(now.monotonic.saturating_sub(self.made_at));
-        Mark { window_end: WritePointer::at_ms(now.wall_ms + ahead_ms), made_at: now.monotonic, ..*self }
-    }
-
-    /// The mark is durable: from `next` on pointers are handed out.
-    pub(crate) fn serve(
-        &self,
-        published: &mut Published,
-        next: WritePointer,
-        limits: Limits,
-        history: RecoveredConflicts,
-    ) -> Run {
-        let snapshot = published.next_snapshot();
-        let resume = Resume {
-            next,
-            window_end: self.window_end,
-            csn: published.csn(),
-            index_floor: CommitNumber(0),
-            snapshot: snapshot.clone(),
-            open: published.open().copied().collect(),
-            batches: published.batches_after(WritePointer(0)).map(|(tx, kept)| (tx, kept.batch.clone())).collect(),
-        };
-        let (_, publisher) = resume_with(limits, resume, history);
-        Run { publisher, snapshot, first: Some(self.first), following: None }
-    }
-}
-
 /// What the log remembers, as state.
 pub(crate) struct Replayed {
     pub published: Published,
@@ -274,7 +144,7 @@ pub(crate) fn replay<B: BugHooks>(
 
     let mut published = from_image(recovered, options.outcomes_max)?;
     #[cfg(feature = "cluster")]
-    let mut memory = crate::cluster::memory_of_image(recovered)?;
+    let mut memory = member::memory_of_image(recovered)?;
     report.image = recovered.image.as_ref().map(|_| published.csn().0);
     let image = published.csn();
     let mut told_at = clock.monotonic();
@@ -377,15 +247,4 @@ fn recall<B: BugHooks>(
         remember(&mut history, &group).map_err(replay_error)?;
     }
     Ok(history)
-}
-
-/// What a group says about itself.
-pub(crate) fn stamp(csn_before: CommitNumber, commits: u64, now: Now) -> Stamp {
-    Stamp {
-        token: 0,
-        first_csn: csn_before.0 + 1,
-        commits: csn_before.0 + commits,
-        commit_time_ms: now.wall_ms,
-        sequencer_time_ms: now.sequencer.0,
-    }
 }

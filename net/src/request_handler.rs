@@ -8,7 +8,6 @@ mod admin;
 mod listing;
 mod sliced;
 
-pub(crate) use listing::listed;
 pub(crate) use sliced::Step;
 
 use std::collections::VecDeque;

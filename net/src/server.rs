@@ -10,17 +10,18 @@ use seriatim_core::HotId;
 use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, OpenError, Storage};
 
 use crate::clock::{Clock, SystemClock};
-#[cfg(feature = "cluster")]
-use crate::cluster::ClusterStart;
 use crate::failure::{Failure, StartError};
 use crate::monitoring::counts::Counts;
 use crate::monitoring::rejections::RejectionCounts;
+#[cfg(feature = "cluster")]
+use crate::options::ClusterStart;
+use crate::options::Options;
 use crate::peers::random;
 #[cfg(feature = "cluster")]
 use crate::peers::{MemberId, PeerOptions, PeerSockets, Peers};
 use crate::pipeline::{CoreNow, Pipeline, ServerLimits};
+use crate::recovery::RecoveryReport;
 use crate::recovery::memory_check;
-use crate::recovery::{Options, RecoveryReport};
 use crate::testing::{BugHooks, InjectedBug, Named, NoBugs};
 use crate::tokens::Authenticator;
 use crate::transport::io_threads::IoThreads;
@@ -429,7 +430,7 @@ fn may_be_a_dying_server(error: &StartError) -> bool {
 #[cfg(all(test, feature = "cluster"))]
 mod tests {
     use super::*;
-    use crate::cluster::ClusterOptions;
+    use crate::options::ClusterOptions;
 
     #[test]
     fn members_in_memory_have_names_of_their_own() {

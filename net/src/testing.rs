@@ -243,3 +243,14 @@ impl BugHooks for Named {
         InjectedBug::StopHangs.is_planted()
     }
 }
+
+/// What is done wrong with batches on purpose, so that a check can show that it would find it.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum BatchBug {
+    /// A batch is seen before all of it is applied.
+    HalfBatch,
+    /// What is applied for others is put above what was written since.
+    ReplayOlder,
+    /// Stores may clean away what hides a batch as soon as it is committed, though somebody may still be applying it.
+    LateApplier,
+}

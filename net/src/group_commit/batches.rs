@@ -20,9 +20,10 @@ use seriatim_core::{
 use seriatim_wal::Storage;
 use seriatim_wire::{BatchAction, BatchInfo, BatchReply, BatchRequest, PartInfo, RecordRequest, Recorded};
 
+use super::GroupCommit;
 use crate::clock::Now;
-use crate::group_commit::GroupCommit;
-use crate::recovery::Options;
+use crate::options::Options;
+use crate::testing::BatchBug;
 use crate::testing::BugHooks;
 
 /// For so long after it was recorded a batch is left to the client that did: 4 s.
@@ -43,17 +44,6 @@ const WALKS_MAX: usize = 1_000;
 const LARGE_SAID_EVERY: Duration = Duration::from_secs(10);
 /// What a batch counts for beside its writes where bytes are budgeted.
 const LINE_BYTES: usize = 512;
-
-/// What is done wrong with batches on purpose, so that a check can show that it would find it.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum BatchBug {
-    /// A batch is seen before all of it is applied.
-    HalfBatch,
-    /// What is applied for others is put above what was written since.
-    ReplayOlder,
-    /// Stores may clean away what hides a batch as soon as it is committed, though somebody may still be applying it.
-    LateApplier,
-}
 
 /// What is remembered of those who apply; see the head of this file.
 pub(crate) struct Appliers {

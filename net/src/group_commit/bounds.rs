@@ -22,12 +22,12 @@ use seriatim_core::{
 use seriatim_wal::Storage;
 use seriatim_wire::{CleanBound, CleanHolder, PruneReport, StoreRefusal};
 
+use super::GroupCommit;
 use crate::clock::Now;
-use crate::group_commit::GroupCommit;
-use crate::group_commit::batches::BatchBug;
-use crate::recovery::Options;
-use crate::request_handler::listed;
+use crate::options::Options;
+use crate::testing::BatchBug;
 use crate::testing::BugHooks;
+use crate::transaction_info::listed;
 
 /// How often what is settled is noted down.
 const NOTE_EVERY: Duration = Duration::from_millis(250);

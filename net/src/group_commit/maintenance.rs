@@ -8,9 +8,9 @@ use seriatim_core::{CommitNumber, Full, LABELS_MAX, Ticket, WritePointer};
 use seriatim_wal::Storage;
 use seriatim_wire::{AlarmInfo, Alarms, Fenced};
 
+use super::GroupCommit;
+use super::fences::FenceId;
 use crate::clock::Now;
-use crate::group_commit::GroupCommit;
-use crate::group_commit::fences::FenceId;
 use crate::monitoring::counts::Counts;
 use crate::testing::BugHooks;
 

@@ -24,11 +24,11 @@ use seriatim_wire::{
 
 use super::Pipeline;
 use crate::clock::{Clock, START_AHEAD_MS_MAX};
-use crate::cluster::ClusterStart;
 use crate::failure::Failure;
 use crate::monitoring::alarms::StallAlarm;
+use crate::options::{ClusterStart, Options};
 use crate::peers::Peers;
-use crate::recovery::{Mark, Options};
+use crate::run::Mark;
 use crate::testing::BugHooks;
 use crate::transport::connection::{Connection, Phase};
 use crate::transport::network::{ConnectionId, Network};

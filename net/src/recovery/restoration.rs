@@ -30,11 +30,12 @@ use seriatim_core::{InvalidCause, OUTCOMES_MAX_DEFAULT, Published, WritePointer}
 use seriatim_wal::{Group, Log, Lsn, Options as LogOptions, Recovered, SEGMENT_BYTES_MIN, Stamp, Storage};
 use seriatim_wire::SequencerId;
 
+use super::from_image;
+use super::saved_state::SavedState;
 use crate::clock::Now;
 use crate::failure::{Failure, ReplayError, StartError};
-use crate::recovery::replay::{apply_event, apply_group, enter_group, replay_error};
-use crate::recovery::saved_state::SavedState;
-use crate::recovery::{from_image, stamp};
+use crate::replay::{apply_event, apply_group, enter_group, replay_error};
+use crate::run::stamp;
 
 /// So far above the clock no pointer was handed out yet, should that of the server have been ahead of ours: 1 min.
 const CLOCKS_APART_MS: u64 = 60_000;
@@ -104,7 +105,7 @@ impl SavedState {
         let (mut memory, is_member) = {
             let image = recovered.image.as_ref().map_or(&[][..], |image| image.bytes());
             let state = seriatim_quorum::raft::state_of(image)?;
-            (crate::cluster::memory_of_image(recovered)?, state.len() < image.len())
+            (super::member::memory_of_image(recovered)?, state.len() < image.len())
         };
         #[cfg(not(feature = "cluster"))]
         let is_member = false;
@@ -138,7 +139,7 @@ impl SavedState {
     pub fn is_of_member(recovered: &Recovered) -> Result<bool, StartError> {
         #[cfg(feature = "cluster")]
         {
-            let mut memory = crate::cluster::memory_of_image(recovered)?;
+            let mut memory = super::member::memory_of_image(recovered)?;
             for group in recovered.groups() {
                 memory.take(&group)?;
             }

@@ -6,9 +6,10 @@ use seriatim_core::{ImageError, Limits, OUTCOMES_MAX_DEFAULT, Published};
 use seriatim_wal::{ImageFile, ImageFileError, Recovered};
 use seriatim_wire::SequencerId;
 
+use super::replay;
 use crate::clock::SystemClock;
 use crate::failure::StartError;
-use crate::recovery::{Options, replay};
+use crate::options::Options;
 use crate::testing::NoBugs;
 
 /// A published state.
@@ -66,7 +67,7 @@ impl SavedState {
         let replayed = replay::<NoBugs>(recovered, &options, &SystemClock::default(), &mut each)?;
         let published = replayed.published;
         #[cfg(feature = "cluster")]
-        let published = crate::cluster::replay_entries(published, &replayed.memory, recovered.store, each)?;
+        let published = super::member::replay_entries(published, &replayed.memory, recovered.store, each)?;
         let stamp = recovered.last_stamp.unwrap_or_default();
         Ok(SavedState {
             store: SequencerId(recovered.store.0),

@@ -3,15 +3,14 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use seriatim_core::{
-    Begun, CommitNumber, End, InvalidCause, Kind, OpenView, Sequencer, SequencerTime, Status, Ticket, WritePointer,
-};
+use seriatim_core::{Begun, CommitNumber, End, InvalidCause, Kind, OpenView, Status, Ticket, WritePointer};
 use seriatim_wal::Storage;
 use seriatim_wire::{ListKind, ListRequest, TransactionInfo, reply};
 
 use super::{RequestHandler, Step};
 use crate::clock::Now;
 use crate::testing::BugHooks;
+use crate::transaction_info::listed;
 use crate::transport::connection::Connection;
 
 /// Transactions that one page of a list holds at most.
@@ -100,23 +99,5 @@ impl<S: Storage, B: BugHooks> RequestHandler<S, B> {
             *after = open.tx;
         }
         if all.next().is_some() { Step::More } else { Step::Done }
-    }
-}
-
-/// An open transaction as a line of a list.
-pub(crate) fn listed(open: &OpenView, core: &Sequencer, now: Now) -> TransactionInfo {
-    let remaining = open.deadline.0.saturating_sub(now.sequencer.0);
-    TransactionInfo {
-        tx: open.tx,
-        count: 1,
-        status: open.status,
-        kind: open.kind,
-        deferred: open.deferred,
-        detached: open.detached,
-        remaining_ms: (open.deadline != SequencerTime::NEVER).then_some(remaining),
-        session: open.owner,
-        snapshot: open.snapshot,
-        checkpoints: open.checkpoints,
-        label: core.label(open.label),
     }
 }

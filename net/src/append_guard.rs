@@ -8,7 +8,7 @@ use seriatim_core::event::{Event, PointerContext};
 use seriatim_core::{Published, WritePointer};
 
 use crate::failure::Failure;
-use crate::recovery::replay::apply_event;
+use crate::replay::apply_event;
 
 /// The end of the log as replay will see it.
 pub(crate) struct AppendGuard {
