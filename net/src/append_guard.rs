@@ -10,6 +10,9 @@ use seriatim_core::{Published, WritePointer};
 use crate::failure::Failure;
 use crate::replay::apply_event;
 
+/// Whether records are replayed on a second state by default.
+pub(crate) const SHADOW_REPLAY: bool = cfg!(debug_assertions);
+
 /// The end of the log as replay will see it.
 pub(crate) struct AppendGuard {
     /// The first pointer of the run; `None` while this server has no run in the log.

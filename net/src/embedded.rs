@@ -30,6 +30,7 @@ use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, Storage};
 
 use self::log_writer::{LogWriter, LogWriterGuard};
 use self::wait_queue::WaitQueue;
+use crate::append_guard::SHADOW_REPLAY;
 use crate::clock::SystemClock;
 use crate::failure::{Failure, StartError};
 use crate::group_commit::GroupCommit;
@@ -37,7 +38,7 @@ use crate::monitoring::alarms::StallAlarm;
 use crate::monitoring::large_sets::LargeSets;
 use crate::options::Options;
 use crate::recovery::{RecoveryReport, recover};
-use crate::testing::NoBugs;
+use crate::testing::{BatchBug, BugFlags};
 
 /// How often the keeper looks.
 const KEEPER_EVERY: Duration = Duration::from_millis(10);
@@ -87,6 +88,7 @@ struct Shared {
     /// Where the keeper rests. It is woken for the end alone: a keeper that heard every leader leave would take the lead,
     /// and with it every cache line of the durable half, from the thread that will want it next.
     rest: Condvar,
+    batch_bug: Option<BatchBug>,
 }
 
 impl Embedded {
@@ -113,12 +115,13 @@ impl Embedded {
     /// See [`StartError`].
     pub fn over(storage: Box<dyn Storage>, options: &Options) -> Result<(Embedded, RecoveryReport), StartError> {
         let clock = SystemClock::default();
-        let mut ready = recover::<_, NoBugs>(storage, options, &clock)?;
+        let mut ready = recover(storage, options, &clock, SHADOW_REPLAY)?;
         let report = std::mem::take(&mut ready.report);
         let mut times = ready.times.take().expect("recovery started them");
         let started = (Instant::now(), times.look(&clock).sequencer);
         // Nobody is sent differences here, and what is let go at once is at hand for the next snapshot.
-        let half: GroupCommit<_, NoBugs> = GroupCommit::new(ready, options, 1);
+        let mut half = GroupCommit::new(ready, options, 1);
+        half.inject_at_start(&BugFlags::default(), options.batch_plant);
         let looks = if half.log().wake_fd().is_none() { LOOKS } else { 0 };
         let shared = Arc::new(Shared {
             core: half.core().clone(),
@@ -136,6 +139,7 @@ impl Embedded {
             sleepers: WaitQueue::default(),
             stopping: Mutex::default(),
             rest: Condvar::new(),
+            batch_bug: options.batch_plant,
         });
         let kept = shared.clone();
         let keeper = std::thread::Builder::new().name("seriatim-keeper".to_owned()).spawn(move || kept.keep());
@@ -480,7 +484,7 @@ impl Shared {
             && leader.check().is_ok()
         {
             let now = leader.now();
-            leader.half.wake(now);
+            leader.half.tick(now);
             self.is_idle.store(false, Ordering::Relaxed);
         }
     }
@@ -492,12 +496,12 @@ impl Shared {
     }
 
     fn lead_on(&self, lead: &mut LogWriter, block: bool) -> Result<(), Failure> {
-        let LogWriter { half, times, clock, failure } = lead;
         if block {
             self.is_writing.store(true, Ordering::Relaxed);
         }
-        let stepped = half.step(times, clock, block);
-        self.is_writing.store(stepped.is_ok() && half.is_writing(), Ordering::Relaxed);
+        let stepped = lead.step(block);
+        let LogWriter { half, failure, .. } = lead;
+        self.is_writing.store(stepped.is_ok() && Activity::of_log(half.log()).is_pending, Ordering::Relaxed);
         // Release, paired with the acquire in `wait_for`: who sees its ticket released also finds the snapshot that holds
         // its commit, and the outcome.
         self.released_to.store(half.released_to(), Ordering::Release);
@@ -605,8 +609,9 @@ impl Drop for Inner {
         }
         if let Ok(mut lead) = self.shared.leader() {
             let LogWriter { half, times, clock, .. } = &mut *lead;
-            if let Err(failure) = half.stop(times, clock) {
-                tracing::error!("stop: {failure}");
+            match half.stop(|| times.look(clock)) {
+                Ok(()) => half.finish_image(),
+                Err(failure) => tracing::error!("stop: {failure}"),
             }
         }
     }

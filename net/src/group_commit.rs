@@ -17,11 +17,11 @@ pub(crate) mod bounds;
 pub(crate) mod fences;
 #[cfg(feature = "cluster")]
 mod follower;
+mod injected_bugs;
 pub(crate) mod maintenance;
 mod slices;
 
 use std::collections::VecDeque;
-use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -40,9 +40,9 @@ use crate::monitoring::log_limiter::LogLimiter;
 use crate::monitoring::tally::Tally;
 use crate::options::Options;
 use crate::recovery::Ready;
-use crate::replay::{apply_event, apply_group};
-use crate::run::{Run, WINDOW_IDLE_MS, WINDOW_MS, stamp, window_ms};
-use crate::testing::BugHooks;
+use crate::replay::apply_group;
+use crate::run::{Run, WINDOW_IDLE_MS, stamp, window_ms};
+use crate::slicing::Slicing;
 use batches::Appliers;
 use bounds::Bounds;
 use fences::Fences;
@@ -65,7 +65,7 @@ const EXPIRIES_IN_A_TURN: usize = 2_048;
 const IMAGE_EVERY_BYTES: u64 = 256 << 20;
 
 /// The durable half of the pipeline; see the head of this file.
-pub(crate) struct GroupCommit<S: Storage, B> {
+pub(crate) struct GroupCommit<S: Storage> {
     core: Arc<Sequencer>,
     publisher: Publisher,
     pub(crate) published: Published,
@@ -81,6 +81,9 @@ pub(crate) struct GroupCommit<S: Storage, B> {
     /// Of the last record in the open group.
     context: PointerContext,
     guard: AppendGuard,
+    /// Whether the append guard also replays each record on a second state.
+    shadow_replay: bool,
+    pub(crate) slicing: Slicing,
     slices: LoggedSlices,
     /// Every member can read a commit that is logged in slices.
     pub(crate) may_slice: bool,
@@ -123,23 +126,20 @@ pub(crate) struct GroupCommit<S: Storage, B> {
     pub(crate) fences: Fences,
     pub(crate) statistics: Statistics,
     pub(crate) tally: Tally,
-    /// What the planted early publisher has still to see durable.
-    early: Vec<Event>,
-    plant: PhantomData<B>,
 }
 
-impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
+impl<S: Storage> GroupCommit<S> {
     /// Keeps so many snapshots, from 1 up, as bases of differences.
-    pub(crate) fn new(ready: Ready<S>, options: &Options, snapshots_max: usize) -> GroupCommit<S, B> {
-        let Ready { run: Run { publisher, snapshot, first, following }, published, log, store, .. } = ready;
+    pub(crate) fn new(ready: Ready<S>, options: &Options, snapshots_max: usize) -> GroupCommit<S> {
+        let Ready { run: Run { publisher, snapshot, first, following }, published, log, store, shadow_replay, .. } =
+            ready;
         let csn = published.csn();
         let acknowledged = published.stores().iter().map(|(_, store)| store.bound).max();
-        let left_over_ms = if B::window_left_over() { WINDOW_IDLE_MS } else { 0 };
         GroupCommit {
             bounds: Bounds::new(options, acknowledged.unwrap_or_default()),
             core: publisher.sequencer().clone(),
-            window_asked: WritePointer::at_ms(published.window_end().ms_since_epoch() + left_over_ms),
-            guard: AppendGuard::new(&published, first, B::shadow_replay() && first.is_some()),
+            window_asked: WritePointer::at_ms(published.window_end().ms_since_epoch()),
+            guard: AppendGuard::new(&published, first, shadow_replay && first.is_some()),
             publisher,
             published,
             log,
@@ -176,8 +176,8 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
             fences: Fences::default(),
             statistics: Statistics::default(),
             tally: Tally::default(),
-            early: Vec::new(),
-            plant: PhantomData,
+            shadow_replay,
+            slicing: Slicing::DEFAULT,
         }
     }
 
@@ -195,7 +195,7 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
         // Only an append clears this, and the events that found no space are gone.
         self.no_room = false;
         (self.slices, self.has_backlog) = (LoggedSlices::default(), false);
-        self.guard = AppendGuard::new(&self.published, first, B::shadow_replay() && first.is_some());
+        self.guard = AppendGuard::new(&self.published, first, self.shadow_replay && first.is_some());
         (self.appended_to, self.submitted_to, self.released_to, self.awaited_to) = (0, 0, 0, 0);
         (self.appended_csn, self.submitted_csn) = (csn, csn);
         (self.is_hastened, self.opened_at, self.reset, self.has_accounted) = (false, None, None, false);
@@ -213,17 +213,6 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
     /// The published state.
     pub(crate) fn published(&self) -> &Published {
         &self.published
-    }
-
-    /// What the bounds of garbage collection are found from: the published state, the publisher, what is remembered, and
-    /// the end of the tickets that are published.
-    pub(crate) fn for_bounds(&mut self) -> (&mut Published, &mut Publisher, &mut Bounds, u64) {
-        (&mut self.published, &mut self.publisher, &mut self.bounds, self.released_to)
-    }
-
-    /// The published state, and who applies its batches.
-    pub(crate) fn for_batches(&mut self) -> (&Published, &mut Appliers) {
-        (&self.published, &mut self.appliers)
     }
 
     pub(crate) fn log(&self) -> &Log<S> {
@@ -256,7 +245,7 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
 
     /// True if what this ticket claims may be answered.
     pub(crate) fn is_released(&self, ticket: Ticket) -> bool {
-        ticket.0 < self.released_to || B::ack_before_sync()
+        ticket.0 < self.released_to
     }
 
     /// Tickets below this one are released.
@@ -279,15 +268,12 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
     /// that a crash may take back: whoever is told of it would roll back what may yet commit. A reset likewise may be taken
     /// back, and what it dropped come again though the published state has not seen it yet.
     pub(crate) fn status(&self, tx: WritePointer) -> Status {
-        let durable = || match self.published.status(tx) {
-            Status::Forgotten if B::forgotten_outcome() => Status::Aborted,
-            status => status,
-        };
+        let durable = || self.published.status(tx);
         match self.core.look(tx) {
-            Some(Status::Refused) if durable() != Status::Refused && !B::refusal_seen_early() => Status::Deciding,
+            Some(Status::Refused) if durable() != Status::Refused => Status::Deciding,
             Some(decided) => decided,
             None => match durable() {
-                Status::Forgotten if self.reset_is_on_its_way(tx) && !B::reset_seen_early() => Status::Deciding,
+                Status::Forgotten if self.reset_is_on_its_way(tx) => Status::Deciding,
                 status => status,
             },
         }
@@ -311,11 +297,6 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
         self.recent.get(usize::try_from(place).ok()?)
     }
 
-    /// The oldest snapshot that may be the base of a difference.
-    pub(crate) fn oldest(&self) -> &Arc<Snapshot> {
-        self.recent.front().expect("there is always a newest snapshot")
-    }
-
     /// Reports the rollback of a transaction that is invalid already. `None` if that changes nothing: it is no SHORT, or
     /// not invalid.
     pub(crate) fn abort_invalid(&mut self, tx: WritePointer) -> Option<Result<Ticket, Full>> {
@@ -337,7 +318,7 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
     /// Somebody is about to ask for pointers: lifts them to the clock and writes the jump down before any event that may
     /// name a pointer beyond it.
     pub(crate) fn tick(&mut self, now: Now) {
-        if self.has_no_room() || self.has_accounted || (self.following.is_some() && !B::follower_publishes()) {
+        if self.has_no_room() || self.has_accounted || self.following.is_some() {
             // Nothing new is taken on, and the room that is left is for the ends of what is open.
             return;
         }
@@ -380,9 +361,18 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
         if !self.no_room {
             self.say_shortage(shortage.as_ref());
         }
-        let (core, publisher, expired) = (&self.core, &mut self.publisher, &mut self.expired);
-        let due = if B::expiry_early() { now.sequencer.plus_ms(500) } else { now.sequencer };
-        self.published.for_some_due(due, EXPIRIES_IN_A_TURN, |open| {
+        self.expire(now);
+        self.publisher.refuse_long(self.published.invalid().len() >= self.invalid_max);
+        self.fences.count(&self.published, self.released_to);
+        let newest = self.recent.back().expect("there is always a newest snapshot");
+        self.bounds.note(now.monotonic, || newest.settled());
+        self.say_statistics(now);
+    }
+
+    /// Invalidates transactions that are past their deadline.
+    fn expire(&mut self, now: Now) {
+        let (core, expired) = (&self.core, &mut self.expired);
+        self.published.for_some_due(now.sequencer, EXPIRIES_IN_A_TURN, |open| {
             // An end that finds the ring full is tried again a second later; any other answer ends the matter.
             let end = core.invalidate(open.tx, InvalidCause::Expired);
             if matches!(end, End::Ended { .. })
@@ -393,15 +383,7 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
                 let (tx, label) = (open.tx.0, label.as_deref().unwrap_or("-"));
                 tracing::warn!(tx, tx_str = %tx, label, others, "a transaction was not ended within its time, and is invalid");
             }
-            if B::expiry_during_commit() && matches!(end, End::Ending { .. }) {
-                let _ = publisher.push(Event::Invalidated { tx: open.tx, cause: InvalidCause::Expired });
-            }
         });
-        self.publisher.refuse_long(self.published.invalid().len() >= self.invalid_max);
-        self.fences.count(&self.published, self.released_to);
-        let newest = self.recent.back().expect("there is always a newest snapshot");
-        self.bounds.note(now.monotonic, || newest.settled());
-        self.say_statistics(now);
     }
 
     /// Logs the start of a shortage, a change of its cause, and its end.
@@ -429,7 +411,6 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
         let ahead_ms = match (reach.ms_since_epoch() - clock.ms_since_epoch() > COUNTER_AHEAD_MS_MAX, idle) {
             (true, _) => WINDOW_AHEAD_MS,
             (false, true) => WINDOW_IDLE_MS,
-            (false, false) if B::window_fixed() => WINDOW_MS,
             (false, false) => window_ms(self.tally.expected_sync()),
         };
         let half = WritePointer::at_ms(reach.ms_since_epoch() + ahead_ms / 2);
@@ -465,9 +446,7 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
                     Err(error) => panic!("an event within its limits was not taken: {error}"),
                 }
                 self.guard.check(event)?;
-                if B::shadow_replay() {
-                    self.guard.replay(kind, &self.payload)?;
-                }
+                self.guard.replay(kind, &self.payload)?;
                 self.context = context;
                 self.appended_to = ticket.map_or(self.appended_to, |ticket| ticket.0 + 1);
                 self.appended_csn.0 += u64::from(matches!(event, Event::Commit { .. }));
@@ -475,10 +454,7 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
                 self.slices.note(event, kind);
                 // Whoever begins next needs it.
                 self.is_hastened |= matches!(event, Event::Window { .. });
-                let (_, event) = self.held.pop_front().expect("the front was just looked at");
-                if B::early_visible() {
-                    self.early.push(event);
-                }
+                self.held.pop_front();
             }
             let held = &mut self.held;
             if self.publisher.drain(DRAIN, |ticket, event| hold(held, ticket, event)) == 0 {
@@ -539,12 +515,6 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
             self.submitted_csn = self.appended_csn;
             self.waited = self.opened_at.map(|at| now.monotonic.saturating_sub(at));
             (self.is_hastened, self.opened_at) = (false, None);
-            if B::early_visible() {
-                self.publish_early()?;
-            }
-            if B::late_visible() {
-                self.swap_snapshot();
-            }
         }
         Ok(submitted.is_some())
     }
@@ -584,7 +554,7 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
     /// releases what waited. Never blocks.
     pub(crate) fn publish(&mut self, now: Now) -> Result<bool, Failure> {
         // Until a member leads, `follow` takes every group, its own mark included: the window in there is not the idle sequencer's.
-        if self.following.is_some() && !(B::follower_publishes() && self.prepared.is_some()) {
+        if self.following.is_some() {
             return Ok(false);
         }
         let outcome = match &self.prepared {
@@ -602,42 +572,38 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
     }
 
     fn publish_if(&mut self, outcome: Outcome, now: Now) -> Result<bool, Failure> {
-        if outcome == Outcome::Pending {
+        if !self.finish_group(outcome) {
             return Ok(false);
         }
-        self.prepared = None;
-        if outcome == Outcome::Unknown {
-            // Somebody else leads, and what waits for this group is told so.
-            return Ok(false);
-        }
-        let group = self.log.group().expect("a group that was committed stays until the next one is prepared");
-        self.slices.note_published(&group);
-        if !B::early_visible() {
-            let (publisher, fences, appliers) = (&mut self.publisher, &mut self.fences, &mut self.appliers);
-            apply_group(&mut self.published, &group, |applied| settle_up(publisher, fences, appliers, applied))
-                .map_err(|(_, error)| Failure::Replay(error))?;
-            if !B::late_visible() {
-                self.swap_snapshot();
-            }
-        }
-        self.released_to = self.submitted_to;
-        self.durable_at = now.monotonic;
+        self.apply_committed()?;
+        self.swap_snapshot();
+        self.release_tickets(now);
         self.save_image();
         Ok(true)
     }
 
-    /// The planted bug: what was only submitted is shown to everybody.
-    fn publish_early(&mut self) -> Result<(), Failure> {
-        for event in std::mem::take(&mut self.early) {
-            let mut payload = Vec::new();
-            event.encode(&mut PointerContext::default(), &mut payload);
-            let applied =
-                apply_event(&mut self.published, event.kind() as u8, &payload, &mut PointerContext::default())
-                    .map_err(Failure::Replay)?;
-            settle_up(&mut self.publisher, &mut self.fences, &mut self.appliers, applied);
+    /// Takes the quorum's outcome for the group in flight. Returns true if the group is committed.
+    fn finish_group(&mut self, outcome: Outcome) -> bool {
+        if outcome == Outcome::Pending {
+            return false;
         }
-        self.swap_snapshot();
-        Ok(())
+        self.prepared = None;
+        // Unknown: another member leads, and the clients that wait for this group are redirected to it.
+        outcome != Outcome::Unknown
+    }
+
+    /// Advances the published state from the bytes that were written.
+    fn apply_committed(&mut self) -> Result<(), Failure> {
+        let group = self.log.group().expect("a committed group is kept until the next one is prepared");
+        self.slices.note_published(&group);
+        let (publisher, fences, appliers) = (&mut self.publisher, &mut self.fences, &mut self.appliers);
+        apply_group(&mut self.published, &group, |applied| settle_up(publisher, fences, appliers, applied))
+            .map_err(|(_, error)| Failure::Replay(error))
+    }
+
+    fn release_tickets(&mut self, now: Now) {
+        self.released_to = self.submitted_to;
+        self.durable_at = now.monotonic;
     }
 
     fn swap_snapshot(&mut self) {
@@ -660,7 +626,7 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
             Some(Err(error)) => tracing::warn!("{error}: {}", error.source),
             None => {}
         }
-        if B::early_visible() || !self.log().wants_image(IMAGE_EVERY_BYTES) {
+        if !self.log().wants_image(IMAGE_EVERY_BYTES) {
             return;
         }
         self.start_image();

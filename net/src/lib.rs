@@ -21,7 +21,8 @@ mod request_handler;
 mod run;
 mod server;
 mod slicing;
-mod testing;
+#[doc(hidden)]
+pub mod testing;
 mod tokens;
 mod transaction_info;
 mod transport;

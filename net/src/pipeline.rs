@@ -17,40 +17,40 @@
 
 mod admission;
 mod backpressure;
+pub(crate) mod current;
+mod injected_bugs;
 mod large;
 #[cfg(feature = "cluster")]
 mod leadership;
 #[cfg(not(feature = "cluster"))]
 #[path = "pipeline/standalone.rs"]
 mod leadership;
+mod lifecycle;
 pub(crate) mod sessions;
 mod sliced;
 
-use std::os::fd::AsRawFd;
-use std::sync::{Arc, Mutex};
+use std::marker::PhantomData;
 use std::time::Duration;
 
 use rustc_hash::{FxHashMap, FxHashSet};
-use seriatim_core::{Sequencer, Snapshot, WritePointer};
+use seriatim_core::Sequencer;
 use seriatim_quorum::{Activity, ReplicatedLog};
 use seriatim_wal::Storage;
 use seriatim_wire::{DecodeError, ErrorCode, ErrorReply, FLAG_DEFER_SYNC, Frame, Op, Request, Role, reply};
 
 use crate::clock::{Clock, Now, Times};
-use crate::failure::{Failure, StartError};
-use crate::group_commit::GroupCommit;
+use crate::failure::Failure;
 use crate::monitoring::alarms::StallAlarm;
-use crate::monitoring::counts::Counts;
 use crate::monitoring::log_limiter::LogLimiter;
 use crate::monitoring::rejections::Rejection;
-use crate::options::Options;
-use crate::recovery::{RecoveryReport, recover};
+use crate::recovery::RecoveryReport;
 use crate::request_handler::{RequestHandler, Step};
-use crate::testing::BugHooks;
+use crate::testing::Injector;
 use crate::transport::connection::{Connection, OUTPUT_BYTES_MAX, Phase, SLOW_READER_AFTER};
 use crate::transport::network::{ConnectionId, Network, NetworkEvent, ReadOutcome};
 use admission::Admission;
 use backpressure::BufferLimits;
+use current::Current;
 use large::{LARGE_BYTES, LargeRequests, is_large};
 use leadership::Agreement;
 use sessions::Sessions;
@@ -62,10 +62,6 @@ const TURN_MAX: Duration = Duration::from_millis(50);
 const LOOK_AFTER_ALL_EVERY: Duration = Duration::from_millis(500);
 /// A sync that takes longer is worth a line in the log: 100 ms.
 const SLOW_SYNC: Duration = Duration::from_millis(100);
-/// How long a stopping pipeline keeps trying to send its last replies.
-const LAST_REPLIES: Duration = Duration::from_secs(1);
-/// Snapshots kept as bases of differences.
-const SNAPSHOTS_MAX: usize = 1024;
 
 /// Bounds of the network's side.
 #[derive(Clone, Debug)]
@@ -107,7 +103,7 @@ pub struct Pipeline<N, C, S: Storage, B> {
     now: Now,
     started: Duration,
     limits: ServerLimits,
-    handler: RequestHandler<S, B>,
+    handler: RequestHandler<S>,
     connections: FxHashMap<ConnectionId, Box<Connection>>,
     events: Vec<NetworkEvent>,
     /// Connections with something to read, and with something to send.
@@ -130,133 +126,22 @@ pub struct Pipeline<N, C, S: Storage, B> {
     sliced: SlicedQueue,
     /// The other members, if there are any.
     agreement: Option<Box<Agreement>>,
-    core_now: CoreNow,
+    core_now: Current<Sequencer>,
+    /// `None` except in tests of the checkers; see [`crate::testing`].
+    injector: Option<Box<Injector>>,
+    hooks: PhantomData<B>,
 }
 
-/// The decided state as other threads find it: in a cluster each time of leading has one of its own.
-#[derive(Clone)]
-pub(crate) struct CoreNow(Arc<Mutex<Arc<Sequencer>>>);
-
-impl CoreNow {
-    /// The state is lent, not shared: a leader that steps down needs the only reference to keep its conflict index.
-    pub(crate) fn read<T>(&self, read: impl FnOnce(&Sequencer) -> T) -> T {
-        read(&self.0.lock().unwrap_or_else(|panicked| panicked.into_inner()))
-    }
-
-    #[cfg_attr(not(feature = "cluster"), expect(dead_code, reason = "a single server has one"))]
-    fn set(&self, core: &Arc<Sequencer>) {
-        *self.0.lock().unwrap_or_else(|panicked| panicked.into_inner()) = core.clone();
-    }
-}
-
-impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
-    /// Recovers what the storage remembers and makes this run's first group durable. Serves nobody yet.
-    ///
-    /// # Errors
-    /// See [`StartError`].
-    pub fn start(
-        network: N,
-        clock: C,
-        storage: S,
-        options: &Options,
-        limits: ServerLimits,
-    ) -> Result<Started<N, C, S, B>, StartError> {
-        let mut ready = recover::<S, B>(storage, options, &clock)?;
-        let report = std::mem::take(&mut ready.report);
-        let mut times = ready.times.take().expect("recovery started them");
-        let now = times.look(&clock);
-        let counts = Counts { certificate_until_s: options.certificate_until_s.clone(), ..Counts::default() };
-        counts.panicked_ms.set(options.panicked_ms);
-        let group_commit = GroupCommit::new(ready, options, SNAPSHOTS_MAX);
-        let handler = RequestHandler::new(group_commit, Arc::new(counts), limits.waiting_bytes_max);
-        let core_now = CoreNow(Arc::new(Mutex::new(handler.group_commit.core().clone())));
-        let pipeline = Pipeline {
-            core_now,
-            agreement: None,
-            network,
-            clock,
-            times,
-            now,
-            started: now.monotonic,
-            admission: Admission::default(),
-            room: BufferLimits::default(),
-            sessions: Sessions::default(),
-            has_more_orphans: false,
-            limits,
-            handler,
-            connections: FxHashMap::default(),
-            events: Vec::new(),
-            ready: Vec::new(),
-            touched: FxHashSet::default(),
-            kept_at: now.monotonic,
-            looked_after_all_at: now.monotonic,
-            submitted_at: now.monotonic,
-            slow_syncs: LogLimiter::default(),
-            disk: StallAlarm::of_disk(),
-            has_walked: false,
-            large: LargeRequests::default(),
-            sliced: SlicedQueue::default(),
-        };
-        Ok((pipeline, report))
-    }
-
-    /// The network that it speaks over.
-    pub fn network(&mut self) -> &mut N {
-        &mut self.network
-    }
-
-    /// Whether what is acknowledged outlives the process and a power cut.
-    pub fn is_durable(&self) -> bool {
-        self.handler.group_commit.log().is_durable()
-    }
-
-    /// The store that it serves.
-    pub(crate) fn store(&self) -> seriatim_wal::SequencerId {
-        self.handler.group_commit.store()
-    }
-
-    /// Which way the log is written.
-    pub fn write_path(&self) -> String {
-        self.handler.group_commit.log().write_path()
-    }
-
-    /// Starts an image of what is published, whatever the log has grown since the last one.
-    pub fn save_image_now(&mut self) {
-        self.handler.group_commit.start_image();
-    }
-
-    /// Has the network watch the log's completions.
-    ///
-    /// # Errors
-    /// If the system does not allow it.
-    pub(crate) fn watch_log(&mut self) -> std::io::Result<()> {
-        match self.handler.group_commit.log().wake_fd() {
-            Some(fd) => self.network.watch(fd.as_raw_fd()),
-            None => Ok(()),
-        }
-    }
-
-    /// What it counts. They can be read from any thread.
-    pub fn counts(&self) -> Arc<Counts> {
-        self.handler.counts.clone()
-    }
-
-    /// The decided state. It can be asked from any thread.
-    pub(crate) fn core(&self) -> CoreNow {
-        self.core_now.clone()
-    }
-
-    /// What garbage collection may go by: versions at or below are settled for everybody who reads, so of each key's the
-    /// newest one that counts in the snapshot will do.
-    pub fn visibility_bound(&mut self) -> (WritePointer, Arc<Snapshot>) {
-        (self.handler.group_commit.visibility_bound(self.now), self.handler.group_commit.snapshot().clone())
-    }
-
+impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// One turn: every request that has arrived goes as far as it can.
     ///
     /// # Errors
     /// If the log or the event loop failed. Nothing is answered after that: end the process.
     pub fn turn(&mut self) -> Result<(), Failure> {
+        if self.injector.is_some() { self.turn_with_bugs() } else { self.run_turn() }
+    }
+
+    fn run_turn(&mut self) -> Result<(), Failure> {
         self.wait()?;
         self.agree()?;
         // What became durable meanwhile is visible to the begins of this turn.
@@ -283,76 +168,6 @@ impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
         }
         self.tell_members();
         self.reply();
-        Ok(())
-    }
-
-    /// Appends what was decided and starts the write of the open group, if it is time.
-    fn submit(&mut self) -> Result<(), Failure> {
-        self.handler.group_commit.append()?;
-        if self.handler.group_commit.submit(self.now)? {
-            self.submitted_at = self.times.monotonic(&self.clock);
-            let (counts, waited) = (&self.handler.counts, self.handler.group_commit.waited);
-            waited.into_iter().for_each(|waited| counts.group_wait.note(waited.as_micros() as u64));
-        }
-        Ok(())
-    }
-
-    /// Publishes what has become durable, if anything has.
-    fn publish(&mut self) -> Result<bool, Failure> {
-        if !self.handler.group_commit.publish(self.now)? {
-            return Ok(false);
-        }
-        let seen_at = self.times.monotonic(&self.clock);
-        if let Some(group) = self.handler.group_commit.log.group() {
-            let (header, counts) = (group.header(), &self.handler.counts);
-            counts.group_records.note(u64::from(header.records));
-            counts.group_bytes.note(u64::from(header.payload_bytes));
-            let took = seen_at.saturating_sub(self.submitted_at);
-            self.handler.group_commit.tally.note_sync(took);
-            counts.sync_time.note(took.as_micros() as u64);
-            if took >= SLOW_SYNC
-                && let Some(others) = self.slow_syncs.happened(self.now.monotonic)
-            {
-                tracing::warn!(ms = took.as_millis() as u64, others, "the disk took long to sync a group of the log");
-            }
-        }
-        Ok(true)
-    }
-
-    /// Stops cleanly: what is decided is made durable and answered, every pointer is accounted for, the log is closed.
-    ///
-    /// # Errors
-    /// If the log failed on the way.
-    pub fn stop(&mut self) -> Result<(), Failure> {
-        while B::stop_hangs() {
-            std::thread::park();
-        }
-        match self.agreement {
-            Some(_) => self.leave_cluster()?,
-            None => {
-                self.finish_sliced()?;
-                let (times, clock) = (&mut self.times, &self.clock);
-                self.handler.group_commit.stop(|| times.look(clock))?;
-            }
-        }
-        self.reply();
-        let started = self.times.monotonic(&self.clock);
-        let message = "the server is stopping; connect again";
-        for connection in self.connections.values_mut() {
-            ErrorReply::new(ErrorCode::ShuttingDown, message).encode(&mut connection.output, 0);
-        }
-        while self.times.monotonic(&self.clock) - started < LAST_REPLIES {
-            let mut left = false;
-            for connection in self.connections.values_mut() {
-                left |= connection.send(&mut self.network) && connection.unsent() > 0;
-            }
-            if !left {
-                break;
-            }
-            self.events.clear();
-            let _ = self.network.poll(Some(TURN_MAX), &mut self.events);
-        }
-        self.handler.group_commit.finish_image();
         Ok(())
     }
 
@@ -571,7 +386,7 @@ impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
                 self.handler.refuse_block(connection, frame.id, value)
             }
             (_, Err(error)) => self.refuse(connection, frame.id, &error),
-            (Phase::New, Ok(Request::Hello(hello))) => self.hello(connection, frame.id, &hello),
+            (Phase::New, Ok(hello @ Request::Hello(_))) => return Some(hello),
             (Phase::New, _) => self.not_hello(connection, frame, "a connection starts with a hello"),
             (_, Ok(Request::Hello(_))) => self.not_hello(connection, frame, "this connection has said hello already"),
             (_, Ok(request)) if self.is_denied(connection, frame.id, &request) => {}
@@ -583,65 +398,28 @@ impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
 
     fn decide_frame(&mut self, connection: &mut Connection, frame: &Frame<'_>) {
         let Some(request) = self.admit_frame(connection, frame) else { return };
+        self.handler.is_patient = frame.flags & FLAG_DEFER_SYNC != 0;
+        match self.injector {
+            None => self.dispatch(connection, frame.id, request),
+            Some(_) => self.dispatch_with_bugs(connection, frame.id, request),
+        }
+    }
+
+    /// Answers requests about the connection, the server and the cluster; passes all others to the request handler.
+    #[inline]
+    fn dispatch(&mut self, connection: &mut Connection, id: u64, request: Request<'_>) {
         match request {
-            Request::Members => reply::members(&mut connection.output, frame.id, &self.members()),
-            Request::ChangeMembers(change) => self.change_members(connection, frame.id, &change),
+            Request::Hello(hello) => self.hello(connection, id, &hello),
+            Request::Members => reply::members(&mut connection.output, id, &self.members()),
+            Request::ChangeMembers(change) => self.change_members(connection, id, &change),
             Request::State => {
                 let mut state = self.handler.state(self.now);
                 state.uptime_ms = (self.now.monotonic - self.started).as_millis() as u64;
                 state.connections = self.connections.len() as u64 + 1;
-                reply::state(&mut connection.output, frame.id, &state);
+                reply::state(&mut connection.output, id, &state);
             }
-            request => {
-                self.handler.is_patient = frame.flags & FLAG_DEFER_SYNC != 0;
-                self.handler.decide(connection, frame.id, request, self.now);
-            }
+            request => self.handler.decide(connection, id, request, self.now),
         }
-    }
-
-    fn not_hello(&mut self, connection: &mut Connection, frame: &Frame<'_>, message: &str) {
-        let reply = ErrorReply::new(ErrorCode::NotHello, message).with_numbers(u64::from(frame.op), 0);
-        self.refuse_with(connection, frame.id, reply);
-    }
-
-    fn refuse(&mut self, connection: &mut Connection, id: u64, error: &DecodeError) {
-        let ((asked, limit), message) = (error.numbers(), error.to_string());
-        self.refuse_with(connection, id, ErrorReply::new(error.code(), &message).with_numbers(asked, limit));
-    }
-
-    /// Answers with an error. Who has not been let in yet is not kept.
-    fn refuse_with(&mut self, connection: &mut Connection, id: u64, reply: ErrorReply<'_>) {
-        let closes = reply.closes || connection.phase == Phase::New;
-        ErrorReply { closes, ..reply }.encode(&mut connection.output, id);
-        if closes {
-            let rejection = match reply.code {
-                ErrorCode::Unauthorized => Some(Rejection::Unauthorized),
-                // Clients are sent elsewhere as a matter of course.
-                code if code.is_retryable() => None,
-                _ => Some(Rejection::Protocol),
-            };
-            if let Some(rejection) = rejection {
-                self.admission.rejections.note(rejection, self.now.monotonic, reply.message);
-            }
-            self.end(connection);
-        }
-    }
-
-    /// No more requests come from this connection. Its replies still leave; its session may come back.
-    fn end(&mut self, connection: &mut Connection) {
-        connection.phase = Phase::Ending;
-        self.admission.no_stranger(connection);
-        self.room.give_back(connection);
-        self.handler.forget(connection);
-        if connection.session != 0 {
-            let grace = if B::abort_on_disconnect() { 0 } else { self.limits.grace_ms };
-            self.sessions.leave(connection.session, connection.has_begun, self.now.sequencer.plus_ms(grace));
-        }
-    }
-
-    /// True if a connection will be looked at again by itself.
-    fn is_on_its_way(&self, id: ConnectionId) -> bool {
-        self.room.has(id) || self.large.has(id) || self.sliced.holds_up(id)
     }
 
     /// Housekeeping: the window, deadlines, sessions that did not come back, readers that do not read.
@@ -693,6 +471,44 @@ impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
         }
     }
 
+    /// Appends what was decided and starts the write of the open group, if it is time.
+    fn submit(&mut self) -> Result<(), Failure> {
+        self.handler.group_commit.append()?;
+        if self.handler.group_commit.submit(self.now)? {
+            self.submitted_at = self.times.monotonic(&self.clock);
+            let (counts, waited) = (&self.handler.counts, self.handler.group_commit.waited);
+            waited.into_iter().for_each(|waited| counts.group_wait.note(waited.as_micros() as u64));
+        }
+        Ok(())
+    }
+
+    /// Publishes what has become durable, if anything has.
+    fn publish(&mut self) -> Result<bool, Failure> {
+        let is_published = self.handler.group_commit.publish(self.now)?;
+        if is_published {
+            self.record_sync();
+        }
+        Ok(is_published)
+    }
+
+    /// Records the size and the sync time of the group that was just published.
+    fn record_sync(&mut self) {
+        let seen_at = self.times.monotonic(&self.clock);
+        if let Some(group) = self.handler.group_commit.log.group() {
+            let (header, counts) = (group.header(), &self.handler.counts);
+            counts.group_records.note(u64::from(header.records));
+            counts.group_bytes.note(u64::from(header.payload_bytes));
+            let took = seen_at.saturating_sub(self.submitted_at);
+            self.handler.group_commit.tally.note_sync(took);
+            counts.sync_time.note(took.as_micros() as u64);
+            if took >= SLOW_SYNC
+                && let Some(others) = self.slow_syncs.happened(self.now.monotonic)
+            {
+                tracing::warn!(ms = took.as_millis() as u64, others, "the disk took long to sync a group of the log");
+            }
+        }
+    }
+
     /// Writes what was released to its connections, and sends what every touched connection takes.
     fn reply(&mut self) {
         let now = Now { monotonic: self.times.monotonic(&self.clock), ..self.now };
@@ -727,6 +543,51 @@ impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
             }
         }
         self.send_the_deaf_away();
+    }
+
+    fn not_hello(&mut self, connection: &mut Connection, frame: &Frame<'_>, message: &str) {
+        let reply = ErrorReply::new(ErrorCode::NotHello, message).with_numbers(u64::from(frame.op), 0);
+        self.refuse_with(connection, frame.id, reply);
+    }
+
+    fn refuse(&mut self, connection: &mut Connection, id: u64, error: &DecodeError) {
+        let ((asked, limit), message) = (error.numbers(), error.to_string());
+        self.refuse_with(connection, id, ErrorReply::new(error.code(), &message).with_numbers(asked, limit));
+    }
+
+    /// Answers with an error. Who has not been let in yet is not kept.
+    fn refuse_with(&mut self, connection: &mut Connection, id: u64, reply: ErrorReply<'_>) {
+        let closes = reply.closes || connection.phase == Phase::New;
+        ErrorReply { closes, ..reply }.encode(&mut connection.output, id);
+        if closes {
+            let rejection = match reply.code {
+                ErrorCode::Unauthorized => Some(Rejection::Unauthorized),
+                // Clients are sent elsewhere as a matter of course.
+                code if code.is_retryable() => None,
+                _ => Some(Rejection::Protocol),
+            };
+            if let Some(rejection) = rejection {
+                self.admission.rejections.note(rejection, self.now.monotonic, reply.message);
+            }
+            self.end(connection);
+        }
+    }
+
+    /// No more requests come from this connection. Its replies still leave; its session may come back.
+    fn end(&mut self, connection: &mut Connection) {
+        connection.phase = Phase::Ending;
+        self.admission.no_stranger(connection);
+        self.room.give_back(connection);
+        self.handler.forget(connection);
+        if connection.session != 0 {
+            let until = self.now.sequencer.plus_ms(self.limits.grace_ms);
+            self.sessions.leave(connection.session, connection.has_begun, until);
+        }
+    }
+
+    /// True if a connection will be looked at again by itself.
+    fn is_on_its_way(&self, id: ConnectionId) -> bool {
+        self.room.has(id) || self.large.has(id) || self.sliced.holds_up(id)
     }
 }
 

@@ -4,6 +4,7 @@
 //! [`Event::Start`], which excludes whatever the run before left unaccounted, and the first window of pointers. Only
 //! when that group is durable is anybody served.
 
+pub(crate) mod injected_bugs;
 #[cfg(feature = "cluster")]
 pub(crate) mod member;
 pub(crate) mod memory_check;
@@ -13,7 +14,7 @@ pub(crate) mod saved_state;
 use std::time::Duration;
 
 use seriatim_core::event::Event;
-use seriatim_core::{CommitNumber, Kind, Limits, Published, RecoveredConflicts, SliceRecord, WritePointer};
+use seriatim_core::{CommitNumber, Kind, Published, RecoveredConflicts, SliceRecord};
 use seriatim_quorum::{Quorum, Solo};
 use seriatim_wal::{Log, Recovered, SequencerId, Storage};
 
@@ -23,7 +24,6 @@ use crate::failure::{Failure, StartError};
 use crate::options::Options;
 use crate::replay::{apply_group, remember, remember_slices, replay_error};
 use crate::run::{Mark, Run, stamp};
-use crate::testing::BugHooks;
 
 /// How often a long replay says how far it is.
 const TELL_EVERY: Duration = Duration::from_secs(1);
@@ -35,6 +35,7 @@ pub struct Ready<S: Storage> {
     pub(crate) log: Quorum<S>,
     pub(crate) times: Option<Times>,
     pub(crate) store: SequencerId,
+    pub(crate) shadow_replay: bool,
     /// For the operator: what was found.
     pub report: RecoveryReport,
 }
@@ -56,19 +57,46 @@ pub struct RecoveryReport {
     pub notes: Vec<String>,
 }
 
-/// Opens the log, replays it, and makes this run's first group durable.
-pub(crate) fn recover<S: Storage, B: BugHooks>(
+/// A log that is open and replayed. This run has written no record yet.
+struct Opened<S: Storage> {
+    log: Log<S>,
+    replayed: Replayed,
+    store: SequencerId,
+    boot: u64,
+    /// Whether the append guard also replays each record on a second state.
+    shadow_replay: bool,
+}
+
+/// Opens the log, replays it, and makes this run's start mark durable. A cluster member starts as a follower instead.
+pub(crate) fn recover<S: Storage>(
+    storage: S,
+    options: &Options,
+    clock: &impl Clock,
+    shadow_replay: bool,
+) -> Result<Ready<S>, StartError> {
+    let mut opened = open(storage, options, clock, shadow_replay, &|log| replay(log, options, clock, |_| ()))?;
+    #[cfg(feature = "cluster")]
+    if member::is_member(&opened.replayed, options)? {
+        return member::take_part(opened, options, clock);
+    }
+    let (mark, times) = opened.write_mark(options, clock)?;
+    opened.into_ready(mark, times, options)
+}
+
+/// Opens the log and replays it, after checking the limits and the memory. Then checks the clock against the log.
+fn open<S: Storage>(
     mut storage: S,
     options: &Options,
     clock: &impl Clock,
-) -> Result<Ready<S>, StartError> {
+    shadow_replay: bool,
+    replay: &dyn Fn(&Recovered) -> Result<Replayed, StartError>,
+) -> Result<Opened<S>, StartError> {
     options.limits.check()?;
     memory_check::check_all(&options.limits, memory_check::log_bytes(&storage, &options.log))?;
     let boot = storage.random().max(1);
     let mut log_options = options.log.clone();
     log_options.created_ms = clock.wall_ms();
-    let (mut log, recovered, replayed) =
-        Log::open_with(storage, log_options, |recovered| replay::<B>(recovered, options, clock, |_| ()))?;
+    let (log, recovered, replayed) = Log::open_with(storage, log_options, replay)?;
     let mut replayed = replayed?;
     if options.limits.large_pages {
         // Before the clock is looked at: the first window of pointers lasts no longer than this may take.
@@ -88,37 +116,50 @@ pub(crate) fn recover<S: Storage, B: BugHooks>(
     if ahead_ms > START_AHEAD_MS_MAX && !options.accept_clock {
         return Err(StartError::ClockAhead { ahead_days: ahead_ms / (24 * 3_600_000) });
     }
-    let store = recovered.store;
-    drop(recovered);
-    #[cfg(feature = "cluster")]
-    if member::is_member(&replayed, options)? {
-        memory_check::check_tables(&options.limits)?;
-        return member::take_part(log, replayed, store, options, clock);
-    }
-    let Replayed { mut published, history, report, .. } = replayed;
+    Ok(Opened { log, replayed, store: recovered.store, boot, shadow_replay })
+}
 
-    let mut times = Times::start(clock, published.time());
-    let now = times.look(clock);
-    let mark = Mark::new(&published, boot, now);
-    let mut events = mark.events(now);
-    if B::unaccounted_visible() && !published.stopped_cleanly() {
-        events.insert(0, Event::Stop { next: mark.first });
-    }
-    first_group::<S, B>(&mut log, &mut published, &events, now, options.log.segment_bytes)?;
-    let now = times.look(clock);
-    let mark = match mark.is_short(now) {
-        true => {
-            let longer = mark.with_longer_window(now);
-            first_group::<S, B>(&mut log, &mut published, &[longer.window()], now, options.log.segment_bytes)?;
-            longer
+impl<S: Storage> Opened<S> {
+    /// Makes the start mark durable, and a longer pointer window too if that write used up the first one.
+    fn write_mark(&mut self, options: &Options, clock: &impl Clock) -> Result<(Mark, Times), StartError> {
+        let mut times = Times::start(clock, self.replayed.published.time());
+        let now = times.look(clock);
+        let mut mark = Mark::new(&self.replayed.published, self.boot, now);
+        self.write_group(&mark.events(now), now, options)?;
+        let now = times.look(clock);
+        if mark.is_short(now) {
+            mark = mark.with_longer_window(now);
+            self.write_group(&[mark.window()], now, options)?;
         }
-        false => mark,
-    };
+        Ok((mark, times))
+    }
 
-    let next = if B::window_reused() { WritePointer::at_ms(now.wall_ms) } else { mark.first };
-    memory_check::check_tables(&options.limits)?;
-    let run = mark.serve(&mut published, next, options.limits.clone(), history);
-    Ok(Ready { run, published, log: Quorum::Solo(Solo::new(log)), times: Some(times), store, report })
+    /// Writes events as one group, waits until it is durable, and applies it.
+    fn write_group(&mut self, events: &[Event], now: Now, options: &Options) -> Result<(), StartError> {
+        let (log, published, needed_bytes) = (&mut self.log, &mut self.replayed.published, options.log.segment_bytes);
+        for (kind, payload) in AppendGuard::encode_group(published, events, self.shadow_replay)? {
+            log.append(kind, &payload).map_err(|source| StartError::FirstGroup { needed_bytes, source })?;
+        }
+        let stamp = stamp(published.csn(), 0, now);
+        while log.submit(&stamp).map_err(StartError::FirstSubmit)?.is_none() {
+            log.wait().map_err(Failure::from)?;
+        }
+        while log.is_in_flight() {
+            if let Some(group) = log.wait().map_err(Failure::from)? {
+                apply_group(published, &group, |_| {}).map_err(|(_, error)| Failure::Replay(error))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Builds the decided state of a standalone server whose start mark is durable.
+    fn into_ready(self, mark: Mark, times: Times, options: &Options) -> Result<Ready<S>, StartError> {
+        let Opened { log, replayed: Replayed { mut published, history, report, .. }, store, shadow_replay, .. } = self;
+        memory_check::check_tables(&options.limits)?;
+        let run = mark.serve(&mut published, options.limits.clone(), history);
+        let log = Quorum::Solo(Solo::new(log));
+        Ok(Ready { run, published, log, times: Some(times), store, shadow_replay, report })
+    }
 }
 
 /// What the log remembers, as state.
@@ -132,7 +173,7 @@ pub(crate) struct Replayed {
 }
 
 /// Replays image and groups; `each` gets the number of commits after every group.
-pub(crate) fn replay<B: BugHooks>(
+pub(crate) fn replay(
     recovered: &Recovered,
     options: &Options,
     clock: &impl Clock,
@@ -167,14 +208,12 @@ pub(crate) fn replay<B: BugHooks>(
     let is_member = false;
     // The state and the mapped log have taken their share now.
     memory_check::check_all(&options.limits, 0)?;
-    let history = match is_member {
-        // What was agreed after the image is still to come.
-        true => RecoveredConflicts::new(
-            &options.limits,
-            if B::image_without_floor() { CommitNumber(0) } else { published.csn() },
-        ),
-        false => recall::<B>(recovered, &published, &options.limits, image)?,
-    };
+    // A member has yet to apply the entries after its image, which fills the index.
+    let floor = if is_member { published.csn() } else { conflict_floor(&published, image) };
+    let mut history = RecoveredConflicts::new(&options.limits, floor);
+    if !is_member {
+        index_commits_after(floor, recovered, &mut history)?;
+    }
     report.commits = published.csn().0 - image.0;
     report.open = published.open_len() as u64;
     report.clean = published.stopped_cleanly();
@@ -197,54 +236,30 @@ pub(crate) fn from_image(recovered: &Recovered, outcomes_max: usize) -> Result<P
     Published::load_image(state, outcomes_max).map_err(|source| StartError::Image { covers: image.covers.0, source })
 }
 
-/// Makes this run's mark durable, and waits for it.
-fn first_group<S: Storage, B: BugHooks>(
-    log: &mut Log<S>,
-    published: &mut Published,
-    mark: &[Event],
-    now: Now,
-    needed_bytes: u64,
-) -> Result<(), StartError> {
-    for (kind, payload) in AppendGuard::encode_group(published, mark, B::shadow_replay())? {
-        log.append(kind, &payload).map_err(|source| StartError::FirstGroup { needed_bytes, source })?;
-    }
-    let stamp = stamp(published.csn(), 0, now);
-    while log.submit(&stamp).map_err(StartError::FirstSubmit)?.is_none() {
-        log.wait().map_err(Failure::from)?;
-    }
-    while log.is_in_flight() {
-        if let Some(group) = log.wait().map_err(Failure::from)? {
-            apply_group(published, &group, |_| {}).map_err(|(_, error)| Failure::Replay(error))?;
-        }
-    }
-    Ok(())
-}
-
 /// What the commits of survivors are checked against: all that was committed after the oldest snapshot that one of them has.
 /// Mostly that is next to nothing, as who survives a crash began shortly before it; so the log is gone over for it again,
 /// when it is known who did. Nobody else can be older: a LONG is not checked, and who begins from here on has a new snapshot.
 /// What only the image up to `image` holds is not known, and who needs it is too old.
-fn recall<B: BugHooks>(
-    recovered: &Recovered,
-    published: &Published,
-    limits: &Limits,
-    image: CommitNumber,
-) -> Result<RecoveredConflicts, StartError> {
+fn conflict_floor(published: &Published, image: CommitNumber) -> CommitNumber {
     let survivors = published.open().filter(|open| open.kind == Kind::Short && !open.refused);
     let oldest = survivors.map(|open| open.snapshot).min().unwrap_or(published.csn());
-    let floor = oldest.max(image);
-    let mut history = RecoveredConflicts::new(limits, if B::image_without_floor() { CommitNumber(0) } else { floor });
-    if B::history_forgotten() {
-        return Ok(history);
-    }
+    oldest.max(image)
+}
+
+/// Adds the commits after `floor` to the conflict index, in a second pass over the log.
+fn index_commits_after(
+    floor: CommitNumber,
+    recovered: &Recovered,
+    history: &mut RecoveredConflicts,
+) -> Result<(), StartError> {
     let needed = || recovered.groups().filter(|group| group.stamp().commits > floor.0);
     if needed().any(|group| group.records().any(|record| record.kind == SliceRecord::KIND_COMMIT)) {
         for group in recovered.groups().take_while(|group| group.stamp().commits <= floor.0) {
-            remember_slices(&mut history, &group).map_err(replay_error)?;
+            remember_slices(history, &group).map_err(replay_error)?;
         }
     }
     for group in needed() {
-        remember(&mut history, &group).map_err(replay_error)?;
+        remember(history, &group).map_err(replay_error)?;
     }
-    Ok(history)
+    Ok(())
 }

@@ -5,6 +5,7 @@
 //! is a queue; an answer about an older end waits behind those before it.
 
 mod admin;
+mod injected_bugs;
 mod listing;
 mod sliced;
 
@@ -15,8 +16,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::{
-    Advice, BeginError, ChangeId, ChangeSet, Changes, Checkpointing, CommitError, CommitNumber, Decision, End, Full,
-    InvalidCause, Owner, Scratch, Status, Submission, Ticket, WritePointer,
+    Advice, BeginError, Begun, ChangeId, ChangeSet, Changes, Checkpointing, CommitError, CommitNumber, Decision, End,
+    Full, InvalidCause, Owner, Scratch, SnapshotId, Status, Submission, Ticket, WritePointer,
 };
 use seriatim_wal::Storage;
 use seriatim_wire::{
@@ -31,7 +32,6 @@ use crate::monitoring::counts::Counts;
 use crate::monitoring::hot_spot::HotSpot;
 use crate::monitoring::large_sets::LargeSets;
 use crate::monitoring::log_limiter::LogLimiter;
-use crate::testing::BugHooks;
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
 
@@ -42,8 +42,8 @@ const SLOW_COMMIT: Duration = Duration::from_secs(1);
 const LITTLE: usize = 4 << 10;
 
 /// The desk; see the head of this file.
-pub(crate) struct RequestHandler<S: Storage, B> {
-    pub group_commit: GroupCommit<S, B>,
+pub(crate) struct RequestHandler<S: Storage> {
+    pub group_commit: GroupCommit<S>,
     pub counts: Arc<Counts>,
     /// Requests to begin that this turn has answered.
     pub begins: u64,
@@ -75,6 +75,11 @@ struct Asked {
 }
 
 impl Asked {
+    #[inline]
+    fn of(item: CommitItem<'_>) -> Asked {
+        Asked { tx: item.tx, changes: item.change_set(), checked: item.checked, checkpoints: item.checkpoints }
+    }
+
     fn submission(&self) -> Submission<'_> {
         let changes = self.checked.map_or(Changes::Given(&self.changes), Changes::Checked);
         Submission { changes, checkpoints: self.checkpoints }
@@ -137,8 +142,8 @@ impl Latest {
     }
 }
 
-impl<S: Storage, B: BugHooks> RequestHandler<S, B> {
-    pub fn new(group_commit: GroupCommit<S, B>, counts: Arc<Counts>, waiting_bytes_max: usize) -> RequestHandler<S, B> {
+impl<S: Storage> RequestHandler<S> {
+    pub fn new(group_commit: GroupCommit<S>, counts: Arc<Counts>, waiting_bytes_max: usize) -> RequestHandler<S> {
         RequestHandler {
             group_commit,
             counts,
@@ -181,7 +186,10 @@ impl<S: Storage, B: BugHooks> RequestHandler<S, B> {
         }
         match request {
             Request::Hello(_) => unreachable!("the pipeline answers hellos"),
-            Request::Begin(begin) => self.begin(connection, id, &begin, now),
+            Request::Begin(request) => {
+                let begun = self.begin(connection, &request, now);
+                self.answer_begin(connection, id, request.base, begun);
+            }
             Request::Commit(items) => self.commit(connection, id, items, now),
             Request::Abort(_)
             | Request::Invalidate(_)
@@ -199,7 +207,7 @@ impl<S: Storage, B: BugHooks> RequestHandler<S, B> {
                 let base = base.and_then(|base| self.group_commit.recent(base));
                 reply::snapshot(&mut connection.output, id, self.group_commit.snapshot(), base.map(AsRef::as_ref));
             }
-            Request::Timestamps { count } => self.timestamps(connection, id, count, now),
+            Request::Timestamps { count } => self.timestamps(connection, id, count),
             Request::State => {
                 let state = self.state(now);
                 reply::state(&mut connection.output, id, &state);
@@ -267,26 +275,30 @@ impl<S: Storage, B: BugHooks> RequestHandler<S, B> {
         }
     }
 
-    fn begin(&mut self, connection: &mut Connection, id: u64, request: &BeginRequest<'_>, now: Now) {
+    fn begin(&self, connection: &Connection, request: &BeginRequest<'_>, now: Now) -> Result<Begun, BeginError> {
         let core = self.group_commit.core();
         let label = request.label.map_or(connection.label, |label| core.label_id(label));
         let owner = Owner { session: connection.session, label };
         // The request's bytes were read before this: the snapshot that the begin loads is not older than they are.
-        let count = request.count.saturating_add(B::extra_pointers());
+        core.begin(now.sequencer, &request.options, request.count, owner)
+    }
+
+    /// Replies at once. The snapshot is sent as a delta if the client's `base` is still kept.
+    fn answer_begin(
+        &mut self,
+        connection: &mut Connection,
+        id: u64,
+        base: Option<SnapshotId>,
+        begun: Result<Begun, BeginError>,
+    ) {
         self.begins += 1;
-        match core.begin(now.sequencer, &request.options, count, owner).map(B::begun) {
+        match begun {
             Ok(begun) => {
                 connection.has_begun = true;
                 self.unpublished.push(&begun, self.group_commit.released_to());
                 self.counts.begun.add(u64::from(begun.count));
                 let block = Block { first: begun.first, count: u64::from(begun.count) };
-                let base = request.base.and_then(|base| self.group_commit.recent(base));
-                let base = base.map(|base| if B::wrong_base() { self.group_commit.oldest() } else { base });
-                if B::begin_waits() {
-                    let mut bytes = Vec::new();
-                    reply::begin(&mut bytes, id, block, &begun.snapshot, base.map(AsRef::as_ref));
-                    return self.answer(connection, Latest(Some(begun.ticket)), LateReply::Ready(bytes));
-                }
+                let base = base.and_then(|base| self.group_commit.recent(base));
                 reply::begin(&mut connection.output, id, block, &begun.snapshot, base.map(AsRef::as_ref));
             }
             Err(error) => {
@@ -303,18 +315,13 @@ impl<S: Storage, B: BugHooks> RequestHandler<S, B> {
         reply::begin_refused(&mut connection.output, id, &BeginError::BlockSize { asked, max });
     }
 
-    fn timestamps(&mut self, connection: &mut Connection, id: u64, count: u64, now: Now) {
+    fn timestamps(&mut self, connection: &mut Connection, id: u64, count: u64) {
         let max = u64::from(self.group_commit.core().limits().block_max);
         let block = match u32::try_from(count) {
             Ok(count) => self.group_commit.core().timestamps(count),
             Err(_) => Err(BeginError::BlockSize { asked: count, max }),
         };
-        let mut block = block.map(|(first, _)| Block { first, count });
-        if let Ok(block) = &mut block
-            && B::clock_timestamps()
-        {
-            block.first = WritePointer::at_ms(now.wall_ms);
-        }
+        let block = block.map(|(first, _)| Block { first, count });
         self.counts.timestamps.add(block.as_ref().map_or(0, |block| block.count));
         reply::timestamps(&mut connection.output, id, &block);
     }
@@ -336,18 +343,7 @@ impl<S: Storage, B: BugHooks> RequestHandler<S, B> {
     fn commit_items(&mut self, items: CommitItems<'_>, now: Now, latest: &mut Latest) -> Vec<CommitAnswer> {
         let mut commits = std::mem::take(&mut self.commits);
         commits.clear();
-        commits.extend(items.map(|item| {
-            let (checked, checkpoints) = (item.checked, item.checkpoints);
-            Asked { tx: item.tx, changes: item.change_set(), checked, checkpoints }
-        }));
-        if B::lost_update() {
-            for Asked { changes, .. } in &mut commits {
-                changes.marks = std::mem::take(&mut changes.writes);
-            }
-        }
-        if B::reads_unchecked() {
-            commits.iter_mut().for_each(|commit| commit.changes.reads.clear());
-        }
+        commits.extend(items.map(Asked::of));
         let core = self.group_commit.core().clone();
         let mut outcomes = Vec::with_capacity(commits.len());
         for (tx, submission) in core.turn(commits.iter().map(|commit| (commit.tx, commit.submission()))) {
@@ -372,15 +368,10 @@ impl<S: Storage, B: BugHooks> RequestHandler<S, B> {
                 Answer::Known(Ok(csn))
             }
             Decision::Refused { error, ticket } => {
-                if !B::unlogged_refusal() {
-                    latest.note(ticket);
-                }
+                latest.note(ticket);
                 Answer::Known(Err(error))
             }
             Decision::Denied(error) => Answer::Known(Err(error)),
-            Decision::Ending { .. } | Decision::Unknown if B::repeat_denied() => {
-                Answer::Known(Err(CommitError::NotInProgress { tx, ended: Status::Aborted }))
-            }
             Decision::Ending { ticket } => {
                 latest.note(ticket);
                 Answer::Asked(tx)
@@ -450,9 +441,7 @@ impl<S: Storage, B: BugHooks> RequestHandler<S, B> {
         for (tx, number) in items {
             let answer = match core.checkpoint(now.sequencer, tx, number) {
                 Checkpointing::Taken { pointer, ticket } => {
-                    if !B::unlogged_checkpoint() {
-                        latest.note(ticket);
-                    }
+                    latest.note(ticket);
                     Answer::Known(Ok(pointer))
                 }
                 Checkpointing::Repeated => {
@@ -494,9 +483,6 @@ impl<S: Storage, B: BugHooks> RequestHandler<S, B> {
     }
 
     fn settle(&self, tx: WritePointer, latest: &mut Latest) -> Result<Answer<Status>, Full> {
-        if B::settle_looks() {
-            return Ok(Answer::Known(self.group_commit.status(tx)));
-        }
         if self.group_commit.core().look(tx) == Some(Status::Refused) {
             // Refused for good, and its client may still roll it back: that is an answer, and no doubt.
             self.wait_for_all(latest);
@@ -643,7 +629,7 @@ impl LateReply {
         }
     }
 
-    fn write<S: Storage, B: BugHooks>(self, group_commit: &GroupCommit<S, B>, output: &mut Vec<u8>) {
+    fn write<S: Storage>(self, group_commit: &GroupCommit<S>, output: &mut Vec<u8>) {
         match self {
             LateReply::Ready(bytes) => output.extend_from_slice(&bytes),
             LateReply::Commit(id, outcomes) => {
@@ -672,9 +658,9 @@ impl LateReply {
     }
 }
 
-fn known_by_now<T, S: Storage, B: BugHooks>(
+fn known_by_now<T, S: Storage>(
     answer: Answer<Result<T, CommitError>>,
-    group_commit: &GroupCommit<S, B>,
+    group_commit: &GroupCommit<S>,
 ) -> Result<T, CommitError> {
     match answer {
         Answer::Known(known) => known,

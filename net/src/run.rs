@@ -66,16 +66,10 @@ impl Mark {
     }
 
     /// The mark is durable: from `next` on pointers are handed out.
-    pub(crate) fn serve(
-        &self,
-        published: &mut Published,
-        next: WritePointer,
-        limits: Limits,
-        history: RecoveredConflicts,
-    ) -> Run {
+    pub(crate) fn serve(&self, published: &mut Published, limits: Limits, history: RecoveredConflicts) -> Run {
         let snapshot = published.next_snapshot();
         let resume = Resume {
-            next,
+            next: self.first,
             window_end: self.window_end,
             csn: published.csn(),
             index_floor: CommitNumber(0),

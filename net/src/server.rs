@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use seriatim_core::HotId;
+use seriatim_core::{HotId, Sequencer};
 use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, OpenError, Storage};
 
 use crate::clock::{Clock, SystemClock};
@@ -19,10 +19,11 @@ use crate::options::Options;
 use crate::peers::random;
 #[cfg(feature = "cluster")]
 use crate::peers::{MemberId, PeerOptions, PeerSockets, Peers};
-use crate::pipeline::{CoreNow, Pipeline, ServerLimits};
+use crate::pipeline::current::Current;
+use crate::pipeline::{Pipeline, ServerLimits};
 use crate::recovery::RecoveryReport;
 use crate::recovery::memory_check;
-use crate::testing::{BugHooks, InjectedBug, Named, NoBugs};
+use crate::testing::{InjectedBug, Injector, NoBugs};
 use crate::tokens::Authenticator;
 use crate::transport::io_threads::IoThreads;
 use crate::transport::network::Network;
@@ -171,7 +172,7 @@ pub struct Server {
     #[cfg(feature = "cluster")]
     member: Option<(MemberId, SocketAddr)>,
     counts: Arc<Counts>,
-    core: CoreNow,
+    core: Current<Sequencer>,
     #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the admin port"))]
     inside: Inside,
     store: seriatim_wire::SequencerId,
@@ -200,14 +201,7 @@ impl Server {
             StorageKind::Memory => Box::new(MemoryStorage::with_seed(u64::from_le_bytes(random()))),
             StorageKind::Lossy(directory) => Box::new(DiskStorage::lossy(directory, LOSSY_SYNC)),
         };
-        let storage = wrap(storage);
-        match options.plant {
-            InjectedBug::Nothing => Server::planted::<NoBugs>(storage, options),
-            named => {
-                named.plant();
-                Server::planted::<Named>(storage, options)
-            }
-        }
+        Server::assemble(wrap(storage), options)
     }
 
     /// Like [`Server::start`], over a storage of the caller's own; `options.storage` and `options.plant` are not looked at.
@@ -215,11 +209,11 @@ impl Server {
     /// # Errors
     /// See [`StartError`].
     pub fn start_over(storage: Box<dyn Storage>, options: ServerOptions) -> Result<Server, StartError> {
-        Server::planted::<NoBugs>(storage, options)
+        Server::assemble(storage, ServerOptions { plant: InjectedBug::Nothing, ..options })
     }
 
     /// The storage is asked a few times for each group, which does not call for a pipeline of its own.
-    fn planted<B: BugHooks>(storage: Box<dyn Storage>, options: ServerOptions) -> Result<Server, StartError> {
+    fn assemble(storage: Box<dyn Storage>, options: ServerOptions) -> Result<Server, StartError> {
         options.check()?;
         memory_check::warn_of_growth(
             &options.pipeline.limits,
@@ -250,8 +244,10 @@ impl Server {
         options.identity.iter().for_each(|identity| settings.certificate_until_s = identity.until_s());
         #[cfg(feature = "cluster")]
         let mut peers = introduce(&mut settings, &options, address)?;
+        let (clock, limits) = (SystemClock::default(), options.limits.clone());
+        let injector = Injector::of_named(options.plant, settings.batch_plant);
         let (mut pipeline, report) =
-            Pipeline::<_, _, _, B>::start(network, SystemClock::default(), storage, &settings, options.limits.clone())?;
+            Pipeline::<_, _, _, NoBugs>::start_with(network, clock, storage, &settings, limits, injector)?;
         #[cfg(feature = "tls")]
         options.identity.iter().for_each(|identity| identity.count_failures_in(pipeline.rejections()));
         pipeline.watch_log().map_err(listen)?;

@@ -1,190 +1,138 @@
-//! Planted bugs, so that a check can show that it fails when it should.
+//! Injected bugs, with which each checker shows that it fails when it should.
 //!
-//! A pipeline is compiled for a plant, and [`NoBugs`] answers every question with a constant: the shipped pipeline
-//! holds no trace of the others. [`Named`] and a simulation have one that answers by name.
+//! The request handler, the group commit and recovery contain no hooks. A pipeline that has an injector diverts its
+//! start, each turn, each request and its stop to `pipeline/injected_bugs.rs`. That file, and the `injected_bugs.rs` of
+//! each other component, call the real steps and tamper with their input, their output or the state between them. While
+//! no bug is on they pass everything through, so a simulation without bugs tests the real code.
+//!
+//! Bugs are data at run time, so a server needs only one compiled pipeline.
 
-use std::sync::atomic::{AtomicU8, Ordering};
+use std::any::TypeId;
+use std::time::Duration;
 
 use seriatim_core::Begun;
+use seriatim_core::event::Event;
 
+use crate::append_guard::SHADOW_REPLAY;
 use crate::slicing::Slicing;
 
-/// What a pipeline does wrong on purpose.
-pub trait BugHooks: Send + 'static {
-    /// Commits are not checked for conflicts: updates get lost.
-    fn lost_update() -> bool {
-        false
-    }
-    /// Commits become visible before they are durable: a crash takes back what was read.
-    fn early_visible() -> bool {
-        false
-    }
-    /// A connection's open transactions are aborted when it ends: half-written ones become visible.
-    fn abort_on_disconnect() -> bool {
-        false
-    }
-    /// What serializable transactions read is not checked: two that read what the other writes both commit.
-    fn reads_unchecked() -> bool {
-        false
-    }
-    /// The visibility bound is the smallest open pointer, less one.
-    fn bound_by_pointers() -> bool {
-        false
-    }
-    /// Stores may clean what has ended at once, though its client may still write.
-    fn clean_early() -> bool {
-        false
-    }
-    /// A store that has cleaned up to a bound is taken to have cleaned up to the greatest that anybody was given.
-    fn cleaned_beyond() -> bool {
-        false
-    }
-    /// A begin takes so many pointers more than it was asked for.
-    fn extra_pointers() -> u32 {
-        0
-    }
-    /// What a begin is answered with, in place of what began.
-    fn begun(begun: Begun) -> Begun {
-        begun
-    }
-    /// A begin is answered when its event is durable, and so waits for the disk.
-    fn begin_waits() -> bool {
-        false
-    }
-    /// Snapshots are differences from another one than the reader has.
-    fn wrong_base() -> bool {
-        false
-    }
-    /// A session that comes back is taken for another one, and what it had open ends.
-    fn return_ignored() -> bool {
-        false
-    }
-    /// A look tells of refusals before they are durable.
-    fn refusal_seen_early() -> bool {
-        false
-    }
-    /// What a reset dropped is said to be forgotten before the reset is durable.
-    fn reset_seen_early() -> bool {
-        false
-    }
-    /// Refusals are answered before they are durable.
-    fn unlogged_refusal() -> bool {
-        false
-    }
-    /// Checkpoints are answered before they are durable.
-    fn unlogged_checkpoint() -> bool {
-        false
-    }
-    /// Whatever ends a transaction is answered before it is durable.
-    fn ack_before_sync() -> bool {
-        false
-    }
-    /// A commit that comes again is told that its transaction was aborted, however it ended.
-    fn repeat_denied() -> bool {
-        false
-    }
-    /// Timestamps are read off the clock, and not taken from the counter of write pointers.
-    fn clock_timestamps() -> bool {
-        false
-    }
-    /// Replies leave before the snapshot that holds what they claim is the newest one.
-    fn late_visible() -> bool {
-        false
-    }
-    /// A doubt is settled by a look, which leaves an open transaction open.
-    fn settle_looks() -> bool {
-        false
-    }
-    /// What is forgotten is guessed to have been aborted.
-    fn forgotten_outcome() -> bool {
-        false
-    }
-    /// Transactions expire before their time.
-    fn expiry_early() -> bool {
-        false
-    }
-    /// A deadline ends transactions whose commit is decided.
-    fn expiry_during_commit() -> bool {
-        false
-    }
-    /// A run takes what its predecessor left of a window for its own, and asks for none until the clock is there.
-    fn window_left_over() -> bool {
-        false
-    }
-    /// A run hands out pointers of its predecessor's window again.
-    fn window_reused() -> bool {
-        false
-    }
-    /// What a crash left unaccounted is not excluded: half-written transactions become visible.
-    fn unaccounted_visible() -> bool {
-        false
-    }
-    /// A stop waits for ever, as for a disk that does not answer.
-    fn stop_hangs() -> bool {
-        false
-    }
-    /// Commits before a restart are not checked against.
-    fn history_forgotten() -> bool {
-        false
-    }
-    /// Commits that only an image remembers are not checked against, and nobody is too old for it.
-    fn image_without_floor() -> bool {
-        false
-    }
-    /// A member that is chosen serves before its mark is agreed on.
-    fn mark_not_awaited() -> bool {
-        false
-    }
-    /// What waited to be answered when a leader fell is answered by the tickets of its next run.
-    fn answers_kept() -> bool {
-        false
-    }
-    /// A leader goes by the clock as it was when its turn began, and not when a request was read.
-    fn old_look() -> bool {
-        false
-    }
-    /// A leader does not hand over although its own write has been under way for this long.
-    fn stall_ignored(_waited: std::time::Duration) -> bool {
-        false
-    }
-    /// The pointer window does not grow with the time that a group takes to become durable.
-    fn window_fixed() -> bool {
-        false
-    }
-    /// A leader answers whether it has a lease or not.
-    fn lease_ignored() -> bool {
-        false
-    }
-    /// A member answers for itself whoever leads.
-    fn follower_answers() -> bool {
-        false
-    }
-    /// A member that is taking over publishes its mark to its idle sequencer, and logs that sequencer's ticks.
-    fn follower_publishes() -> bool {
-        false
-    }
-    /// Not a bug: each record is applied to a second published state before it is written. Default: in debug builds.
-    fn shadow_replay() -> bool {
-        cfg!(debug_assertions)
-    }
-    /// Not a bug: the sizes in which large requests are processed.
-    fn slicing() -> Slicing {
-        Slicing::DEFAULT
-    }
+/// Declares each on/off bug once, as a method of `BugHooks` and a field of `BugFlags`.
+macro_rules! bugs {
+    ($($(#[$doc:meta])* $name:ident,)*) => {
+        /// The bugs of a pipeline. It reads the on/off hooks at its start and before each turn.
+        pub trait BugHooks: Send + 'static {
+            $($(#[$doc])* fn $name() -> bool { false })*
+
+            /// Number of pointers that a begin takes beyond those requested.
+            fn extra_pointers() -> u32 { 0 }
+            /// Replaces the result of a begin before the reply is written.
+            fn begun(begun: Begun) -> Begun { begun }
+            /// A leader does not hand over although its own write has been pending for this long.
+            fn stall_ignored(_waited: Duration) -> bool { false }
+            /// A setting, not a bug: apply each record to a second state before writing it. Default: in debug builds.
+            fn shadow_replay() -> bool { SHADOW_REPLAY }
+            /// A setting, not a bug: the sizes in which large requests are processed.
+            fn slicing() -> Slicing { Slicing::DEFAULT }
+        }
+
+        /// The values of the on/off hooks.
+        #[derive(Clone, Copy, PartialEq, Eq, Default)]
+        pub(crate) struct BugFlags {
+            $(pub $name: bool,)*
+        }
+
+        impl BugFlags {
+            fn of<B: BugHooks>() -> BugFlags {
+                BugFlags { $($name: B::$name(),)* }
+            }
+        }
+    };
 }
 
-/// Nothing wrong.
+bugs! {
+    /// Commits are not checked for conflicts, so updates are lost.
+    lost_update,
+    /// The reads of serializable transactions are not checked, which allows write skew.
+    reads_unchecked,
+    /// Commits become visible before they are durable, so a crash undoes data that was read.
+    early_visible,
+    /// Replies are sent before the snapshot that includes their commits is installed.
+    late_visible,
+    /// Every end of a transaction is acknowledged before it is durable.
+    ack_before_sync,
+    /// Refusals are sent before they are durable.
+    unlogged_refusal,
+    /// Checkpoints are acknowledged before they are durable.
+    unlogged_checkpoint,
+    /// A status request reports a refusal before it is durable.
+    refusal_seen_early,
+    /// Transactions that a reset dropped are reported as forgotten before the reset is durable.
+    reset_seen_early,
+    /// A disconnect aborts the session's open transactions, so their partial writes become visible.
+    abort_on_disconnect,
+    /// A session that reconnects is treated as a new one, so its open transactions end.
+    return_ignored,
+    /// The reply to a begin waits until its event is durable.
+    begin_waits,
+    /// Snapshot deltas are computed against a base that the client did not name.
+    wrong_base,
+    /// A repeated commit is answered as aborted, whatever its outcome was.
+    repeat_denied,
+    /// Timestamps come from the clock instead of the write pointer counter.
+    clock_timestamps,
+    /// Settling an in-doubt commit only reads its status, so an open transaction stays open.
+    settle_looks,
+    /// A forgotten outcome is reported as aborted.
+    forgotten_outcome,
+    /// Transactions expire before their deadline.
+    expiry_early,
+    /// A deadline invalidates a transaction whose commit is decided.
+    expiry_during_commit,
+    /// The visibility bound is the smallest open pointer minus one.
+    bound_by_pointers,
+    /// Stores may clean an invalid transaction at once, although its client may still write.
+    clean_early,
+    /// A store's cleaning report counts for the highest clean bound issued to any store.
+    cleaned_beyond,
+    /// A run counts the rest of its predecessor's pointer window as its own, and renews it too late.
+    window_left_over,
+    /// A run issues pointers from its predecessor's window again.
+    window_reused,
+    /// The pointer window does not grow with the sync time.
+    window_fixed,
+    /// Pointers that a crash left unaccounted are not excluded, so partial writes become visible.
+    unaccounted_visible,
+    /// Conflict checks miss the commits from before a restart.
+    history_forgotten,
+    /// Conflict checks miss the commits that only an image covers, and refuse no transaction as too old.
+    image_without_floor,
+    /// A stop waits forever, as on a hung disk.
+    stop_hangs,
+    /// An elected member serves before its start mark is committed.
+    mark_not_awaited,
+    /// Replies held when a leader stepped down are released by the tickets of its next run.
+    answers_kept,
+    /// A leader checks its lease against the start of the turn, not the time at which it read the request.
+    old_look,
+    /// A leader answers without a lease.
+    lease_ignored,
+    /// A member answers requests although it is not the leader.
+    follower_answers,
+    /// An elected member publishes its start mark to its idle sequencer, and logs that sequencer's ticks.
+    follower_publishes,
+}
+
+/// The hooks of a production pipeline.
 #[derive(Debug)]
 pub enum NoBugs {}
+
 impl BugHooks for NoBugs {}
 
-/// The bug of this name, or none.
-///
-/// A pipeline takes long to compile, so one that answers by name stands for all of them.
+/// The bugs that a server can be started with.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
 #[repr(u8)]
 pub enum InjectedBug {
-    /// None: the server that ships.
+    /// No bug.
     #[default]
     Nothing,
     /// [`BugHooks::lost_update`].
@@ -203,54 +151,80 @@ pub enum InjectedBug {
     StopHangs,
 }
 
-/// What all servers of this process have that have a bug.
-static NAMED: AtomicU8 = AtomicU8::new(InjectedBug::Nothing as u8);
-
-impl InjectedBug {
-    /// From now on [`Named`] has this bug.
-    pub(crate) fn plant(self) {
-        NAMED.store(self as u8, Ordering::Relaxed);
-    }
-
-    fn is_planted(self) -> bool {
-        NAMED.load(Ordering::Relaxed) == self as u8
-    }
-}
-
-/// Whatever was named last.
-#[derive(Debug)]
-pub(crate) enum Named {}
-impl BugHooks for Named {
-    fn lost_update() -> bool {
-        InjectedBug::LostUpdate.is_planted()
-    }
-    fn early_visible() -> bool {
-        InjectedBug::EarlyVisible.is_planted()
-    }
-    fn abort_on_disconnect() -> bool {
-        InjectedBug::AbortOnDisconnect.is_planted()
-    }
-    fn ack_before_sync() -> bool {
-        InjectedBug::AckBeforeSync.is_planted()
-    }
-    fn repeat_denied() -> bool {
-        InjectedBug::RepeatDenied.is_planted()
-    }
-    fn clock_timestamps() -> bool {
-        InjectedBug::ClockTimestamps.is_planted()
-    }
-    fn stop_hangs() -> bool {
-        InjectedBug::StopHangs.is_planted()
-    }
-}
-
-/// What is done wrong with batches on purpose, so that a check can show that it would find it.
+/// An injected bug in the handling of atomic batches.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum BatchBug {
-    /// A batch is seen before all of it is applied.
+    /// A batch becomes visible before all of it is applied.
     HalfBatch,
-    /// What is applied for others is put above what was written since.
+    /// An applier writes a batch at a version above later writes.
     ReplayOlder,
-    /// Stores may clean away what hides a batch as soon as it is committed, though somebody may still be applying it.
+    /// Stores may clean the versions that hide a batch as soon as it commits, although an applier may still write it.
     LateApplier,
+}
+
+/// The bugs and settings in force for one turn.
+#[derive(Clone, Copy)]
+pub(crate) struct Bugs {
+    pub on: BugFlags,
+    pub batch: Option<BatchBug>,
+    pub extra_pointers: fn() -> u32,
+    pub begun: fn(Begun) -> Begun,
+    #[cfg(feature = "cluster")]
+    pub stall_ignored: fn(Duration) -> bool,
+    pub shadow_replay: bool,
+    pub slicing: Slicing,
+}
+
+impl Bugs {
+    fn of<B: BugHooks>(batch: Option<BatchBug>) -> Bugs {
+        Bugs {
+            on: BugFlags::of::<B>(),
+            batch,
+            extra_pointers: B::extra_pointers,
+            begun: B::begun,
+            #[cfg(feature = "cluster")]
+            stall_ignored: B::stall_ignored,
+            shadow_replay: B::shadow_replay(),
+            slicing: B::slicing(),
+        }
+    }
+}
+
+/// The bugs of one pipeline, and the state that they need.
+pub(crate) struct Injector {
+    pub bugs: Bugs,
+    reread: fn(Bugs) -> Bugs,
+    /// Copies of the events in the open group, for `early_visible`.
+    pub open_group: Vec<Event>,
+}
+
+impl Injector {
+    /// `None` for [`NoBugs`] without a batch bug.
+    pub fn of_hooks<B: BugHooks>(batch: Option<BatchBug>) -> Option<Box<Injector>> {
+        let is_needed = TypeId::of::<B>() != TypeId::of::<NoBugs>() || batch.is_some();
+        let reread = |bugs: Bugs| Bugs::of::<B>(bugs.batch);
+        is_needed.then(|| Box::new(Injector { bugs: Bugs::of::<B>(batch), reread, open_group: Vec::new() }))
+    }
+
+    /// `None` if neither argument names a bug.
+    pub fn of_named(bug: InjectedBug, batch: Option<BatchBug>) -> Option<Box<Injector>> {
+        let mut bugs = Bugs::of::<NoBugs>(batch);
+        match bug {
+            InjectedBug::Nothing => return Injector::of_hooks::<NoBugs>(batch),
+            InjectedBug::LostUpdate => bugs.on.lost_update = true,
+            InjectedBug::EarlyVisible => bugs.on.early_visible = true,
+            InjectedBug::AbortOnDisconnect => bugs.on.abort_on_disconnect = true,
+            InjectedBug::AckBeforeSync => bugs.on.ack_before_sync = true,
+            InjectedBug::RepeatDenied => bugs.on.repeat_denied = true,
+            InjectedBug::ClockTimestamps => bugs.on.clock_timestamps = true,
+            InjectedBug::StopHangs => bugs.on.stop_hangs = true,
+        }
+        Some(Box::new(Injector { bugs, reread: |bugs| bugs, open_group: Vec::new() }))
+    }
+
+    /// Reads the hooks again: a test may switch them while the pipeline runs.
+    pub fn refresh(&mut self) -> Bugs {
+        self.bugs = (self.reread)(self.bugs);
+        self.bugs
+    }
 }

@@ -8,7 +8,7 @@ use seriatim_core::{Full, HotId, Scratch, StoreName, Ticket, WritePointer};
 use seriatim_wire::{BatchReply, BatchRequest, CleanBound, Fenced, PruneReport, StoreRefusal, Truncated};
 
 use super::log_writer::LogWriterGuard;
-use super::statistics::EmbeddedStatistics;
+use super::statistics::{EmbeddedStatistics, statistics};
 use super::{Embedded, EmbeddedError, KEEPER_EVERY};
 use crate::clock::{Clock, SystemClock};
 use crate::failure::Failure;
@@ -146,11 +146,14 @@ impl Embedded {
             _ => shared.leader()?,
         };
         let now = leader.now();
-        let asked = leader.half.batch(request, now, &mut Scratch::default());
+        let asked = match shared.batch_bug {
+            None => leader.half.batch(request, now, &mut Scratch::default()),
+            Some(bug) => leader.half.batch_with_bug(request, now, &mut Scratch::default(), bug),
+        };
         let (said, ticket) = asked.map_err(EmbeddedError::Refused)?;
         drop(leader);
         shared.wait_for(ticket)?;
-        Ok(shared.leader()?.half.say(said))
+        Ok(said.by(shared.leader()?.half.published()))
     }
 
     /// Who keeps the invalid set from becoming smaller.
@@ -207,7 +210,7 @@ impl Embedded {
     /// # Errors
     /// If the log failed.
     pub fn statistics(&self) -> Result<EmbeddedStatistics, Failure> {
-        Ok(self.inner.shared.leader()?.half.statistics())
+        Ok(statistics(&self.inner.shared.leader()?.half))
     }
 
     /// The change ids that most conflicts are about, the surest first: see [`HotId`]. Waits for nothing.
@@ -217,6 +220,6 @@ impl Embedded {
 
     /// Which way the log is written, for people.
     pub fn storage(&self) -> Result<String, Failure> {
-        Ok(self.inner.shared.leader()?.half.write_path())
+        Ok(self.inner.shared.leader()?.half.log().write_path())
     }
 }

@@ -17,7 +17,6 @@ use seriatim_wal::Storage;
 
 use crate::group_commit::GroupCommit;
 use crate::monitoring::counts::Histogram;
-use crate::testing::NoBugs;
 
 /// How an embedded sequencer is; see the head of this file. What is not said otherwise counts from its start.
 #[derive(Clone, Debug)]
@@ -61,7 +60,7 @@ pub struct EmbeddedStatistics {
     pub sync_time: Histogram,
 }
 
-pub(super) fn statistics<S: Storage>(half: &GroupCommit<S, NoBugs>) -> EmbeddedStatistics {
+pub(super) fn statistics<S: Storage>(half: &GroupCommit<S>) -> EmbeddedStatistics {
     let (core, published, tally) = (half.core(), half.published(), &half.tally);
     let log = half.log().stats();
     EmbeddedStatistics {

@@ -23,8 +23,6 @@ use seriatim_wire::{BatchAction, BatchInfo, BatchReply, BatchRequest, PartInfo, 
 use super::GroupCommit;
 use crate::clock::Now;
 use crate::options::Options;
-use crate::testing::BatchBug;
-use crate::testing::BugHooks;
 
 /// For so long after it was recorded a batch is left to the client that did: 4 s.
 pub const BATCH_GRACE_MS: u64 = 4_000;
@@ -57,7 +55,6 @@ pub(crate) struct Appliers {
     paced_until: Duration,
     /// Nothing is said of large batches before.
     silent_until: Duration,
-    plant: Option<BatchBug>,
 }
 
 /// A batch that somebody has or had.
@@ -83,12 +80,10 @@ impl Work {
 
 impl Appliers {
     pub(crate) fn new(options: &Options) -> Appliers {
-        let (bytes_s, plant) = (options.replay_bytes_s, options.batch_plant);
         Appliers {
-            plant,
             works: FxHashMap::default(),
             walks: FxHashMap::default(),
-            bytes_s,
+            bytes_s: options.replay_bytes_s,
             paced_until: Duration::ZERO,
             silent_until: Duration::ZERO,
         }
@@ -138,13 +133,13 @@ impl Said {
     }
 }
 
-type Answer = (Said, Option<Ticket>);
+pub(super) type Answer = (Said, Option<Ticket>);
 
 fn refused(error: CommitError, ticket: Option<Ticket>) -> Answer {
     (Said::Known(BatchReply::Recorded(Err(error))), ticket)
 }
 
-impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
+impl<S: Storage> GroupCommit<S> {
     /// Does what is asked about a batch. What is said of it may leave when the ticket is released.
     pub(crate) fn batch(&mut self, request: BatchRequest<'_>, now: Now, scratch: &mut Scratch) -> Result<Answer, Full> {
         match request {
@@ -186,10 +181,7 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
         }
         match core.record(now.sequencer, tx, checkpoints, &batch, blind, scratch) {
             Ok((version, ticket)) => {
-                if self.for_batches().1.plant == Some(BatchBug::HalfBatch) {
-                    let _ = core.commit_recorded(tx, &batch, scratch);
-                }
-                let (_, appliers) = self.for_batches();
+                let appliers = &mut self.appliers;
                 if bytes >= core.limits().batch_bytes_warn && now.monotonic >= appliers.silent_until {
                     appliers.silent_until = now.monotonic + LARGE_SAID_EVERY;
                     tracing::warn!("batch {tx} takes {bytes} bytes, which are in memory until it is applied");
@@ -207,7 +199,7 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
     /// Hands out batches that write to one of these stores and that nobody has: from where it stopped for them, once around.
     fn lease(&mut self, stores: &[&str], max: u32, lease_ms: u64, now: Now) -> Result<Vec<BatchInfo>, Full> {
         let at = now.monotonic;
-        let (published, appliers) = self.for_batches();
+        let (published, appliers) = (&self.published, &mut self.appliers);
         if at < appliers.paced_until {
             return Ok(Vec::new());
         }
@@ -249,10 +241,7 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
                 continue;
             }
             (work.is_leased, work.free_at) = (true, until);
-            let mut line = line(tx, recorded, work.failed, wants);
-            if appliers.plant == Some(BatchBug::ReplayOlder) {
-                line.version = published.read_pointer();
-            }
+            let line = line(tx, recorded, work.failed, wants);
             bytes += budgeted(&line);
             lines.push(line);
         }
@@ -266,7 +255,7 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
     /// Parts of a batch are applied, durably. The last ones commit it.
     fn applied(&mut self, tx: WritePointer, parts: u64, scratch: &mut Scratch) -> Result<Answer, Full> {
         let (core, is_dropped) = (self.core().clone(), self.reset_is_on_its_way(tx));
-        let (published, appliers) = self.for_batches();
+        let (published, appliers) = (&self.published, &mut self.appliers);
         let standing = Said::Standing(BatchReply::Applied, tx);
         let Some(recorded) = published.batch(tx).filter(|_| !is_dropped) else {
             return Ok((standing, self.last_ticket()));
@@ -294,7 +283,7 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
 
     /// Somebody could not apply a batch.
     fn failed(&mut self, tx: WritePointer, unreadable: bool, now: Now) -> Result<Answer, Full> {
-        let (published, appliers) = self.for_batches();
+        let (published, appliers) = (&self.published, &mut self.appliers);
         let standing = Said::Standing(BatchReply::Failed, tx);
         if published.batch(tx).is_none_or(|recorded| recorded.is_aside) {
             return Ok((standing, None));
@@ -316,7 +305,7 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
 
     fn manage_batch(&mut self, tx: WritePointer, act: BatchAction) -> Result<Answer, Full> {
         let (core, is_dropped) = (self.core().clone(), self.reset_is_on_its_way(tx));
-        let (published, appliers) = self.for_batches();
+        let (published, appliers) = (&self.published, &mut self.appliers);
         let standing = Said::Standing(BatchReply::Managed, tx);
         let Some(recorded) = published.batch(tx).filter(|_| !is_dropped) else {
             return Ok((standing, self.last_ticket()));
@@ -343,7 +332,7 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
     }
 
     fn list_batches(&mut self, after: WritePointer, max: u32, with_writes: bool) -> Vec<BatchInfo> {
-        let (published, appliers) = self.for_batches();
+        let (published, appliers) = (&self.published, &mut self.appliers);
         let mut bytes = 0;
         let lines = published.batches_after(after).take(LINES_MAX.min(max as usize)).map(|(tx, recorded)| {
             line(tx, recorded, appliers.works.get(&tx).map_or(0, |work| work.failed), |_, _| with_writes)

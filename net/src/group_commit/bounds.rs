@@ -25,8 +25,6 @@ use seriatim_wire::{CleanBound, CleanHolder, PruneReport, StoreRefusal};
 use super::GroupCommit;
 use crate::clock::Now;
 use crate::options::Options;
-use crate::testing::BatchBug;
-use crate::testing::BugHooks;
 use crate::transaction_info::listed;
 
 /// How often what is settled is noted down.
@@ -43,15 +41,16 @@ pub(crate) struct Bounds {
     age_ms: u32,
     /// That and the margin.
     age: Duration,
-    write_delay_ms: u64,
-    /// A planted bug: nobody waits for those who still apply what is committed.
-    forgets_appliers: bool,
+    /// Offset from the deadline of an invalid transaction to the last moment at which its writes can reach a store.
+    pub(super) write_delay_ms: i64,
+    /// The same offset from the end of an applier's lease.
+    pub(super) apply_delay_ms: i64,
     /// What was settled when, oldest first; of those older than `age` the newest alone.
     settled: VecDeque<(Duration, WritePointer)>,
     /// The visibility bound, and when it was found.
-    visible: Option<(Duration, WritePointer)>,
+    pub(super) visible: Option<(Duration, WritePointer)>,
     /// The greatest clean bound that anybody was given. Starts with the greatest that was ever acknowledged.
-    given: WritePointer,
+    pub(super) given: WritePointer,
     /// Tickets of registrations that are not published yet.
     registering: Vec<Ticket>,
 }
@@ -59,11 +58,12 @@ pub(crate) struct Bounds {
 impl Bounds {
     /// Nothing was given out in this run yet.
     pub(crate) fn new(options: &Options, acknowledged: WritePointer) -> Bounds {
+        let delay_ms = i64::try_from(options.write_delay_ms).unwrap_or(i64::MAX);
         Bounds {
             age_ms: options.snapshot_age_ms,
             age: Duration::from_millis(u64::from(options.snapshot_age_ms)) + AGE_MARGIN,
-            write_delay_ms: options.write_delay_ms,
-            forgets_appliers: options.batch_plant == Some(BatchBug::LateApplier),
+            write_delay_ms: delay_ms,
+            apply_delay_ms: delay_ms,
             settled: VecDeque::new(),
             visible: None,
             given: acknowledged,
@@ -96,24 +96,20 @@ impl Bounds {
     }
 }
 
-impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
+impl<S: Storage> GroupCommit<S> {
     /// For how long somebody may read through a snapshot without a transaction.
-    pub(crate) fn snapshot_age_ms(&mut self) -> u32 {
-        self.for_bounds().2.age_ms
+    pub(crate) fn snapshot_age_ms(&self) -> u32 {
+        self.bounds.age_ms
     }
 
     /// The visibility bound; see the head of this file. It never goes back while this process runs.
     pub(crate) fn visibility_bound(&mut self, now: Now) -> WritePointer {
-        let (published, publisher, bounds, released_to) = self.for_bounds();
+        let GroupCommit { published, publisher, bounds, released_to, .. } = self;
         let at = now.monotonic;
         if let Some((found, bound)) = bounds.visible
             && (found == at || (published.open_len() > OPEN_WALK_MAX && at.saturating_sub(found) < NOTE_EVERY))
         {
             return bound;
-        }
-        if B::bound_by_pointers() {
-            let smallest = published.open().map(|open| open.tx.0 - 1).min();
-            return smallest.map_or(published.read_pointer(), WritePointer);
         }
         let open = published.open().map(|open| open.settled).min();
         let late = late_appliers(published, bounds, now).map(|(late, _)| late);
@@ -130,11 +126,11 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
     fn clean_bound(&mut self, now: Now) -> (WritePointer, Option<Holder>) {
         let settled = self.snapshot().settled();
         let in_progress = (settled < self.snapshot().read_pointer).then(|| WritePointer(settled.0 + 1));
-        let (published, _, bounds, _) = self.for_bounds();
-        let past = SequencerTime(now.sequencer.0.saturating_sub(bounds.write_delay_ms));
+        let GroupCommit { published, bounds, .. } = self;
+        let past = SequencerTime(now.sequencer.0.saturating_add_signed(-bounds.write_delay_ms));
         let writing = published.first_writing_after(past);
         let (clean, holder) = match (writing, in_progress) {
-            (Some(writing), _) if writing.tx <= settled && !B::clean_early() => {
+            (Some(writing), _) if writing.tx <= settled => {
                 (WritePointer(writing.tx.0 - 1), Some(Holder::Writing(writing)))
             }
             (_, Some(tx)) => (settled, Some(Holder::InProgress(tx))),
@@ -160,16 +156,16 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
         name: StoreName,
         now: Now,
     ) -> Result<Result<Option<Ticket>, StoreRefusal>, Full> {
-        let (published, _, bounds, released_to) = self.for_bounds();
+        let GroupCommit { published, bounds, .. } = self;
         if published.stores().get(name.as_str()).is_some() {
             return Ok(Ok(None));
         }
-        bounds.registering.retain(|ticket| ticket.0 >= released_to);
+        bounds.registering.retain(|ticket| ticket.0 >= self.released_to);
         if published.stores().len() + bounds.registering.len() >= STORES_MAX {
             return Ok(Err(StoreRefusal::FULL));
         }
         let ticket = self.push(Event::StoreRegistered { name, at_ms: now.wall_ms })?;
-        self.for_bounds().2.registering.push(ticket);
+        self.bounds.registering.push(ticket);
         Ok(Ok(Some(ticket)))
     }
 
@@ -188,7 +184,7 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
         bound: WritePointer,
         now: Now,
     ) -> Result<Result<Ticket, StoreRefusal>, Full> {
-        let (published, _, bounds, _) = self.for_bounds();
+        let GroupCommit { published, bounds, .. } = self;
         if published.stores().get(name.as_str()).is_none() {
             return Ok(Err(StoreRefusal::Unknown));
         }
@@ -196,7 +192,6 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
         if bound > greatest {
             return Ok(Err(StoreRefusal::NotHandedOut { bound, greatest }));
         }
-        let bound = if B::cleaned_beyond() { greatest } else { bound };
         self.push(Event::StoreCleaned { name, bound, at_ms: now.wall_ms }).map(Ok)
     }
 
@@ -214,13 +209,13 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
                 },
             },
             Some(Holder::Writing(StillWriting { tx, kept: InvalidTransaction { kind, cause, writes_until } })) => {
-                let until = writes_until.plus_ms(self.for_bounds().2.write_delay_ms);
-                let remaining_ms = until.0.saturating_sub(now.sequencer.0);
+                let until = writes_until.0.saturating_add_signed(self.bounds.write_delay_ms);
+                let remaining_ms = until.saturating_sub(now.sequencer.0);
                 CleanHolder::Writing { tx, kind, cause, remaining_ms }
             }
             Some(Holder::Applying(tx, until)) => {
-                let until = until.plus_ms(self.for_bounds().2.write_delay_ms);
-                CleanHolder::Applying { tx, remaining_ms: until.0.saturating_sub(now.sequencer.0) }
+                let until = until.0.saturating_add_signed(self.bounds.apply_delay_ms);
+                CleanHolder::Applying { tx, remaining_ms: until.saturating_sub(now.sequencer.0) }
             }
         };
         let published = self.published();
@@ -231,10 +226,7 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
 
 /// Up to where nobody may write any more who applies a batch that is committed by now, and until when that is so.
 fn late_appliers(published: &Published, bounds: &Bounds, now: Now) -> Option<(WritePointer, SequencerTime)> {
-    if bounds.forgets_appliers {
-        return None;
-    }
-    let past = SequencerTime(now.sequencer.0.saturating_sub(bounds.write_delay_ms));
+    let past = SequencerTime(now.sequencer.0.saturating_add_signed(-bounds.apply_delay_ms));
     published.first_applied_after(past).map(|(first, until)| (WritePointer(first.0 - 1), until))
 }
 

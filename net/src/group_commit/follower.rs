@@ -7,7 +7,7 @@
 use std::sync::Arc;
 
 use seriatim_core::event::Event;
-use seriatim_core::{Limits, Published, RecoveredConflicts, Sequencer, WritePointer};
+use seriatim_core::{Limits, Published, RecoveredConflicts, Sequencer};
 use seriatim_quorum::raft::Raft;
 use seriatim_quorum::{Outcome, QuorumCommit, ReplicatedLog};
 use seriatim_wal::Storage;
@@ -19,14 +19,13 @@ use crate::failure::Failure;
 use crate::options::Options;
 use crate::replay::{apply_group, remember};
 use crate::run::{Mark, idle, idle_limits, stamp};
-use crate::testing::BugHooks;
 
 /// Bytes of groups after which a follower stops applying for this turn: 1 MiB.
 const FOLLOW_BYTES: usize = 1 << 20;
 /// Ids of a sliced commit that a follower adds to its conflict index in one turn.
 const CATCH_UP_IDS: usize = 4096;
 
-impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
+impl<S: Storage> GroupCommit<S> {
     /// The member that this server is.
     pub(crate) fn member(&self) -> &Raft<S> {
         self.log.member().expect("a member of a cluster")
@@ -48,9 +47,7 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
             let group = self.log.group().expect("a group that was agreed on");
             bytes += group.header().payload_bytes as usize;
             apply_group(&mut self.published, &group, |_| ()).map_err(|(_, error)| Failure::Replay(error))?;
-            if let Some(history) = &mut self.following
-                && !B::history_forgotten()
-            {
+            if let Some(history) = &mut self.following {
                 remember(history, &group).map_err(|(_, error)| Failure::Replay(error))?;
             }
             self.durable_at = now.monotonic;
@@ -102,16 +99,12 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
     pub(crate) fn leave_mark(&mut self, now: Now) -> Result<Option<Mark>, Failure> {
         let boot = self.random().max(1);
         let mark = Mark::new(&self.published, boot, now);
-        let mut events = mark.events(now);
-        if B::unaccounted_visible() && !self.published.stopped_cleanly() {
-            events.insert(0, Event::Stop { next: mark.first });
-        }
-        Ok(self.prepare_events(&events, now)?.then_some(mark))
+        Ok(self.prepare_events(&mark.events(now), now)?.then_some(mark))
     }
 
     /// Hands events to the members that no sequencer has decided. False if they were not taken, and nothing is left of them.
     pub(crate) fn prepare_events(&mut self, events: &[Event], now: Now) -> Result<bool, Failure> {
-        for (kind, payload) in AppendGuard::encode_group(&self.published, events, B::shadow_replay())? {
+        for (kind, payload) in AppendGuard::encode_group(&self.published, events, self.shadow_replay)? {
             if let Err(error) = self.log.append(kind, &payload) {
                 tracing::error!("this member cannot lead: {error}");
                 self.log.abort_2phase(self.member().epoch());
@@ -140,8 +133,7 @@ impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
     pub(crate) fn lead(&mut self, mark: &Mark, options: &Options) {
         let history =
             self.following.take().unwrap_or_else(|| RecoveredConflicts::new(&options.limits, self.published.csn()));
-        let next = if B::window_reused() { WritePointer(self.published.read_pointer().0 + 1) } else { mark.first };
-        let run = mark.serve(&mut self.published, next, options.limits.clone(), history);
+        let run = mark.serve(&mut self.published, options.limits.clone(), history);
         self.begin_run(run);
     }
 

@@ -12,7 +12,6 @@ use super::GroupCommit;
 use super::fences::FenceId;
 use crate::clock::Now;
 use crate::monitoring::counts::Counts;
-use crate::testing::BugHooks;
 
 /// How often statistics are logged, if anything has changed: 10 s.
 const STATISTICS_EVERY: Duration = Duration::from_secs(10);
@@ -32,7 +31,7 @@ pub(crate) struct Statistics {
     warned_of_truncation: bool,
 }
 
-impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
+impl<S: Storage> GroupCommit<S> {
     /// Forgets an invalid transaction. `None` if it is not invalid, or lost in a crash.
     pub(crate) fn truncate(&mut self, tx: WritePointer) -> Result<Option<Ticket>, Full> {
         if !self.published().may_truncate(tx) {

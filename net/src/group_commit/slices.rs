@@ -9,7 +9,6 @@ use seriatim_quorum::ReplicatedLog;
 use seriatim_wal::{Group, Storage};
 
 use super::GroupCommit;
-use crate::testing::BugHooks;
 
 /// The commit whose slices are being logged.
 #[derive(Default)]
@@ -65,11 +64,11 @@ impl LoggedSlices {
     }
 }
 
-impl<S: Storage, B: BugHooks> GroupCommit<S, B> {
+impl<S: Storage> GroupCommit<S> {
     /// Appends the next slice of `ids`, of at most `ids_max`, if the open group takes one. True when the commit may be decided;
     /// until then the caller tries again after the next group. If it does not commit, [`Self::forget_slices`] has to follow.
     pub(crate) fn append_slice(&mut self, tx: WritePointer, ids: &[ChangeId], ids_max: usize) -> bool {
-        if !self.may_slice || ids.len() <= B::slicing().large_ids {
+        if !self.may_slice || ids.len() <= self.slicing.large_ids {
             return true;
         }
         if self.log.open_len() == 0 {

@@ -17,7 +17,6 @@ use super::Pipeline;
 use super::sliced::names_any;
 use crate::clock::Clock;
 use crate::monitoring::rejections::{Rejection, RejectionCounts, Rejections};
-use crate::testing::BugHooks;
 use crate::tokens::{Authenticator, Pass};
 use crate::transport::connection::{Connection, Phase};
 use crate::transport::network::{ConnectionId, Network};
@@ -76,7 +75,7 @@ impl Admission {
     }
 }
 
-impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
+impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// From now on lets in only who has a token.
     pub fn ask_for_tokens(&mut self, gate: Authenticator) {
         self.admission.version = gate.version();
@@ -148,8 +147,7 @@ impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
         connection.phase = Phase::Open;
         self.admission.no_stranger(connection);
         connection.pass = pass;
-        let session = if B::return_ignored() { 0 } else { hello.session };
-        connection.session = self.sessions.join(session, || self.handler.group_commit.random());
+        connection.session = self.sessions.join(hello.session, || self.handler.group_commit.random());
         connection.label = self.handler.group_commit.core().label_id(hello.label);
         let limits = self.handler.group_commit.core().limits();
         let answer = HelloReply {

@@ -20,7 +20,6 @@ use super::Pipeline;
 use super::large::LARGE_BYTES;
 use crate::clock::Clock;
 use crate::monitoring::rejections::Rejection;
-use crate::testing::BugHooks;
 use crate::transport::connection::{Connection, Phase, TURN_BYTES};
 use crate::transport::network::{ConnectionId, Network};
 
@@ -137,7 +136,7 @@ impl BufferLimits {
     }
 }
 
-impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
+impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Reads on from those who waited for room, as far as there is some.
     pub(super) fn make_use_of_room(&mut self) {
         while let Some(id) = self.room.queue.front().copied() {

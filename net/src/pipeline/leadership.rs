@@ -9,6 +9,8 @@
 //! A leader answers begins and questions only when nobody else can lead at the moment at which it looks, and it looks after
 //! the request was read. It has a lease for that, and asks a majority where it has none.
 
+mod injected_bugs;
+
 use std::time::Duration;
 
 use seriatim_core::Published;
@@ -29,7 +31,6 @@ use crate::monitoring::alarms::StallAlarm;
 use crate::options::{ClusterStart, Options};
 use crate::peers::Peers;
 use crate::run::Mark;
-use crate::testing::BugHooks;
 use crate::transport::connection::{Connection, Phase};
 use crate::transport::network::{ConnectionId, Network};
 
@@ -96,7 +97,7 @@ enum Wanted {
     Leader(MemberId),
 }
 
-impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
+impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// From now on the members are reached this way. Before that a member of a cluster waits.
     ///
     /// # Errors
@@ -155,6 +156,12 @@ impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
     }
 
     fn agree_by(&mut self, agreement: &mut Agreement) -> Result<(), Failure> {
+        self.drive_raft(agreement)?;
+        self.hand_over_if_stalled();
+        self.update_role(agreement)
+    }
+
+    fn drive_raft(&mut self, agreement: &mut Agreement) -> Result<(), Failure> {
         let Agreement { peers, inbox, .. } = agreement;
         peers.receive(&mut |from, message| inbox.push((from, message)));
         // After they were read: what a member promises counts from here.
@@ -167,13 +174,20 @@ impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
             member.receive(from, &message, now);
         }
         member.drive(now)?;
+        Ok(())
+    }
+
+    fn hand_over_if_stalled(&mut self) {
+        let member = self.handler.group_commit.member_mut();
         let waited = member.write_pending_for();
-        if !B::stall_ignored(waited)
-            && let Some(to) = member.hand_over_if_stalled()
-        {
+        if let Some(to) = member.hand_over_if_stalled() {
             tracing::warn!(ms = waited.as_millis() as u64, "the leader's disk is stalled: handing over to member {to}");
         }
-        match (&agreement.role, member.standing()) {
+    }
+
+    /// Brings the pipeline's role in line with Raft's, resumes requests that waited for Raft, and sends its messages.
+    fn update_role(&mut self, agreement: &mut Agreement) -> Result<(), Failure> {
+        match (&agreement.role, self.handler.group_commit.member().standing()) {
             (Role::Leads(token), Standing::Leads(same)) if *token == same => self.step_aside(agreement),
             (Role::Leads(_), _) => self.stand_down(agreement)?,
             (Role::Follows | Role::TakesOver(..), _) => {
@@ -214,7 +228,7 @@ impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
         };
         match &mut agreement.role {
             Role::TakesOver(mark, marked) if *marked == token => {
-                if !group_commit.is_settled() && !B::mark_not_awaited() {
+                if !group_commit.is_settled() {
                     return Ok(());
                 }
                 self.now = self.times.look(&self.clock);
@@ -263,18 +277,16 @@ impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
         let shown = seriatim_core::text::escape(&leader);
         tracing::warn!("leads no more; {}", if leader.is_empty() { "nobody does that it knows of" } else { &shown });
         self.end_sliced();
-        self.handler.group_commit.stand_down(&agreement.options, |core| self.core_now.set(core));
+        self.handler.group_commit.stand_down(&agreement.options, |core| self.core_now.replace(core));
         self.begin_run(&leader);
         self.handler.group_commit.follow(&agreement.options, self.now)
     }
 
     /// Parts with everybody who has said hello: what was asked and not answered is in doubt.
     fn begin_run(&mut self, leader: &str) {
-        if !B::answers_kept() {
-            self.handler.begin_run();
-        }
+        self.handler.begin_run();
         self.large = Default::default();
-        self.core_now.set(self.handler.group_commit.core());
+        self.core_now.replace(self.handler.group_commit.core());
         let mut connections: Vec<_> = self.connections.keys().copied().collect();
         // In an order that does not depend on how they are kept.
         connections.sort_unstable();
@@ -339,10 +351,10 @@ impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
         if connection.phase != Phase::Open || !matches!(agreement.role, Role::Leads(_)) || is_for_anybody(frame) {
             return false;
         }
-        let now = if B::old_look() { self.now.monotonic } else { self.times.monotonic(&self.clock) };
+        let now = self.times.monotonic(&self.clock);
         let member = self.handler.group_commit.member_mut();
         let is_sure = member.holds_lease(now) && (!agreement.strict || waits_for_members(frame));
-        if is_sure || B::lease_ignored() {
+        if is_sure {
             return false;
         }
         match connection.round {
@@ -366,7 +378,7 @@ impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
     /// Answers what only the leader can if this is another one. True if that was so.
     pub(super) fn is_for_leader(&mut self, connection: &mut Connection, id: u64, request: &Request<'_>) -> bool {
         let Some(agreement) = &self.agreement else { return false };
-        let leads = (matches!(agreement.role, Role::Leads(_)) && agreement.leaving.is_none()) || B::follower_answers();
+        let leads = matches!(agreement.role, Role::Leads(_)) && agreement.leaving.is_none();
         if leads || matches!(request, Request::Hello(_) | Request::Ping(_) | Request::State | Request::Members) {
             return false;
         }

@@ -16,7 +16,6 @@ use super::Pipeline;
 use crate::clock::Clock;
 use crate::failure::Failure;
 use crate::request_handler::Step;
-use crate::testing::BugHooks;
 use crate::transport::connection::Connection;
 use crate::transport::network::{ConnectionId, Network};
 
@@ -92,7 +91,7 @@ impl SlicedQueue {
     }
 }
 
-impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
+impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Whether a frame is long, or names a transaction of a queued frame of its connection.
     pub(super) fn is_for_queue(&self, connection: &Connection, frame: &Frame<'_>) -> bool {
         let is_named = |tx| {
@@ -185,7 +184,7 @@ impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
     pub(super) fn decide_sliced(&mut self) {
         let from = self.times.monotonic(&self.clock);
         let mut now = from;
-        for _ in 0..STEPS_MAX.min(B::slicing().step_ids) {
+        for _ in 0..STEPS_MAX.min(self.handler.group_commit.slicing.step_ids) {
             let step = self.step_sliced();
             now = self.times.monotonic(&self.clock);
             self.sliced.waits_for_log = step == Step::WaitsForLog;

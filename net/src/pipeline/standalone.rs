@@ -6,14 +6,13 @@ use seriatim_wire::{Frame, Members, MembersChange, MembersRefusal, Request, repl
 use super::Pipeline;
 use crate::clock::Clock;
 use crate::failure::Failure;
-use crate::testing::BugHooks;
 use crate::transport::connection::Connection;
 use crate::transport::network::{ConnectionId, Network};
 
 /// Nobody.
 pub(super) struct Agreement;
 
-impl<N: Network, C: Clock, S: Storage, B: BugHooks> Pipeline<N, C, S, B> {
+impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     pub(super) fn agree(&mut self) -> Result<(), Failure> {
         Ok(())
     }

@@ -5,7 +5,7 @@ use seriatim_quorum::Quorum;
 use seriatim_quorum::raft::{Malformed, Member, MemberId, Members, Memory, Raft, RaftOptions, Reach};
 use seriatim_wal::{Log, Recovered, SequencerId, Storage};
 
-use super::{Ready, Replayed};
+use super::{Opened, Ready, Replayed, memory_check};
 use crate::clock::{Clock, Times};
 use crate::failure::StartError;
 use crate::options::{ClusterStart, Options};
@@ -53,13 +53,13 @@ pub(crate) fn is_member(replayed: &Replayed, options: &Options) -> Result<bool, 
 }
 
 /// Starts as a member, which at first follows.
-pub(crate) fn take_part<S: Storage>(
-    mut log: Log<S>,
-    replayed: Replayed,
-    store: SequencerId,
+pub(super) fn take_part<S: Storage>(
+    opened: Opened<S>,
     options: &Options,
     clock: &impl Clock,
 ) -> Result<Ready<S>, StartError> {
+    memory_check::check_tables(&options.limits)?;
+    let Opened { mut log, replayed, store, shadow_replay, .. } = opened;
     let Replayed { mut published, history, report, memory } = replayed;
     let cluster = options.cluster.as_ref().ok_or(StartError::IsMember)?;
     let memory = match memory.member()? {
@@ -81,7 +81,8 @@ pub(crate) fn take_part<S: Storage>(
     let raft =
         Raft::start(log, memory, RaftOptions { two_racks: cluster.two_racks, plant: cluster.plant }, now.monotonic)?;
     let run = idle(&mut published, history);
-    Ok(Ready { run, published, log: Quorum::Raft(Box::new(raft)), times: Some(times), store, report })
+    let log = Quorum::Raft(Box::new(raft));
+    Ok(Ready { run, published, log, times: Some(times), store, shadow_replay, report })
 }
 
 /// What a member goes on with alone.

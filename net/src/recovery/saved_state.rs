@@ -10,7 +10,6 @@ use super::replay;
 use crate::clock::SystemClock;
 use crate::failure::StartError;
 use crate::options::Options;
-use crate::testing::NoBugs;
 
 /// A published state.
 pub struct SavedState {
@@ -64,7 +63,7 @@ impl SavedState {
         // No commit is decided here, so the smallest conflict index will do.
         let limits = Limits { conflict_index_bytes: 64, winners: 1, ..Limits::default() };
         let options = Options { limits, ..Options::default() };
-        let replayed = replay::<NoBugs>(recovered, &options, &SystemClock::default(), &mut each)?;
+        let replayed = replay(recovered, &options, &SystemClock::default(), &mut each)?;
         let published = replayed.published;
         #[cfg(feature = "cluster")]
         let published = super::member::replay_entries(published, &replayed.memory, recovered.store, each)?;

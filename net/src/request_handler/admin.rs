@@ -11,7 +11,6 @@ use crate::clock::Now;
 use crate::group_commit::batches::name as store_name;
 use crate::group_commit::fences::FenceId;
 use crate::monitoring::alarms;
-use crate::testing::BugHooks;
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
 
@@ -35,7 +34,7 @@ pub(super) struct HeldImage {
     read_at: Duration,
 }
 
-impl<S: Storage, B: BugHooks> RequestHandler<S, B> {
+impl<S: Storage> RequestHandler<S> {
     /// True if the transaction is forgotten.
     pub(super) fn truncate(&mut self, tx: WritePointer, latest: &mut Latest) -> Result<bool, Full> {
         Ok(self.group_commit.truncate(tx)?.inspect(|ticket| latest.note(*ticket)).is_some())

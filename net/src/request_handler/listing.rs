@@ -9,7 +9,6 @@ use seriatim_wire::{ListKind, ListRequest, TransactionInfo, reply};
 
 use super::{RequestHandler, Step};
 use crate::clock::Now;
-use crate::testing::BugHooks;
 use crate::transaction_info::listed;
 use crate::transport::connection::Connection;
 
@@ -35,7 +34,7 @@ impl UnpublishedBegins {
     }
 }
 
-impl<S: Storage, B: BugHooks> RequestHandler<S, B> {
+impl<S: Storage> RequestHandler<S> {
     pub(super) fn list(&self, connection: &mut Connection, id: u64, request: &ListRequest, now: Now) {
         let max = (request.max as usize).clamp(1, LIST_MAX);
         let mut entries = match request.kind {
@@ -53,7 +52,7 @@ impl<S: Storage, B: BugHooks> RequestHandler<S, B> {
     }
 
     /// The open transactions behind `after`, ascending. The table has no order, so their pointers come from elsewhere.
-    fn open_after(&self, after: WritePointer) -> impl Iterator<Item = OpenView> {
+    pub(super) fn open_after(&self, after: WritePointer) -> impl Iterator<Item = OpenView> {
         let (group_commit, from) = (&self.group_commit, WritePointer(after.0.saturating_add(1)));
         let published = group_commit.published().open_from(from).map(|open| open.tx);
         let all = published.chain(self.unpublished.from(from, group_commit.released_to()));
@@ -87,7 +86,7 @@ impl<S: Storage, B: BugHooks> RequestHandler<S, B> {
         let (core, mut all) = (self.group_commit.core(), self.open_after(*after));
         for open in all.by_ref().take(ORPHAN_PAGE) {
             if open.kind == Kind::Short && !open.detached && is_gone(open.owner) {
-                let end = match open.deferred || B::abort_on_disconnect() {
+                let end = match open.deferred {
                     // No write of it reached a store.
                     true => core.abort(open.tx),
                     false => core.invalidate(open.tx, InvalidCause::Disconnected),

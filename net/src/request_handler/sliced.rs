@@ -17,7 +17,6 @@ use seriatim_wire::{CommitItem, FLAG_DEFER_SYNC, Frame, Op, Request};
 
 use super::{LateReply, Latest, RequestHandler, overloaded};
 use crate::clock::Now;
-use crate::testing::BugHooks;
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
 
@@ -81,10 +80,10 @@ impl LongRequest {
     }
 }
 
-impl<S: Storage, B: BugHooks> RequestHandler<S, B> {
+impl<S: Storage> RequestHandler<S> {
     /// Whether a request is decided by [`Self::step_sliced`].
     pub fn is_sliced(&self, frame: &Frame<'_>) -> bool {
-        if frame.body.len() > WORD_BYTES * B::slicing().large_ids {
+        if frame.body.len() > WORD_BYTES * self.group_commit.slicing.large_ids {
             let lists = [Op::Commit, Op::CanCommit, Op::Abort, Op::Invalidate, Op::Settle, Op::Status, Op::Truncate];
             return lists.iter().any(|op| *op as u8 == frame.op);
         }
@@ -94,7 +93,8 @@ impl<S: Storage, B: BugHooks> RequestHandler<S, B> {
     }
 
     fn is_large(&self, item: &CommitItem<'_>) -> bool {
-        item.ids_len() > B::slicing().large_ids || (item.checked.is_some() && self.sliced.checked.contains(&item.tx))
+        item.ids_len() > self.group_commit.slicing.large_ids
+            || (item.checked.is_some() && self.sliced.checked.contains(&item.tx))
     }
 
     /// Whether a large commit is still being stored.
@@ -104,7 +104,7 @@ impl<S: Storage, B: BugHooks> RequestHandler<S, B> {
 
     /// One step of storing it.
     pub fn step_storing(&mut self) {
-        self.sliced.storing.take_if(|commit| commit.store(B::slicing().step_ids));
+        self.sliced.storing.take_if(|commit| commit.store(self.group_commit.slicing.step_ids));
     }
 
     /// One step of a valid request for which [`Self::is_sliced`] held. The caller brings the same frame until it is done or
@@ -152,7 +152,7 @@ impl<S: Storage, B: BugHooks> RequestHandler<S, B> {
         is_alone: bool,
     ) -> Result<Step, Full> {
         let rest = Frame { body: &frame.body[request.done..], ..*frame };
-        let step_bytes = WORD_BYTES * B::slicing().step_ids;
+        let step_bytes = WORD_BYTES * self.group_commit.slicing.step_ids;
         let mut bytes = step_bytes.min(rest.body.len());
         if frame.op == Op::Commit as u8 || frame.op == Op::CanCommit as u8 {
             bytes = 0;
@@ -175,7 +175,7 @@ impl<S: Storage, B: BugHooks> RequestHandler<S, B> {
     /// One step of the first item of `rest`.
     fn step_large_item(&mut self, request: &mut LongRequest, rest: &Frame<'_>, now: Now, is_alone: bool) -> Step {
         let (item, bytes) = items(rest.body).next().expect("an item of a valid request");
-        let (core, tx, slicing) = (self.group_commit.core().clone(), item.tx, B::slicing());
+        let (core, tx, slicing) = (self.group_commit.core().clone(), item.tx, self.group_commit.slicing);
         let start =
             |changes, seed| core.start_large(now.sequencer, tx, item.checkpoints, changes, seed).map(Phase::Committing);
         let mut step = Step::More;

@@ -1,0 +1,107 @@
+//! Injected bugs of leader changes and leases; see [`crate::testing`].
+
+use std::time::Duration;
+
+use seriatim_core::WritePointer;
+use seriatim_core::event::Event;
+use seriatim_quorum::raft::Standing;
+use seriatim_wal::Storage;
+
+use super::{Agreement, Pipeline, Role};
+use crate::clock::Clock;
+use crate::failure::Failure;
+use crate::run::Mark;
+use crate::testing::{BugFlags, Bugs};
+use crate::transport::network::Network;
+
+impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
+    pub(crate) fn step_cluster_with_bugs(&mut self, bugs: &Bugs) -> Result<(), Failure> {
+        let Some(mut agreement) = self.agreement.take() else { return Ok(()) };
+        let outcome = self.step_member_with_bugs(&mut agreement, bugs);
+        self.agreement = Some(agreement);
+        outcome
+    }
+
+    fn step_member_with_bugs(&mut self, agreement: &mut Agreement, bugs: &Bugs) -> Result<(), Failure> {
+        let on = &bugs.on;
+        self.drive_raft(agreement)?;
+        if !(bugs.stall_ignored)(self.handler.group_commit.member().write_pending_for()) {
+            self.hand_over_if_stalled();
+        }
+        let affects_takeover =
+            on.history_forgotten || on.unaccounted_visible || on.window_reused || on.mark_not_awaited;
+        if affects_takeover && !matches!(agreement.role, Role::Leads(_)) {
+            self.inject_before_takeover(agreement, on)?;
+        }
+        let put_back = on.answers_kept.then(|| self.handler.hide_held_replies());
+        self.update_role(agreement)?;
+        if let Some(put_back) = put_back {
+            put_back(&mut self.handler);
+        }
+        Ok(())
+    }
+
+    /// Applies the committed groups ahead of the real step, then tampers with the start mark of an elected member.
+    fn inject_before_takeover(&mut self, agreement: &mut Agreement, on: &BugFlags) -> Result<(), Failure> {
+        let group_commit = &mut self.handler.group_commit;
+        let hidden = group_commit.following.take_if(|_| on.history_forgotten);
+        group_commit.follow(&agreement.options, self.now)?;
+        if hidden.is_some() {
+            group_commit.following = hidden;
+        }
+        let Standing::Leads(token) = group_commit.member().standing() else { return Ok(()) };
+        match &mut agreement.role {
+            Role::TakesOver(mark, marked) if *marked == token => {
+                if on.window_reused {
+                    mark.first = WritePointer(group_commit.published.read_pointer().0 + 1);
+                }
+                if on.mark_not_awaited {
+                    group_commit.prepared = None;
+                    self.take_over(agreement)?;
+                }
+            }
+            _ if on.unaccounted_visible && !group_commit.published.stopped_cleanly() => {
+                // The previous run is made to look as if it had stopped cleanly.
+                self.times.go_on_from(group_commit.published.time());
+                self.now = self.times.look(&self.clock);
+                let boot = group_commit.random().max(1);
+                let mark = Mark::new(&group_commit.published, boot, self.now);
+                let mut events = mark.events(self.now);
+                events.insert(0, Event::Stop { next: mark.first });
+                if group_commit.prepare_events(&events, self.now)? {
+                    agreement.role = Role::TakesOver(mark, token);
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// Decides the turn's requests under a forged role or a forged confirmation of leadership.
+    pub(crate) fn decide_with_cluster_bugs(&mut self, on: &BugFlags) {
+        let Some(agreement) = &mut self.agreement else { return self.decide() };
+        let member = self.handler.group_commit.member();
+        let pretends = on.follower_answers && !matches!(agreement.role, Role::Leads(_));
+        let had_lease = on.old_look && !agreement.strict && member.holds_lease(self.now.monotonic);
+        if pretends || had_lease || on.lease_ignored {
+            for id in &self.ready {
+                // Round 0 always counts as confirmed.
+                self.connections.entry(*id).and_modify(|connection| connection.round = Some(0));
+            }
+        }
+        let role = pretends.then(|| std::mem::replace(&mut agreement.role, Role::Leads(member.epoch())));
+        let leaving = agreement.leaving.take_if(|_| on.follower_answers);
+        self.decide();
+        let agreement = self.agreement.as_mut().expect("a member stays a member");
+        agreement.leaving = agreement.leaving.or(leaving);
+        if let Some(role) = role {
+            agreement.role = role;
+        }
+    }
+
+    /// Whether the stall hook is in use, sampled at both extremes and at the age of the pending write.
+    pub(crate) fn ignores_stalls(&self, bugs: &Bugs) -> bool {
+        let pending = self.handler.group_commit.log.member().map(|member| member.write_pending_for());
+        pending.is_some_and(|pending| [Duration::ZERO, pending, Duration::MAX].into_iter().any(bugs.stall_ignored))
+    }
+}

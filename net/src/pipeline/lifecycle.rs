@@ -1,0 +1,202 @@
+//! Starting and stopping a pipeline, and the accessors that its owner uses between turns.
+
+use std::marker::PhantomData;
+use std::os::fd::AsRawFd;
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustc_hash::{FxHashMap, FxHashSet};
+use seriatim_core::{Sequencer, Snapshot, WritePointer};
+use seriatim_wal::Storage;
+use seriatim_wire::{ErrorCode, ErrorReply};
+
+use super::{
+    Admission, BufferLimits, Current, LargeRequests, Pipeline, ServerLimits, Sessions, SlicedQueue, Started, TURN_MAX,
+};
+use crate::append_guard::SHADOW_REPLAY;
+use crate::clock::Clock;
+use crate::failure::{Failure, StartError};
+use crate::group_commit::GroupCommit;
+use crate::monitoring::alarms::StallAlarm;
+use crate::monitoring::counts::Counts;
+use crate::monitoring::log_limiter::LogLimiter;
+use crate::options::Options;
+use crate::recovery::{Ready, recover};
+use crate::request_handler::RequestHandler;
+use crate::testing::{BugHooks, Injector};
+use crate::transport::network::Network;
+
+/// How long a stopping pipeline keeps trying to send its last replies.
+const LAST_REPLIES: Duration = Duration::from_secs(1);
+/// Snapshots kept as bases of differences.
+const SNAPSHOTS_MAX: usize = 1024;
+
+impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
+    /// Recovers what the storage remembers and makes this run's first group durable. Serves nobody yet.
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    pub fn start(
+        network: N,
+        clock: C,
+        storage: S,
+        options: &Options,
+        limits: ServerLimits,
+    ) -> Result<Started<N, C, S, B>, StartError>
+    where
+        B: BugHooks,
+    {
+        Self::start_with(network, clock, storage, options, limits, Injector::of_hooks::<B>(options.batch_plant))
+    }
+
+    pub(crate) fn start_with(
+        network: N,
+        clock: C,
+        storage: S,
+        options: &Options,
+        limits: ServerLimits,
+        injector: Option<Box<Injector>>,
+    ) -> Result<Started<N, C, S, B>, StartError> {
+        if let Some(injector) = injector {
+            return Self::start_with_bugs(network, clock, storage, options, limits, injector);
+        }
+        let ready = recover(storage, options, &clock, SHADOW_REPLAY)?;
+        Ok(Self::assemble(network, clock, ready, options, limits))
+    }
+
+    pub(super) fn assemble(
+        network: N,
+        clock: C,
+        mut ready: Ready<S>,
+        options: &Options,
+        limits: ServerLimits,
+    ) -> Started<N, C, S, B> {
+        let report = std::mem::take(&mut ready.report);
+        let mut times = ready.times.take().expect("recovery started them");
+        let now = times.look(&clock);
+        let counts = Counts { certificate_until_s: options.certificate_until_s.clone(), ..Counts::default() };
+        counts.panicked_ms.set(options.panicked_ms);
+        let group_commit = GroupCommit::new(ready, options, SNAPSHOTS_MAX);
+        let handler = RequestHandler::new(group_commit, Arc::new(counts), limits.waiting_bytes_max);
+        let core_now = Current::new(handler.group_commit.core());
+        let pipeline = Pipeline {
+            core_now,
+            agreement: None,
+            network,
+            clock,
+            times,
+            now,
+            started: now.monotonic,
+            admission: Admission::default(),
+            room: BufferLimits::default(),
+            sessions: Sessions::default(),
+            has_more_orphans: false,
+            limits,
+            handler,
+            connections: FxHashMap::default(),
+            events: Vec::new(),
+            ready: Vec::new(),
+            touched: FxHashSet::default(),
+            kept_at: now.monotonic,
+            looked_after_all_at: now.monotonic,
+            submitted_at: now.monotonic,
+            slow_syncs: LogLimiter::default(),
+            disk: StallAlarm::of_disk(),
+            has_walked: false,
+            large: LargeRequests::default(),
+            sliced: SlicedQueue::default(),
+            injector: None,
+            hooks: PhantomData,
+        };
+        (pipeline, report)
+    }
+
+    /// The network that it speaks over.
+    pub fn network(&mut self) -> &mut N {
+        &mut self.network
+    }
+
+    /// Whether what is acknowledged outlives the process and a power cut.
+    pub fn is_durable(&self) -> bool {
+        self.handler.group_commit.log().is_durable()
+    }
+
+    /// The store that it serves.
+    pub(crate) fn store(&self) -> seriatim_wal::SequencerId {
+        self.handler.group_commit.store()
+    }
+
+    /// Which way the log is written.
+    pub fn write_path(&self) -> String {
+        self.handler.group_commit.log().write_path()
+    }
+
+    /// Starts an image of what is published, whatever the log has grown since the last one.
+    pub fn save_image_now(&mut self) {
+        self.handler.group_commit.start_image();
+    }
+
+    /// Has the network watch the log's completions.
+    ///
+    /// # Errors
+    /// If the system does not allow it.
+    pub(crate) fn watch_log(&mut self) -> std::io::Result<()> {
+        match self.handler.group_commit.log().wake_fd() {
+            Some(fd) => self.network.watch(fd.as_raw_fd()),
+            None => Ok(()),
+        }
+    }
+
+    /// What it counts. They can be read from any thread.
+    pub fn counts(&self) -> Arc<Counts> {
+        self.handler.counts.clone()
+    }
+
+    /// The decided state. It can be asked from any thread.
+    pub(crate) fn core(&self) -> Current<Sequencer> {
+        self.core_now.clone()
+    }
+
+    /// What garbage collection may go by: versions at or below are settled for everybody who reads, so of each key's the
+    /// newest one that counts in the snapshot will do.
+    pub fn visibility_bound(&mut self) -> (WritePointer, Arc<Snapshot>) {
+        (self.handler.group_commit.visibility_bound(self.now), self.handler.group_commit.snapshot().clone())
+    }
+
+    /// Stops cleanly: what is decided is made durable and answered, every pointer is accounted for, the log is closed.
+    ///
+    /// # Errors
+    /// If the log failed on the way.
+    pub fn stop(&mut self) -> Result<(), Failure> {
+        if self.injector.is_some() {
+            self.inject_before_stop()?;
+        }
+        match self.agreement {
+            Some(_) => self.leave_cluster()?,
+            None => {
+                self.finish_sliced()?;
+                let (times, clock) = (&mut self.times, &self.clock);
+                self.handler.group_commit.stop(|| times.look(clock))?;
+            }
+        }
+        self.reply();
+        let started = self.times.monotonic(&self.clock);
+        let message = "the server is stopping; connect again";
+        for connection in self.connections.values_mut() {
+            ErrorReply::new(ErrorCode::ShuttingDown, message).encode(&mut connection.output, 0);
+        }
+        while self.times.monotonic(&self.clock) - started < LAST_REPLIES {
+            let mut left = false;
+            for connection in self.connections.values_mut() {
+                left |= connection.send(&mut self.network) && connection.unsent() > 0;
+            }
+            if !left {
+                break;
+            }
+            self.events.clear();
+            let _ = self.network.poll(Some(TURN_MAX), &mut self.events);
+        }
+        self.handler.group_commit.finish_image();
+        Ok(())
+    }
+}
