@@ -1,6 +1,7 @@
 //! Former names of public items, for programs that use them.
 //!
-//! Re-exports cannot warn. They stand where a type alias would not do: for a trait, a tuple constructor or `use Enum::*`.
+//! Re-exports cannot warn. They are used where a type alias would not work: for a trait, a tuple constructor or `use
+//! Enum::*`.
 
 pub use crate::BatchBug as BatchPlant;
 #[cfg(feature = "cluster")]

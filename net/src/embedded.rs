@@ -1,11 +1,11 @@
 //! A sequencer inside the process that uses it: the pipeline without sockets.
 //!
-//! Begins and decisions run on the callers' threads, side by side. Whoever has to wait for the disk takes the durable
-//! half in hand if nobody else has it, carries everybody's events to the disk, and wakes those whose group it was: a
-//! group commit without a thread of its own on the way. A keeper thread looks after the window, deadlines and the quiet
-//! log in between.
+//! Begins and commits are decided concurrently on the callers' threads. A caller that must wait for the disk becomes
+//! the log writer if there is none: it writes the events of all callers and wakes those in its group. The group commit
+//! thus needs no thread handoff. In between, a maintenance thread renews the pointer window, expires transactions and
+//! closes the quiet log.
 //!
-//! Durability, refusals and snapshots are those of the server; so is what a crash leaves.
+//! Durability, refusals, snapshots and crash recovery are the same as in a server.
 
 pub(crate) mod admin;
 mod large;
@@ -40,15 +40,15 @@ use crate::options::Options;
 use crate::recovery::{RecoveryReport, recover};
 use crate::testing::{BatchBug, BugFlags};
 
-/// How often the keeper looks.
-const KEEPER_EVERY: Duration = Duration::from_millis(10);
-/// How long a thread waits for a leader to leave before it looks again by itself.
-const NEWS_WITHIN: Duration = Duration::from_secs(1);
-/// How often a thread looks for a leader to leave before it sleeps, if that one has no disk to wait for: some 2 us, about as
-/// long as a group takes in memory, where to sleep and be woken takes 27.
-const LOOKS: u32 = 40;
+const MAINTENANCE_EVERY: Duration = Duration::from_millis(10);
+/// Maximum time that a waiting thread sleeps before it checks again without being woken.
+const SLEEP_MAX: Duration = Duration::from_secs(1);
+/// Spins before a waiting thread sleeps, if the log is in memory. They take about 2 µs, as does a group, whereas
+/// sleeping and waking takes 27 µs.
+const SPINS: u32 = 40;
 
-/// A sequencer inside this process; see the head of this file. Cheap to clone; the last clone stops it cleanly.
+/// A sequencer inside this process, with the guarantees of a server. Cheap to clone; dropping the last clone stops it
+/// cleanly.
 ///
 /// In a process made by `fork()`, every call that can fail returns [`Failure::Forked`].
 #[derive(Clone)]
@@ -58,7 +58,7 @@ pub struct Embedded {
 
 struct Inner {
     shared: Arc<Shared>,
-    keeper: Option<JoinHandle<()>>,
+    maintenance: Option<JoinHandle<()>>,
 }
 
 struct Shared {
@@ -66,33 +66,34 @@ struct Shared {
     fork: forkguard::Guard,
     /// Sequencer time at a moment of this run.
     started: (Instant, SequencerTime),
-    /// For how long a snapshot may be read through without a transaction.
+    /// Maximum age of a snapshot that is read without a transaction.
     snapshot_age: Duration,
-    /// Tickets below are published. Written by whoever leads, read by whoever waits.
+    /// Tickets below this one are published. Written by the log writer, read by waiting threads.
     released_to: AtomicU64,
-    /// No further segment of the log can be made: nothing new is taken on, so that what was decided has its room.
-    is_short: AtomicBool,
-    /// No pointer was taken since they were last lifted to the clock, when the keeper last looked.
+    /// The log cannot allocate another segment. New work is refused, to leave space for decisions already made.
+    is_out_of_space: AtomicBool,
+    /// At the last maintenance, no pointer had been taken since the last tick.
     is_idle: AtomicBool,
-    /// A write is under way. Relaxed: the keeper only times it, and cannot take the lock while a caller waits for the disk.
+    /// A write is in flight. Relaxed: the maintenance thread only times it, and cannot take the lock while a caller
+    /// waits for the disk.
     is_writing: AtomicBool,
-    lead: Mutex<LogWriter>,
+    writer: Mutex<LogWriter>,
     large_sets: Mutex<LargeSets>,
     /// Held by the one thread that commits a large set.
     large_commit: Mutex<()>,
-    /// How often a thread looks whether a leader has left before it sleeps. Not at all where leaders wait for a disk.
-    looks: u32,
-    sleepers: WaitQueue,
-    /// The keeper is to end.
+    /// Spins before a waiting thread sleeps; 0 if the log writer waits for a disk.
+    spins: u32,
+    wait_queue: WaitQueue,
+    /// Tells the maintenance thread to exit.
     stopping: Mutex<bool>,
-    /// Where the keeper rests. It is woken for the end alone: a keeper that heard every leader leave would take the lead,
-    /// and with it every cache line of the durable half, from the thread that will want it next.
-    rest: Condvar,
+    /// Wakes the maintenance thread, only for its exit. If it woke after every group it would become the log writer,
+    /// and pull the group commit's cache lines away from the thread that needs them next.
+    stop_signal: Condvar,
     batch_bug: Option<BatchBug>,
 }
 
 impl Embedded {
-    /// Opens a durable sequencer in a directory, which it makes if it is not there.
+    /// Opens a durable sequencer in a directory, which is created if necessary.
     ///
     /// # Errors
     /// See [`StartError`].
@@ -101,7 +102,7 @@ impl Embedded {
             .map(|(embedded, _)| embedded)
     }
 
-    /// A sequencer that remembers nothing: for tests and development.
+    /// A sequencer without persistence, for tests and development.
     ///
     /// # Errors
     /// If the limits contradict each other.
@@ -109,7 +110,7 @@ impl Embedded {
         Embedded::over(Box::new(MemoryStorage::new()), options).map(|(embedded, _)| embedded)
     }
 
-    /// Opens a sequencer over any storage, and says what was found there.
+    /// Opens a sequencer over any storage, and also returns the recovery report.
     ///
     /// # Errors
     /// See [`StartError`].
@@ -117,34 +118,35 @@ impl Embedded {
         let clock = SystemClock::default();
         let mut ready = recover(storage, options, &clock, SHADOW_REPLAY)?;
         let report = std::mem::take(&mut ready.report);
-        let mut times = ready.times.take().expect("recovery started them");
+        let mut times = ready.times.take().expect("recovery sets the times");
         let started = (Instant::now(), times.look(&clock).sequencer);
-        // Nobody is sent differences here, and what is let go at once is at hand for the next snapshot.
-        let mut half = GroupCommit::new(ready, options, 1);
-        half.inject_at_start(&BugFlags::default(), options.batch_plant);
-        let looks = if half.log().wake_fd().is_none() { LOOKS } else { 0 };
+        // No deltas are sent, so one snapshot is enough, and its memory can be reused at once for the next.
+        let mut group_commit = GroupCommit::new(ready, options, 1);
+        group_commit.inject_at_start(&BugFlags::default(), options.batch_plant);
+        let spins = if group_commit.log().wake_fd().is_none() { SPINS } else { 0 };
         let shared = Arc::new(Shared {
-            core: half.core().clone(),
+            core: group_commit.core().clone(),
             fork: forkguard::new(),
             started,
             snapshot_age: Duration::from_millis(u64::from(options.snapshot_age_ms)),
             released_to: AtomicU64::new(0),
-            is_short: AtomicBool::new(false),
+            is_out_of_space: AtomicBool::new(false),
             is_idle: AtomicBool::new(true),
             is_writing: AtomicBool::new(false),
-            lead: Mutex::new(LogWriter { half: Box::new(half), times, clock, failure: None }),
+            writer: Mutex::new(LogWriter { group_commit: Box::new(group_commit), times, clock, failure: None }),
             large_sets: Mutex::default(),
             large_commit: Mutex::default(),
-            looks,
-            sleepers: WaitQueue::default(),
+            spins,
+            wait_queue: WaitQueue::default(),
             stopping: Mutex::default(),
-            rest: Condvar::new(),
+            stop_signal: Condvar::new(),
             batch_bug: options.batch_plant,
         });
-        let kept = shared.clone();
-        let keeper = std::thread::Builder::new().name("seriatim-keeper".to_owned()).spawn(move || kept.keep());
-        let keeper = keeper.map_err(|source| StartError::Thread { source })?;
-        Ok((Embedded { inner: Arc::new(Inner { shared, keeper: Some(keeper) }) }, report))
+        let for_thread = shared.clone();
+        let maintenance =
+            std::thread::Builder::new().name("seriatim-maint".to_owned()).spawn(move || for_thread.maintain());
+        let maintenance = maintenance.map_err(|source| StartError::Thread { source })?;
+        Ok((Embedded { inner: Arc::new(Inner { shared, maintenance: Some(maintenance) }) }, report))
     }
 
     /// Begins a transaction. Does not wait for the disk.
@@ -155,7 +157,7 @@ impl Embedded {
         self.begin_many(options, 1)
     }
 
-    /// Begins `count` transactions on one snapshot, with neighbouring pointers. Does not wait for the disk.
+    /// Begins `count` transactions on one snapshot, with consecutive pointers. Does not wait for the disk.
     ///
     /// # Errors
     /// See [`BeginError`].
@@ -174,15 +176,15 @@ impl Embedded {
 
     fn begin_for(&self, options: &BeginOptions, count: u32, owner: Owner) -> Result<Begun, EmbeddedError<BeginError>> {
         let shared = self.inner.shared.check_process()?;
-        if shared.is_short.load(Ordering::Relaxed) {
+        if shared.is_out_of_space.load(Ordering::Relaxed) {
             return Err(EmbeddedError::Refused(BeginError::Overloaded(Full::Disk)));
         }
         let now = || shared.now();
-        shared.wake();
+        shared.tick_if_idle();
         match shared.core.begin(now(), options, count, owner) {
             Err(BeginError::Overloaded(_)) => {
-                // The keeper is behind: carry the events on, then it is a matter of the disk.
-                shared.lead(false)?;
+                // Maintenance is behind. Drain the ring here; if the retry fails too, the disk is the limit.
+                shared.write_group(false)?;
                 shared.core.begin(now(), options, count, owner).map_err(EmbeddedError::Refused)
             }
             begun => begun.map_err(EmbeddedError::Refused),
@@ -205,7 +207,7 @@ impl Embedded {
     /// Decides many transactions, then waits once until all decisions are durable. Outcomes come in the same order.
     ///
     /// # Errors
-    /// If the log failed: what was decided is unknown then.
+    /// If the log failed. The outcomes are then unknown.
     pub fn commit_many<'c, C: Into<Submission<'c>>>(
         &self,
         commits: impl IntoIterator<Item = (WritePointer, C)>,
@@ -221,13 +223,13 @@ impl Embedded {
             if let Changes::Given(changes) = submission.changes {
                 shared.note_large(tx, changes);
             }
-            if shared.is_short.load(Ordering::Relaxed) {
+            if shared.is_out_of_space.load(Ordering::Relaxed) {
                 outcomes.push(Err(CommitError::Overloaded(Full::Disk)));
                 continue;
             }
             let mut decision = shared.commit(now, tx, submission, scratch)?;
             if let Decision::Denied(CommitError::Overloaded(_)) = decision {
-                shared.lead(true)?;
+                shared.write_group(true)?;
                 decision = shared.commit(now, tx, submission, scratch)?;
             }
             let (outcome, ticket) = match decision {
@@ -255,8 +257,9 @@ impl Embedded {
         Ok(outcomes)
     }
 
-    /// Checks what a commit of these changes would come to now, and keeps the set for a commit that names it by its digest
-    /// ([`seriatim_core::Changes::Checked`]). Advice: it reserves nothing, and the commit is checked again.
+    /// Checks whether these changes would commit now, and keeps the set for a commit that names it by its digest
+    /// ([`seriatim_core::Changes::Checked`]). The result is advisory: nothing is reserved, and the commit is checked
+    /// again.
     ///
     /// # Errors
     /// As a commit would; the transaction stays as it is. After a conflict the winner is visible.
@@ -266,7 +269,7 @@ impl Embedded {
         let error = match shared.can_commit(tx, changes) {
             Advice::Passes { .. } => return Ok(()),
             Advice::Fails(error @ CommitError::Conflict { .. }) => {
-                let last = shared.leader()?.half.last_ticket();
+                let last = shared.lock_writer()?.group_commit.last_ticket();
                 shared.wait_for(last)?;
                 error
             }
@@ -284,14 +287,15 @@ impl Embedded {
         Err(EmbeddedError::Refused(error))
     }
 
-    /// A further pointer for a transaction to write under, the one with this number, counted from 1. Waits until it is
-    /// durable. To ask again for the same number gives the same pointer.
+    /// Takes checkpoint `number`, counted from 1: a new pointer for the transaction to write under. Waits until it is
+    /// durable. Repeating a number returns the same pointer.
     ///
     /// # Errors
-    /// If the transaction is not open, or has fewer than `number - 1` or too many, or the log failed or is full.
+    /// If the transaction is not open, has fewer than `number - 1` checkpoints or too many, or the log failed or is
+    /// full.
     pub fn checkpoint(&self, tx: WritePointer, number: u32) -> Result<WritePointer, EmbeddedError<CommitError>> {
         let shared = self.inner.shared.check_process()?;
-        if shared.is_short.load(Ordering::Relaxed) {
+        if shared.is_out_of_space.load(Ordering::Relaxed) {
             return Err(EmbeddedError::Refused(CommitError::Overloaded(Full::Disk)));
         }
         let ended = |ended| EmbeddedError::Refused(CommitError::NotInProgress { tx, ended });
@@ -301,9 +305,9 @@ impl Embedded {
                 Ok(pointer)
             }
             Checkpointing::Repeated => {
-                let last = shared.leader()?.half.last_ticket();
+                let last = shared.lock_writer()?.group_commit.last_ticket();
                 shared.wait_for(last)?;
-                shared.leader()?.half.given_before(tx, number).map_err(EmbeddedError::Refused)
+                shared.lock_writer()?.group_commit.checkpoint_pointer(tx, number).map_err(EmbeddedError::Refused)
             }
             Checkpointing::Refused { error, ticket } => {
                 shared.wait_for(Some(ticket))?;
@@ -318,8 +322,8 @@ impl Embedded {
         }
     }
 
-    /// The same commits, for [`Embedded::commit_many`]: the memory of each is asked for while those before it are decided.
-    /// Worth it from some commits on.
+    /// Wraps commits for [`Embedded::commit_many`] so that the memory of each is prefetched while earlier ones are
+    /// decided. Pays off from a few commits on.
     pub fn turn<'c, I, C>(&self, commits: I) -> PrefetchedCommits<'_, I::IntoIter>
     where
         I: IntoIterator<Item = (WritePointer, C), IntoIter: Clone>,
@@ -328,7 +332,7 @@ impl Embedded {
         self.inner.shared.core.turn(commits)
     }
 
-    /// Ends a transaction whose writes were rolled back, and says how it ended. Waits until that is durable.
+    /// Ends a transaction whose writes were rolled back, and returns its final status. Waits until that is durable.
     ///
     /// # Errors
     /// If the log failed or is full.
@@ -336,7 +340,7 @@ impl Embedded {
         let shared = self.inner.shared.check_process()?;
         match shared.core.abort(tx) {
             End::Unknown => {
-                let pushed = shared.leader()?.half.abort_invalid(tx);
+                let pushed = shared.lock_writer()?.group_commit.abort_invalid(tx);
                 if let Some(ticket) = pushed {
                     shared.wait_for(Some(ticket.map_err(EmbeddedError::Refused)?))?;
                 }
@@ -346,8 +350,8 @@ impl Embedded {
         }
     }
 
-    /// Ends a transaction whose writes may stand: they stay excluded. False if it had ended before. Waits until that is
-    /// durable.
+    /// Ends a transaction whose writes may remain in stores; they stay excluded. Returns false if it had already ended.
+    /// Waits until that is durable.
     ///
     /// # Errors
     /// If the log failed or is full.
@@ -362,18 +366,18 @@ impl Embedded {
         }
     }
 
-    /// Ends the doubt about a transaction: an open one becomes invalid, durably; an ended one says how it ended.
+    /// Settles an in-doubt transaction and returns its status. An open one becomes invalid, durably.
     ///
     /// # Errors
     /// If the log failed or is full.
     pub fn settle(&self, tx: WritePointer) -> Result<Status, EmbeddedError<Full>> {
         let shared = self.inner.shared.check_process()?;
         if shared.core.look(tx) == Some(Status::Refused) {
-            // Refused for good, and its client may still roll it back. The refusal may be younger than the group in
-            // flight, so everything decided so far is waited for.
-            let last = shared.leader()?.half.last_ticket();
+            // The refusal is final and the client may still roll back. It may be newer than the group in flight, so
+            // wait for every decision so far.
+            let last = shared.lock_writer()?.group_commit.last_ticket();
             shared.wait_for(last)?;
-            // If it is being ended by now, that is no answer yet.
+            // An end that was decided meanwhile is not durable, and must not be reported.
             let status = shared.status(tx);
             return Ok(if status == Status::Deciding { Status::Refused } else { status });
         }
@@ -383,11 +387,11 @@ impl Embedded {
         }
     }
 
-    /// Ends a transaction that its owner has let go of, without waiting for the disk: as aborted if nothing of it was
-    /// written anywhere, else as invalid. If there is no room for that now, its deadline ends it.
+    /// Ends a transaction that its owner dropped, without waiting for the disk: as aborted if it wrote nothing,
+    /// otherwise as invalid. If the sequencer is overloaded, the transaction expires at its deadline instead.
     pub fn abandon(&self, tx: WritePointer, may_have_written: bool) {
         let Ok(Shared { core, .. }) = self.inner.shared.check_process() else { return };
-        // Nobody hears how it ended; the keeper carries the end to the disk.
+        // No caller waits for the result; the maintenance thread logs it.
         let _ = match may_have_written {
             true => core.invalidate(tx, InvalidCause::Asked),
             false => core.abort(tx),
@@ -402,7 +406,7 @@ impl Embedded {
         self.inner.shared.check_process().map(drop)
     }
 
-    /// Where a transaction stands.
+    /// The status of a transaction.
     pub fn status(&self, tx: WritePointer) -> Status {
         self.inner.shared.status(tx)
     }
@@ -412,28 +416,28 @@ impl Embedded {
         self.inner.shared.core.snapshot()
     }
 
-    /// Takes `count` neighbouring numbers that are unique and grow, and never become transactions.
+    /// Takes `count` consecutive timestamps. They are unique, increasing, and never used for transactions.
     ///
     /// # Errors
     /// See [`BeginError`].
     pub fn timestamps(&self, count: u32) -> Result<WritePointer, EmbeddedError<BeginError>> {
         let shared = self.inner.shared.check_process()?;
-        if shared.is_short.load(Ordering::Relaxed) {
+        if shared.is_out_of_space.load(Ordering::Relaxed) {
             return Err(EmbeddedError::Refused(BeginError::Overloaded(Full::Disk)));
         }
-        shared.wake();
+        shared.tick_if_idle();
         shared.core.timestamps(count).map(|(first, _)| first).map_err(EmbeddedError::Refused)
     }
 }
 
-/// Why an embedded sequencer did not do what it was asked.
+/// The error of a call to an embedded sequencer.
 #[derive(Clone, Debug, thiserror::Error)]
 pub enum EmbeddedError<E: std::error::Error + 'static> {
-    /// It refused.
+    /// The sequencer refused the request.
     #[error(transparent)]
     Refused(E),
-    /// The log failed, now or earlier: every further call that needs it says so. Also a call with an invalid argument, or from a
-    /// forked process.
+    /// The log failed, now or earlier; every later call that needs it fails too. Also returned for an invalid argument,
+    /// and in a forked process.
     #[error(transparent)]
     Failed(#[from] Failure),
 }
@@ -442,7 +446,7 @@ impl Shared {
     /// Refuses a forked process: its copy would hand out the parent's pointers, and write over the parent's log.
     #[inline]
     fn check_process(&self) -> Result<&Shared, Failure> {
-        // A guard reports a fork once, so a copy is asked.
+        // A guard reports a fork only once, so check a copy.
         if self.fork.clone().detected_fork() { Err(Failure::Forked) } else { Ok(self) }
     }
 
@@ -459,93 +463,94 @@ impl Shared {
         }
     }
 
-    /// Takes the lead, waiting for whoever has it.
-    fn leader(&self) -> Result<LogWriterGuard<'_>, Failure> {
+    /// Becomes the log writer, waiting for the current one.
+    fn lock_writer(&self) -> Result<LogWriterGuard<'_>, Failure> {
         self.check_process()?;
-        let leader = LogWriterGuard::new(self, self.lead.lock());
-        leader.check()?;
-        Ok(leader)
+        let writer = LogWriterGuard::new(self, self.writer.lock());
+        writer.check()?;
+        Ok(writer)
     }
 
-    /// Takes the lead if nobody has it, whatever became of the log.
-    fn try_leader(&self) -> Option<LogWriterGuard<'_>> {
-        match self.lead.try_lock() {
-            Ok(lead) => Some(LogWriterGuard::new(self, Ok(lead))),
+    /// Becomes the log writer if there is none, even after a failure of the log.
+    fn try_lock_writer(&self) -> Option<LogWriterGuard<'_>> {
+        match self.writer.try_lock() {
+            Ok(writer) => Some(LogWriterGuard::new(self, Ok(writer))),
             Err(TryLockError::Poisoned(panicked)) => Some(LogWriterGuard::new(self, Err(panicked))),
             Err(TryLockError::WouldBlock) => None,
         }
     }
 
-    /// Pointers are about to be taken, after a while in which none was: lifts them to the clock. Not if somebody carries
-    /// the log just now, who does the same.
-    fn wake(&self) {
+    /// Advances the pointer counter to the clock before the first pointer after an idle period. Skipped if there is a
+    /// log writer, which does the same.
+    fn tick_if_idle(&self) {
         if self.is_idle.load(Ordering::Relaxed)
-            && let Some(mut leader) = self.try_leader()
-            && leader.check().is_ok()
+            && let Some(mut writer) = self.try_lock_writer()
+            && writer.check().is_ok()
         {
-            let now = leader.now();
-            leader.half.tick(now);
+            let now = writer.now();
+            writer.group_commit.tick(now);
             self.is_idle.store(false, Ordering::Relaxed);
         }
     }
 
-    /// Carries events one group further.
-    fn lead(&self, block: bool) -> Result<(), Failure> {
-        let mut leader = self.leader()?;
-        self.lead_on(&mut leader, block)
+    /// Becomes the log writer for one group.
+    fn write_group(&self, block: bool) -> Result<(), Failure> {
+        let mut writer = self.lock_writer()?;
+        self.write_group_as(&mut writer, block)
     }
 
-    fn lead_on(&self, lead: &mut LogWriter, block: bool) -> Result<(), Failure> {
+    fn write_group_as(&self, writer: &mut LogWriter, block: bool) -> Result<(), Failure> {
         if block {
             self.is_writing.store(true, Ordering::Relaxed);
         }
-        let stepped = lead.step(block);
-        let LogWriter { half, failure, .. } = lead;
-        self.is_writing.store(stepped.is_ok() && Activity::of_log(half.log()).is_pending, Ordering::Relaxed);
-        // Release, paired with the acquire in `wait_for`: who sees its ticket released also finds the snapshot that holds
-        // its commit, and the outcome.
-        self.released_to.store(half.released_to(), Ordering::Release);
-        // Relaxed: a hint that may come a step late; the room kept back covers that.
-        self.is_short.store(half.has_no_room(), Ordering::Relaxed);
+        let stepped = writer.step(block);
+        let LogWriter { group_commit, failure, .. } = writer;
+        self.is_writing.store(stepped.is_ok() && Activity::of_log(group_commit.log()).is_pending, Ordering::Relaxed);
+        // Release, paired with the acquire in `wait_for`: a thread that sees its ticket released also sees the outcome,
+        // and the snapshot with its commit.
+        self.released_to.store(group_commit.released_to(), Ordering::Release);
+        // Relaxed: a hint that may be one step late, which the log's reserve covers.
+        self.is_out_of_space.store(group_commit.is_out_of_space(), Ordering::Relaxed);
         if let Err(error) = &stepped {
             *failure = Some(error.clone());
         }
         stepped
     }
 
-    /// Waits until a ticket is published, leading if nobody else does.
+    /// Waits until a ticket is published, as the log writer if there is none.
     fn wait_for(&self, ticket: Option<Ticket>) -> Result<(), Failure> {
         let Some(ticket) = ticket else { return Ok(()) };
-        // Acquire, paired with the release in `lead_on`.
+        // Acquire, paired with the release in `write_group_as`.
         let is_waiting = || self.released_to.load(Ordering::Acquire) <= ticket.0;
-        let mut looks = 0;
+        let mut spins = 0;
         while is_waiting() {
-            if let Some(mut leader) = self.try_leader() {
-                leader.check()?;
-                self.lead_on(&mut leader, true)?;
-                drop(leader);
-                // Without room on the disk nothing moves before the keeper finds some.
-                if self.is_short.load(Ordering::Relaxed) && is_waiting() {
-                    self.sleepers.sleep(ticket, KEEPER_EVERY, is_waiting);
+            if let Some(mut writer) = self.try_lock_writer() {
+                writer.check()?;
+                self.write_group_as(&mut writer, true)?;
+                drop(writer);
+                // On a full disk there is no progress until the maintenance thread finds space.
+                if self.is_out_of_space.load(Ordering::Relaxed) && is_waiting() {
+                    self.wait_queue.sleep(ticket, MAINTENANCE_EVERY, is_waiting);
                 }
-            } else if looks < self.looks {
-                looks += 1;
-                // The last look comes after a yield: whoever leads may be waiting for this very processor.
-                if looks == self.looks { yield_now() } else { spin_loop() }
+            } else if spins < self.spins {
+                spins += 1;
+                // Yield before the last attempt: the log writer may be waiting for this processor.
+                if spins == self.spins { yield_now() } else { spin_loop() }
             } else {
-                self.sleepers.sleep(ticket, NEWS_WITHIN, || is_waiting() && self.is_led());
+                self.wait_queue.sleep(ticket, SLEEP_MAX, || is_waiting() && self.has_writer());
             }
         }
         Ok(())
     }
 
-    /// Whether somebody leads, for who holds the lock of the sleepers: to look may take the lead for a moment, and it is let go
-    /// of without a word. Whoever was kept from leading by that waits for this lock before it sleeps, and looks again.
-    fn is_led(&self) -> bool {
-        matches!(self.lead.try_lock(), Err(TryLockError::WouldBlock))
+    /// Whether there is a log writer. The caller must hold the wait queue's lock, because the test may briefly take the
+    /// writer's lock and releases it without waking any thread. A thread that lost the writer's lock to this test needs
+    /// the queue's lock before it sleeps, and then checks again.
+    fn has_writer(&self) -> bool {
+        matches!(self.writer.try_lock(), Err(TryLockError::WouldBlock))
     }
 
-    /// Waits for an end, and says how the transaction stands then.
+    /// Waits until an end is published, and returns the transaction's status.
     fn ended(&self, tx: WritePointer, end: End) -> Result<Status, EmbeddedError<Full>> {
         match end {
             End::Ended { status, ticket } => {
@@ -558,36 +563,39 @@ impl Shared {
             }
             End::Unknown => Ok(self.status(tx)),
             End::Denied(CommitError::Overloaded(full)) => Err(EmbeddedError::Refused(full)),
-            End::Denied(error) => panic!("an end was denied for another reason than room: {error}"),
+            End::Denied(error) => panic!("an end was denied for a reason other than overload: {error}"),
         }
     }
 
-    /// Where a transaction stands; after a failure, where the decided state has it.
+    /// The status of a transaction; after a failure, from the decided state only.
     fn status(&self, tx: WritePointer) -> Status {
         match self.core.look(tx) {
             Some(decided) if decided != Status::Refused => decided,
             // Whether a refusal is durable is known to the published state alone.
-            decided => self.leader().map_or(decided.unwrap_or(Status::Forgotten), |lead| lead.half.status(tx)),
+            decided => {
+                self.lock_writer().map_or(decided.unwrap_or(Status::Forgotten), |writer| writer.group_commit.status(tx))
+            }
         }
     }
 
-    /// The keeper's life: a look every few milliseconds, when nobody else leads.
-    fn keep(&self) {
+    /// The maintenance thread: advances the group commit every few milliseconds, unless there is a log writer.
+    fn maintain(&self) {
         let mut disk = StallAlarm::of_disk();
         let mut stopping = self.stopping.lock().unwrap_or_else(PoisonError::into_inner);
         while !*stopping {
-            stopping = self.rest.wait_timeout(stopping, KEEPER_EVERY).unwrap_or_else(PoisonError::into_inner).0;
+            stopping =
+                self.stop_signal.wait_timeout(stopping, MAINTENANCE_EVERY).unwrap_or_else(PoisonError::into_inner).0;
             drop(stopping);
             let completed = self.released_to.load(Ordering::Relaxed);
             let is_pending = self.is_writing.load(Ordering::Relaxed);
             disk.sample(Activity { completed, is_pending }, self.started.0.elapsed());
-            // An earlier failure was said when it happened.
-            if let Some(mut leader) = self.try_leader()
-                && leader.check().is_ok()
+            // An earlier failure was reported when it happened.
+            if let Some(mut writer) = self.try_lock_writer()
+                && writer.check().is_ok()
             {
-                // Relaxed: a hint as well. Who misses it takes a pointer that is older than the clock by some milliseconds.
-                self.is_idle.store(leader.half.is_idle(), Ordering::Relaxed);
-                if let Err(failure) = self.lead_on(&mut leader, false) {
+                // Relaxed: a thread that misses this hint takes a pointer a few milliseconds behind the clock.
+                self.is_idle.store(writer.group_commit.is_idle(), Ordering::Relaxed);
+                if let Err(failure) = self.write_group_as(&mut writer, false) {
                     tracing::error!("{failure}");
                 }
             }
@@ -600,17 +608,17 @@ impl Drop for Inner {
     fn drop(&mut self) {
         if self.shared.check_process().is_err() {
             // The threads and the log are the parent's.
-            return std::mem::forget((self.keeper.take(), self.shared.clone()));
+            return std::mem::forget((self.maintenance.take(), self.shared.clone()));
         }
         *self.shared.stopping.lock().unwrap_or_else(PoisonError::into_inner) = true;
-        self.shared.rest.notify_all();
-        if let Some(keeper) = self.keeper.take() {
-            let _ = keeper.join();
+        self.shared.stop_signal.notify_all();
+        if let Some(maintenance) = self.maintenance.take() {
+            let _ = maintenance.join();
         }
-        if let Ok(mut lead) = self.shared.leader() {
-            let LogWriter { half, times, clock, .. } = &mut *lead;
-            match half.stop(|| times.look(clock)) {
-                Ok(()) => half.finish_image(),
+        if let Ok(mut writer) = self.shared.lock_writer() {
+            let LogWriter { group_commit, times, clock, .. } = &mut *writer;
+            match group_commit.stop(|| times.look(clock)) {
+                Ok(()) => group_commit.finish_image(),
                 Err(failure) => tracing::error!("stop: {failure}"),
             }
         }

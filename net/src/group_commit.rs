@@ -1,7 +1,8 @@
-//! The durable half of the pipeline: events leave the ring in order, become a group, become durable, become visible.
+//! The group commit: takes decided events from the ring in order, writes them as a group, and publishes the group once
+//! it is durable.
 //!
-//! One owner at a time holds it: the server's thread, or whichever thread of an embedded sequencer is waiting. At any
-//! moment
+//! It has one owner at a time: the server's thread, or the log writer of an embedded sequencer. Three positions divide
+//! the tickets:
 //!
 //! ```text
 //!  tickets:   … released │ in flight │ appended │ in the ring …
@@ -9,8 +10,8 @@
 //!                  released_to  submitted_to  appended_to
 //! ```
 //!
-//! and a reply that claims what ticket `t` claims may leave once `t < released_to`: its group is durable, the published
-//! state holds it, and the snapshot that begins from now on start from shows it.
+//! A reply that depends on ticket `t` may be sent once `t < released_to`: its group is durable, the published state
+//! includes it, and so does the snapshot of every later begin.
 
 pub(crate) mod batches;
 pub(crate) mod bounds;
@@ -49,22 +50,23 @@ use fences::Fences;
 use maintenance::Statistics;
 use slices::LoggedSlices;
 
-/// A counter further ahead of the clock than this gets no more window than it needs: 60 s.
+/// A pointer counter more than 60 s ahead of the clock gets only a minimal window.
 const COUNTER_AHEAD_MS_MAX: u64 = 60_000;
 /// The window of a counter that is too far ahead: 100 ms, which at a million pointers a millisecond is plenty.
 const WINDOW_AHEAD_MS: u64 = 100;
-/// How long nobody has asked for a pointer before the sequencer counts as idle: 5 s.
+/// Time without a request for pointers after which the sequencer counts as idle: 5 s.
 const IDLE_AFTER: Duration = Duration::from_secs(5);
-/// After this time without news an empty group closes the log, so that what was acknowledged has a successor: 10 ms.
+/// Delay of a group that no client waits for: 10 ms. This includes the empty group that closes a quiet log, so that the
+/// last acknowledged group has a successor.
 const CLOSE_AFTER: Duration = Duration::from_millis(10);
-/// An open group of so many bytes is written though nobody waits for it.
-const PATIENT_BYTES: usize = 64 << 10;
+/// Size at which the open group is written even if no client waits for it: 64 KiB.
+const DEFERRED_BYTES_MAX: usize = 64 << 10;
 /// Transactions that expire in one turn, so that a million with one deadline do not stall other clients.
-const EXPIRIES_IN_A_TURN: usize = 2_048;
+const EXPIRIES_PER_TURN: usize = 2_048;
 /// Log bytes between two images, whichever runs wrote them.
 const IMAGE_EVERY_BYTES: u64 = 256 << 20;
 
-/// The durable half of the pipeline; see the head of this file.
+/// The log, the published state, and the events on their way from the ring to both.
 pub(crate) struct GroupCommit<S: Storage> {
     core: Arc<Sequencer>,
     publisher: Publisher,
@@ -72,13 +74,13 @@ pub(crate) struct GroupCommit<S: Storage> {
     pub(crate) log: Quorum<S>,
     /// The group that was handed to the quorum and is not published yet.
     pub(crate) prepared: Option<Prepared>,
-    /// Somebody else decides: this is what will be checked against when this server does.
+    /// On a follower, the conflict index that it will use as leader. `None` while this server decides.
     pub(crate) following: Option<RecoveredConflicts>,
     store: SequencerId,
     invalid_max: u64,
-    /// Events that left the ring and found no room in the open group, in order; nothing overtakes them.
-    held: VecDeque<(Option<Ticket>, Event)>,
-    /// Of the last record in the open group.
+    /// Events that left the ring but are not in the open group yet, in order. No event overtakes them.
+    queued: VecDeque<(Option<Ticket>, Event)>,
+    /// The encoder's context after the last record of the open group.
     context: PointerContext,
     guard: AppendGuard,
     /// Whether the append guard also replays each record on a second state.
@@ -98,30 +100,30 @@ pub(crate) struct GroupCommit<S: Storage> {
     submitted_csn: CommitNumber,
     recent: VecDeque<Arc<Snapshot>>,
     snapshots_max: usize,
-    window_asked: WritePointer,
-    /// Somebody waits for tickets below this one. Nobody does for begins; for expiries and
-    /// patient ends only a fence may, which then passes some milliseconds later.
+    window_requested: WritePointer,
+    /// A client waits for the tickets below this one. Begins never raise it. Nor do expiries and ends with a deferred
+    /// sync: only a fence may wait for those, and it then passes a few milliseconds later.
     awaited_to: u64,
-    /// Somebody waits for whatever is in the open group.
-    is_hastened: bool,
-    /// When the open group was first found with records.
+    /// The open group is to be written without delay.
+    is_sync_requested: bool,
+    /// When the open group was first seen to have records.
     opened_at: Option<Duration>,
-    /// How long the group that was handed over last had had records, if it has any.
+    /// How long the last submitted group had been open; `None` if it was empty.
     pub(crate) waited: Option<Duration>,
-    /// When a pointer was last asked for, and when something last became durable.
-    asked_at: Duration,
+    /// When a pointer was last requested, and when a group last became durable.
+    pointer_requested_at: Duration,
     pub(crate) durable_at: Duration,
-    /// Where the pointers were when they were last lifted.
+    /// The pointer counter after the last tick.
     ticked_to: WritePointer,
-    no_room: bool,
-    /// No further pointer is handed out in this run, and the log says so.
-    has_accounted: bool,
-    /// The kind of the shortage that was logged last, while it lasts.
-    said_shortage: Option<std::io::ErrorKind>,
+    append_lacks_space: bool,
+    /// The stop event is queued: this run issues no further pointer.
+    has_stopped: bool,
+    /// The kind of disk space shortage that was logged last, while it lasts.
+    logged_shortage: Option<std::io::ErrorKind>,
     expired: LogLimiter,
     bounds: Bounds,
     pub(crate) appliers: Appliers,
-    /// The last reset, and below which pointer it dropped everything.
+    /// The ticket of the last reset, and the pointer below which it dropped everything.
     reset: Option<(Ticket, WritePointer)>,
     pub(crate) fences: Fences,
     pub(crate) statistics: Statistics,
@@ -129,7 +131,7 @@ pub(crate) struct GroupCommit<S: Storage> {
 }
 
 impl<S: Storage> GroupCommit<S> {
-    /// Keeps so many snapshots, from 1 up, as bases of differences.
+    /// Keeps `snapshots_max` snapshots, at least 1, as bases for deltas.
     pub(crate) fn new(ready: Ready<S>, options: &Options, snapshots_max: usize) -> GroupCommit<S> {
         let Ready { run: Run { publisher, snapshot, first, following }, published, log, store, shadow_replay, .. } =
             ready;
@@ -138,7 +140,7 @@ impl<S: Storage> GroupCommit<S> {
         GroupCommit {
             bounds: Bounds::new(options, acknowledged.unwrap_or_default()),
             core: publisher.sequencer().clone(),
-            window_asked: WritePointer::at_ms(published.window_end().ms_since_epoch()),
+            window_requested: WritePointer::at_ms(published.window_end().ms_since_epoch()),
             guard: AppendGuard::new(&published, first, shadow_replay && first.is_some()),
             publisher,
             published,
@@ -147,7 +149,7 @@ impl<S: Storage> GroupCommit<S> {
             following,
             store,
             invalid_max: options.invalid_max,
-            held: VecDeque::new(),
+            queued: VecDeque::new(),
             context: PointerContext::default(),
             slices: LoggedSlices::default(),
             may_slice: true,
@@ -161,15 +163,15 @@ impl<S: Storage> GroupCommit<S> {
             recent: VecDeque::from([snapshot]),
             snapshots_max,
             awaited_to: 0,
-            is_hastened: false,
+            is_sync_requested: false,
             opened_at: None,
             waited: None,
-            asked_at: Duration::ZERO,
+            pointer_requested_at: Duration::ZERO,
             ticked_to: WritePointer(0),
             durable_at: Duration::ZERO,
-            no_room: false,
-            has_accounted: false,
-            said_shortage: None,
+            append_lacks_space: false,
+            has_stopped: false,
+            logged_shortage: None,
             expired: LogLimiter::default(),
             appliers: Appliers::new(options),
             reset: None,
@@ -181,7 +183,7 @@ impl<S: Storage> GroupCommit<S> {
         }
     }
 
-    /// Another run begins on the same log. What is left of the one before is its decided state.
+    /// Begins another run on the same log. Returns the decided state of the previous run.
     #[cfg(feature = "cluster")]
     pub(crate) fn begin_run(&mut self, run: Run) -> Arc<Sequencer> {
         let Run { publisher, snapshot, first, following } = run;
@@ -191,15 +193,15 @@ impl<S: Storage> GroupCommit<S> {
         let before = std::mem::replace(&mut self.core, publisher.sequencer().clone());
         (self.publisher, self.following, self.prepared) = (publisher, following, None);
         self.recent = VecDeque::from([snapshot]);
-        self.held.clear();
+        self.queued.clear();
         // Only an append clears this, and the events that found no space are gone.
-        self.no_room = false;
+        self.append_lacks_space = false;
         (self.slices, self.has_backlog) = (LoggedSlices::default(), false);
         self.guard = AppendGuard::new(&self.published, first, self.shadow_replay && first.is_some());
         (self.appended_to, self.submitted_to, self.released_to, self.awaited_to) = (0, 0, 0, 0);
         (self.appended_csn, self.submitted_csn) = (csn, csn);
-        (self.is_hastened, self.opened_at, self.reset, self.has_accounted) = (false, None, None, false);
-        (self.window_asked, self.ticked_to) = (self.published.window_end(), WritePointer(0));
+        (self.is_sync_requested, self.opened_at, self.reset, self.has_stopped) = (false, None, None, false);
+        (self.window_requested, self.ticked_to) = (self.published.window_end(), WritePointer(0));
         self.fences = Fences::default();
         self.appliers.forget_all();
         before
@@ -224,7 +226,7 @@ impl<S: Storage> GroupCommit<S> {
         self.log.log_mut().random()
     }
 
-    pub(crate) fn store(&self) -> SequencerId {
+    pub(crate) fn sequencer_id(&self) -> SequencerId {
         self.store
     }
 
@@ -238,12 +240,12 @@ impl<S: Storage> GroupCommit<S> {
         self.publisher.next_ticket()
     }
 
-    /// Adds an event of the owner's own.
+    /// Queues an event that originates here instead of in the sequencer.
     pub(crate) fn push(&mut self, event: Event) -> Result<Ticket, Full> {
         self.publisher.push(event)
     }
 
-    /// True if what this ticket claims may be answered.
+    /// Whether a reply that depends on this ticket may be sent.
     pub(crate) fn is_released(&self, ticket: Ticket) -> bool {
         ticket.0 < self.released_to
     }
@@ -253,34 +255,36 @@ impl<S: Storage> GroupCommit<S> {
         self.released_to
     }
 
-    /// A ticket that is released only when everything decided so far is; `None` if that is so already.
+    /// The ticket of the latest decision; `None` if all tickets are released.
     pub(crate) fn last_ticket(&self) -> Option<Ticket> {
         let next = self.publisher.next_ticket().0;
         (next > self.released_to).then(|| Ticket(next - 1))
     }
 
-    /// True while no further segment of the log can be made. What is ready is a reserve, kept for what was decided.
-    pub(crate) fn has_no_room(&self) -> bool {
-        self.no_room || self.log().shortage().is_some()
+    /// Whether the log cannot allocate another segment. The segments it has are reserved for decisions already made.
+    pub(crate) fn is_out_of_space(&self) -> bool {
+        self.append_lacks_space || self.log().shortage().is_some()
     }
 
-    /// Where a transaction stands: decided if it is open, else published. A refusal that is not durable yet is a decision
-    /// that a crash may take back: whoever is told of it would roll back what may yet commit. A reset likewise may be taken
-    /// back, and what it dropped come again though the published state has not seen it yet.
+    /// The status of a transaction: from the decided state if it is open, otherwise from the published state.
+    ///
+    /// A crash can undo a refusal that is not durable, and a client that saw it would roll back a transaction that may
+    /// still commit. A crash can also undo a reset and bring back a transaction that the published state has not seen
+    /// yet. Both cases are reported as `Deciding`.
     pub(crate) fn status(&self, tx: WritePointer) -> Status {
         let durable = || self.published.status(tx);
         match self.core.look(tx) {
             Some(Status::Refused) if durable() != Status::Refused => Status::Deciding,
             Some(decided) => decided,
             None => match durable() {
-                Status::Forgotten if self.reset_is_on_its_way(tx) => Status::Deciding,
+                Status::Forgotten if self.is_reset_pending(tx) => Status::Deciding,
                 status => status,
             },
         }
     }
 
-    /// True if a reset that is not durable yet may have dropped this transaction. What is visible had ended before.
-    pub(crate) fn reset_is_on_its_way(&self, tx: WritePointer) -> bool {
+    /// Whether a reset that is not durable yet may have dropped this transaction. A visible one had ended before.
+    pub(crate) fn is_reset_pending(&self, tx: WritePointer) -> bool {
         let is_under_way = |(ticket, floor)| tx < floor && !self.is_released(ticket);
         self.reset.is_some_and(is_under_way) && !self.snapshot().is_visible(tx)
     }
@@ -290,122 +294,122 @@ impl<S: Storage> GroupCommit<S> {
         self.recent.back().expect("there is always a newest snapshot")
     }
 
-    /// A snapshot of this run by its name, if it is recent enough to be the base of a difference.
+    /// A snapshot of this run by its ID, if it is recent enough to be the base of a delta.
     pub(crate) fn recent(&self, id: SnapshotId) -> Option<&Arc<Snapshot>> {
         let oldest = self.recent.front()?.id;
         let place = id.number.checked_sub(oldest.number).filter(|_| id.boot == oldest.boot)?;
         self.recent.get(usize::try_from(place).ok()?)
     }
 
-    /// Reports the rollback of a transaction that is invalid already. `None` if that changes nothing: it is no SHORT, or
-    /// not invalid.
+    /// Records the rollback of a transaction that is already invalid. `None` unless it is an invalid SHORT transaction.
     pub(crate) fn abort_invalid(&mut self, tx: WritePointer) -> Option<Result<Ticket, Full>> {
         let details = self.published.invalid_transaction(tx)?;
         (details.kind == Kind::Short).then(|| self.publisher.push(Event::Aborted { tx }))
     }
 
-    /// Drops everything open and invalid. Nobody may decide at the same time.
+    /// Drops all open and invalid transactions. No thread may decide concurrently.
     pub(crate) fn reset(&mut self) -> Result<(WritePointer, Ticket), Full> {
-        // The event first: once the table is cleared there is no way back.
+        // Queue the event first: that can fail, and clearing the table cannot be undone.
         let floor = self.publisher.next_pointer();
         let ticket = self.publisher.push(Event::Reset { floor })?;
         let cleared = self.publisher.reset();
-        assert_eq!(cleared, floor, "somebody took a pointer during a reset");
+        assert_eq!(cleared, floor, "a pointer was issued during a reset");
         self.reset = Some((ticket, floor));
         Ok((floor, ticket))
     }
 
-    /// Somebody is about to ask for pointers: lifts them to the clock and writes the jump down before any event that may
-    /// name a pointer beyond it.
+    /// Advances the pointer counter to the clock before pointers are issued. The jump is logged ahead of any event that
+    /// may name a pointer beyond it.
     pub(crate) fn tick(&mut self, now: Now) {
-        if self.has_no_room() || self.has_accounted || self.following.is_some() {
-            // Nothing new is taken on, and the room that is left is for the ends of what is open.
+        if self.is_out_of_space() || self.has_stopped || self.following.is_some() {
+            // No new work is accepted; the remaining disk space is for ending open transactions.
             return;
         }
-        self.asked_at = now.monotonic;
-        // What is in the ring names pointers before the jump, and what comes later may name some after it.
+        self.pointer_requested_at = now.monotonic;
+        // Events now in the ring name pointers before the jump; later events may name pointers after it.
         if let Some(tick) = self.publisher.tick(now.wall_ms) {
-            self.held.push_back((None, tick));
+            self.queued.push_back((None, tick));
         }
         self.ticked_to = self.publisher.next_pointer();
     }
 
-    /// As [`GroupCommit::tick`], where pointers are taken without a word: lifts them if any was taken since they were last
-    /// lifted. So the clock alone writes nothing, and whoever takes the first one after a while lifts them before.
+    /// Like [`Self::tick`], for embedded callers, which take pointers unannounced. Ticks only if a pointer was taken
+    /// since the last tick, so the passing of time alone writes nothing. The first caller after an idle period ticks
+    /// itself.
     pub(crate) fn tick_after_use(&mut self, now: Now) {
         if !self.is_idle() {
             self.tick(now);
         }
     }
 
-    /// True if no pointer was taken since they were last lifted.
+    /// Whether no pointer was taken since the last tick.
     pub(crate) fn is_idle(&self) -> bool {
         self.publisher.next_pointer() == self.ticked_to
     }
 
-    /// A further pointer that was given before, if its transaction is still open.
-    pub(crate) fn given_before(&self, tx: WritePointer, number: u32) -> Result<WritePointer, CommitError> {
+    /// The pointer of an earlier checkpoint, if its transaction is still open.
+    pub(crate) fn checkpoint_pointer(&self, tx: WritePointer, number: u32) -> Result<WritePointer, CommitError> {
         match self.published.open_transaction(tx) {
             Some(_) => Ok(self.published.checkpoints(tx)[number as usize - 1]),
             None => Err(CommitError::NotInProgress { tx, ended: self.published.status(tx) }),
         }
     }
 
-    /// Keeps the window of pointers ahead of the clock and ends what has expired. Cheap; called every turn.
-    pub(crate) fn keep(&mut self, now: Now) {
-        if self.following.is_some() || self.has_accounted {
+    /// Renews the pointer window and expires transactions. Cheap; called in every turn.
+    pub(crate) fn maintain(&mut self, now: Now) {
+        if self.following.is_some() || self.has_stopped {
             return;
         }
-        self.keep_window(now);
+        self.renew_window(now);
         let shortage = self.log().shortage().map(|error| std::io::Error::new(error.kind(), error.to_string()));
-        if !self.no_room {
-            self.say_shortage(shortage.as_ref());
+        if !self.append_lacks_space {
+            self.log_shortage(shortage.as_ref());
         }
         self.expire(now);
         self.publisher.refuse_long(self.published.invalid().len() >= self.invalid_max);
         self.fences.count(&self.published, self.released_to);
         let newest = self.recent.back().expect("there is always a newest snapshot");
         self.bounds.note(now.monotonic, || newest.settled());
-        self.say_statistics(now);
+        self.log_statistics(now);
     }
 
     /// Invalidates transactions that are past their deadline.
     fn expire(&mut self, now: Now) {
         let (core, expired) = (&self.core, &mut self.expired);
-        self.published.for_some_due(now.sequencer, EXPIRIES_IN_A_TURN, |open| {
-            // An end that finds the ring full is tried again a second later; any other answer ends the matter.
+        self.published.for_some_due(now.sequencer, EXPIRIES_PER_TURN, |open| {
+            // If the ring is full, the transaction comes up again a second later. Any other result is final.
             let end = core.invalidate(open.tx, InvalidCause::Expired);
             if matches!(end, End::Ended { .. })
                 && let Some(others) = expired.happened(now.monotonic)
             {
-                // It keeps its place until its end is published.
+                // The transaction stays in the table until its end is published.
                 let label = core.view(open.tx).and_then(|open| core.label(open.label));
                 let (tx, label) = (open.tx.0, label.as_deref().unwrap_or("-"));
-                tracing::warn!(tx, tx_str = %tx, label, others, "a transaction was not ended within its time, and is invalid");
+                tracing::warn!(tx, tx_str = %tx, label, others, "a transaction timed out and is now invalid");
             }
         });
     }
 
     /// Logs the start of a shortage, a change of its cause, and its end.
-    fn say_shortage(&mut self, shortage: Option<&std::io::Error>) {
+    fn log_shortage(&mut self, shortage: Option<&std::io::Error>) {
         let kind = shortage.map(std::io::Error::kind);
-        match (shortage, std::mem::replace(&mut self.said_shortage, kind)) {
-            (_, said) if said == kind => {}
+        match (shortage, std::mem::replace(&mut self.logged_shortage, kind)) {
+            (_, logged) if logged == kind => {}
             (Some(error), _) if self.log().segment_failure().is_some() => {
-                tracing::error!(alarm = "disk_failing", "making a segment of the log fails, refusing new work: {error}")
+                tracing::error!(alarm = "disk_failing", "cannot create a log segment, refusing new work: {error}")
             }
             (Some(error), _) => {
-                tracing::error!("no room for a further segment of the log, refusing until there is: {error}")
+                tracing::error!("no disk space for another log segment, refusing new work: {error}")
             }
-            (None, _) => tracing::warn!("there is room for the log again"),
+            (None, _) => tracing::warn!("the log has disk space again"),
         }
     }
 
-    fn keep_window(&mut self, now: Now) {
-        if self.has_no_room() {
+    fn renew_window(&mut self, now: Now) {
+        if self.is_out_of_space() {
             return;
         }
-        let idle = now.monotonic.saturating_sub(self.asked_at) > IDLE_AFTER;
+        let idle = now.monotonic.saturating_sub(self.pointer_requested_at) > IDLE_AFTER;
         let clock = WritePointer::at_ms(now.wall_ms);
         let reach = self.publisher.next_pointer().max(clock);
         let ahead_ms = match (reach.ms_since_epoch() - clock.ms_since_epoch() > COUNTER_AHEAD_MS_MAX, idle) {
@@ -414,36 +418,36 @@ impl<S: Storage> GroupCommit<S> {
             (false, false) => window_ms(self.tally.expected_sync()),
         };
         let half = WritePointer::at_ms(reach.ms_since_epoch() + ahead_ms / 2);
-        if self.window_asked >= half {
+        if self.window_requested >= half {
             return;
         }
         let end = WritePointer::at_ms(reach.ms_since_epoch() + ahead_ms);
         if self.publisher.push(Event::Window { end }).is_ok() {
-            self.window_asked = end;
+            self.window_requested = end;
         }
     }
 
-    /// Moves events from the ring to the open group, in order, as far as it has room.
+    /// Moves events from the ring to the open group, in order, until the group is full.
     pub(crate) fn append(&mut self) -> Result<(), Failure> {
         if self.log.open_len() == 0 {
             self.start_group();
         }
         loop {
-            while let Some((ticket, event)) = self.held.front() {
+            while let Some((ticket, event)) = self.queued.front() {
                 let mut context = self.context;
                 self.payload.clear();
                 let kind = self.slices.encode(event, &mut context, &mut self.payload);
                 match self.log.append(kind, &self.payload) {
-                    Ok(_) => self.no_room = false,
+                    Ok(_) => self.append_lacks_space = false,
                     Err(AppendError::Full { .. }) => return Ok(()),
                     Err(AppendError::DiskFull(error) | AppendError::NoSegment(error)) => {
-                        // The reserve is used up as well: what was decided waits in its order.
-                        self.no_room = true;
-                        self.say_shortage(Some(&error));
+                        // The reserve is used up too. Decided events stay queued, in order.
+                        self.append_lacks_space = true;
+                        self.log_shortage(Some(&error));
                         return Ok(());
                     }
                     Err(AppendError::Poisoned(poisoned)) => return Err(poisoned.into()),
-                    Err(error) => panic!("an event within its limits was not taken: {error}"),
+                    Err(error) => panic!("the log rejected an event within its limits: {error}"),
                 }
                 self.guard.check(event)?;
                 self.guard.replay(kind, &self.payload)?;
@@ -452,27 +456,27 @@ impl<S: Storage> GroupCommit<S> {
                 self.appended_csn.0 += u64::from(matches!(event, Event::Commit { .. }));
                 self.tally.note(event);
                 self.slices.note(event, kind);
-                // Whoever begins next needs it.
-                self.is_hastened |= matches!(event, Event::Window { .. });
-                self.held.pop_front();
+                // The next begin may need the new window.
+                self.is_sync_requested |= matches!(event, Event::Window { .. });
+                self.queued.pop_front();
             }
-            let held = &mut self.held;
-            if self.publisher.drain(DRAIN, |ticket, event| hold(held, ticket, event)) == 0 {
-                self.pass_over_gaps();
+            let queued = &mut self.queued;
+            if self.publisher.drain(DRAIN_EVENTS, |ticket, event| enqueue(queued, ticket, event)) == 0 {
+                self.skip_unused_tickets();
                 return Ok(());
             }
         }
     }
 
-    /// The open group is empty, because it was submitted or dropped with the lead.
+    /// Resets the encoder for an empty open group: the previous one was submitted, or dropped at a step-down.
     fn start_group(&mut self) {
         self.context = PointerContext::default();
         self.guard.start_group();
         self.slices.is_in_open_group = false;
     }
 
-    /// The ring is empty: tickets that were taken for nothing (a begin that was refused late) have no event to wait for.
-    fn pass_over_gaps(&mut self) {
+    /// Once the ring is empty, skips tickets that have no event, such as that of a begin that was refused late.
+    fn skip_unused_tickets(&mut self) {
         self.appended_to = self.publisher.drained_to().0;
         if self.log.open_len() == 0 && !self.log.is_prepared() {
             self.submitted_to = self.appended_to;
@@ -480,26 +484,28 @@ impl<S: Storage> GroupCommit<S> {
         }
     }
 
-    /// Starts the write of the open group if none is in flight and somebody waits for it: a commit that comes right after
-    /// its begin must not find the begin's own group on its way, and wait for two. Begins are written with whatever is
-    /// waited for next, or after a moment. After a quiet moment an empty group follows the last.
-    /// True if a write was started.
+    /// Starts writing the open group if no group is in flight and a client waits for it. Returns true if a write
+    /// started.
+    ///
+    /// Begins trigger no write: a commit right after its begin would find the begin's group in flight and wait for two
+    /// syncs. They go out with the next awaited event, or after [`CLOSE_AFTER`]. When the log has been quiet for that
+    /// long, an empty group follows the last one.
     pub(crate) fn submit(&mut self, now: Now) -> Result<bool, Failure> {
         let stamp = stamp(self.submitted_csn, self.appended_csn.0 - self.submitted_csn.0, now);
         let submitted = if self.log.open_len() > 0 {
             let opened_at = *self.opened_at.get_or_insert(now.monotonic);
-            // What has ended keeps its place in the table until it is published.
-            let has_places = self.core.open_len() < u64::from(self.core.limits().open_max) / 2;
-            let is_patient = has_places
+            // Ended transactions occupy the table until they are published.
+            let has_free_slots = self.core.open_len() < u64::from(self.core.limits().open_max) / 2;
+            let may_wait = has_free_slots
                 && now.monotonic.saturating_sub(opened_at) < CLOSE_AFTER
-                && self.log.open_bytes() < PATIENT_BYTES
-                && self.held.is_empty();
-            if is_patient && !self.is_hastened && self.awaited_to <= self.submitted_to {
+                && self.log.open_bytes() < DEFERRED_BYTES_MAX
+                && self.queued.is_empty();
+            if may_wait && !self.is_sync_requested && self.awaited_to <= self.submitted_to {
                 return Ok(false);
             }
             self.log.prepare_2phase(&stamp)
         } else if self.closing_due_in(now) == Some(Duration::ZERO) {
-            // Where there is no room for it, it is tried again after a while.
+            // If there is no disk space for it, the next attempt comes after the same delay.
             self.durable_at = now.monotonic;
             self.log.close_group(&stamp)
         } else {
@@ -507,33 +513,33 @@ impl<S: Storage> GroupCommit<S> {
         };
         let submitted = submitted.map_err(|error| match error {
             SubmitError::Poisoned(poisoned) => Failure::from(poisoned),
-            error => panic!("a group of the only token was not taken: {error}"),
+            error => panic!("the log rejected a group of the current term: {error}"),
         })?;
         if submitted.is_some() {
             self.prepared = submitted;
             self.submitted_to = self.appended_to;
             self.submitted_csn = self.appended_csn;
             self.waited = self.opened_at.map(|at| now.monotonic.saturating_sub(at));
-            (self.is_hastened, self.opened_at) = (false, None);
+            (self.is_sync_requested, self.opened_at) = (false, None);
         }
         Ok(submitted.is_some())
     }
 
-    /// Somebody waits for whatever is in the open group.
-    pub(crate) fn hasten(&mut self) {
-        self.is_hastened = true;
+    /// Has the open group written without delay.
+    pub(crate) fn request_sync(&mut self) {
+        self.is_sync_requested = true;
     }
 
-    /// Somebody waits for this ticket.
-    pub(crate) fn hasten_to(&mut self, ticket: Ticket) {
+    /// Has the events up to this ticket written without delay.
+    pub(crate) fn request_sync_to(&mut self, ticket: Ticket) {
         self.awaited_to = self.awaited_to.max(ticket.0 + 1);
     }
 
-    /// How long until a group is due that nobody waits for, if one is: the open one, or a closing one.
+    /// Time until a group that no client waits for is due: the open group, or an empty closing group.
     pub(crate) fn closing_due_in(&self, now: Now) -> Option<Duration> {
         if self.log.open_len() > 0 && !self.log.is_prepared() {
             let open_for = self.opened_at.map_or(Duration::ZERO, |at| now.monotonic.saturating_sub(at));
-            // One that is overdue found no room when it was last tried, and is not tried without a pause.
+            // An overdue group found no disk space at the last attempt, so the retry pauses.
             return Some(CLOSE_AFTER.checked_sub(open_for).filter(|left| !left.is_zero()).unwrap_or(CLOSE_AFTER));
         }
         let quiet = now.monotonic.saturating_sub(self.durable_at);
@@ -545,21 +551,22 @@ impl<S: Storage> GroupCommit<S> {
         self.log.open_len() > 0
     }
 
-    /// True while something that was decided is not durable yet.
-    pub(crate) fn is_behind(&self) -> bool {
-        self.log.is_prepared() || self.log.open_len() > 0 || !self.held.is_empty() || self.last_ticket().is_some()
+    /// Whether any decision is not durable yet.
+    pub(crate) fn has_unsynced(&self) -> bool {
+        self.log.is_prepared() || self.log.open_len() > 0 || !self.queued.is_empty() || self.last_ticket().is_some()
     }
 
-    /// Publishes the group that became durable, if one did: advances the published state, swaps in the next snapshot,
-    /// releases what waited. Never blocks.
+    /// Publishes the group in flight if it has become durable: advances the published state, swaps in the next snapshot
+    /// and releases the tickets. Never blocks.
     pub(crate) fn publish(&mut self, now: Now) -> Result<bool, Failure> {
-        // Until a member leads, `follow` takes every group, its own mark included: the window in there is not the idle sequencer's.
+        // Until a member leads, `follow` applies every group, including its own start mark, whose window must not reach
+        // the idle sequencer.
         if self.following.is_some() {
             return Ok(false);
         }
         let outcome = match &self.prepared {
             Some(prepared) => self.log.commit_2phase(prepared)?,
-            // Nothing is under way; the log may have other news.
+            // No group is in flight, but the log may have other completions to process.
             None => self.log.follow().map(|_| Outcome::Pending)?,
         };
         self.publish_if(outcome, now)
@@ -597,7 +604,7 @@ impl<S: Storage> GroupCommit<S> {
         let group = self.log.group().expect("a committed group is kept until the next one is prepared");
         self.slices.note_published(&group);
         let (publisher, fences, appliers) = (&mut self.publisher, &mut self.fences, &mut self.appliers);
-        apply_group(&mut self.published, &group, |applied| settle_up(publisher, fences, appliers, applied))
+        apply_group(&mut self.published, &group, |applied| propagate(publisher, fences, appliers, applied))
             .map_err(|(_, error)| Failure::Replay(error))
     }
 
@@ -619,7 +626,7 @@ impl<S: Storage> GroupCommit<S> {
         self.recent.push_back(snapshot);
     }
 
-    /// Has an image written in the background when the log has grown enough since the last.
+    /// Starts an image in the background if the log has grown enough since the last one.
     pub(crate) fn save_image(&mut self) {
         match self.log.image_saved() {
             Some(Ok(covers)) => tracing::debug!("saved an image up to record {covers}"),
@@ -632,7 +639,7 @@ impl<S: Storage> GroupCommit<S> {
         self.start_image();
     }
 
-    /// Has an image of the published state written in the background.
+    /// Starts writing an image of the published state in the background.
     pub(crate) fn start_image(&mut self) {
         let state = self.published.clone();
         match self.log.save_image(Box::new(move || state.save_image())) {
@@ -649,12 +656,12 @@ impl<S: Storage> GroupCommit<S> {
     }
 
     /// Makes everything durable, accounts for every pointer, and leaves the log closed. Blocks for the disk.
-    pub(crate) fn stop(&mut self, mut look: impl FnMut() -> Now) -> Result<(), Failure> {
-        self.drain_blocking(&mut look)?;
-        if self.account_for_all() {
-            self.drain_blocking(&mut look)?;
+    pub(crate) fn stop(&mut self, mut read_clock: impl FnMut() -> Now) -> Result<(), Failure> {
+        self.drain_blocking(&mut read_clock)?;
+        if self.queue_stop() {
+            self.drain_blocking(&mut read_clock)?;
         }
-        let now = look();
+        let now = read_clock();
         let stamp = stamp(self.submitted_csn, 0, now);
         if let Ok(closing @ Some(_)) = self.log.close_group(&stamp) {
             self.prepared = closing;
@@ -663,24 +670,24 @@ impl<S: Storage> GroupCommit<S> {
         Ok(())
     }
 
-    /// Writes down that no further pointer is handed out in this run. False if there is no room for it.
-    pub(crate) fn account_for_all(&mut self) -> bool {
+    /// Queues the stop event, which records that this run issues no further pointer. Returns false if the ring is full.
+    pub(crate) fn queue_stop(&mut self) -> bool {
         let next = self.publisher.next_pointer();
-        self.has_accounted = self.publisher.push(Event::Stop { next }).is_ok();
-        self.hasten();
-        self.has_accounted
+        self.has_stopped = self.publisher.push(Event::Stop { next }).is_ok();
+        self.request_sync();
+        self.has_stopped
     }
 
-    /// Waits until everything decided is durable, unless there is no room for it.
-    pub(crate) fn drain_blocking(&mut self, look: &mut impl FnMut() -> Now) -> Result<(), Failure> {
+    /// Waits until every decision is durable, or the disk is full.
+    pub(crate) fn drain_blocking(&mut self, read_clock: &mut impl FnMut() -> Now) -> Result<(), Failure> {
         loop {
-            let now = look();
+            let now = read_clock();
             self.append()?;
-            self.hasten();
+            self.request_sync();
             self.submit(now)?;
             let published = self.publish_blocking(now)?;
-            let stuck = !published && self.has_no_room();
-            if stuck || !self.is_behind() {
+            let stuck = !published && self.is_out_of_space();
+            if stuck || !self.has_unsynced() {
                 return Ok(());
             }
         }
@@ -688,18 +695,18 @@ impl<S: Storage> GroupCommit<S> {
 }
 
 /// Events drained from the ring at once.
-const DRAIN: usize = 64;
+const DRAIN_EVENTS: usize = 64;
 
-/// Queues an event for the open group; begins that continue the one before become part of it.
-fn hold(held: &mut VecDeque<(Option<Ticket>, Event)>, ticket: Ticket, event: Event) {
-    if let (Event::Begin(begin), Some((last, Event::Begin(before)))) = (&event, held.back_mut())
+/// Queues an event for the open group. Consecutive begins with equal options merge into one record.
+fn enqueue(queued: &mut VecDeque<(Option<Ticket>, Event)>, ticket: Ticket, event: Event) {
+    if let (Event::Begin(begin), Some((last, Event::Begin(before)))) = (&event, queued.back_mut())
         && continues(before, begin)
     {
         before.count += begin.count;
         *last = Some(ticket);
         return;
     }
-    held.push_back((Some(ticket), event));
+    queued.push_back((Some(ticket), event));
 }
 
 fn continues(before: &Begin, begin: &Begin) -> bool {
@@ -708,15 +715,15 @@ fn continues(before: &Begin, begin: &Begin) -> bool {
     *begin == expected && before.count.checked_add(begin.count).is_some()
 }
 
-/// Does in the decided state what a published event asks for.
-fn settle_up(publisher: &mut Publisher, fences: &mut Fences, appliers: &mut Appliers, applied: Applied) {
+/// Passes the effect of a published event on to the decided state, the fences and the appliers.
+fn propagate(publisher: &mut Publisher, fences: &mut Fences, appliers: &mut Appliers, applied: Applied) {
     match applied {
         Applied::Ended { tx, snapshot } => {
             publisher.forget(tx);
             fences.ended(tx, snapshot);
             appliers.ended(tx);
         }
-        // It has not ended, which is what fences wait for.
+        // Fences keep waiting: a recorded batch has not ended.
         Applied::Recorded(tx) => publisher.forget(tx),
         Applied::Window(end) => publisher.set_window_end(end),
         // The table was cleared when the reset was decided.

@@ -1,6 +1,28 @@
-//! Speaks: the pipeline, its event loop and the server around it.
+//! The Seriatim server and the embedded sequencer.
 //!
-//! `pipeline.rs` spells the way of a request out in order; whoever has read it has read the program.
+//! [`Server`] serves clients over sockets; [`Embedded`] runs the same sequencer inside a program. Start reading the code
+//! in `pipeline.rs`. A request passes through these modules in order, and its reply returns the same way:
+//!
+//! | module | job |
+//! |---|---|
+//! | `transport` | sockets, TLS and the buffers of a connection |
+//! | `pipeline` | the event loop: decoding, admission control, backpressure, leadership |
+//! | `request_handler` | decides a request, and holds its reply until the decision is durable |
+//! | `group_commit` | writes decisions to the log in groups, then publishes them |
+//!
+//! The other modules support that path:
+//!
+//! | modules | job |
+//! |---|---|
+//! | `server`, `embedded`, `options` | the two entry points and their settings |
+//! | `recovery`, `run` | rebuild the state from the log, and begin a run |
+//! | `append_guard`, `replay` | check records before they are written, and apply them afterwards |
+//! | `peers` | connections between cluster members |
+//! | `tokens` | authentication and roles |
+//! | `admin`, `monitoring` | the HTTP admin port, metrics and alarms |
+//! | `clock`, `failure`, `slicing`, `transaction_info` | time, errors and small shared definitions |
+//! | `testing`, every `injected_bugs.rs` | bugs that prove the checkers; skip them on a first reading |
+
 #![forbid(unsafe_code)]
 
 #[cfg(feature = "admin")]

@@ -1,19 +1,18 @@
-//! The way of a request, in order. Whoever has read this file has read the program.
+//! The path of a request, step by step. Start reading the code here.
 //!
-//! One thread runs [`Pipeline::turn`] for ever: it takes requests from their sockets to the disk and back, and nothing on
-//! the way hands over to another thread. Clock, network and storage are reached through traits, so a simulation runs
-//! this very code.
+//! One thread calls [`Pipeline::turn`] in a loop. It takes requests from their sockets to the disk and back, with no
+//! handoff to another thread. Clock, network and storage are traits, so the simulation runs this same code.
 //!
 //! ```text
 //!   read ──▶ decode ──▶ decide ──▶ append ──▶ submit ┄┄▶ (disk) ┄┄▶ publish ──▶ reply
 //!                         │                                                       ▲
-//!                         └── begins and questions are answered at once ──────────┘
+//!                         └── begins and queries are answered at once ────────────┘
 //! ```
 //!
-//! What holds between the steps:
-//! - A begin loads its snapshot after its bytes were read, so a commit acknowledged before it was sent is visible to it.
-//! - Begins enter the event ring before their replies leave; they are not waited for.
-//! - A reply that claims an end leaves after the group that holds the end is durable and published.
+//! Invariants between the steps:
+//! - A begin loads its snapshot after its request was read, so it sees every commit acknowledged before it was sent.
+//! - A begin enters the event ring before its reply is sent, but the reply does not wait for the disk.
+//! - A reply that reports the end of a transaction is sent after the group with that end is durable and published.
 
 mod admission;
 mod backpressure;
@@ -52,31 +51,31 @@ use admission::Admission;
 use backpressure::BufferLimits;
 use current::Current;
 use large::{LARGE_BYTES, LargeRequests, is_large};
-use leadership::Agreement;
+use leadership::ClusterState;
 use sessions::Sessions;
-use sliced::{Named, SlicedQueue};
+use sliced::{NamedTransactions, SlicedQueue};
 
-/// The longest a turn waits for something to happen: housekeeping is due then.
+/// Maximum time that a turn waits for events, and the interval of periodic maintenance.
 const TURN_MAX: Duration = Duration::from_millis(50);
-/// How often every connection is looked after, idle ones included.
-const LOOK_AFTER_ALL_EVERY: Duration = Duration::from_millis(500);
-/// A sync that takes longer is worth a line in the log: 100 ms.
+/// Interval at which all connections are checked, including idle ones.
+const CHECK_ALL_EVERY: Duration = Duration::from_millis(500);
+/// Sync time from which a warning is logged: 100 ms.
 const SLOW_SYNC: Duration = Duration::from_millis(100);
 
-/// Bounds of the network's side.
+/// Limits on connections and their buffers.
 #[derive(Clone, Debug)]
 pub struct ServerLimits {
     /// Bytes of a frame's body. Default and maximum 16 MiB.
     pub body_bytes_max: u32,
-    /// Connections. Default 10 000. One more takes the place of the one that has not said hello for longest; if all have, it is
-    /// told so, but under TLS, and closed.
+    /// Open connections. Default 10 000. A further one replaces the oldest connection that has sent no hello. If there
+    /// is none, it is closed, with an error reply unless TLS is in use.
     pub connections_max: usize,
     /// How long the open SHORT transactions of a session outlive its last connection. Default 5 s.
     pub grace_ms: u64,
-    /// Bytes that may wait: of large frames that have not come whole, of answers that are not read, and of commits that the disk
-    /// has still to take, each. Default 128 MiB.
+    /// Limit for each of three buffers: incomplete large frames, unread replies, and commits that are not durable yet.
+    /// Default 128 MiB.
     pub waiting_bytes_max: usize,
-    /// How long a connection may take to say hello, with all that has to come before. Default 10 s.
+    /// Time for a new connection to send its hello, including the TLS handshake. Default 10 s.
     pub hello_within: Duration,
 }
 
@@ -92,10 +91,10 @@ impl Default for ServerLimits {
     }
 }
 
-/// A pipeline that has started, and what it found.
+/// A started pipeline and its recovery report.
 pub type Started<N, C, S, B> = (Pipeline<N, C, S, B>, RecoveryReport);
 
-/// The pipeline; see the head of this file.
+/// A server's event loop over a network, a clock and a storage. `B` is [`NoBugs`](crate::NoBugs) outside tests.
 pub struct Pipeline<N, C, S: Storage, B> {
     network: N,
     clock: C,
@@ -110,30 +109,30 @@ pub struct Pipeline<N, C, S: Storage, B> {
     ready: Vec<ConnectionId>,
     touched: FxHashSet<ConnectionId>,
     admission: Admission,
-    room: BufferLimits,
+    buffers: BufferLimits,
     sessions: Sessions,
-    /// The search for the transactions of sessions that are gone goes on in the next turn.
+    /// The search for the transactions of expired sessions continues in the next turn.
     has_more_orphans: bool,
-    kept_at: Duration,
-    looked_after_all_at: Duration,
+    maintained_at: Duration,
+    checked_all_at: Duration,
     /// When the group in flight was handed to the disk.
     submitted_at: Duration,
     slow_syncs: LogLimiter,
     disk: StallAlarm,
-    /// This turn has made its walk over everything that is open or invalid.
-    has_walked: bool,
+    /// This turn has used its one scan of the open or invalid transactions.
+    has_scanned: bool,
     large: LargeRequests,
     sliced: SlicedQueue,
-    /// The other members, if there are any.
-    agreement: Option<Box<Agreement>>,
-    core_now: Current<Sequencer>,
+    /// `None` on a standalone server.
+    cluster: Option<Box<ClusterState>>,
+    current_core: Current<Sequencer>,
     /// `None` except in tests of the checkers; see [`crate::testing`].
     injector: Option<Box<Injector>>,
     hooks: PhantomData<B>,
 }
 
 impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
-    /// One turn: every request that has arrived goes as far as it can.
+    /// Runs one iteration of the event loop, which takes every received request as far as it can go.
     ///
     /// # Errors
     /// If the log or the event loop failed. Nothing is answered after that: end the process.
@@ -143,13 +142,13 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     fn run_turn(&mut self) -> Result<(), Failure> {
         self.wait()?;
-        self.agree()?;
-        // What became durable meanwhile is visible to the begins of this turn.
+        self.step_cluster()?;
+        // Publish first, so that this turn's begins see the group that became durable during the wait.
         self.publish()?;
         let is_slice_due = self.is_slice_due();
         self.read();
         self.decide();
-        self.keep();
+        self.maintain();
         self.flush()?;
         // Long requests come last, while the disk writes what the short ones decided.
         if is_slice_due {
@@ -159,29 +158,29 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         Ok(())
     }
 
-    /// Passes on what was decided: to the disk, the other members and the clients.
+    /// Passes the decisions on to the disk, the other members and the clients.
     fn flush(&mut self) -> Result<(), Failure> {
         self.submit()?;
-        // Storage that needs no time has its result already.
+        // Storage in memory completes at once.
         if self.publish()? {
             self.submit()?;
         }
-        self.tell_members();
+        self.send_to_members();
         self.reply();
         Ok(())
     }
 
-    /// Waits until something happens, or something is due.
+    /// Waits for a network event, a disk completion or the next timer.
     fn wait(&mut self) -> Result<(), Failure> {
         let due = [
             self.handler.group_commit.closing_due_in(self.now),
-            self.large.due_in(self.now.monotonic, self.room.has_large()),
+            self.large.due_in(self.now.monotonic, self.buffers.has_large()),
             self.handler.group_commit.log.due_in(self.now.monotonic),
             self.sliced_due_in(),
             (self.handler.group_commit.has_backlog || self.has_more_orphans).then_some(Duration::ZERO),
         ];
         let due = due.into_iter().flatten().fold(TURN_MAX, Duration::min);
-        let is_idle = self.ready.is_empty() && !self.admission.has_callers() && !self.room.is_awaited();
+        let is_idle = self.ready.is_empty() && !self.admission.has_readable() && !self.buffers.has_backlog();
         let timeout = if is_idle { due } else { Duration::ZERO };
         self.events.clear();
         self.network.poll(Some(timeout), &mut self.events).map_err(|error| Failure::Poll(error.to_string()))?;
@@ -200,10 +199,10 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     fn open(&mut self, id: ConnectionId) {
         let mut connection = Box::new(Connection::new(id, self.now.monotonic));
-        if self.connections.len() >= self.limits.connections_max && !self.make_room() {
-            return self.turn_away(&mut connection);
+        if self.connections.len() >= self.limits.connections_max && !self.evict_unauthenticated() {
+            return self.reject_over_limit(&mut connection);
         }
-        self.admission.came(&connection);
+        self.admission.register(&connection);
         self.connections.insert(id, connection);
         self.mark_ready(id);
     }
@@ -213,18 +212,19 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             && !std::mem::replace(&mut connection.has_more, true)
         {
             match connection.phase {
-                Phase::New => self.admission.calls(id),
-                Phase::Open if connection.lent > LARGE_BYTES => self.room.has_more(connection),
+                Phase::New => self.admission.mark_readable(id),
+                Phase::Open if connection.lent > LARGE_BYTES => self.buffers.queue_read(connection),
                 Phase::Open | Phase::Ending => self.ready.push(id),
             }
         }
     }
 
-    /// Brings in the bytes of every ready connection, of some that had sent more than a turn's share, and of one large frame.
+    /// Reads from every ready connection, from a few that exceeded their share of an earlier turn, and from one that is
+    /// sending a large frame.
     fn read(&mut self) {
         let connections = &self.connections;
-        self.admission.let_some_speak(&mut self.ready, |id| connections.contains_key(&id));
-        self.room.let_some_on(&mut self.ready);
+        self.admission.take_readable(&mut self.ready, |id| connections.contains_key(&id));
+        self.buffers.take_backlog(&mut self.ready);
         let group_commit = &self.handler.group_commit;
         let mut resumed = self.large.resume(self.now.monotonic, |ticket| group_commit.is_released(ticket));
         let is_large_decided = !resumed.is_empty();
@@ -232,10 +232,10 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         for place in 0..self.ready.len() {
             self.read_from(self.ready[place]);
         }
-        // One that is whole comes before those that are still coming: to read those takes time as well.
+        // A complete large frame goes before incomplete ones, because reading those takes time too.
         if !is_large_decided
-            && self.large.rest_left(self.now.monotonic).is_zero()
-            && let Some(id) = self.room.next_large()
+            && self.large.pause_left(self.now.monotonic).is_zero()
+            && let Some(id) = self.buffers.next_large()
         {
             let from = self.times.monotonic(&self.clock);
             self.read_from(id);
@@ -261,50 +261,52 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         }
     }
 
-    /// Decides every whole frame, connection by connection, each in the order in which it was sent.
+    /// Decides every complete frame, connection by connection, in the order sent.
     fn decide(&mut self) {
         if !self.ready.is_empty() {
             self.handler.group_commit.tick(self.now);
         }
-        self.has_walked = false;
+        self.has_scanned = false;
         let ready = std::mem::take(&mut self.ready);
-        // Whoever waits for a walk comes before all that have had theirs, so that nobody waits for ever.
+        // Connections that wait for a scan go ahead of the one that just had one, so that none starves.
         let mut later = Vec::new();
         for id in ready {
             let Some(mut connection) = self.connections.remove(&id) else { continue };
-            let had_walked = self.has_walked;
+            let had_scanned = self.has_scanned;
             let pause = self.decide_frames(&mut connection);
             let is_paused = pause.is_some();
             if !is_paused && !connection.has_ended {
-                self.room.ask(&mut connection, self.limits.waiting_bytes_max);
+                self.buffers.reserve(&mut connection, self.limits.waiting_bytes_max);
             }
             connection.is_paused = is_paused;
             connection.has_more |= is_paused;
-            // Where there is no room for further answers, `reply` brings the connection back when there is.
+            // If the output buffer is full, `reply` resumes the connection once it has drained.
             if connection.has_ended && !is_paused && connection.may_read() {
                 self.end(&mut connection);
             }
             if connection.has_more && connection.may_read() {
                 match pause {
-                    _ if connection.phase == Phase::New => self.admission.calls(id),
+                    _ if connection.phase == Phase::New => self.admission.mark_readable(id),
                     Some(Pause::Large) => {}
-                    Some(Pause::Doubt) => self.wait_in_doubt(id),
-                    Some(Pause::Walk) if had_walked => self.ready.push(id),
-                    Some(Pause::Walk | Pause::Queued) => later.push(id),
-                    None => self.room.has_more(&connection),
+                    Some(Pause::Confirmation) => self.await_confirmation(id),
+                    Some(Pause::Scan) if had_scanned => self.ready.push(id),
+                    Some(Pause::Scan | Pause::Queued) => later.push(id),
+                    None => self.buffers.queue_read(&connection),
                 }
             }
             self.touched.insert(id);
             self.connections.insert(id, connection);
         }
         self.ready.append(&mut later);
-        self.make_use_of_room();
+        self.grant_reservations();
     }
 
-    /// Says why, if it left a frame for later. A list and its like walk over many transactions, so each turn
-    /// makes one, whoever asks: they delay the others by one walk and no more.
+    /// Decides the frames of one connection. Returns the reason if a frame was left for later.
+    ///
+    /// Listings and similar requests scan many transactions. A turn runs one such scan in total, which bounds the delay
+    /// for other clients.
     fn decide_frames(&mut self, connection: &mut Connection) -> Option<Pause> {
-        // The buffer leaves the connection while its frames are read where they lie.
+        // Frames are decoded in place, so the buffer is moved out of the connection meanwhile.
         let mut input = std::mem::replace(&mut connection.input, seriatim_wire::FrameBuffer::new(0));
         let mut frames = input.frames();
         let (mut taken, mut pause, mut sliced) = (0, None, None);
@@ -315,12 +317,12 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                     self.decide_frame(connection, &frame);
                     frames.allow(self.limits.body_bytes_max);
                 }
-                Ok(Some(frame)) if is_walk(connection, &frame) && std::mem::replace(&mut self.has_walked, true) => {
-                    pause = Some(Pause::Walk);
+                Ok(Some(frame)) if is_scan(connection, &frame) && std::mem::replace(&mut self.has_scanned, true) => {
+                    pause = Some(Pause::Scan);
                     break;
                 }
-                Ok(Some(frame)) if self.is_in_doubt(connection, &frame) => {
-                    pause = Some(Pause::Doubt);
+                Ok(Some(frame)) if self.needs_confirmation(connection, &frame) => {
+                    pause = Some(Pause::Confirmation);
                     break;
                 }
                 Ok(Some(frame)) if self.is_for_queue(connection, &frame) => {
@@ -331,7 +333,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                     if let Some(request) = self.admit_frame(connection, &frame)
                         && !self.is_denied_later(connection, frame.id, &request)
                     {
-                        (sliced, pause) = (Some(Named::by(&request)), Some(Pause::Queued));
+                        (sliced, pause) = (Some(NamedTransactions::by(&request)), Some(Pause::Queued));
                         break;
                     }
                 }
@@ -355,30 +357,31 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         }
         input.consume(taken);
         if taken > 0 {
-            self.room.give_back(connection);
+            self.buffers.release(connection);
         }
         if connection.phase != Phase::New {
             input.allow(self.limits.body_bytes_max);
         }
         if was_new {
-            // The next one that comes takes the same memory; many that say hello and nothing more would keep it all.
+            // Free the buffer for the next new connection; otherwise many idle connections would each keep one.
             input.release();
         }
         connection.input = input;
         if let Some(named) = sliced {
             self.queue_sliced(connection, named);
         }
-        if pause != Some(Pause::Doubt) {
+        if pause != Some(Pause::Confirmation) {
             connection.round = None;
         }
         pause
     }
 
-    /// Decodes a frame, and answers hellos and whatever this connection or this member may not do. Other requests are returned.
+    /// Decodes a frame and returns its request, or replies with an error if this connection or this member may not run
+    /// it.
     #[inline]
     fn admit_frame<'f>(&mut self, connection: &mut Connection, frame: &Frame<'f>) -> Option<Request<'f>> {
         match (connection.phase, Request::decode(frame)) {
-            // The peer most likely speaks something else.
+            // The peer most likely uses another protocol.
             (Phase::New, Err(error)) => {
                 self.not_hello(connection, frame, &format!("a connection starts with a hello: {error}"))
             }
@@ -388,9 +391,9 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             (_, Err(error)) => self.refuse(connection, frame.id, &error),
             (Phase::New, Ok(hello @ Request::Hello(_))) => return Some(hello),
             (Phase::New, _) => self.not_hello(connection, frame, "a connection starts with a hello"),
-            (_, Ok(Request::Hello(_))) => self.not_hello(connection, frame, "this connection has said hello already"),
+            (_, Ok(Request::Hello(_))) => self.not_hello(connection, frame, "this connection has already sent a hello"),
             (_, Ok(request)) if self.is_denied(connection, frame.id, &request) => {}
-            (_, Ok(request)) if self.is_for_leader(connection, frame.id, &request) => {}
+            (_, Ok(request)) if self.redirect_to_leader(connection, frame.id, &request) => {}
             (_, Ok(request)) => return Some(request),
         }
         None
@@ -398,7 +401,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     fn decide_frame(&mut self, connection: &mut Connection, frame: &Frame<'_>) {
         let Some(request) = self.admit_frame(connection, frame) else { return };
-        self.handler.is_patient = frame.flags & FLAG_DEFER_SYNC != 0;
+        self.handler.defers_sync = frame.flags & FLAG_DEFER_SYNC != 0;
         match self.injector {
             None => self.dispatch(connection, frame.id, request),
             Some(_) => self.dispatch_with_bugs(connection, frame.id, request),
@@ -422,10 +425,10 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         }
     }
 
-    /// Housekeeping: the window, deadlines, sessions that did not come back, readers that do not read.
-    fn keep(&mut self) {
-        self.handler.group_commit.keep(self.now);
-        let is_due = self.now.monotonic - self.kept_at >= TURN_MAX;
+    /// Maintenance: the pointer window, deadlines, expired sessions, metrics and slow connections.
+    fn maintain(&mut self) {
+        self.handler.group_commit.maintain(self.now);
+        let is_due = self.now.monotonic - self.maintained_at >= TURN_MAX;
         if is_due {
             self.sessions.start_search(self.now.sequencer);
         }
@@ -435,26 +438,26 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         if !is_due {
             return;
         }
-        self.kept_at = self.now.monotonic;
-        self.keep_out();
+        self.maintained_at = self.now.monotonic;
+        self.close_unauthorized();
         let mut writes = Activity::of_log(self.handler.group_commit.log());
         // A write that waits for space is reported as a full disk.
-        writes.is_pending &= !self.handler.group_commit.has_no_room();
+        writes.is_pending &= !self.handler.group_commit.is_out_of_space();
         self.disk.report(writes, self.now.monotonic, &self.handler.counts);
-        self.handler.keep(self.now);
+        self.handler.maintain(self.now);
         self.handler.counts.connections.set(self.connections.len() as u64);
-        self.count_members();
-        if self.now.monotonic - self.looked_after_all_at < LOOK_AFTER_ALL_EVERY {
+        self.update_cluster_metrics();
+        if self.now.monotonic - self.checked_all_at < CHECK_ALL_EVERY {
             return;
         }
-        self.looked_after_all_at = self.now.monotonic;
+        self.checked_all_at = self.now.monotonic;
         for connection in self.connections.values_mut() {
             if !std::mem::take(&mut connection.was_read) {
                 // An idle connection keeps no buffer.
                 connection.input.release();
             }
-            if self.room.is_overdue(connection) {
-                let why = "it sends a large frame too slowly while others wait for buffer space";
+            if self.buffers.is_overdue(connection) {
+                let why = "the client sends a large frame too slowly while others wait for buffer space";
                 self.admission.rejections.note(Rejection::Slow, self.now.monotonic, why);
                 connection.is_broken = true;
                 self.touched.insert(connection.id);
@@ -463,7 +466,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 connection.full_since = None;
             } else if self.now.monotonic - *connection.full_since.get_or_insert(self.now.monotonic) > SLOW_READER_AFTER
             {
-                let why = format!("it does not read: {} bytes wait for it", connection.unsent());
+                let why = format!("the client does not read its replies: {} bytes are unsent", connection.unsent());
                 self.admission.rejections.note(Rejection::Slow, self.now.monotonic, why);
                 connection.is_broken = true;
                 self.touched.insert(connection.id);
@@ -471,7 +474,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         }
     }
 
-    /// Appends what was decided and starts the write of the open group, if it is time.
+    /// Appends the decided events to the open group, and starts its write if that is due.
     fn submit(&mut self) -> Result<(), Failure> {
         self.handler.group_commit.append()?;
         if self.handler.group_commit.submit(self.now)? {
@@ -482,7 +485,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         Ok(())
     }
 
-    /// Publishes what has become durable, if anything has.
+    /// Publishes the group in flight if it has become durable.
     fn publish(&mut self) -> Result<bool, Failure> {
         let is_published = self.handler.group_commit.publish(self.now)?;
         if is_published {
@@ -504,12 +507,16 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             if took >= SLOW_SYNC
                 && let Some(others) = self.slow_syncs.happened(self.now.monotonic)
             {
-                tracing::warn!(ms = took.as_millis() as u64, others, "the disk took long to sync a group of the log");
+                tracing::warn!(
+                    ms = took.as_millis() as u64,
+                    others,
+                    "slow log sync: the disk took long to sync a group"
+                );
             }
         }
     }
 
-    /// Writes what was released to its connections, and sends what every touched connection takes.
+    /// Encodes the released replies, then sends as much as each affected connection accepts.
     fn reply(&mut self) {
         let now = Now { monotonic: self.times.monotonic(&self.clock), ..self.now };
         if let begins @ 1.. = std::mem::take(&mut self.handler.begins) {
@@ -532,17 +539,17 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             if connection.unsent() < unsent {
                 connection.took_at = self.now.monotonic;
             }
-            self.room.count_unsent(connection);
+            self.buffers.count_unsent(connection);
             if !alive || connection.is_done() {
-                self.end_now(id);
+                self.close(id);
             } else if was_full && connection.may_read() && !connection.has_more {
                 // Frames that were read before the output was full are still to be decided.
                 self.mark_ready(id);
-            } else if was_full && connection.may_read() && !self.ready.contains(&id) && !self.is_on_its_way(id) {
+            } else if was_full && connection.may_read() && !self.ready.contains(&id) && !self.is_scheduled(id) {
                 self.ready.push(id);
             }
         }
-        self.send_the_deaf_away();
+        self.close_slow_readers();
     }
 
     fn not_hello(&mut self, connection: &mut Connection, frame: &Frame<'_>, message: &str) {
@@ -555,14 +562,14 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.refuse_with(connection, id, ErrorReply::new(error.code(), &message).with_numbers(asked, limit));
     }
 
-    /// Answers with an error. Who has not been let in yet is not kept.
+    /// Replies with an error. Any error closes an unauthenticated connection.
     fn refuse_with(&mut self, connection: &mut Connection, id: u64, reply: ErrorReply<'_>) {
         let closes = reply.closes || connection.phase == Phase::New;
         ErrorReply { closes, ..reply }.encode(&mut connection.output, id);
         if closes {
             let rejection = match reply.code {
                 ErrorCode::Unauthorized => Some(Rejection::Unauthorized),
-                // Clients are sent elsewhere as a matter of course.
+                // Redirects are routine and not counted.
                 code if code.is_retryable() => None,
                 _ => Some(Rejection::Protocol),
             };
@@ -573,11 +580,11 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         }
     }
 
-    /// No more requests come from this connection. Its replies still leave; its session may come back.
+    /// Stops reading from a connection. Its pending replies are still sent, and its session may reconnect.
     fn end(&mut self, connection: &mut Connection) {
         connection.phase = Phase::Ending;
-        self.admission.no_stranger(connection);
-        self.room.give_back(connection);
+        self.admission.unregister(connection);
+        self.buffers.release(connection);
         self.handler.forget(connection);
         if connection.session != 0 {
             let until = self.now.sequencer.plus_ms(self.limits.grace_ms);
@@ -585,27 +592,27 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         }
     }
 
-    /// True if a connection will be looked at again by itself.
-    fn is_on_its_way(&self, id: ConnectionId) -> bool {
-        self.room.has(id) || self.large.has(id) || self.sliced.holds_up(id)
+    /// Whether a connection is in a queue that will resume it without a network event.
+    fn is_scheduled(&self, id: ConnectionId) -> bool {
+        self.buffers.has(id) || self.large.has(id) || self.sliced.holds_up(id)
     }
 }
 
 /// Why a frame was left for later.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Pause {
-    /// This turn has made its walk.
-    Walk,
+    /// This turn has used its one scan.
+    Scan,
     /// The frame before it has moved to the queue of long requests.
     Queued,
-    /// Another large request is under way, or others have their turn after one.
+    /// Another large request is in progress, or the pause after one has not ended.
     Large,
-    /// It is not sure at this moment that nobody else leads.
-    Doubt,
+    /// This member must first confirm that it is still the leader.
+    Confirmation,
 }
 
-/// Requests that walk over a page of the open or invalid transactions, or all, of those who may.
-fn is_walk(connection: &Connection, frame: &Frame<'_>) -> bool {
-    let walks = [Op::List, Op::TruncateBefore, Op::Image].iter().any(|walk| *walk as u8 == frame.op);
-    walks && connection.pass.role == Role::Admin
+/// Whether a request scans a page or all of the open or invalid transactions. Only admins may send those.
+fn is_scan(connection: &Connection, frame: &Frame<'_>) -> bool {
+    let scans = [Op::List, Op::TruncateBefore, Op::Image].iter().any(|walk| *walk as u8 == frame.op);
+    scans && connection.pass.role == Role::Admin
 }

@@ -1,8 +1,8 @@
-//! From a data directory to a sequencer that may serve.
+//! Recovery: from a data directory to a sequencer that can serve.
 //!
-//! Image, then groups, in order: events are applied and nothing is decided. Then this run leaves its mark: a
-//! [`Event::Start`], which excludes whatever the run before left unaccounted, and the first window of pointers. Only
-//! when that group is durable is anybody served.
+//! Recovery loads the newest image and applies the groups after it in order; it decides nothing. The new run then logs
+//! its start mark: an [`Event::Start`], which excludes the pointers that the previous run left unaccounted, and the
+//! first pointer window. Clients are served only after that group is durable.
 
 pub(crate) mod injected_bugs;
 #[cfg(feature = "cluster")]
@@ -22,13 +22,13 @@ use crate::append_guard::AppendGuard;
 use crate::clock::{Clock, Now, START_AHEAD_MS_MAX, STEP_MS_MAX, Times};
 use crate::failure::{Failure, StartError};
 use crate::options::Options;
-use crate::replay::{apply_group, remember, remember_slices, replay_error};
-use crate::run::{Mark, Run, stamp};
+use crate::replay::{apply_group, index_commits, index_slices, replay_error};
+use crate::run::{Run, StartMark, stamp};
 
-/// How often a long replay says how far it is.
-const TELL_EVERY: Duration = Duration::from_secs(1);
+/// Interval between progress reports of a long replay.
+const PROGRESS_EVERY: Duration = Duration::from_secs(1);
 
-/// What recovery found and made.
+/// The result of recovery.
 pub struct Ready<S: Storage> {
     pub(crate) run: Run,
     pub(crate) published: Published,
@@ -36,14 +36,13 @@ pub struct Ready<S: Storage> {
     pub(crate) times: Option<Times>,
     pub(crate) store: SequencerId,
     pub(crate) shadow_replay: bool,
-    /// For the operator: what was found.
     pub report: RecoveryReport,
 }
 
-/// What was found in a data directory.
+/// A summary of recovery, for the operator.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct RecoveryReport {
-    /// The directory was empty: this is a new store.
+    /// The directory was empty: this is a new sequencer.
     pub new_store: bool,
     /// Commit number of the image that recovery started from.
     pub image: Option<u64>,
@@ -51,9 +50,9 @@ pub struct RecoveryReport {
     pub commits: u64,
     /// Transactions that were open and still are.
     pub open: u64,
-    /// The process before stopped cleanly.
+    /// The previous process stopped cleanly.
     pub clean: bool,
-    /// Things the operator should know: unfinished groups left out, damaged images passed over.
+    /// Notes for the operator, such as dropped incomplete groups and skipped damaged images.
     pub notes: Vec<String>,
 }
 
@@ -77,7 +76,7 @@ pub(crate) fn recover<S: Storage>(
     let mut opened = open(storage, options, clock, shadow_replay, &|log| replay(log, options, clock, |_| ()))?;
     #[cfg(feature = "cluster")]
     if member::is_member(&opened.replayed, options)? {
-        return member::take_part(opened, options, clock);
+        return member::start_as_follower(opened, options, clock);
     }
     let (mark, times) = opened.write_mark(options, clock)?;
     opened.into_ready(mark, times, options)
@@ -99,10 +98,10 @@ fn open<S: Storage>(
     let (log, recovered, replayed) = Log::open_with(storage, log_options, replay)?;
     let mut replayed = replayed?;
     if options.limits.large_pages {
-        // Before the clock is looked at: the first window of pointers lasts no longer than this may take.
-        replayed.history.take_memory();
+        // Before reading the clock, because this can take as long as the first pointer window lasts.
+        replayed.conflicts.take_memory();
     }
-    // A member that has joined and was sent nothing yet knows no time.
+    // A member that has joined but received nothing yet has no durable time.
     let last_ms = Some(recovered.latest_time_ms()).filter(|last_ms| *last_ms > 0);
     let behind_ms = last_ms.map_or(0, |last_ms| last_ms.saturating_sub(clock.wall_ms()));
     if behind_ms > STEP_MS_MAX {
@@ -121,10 +120,10 @@ fn open<S: Storage>(
 
 impl<S: Storage> Opened<S> {
     /// Makes the start mark durable, and a longer pointer window too if that write used up the first one.
-    fn write_mark(&mut self, options: &Options, clock: &impl Clock) -> Result<(Mark, Times), StartError> {
+    fn write_mark(&mut self, options: &Options, clock: &impl Clock) -> Result<(StartMark, Times), StartError> {
         let mut times = Times::start(clock, self.replayed.published.time());
         let now = times.look(clock);
-        let mut mark = Mark::new(&self.replayed.published, self.boot, now);
+        let mut mark = StartMark::new(&self.replayed.published, self.boot, now);
         self.write_group(&mark.events(now), now, options)?;
         let now = times.look(clock);
         if mark.is_short(now) {
@@ -153,23 +152,24 @@ impl<S: Storage> Opened<S> {
     }
 
     /// Builds the decided state of a standalone server whose start mark is durable.
-    fn into_ready(self, mark: Mark, times: Times, options: &Options) -> Result<Ready<S>, StartError> {
-        let Opened { log, replayed: Replayed { mut published, history, report, .. }, store, shadow_replay, .. } = self;
+    fn into_ready(self, mark: StartMark, times: Times, options: &Options) -> Result<Ready<S>, StartError> {
+        let Opened { log, replayed: Replayed { mut published, conflicts, report, .. }, store, shadow_replay, .. } =
+            self;
         memory_check::check_tables(&options.limits)?;
-        let run = mark.serve(&mut published, options.limits.clone(), history);
+        let run = mark.serve(&mut published, options.limits.clone(), conflicts);
         let log = Quorum::Solo(Solo::new(log));
         Ok(Ready { run, published, log, times: Some(times), store, shadow_replay, report })
     }
 }
 
-/// What the log remembers, as state.
+/// The state rebuilt from the log.
 pub(crate) struct Replayed {
     pub published: Published,
-    pub history: RecoveredConflicts,
+    pub conflicts: RecoveredConflicts,
     pub report: RecoveryReport,
-    /// What it remembers of a cluster.
+    /// Raft's persistent state.
     #[cfg(feature = "cluster")]
-    pub memory: seriatim_quorum::raft::Memory,
+    pub raft_state: seriatim_quorum::raft::Memory,
 }
 
 /// Replays image and groups; `each` gets the number of commits after every group.
@@ -185,48 +185,48 @@ pub(crate) fn replay(
 
     let mut published = from_image(recovered, options.outcomes_max)?;
     #[cfg(feature = "cluster")]
-    let mut memory = member::memory_of_image(recovered)?;
+    let mut raft_state = member::raft_state_of_image(recovered)?;
     report.image = recovered.image.as_ref().map(|_| published.csn().0);
     let image = published.csn();
-    let mut told_at = clock.monotonic();
+    let mut reported_at = clock.monotonic();
     for group in recovered.groups() {
         #[cfg(feature = "cluster")]
-        if memory.take(&group)? {
+        if raft_state.take(&group)? {
             continue;
         }
         apply_group(&mut published, &group, |_| {}).map_err(replay_error)?;
         each(published.csn().0);
         let now = clock.monotonic();
-        if now.saturating_sub(told_at) >= TELL_EVERY {
-            told_at = now;
+        if now.saturating_sub(reported_at) >= PROGRESS_EVERY {
+            reported_at = now;
             (options.on_replay)(published.csn().0 - image.0);
         }
     }
     #[cfg(feature = "cluster")]
-    let is_member = memory.member()?.is_some();
+    let is_member = raft_state.member()?.is_some();
     #[cfg(not(feature = "cluster"))]
     let is_member = false;
-    // The state and the mapped log have taken their share now.
+    // Check again, now that the state and the mapped log occupy memory.
     memory_check::check_all(&options.limits, 0)?;
     // A member has yet to apply the entries after its image, which fills the index.
     let floor = if is_member { published.csn() } else { conflict_floor(&published, image) };
-    let mut history = RecoveredConflicts::new(&options.limits, floor);
+    let mut conflicts = RecoveredConflicts::new(&options.limits, floor);
     if !is_member {
-        index_commits_after(floor, recovered, &mut history)?;
+        index_commits_after(floor, recovered, &mut conflicts)?;
     }
     report.commits = published.csn().0 - image.0;
     report.open = published.open_len() as u64;
     report.clean = published.stopped_cleanly();
     Ok(Replayed {
         published,
-        history,
+        conflicts,
         report,
         #[cfg(feature = "cluster")]
-        memory,
+        raft_state,
     })
 }
 
-/// The state of the newest image, or that of a new store.
+/// The state in the newest image, or an empty state.
 pub(crate) fn from_image(recovered: &Recovered, outcomes_max: usize) -> Result<Published, StartError> {
     let Some(image) = &recovered.image else { return Ok(Published::new(outcomes_max)) };
     #[cfg(feature = "cluster")]
@@ -236,10 +236,11 @@ pub(crate) fn from_image(recovered: &Recovered, outcomes_max: usize) -> Result<P
     Published::load_image(state, outcomes_max).map_err(|source| StartError::Image { covers: image.covers.0, source })
 }
 
-/// What the commits of survivors are checked against: all that was committed after the oldest snapshot that one of them has.
-/// Mostly that is next to nothing, as who survives a crash began shortly before it; so the log is gone over for it again,
-/// when it is known who did. Nobody else can be older: a LONG is not checked, and who begins from here on has a new snapshot.
-/// What only the image up to `image` holds is not known, and who needs it is too old.
+/// The commit after which the conflict index must be rebuilt: the oldest snapshot of a transaction that is still open.
+///
+/// That is usually close to the end of the log, since such a transaction began shortly before the crash. No other can
+/// need more: LONG transactions are not checked, and new ones get a new snapshot. The change IDs of commits up to
+/// `image` are lost, so a transaction that needs them is refused as too old.
 fn conflict_floor(published: &Published, image: CommitNumber) -> CommitNumber {
     let survivors = published.open().filter(|open| open.kind == Kind::Short && !open.refused);
     let oldest = survivors.map(|open| open.snapshot).min().unwrap_or(published.csn());
@@ -250,16 +251,16 @@ fn conflict_floor(published: &Published, image: CommitNumber) -> CommitNumber {
 fn index_commits_after(
     floor: CommitNumber,
     recovered: &Recovered,
-    history: &mut RecoveredConflicts,
+    conflicts: &mut RecoveredConflicts,
 ) -> Result<(), StartError> {
     let needed = || recovered.groups().filter(|group| group.stamp().commits > floor.0);
     if needed().any(|group| group.records().any(|record| record.kind == SliceRecord::KIND_COMMIT)) {
         for group in recovered.groups().take_while(|group| group.stamp().commits <= floor.0) {
-            remember_slices(history, &group).map_err(replay_error)?;
+            index_slices(conflicts, &group).map_err(replay_error)?;
         }
     }
     for group in needed() {
-        remember(history, &group).map_err(replay_error)?;
+        index_commits(conflicts, &group).map_err(replay_error)?;
     }
     Ok(())
 }

@@ -1,4 +1,5 @@
-//! Applies durable groups to the published state and to the conflict history: for publishing, following and recovery alike.
+//! Applies durable groups to the published state and the conflict index. Publishing, following and recovery share this
+//! code.
 
 use seriatim_core::event::{Event, EventError, EventKind, IdBytes, PointerContext};
 use seriatim_core::{Applied, CommitNumber, Published, RecoveredConflicts, SequencerTime, SliceRecord, WritePointer};
@@ -6,7 +7,7 @@ use seriatim_wal::{Group, Lsn, Records};
 
 use crate::failure::{ReplayError, StartError};
 
-/// Events that are decoded before the first of them is applied, so that what they need is asked for at once.
+/// Events decoded before the first of them is applied, so that their memory can be prefetched together.
 const EVENTS_AHEAD: usize = 64;
 
 /// Takes a group's time into the published state, and returns the records to apply.
@@ -29,7 +30,7 @@ pub(crate) fn enter_group<'g>(published: &mut Published, group: &Group<'g>) -> R
     records
 }
 
-/// Applies a durable group to the published state and tells `each` what came of every event.
+/// Applies a durable group to the published state, and passes the effect of every event to `each`.
 pub(crate) fn apply_group(
     published: &mut Published,
     group: &Group<'_>,
@@ -78,30 +79,30 @@ fn decode_sliced(error: EventError, payload: &[u8]) -> Result<Option<Event<IdByt
     SliceRecord::decode(kind, payload).map(SliceRecord::published_event)
 }
 
-/// Adds the commits of a group to what later ones are checked against.
-pub(crate) fn remember(history: &mut RecoveredConflicts, group: &Group<'_>) -> Result<(), (Lsn, ReplayError)> {
+/// Adds the commits of a group to the conflict index.
+pub(crate) fn index_commits(conflicts: &mut RecoveredConflicts, group: &Group<'_>) -> Result<(), (Lsn, ReplayError)> {
     let mut commits = 0;
     for_each_stored(group, |stored| {
         commits += stored.commits();
         if let Stored::Whole(_, ids) = stored {
-            history.prefetch(ids.iter());
+            conflicts.prefetch(ids.iter());
         }
     })?;
     let mut csn = CommitNumber(group.stamp().commits - commits);
     for_each_stored(group, |stored| {
         csn.0 += stored.commits();
         match stored {
-            Stored::Whole(tx, ids) => history.remember(csn, tx, ids.iter()),
-            Stored::Sliced(record) => history.remember_sliced(csn, record),
+            Stored::Whole(tx, ids) => conflicts.remember(csn, tx, ids.iter()),
+            Stored::Sliced(record) => conflicts.remember_sliced(csn, record),
         }
     })
 }
 
 /// Adds only the slices of a group, for a commit in a later group.
-pub(crate) fn remember_slices(history: &mut RecoveredConflicts, group: &Group<'_>) -> Result<(), (Lsn, ReplayError)> {
+pub(crate) fn index_slices(conflicts: &mut RecoveredConflicts, group: &Group<'_>) -> Result<(), (Lsn, ReplayError)> {
     for record in group.records().filter(|record| record.kind == SliceRecord::KIND_SLICE) {
         let slice = SliceRecord::decode(record.kind, record.payload).map_err(|error| (record.lsn, error.into()))?;
-        history.remember_sliced(CommitNumber(group.stamp().commits), slice);
+        conflicts.remember_sliced(CommitNumber(group.stamp().commits), slice);
     }
     Ok(())
 }
@@ -120,7 +121,7 @@ impl Stored<'_> {
 
 fn for_each_stored(group: &Group<'_>, mut each: impl FnMut(Stored<'_>)) -> Result<(), (Lsn, ReplayError)> {
     let mut context = PointerContext::default();
-    // A directory that was to become a member's and did not has votes in its log.
+    // A standalone log can hold Raft votes from an unfinished conversion to a cluster member.
     for record in group.records().filter(|record| record.kind != EventKind::RaftVote as u8) {
         let unreadable = |error: EventError| (record.lsn, error.into());
         if SliceRecord::has_kind(record.kind) {

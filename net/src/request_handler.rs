@@ -1,8 +1,8 @@
-//! Where requests are decided and replies wait: between the connections and the log.
+//! The request handler: decides requests, and holds each reply until its decision is durable.
 //!
-//! Begins and questions are answered at once. Every answer that ends or changes a transaction, refusals included, names
-//! the ticket of its event and waits here until that is published. Tickets mostly grow as requests are decided, so what waits
-//! is a queue; an answer about an older end waits behind those before it.
+//! Begins and queries are answered at once. A reply that ends or changes a transaction, including a refusal, carries
+//! the ticket of its event and is held until that ticket is published. Tickets mostly increase in the order of
+//! decisions, so the held replies form a queue; a reply about an earlier event waits behind those queued before it.
 
 mod admin;
 mod injected_bugs;
@@ -27,7 +27,7 @@ use seriatim_wire::{
 
 use crate::clock::Now;
 use crate::group_commit::GroupCommit;
-use crate::group_commit::batches::Said;
+use crate::group_commit::batches::BatchAnswer;
 use crate::monitoring::counts::Counts;
 use crate::monitoring::hot_spot::HotSpot;
 use crate::monitoring::large_sets::LargeSets;
@@ -35,28 +35,28 @@ use crate::monitoring::log_limiter::LogLimiter;
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
 
-/// A commit that takes longer is worth a line in the log: 1 s.
+/// Commit latency from which a warning is logged: 1 s.
 const SLOW_COMMIT: Duration = Duration::from_secs(1);
 
-/// So many bytes of commits in one frame are little: 4 KiB.
-const LITTLE: usize = 4 << 10;
+/// A frame with at most 4 KiB of commits counts as small.
+const SMALL_COMMITS_BYTES: usize = 4 << 10;
 
-/// The desk; see the head of this file.
+/// The stage between the connections and the group commit.
 pub(crate) struct RequestHandler<S: Storage> {
     pub group_commit: GroupCommit<S>,
     pub counts: Arc<Counts>,
-    /// Requests to begin that this turn has answered.
+    /// Begin requests answered in this turn.
     pub begins: u64,
-    waiting: VecDeque<Waiting>,
-    /// Bytes of change ids of the commits that wait, and how many there may be.
+    held: VecDeque<HeldReply>,
+    /// Bytes of change IDs in commits whose replies are held, and the limit for them.
     pub waiting_bytes: usize,
     waiting_bytes_max: usize,
-    /// Working memory, kept from request to request.
+    /// Working memory, reused across requests.
     scratch: Scratch,
-    commits: Vec<Asked>,
-    /// Nobody waits for the answer to the request that is decided next.
-    pub is_patient: bool,
-    fences: Vec<admin::Waiter>,
+    commits: Vec<CommitRequest>,
+    /// The next request has `FLAG_DEFER_SYNC`: its reply triggers no log write.
+    pub defers_sync: bool,
+    fences: Vec<admin::FenceWaiter>,
     large_sets: LargeSets,
     sliced: sliced::Sliced,
     unpublished: listing::UnpublishedBegins,
@@ -67,17 +67,17 @@ pub(crate) struct RequestHandler<S: Storage> {
 }
 
 /// One commit of a frame.
-struct Asked {
+struct CommitRequest {
     tx: WritePointer,
     changes: ChangeSet,
     checked: Option<u64>,
     checkpoints: u32,
 }
 
-impl Asked {
+impl CommitRequest {
     #[inline]
-    fn of(item: CommitItem<'_>) -> Asked {
-        Asked { tx: item.tx, changes: item.change_set(), checked: item.checked, checkpoints: item.checkpoints }
+    fn of(item: CommitItem<'_>) -> CommitRequest {
+        CommitRequest { tx: item.tx, changes: item.change_set(), checked: item.checked, checkpoints: item.checkpoints }
     }
 
     fn submission(&self) -> Submission<'_> {
@@ -87,56 +87,55 @@ impl Asked {
 }
 
 /// A reply that waits for its ticket.
-struct Waiting {
+struct HeldReply {
     ticket: Ticket,
     connection: ConnectionId,
-    reply: LateReply,
-    /// Of the change ids that the disk has to take for it.
+    reply: PendingReply,
+    /// Bytes of change IDs that must reach the disk first.
     bytes: usize,
     /// When the request was read, if it was a commit.
     committed_at: Option<Duration>,
 }
 
-/// What is still to be written of a reply that waits.
-enum LateReply {
-    /// Nothing: these are its bytes.
+/// The content of a reply, to be encoded when it is sent.
+enum PendingReply {
+    /// Already encoded.
     Ready(Vec<u8>),
-    /// Outcomes, of which some are in the published state only then.
+    /// Commit outcomes, some of which are looked up in the published state.
     Commit(u64, Vec<CommitAnswer>),
     /// Whether the request changed each transaction.
     Bools(Op, u64, Vec<bool>),
-    /// Statuses likewise.
+    /// Statuses, some of which are looked up.
     Statuses(Op, u64, Vec<Answer<Status>>),
-    /// What checks came to, likewise.
+    /// Results of `CanCommit` checks, some of which are looked up.
     Checks(u64, Vec<Answer<Result<(), CommitError>>>),
-    /// Further pointers, of which some were given before.
+    /// Checkpoint pointers, some of which were issued before.
     Checkpoints(u64, Vec<CheckpointAnswer>),
-    /// What is said of a batch.
-    Batch(u64, Said),
+    Batch(u64, BatchAnswer),
 }
 
-/// What one checkpoint is answered.
 enum CheckpointAnswer {
     Now(Answer<Result<WritePointer, CommitError>>),
-    /// It was given before: the transaction's further pointer with this number.
+    /// A repeated request: the pointer of the transaction's checkpoint with this number is looked up.
     Repeated(WritePointer, u32),
 }
 
 type CommitAnswer = Answer<Result<CommitNumber, CommitError>>;
 
-/// One answer of many.
+/// The answer to one item of a request.
 enum Answer<T> {
     /// Known when the request was decided.
     Known(T),
-    /// To be asked of the published state when the reply leaves: what is decided by then and not durable is no answer.
-    Asked(WritePointer),
+    /// Read from the published state when the reply is sent. The decided state could reveal a decision that is not
+    /// durable.
+    Lookup(WritePointer),
 }
 
 /// The latest ticket among the answers of one frame.
 #[derive(Clone, Copy, Default)]
-struct Latest(Option<Ticket>);
+struct LatestTicket(Option<Ticket>);
 
-impl Latest {
+impl LatestTicket {
     fn note(&mut self, ticket: Ticket) {
         self.0 = self.0.max(Some(ticket));
     }
@@ -148,12 +147,12 @@ impl<S: Storage> RequestHandler<S> {
             group_commit,
             counts,
             begins: 0,
-            waiting: VecDeque::new(),
+            held: VecDeque::new(),
             waiting_bytes: 0,
             waiting_bytes_max,
             scratch: Scratch::default(),
             commits: Vec::new(),
-            is_patient: false,
+            defers_sync: false,
             fences: Vec::new(),
             large_sets: LargeSets::default(),
             sliced: Default::default(),
@@ -165,7 +164,7 @@ impl<S: Storage> RequestHandler<S> {
         }
     }
 
-    /// Decides a request of a connection that has said hello, and answers it or lets the answer wait.
+    /// Decides a request of an authenticated connection, and writes its reply or holds it.
     pub fn decide(&mut self, connection: &mut Connection, id: u64, request: Request<'_>, now: Now) {
         let changes = matches!(
             request,
@@ -181,7 +180,7 @@ impl<S: Storage> RequestHandler<S> {
                 | Request::TruncateBefore { .. }
         ) || matches!(request, Request::Store(request) if request.changes())
             || matches!(request, Request::Batch(BatchRequest::Manage { .. }));
-        if changes && self.group_commit.has_no_room() {
+        if changes && self.group_commit.is_out_of_space() {
             return self.refuse_for_space(connection, id);
         }
         match request {
@@ -197,7 +196,7 @@ impl<S: Storage> RequestHandler<S> {
             | Request::Status(_)
             | Request::CanCommit(_)
             | Request::Truncate(_) => {
-                let mut latest = Latest::default();
+                let mut latest = LatestTicket::default();
                 match self.decide_list(id, request, now, &mut latest) {
                     Ok(reply) => self.answer(connection, latest, reply),
                     Err(full) => overloaded(connection, id, full),
@@ -225,7 +224,6 @@ impl<S: Storage> RequestHandler<S> {
                 let hot = self.group_commit.core().hot_ids(now.wall_ms);
                 reply::hot_ids(&mut connection.output, id, &hot);
             }
-            // This server is one of its own.
             Request::Members | Request::ChangeMembers(_) => unreachable!("the pipeline knows the members"),
         }
     }
@@ -236,30 +234,36 @@ impl<S: Storage> RequestHandler<S> {
             let reply = ErrorReply::new(ErrorCode::Overloaded, &message).with_numbers(Full::Disk as u64, 0);
             return reply.encode(&mut connection.output, id);
         }
-        let message = "the log has no room for another segment; nothing was done";
+        let message = "no disk space for another log segment; nothing was done";
         ErrorReply::new(ErrorCode::DiskFull, message).encode(&mut connection.output, id);
     }
 
-    /// Decides a request that is answered item by item, or a slice of one. An error stands for the whole request: to end a
-    /// transaction twice is as good as once.
-    fn decide_list(&mut self, id: u64, request: Request<'_>, now: Now, latest: &mut Latest) -> Result<LateReply, Full> {
+    /// Decides a request that is answered item by item, or a slice of one. An error fails the whole request, which is
+    /// safe to retry because ending a transaction is idempotent.
+    fn decide_list(
+        &mut self,
+        id: u64,
+        request: Request<'_>,
+        now: Now,
+        latest: &mut LatestTicket,
+    ) -> Result<PendingReply, Full> {
         fn each<T>(pointers: Pointers<'_>, one: impl FnMut(WritePointer) -> Result<T, Full>) -> Result<Vec<T>, Full> {
             pointers.iter().map(one).collect()
         }
         Ok(match request {
-            Request::Commit(items) => LateReply::Commit(id, self.commit_items(items, now, latest)),
+            Request::Commit(items) => PendingReply::Commit(id, self.commit_items(items, now, latest)),
             Request::CanCommit(items) => {
-                LateReply::Checks(id, items.map(|item| self.can_commit(&item, now, latest)).collect())
+                PendingReply::Checks(id, items.map(|item| self.can_commit(&item, now, latest)).collect())
             }
-            Request::Abort(all) => LateReply::Statuses(Op::Abort, id, each(all, |tx| self.abort(tx, latest))?),
-            Request::Settle(all) => LateReply::Statuses(Op::Settle, id, each(all, |tx| self.settle(tx, latest))?),
+            Request::Abort(all) => PendingReply::Statuses(Op::Abort, id, each(all, |tx| self.abort(tx, latest))?),
+            Request::Settle(all) => PendingReply::Statuses(Op::Settle, id, each(all, |tx| self.settle(tx, latest))?),
             Request::Status(all) => {
-                LateReply::Statuses(Op::Status, id, each(all, |tx| Ok(Answer::Known(self.group_commit.status(tx))))?)
+                PendingReply::Statuses(Op::Status, id, each(all, |tx| Ok(Answer::Known(self.group_commit.status(tx))))?)
             }
             Request::Invalidate(all) => {
-                LateReply::Bools(Op::Invalidate, id, each(all, |tx| self.invalidate(tx, latest))?)
+                PendingReply::Bools(Op::Invalidate, id, each(all, |tx| self.invalidate(tx, latest))?)
             }
-            Request::Truncate(all) => LateReply::Bools(Op::Truncate, id, each(all, |tx| self.truncate(tx, latest))?),
+            Request::Truncate(all) => PendingReply::Bools(Op::Truncate, id, each(all, |tx| self.truncate(tx, latest))?),
             _ => unreachable!("only lists are passed"),
         })
     }
@@ -270,7 +274,9 @@ impl<S: Storage> RequestHandler<S> {
             return overloaded(connection, id, Full::EventRing);
         }
         match self.group_commit.batch(request, now, &mut self.scratch) {
-            Ok((said, ticket)) => self.answer_to(connection, Latest(ticket), LateReply::Batch(id, said), (bytes, None)),
+            Ok((answer, ticket)) => {
+                self.answer_with_cost(connection, LatestTicket(ticket), PendingReply::Batch(id, answer), (bytes, None))
+            }
             Err(full) => overloaded(connection, id, full),
         }
     }
@@ -279,7 +285,7 @@ impl<S: Storage> RequestHandler<S> {
         let core = self.group_commit.core();
         let label = request.label.map_or(connection.label, |label| core.label_id(label));
         let owner = Owner { session: connection.session, label };
-        // The request's bytes were read before this: the snapshot that the begin loads is not older than they are.
+        // The request was read before this point, so the snapshot that the begin loads is no older than the request.
         core.begin(now.sequencer, &request.options, request.count, owner)
     }
 
@@ -327,23 +333,28 @@ impl<S: Storage> RequestHandler<S> {
     }
 
     fn commit(&mut self, connection: &mut Connection, id: u64, items: CommitItems<'_>, now: Now) {
-        // Who asks for little finds room for longer.
-        let room = if items.bytes() <= LITTLE { 2 * self.waiting_bytes_max } else { self.waiting_bytes_max };
-        if self.waiting_bytes > room {
+        // Small frames get twice the limit, so large ones are refused first.
+        let limit =
+            if items.bytes() <= SMALL_COMMITS_BYTES { 2 * self.waiting_bytes_max } else { self.waiting_bytes_max };
+        if self.waiting_bytes > limit {
             return overloaded(connection, id, Full::EventRing);
         }
-        let mut latest = Latest::default();
+        let mut latest = LatestTicket::default();
         let outcomes = self.commit_items(items, now, &mut latest);
         let bytes = self.commits.iter().map(|commit| size_of::<ChangeId>() * commit.changes.len()).sum();
-        let asks = outcomes.iter().any(|outcome| matches!(outcome, Answer::Asked(_)));
-        let late = if asks { LateReply::Commit(id, outcomes) } else { LateReply::Ready(commit_bytes(id, outcomes)) };
-        self.answer_to(connection, latest, late, (bytes, Some(now.monotonic)));
+        let has_lookups = outcomes.iter().any(|outcome| matches!(outcome, Answer::Lookup(_)));
+        let reply = if has_lookups {
+            PendingReply::Commit(id, outcomes)
+        } else {
+            PendingReply::Ready(commit_bytes(id, outcomes))
+        };
+        self.answer_with_cost(connection, latest, reply, (bytes, Some(now.monotonic)));
     }
 
-    fn commit_items(&mut self, items: CommitItems<'_>, now: Now, latest: &mut Latest) -> Vec<CommitAnswer> {
+    fn commit_items(&mut self, items: CommitItems<'_>, now: Now, latest: &mut LatestTicket) -> Vec<CommitAnswer> {
         let mut commits = std::mem::take(&mut self.commits);
         commits.clear();
-        commits.extend(items.map(Asked::of));
+        commits.extend(items.map(CommitRequest::of));
         let core = self.group_commit.core().clone();
         let mut outcomes = Vec::with_capacity(commits.len());
         for (tx, submission) in core.turn(commits.iter().map(|commit| (commit.tx, commit.submission()))) {
@@ -358,7 +369,7 @@ impl<S: Storage> RequestHandler<S> {
     }
 
     #[inline]
-    fn commit_answer(&self, tx: WritePointer, decision: Decision, latest: &mut Latest) -> CommitAnswer {
+    fn commit_answer(&self, tx: WritePointer, decision: Decision, latest: &mut LatestTicket) -> CommitAnswer {
         if let Decision::Refused { error, .. } | Decision::Denied(error) = &decision {
             self.counts.refuse(error);
         }
@@ -374,45 +385,55 @@ impl<S: Storage> RequestHandler<S> {
             Decision::Denied(error) => Answer::Known(Err(error)),
             Decision::Ending { ticket } => {
                 latest.note(ticket);
-                Answer::Asked(tx)
+                Answer::Lookup(tx)
             }
             Decision::Unknown => self.not_open(tx, latest),
         }
     }
 
-    /// What is answered about a transaction that is not open.
-    fn not_open<T>(&self, tx: WritePointer, latest: &mut Latest) -> Answer<Result<T, CommitError>> {
+    /// The error for a transaction that is not open.
+    fn not_open<T>(&self, tx: WritePointer, latest: &mut LatestTicket) -> Answer<Result<T, CommitError>> {
         match self.status_not_open(tx, latest) {
-            Answer::Asked(tx) => Answer::Asked(tx),
+            Answer::Lookup(tx) => Answer::Lookup(tx),
             Answer::Known(ended) => Answer::Known(Err(CommitError::NotInProgress { tx, ended })),
         }
     }
 
-    /// Where a transaction stands that is not open.
-    fn status_not_open(&self, tx: WritePointer, latest: &mut Latest) -> Answer<Status> {
+    /// The status of a transaction that is not open.
+    fn status_not_open(&self, tx: WritePointer, latest: &mut LatestTicket) -> Answer<Status> {
         match self.group_commit.status(tx) {
-            // A reset has dropped it and is not published yet.
+            // A reset that is not published yet has dropped it.
             Status::Open | Status::Refused | Status::Deciding => {
                 self.wait_for_all(latest);
-                Answer::Asked(tx)
+                Answer::Lookup(tx)
             }
             ended => Answer::Known(ended),
         }
     }
 
-    /// The answer waits until all that is decided is published.
-    fn wait_for_all(&self, latest: &mut Latest) {
+    /// Makes the reply wait until every decision so far is published.
+    fn wait_for_all(&self, latest: &mut LatestTicket) {
         self.group_commit.last_ticket().into_iter().for_each(|ticket| latest.note(ticket));
     }
 
-    fn can_commit(&mut self, item: &CommitItem<'_>, now: Now, latest: &mut Latest) -> Answer<Result<(), CommitError>> {
+    fn can_commit(
+        &mut self,
+        item: &CommitItem<'_>,
+        now: Now,
+        latest: &mut LatestTicket,
+    ) -> Answer<Result<(), CommitError>> {
         let (core, changes) = (self.group_commit.core(), item.change_set());
         self.large_sets.note(core.limits(), now.monotonic, item.tx, changes.len());
         let advice = core.can_commit(now.sequencer, item.tx, &changes, &mut self.scratch);
         self.check_answer(item.tx, advice, latest)
     }
 
-    fn check_answer(&self, tx: WritePointer, advice: Advice, latest: &mut Latest) -> Answer<Result<(), CommitError>> {
+    fn check_answer(
+        &self,
+        tx: WritePointer,
+        advice: Advice,
+        latest: &mut LatestTicket,
+    ) -> Answer<Result<(), CommitError>> {
         match advice {
             Advice::Passes { .. } => Answer::Known(Ok(())),
             Advice::Fails(error) => {
@@ -428,7 +449,7 @@ impl<S: Storage> RequestHandler<S> {
             }
             Advice::Ending { ticket } => {
                 latest.note(ticket);
-                Answer::Asked(tx)
+                Answer::Lookup(tx)
             }
             Advice::Unknown => self.not_open(tx, latest),
         }
@@ -436,7 +457,7 @@ impl<S: Storage> RequestHandler<S> {
 
     fn checkpoint(&mut self, connection: &mut Connection, id: u64, items: Checkpoints<'_>, now: Now) {
         let core = self.group_commit.core().clone();
-        let mut latest = Latest::default();
+        let mut latest = LatestTicket::default();
         let mut answers = Vec::with_capacity(items.len());
         for (tx, number) in items {
             let answer = match core.checkpoint(now.sequencer, tx, number) {
@@ -456,16 +477,16 @@ impl<S: Storage> RequestHandler<S> {
                 Checkpointing::Denied(error) => Answer::Known(Err(error)),
                 Checkpointing::Ending { ticket } => {
                     latest.note(ticket);
-                    Answer::Asked(tx)
+                    Answer::Lookup(tx)
                 }
                 Checkpointing::Unknown => self.not_open(tx, &mut latest),
             };
             answers.push(CheckpointAnswer::Now(answer));
         }
-        self.answer(connection, latest, LateReply::Checkpoints(id, answers));
+        self.answer(connection, latest, PendingReply::Checkpoints(id, answers));
     }
 
-    fn abort(&mut self, tx: WritePointer, latest: &mut Latest) -> Result<Answer<Status>, Full> {
+    fn abort(&mut self, tx: WritePointer, latest: &mut LatestTicket) -> Result<Answer<Status>, Full> {
         let end = self.group_commit.core().abort(tx);
         if matches!(end, End::Ended { .. }) {
             self.counts.aborted.add(1);
@@ -478,50 +499,50 @@ impl<S: Storage> RequestHandler<S> {
                 }
                 None => Ok(self.status_not_open(tx, latest)),
             },
-            end => known(end, tx, latest),
+            end => end_answer(end, tx, latest),
         }
     }
 
-    fn settle(&self, tx: WritePointer, latest: &mut Latest) -> Result<Answer<Status>, Full> {
+    fn settle(&self, tx: WritePointer, latest: &mut LatestTicket) -> Result<Answer<Status>, Full> {
         if self.group_commit.core().look(tx) == Some(Status::Refused) {
-            // Refused for good, and its client may still roll it back: that is an answer, and no doubt.
+            // The refusal is final and the client may still roll back, so there is no doubt to settle.
             self.wait_for_all(latest);
-            return Ok(Answer::Asked(tx));
+            return Ok(Answer::Lookup(tx));
         }
         match self.group_commit.core().invalidate(tx, InvalidCause::Settled) {
             End::Unknown => Ok(self.status_not_open(tx, latest)),
-            end => known(end, tx, latest),
+            end => end_answer(end, tx, latest),
         }
     }
 
     /// True if this request ended the transaction.
-    fn invalidate(&self, tx: WritePointer, latest: &mut Latest) -> Result<bool, Full> {
+    fn invalidate(&self, tx: WritePointer, latest: &mut LatestTicket) -> Result<bool, Full> {
         let end = self.group_commit.core().invalidate(tx, InvalidCause::Asked);
-        known(end, tx, latest).map(|answer| matches!(answer, Answer::Known(_)))
+        end_answer(end, tx, latest).map(|answer| matches!(answer, Answer::Known(_)))
     }
 
     fn reset(&mut self, connection: &mut Connection, id: u64, store: u128) {
-        if store != self.group_commit.store().0 {
-            let message = "this is another store than the one to be reset";
+        if store != self.group_commit.sequencer_id().0 {
+            let message = "reset refused: this server has a different sequencer ID";
             return ErrorReply::new(ErrorCode::WrongStore, message).encode(&mut connection.output, id);
         }
         match self.group_commit.reset() {
             Ok((floor, ticket)) => {
                 let mut bytes = Vec::new();
                 reply::reset(&mut bytes, id, floor);
-                self.answer(connection, Latest(Some(ticket)), LateReply::Ready(bytes));
+                self.answer(connection, LatestTicket(Some(ticket)), PendingReply::Ready(bytes));
             }
             Err(full) => overloaded(connection, id, full),
         }
     }
 
-    /// The counters; what the desk does not know of is left for the pipeline.
+    /// The server's state. The pipeline adds the uptime and the number of connections.
     pub fn state(&mut self, now: Now) -> State {
         let visibility_bound = self.group_commit.visibility_bound(now);
         let (group_commit, published) = (&self.group_commit, self.group_commit.published());
         let snapshot = group_commit.snapshot();
         State {
-            store: seriatim_wire::SequencerId(group_commit.store().0),
+            store: seriatim_wire::SequencerId(group_commit.sequencer_id().0),
             boot: published.boot(),
             server_time_ms: now.wall_ms,
             sequencer_time_ms: now.sequencer.0,
@@ -544,55 +565,56 @@ impl<S: Storage> RequestHandler<S> {
         }
     }
 
-    /// Sends a reply now, or lets it wait for its ticket.
-    fn answer(&mut self, connection: &mut Connection, latest: Latest, reply: LateReply) {
-        self.answer_to(connection, latest, reply, (0, None));
+    /// Writes a reply now, or holds it until its ticket is released.
+    fn answer(&mut self, connection: &mut Connection, latest: LatestTicket, reply: PendingReply) {
+        self.answer_with_cost(connection, latest, reply, (0, None));
     }
 
-    /// As [`RequestHandler::answer`], where the disk has so many bytes of change ids to take first; and when it was read, if the request was a
-    /// commit.
-    fn answer_to(
+    /// Like [`Self::answer`], with the bytes of change IDs that must reach the disk first and, for a commit, the time
+    /// at which it was read.
+    fn answer_with_cost(
         &mut self,
         connection: &mut Connection,
-        latest: Latest,
-        reply: LateReply,
+        latest: LatestTicket,
+        reply: PendingReply,
         (bytes, committed_at): (usize, Option<Duration>),
     ) {
         match latest.0.filter(|ticket| !self.group_commit.is_released(*ticket)) {
             None => reply.write(&self.group_commit, &mut connection.output),
             Some(ticket) => {
-                if !self.is_patient {
-                    // An older ticket than the last one (of an end that somebody else asked for) waits behind that.
-                    let last = self.waiting.back().map_or(ticket, |last| last.ticket.max(ticket));
-                    self.group_commit.hasten_to(last);
+                if !self.defers_sync {
+                    // A reply with an older ticket (another request ended the transaction) still waits behind the last
+                    // one.
+                    let last = self.held.back().map_or(ticket, |last| last.ticket.max(ticket));
+                    self.group_commit.request_sync_to(last);
                 }
                 connection.waiting += 1;
                 self.waiting_bytes += bytes;
-                self.waiting.push_back(Waiting { ticket, connection: connection.id, reply, bytes, committed_at });
+                self.held.push_back(HeldReply { ticket, connection: connection.id, reply, bytes, committed_at });
             }
         }
     }
 
-    /// Another run begins. Nobody waits for anything of the one before.
+    /// Drops the held replies, fences and images of the previous run.
     #[cfg(feature = "cluster")]
     pub fn begin_run(&mut self) {
-        self.waiting.clear();
+        self.held.clear();
         self.waiting_bytes = 0;
         self.fences.clear();
         self.images.clear();
         self.unpublished = Default::default();
     }
 
-    /// What the last reply that waits is waiting for.
+    /// The ticket of the last held reply.
     pub fn last_awaited(&self) -> Option<Ticket> {
-        self.waiting.back().map(|last| last.ticket)
+        self.held.back().map(|last| last.ticket)
     }
 
-    /// Hands out the replies whose tickets are released: to whom, and what writes it.
+    /// Calls `deliver` for each reply whose ticket is released, with its connection and a function that encodes it.
     pub fn release(&mut self, now: Now, mut deliver: impl FnMut(ConnectionId, &mut dyn FnMut(&mut Vec<u8>))) {
-        while self.waiting.front().is_some_and(|first| self.group_commit.is_released(first.ticket)) {
-            let Waiting { connection, reply, bytes, committed_at, .. } =
-                self.waiting.pop_front().expect("the front was just looked at");
+        while self.held.front().is_some_and(|first| self.group_commit.is_released(first.ticket)) {
+            let HeldReply { connection, reply, bytes, committed_at, .. } =
+                self.held.pop_front().expect("the queue is not empty");
             self.waiting_bytes -= bytes;
             if let Some(at) = committed_at {
                 let took = now.monotonic.saturating_sub(at);
@@ -612,59 +634,59 @@ impl<S: Storage> RequestHandler<S> {
             && let Some(others) = self.slow_commits.happened(now.monotonic)
         {
             let ms = took.as_millis() as u64;
-            tracing::warn!(ms, others, "a commit took long: see the times of syncs, and who else uses the disk");
+            tracing::warn!(ms, others, "slow commit: check the sync times and other users of the disk");
         }
     }
 }
 
-impl LateReply {
+impl PendingReply {
     /// Adds the answers to the next slice of the same request.
-    fn extend(&mut self, next: LateReply) {
+    fn extend(&mut self, next: PendingReply) {
         match (self, next) {
-            (LateReply::Commit(_, all), LateReply::Commit(_, more)) => all.extend(more),
-            (LateReply::Checks(_, all), LateReply::Checks(_, more)) => all.extend(more),
-            (LateReply::Statuses(.., all), LateReply::Statuses(.., more)) => all.extend(more),
-            (LateReply::Bools(.., all), LateReply::Bools(.., more)) => all.extend(more),
+            (PendingReply::Commit(_, all), PendingReply::Commit(_, more)) => all.extend(more),
+            (PendingReply::Checks(_, all), PendingReply::Checks(_, more)) => all.extend(more),
+            (PendingReply::Statuses(.., all), PendingReply::Statuses(.., more)) => all.extend(more),
+            (PendingReply::Bools(.., all), PendingReply::Bools(.., more)) => all.extend(more),
             _ => unreachable!("slices of one request have one kind of answer"),
         }
     }
 
     fn write<S: Storage>(self, group_commit: &GroupCommit<S>, output: &mut Vec<u8>) {
         match self {
-            LateReply::Ready(bytes) => output.extend_from_slice(&bytes),
-            LateReply::Commit(id, outcomes) => {
-                reply::commit(output, id, outcomes.into_iter().map(|outcome| known_by_now(outcome, group_commit)));
+            PendingReply::Ready(bytes) => output.extend_from_slice(&bytes),
+            PendingReply::Commit(id, outcomes) => {
+                reply::commit(output, id, outcomes.into_iter().map(|outcome| resolve(outcome, group_commit)));
             }
-            LateReply::Statuses(op, id, statuses) => {
+            PendingReply::Statuses(op, id, statuses) => {
                 let statuses = statuses.into_iter().map(|status| match status {
                     Answer::Known(status) => status,
-                    Answer::Asked(tx) => group_commit.published().status(tx),
+                    Answer::Lookup(tx) => group_commit.published().status(tx),
                 });
                 reply::statuses(output, op, id, statuses);
             }
-            LateReply::Bools(op, id, bools) => reply::bools(output, op, id, bools),
-            LateReply::Checks(id, checks) => {
-                reply::can_commit(output, id, checks.into_iter().map(|check| known_by_now(check, group_commit)));
+            PendingReply::Bools(op, id, bools) => reply::bools(output, op, id, bools),
+            PendingReply::Checks(id, checks) => {
+                reply::can_commit(output, id, checks.into_iter().map(|check| resolve(check, group_commit)));
             }
-            LateReply::Checkpoints(id, answers) => {
+            PendingReply::Checkpoints(id, answers) => {
                 let answers = answers.into_iter().map(|answer| match answer {
-                    CheckpointAnswer::Now(answer) => known_by_now(answer, group_commit),
-                    CheckpointAnswer::Repeated(tx, number) => group_commit.given_before(tx, number),
+                    CheckpointAnswer::Now(answer) => resolve(answer, group_commit),
+                    CheckpointAnswer::Repeated(tx, number) => group_commit.checkpoint_pointer(tx, number),
                 });
                 reply::checkpoint(output, id, answers);
             }
-            LateReply::Batch(id, said) => reply::batch(output, id, &said.by(group_commit.published())),
+            PendingReply::Batch(id, answer) => reply::batch(output, id, &answer.resolve(group_commit.published())),
         }
     }
 }
 
-fn known_by_now<T, S: Storage>(
+fn resolve<T, S: Storage>(
     answer: Answer<Result<T, CommitError>>,
     group_commit: &GroupCommit<S>,
 ) -> Result<T, CommitError> {
     match answer {
         Answer::Known(known) => known,
-        Answer::Asked(tx) => Err(CommitError::NotInProgress { tx, ended: group_commit.published().status(tx) }),
+        Answer::Lookup(tx) => Err(CommitError::NotInProgress { tx, ended: group_commit.published().status(tx) }),
     }
 }
 
@@ -672,14 +694,14 @@ fn commit_bytes(id: u64, outcomes: Vec<CommitAnswer>) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(32 + 4 * outcomes.len());
     let outcomes = outcomes.into_iter().map(|outcome| match outcome {
         Answer::Known(outcome) => outcome,
-        Answer::Asked(_) => unreachable!("frames that ask are written when they leave"),
+        Answer::Lookup(_) => unreachable!("replies with lookups are encoded when they are sent"),
     });
     reply::commit(&mut bytes, id, outcomes);
     bytes
 }
 
-/// What an end that the table knows answers.
-fn known(end: End, tx: WritePointer, latest: &mut Latest) -> Result<Answer<Status>, Full> {
+/// The answer for an attempt to end a transaction in the table.
+fn end_answer(end: End, tx: WritePointer, latest: &mut LatestTicket) -> Result<Answer<Status>, Full> {
     match end {
         End::Ended { status, ticket } => {
             latest.note(ticket);
@@ -687,9 +709,9 @@ fn known(end: End, tx: WritePointer, latest: &mut Latest) -> Result<Answer<Statu
         }
         End::Ending { ticket } => {
             latest.note(ticket);
-            Ok(Answer::Asked(tx))
+            Ok(Answer::Lookup(tx))
         }
-        End::Unknown => Ok(Answer::Asked(tx)),
+        End::Unknown => Ok(Answer::Lookup(tx)),
         End::Denied(error) => Err(full_of(error)),
     }
 }
@@ -697,7 +719,7 @@ fn known(end: End, tx: WritePointer, latest: &mut Latest) -> Result<Answer<Statu
 fn full_of(error: CommitError) -> Full {
     match error {
         CommitError::Overloaded(full) => full,
-        error => panic!("an end was denied for another reason than room: {error}"),
+        error => panic!("an end was denied for a reason other than overload: {error}"),
     }
 }
 

@@ -14,24 +14,24 @@ use seriatim_wal::Stamp;
 
 use crate::clock::Now;
 
-/// How far ahead of the clock the window of durable pointers reaches while pointers are asked for: 2 s, or more on a slow disk.
+/// How far the pointer window reaches ahead of the clock while pointers are in demand: 2 s, or more on a slow disk.
 pub const WINDOW_MS: u64 = 2_000;
-/// How far ahead it reaches while nobody asks: 30 s, so that an idle sequencer writes four times a minute.
+/// How far the pointer window of an idle sequencer reaches: 30 s, so that it writes four times a minute.
 pub const WINDOW_IDLE_MS: u64 = 30_000;
 
-/// The decided state of one run, and what it begins with.
+/// The decided state of one run, and its first snapshot.
 pub(crate) struct Run {
     pub(crate) publisher: Publisher,
     pub(crate) snapshot: Arc<Snapshot>,
-    /// The first pointer that its mark names; `None` if it left no mark.
+    /// The first pointer of its start mark; `None` for a follower, which logs no mark.
     pub(crate) first: Option<WritePointer>,
-    /// Nobody decides here: this is what commits will be checked against when somebody does.
+    /// On a follower, the conflict index that it will use as leader.
     pub(crate) following: Option<RecoveredConflicts>,
 }
 
-/// What a run leaves in the log before it serves anybody: that it began, and how far its first pointers may go.
+/// The events that a run logs before it serves: its start and its first pointer window.
 #[derive(Clone, Copy)]
-pub(crate) struct Mark {
+pub(crate) struct StartMark {
     boot: u64,
     pub(crate) first: WritePointer,
     window_end: WritePointer,
@@ -39,11 +39,11 @@ pub(crate) struct Mark {
     made_at: Duration,
 }
 
-impl Mark {
-    pub(crate) fn new(published: &Published, boot: u64, now: Now) -> Mark {
+impl StartMark {
+    pub(crate) fn new(published: &Published, boot: u64, now: Now) -> StartMark {
         let first = WritePointer(published.first_free().0.max(WritePointer::at_ms(now.wall_ms).0).max(1));
         let window_end = WritePointer::at_ms(now.wall_ms.max(first.ms_since_epoch()) + WINDOW_MS);
-        Mark { boot, first, window_end, made_at: now.monotonic }
+        StartMark { boot, first, window_end, made_at: now.monotonic }
     }
 
     pub(crate) fn events(&self, now: Now) -> Vec<Event> {
@@ -54,19 +54,19 @@ impl Mark {
         Event::Window { end: self.window_end }
     }
 
-    /// The disk took as long over this as the window lasts.
+    /// Whether logging the mark took so long that less than half of a normal window is left.
     pub(crate) fn is_short(&self, now: Now) -> bool {
         self.window_end < WritePointer::at_ms(now.wall_ms + WINDOW_MS / 2)
     }
 
-    /// The same with a window that is open for whoever comes first; once that is in the log.
-    pub(crate) fn with_longer_window(&self, now: Now) -> Mark {
+    /// The same mark with a window sized for that slow write. It is valid once the new window is in the log.
+    pub(crate) fn with_longer_window(&self, now: Now) -> StartMark {
         let ahead_ms = window_ms(now.monotonic.saturating_sub(self.made_at));
-        Mark { window_end: WritePointer::at_ms(now.wall_ms + ahead_ms), made_at: now.monotonic, ..*self }
+        StartMark { window_end: WritePointer::at_ms(now.wall_ms + ahead_ms), made_at: now.monotonic, ..*self }
     }
 
-    /// The mark is durable: from `next` on pointers are handed out.
-    pub(crate) fn serve(&self, published: &mut Published, limits: Limits, history: RecoveredConflicts) -> Run {
+    /// Builds the run's decided state. The mark must be durable.
+    pub(crate) fn serve(&self, published: &mut Published, limits: Limits, conflicts: RecoveredConflicts) -> Run {
         let snapshot = published.next_snapshot();
         let resume = Resume {
             next: self.first,
@@ -77,17 +77,17 @@ impl Mark {
             open: published.open().copied().collect(),
             batches: published.batches_after(WritePointer(0)).map(|(tx, kept)| (tx, kept.batch.clone())).collect(),
         };
-        let (_, publisher) = resume_with(limits, resume, history);
+        let (_, publisher) = resume_with(limits, resume, conflicts);
         Run { publisher, snapshot, first: Some(self.first), following: None }
     }
 }
 
-/// A run in which nobody decides anything here.
+/// A follower's run, whose sequencer decides nothing.
 #[cfg(feature = "cluster")]
-pub(crate) fn idle(published: &mut Published, history: RecoveredConflicts) -> Run {
+pub(crate) fn idle(published: &mut Published, conflicts: RecoveredConflicts) -> Run {
     let limits = idle_limits();
     let snapshot = published.next_snapshot();
-    // A window without a pointer in it.
+    // An empty pointer window.
     let next = published.first_free().max(WritePointer(1));
     let resume = Resume {
         next,
@@ -100,7 +100,7 @@ pub(crate) fn idle(published: &mut Published, history: RecoveredConflicts) -> Ru
     };
     let nothing = RecoveredConflicts::new(&limits, published.csn());
     let (_, publisher) = resume_with(limits, resume, nothing);
-    Run { publisher, snapshot, first: None, following: Some(history) }
+    Run { publisher, snapshot, first: None, following: Some(conflicts) }
 }
 
 #[cfg(feature = "cluster")]
@@ -121,7 +121,7 @@ pub(crate) fn window_ms(sync: Duration) -> u64 {
     (sync.as_millis() as u64 * 8).clamp(WINDOW_MS, WINDOW_IDLE_MS)
 }
 
-/// What a group says about itself.
+/// The commit numbers and times for a group's header.
 pub(crate) fn stamp(csn_before: CommitNumber, commits: u64, now: Now) -> Stamp {
     Stamp {
         token: 0,

@@ -1,4 +1,4 @@
-//! A server: a pipeline over sockets, with the storage it was told to use.
+//! The server: assembles a pipeline from sockets, the system clock and the configured storage.
 
 use std::io;
 use std::net::SocketAddr;
@@ -34,10 +34,10 @@ use crate::transport::tls::Identity;
 /// How long the sync of lossy storage takes: 2 ms, like a disk's.
 const LOSSY_SYNC: Duration = Duration::from_millis(2);
 
-/// How long a start waits for the address and the directory of a server that was just killed: the system gives them back
-/// only when the last write of the dead process is over. 1 s.
+/// How long a start waits for the address and the directory of a server that was just killed: 1 s. The kernel releases
+/// them only when the last write of the dead process has finished.
 const PREDECESSOR_GONE_AFTER: Duration = Duration::from_secs(1);
-const PREDECESSOR_LOOK_EVERY: Duration = Duration::from_millis(20);
+const START_RETRY_EVERY: Duration = Duration::from_millis(20);
 
 /// Puts a wrapper around a storage.
 type Wrap<'a> = &'a dyn Fn(Box<dyn Storage>) -> Box<dyn Storage>;
@@ -59,12 +59,12 @@ pub enum StorageKind {
 pub struct ServerOptions {
     /// Where clients connect over TCP; port 0 takes a free one.
     pub listen: SocketAddr,
-    /// Listen beyond the loopback interface though something there is not encrypted, or everybody is trusted.
+    /// Allow listening beyond loopback without encryption or without authentication.
     pub trust_network: bool,
-    /// What TCP connections are encrypted with. Without it they are not.
+    /// The TLS certificate and key for TCP connections. `None`: no encryption.
     #[cfg(feature = "tls")]
     pub identity: Option<Identity>,
-    /// Whose tokens are asked for, on the Unix socket too. Without it everybody is trusted with everything.
+    /// Tokens that clients must present, also on the Unix socket. `None`: no authentication; every client is an admin.
     pub gate: Option<Authenticator>,
     /// A Unix socket to listen on as well.
     pub unix: Option<PathBuf>,
@@ -72,30 +72,30 @@ pub struct ServerOptions {
     pub storage: StorageKind,
     /// The pipeline's settings.
     pub pipeline: Options,
-    /// Bounds of the network's side.
+    /// Limits on connections and their buffers.
     pub limits: ServerLimits,
-    /// How long the server looks again and again for requests and for the end of a sync before it sleeps. To be woken takes
-    /// tens of µs, on virtual machines; a processor is busy instead. Default 0.
+    /// How long the server busy-polls for requests and sync completions before it sleeps. Trades processor time for the
+    /// wake-up latency, which is tens of µs on virtual machines. Default 0.
     pub spin: Duration,
-    /// Threads of their own for sockets and TLS. The one that decides is spared a quarter of its time under full load, and each
-    /// request is woken for twice more. Default 0: that thread does it itself.
+    /// Number of I/O threads for sockets and TLS. They save the pipeline's thread a quarter of its time under full
+    /// load, and add two wake-ups to each request. Default 0: the pipeline's thread does the I/O.
     pub io_threads: usize,
     /// Where the other members of a cluster reach this one. Only for members: see [`Options::cluster`].
     #[cfg(feature = "cluster")]
     pub peers: PeerPort,
-    /// A bug planted on purpose.
+    /// An injected bug, for testing the checkers.
     pub plant: InjectedBug,
 }
 
-/// Where the members of a cluster meet.
+/// Settings of the port for traffic between cluster members.
 #[cfg(feature = "cluster")]
 #[derive(Clone, Debug)]
 pub struct PeerPort {
     /// Where this member listens for the others; port 0 takes a free one.
     pub listen: SocketAddr,
-    /// Whom it lets in.
+    /// Authentication and encryption between members.
     pub options: PeerOptions,
-    /// Members that it knows before it has heard of any: those whom it joins.
+    /// Members to contact until the membership is known: those of the cluster to join.
     pub contacts: Vec<(MemberId, String)>,
 }
 
@@ -124,7 +124,7 @@ impl ServerOptions {
         }
     }
 
-    /// Refuses what a server would not start with, as far as it can be told before.
+    /// Validates the options as far as possible without starting.
     ///
     /// # Errors
     /// Those of [`Server::start`].
@@ -140,7 +140,7 @@ impl ServerOptions {
         Ok(())
     }
 
-    /// Nobody between here and a client can listen, and nobody comes in who is not known.
+    /// Whether client connections are both encrypted and authenticated.
     fn is_guarded(&self) -> bool {
         #[cfg(feature = "tls")]
         let is_encrypted = self.identity.is_some();
@@ -150,14 +150,14 @@ impl ServerOptions {
     }
 }
 
-/// How this process itself gets to ask the pipeline.
+/// Access to the pipeline for clients inside this process.
 #[derive(Clone)]
 #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the admin port"))]
 pub(crate) struct Inside {
     pub door: Door,
-    /// What a hello from inside says. It never leaves the process.
+    /// The credential of internal clients. It never leaves the process.
     pub secret: [u8; 32],
-    /// Others have to bring a token.
+    /// External clients must present a token.
     pub asks_for_tokens: bool,
     pub rejections: RejectionCounts,
 }
@@ -197,14 +197,15 @@ impl Server {
     fn try_start(options: ServerOptions, wrap: Wrap<'_>) -> Result<Server, StartError> {
         let storage: Box<dyn Storage> = match options.storage.clone() {
             StorageKind::Disk(directory) => Box::new(DiskStorage::new(directory, DiskOptions::default())),
-            // Each holds a store of its own, in a run of its own, as on disks: clients and other members tell them apart by that.
+            // A random seed gives each its own sequencer ID and boot ID, by which clients and members tell servers
+            // apart.
             StorageKind::Memory => Box::new(MemoryStorage::with_seed(u64::from_le_bytes(random()))),
             StorageKind::Lossy(directory) => Box::new(DiskStorage::lossy(directory, LOSSY_SYNC)),
         };
         Server::assemble(wrap(storage), options)
     }
 
-    /// Like [`Server::start`], over a storage of the caller's own; `options.storage` and `options.plant` are not looked at.
+    /// Like [`Server::start`], over the caller's storage. Ignores `options.storage` and `options.plant`.
     ///
     /// # Errors
     /// See [`StartError`].
@@ -212,7 +213,7 @@ impl Server {
         Server::assemble(storage, ServerOptions { plant: InjectedBug::Nothing, ..options })
     }
 
-    /// The storage is asked a few times for each group, which does not call for a pipeline of its own.
+    /// The storage is a trait object: a few calls per group do not justify compiling a pipeline for each kind.
     fn assemble(storage: Box<dyn Storage>, options: ServerOptions) -> Result<Server, StartError> {
         options.check()?;
         memory_check::warn_of_growth(
@@ -243,7 +244,7 @@ impl Server {
         #[cfg(feature = "tls")]
         options.identity.iter().for_each(|identity| settings.certificate_until_s = identity.until_s());
         #[cfg(feature = "cluster")]
-        let mut peers = introduce(&mut settings, &options, address)?;
+        let mut peers = bind_new_member(&mut settings, &options, address)?;
         let (clock, limits) = (SystemClock::default(), options.limits.clone());
         let injector = Injector::of_named(options.plant, settings.batch_plant);
         let (mut pipeline, report) =
@@ -258,7 +259,7 @@ impl Server {
                     Some(peers) => peers,
                     None => listen_for_peers(&options)?,
                 };
-                peers.introduce(pipeline.store().0, id);
+                peers.introduce(pipeline.sequencer_id().0, id);
                 peers.set_members(&options.peers.contacts);
                 let address = peers.local_addr().map_err(listen)?;
                 pipeline.meet(Box::new(peers), &settings).map_err(listen)?;
@@ -271,7 +272,7 @@ impl Server {
         pipeline.trust(inside.secret);
         options.gate.into_iter().for_each(|gate| pipeline.ask_for_tokens(gate));
         let (write_path, durable) = (pipeline.write_path(), pipeline.is_durable());
-        let store = seriatim_wire::SequencerId(pipeline.store().0);
+        let store = seriatim_wire::SequencerId(pipeline.sequencer_id().0);
         let (counts, core) = (pipeline.counts(), pipeline.core());
         let asked = stop.clone();
         let serve = Box::new(move || {
@@ -296,7 +297,7 @@ impl Server {
         })
     }
 
-    /// Its name as a member of a cluster and where the others reach it, if it is one.
+    /// The member ID and peer address; `None` on a standalone server.
     #[cfg(feature = "cluster")]
     pub fn member(&self) -> Option<(MemberId, SocketAddr)> {
         self.member
@@ -307,60 +308,60 @@ impl Server {
         self.address
     }
 
-    /// What was found in the data directory.
+    /// The summary of recovery.
     pub fn report(&self) -> &RecoveryReport {
         &self.report
     }
 
-    /// Whether what is acknowledged outlives the process and a power cut.
+    /// Whether acknowledged commits survive a crash and a power failure.
     pub fn is_durable(&self) -> bool {
         self.durable
     }
 
-    /// Which way the log is written.
+    /// A description of the I/O method that writes the log.
     pub fn write_path(&self) -> &str {
         &self.write_path
     }
 
-    /// What it counts while it runs.
+    /// The server's metrics.
     pub fn counts(&self) -> Arc<Counts> {
         self.counts.clone()
     }
 
-    /// The store that it serves.
+    /// The sequencer ID.
     pub fn store(&self) -> seriatim_wire::SequencerId {
         self.store
     }
 
-    /// What lets this process ask the pipeline as its clients do.
     #[cfg(feature = "admin")]
     pub(crate) fn inside(&self) -> Inside {
         self.inside.clone()
     }
 
-    /// What answers which change ids conflict most, from any thread and while the server runs. See [`HotId`].
+    /// A function that returns the change IDs with the most conflicts, from any thread while the server runs. See
+    /// [`HotId`].
     pub fn hot_ids(&self) -> impl Fn() -> Vec<HotId> + Send + Sync + 'static {
         let core = self.core.clone();
         move || core.read(|core| core.hot_ids(SystemClock::default().wall_ms()))
     }
 
-    /// What asks this server to stop, from any thread.
+    /// A handle that stops this server from any thread.
     pub fn stop_handle(&self) -> Stop {
         self.stop.clone()
     }
 
-    /// Serves on this thread until it is asked to stop; what is decided by then is made durable and answered.
+    /// Serves on this thread until stopped. All decisions made by then are made durable and answered.
     ///
     /// # Errors
-    /// If the log or the event loop failed. What was acknowledged stands; end the process.
+    /// If the log or the event loop failed. Acknowledged commits are safe; end the process.
     pub fn run(self) -> Result<(), Failure> {
         (self.serve)()
     }
 }
 
-/// A directory that is to become a member's has to say where that member is reached, so its port comes first.
+/// Binds the peer port before recovery if the directory may become a member's, because its addresses are recorded then.
 #[cfg(feature = "cluster")]
-fn introduce(
+fn bind_new_member(
     settings: &mut Options,
     options: &ServerOptions,
     clients: SocketAddr,
@@ -386,7 +387,7 @@ fn listen_for_peers(options: &ServerOptions) -> Result<PeerSockets, StartError> 
     PeerSockets::listen(*address, peers.clone()).map_err(|source| not_listening(*address, source))
 }
 
-/// Members let in only who is one, where others can reach them.
+/// Refuses an unprotected peer port beyond loopback.
 #[cfg(feature = "cluster")]
 fn check_peers(options: &ServerOptions) -> Result<(), StartError> {
     let PeerPort { listen: address, options: peers, .. } = &options.peers;
@@ -401,13 +402,13 @@ fn not_listening(address: SocketAddr, source: io::Error) -> StartError {
     StartError::Listen { address: address.to_string(), source }
 }
 
-/// Tries again for a moment where a server that was just killed is in the way.
+/// Retries `start` briefly while a server that was just killed may still hold the address or the directory.
 pub(crate) fn outlasting_a_dying_server<T>(start: impl Fn() -> Result<T, StartError>) -> Result<T, StartError> {
     let started = Instant::now();
     loop {
         match start() {
             Err(error) if may_be_a_dying_server(&error) && started.elapsed() < PREDECESSOR_GONE_AFTER => {
-                std::thread::sleep(PREDECESSOR_LOOK_EVERY);
+                std::thread::sleep(START_RETRY_EVERY);
             }
             outcome => return outcome,
         }
@@ -429,7 +430,7 @@ mod tests {
     use crate::options::ClusterOptions;
 
     #[test]
-    fn members_in_memory_have_names_of_their_own() {
+    fn in_memory_members_get_distinct_ids() {
         let name = || {
             let mut options = ServerOptions::new(StorageKind::Memory);
             options.pipeline.cluster = Some(ClusterOptions {

@@ -1,13 +1,13 @@
-//! The sizes from which a request is processed in slices, and of those slices.
+//! The size above which a request is processed in slices, and the sizes of those slices.
 
 /// Sizes of slices. They are constant in a server; a simulation makes them tiny, so that ordinary commits are sliced.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct Slicing {
-    /// A change set with more ids, or a list of as many bytes, is processed in slices.
+    /// A change set with more IDs, or a list of as many bytes, is processed in slices.
     pub large_ids: usize,
-    /// Ids that are copied, checked or stored in one step.
+    /// IDs that are copied, checked or stored in one step.
     pub step_ids: usize,
-    /// Ids that one group of the log takes while other clients wait for groups.
+    /// IDs that one group of the log takes while other clients wait for groups.
     pub group_ids: usize,
 }
 

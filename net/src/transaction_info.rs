@@ -5,8 +5,7 @@ use seriatim_wire::TransactionInfo;
 
 use crate::clock::Now;
 
-/// An open transaction as a line of a list.
-pub(crate) fn listed(open: &OpenView, core: &Sequencer, now: Now) -> TransactionInfo {
+pub(crate) fn describe_open(open: &OpenView, core: &Sequencer, now: Now) -> TransactionInfo {
     let remaining = open.deadline.0.saturating_sub(now.sequencer.0);
     TransactionInfo {
         tx: open.tx,

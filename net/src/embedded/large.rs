@@ -47,16 +47,18 @@ impl Shared {
         };
         while !commit.check(SLICING.step_ids) {}
         let decision = loop {
-            if self.is_short.load(Ordering::Relaxed) {
+            if self.is_out_of_space.load(Ordering::Relaxed) {
                 break Decision::Denied(CommitError::Overloaded(Full::Disk));
             }
-            if commit.has_lost() || self.leader()?.half.append_slice(tx, commit.stored(), SLICING.group_ids) {
+            if commit.has_lost()
+                || self.lock_writer()?.group_commit.append_slice(tx, commit.stored(), SLICING.group_ids)
+            {
                 break commit.commit(self.now());
             }
-            self.lead(true)?;
+            self.write_group(true)?;
         };
         if !matches!(decision, Decision::Committed { .. }) {
-            self.leader()?.half.forget_slices(tx);
+            self.lock_writer()?.group_commit.forget_slices(tx);
         }
         commit.store(usize::MAX);
         Ok(decision)

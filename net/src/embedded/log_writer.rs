@@ -1,4 +1,4 @@
-//! Whose turn it is to carry the durable half.
+//! The log writer: the one thread at a time that runs the group commit for all waiting callers.
 
 use std::ops::{Deref, DerefMut};
 use std::sync::atomic::Ordering;
@@ -11,9 +11,9 @@ use crate::clock::{Now, SystemClock, Times};
 use crate::failure::Failure;
 use crate::group_commit::GroupCommit;
 
-/// The durable half, and whose turn it is to carry it.
+/// The state behind the log writer's lock.
 pub(super) struct LogWriter {
-    pub(super) half: Box<GroupCommit<Box<dyn Storage>>>,
+    pub(super) group_commit: Box<GroupCommit<Box<dyn Storage>>>,
     pub(super) times: Times,
     pub(super) clock: SystemClock,
     pub(super) failure: Option<Failure>,
@@ -22,55 +22,55 @@ pub(super) struct LogWriter {
 impl LogWriter {
     /// Advances the group commit by one group. With `block`, writes the open group at once and waits for the disk.
     pub(super) fn step(&mut self, block: bool) -> Result<(), Failure> {
-        let LogWriter { half, times, clock, .. } = self;
+        let LogWriter { group_commit, times, clock, .. } = self;
         let now = times.look(clock);
-        // Where nothing is durable nothing is synced, and there a look at the clock would be felt.
-        let is_timed = half.log().is_durable();
-        if half.publish(now)? && is_timed {
-            half.tally.synced(now.monotonic);
+        // A log in memory has no sync to time, and reading the clock would slow it measurably.
+        let is_timed = group_commit.log().is_durable();
+        if group_commit.publish(now)? && is_timed {
+            group_commit.tally.synced(now.monotonic);
         }
-        half.tick_after_use(now);
-        half.keep(now);
-        half.append()?;
+        group_commit.tick_after_use(now);
+        group_commit.maintain(now);
+        group_commit.append()?;
         if block {
-            half.hasten();
+            group_commit.request_sync();
         }
-        if half.submit(now)? {
-            half.tally.submitted(now.monotonic);
+        if group_commit.submit(now)? {
+            group_commit.tally.submitted(now.monotonic);
         }
-        let published = if block { half.publish_blocking(now)? } else { half.publish(now)? };
+        let published = if block { group_commit.publish_blocking(now)? } else { group_commit.publish(now)? };
         if published && is_timed {
-            half.tally.synced(times.monotonic(clock));
+            group_commit.tally.synced(times.monotonic(clock));
         }
         Ok(())
     }
 }
 
-/// The lead in somebody's hands. Whoever lets go of it, by a panic too, tells those who wait: for a ticket, or to lead.
+/// The log writer's lock. Dropping it, also in a panic, wakes the threads whose tickets are released and the next
+/// writer.
 pub(super) struct LogWriterGuard<'s> {
     shared: &'s Shared,
-    /// `None` only while it is being let go of.
-    lead: Option<MutexGuard<'s, LogWriter>>,
+    /// `None` only during the drop.
+    writer: Option<MutexGuard<'s, LogWriter>>,
 }
 
 impl<'s> LogWriterGuard<'s> {
-    pub(super) fn new(shared: &'s Shared, lead: LockResult<MutexGuard<'s, LogWriter>>) -> LogWriterGuard<'s> {
-        let lead = lead.unwrap_or_else(|panicked| {
-            let mut lead = panicked.into_inner();
-            // A panic leaves the log in an unknown place, like a failed write.
-            lead.failure.get_or_insert(Failure::Panicked);
-            lead
+    pub(super) fn new(shared: &'s Shared, writer: LockResult<MutexGuard<'s, LogWriter>>) -> LogWriterGuard<'s> {
+        let writer = writer.unwrap_or_else(|panicked| {
+            let mut writer = panicked.into_inner();
+            // A panic leaves the log in an unknown state, like a failed write.
+            writer.failure.get_or_insert(Failure::Panicked);
+            writer
         });
-        LogWriterGuard { shared, lead: Some(lead) }
+        LogWriterGuard { shared, writer: Some(writer) }
     }
 
-    /// Looks at the clock.
     pub(super) fn now(&mut self) -> Now {
         let LogWriter { times, clock, .. } = &mut **self;
         times.look(clock)
     }
 
-    /// Nothing can be carried any further after a failure.
+    /// Returns the earlier failure, if any. Failures are permanent.
     pub(super) fn check(&self) -> Result<(), Failure> {
         self.failure.clone().map_or(Ok(()), Err)
     }
@@ -80,22 +80,22 @@ impl Deref for LogWriterGuard<'_> {
     type Target = LogWriter;
 
     fn deref(&self) -> &LogWriter {
-        self.lead.as_ref().expect("a leader has the lead")
+        self.writer.as_ref().expect("the lock is held until the drop")
     }
 }
 
 impl DerefMut for LogWriterGuard<'_> {
     fn deref_mut(&mut self) -> &mut LogWriter {
-        self.lead.as_mut().expect("a leader has the lead")
+        self.writer.as_mut().expect("the lock is held until the drop")
     }
 }
 
 impl Drop for LogWriterGuard<'_> {
     fn drop(&mut self) {
-        // First the lead and then the word, so that whoever is told can have it; see the head of `sleepers`.
-        self.lead = None;
-        // Relaxed: a hint. Who leaves after the last one that found no room wakes the next.
-        let has_next = !self.shared.is_short.load(Ordering::Relaxed);
-        self.shared.sleepers.wake(self.shared.released_to.load(Ordering::Acquire), has_next);
+        // Unlock before waking, so that the woken thread can take the lock; see `wait_queue.rs`.
+        self.writer = None;
+        // Relaxed: a hint. The first writer to find disk space again wakes the next.
+        let has_next = !self.shared.is_out_of_space.load(Ordering::Relaxed);
+        self.shared.wait_queue.wake(self.shared.released_to.load(Ordering::Acquire), has_next);
     }
 }

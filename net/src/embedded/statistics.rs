@@ -1,35 +1,34 @@
-//! What an embedded sequencer tells of itself.
+//! Statistics of an embedded sequencer.
 //!
-//! Its callers begin and commit side by side, and a counter that all of them wrote would be one cache line that all of them
-//! wait for. So nothing is counted there:
+//! Callers begin and commit concurrently, and a shared counter would be a contended cache line. So they count nothing:
 //!
-//! | number | where it comes from |
+//! | number | source |
 //! |---|---|
-//! | commits, invalid, excluded, outcomes | the published state, which has one owner: whoever leads |
-//! | begun, refused, aborted, invalidated, expired | events, as whoever leads takes them from the ring to the log |
-//! | groups and bytes, sync times | the log, in the same hands |
-//! | open, checked sets | the decided state, which has to know them anyway |
+//! | commits, invalid, excluded, outcomes | the published state, which the log writer owns |
+//! | begun, refused, aborted, invalidated, expired | events, as the log writer appends them |
+//! | groups and bytes, sync times | the log, which the log writer owns |
+//! | open, checked sets | the decided state, which tracks them anyway |
 //!
-//! Refusals are events without a reason, so they are one number. What changes nothing, such as a begin for which there was no
-//! room, is no event, and is not counted.
+//! Refusal events carry no reason, so there is one number for all. A request that changes nothing, such as a begin
+//! refused for overload, has no event and is not counted.
 
 use seriatim_wal::Storage;
 
 use crate::group_commit::GroupCommit;
 use crate::monitoring::counts::Histogram;
 
-/// How an embedded sequencer is; see the head of this file. What is not said otherwise counts from its start.
+/// Statistics of an embedded sequencer. Counters start when it is opened, unless noted otherwise.
 #[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct EmbeddedStatistics {
     /// Transactions begun.
     pub begun: u64,
-    /// Commits in the store, those of earlier runs included.
+    /// Commits, including those of earlier runs.
     pub commits: u64,
-    /// Commits refused for a conflict, or because they began before what is remembered.
-    /// [`Embedded::hot_ids`](super::Embedded::hot_ids) says what the conflicts were about.
+    /// Commits refused for a conflict, or as too old to check. [`Embedded::hot_ids`](super::Embedded::hot_ids) lists
+    /// the conflicting change IDs.
     pub refused: u64,
-    /// Transactions aborted, those included that were invalid before.
+    /// Transactions aborted, including those that were invalid before.
     pub aborted: u64,
     /// Transactions that became invalid, for whatever cause.
     pub invalidated: u64,
@@ -51,18 +50,17 @@ pub struct EmbeddedStatistics {
     pub groups: u64,
     /// Their records.
     pub group_records: u64,
-    /// Their bytes, without heads and padding.
+    /// Their bytes, without headers and padding.
     pub group_bytes: u64,
-    /// Bytes written to the log, heads and padding included.
+    /// Bytes written to the log, including headers and padding.
     pub log_written_bytes: u64,
-    /// From the turn that handed a group to the disk until it was seen to be durable, in microseconds. Empty where nothing
-    /// is durable.
+    /// Time from submitting a group until it was seen to be durable, in microseconds. Empty for a log in memory.
     pub sync_time: Histogram,
 }
 
-pub(super) fn statistics<S: Storage>(half: &GroupCommit<S>) -> EmbeddedStatistics {
-    let (core, published, tally) = (half.core(), half.published(), &half.tally);
-    let log = half.log().stats();
+pub(super) fn statistics<S: Storage>(group_commit: &GroupCommit<S>) -> EmbeddedStatistics {
+    let (core, published, tally) = (group_commit.core(), group_commit.published(), &group_commit.tally);
+    let log = group_commit.log().stats();
     EmbeddedStatistics {
         begun: tally.begun,
         commits: published.csn().0,
@@ -72,7 +70,7 @@ pub(super) fn statistics<S: Storage>(half: &GroupCommit<S>) -> EmbeddedStatistic
         expired: tally.expired,
         open: core.open_len(),
         invalid: published.invalid_len(),
-        excluded: half.snapshot().excluded_len(),
+        excluded: group_commit.snapshot().excluded_len(),
         checked_sets: core.pending_len() as u64,
         outcomes: published.outcomes_len() as u64,
         groups: log.groups,

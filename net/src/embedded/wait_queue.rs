@@ -1,17 +1,19 @@
-//! Who sleeps while somebody else leads, and who is woken when that one leaves.
+//! The threads that sleep while another thread is the log writer.
 //!
-//! Woken are those whose ticket is released, and of the others the one that has waited longest: it leads next. A word to
-//! all would wake a herd that finds work for one.
+//! When the log writer finishes, it wakes every thread whose ticket is released. Of the others it wakes only the one
+//! with the oldest ticket, as the next writer, which avoids a thundering herd.
 //!
-//! No wake-up is lost. Who goes to sleep takes the lock, looks once more whether it has to, and is in the list before the
-//! lock is free again. Who leaves publishes, lets go of the lead, and takes the lock then.
+//! No wake-up is lost. A sleeper takes the queue's lock, checks its condition again, and enters the list before it
+//! unlocks. The writer publishes, releases the writer's lock, and then takes the queue's lock.
 //!
-//! - The sleeper had the lock first: the leader finds it in the list.
-//! - The leader had it first: the sleeper finds its ticket released, or the lead free, or a new leader that will come here.
+//! - If the sleeper locks first, the writer finds it in the list.
+//! - If the writer locks first, the sleeper finds its ticket released, the writer's lock free, or a new writer that
+//!   will wake it.
 //!
-//! The one that was woken to lead finds the lead free as well, or a new leader, who wakes the next one in its turn. So while
-//! anybody sleeps, somebody leads or is on the way to it. Only where the disk is full nobody is woken to lead, for one would
-//! wake the other in vain: the keeper, who looks for room every few milliseconds, wakes the next when there is some.
+//! The thread woken as the next writer also finds either the lock free or a new writer, which wakes another in turn. So
+//! while any thread sleeps, some thread is the writer or about to be. The exception is a full disk, where threads would
+//! wake each other in vain: the maintenance thread checks for space every few milliseconds and then wakes the next
+//! writer.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -21,36 +23,35 @@ use std::time::Duration;
 use crossbeam_utils::sync::{Parker, Unparker};
 use seriatim_core::Ticket;
 
-/// Threads that sleep; see the head of this file.
 #[derive(Default)]
 pub(super) struct WaitQueue(Mutex<List>);
 
 #[derive(Default)]
 struct List {
-    /// By their tickets, and then in the order in which they came.
+    /// Ordered by ticket, then by arrival.
     asleep: BTreeMap<(Ticket, u64), Unparker>,
-    came: u64,
+    arrivals: u64,
 }
 
 impl WaitQueue {
-    /// Sleeps until a leader leaves that released the ticket or has nobody else to lead next, or for so long. Returns at once
-    /// unless `has_to`, which is asked when no leader can pass by unnoticed any more.
+    /// Sleeps until the ticket is released, this thread is chosen as the next writer, or `within` has passed. Returns
+    /// at once unless `has_to` holds; it is evaluated under the queue's lock, so that no wake-up can be missed.
     pub(super) fn sleep(&self, ticket: Ticket, within: Duration, has_to: impl FnOnce() -> bool) {
         let parker = Parker::new();
         let mut list = self.list();
         if !has_to() {
             return;
         }
-        list.came += 1;
-        let place = (ticket, list.came);
+        list.arrivals += 1;
+        let place = (ticket, list.arrivals);
         list.asleep.insert(place, parker.unparker().clone());
         drop(list);
         parker.park_timeout(within);
-        // Who woke by itself must not be taken for one that can be woken to lead.
+        // After a timeout this thread must not be chosen as the next writer.
         self.list().asleep.remove(&place);
     }
 
-    /// A leader has left; tickets below `released_to` are released, and there may be something for the next to do.
+    /// Wakes the threads with tickets below `released_to` and, if `has_next`, one more as the next writer.
     pub(super) fn wake(&self, released_to: u64, has_next: bool) {
         let mut list = self.list();
         if list.asleep.is_empty() {
@@ -75,57 +76,59 @@ mod tests {
 
     use super::*;
 
-    /// So long that a test which waits for it does not end.
+    /// Long enough that a test hangs if it depends on the timeout.
     const FOR_EVER: Duration = Duration::from_secs(24 * 3_600);
 
     #[test]
-    fn those_whose_group_it_was_are_woken_and_one_to_lead() {
-        let sleepers = WaitQueue::default();
+    fn wake_reaches_released_tickets_and_one_next_writer() {
+        let wait_queue = WaitQueue::default();
         scope(|scope| {
             let threads = [1, 2, 7, 9].map(|ticket| {
-                let sleepers = &sleepers;
-                scope.spawn(move || sleepers.sleep(Ticket(ticket), FOR_EVER, || true))
+                let wait_queue = &wait_queue;
+                scope.spawn(move || wait_queue.sleep(Ticket(ticket), FOR_EVER, || true))
             });
-            while sleepers.list().asleep.len() < threads.len() {
+            while wait_queue.list().asleep.len() < threads.len() {
                 yield_now();
             }
             let [first, second, third, fourth] = threads;
-            sleepers.wake(3, true);
+            wait_queue.wake(3, true);
             [first, second, third].into_iter().for_each(|woken| woken.join().unwrap());
-            assert!(sleepers.list().asleep.keys().map(|(ticket, _)| ticket.0).eq([9]), "one to lead is enough");
-            sleepers.wake(3, false);
-            assert_eq!(sleepers.list().asleep.len(), 1, "on a full disk there is nothing to lead");
-            sleepers.wake(3, true);
+            assert!(
+                wait_queue.list().asleep.keys().map(|(ticket, _)| ticket.0).eq([9]),
+                "only one next writer is woken"
+            );
+            wait_queue.wake(3, false);
+            assert_eq!(wait_queue.list().asleep.len(), 1, "no writer is woken on a full disk");
+            wait_queue.wake(3, true);
             fourth.join().unwrap();
         });
     }
 
     #[test]
-    fn who_need_not_sleep_does_not_and_who_woke_by_itself_is_gone() {
-        let sleepers = WaitQueue::default();
-        sleepers.sleep(Ticket(1), FOR_EVER, || false);
-        sleepers.sleep(Ticket(1), Duration::ZERO, || true);
-        assert!(sleepers.list().asleep.is_empty());
+    fn skipped_or_timed_out_sleep_leaves_no_entry() {
+        let wait_queue = WaitQueue::default();
+        wait_queue.sleep(Ticket(1), FOR_EVER, || false);
+        wait_queue.sleep(Ticket(1), Duration::ZERO, || true);
+        assert!(wait_queue.list().asleep.is_empty());
     }
 
-    /// As in `Shared::wait_for`, but without a keeper that would look after who was forgotten: a lost wake-up and this does
-    /// not end.
+    /// Like `Shared::wait_for`, but without a maintenance thread or timeout, so a lost wake-up hangs the test.
     #[test]
     fn no_wake_up_is_lost() {
         const THREADS: u64 = 4;
         const ROUNDS: u64 = 20_000;
-        let (lead, sleepers) = (Mutex::new(()), WaitQueue::default());
+        let (writer, wait_queue) = (Mutex::new(()), WaitQueue::default());
         let (taken, released_to) = (AtomicU64::new(0), AtomicU64::new(0));
         let round = || {
             let ticket = taken.fetch_add(1, Ordering::AcqRel);
             let is_waiting = || released_to.load(Ordering::Acquire) <= ticket;
             while is_waiting() {
-                if let Ok(leading) = lead.try_lock() {
+                if let Ok(writing) = writer.try_lock() {
                     released_to.store(taken.load(Ordering::Acquire), Ordering::Release);
-                    drop(leading);
-                    sleepers.wake(released_to.load(Ordering::Acquire), true);
+                    drop(writing);
+                    wait_queue.wake(released_to.load(Ordering::Acquire), true);
                 } else {
-                    sleepers.sleep(Ticket(ticket), FOR_EVER, || is_waiting() && lead.try_lock().is_err());
+                    wait_queue.sleep(Ticket(ticket), FOR_EVER, || is_waiting() && writer.try_lock().is_err());
                 }
             }
         };
@@ -135,6 +138,6 @@ mod tests {
             }
         });
         assert_eq!(released_to.into_inner(), THREADS * ROUNDS);
-        assert!(sleepers.list().asleep.is_empty());
+        assert!(wait_queue.list().asleep.is_empty());
     }
 }

@@ -1,12 +1,12 @@
-//! Recorded batches while they are applied: who has which, and what comes of it.
+//! Atomic batches: recording them, leasing them to appliers, and committing them once they are applied.
 //!
-//! That a batch is recorded, and which parts of it are applied, is in the log. Who has it at the moment is not: appliers are not
-//! trusted to be the only one, for every write of a batch may be put again. A lease only keeps them out of each other's
-//! way; after a restart or a change of the leader all are free again.
+//! The log holds each batch and which of its parts are applied. Leases are not logged: every write of a batch is
+//! idempotent, so correctness does not depend on a single applier. A lease only avoids duplicate work, and all leases
+//! end at a restart or a leader change.
 //!
-//! Batches that nobody has applied are handed out oldest first, and not faster than [`Options::replay_bytes_s`]: when a store comes
-//! back, what has piled up for it does not take it down again. One that fails comes again after a pause that doubles, and others
-//! do not wait for it.
+//! Unapplied batches are leased oldest first, at no more than [`Options::replay_bytes_s`], so that the backlog does not
+//! overload a store that has just recovered. A failed batch is retried with exponential backoff and does not block
+//! others.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -24,65 +24,65 @@ use super::GroupCommit;
 use crate::clock::Now;
 use crate::options::Options;
 
-/// For so long after it was recorded a batch is left to the client that did: 4 s.
+/// Time for which a new batch is left to the client that recorded it: 4 s.
 pub const BATCH_GRACE_MS: u64 = 4_000;
-/// After so many failures a batch waits for an operator: 20, which takes an hour.
+/// After 20 failures, which take an hour, a batch is set aside for an operator.
 const FAILURES_MAX: u32 = 20;
-/// The pause after the first failure, and the longest one.
-const PAUSE_MIN: Duration = Duration::from_secs(1);
-const PAUSE_MAX: Duration = Duration::from_secs(300);
-/// Batches that are handed out or listed at once, and bytes of their writes: 4 MiB, but for a single larger one.
-const LINES_MAX: usize = 1_000;
+/// The backoff after the first failure, and its maximum.
+const BACKOFF_MIN: Duration = Duration::from_secs(1);
+const BACKOFF_MAX: Duration = Duration::from_secs(300);
+/// One reply leases or lists at most 1000 batches and 4 MiB of writes, except for a single larger batch.
+const PAGE_BATCHES: usize = 1_000;
 const PAGE_BYTES: usize = 4 << 20;
-/// Batches that are looked at in one walk, which others wait for: some milliseconds of it.
-const WALK_MAX: usize = 1 << 14;
-/// Appliers of which it is remembered where their walk stopped.
-const WALKS_MAX: usize = 1_000;
-/// How often it is said that a batch is large: every 10 s.
-const LARGE_SAID_EVERY: Duration = Duration::from_secs(10);
-/// What a batch counts for beside its writes where bytes are budgeted.
-const LINE_BYTES: usize = 512;
+/// Maximum number of batches visited in one scan, which delays other requests by a few milliseconds.
+const SCAN_BATCHES_MAX: usize = 1 << 14;
+/// Maximum number of scan positions kept; at the limit all are dropped.
+const SCANS_MAX: usize = 1_000;
+/// Minimum interval between warnings about large batches: 10 s.
+const LARGE_WARNING_EVERY: Duration = Duration::from_secs(10);
+/// Bytes charged for each batch in addition to its writes, in page and rate limits.
+const BATCH_OVERHEAD_BYTES: usize = 512;
 
-/// What is remembered of those who apply; see the head of this file.
+/// Leases, backoff and the rate limit of appliers. None of it is durable.
 pub(crate) struct Appliers {
-    /// Of batches that are recorded in the published state.
-    works: FxHashMap<WritePointer, Work>,
-    /// The last batch that was looked at for these stores, where some were left for the next time. Each has a walk of its own, so
-    /// that nobody always gets the part in which there is nothing for him.
-    walks: FxHashMap<String, WritePointer>,
+    /// Only for batches that are recorded in the published state.
+    progress: FxHashMap<WritePointer, Progress>,
+    /// For each set of stores, the last batch that an unfinished scan visited. With a shared position, an applier could
+    /// always get the range that has no work for it.
+    scans: FxHashMap<String, WritePointer>,
     bytes_s: u64,
-    /// Nothing is handed out before: so long what was handed out last counts for.
+    /// The rate limit allows no lease before this time.
     paced_until: Duration,
-    /// Nothing is said of large batches before.
+    /// No warning about a large batch is logged before this time.
     silent_until: Duration,
 }
 
-/// A batch that somebody has or had.
+/// The progress of a batch that an applier has worked on.
 #[derive(Default)]
-struct Work {
-    /// Nobody is given it before.
+struct Progress {
+    /// End of the lease or of the backoff.
     free_at: Duration,
     is_leased: bool,
     failed: u32,
-    /// The parts that are applied, those included whose event is not durable yet.
+    /// The applied parts, including those whose event is not durable yet.
     applied: u64,
-    /// Its end, which is decided and not published.
+    /// The ticket of its commit or discard, which is not published yet.
     ended: Option<Ticket>,
 }
 
-impl Work {
+impl Progress {
     fn fail(&mut self, now: Duration) {
         self.failed += 1;
         self.is_leased = false;
-        self.free_at = now + PAUSE_MAX.min(PAUSE_MIN * (1 << (self.failed - 1).min(16)));
+        self.free_at = now + BACKOFF_MAX.min(BACKOFF_MIN * (1 << (self.failed - 1).min(16)));
     }
 }
 
 impl Appliers {
     pub(crate) fn new(options: &Options) -> Appliers {
         Appliers {
-            works: FxHashMap::default(),
-            walks: FxHashMap::default(),
+            progress: FxHashMap::default(),
+            scans: FxHashMap::default(),
             bytes_s: options.replay_bytes_s,
             paced_until: Duration::ZERO,
             silent_until: Duration::ZERO,
@@ -94,36 +94,35 @@ impl Appliers {
         self.paced_until = self.paced_until.max(now) + time;
     }
 
-    /// The end of a transaction is published, which may have been a batch.
+    /// Called for each published end of a transaction, whether or not it was a batch.
     pub(crate) fn ended(&mut self, tx: WritePointer) {
-        if !self.works.is_empty() {
-            self.works.remove(&tx);
+        if !self.progress.is_empty() {
+            self.progress.remove(&tx);
         }
     }
 
-    /// Another run begins, or a reset has dropped everything: all are free, or gone.
+    /// Drops all leases, at the start of a run or after a reset.
     pub(crate) fn forget_all(&mut self) {
-        self.works.clear();
-        self.walks.clear();
+        self.progress.clear();
+        self.scans.clear();
     }
 }
 
-/// What is said of a batch once a ticket is released.
-pub(crate) enum Said {
-    /// This.
+/// The answer to a batch request, to be resolved against the published state once its ticket is released.
+pub(crate) enum BatchAnswer {
     Known(BatchReply),
-    /// Whether this transaction is recorded with these writes, as the published state has it then.
+    /// Whether this transaction is recorded with these writes.
     WhetherRecorded(WritePointer, Arc<Batch>),
-    /// How this transaction stands then.
-    Standing(fn(Status) -> BatchReply, WritePointer),
+    /// The status of this transaction.
+    Status(fn(Status) -> BatchReply, WritePointer),
 }
 
-impl Said {
-    pub(crate) fn by(self, published: &Published) -> BatchReply {
+impl BatchAnswer {
+    pub(crate) fn resolve(self, published: &Published) -> BatchReply {
         match self {
-            Said::Known(reply) => reply,
-            Said::Standing(reply, tx) => reply(published.status(tx)),
-            Said::WhetherRecorded(tx, batch) => BatchReply::Recorded(match published.batch(tx) {
+            BatchAnswer::Known(reply) => reply,
+            BatchAnswer::Status(reply, tx) => reply(published.status(tx)),
+            BatchAnswer::WhetherRecorded(tx, batch) => BatchReply::Recorded(match published.batch(tx) {
                 Some(recorded) if recorded.batch.has_same_writes(&batch) => {
                     Ok(Recorded { version: recorded.version, lease_ms: 0 })
                 }
@@ -133,26 +132,26 @@ impl Said {
     }
 }
 
-pub(super) type Answer = (Said, Option<Ticket>);
+pub(super) type Answer = (BatchAnswer, Option<Ticket>);
 
 fn refused(error: CommitError, ticket: Option<Ticket>) -> Answer {
-    (Said::Known(BatchReply::Recorded(Err(error))), ticket)
+    (BatchAnswer::Known(BatchReply::Recorded(Err(error))), ticket)
 }
 
 impl<S: Storage> GroupCommit<S> {
-    /// Does what is asked about a batch. What is said of it may leave when the ticket is released.
+    /// Handles a batch request. The answer may be sent once the returned ticket is released.
     pub(crate) fn batch(&mut self, request: BatchRequest<'_>, now: Now, scratch: &mut Scratch) -> Result<Answer, Full> {
         match request {
             BatchRequest::Record(request) => Ok(self.record(*request, now, scratch)),
             BatchRequest::Lease { stores, max, lease_ms } => {
                 let leased = self.lease(&stores, max, lease_ms, now)?;
-                Ok((Said::Known(BatchReply::Leased(leased)), None))
+                Ok((BatchAnswer::Known(BatchReply::Leased(leased)), None))
             }
             BatchRequest::Applied { tx, parts } => self.applied(tx, parts, scratch),
             BatchRequest::Failed { tx, unreadable } => self.failed(tx, unreadable, now),
             BatchRequest::List { after, max, with_writes } => {
-                let lines = self.list_batches(after, max, with_writes);
-                Ok((Said::Known(BatchReply::Listed(lines)), None))
+                let page = self.list_batches(after, max, with_writes);
+                Ok((BatchAnswer::Known(BatchReply::Listed(page)), None))
             }
             BatchRequest::Manage { tx, act } => self.manage_batch(tx, act),
         }
@@ -160,15 +159,15 @@ impl<S: Storage> GroupCommit<S> {
 
     fn record(&mut self, request: RecordRequest<'_>, now: Now, scratch: &mut Scratch) -> Answer {
         let RecordRequest { tx, blind, checkpoints, changes, parts } = request;
-        // Its writes are copied meanwhile.
+        // The prefetch overlaps with copying the writes.
         self.core().prefetch(tx, Changes::Given(&changes));
         let part = |(store, writes): (&str, &[u8])| BatchPart { store: name(store), writes: writes.into() };
         let batch = Arc::new(Batch { changes, parts: parts.into_iter().map(part).collect(), at_ms: now.wall_ms });
         if self.published().batch(tx).is_some() {
-            // Asked again after a lost answer: whatever is full by now does not matter.
-            return (Said::WhetherRecorded(tx, batch), self.last_ticket());
+            // A retry after a lost reply must succeed even if a limit has been reached since.
+            return (BatchAnswer::WhetherRecorded(tx, batch), self.last_ticket());
         }
-        if self.has_no_room() {
+        if self.is_out_of_space() {
             return refused(CommitError::Overloaded(Full::Disk), None);
         }
         let (core, bytes, parts) = (self.core().clone(), batch.bytes(), batch.parts.len());
@@ -183,20 +182,24 @@ impl<S: Storage> GroupCommit<S> {
             Ok((version, ticket)) => {
                 let appliers = &mut self.appliers;
                 if bytes >= core.limits().batch_bytes_warn && now.monotonic >= appliers.silent_until {
-                    appliers.silent_until = now.monotonic + LARGE_SAID_EVERY;
+                    appliers.silent_until = now.monotonic + LARGE_WARNING_EVERY;
                     tracing::warn!("batch {tx} takes {bytes} bytes, which are in memory until it is applied");
                 }
-                (Said::Known(BatchReply::Recorded(Ok(Recorded { version, lease_ms: BATCH_GRACE_MS }))), Some(ticket))
+                (
+                    BatchAnswer::Known(BatchReply::Recorded(Ok(Recorded { version, lease_ms: BATCH_GRACE_MS }))),
+                    Some(ticket),
+                )
             }
             Err(Decision::Refused { error, ticket }) => refused(error, Some(ticket)),
             Err(Decision::Denied(error)) => refused(error, None),
-            Err(Decision::Ending { ticket }) => (Said::WhetherRecorded(tx, batch), Some(ticket)),
-            Err(Decision::Unknown) => (Said::WhetherRecorded(tx, batch), self.last_ticket()),
-            Err(Decision::Committed { .. }) => unreachable!("what is recorded commits later"),
+            Err(Decision::Ending { ticket }) => (BatchAnswer::WhetherRecorded(tx, batch), Some(ticket)),
+            Err(Decision::Unknown) => (BatchAnswer::WhetherRecorded(tx, batch), self.last_ticket()),
+            Err(Decision::Committed { .. }) => unreachable!("a batch commits only after it is applied"),
         }
     }
 
-    /// Hands out batches that write to one of these stores and that nobody has: from where it stopped for them, once around.
+    /// Leases free batches that write to one of these stores. Resumes the last scan for these stores and wraps around
+    /// once.
     fn lease(&mut self, stores: &[&str], max: u32, lease_ms: u64, now: Now) -> Result<Vec<BatchInfo>, Full> {
         let at = now.monotonic;
         let (published, appliers) = (&self.published, &mut self.appliers);
@@ -204,24 +207,25 @@ impl<S: Storage> GroupCommit<S> {
             return Ok(Vec::new());
         }
         let until = at + Duration::from_millis(lease_ms.min(BATCH_LEASE_MS_MAX));
-        let (mut lines, mut bytes, mut hopeless) = (Vec::new(), 0, Vec::new());
-        let walk = stores.join("\n");
-        let from = appliers.walks.remove(&walk).unwrap_or(WritePointer(0));
+        let (mut page, mut bytes, mut exhausted) = (Vec::new(), 0, Vec::new());
+        let scan = stores.join("\n");
+        let from = appliers.scans.remove(&scan).unwrap_or(WritePointer(0));
         let older = published.batches_after(WritePointer(0)).take_while(|(tx, _)| *tx <= from);
         let mut last = from;
         for (number, (tx, recorded)) in published.batches_after(from).chain(older).enumerate() {
-            if lines.len() >= LINES_MAX.min(max as usize) || bytes >= PAGE_BYTES || number == WALK_MAX {
-                if appliers.walks.len() == WALKS_MAX {
-                    appliers.walks.clear();
+            if page.len() >= PAGE_BATCHES.min(max as usize) || bytes >= PAGE_BYTES || number == SCAN_BATCHES_MAX {
+                if appliers.scans.len() == SCANS_MAX {
+                    appliers.scans.clear();
                 }
-                appliers.walks.insert(walk, last);
+                appliers.scans.insert(scan, last);
                 break;
             }
             last = tx;
-            // A clock that went back says nothing about its age.
-            let is_left = (now.wall_ms.saturating_sub(BATCH_GRACE_MS)..=now.wall_ms).contains(&recorded.batch.at_ms);
-            let work = appliers.works.get(&tx);
-            let is_free = work.map_or(!is_left, |work| work.free_at <= at && work.ended.is_none());
+            // After the clock has stepped back the age is unknown, and the batch gets no grace period.
+            let is_in_grace =
+                (now.wall_ms.saturating_sub(BATCH_GRACE_MS)..=now.wall_ms).contains(&recorded.batch.at_ms);
+            let work = appliers.progress.get(&tx);
+            let is_free = work.map_or(!is_in_grace, |work| work.free_at <= at && work.ended.is_none());
             if recorded.is_aside || !is_free {
                 continue;
             }
@@ -231,132 +235,132 @@ impl<S: Storage> GroupCommit<S> {
             if !is_wanted {
                 continue;
             }
-            let work = appliers.works.entry(tx).or_default();
+            let work = appliers.progress.entry(tx).or_default();
             if work.is_leased {
-                // Whoever had it last did not say a word.
+                // The previous lease expired without a report.
                 work.fail(at);
                 if work.failed >= FAILURES_MAX {
-                    hopeless.push(tx);
+                    exhausted.push(tx);
                 }
                 continue;
             }
             (work.is_leased, work.free_at) = (true, until);
-            let line = line(tx, recorded, work.failed, wants);
-            bytes += budgeted(&line);
-            lines.push(line);
+            let info = info(tx, recorded, work.failed, wants);
+            bytes += budgeted(&info);
+            page.push(info);
         }
         appliers.pace(at, bytes);
-        for tx in hopeless {
-            self.set_aside(tx, "nobody could apply it")?;
+        for tx in exhausted {
+            self.set_aside(tx, "no applier could apply it")?;
         }
-        Ok(lines)
+        Ok(page)
     }
 
-    /// Parts of a batch are applied, durably. The last ones commit it.
+    /// Records that parts of a batch are durable in their stores. The last part commits the batch.
     fn applied(&mut self, tx: WritePointer, parts: u64, scratch: &mut Scratch) -> Result<Answer, Full> {
-        let (core, is_dropped) = (self.core().clone(), self.reset_is_on_its_way(tx));
+        let (core, is_dropped) = (self.core().clone(), self.is_reset_pending(tx));
         let (published, appliers) = (&self.published, &mut self.appliers);
-        let standing = Said::Standing(BatchReply::Applied, tx);
+        let status = BatchAnswer::Status(BatchReply::Applied, tx);
         let Some(recorded) = published.batch(tx).filter(|_| !is_dropped) else {
-            return Ok((standing, self.last_ticket()));
+            return Ok((status, self.last_ticket()));
         };
         let (batch, before) = (recorded.batch.clone(), recorded.applied);
-        let work = appliers.works.entry(tx).or_default();
+        let work = appliers.progress.entry(tx).or_default();
         if let Some(ticket) = work.ended {
-            return Ok((standing, Some(ticket)));
+            return Ok((status, Some(ticket)));
         }
         let applied = (before | work.applied | parts) & batch.all_parts();
         if applied == batch.all_parts() {
             let (_, ticket) = core.commit_recorded(tx, &batch, scratch)?;
             work.ended = Some(ticket);
-            return Ok((standing, Some(ticket)));
+            return Ok((status, Some(ticket)));
         }
-        // Others may have the parts that are left: they may be for stores that this one does not reach.
+        // End the lease: the remaining parts may be for stores that this applier cannot reach.
         (work.applied, work.is_leased, work.free_at) = (applied, false, Duration::ZERO);
         if applied == before {
-            // It is given back, or said again, and all that is durable.
-            return Ok((standing, None));
+            // A returned lease or a repeated report: there is nothing new to log.
+            return Ok((status, None));
         }
         let ticket = self.push(Event::BatchApplied { tx, parts: applied })?;
-        Ok((standing, Some(ticket)))
+        Ok((status, Some(ticket)))
     }
 
-    /// Somebody could not apply a batch.
+    /// Records that an applier could not apply a batch.
     fn failed(&mut self, tx: WritePointer, unreadable: bool, now: Now) -> Result<Answer, Full> {
         let (published, appliers) = (&self.published, &mut self.appliers);
-        let standing = Said::Standing(BatchReply::Failed, tx);
+        let status = BatchAnswer::Status(BatchReply::Failed, tx);
         if published.batch(tx).is_none_or(|recorded| recorded.is_aside) {
-            return Ok((standing, None));
+            return Ok((status, None));
         }
-        let work = appliers.works.entry(tx).or_default();
+        let work = appliers.progress.entry(tx).or_default();
         work.fail(now.monotonic);
         if work.ended.is_some() || !(unreadable || work.failed >= FAILURES_MAX) {
-            return Ok((standing, None));
+            return Ok((status, None));
         }
-        let why = if unreadable { "its writes do not read" } else { "it has failed too often" };
-        Ok((standing, Some(self.set_aside(tx, why)?)))
+        let why = if unreadable { "its writes cannot be decoded" } else { "it has failed too often" };
+        Ok((status, Some(self.set_aside(tx, why)?)))
     }
 
     fn set_aside(&mut self, tx: WritePointer, why: &str) -> Result<Ticket, Full> {
         let ticket = self.push(Event::BatchAside { tx, is_aside: true })?;
-        tracing::error!("batch {tx} waits for an operator, and what it writes stays excluded: {why}");
+        tracing::error!("batch {tx} waits for an operator, and its writes stay excluded: {why}");
         Ok(ticket)
     }
 
     fn manage_batch(&mut self, tx: WritePointer, act: BatchAction) -> Result<Answer, Full> {
-        let (core, is_dropped) = (self.core().clone(), self.reset_is_on_its_way(tx));
+        let (core, is_dropped) = (self.core().clone(), self.is_reset_pending(tx));
         let (published, appliers) = (&self.published, &mut self.appliers);
-        let standing = Said::Standing(BatchReply::Managed, tx);
+        let status = BatchAnswer::Status(BatchReply::Managed, tx);
         let Some(recorded) = published.batch(tx).filter(|_| !is_dropped) else {
-            return Ok((standing, self.last_ticket()));
+            return Ok((status, self.last_ticket()));
         };
         let batch = recorded.batch.clone();
-        if let Some(ticket) = appliers.works.get(&tx).and_then(|work| work.ended) {
-            return Ok((standing, Some(ticket)));
+        if let Some(ticket) = appliers.progress.get(&tx).and_then(|work| work.ended) {
+            return Ok((status, Some(ticket)));
         }
         let ticket = match act {
-            BatchAction::SetAside => self.set_aside(tx, "somebody set it aside")?,
+            BatchAction::SetAside => self.set_aside(tx, "an operator set it aside")?,
             BatchAction::Retry => {
-                let work = appliers.works.entry(tx).or_default();
-                *work = Work { applied: work.applied, ..Work::default() };
+                let work = appliers.progress.entry(tx).or_default();
+                *work = Progress { applied: work.applied, ..Progress::default() };
                 self.push(Event::BatchAside { tx, is_aside: false })?
             }
             BatchAction::Discard => {
                 let ticket = core.discard_recorded(tx, &batch)?;
-                appliers.works.entry(tx).or_default().ended = Some(ticket);
-                tracing::warn!("batch {tx} is given up on an operator's word: what stands of it is excluded for good");
+                appliers.progress.entry(tx).or_default().ended = Some(ticket);
+                tracing::warn!("batch {tx} was discarded by an operator: its writes are excluded permanently");
                 ticket
             }
         };
-        Ok((standing, Some(ticket)))
+        Ok((status, Some(ticket)))
     }
 
     fn list_batches(&mut self, after: WritePointer, max: u32, with_writes: bool) -> Vec<BatchInfo> {
         let (published, appliers) = (&self.published, &mut self.appliers);
         let mut bytes = 0;
-        let lines = published.batches_after(after).take(LINES_MAX.min(max as usize)).map(|(tx, recorded)| {
-            line(tx, recorded, appliers.works.get(&tx).map_or(0, |work| work.failed), |_, _| with_writes)
+        let page = published.batches_after(after).take(PAGE_BATCHES.min(max as usize)).map(|(tx, recorded)| {
+            info(tx, recorded, appliers.progress.get(&tx).map_or(0, |work| work.failed), |_, _| with_writes)
         });
-        let fits = |line: &BatchInfo| {
+        let fits = |info: &BatchInfo| {
             let is_first = bytes == 0;
-            bytes += budgeted(line);
+            bytes += budgeted(info);
             is_first || bytes <= PAGE_BYTES
         };
-        lines.take_while(fits).collect()
+        page.take_while(fits).collect()
     }
 }
 
-/// What a batch counts for where bytes are budgeted.
-fn budgeted(line: &BatchInfo) -> usize {
-    LINE_BYTES + line.parts.iter().map(|part| part.writes.as_ref().map_or(0, Vec::len)).sum::<usize>()
+/// The bytes that a batch is charged in page and rate limits.
+fn budgeted(info: &BatchInfo) -> usize {
+    BATCH_OVERHEAD_BYTES + info.parts.iter().map(|part| part.writes.as_ref().map_or(0, Vec::len)).sum::<usize>()
 }
 
-/// The name of a store out of a request, where it was checked.
+/// Converts a store name from a request that was already validated.
 pub(crate) fn name(store: &str) -> StoreName {
-    StoreName::new(store).expect("a name that was read has a length that may be")
+    StoreName::new(store).expect("the request was validated")
 }
 
-fn line(
+fn info(
     tx: WritePointer,
     recorded: &RecordedBatch,
     failed: u32,

@@ -1,16 +1,17 @@
-//! How far garbage may be collected: the visibility bound, and the bound up to which stores clean.
+//! The limits of garbage collection: the visibility bound and the clean bound.
 //!
-//! **Visibility bound**: every reader there is has settled what lies at or below it. It is the least of three. Open
-//! transactions brought what their snapshot had settled with their begin; a begin that is not published yet stands on
-//! the current snapshot, or on one that is not reclaimed; and whoever reads through a snapshot without a transaction is
-//! known to nobody, so what counts for those is the newest snapshot of as long ago as they may read. After a start that
-//! is the snapshot of the start: what the run before had published is unknown and may be read for as long, so until then
-//! the bound is 0.
+//! **Visibility bound**: every pointer at or below it is settled in every reader's snapshot. It is the minimum over
+//! three kinds of reader:
+//! - An open transaction, whose begin event carries the settled pointer of its snapshot.
+//! - An unpublished begin, which uses the current snapshot or one that is not reclaimed yet.
+//! - A reader without a transaction. The sequencer does not know these, so it assumes the snapshot that was newest one
+//!   maximum snapshot age ago. The previous run's snapshots are unknown and may be read for as long, so the bound is 0
+//!   for that time after a start.
 //!
-//! **Clean bound**: nobody can write under a pointer up to it any more. Everybody up to it has ended, and whoever ended
-//! invalid is past its deadline and a delay for writes that were on their way.
+//! **Clean bound**: no client can write under a pointer at or below it any more. All those transactions have ended, and
+//! the invalid ones are past their deadline plus a delay for writes in transit.
 //!
-//! Both stay below a batch that is committed while somebody who applied it may still put its writes again.
+//! Both bounds stay below a committed batch as long as an applier may still repeat its writes.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -25,38 +26,36 @@ use seriatim_wire::{CleanBound, CleanHolder, PruneReport, StoreRefusal};
 use super::GroupCommit;
 use crate::clock::Now;
 use crate::options::Options;
-use crate::transaction_info::listed;
+use crate::transaction_info::describe_open;
 
-/// How often what is settled is noted down.
-const NOTE_EVERY: Duration = Duration::from_millis(250);
-/// What is added to the age of a snapshot, for clocks that run apart.
+/// Interval at which the settled pointer is sampled.
+const SAMPLE_EVERY: Duration = Duration::from_millis(250);
+/// Margin added to the maximum snapshot age, for clock drift.
 const AGE_MARGIN: Duration = Duration::from_secs(1);
-/// With more open transactions than this the walk over them is made four times a second at most. It takes about a
-/// millisecond then.
-const OPEN_WALK_MAX: usize = 1 << 16;
+/// With more open transactions than this, a scan takes about a millisecond and runs at most four times a second.
+const OPEN_SCAN_MAX: usize = 1 << 16;
 
-/// What has to be remembered for the bounds; see the head of this file.
+/// The state from which the bounds are computed.
 pub(crate) struct Bounds {
-    /// For how long somebody may read through a snapshot without a transaction.
+    /// Maximum age of a snapshot that is read without a transaction.
     age_ms: u32,
-    /// That and the margin.
+    /// `age_ms` plus the margin.
     age: Duration,
     /// Offset from the deadline of an invalid transaction to the last moment at which its writes can reach a store.
     pub(super) write_delay_ms: i64,
     /// The same offset from the end of an applier's lease.
     pub(super) apply_delay_ms: i64,
-    /// What was settled when, oldest first; of those older than `age` the newest alone.
+    /// Samples of the settled pointer, oldest first. Of those older than `age`, only the newest is kept.
     settled: VecDeque<(Duration, WritePointer)>,
-    /// The visibility bound, and when it was found.
+    /// The cached visibility bound, and when it was computed.
     pub(super) visible: Option<(Duration, WritePointer)>,
-    /// The greatest clean bound that anybody was given. Starts with the greatest that was ever acknowledged.
-    pub(super) given: WritePointer,
+    /// The highest clean bound issued. It starts at the highest one that a store has acknowledged.
+    pub(super) issued: WritePointer,
     /// Tickets of registrations that are not published yet.
     registering: Vec<Ticket>,
 }
 
 impl Bounds {
-    /// Nothing was given out in this run yet.
     pub(crate) fn new(options: &Options, acknowledged: WritePointer) -> Bounds {
         let delay_ms = i64::try_from(options.write_delay_ms).unwrap_or(i64::MAX);
         Bounds {
@@ -66,22 +65,22 @@ impl Bounds {
             apply_delay_ms: delay_ms,
             settled: VecDeque::new(),
             visible: None,
-            given: acknowledged,
+            issued: acknowledged,
             registering: Vec::new(),
         }
     }
 
-    /// Another run begins: what was read through before it is as unknown as after a start.
+    /// Resets the state for a new run: the snapshots in use are as unknown as after a start.
     #[cfg(feature = "cluster")]
     pub(crate) fn begin_run(&mut self, acknowledged: WritePointer) {
         self.settled.clear();
         self.registering.clear();
-        (self.visible, self.given) = (None, acknowledged);
+        (self.visible, self.issued) = (None, acknowledged);
     }
 
-    /// Notes what is settled for the newest snapshot.
+    /// Samples the settled pointer of the newest snapshot, if a sample is due.
     pub(crate) fn note(&mut self, now: Duration, settled: impl FnOnce() -> WritePointer) {
-        if self.settled.back().is_none_or(|(at, _)| now.saturating_sub(*at) >= NOTE_EVERY) {
+        if self.settled.back().is_none_or(|(at, _)| now.saturating_sub(*at) >= SAMPLE_EVERY) {
             self.settled.push_back((now, settled()));
             while self.settled.get(1).is_some_and(|(at, _)| *at + self.age <= now) {
                 self.settled.pop_front();
@@ -89,7 +88,7 @@ impl Bounds {
         }
     }
 
-    /// What every snapshot has settled that may still be read through without a transaction.
+    /// The pointer that is settled in every snapshot that may still be read without a transaction.
     fn settled_for_unknown(&self, now: Duration) -> WritePointer {
         let old_enough = self.settled.iter().take_while(|(at, _)| *at + self.age <= now);
         old_enough.last().map_or(WritePointer(0), |(_, settled)| *settled)
@@ -97,17 +96,17 @@ impl Bounds {
 }
 
 impl<S: Storage> GroupCommit<S> {
-    /// For how long somebody may read through a snapshot without a transaction.
+    /// Maximum age of a snapshot that is read without a transaction.
     pub(crate) fn snapshot_age_ms(&self) -> u32 {
         self.bounds.age_ms
     }
 
-    /// The visibility bound; see the head of this file. It never goes back while this process runs.
+    /// The visibility bound. It never decreases during a run.
     pub(crate) fn visibility_bound(&mut self, now: Now) -> WritePointer {
         let GroupCommit { published, publisher, bounds, released_to, .. } = self;
         let at = now.monotonic;
         if let Some((found, bound)) = bounds.visible
-            && (found == at || (published.open_len() > OPEN_WALK_MAX && at.saturating_sub(found) < NOTE_EVERY))
+            && (found == at || (published.open_len() > OPEN_SCAN_MAX && at.saturating_sub(found) < SAMPLE_EVERY))
         {
             return bound;
         }
@@ -115,14 +114,14 @@ impl<S: Storage> GroupCommit<S> {
         let late = late_appliers(published, bounds, now).map(|(late, _)| late);
         let begun = publisher.settled_floor(released_to.checked_sub(1).map(Ticket));
         let others = [begun, bounds.settled_for_unknown(at)];
-        let bound = open.into_iter().chain(late).chain(others).min().expect("there are two");
+        let bound = open.into_iter().chain(late).chain(others).min().expect("`others` is not empty");
         let before = bounds.visible.map_or(WritePointer(0), |(_, before)| before);
         assert!(bound >= before, "the visibility bound went back from {before} to {bound}");
         bounds.visible = Some((at, bound));
         bound
     }
 
-    /// How far stores may clean now, and what is in the way of more.
+    /// The clean bound, and the transaction that holds it back.
     fn clean_bound(&mut self, now: Now) -> (WritePointer, Option<Holder>) {
         let settled = self.snapshot().settled();
         let in_progress = (settled < self.snapshot().read_pointer).then(|| WritePointer(settled.0 + 1));
@@ -140,17 +139,17 @@ impl<S: Storage> GroupCommit<S> {
             Some((late, until)) if late < clean => (late, Some(Holder::Applying(WritePointer(late.0 + 1), until))),
             _ => (clean, holder),
         };
-        bounds.given = bounds.given.max(clean);
+        bounds.issued = bounds.issued.max(clean);
         (clean, holder)
     }
 
-    /// How far a store may clean, for somebody who does.
+    /// Both bounds, for a store that is about to clean.
     pub(crate) fn clean_bounds(&mut self, now: Now) -> CleanBound {
         let (clean, _) = self.clean_bound(now);
         CleanBound { clean, visible: self.visibility_bound(now) }
     }
 
-    /// Registers a store; `None` if it is there.
+    /// Registers a store; `None` if it is registered already.
     pub(crate) fn register_store(
         &mut self,
         name: StoreName,
@@ -169,7 +168,7 @@ impl<S: Storage> GroupCommit<S> {
         Ok(Ok(Some(ticket)))
     }
 
-    /// Takes a store out; `None` if it is not there.
+    /// Unregisters a store; `None` if it is not registered.
     pub(crate) fn remove_store(&mut self, name: StoreName) -> Result<Option<Ticket>, Full> {
         if self.published().stores().get(name.as_str()).is_none() {
             return Ok(None);
@@ -177,7 +176,8 @@ impl<S: Storage> GroupCommit<S> {
         self.push(Event::StoreRemoved { name }).map(Some)
     }
 
-    /// A store has cleaned up to a bound. What every store has is then forgotten.
+    /// Records that a store has cleaned up to `bound`. Invalid transactions that every store has cleaned are then
+    /// forgotten.
     pub(crate) fn store_cleaned(
         &mut self,
         name: StoreName,
@@ -188,21 +188,21 @@ impl<S: Storage> GroupCommit<S> {
         if published.stores().get(name.as_str()).is_none() {
             return Ok(Err(StoreRefusal::Unknown));
         }
-        let greatest = bounds.given;
+        let greatest = bounds.issued;
         if bound > greatest {
             return Ok(Err(StoreRefusal::NotHandedOut { bound, greatest }));
         }
         self.push(Event::StoreCleaned { name, bound, at_ms: now.wall_ms }).map(Ok)
     }
 
-    /// Who keeps the invalid set from becoming smaller.
+    /// Reports why the invalid set does not shrink.
     pub(crate) fn prune_report(&mut self, now: Now) -> PruneReport {
         let (clean, holder) = self.clean_bound(now);
         let bounds = CleanBound { clean, visible: self.visibility_bound(now) };
         let holder = match holder {
             None => CleanHolder::Nothing,
             Some(Holder::InProgress(tx)) => match self.core().view(tx) {
-                Some(open) => CleanHolder::Open(Box::new(listed(&open, self.core(), now))),
+                Some(open) => CleanHolder::Open(Box::new(describe_open(&open, self.core(), now))),
                 None => match self.published().batch_with(tx) {
                     Some(batch) => CleanHolder::Recorded(batch),
                     None => CleanHolder::Deciding(tx),
@@ -224,19 +224,20 @@ impl<S: Storage> GroupCommit<S> {
     }
 }
 
-/// Up to where nobody may write any more who applies a batch that is committed by now, and until when that is so.
+/// The pointer just below the first committed batch that an applier may still write, and when that applier's lease
+/// ends.
 fn late_appliers(published: &Published, bounds: &Bounds, now: Now) -> Option<(WritePointer, SequencerTime)> {
     let past = SequencerTime(now.sequencer.0.saturating_add_signed(-bounds.apply_delay_ms));
     published.first_applied_after(past).map(|(first, until)| (WritePointer(first.0 - 1), until))
 }
 
-/// What holds the clean bound back.
+/// The transaction that holds the clean bound back.
 enum Holder {
-    /// This one has not ended.
+    /// It has not ended.
     InProgress(WritePointer),
-    /// The client of this one may still write.
+    /// It is invalid, and its client may still write.
     Writing(StillWriting),
-    /// Somebody may still apply this batch until then, which is committed.
+    /// It is a committed batch, and an applier may write it until this time.
     Applying(WritePointer, SequencerTime),
 }
 
@@ -244,17 +245,17 @@ enum Holder {
 mod tests {
     use super::*;
 
-    /// What the leader before has published may still be read through, and nobody here knows what that was.
+    /// Snapshots of the previous leader may still be in use, and the new leader does not know them.
     #[test]
-    fn after_a_failover_nothing_is_settled_until_no_older_snapshot_is_read() {
+    fn failover_holds_the_bound_at_0_for_one_snapshot_age() {
         let secs = Duration::from_secs;
         let mut bounds = Bounds::new(&Options { snapshot_age_ms: 60_000, ..Options::default() }, WritePointer(3));
         bounds.note(secs(0), || WritePointer(10));
         assert_eq!(bounds.settled_for_unknown(secs(61)), WritePointer(10));
-        (bounds.visible, bounds.given) = (Some((secs(61), WritePointer(10))), WritePointer(9));
+        (bounds.visible, bounds.issued) = (Some((secs(61), WritePointer(10))), WritePointer(9));
         bounds.begin_run(WritePointer(5));
-        // Stores may have cleaned so far, and no further is known to have been told.
-        assert_eq!((bounds.visible, bounds.given), (None, WritePointer(5)));
+        // Stores have acknowledged this bound; no higher one is known to have been issued.
+        assert_eq!((bounds.visible, bounds.issued), (None, WritePointer(5)));
         bounds.note(secs(62), || WritePointer(12));
         bounds.note(secs(90), || WritePointer(20));
         assert_eq!(bounds.settled_for_unknown(secs(122)), WritePointer(0));

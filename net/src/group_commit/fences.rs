@@ -1,24 +1,23 @@
-//! Fences: waiting until everybody who may not have seen a change has ended.
+//! Fences: waiting for the end of every transaction that may have missed a commit.
 //!
-//! What was committed before a fence was asked for is in the published snapshot, so whoever begins later sees it. Who may
-//! not have seen it holds a pointer that had been handed out, or began on an older snapshot. Both are counted in the
-//! published state once everything decided before the fence is published, and counted down as they end.
+//! A commit acknowledged before the fence is in the published snapshot, so later transactions see it. A transaction may
+//! have missed it if its pointer was issued before the fence, or if it began on an older snapshot. Once every decision
+//! before the fence is published, these transactions are counted in the published state, then counted down as they end.
 
 use std::time::Duration;
 
 use seriatim_core::{CommitNumber, Full, Published, Sequencer, WritePointer};
 use seriatim_wire::Fenced;
 
-/// Fences that may be waited for at once: 64. Each looks at every end.
+/// At most 64 fences are pending, since each one examines every transaction end. A further one is refused.
 const FENCES_MAX: usize = 64;
-/// The longest that anybody waits for a fence: 24 h.
+/// Longer timeouts are cut to 24 h.
 const TIMEOUT_MAX: Duration = Duration::from_secs(24 * 3_600);
 
-/// Names one fence.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) struct FenceId(u64);
 
-/// The fences that are waited for; see the head of this file.
+/// The pending fences.
 #[derive(Default)]
 pub(crate) struct Fences {
     raised: Vec<Fence>,
@@ -29,7 +28,7 @@ struct Fence {
     id: FenceId,
     /// Everything decided before the fence has a ticket below this one.
     decided_to: u64,
-    /// Transactions from here on began after it, unless on an older snapshot than this one.
+    /// The fence waits for transactions below this pointer, and for those on a snapshot older than `snapshot`.
     pointer: WritePointer,
     snapshot: CommitNumber,
     deadline: Duration,
@@ -41,10 +40,10 @@ struct Fence {
 enum Open {
     /// The published state does not hold everything decided before the fence yet.
     Uncounted,
-    /// So many in the published state, counted down as they end there.
+    /// The number in the published state, counted down as they end.
     Published(u64),
-    /// So many in the decided state when the time was over.
-    WhenTimeWasUp(u64),
+    /// The number in the decided state at the timeout.
+    AtTimeout(u64),
 }
 
 impl Fence {
@@ -73,8 +72,8 @@ impl Fences {
         Ok(id)
     }
 
-    /// Counts for one of the fences that are not counted yet, if everything decided before it is published. A count walks
-    /// over everything that is open, so the others have to wait for the next call.
+    /// Counts the transactions of one uncounted fence whose earlier decisions are all published. That scans all open
+    /// transactions, so other fences wait for the next call.
     pub(crate) fn count(&mut self, published: &Published, released_to: u64) {
         let uncounted = |fence: &&mut Fence| matches!(fence.open, Open::Uncounted) && fence.decided_to <= released_to;
         if let Some(fence) = self.raised.iter_mut().find(uncounted) {
@@ -103,8 +102,8 @@ impl Fences {
         }
     }
 
-    /// What came of a fence, if that is known by now; it is forgotten then. If its time is over before the published
-    /// state could be counted, the decided one is asked: one walk for all whose time is over.
+    /// Returns the outcome of a fence and removes the fence, once the outcome is known. Fences that time out uncounted
+    /// are counted in the decided state, all in one scan.
     pub(crate) fn outcome(&mut self, id: FenceId, now: Duration, decided: &Sequencer) -> Option<Fenced> {
         let at = self.raised.iter().position(|fence| fence.id == id)?;
         let fence = &self.raised[at];
@@ -114,7 +113,7 @@ impl Fences {
         let fence = &self.raised[at];
         let outcome = match fence.open {
             Open::Published(0) => Fenced::Passed,
-            Open::WhenTimeWasUp(open) => Fenced::TimedOut(open),
+            Open::AtTimeout(open) => Fenced::TimedOut(open),
             Open::Published(open) if now >= fence.deadline => Fenced::TimedOut(open),
             Open::Published(_) | Open::Uncounted => return None,
         };
@@ -131,11 +130,11 @@ impl Fences {
             }
         });
         for (fence, open) in due {
-            fence.open = Open::WhenTimeWasUp(open);
+            fence.open = Open::AtTimeout(open);
         }
     }
 
-    /// Nobody waits for this one any more.
+    /// Cancels a fence.
     pub(crate) fn lower(&mut self, id: FenceId) {
         self.raised.retain(|fence| fence.id != id);
     }
@@ -151,7 +150,7 @@ mod tests {
     }
 
     #[test]
-    fn it_waits_for_older_pointers_and_for_older_snapshots() {
+    fn fence_waits_for_older_pointers_and_older_snapshots() {
         let fence = fence(100, 10);
         assert!(fence.waits_for(WritePointer(99), CommitNumber(10)), "was handed out before the fence");
         assert!(fence.waits_for(WritePointer(100), CommitNumber(9)), "began after it, on an older snapshot");
@@ -159,7 +158,7 @@ mod tests {
     }
 
     #[test]
-    fn what_began_later_on_an_older_snapshot_is_counted_down() {
+    fn later_begin_on_an_older_snapshot_is_counted_down() {
         let mut fences = Fences { raised: vec![Fence { open: Open::Published(1), ..fence(100, 10) }], last: 1 };
         fences.ended(WritePointer(100), CommitNumber(10));
         assert!(matches!(fences.raised[0].open, Open::Published(1)));

@@ -17,42 +17,41 @@ use crate::append_guard::AppendGuard;
 use crate::clock::Now;
 use crate::failure::Failure;
 use crate::options::Options;
-use crate::replay::{apply_group, remember};
-use crate::run::{Mark, idle, idle_limits, stamp};
+use crate::replay::{apply_group, index_commits};
+use crate::run::{StartMark, idle, idle_limits, stamp};
 
 /// Bytes of groups after which a follower stops applying for this turn: 1 MiB.
 const FOLLOW_BYTES: usize = 1 << 20;
-/// Ids of a sliced commit that a follower adds to its conflict index in one turn.
+/// IDs of a sliced commit that a follower adds to its conflict index in one turn.
 const CATCH_UP_IDS: usize = 4096;
 
 impl<S: Storage> GroupCommit<S> {
-    /// The member that this server is.
+    /// This server's Raft state. Panics on a standalone server.
     pub(crate) fn member(&self) -> &Raft<S> {
         self.log.member().expect("a member of a cluster")
     }
 
-    /// The member that this server is.
     pub(crate) fn member_mut(&mut self) -> &mut Raft<S> {
         self.log.member_mut().expect("a member of a cluster")
     }
 
-    /// Applies what was agreed since the last call, or a turn's share of it: heartbeats have to be answered in between.
+    /// Applies newly committed groups, at most a turn's share, so that heartbeats are answered in between.
     pub(crate) fn follow(&mut self, options: &Options, now: Now) -> Result<(), Failure> {
         let mut bytes = 0;
-        while bytes < FOLLOW_BYTES && self.next_agreed()? {
+        while bytes < FOLLOW_BYTES && self.next_committed()? {
             if let Some(image) = self.member_mut().take_state() {
                 self.take_state(&image, options)?;
                 continue;
             }
-            let group = self.log.group().expect("a group that was agreed on");
+            let group = self.log.group().expect("a group was just committed");
             bytes += group.header().payload_bytes as usize;
             apply_group(&mut self.published, &group, |_| ()).map_err(|(_, error)| Failure::Replay(error))?;
-            if let Some(history) = &mut self.following {
-                remember(history, &group).map_err(|(_, error)| Failure::Replay(error))?;
+            if let Some(conflicts) = &mut self.following {
+                index_commits(conflicts, &group).map_err(|(_, error)| Failure::Replay(error))?;
             }
             self.durable_at = now.monotonic;
         }
-        let has_caught_up = self.following.as_mut().is_none_or(|history| history.catch_up(CATCH_UP_IDS));
+        let has_caught_up = self.following.as_mut().is_none_or(|conflicts| conflicts.catch_up(CATCH_UP_IDS));
         self.has_backlog = bytes >= FOLLOW_BYTES || !has_caught_up;
         // An image in the middle of a replay would cover little of the log that made it due.
         if (1..FOLLOW_BYTES).contains(&bytes) {
@@ -61,7 +60,7 @@ impl<S: Storage> GroupCommit<S> {
         Ok(())
     }
 
-    fn next_agreed(&mut self) -> Result<bool, Failure> {
+    fn next_committed(&mut self) -> Result<bool, Failure> {
         if let Some(prepared) = &self.prepared {
             let outcome = self.log.commit_2phase(prepared)?;
             if outcome == Outcome::Pending {
@@ -71,19 +70,19 @@ impl<S: Storage> GroupCommit<S> {
             if outcome == Outcome::Committed {
                 return Ok(true);
             }
-            // Somebody else leads, and what that one has agreed on may be here already.
+            // Another member leads, and groups that it committed may have arrived already.
         }
         Ok(self.log.follow()?)
     }
 
-    /// Takes over the state of another member, which holds all that was agreed up to some point.
+    /// Installs an image from another member, which replaces a committed prefix of the log.
     fn take_state(&mut self, image: &[u8], options: &Options) -> Result<(), Failure> {
         let state = seriatim_quorum::raft::state_of(image).map_err(|_| Failure::Image)?;
         self.published = Published::load_image(state, options.outcomes_max).map_err(|_| Failure::Image)?;
-        if let Some(history) = &mut self.following {
-            history.raise_floor(self.published.csn());
+        if let Some(conflicts) = &mut self.following {
+            conflicts.raise_floor(self.published.csn());
         }
-        tracing::info!("took over the state of another member, up to commit {}", self.published.csn());
+        tracing::info!("installed an image from another member, up to commit {}", self.published.csn());
         Ok(())
     }
 
@@ -95,14 +94,14 @@ impl<S: Storage> GroupCommit<S> {
         }
     }
 
-    /// This server was chosen: it leaves its mark, which the members have to agree on. `None` if they do not take it now.
-    pub(crate) fn leave_mark(&mut self, now: Now) -> Result<Option<Mark>, Failure> {
+    /// Proposes the start mark of this newly elected member. `None` if the quorum accepts no group now.
+    pub(crate) fn propose_mark(&mut self, now: Now) -> Result<Option<StartMark>, Failure> {
         let boot = self.random().max(1);
-        let mark = Mark::new(&self.published, boot, now);
+        let mark = StartMark::new(&self.published, boot, now);
         Ok(self.prepare_events(&mark.events(now), now)?.then_some(mark))
     }
 
-    /// Hands events to the members that no sequencer has decided. False if they were not taken, and nothing is left of them.
+    /// Proposes a group of events that no sequencer decided. Returns false, and discards them, if it is not accepted.
     pub(crate) fn prepare_events(&mut self, events: &[Event], now: Now) -> Result<bool, Failure> {
         for (kind, payload) in AppendGuard::encode_group(&self.published, events, self.shadow_replay)? {
             if let Err(error) = self.log.append(kind, &payload) {
@@ -114,44 +113,44 @@ impl<S: Storage> GroupCommit<S> {
         let stamp = stamp(self.published.csn(), 0, now);
         let prepared = self.log.prepare_2phase(&stamp).map_err(|error| match error {
             seriatim_wal::SubmitError::Poisoned(poisoned) => Failure::from(poisoned),
-            error => panic!("a group of the newest token was not taken: {error}"),
+            error => panic!("the log rejected a group of the current term: {error}"),
         })?;
         if prepared.is_none() {
-            // While the lead is handed over nothing is taken; these are not to wait for what comes after.
+            // No group is accepted during a leadership transfer, and these events must not end up in a later one.
             self.log.abort_2phase(self.member().epoch());
         }
         self.prepared = prepared;
         Ok(prepared.is_some())
     }
 
-    /// Whether the last group that was handed to the members is published, or lost.
-    pub(crate) fn is_settled(&self) -> bool {
+    /// Whether the last proposed group is published or lost.
+    pub(crate) fn has_no_proposal(&self) -> bool {
         self.prepared.is_none()
     }
 
-    /// The mark is agreed on: from now on this server decides.
-    pub(crate) fn lead(&mut self, mark: &Mark, options: &Options) {
-        let history =
+    /// Starts deciding. The start mark must be committed.
+    pub(crate) fn start_leading(&mut self, mark: &StartMark, options: &Options) {
+        let conflicts =
             self.following.take().unwrap_or_else(|| RecoveredConflicts::new(&options.limits, self.published.csn()));
-        let run = mark.serve(&mut self.published, options.limits.clone(), history);
+        let run = mark.serve(&mut self.published, options.limits.clone(), conflicts);
         self.begin_run(run);
     }
 
-    /// Somebody else leads: what was decided here and not agreed on is forgotten. `let_go` is told of the new decided state, and
-    /// lets go of the old one.
-    pub(crate) fn stand_down(&mut self, options: &Options, let_go: impl FnOnce(&Arc<Sequencer>)) {
+    /// Becomes a follower and forgets uncommitted decisions. `replace_core` gets the new decided state and must drop
+    /// its references to the old one.
+    pub(crate) fn step_down(&mut self, options: &Options, replace_core: impl FnOnce(&Arc<Sequencer>)) {
         let csn = self.published.csn();
         let small = Limits { large_pages: false, ..options.limits.clone() };
         let placeholder = RecoveredConflicts::new(&idle_limits(), csn);
         let run = idle(&mut self.published, placeholder);
         let slices = self.take_published_slices();
         let before = self.begin_run(run);
-        let_go(self.core());
-        // Open transactions are checked against this index if the lead comes back.
-        let history = match Arc::into_inner(before) {
+        replace_core(self.core());
+        // Open transactions are checked against this index if this member leads again.
+        let conflicts = match Arc::into_inner(before) {
             Some(before) => RecoveredConflicts::rewind(before, csn, slices),
             None => RecoveredConflicts::new(&small, csn),
         };
-        self.following = Some(history);
+        self.following = Some(conflicts);
     }
 }

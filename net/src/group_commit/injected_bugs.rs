@@ -8,8 +8,8 @@ use seriatim_quorum::QuorumCommit;
 use seriatim_wal::Storage;
 use seriatim_wire::{BatchReply, BatchRequest};
 
-use super::batches::{Answer, Said};
-use super::{DRAIN, EXPIRIES_IN_A_TURN, GroupCommit, hold, settle_up};
+use super::batches::{Answer, BatchAnswer};
+use super::{DRAIN_EVENTS, EXPIRIES_PER_TURN, GroupCommit, enqueue, propagate};
 use crate::clock::Now;
 use crate::failure::Failure;
 use crate::replay::apply_event;
@@ -23,7 +23,7 @@ impl<S: Storage> GroupCommit<S> {
     /// The bugs that are wrong initial values.
     pub(crate) fn inject_at_start(&mut self, on: &BugFlags, batch: Option<BatchBug>) {
         if on.window_left_over {
-            self.window_asked = WritePointer::at_ms(self.window_asked.ms_since_epoch() + WINDOW_IDLE_MS);
+            self.window_requested = WritePointer::at_ms(self.window_requested.ms_since_epoch() + WINDOW_IDLE_MS);
         }
         if on.clean_early {
             self.bounds.write_delay_ms = NEVER_WAIT_MS;
@@ -35,7 +35,7 @@ impl<S: Storage> GroupCommit<S> {
 
     /// Hides slow syncs from the real maintenance, or expires transactions ahead of it.
     pub(crate) fn inject_before_maintenance(&mut self, on: &BugFlags, mut now: Now) {
-        if self.following.is_some() || self.has_accounted {
+        if self.following.is_some() || self.has_stopped {
             return;
         }
         if on.window_fixed {
@@ -45,7 +45,7 @@ impl<S: Storage> GroupCommit<S> {
             now.sequencer = now.sequencer.plus_ms(500);
         }
         if on.expiry_during_commit {
-            self.published.for_some_due(now.sequencer, EXPIRIES_IN_A_TURN, |open| {
+            self.published.for_some_due(now.sequencer, EXPIRIES_PER_TURN, |open| {
                 if matches!(self.core.invalidate(open.tx, InvalidCause::Expired), End::Ending { .. }) {
                     let _ = self.publisher.push(Event::Invalidated { tx: open.tx, cause: InvalidCause::Expired });
                 }
@@ -73,10 +73,10 @@ impl<S: Storage> GroupCommit<S> {
 
     /// Appends the decided events, and returns copies of those that the open group took.
     pub(crate) fn append_and_copy(&mut self) -> Result<Vec<Event>, Failure> {
-        while self.publisher.drain(DRAIN, |ticket, event| hold(&mut self.held, ticket, event)) > 0 {}
-        let mut events: Vec<Event> = self.held.iter().map(|(_, event)| event.clone()).collect();
+        while self.publisher.drain(DRAIN_EVENTS, |ticket, event| enqueue(&mut self.queued, ticket, event)) > 0 {}
+        let mut events: Vec<Event> = self.queued.iter().map(|(_, event)| event.clone()).collect();
         self.append()?;
-        events.truncate(events.len() - self.held.len());
+        events.truncate(events.len() - self.queued.len());
         Ok(events)
     }
 
@@ -87,7 +87,7 @@ impl<S: Storage> GroupCommit<S> {
             event.encode(&mut PointerContext::default(), &mut payload);
             let applied =
                 apply_event(&mut self.published, event.kind() as u8, &payload, &mut PointerContext::default());
-            settle_up(&mut self.publisher, &mut self.fences, &mut self.appliers, applied.map_err(Failure::Replay)?);
+            propagate(&mut self.publisher, &mut self.fences, &mut self.appliers, applied.map_err(Failure::Replay)?);
         }
         self.swap_snapshot();
         Ok(())
@@ -119,7 +119,7 @@ impl<S: Storage> GroupCommit<S> {
             let outcome = self.log.commit_blocking(self.prepared.as_ref())?;
             if self.finish_group(outcome) {
                 self.release_tickets(now);
-            } else if self.has_no_room() {
+            } else if self.is_out_of_space() {
                 break;
             }
         }
@@ -136,12 +136,12 @@ impl<S: Storage> GroupCommit<S> {
     ) -> Result<Answer, Full> {
         let mut answer = self.batch(request.clone(), now, scratch)?;
         match (bug, request, &mut answer.0) {
-            (BatchBug::HalfBatch, BatchRequest::Record(record), Said::Known(BatchReply::Recorded(Ok(_)))) => {
+            (BatchBug::HalfBatch, BatchRequest::Record(record), BatchAnswer::Known(BatchReply::Recorded(Ok(_)))) => {
                 // A commit needs only the change set.
                 let batch = Batch { changes: record.changes, parts: Default::default(), at_ms: now.wall_ms };
                 let _ = self.core.commit_recorded(record.tx, &batch, scratch);
             }
-            (BatchBug::ReplayOlder, _, Said::Known(BatchReply::Leased(leased))) => {
+            (BatchBug::ReplayOlder, _, BatchAnswer::Known(BatchReply::Leased(leased))) => {
                 leased.iter_mut().for_each(|batch| batch.version = self.published.read_pointer());
             }
             _ => {}
@@ -163,6 +163,6 @@ impl<S: Storage> GroupCommit<S> {
     }
 
     pub(crate) fn highest_clean_bound(&self) -> WritePointer {
-        self.bounds.given
+        self.bounds.issued
     }
 }

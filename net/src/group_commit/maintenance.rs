@@ -1,5 +1,4 @@
-//! What operators ask of the durable half: to forget invalid transactions, to raise fences, to hand out its state, and a
-//! line for the log now and then.
+//! Admin operations on the group commit (truncation, fences, images), its metrics and its periodic statistics line.
 
 use std::time::Duration;
 
@@ -16,17 +15,17 @@ use crate::monitoring::counts::Counts;
 /// How often statistics are logged, if anything has changed: 10 s.
 const STATISTICS_EVERY: Duration = Duration::from_secs(10);
 
-/// What a place for an open transaction takes: [`Limits::open_max`](seriatim_core::Limits::open_max) of them.
+/// Bytes of one table slot. There are [`Limits::open_max`](seriatim_core::Limits::open_max) of them.
 const OPEN_BYTES: u64 = 88;
 
-/// What the last line of statistics said.
+/// The values at the last statistics line.
 #[derive(Default)]
 pub(crate) struct Statistics {
-    said_at: Option<Duration>,
+    logged_at: Option<Duration>,
     csn: CommitNumber,
     next: WritePointer,
-    /// That there is no room for further labels was said.
-    said_labels: bool,
+    /// The warning that the label table is full was logged.
+    warned_of_labels: bool,
     /// A truncation ahead of a store was logged in this period.
     warned_of_truncation: bool,
 }
@@ -42,8 +41,8 @@ impl<S: Storage> GroupCommit<S> {
         Ok(Some(ticket))
     }
 
-    /// Forgets every invalid transaction below a pointer: how many there are. If one that began below it is open, this is
-    /// the answer instead: it may still become invalid. Walks over everything that is open or invalid.
+    /// Forgets every invalid transaction below `bound`, and returns their number. If a transaction below `bound` is
+    /// open, returns that one instead, since it may still become invalid. Scans all open and invalid transactions.
     pub(crate) fn truncate_before(&mut self, bound: WritePointer) -> Result<Result<(u64, Ticket), WritePointer>, Full> {
         let mut oldest = bound;
         self.core().for_each_open(|open| oldest = oldest.min(open.tx));
@@ -74,13 +73,13 @@ impl<S: Storage> GroupCommit<S> {
 
     /// Raises a fence at this moment; see `fences.rs`.
     pub(crate) fn raise_fence(&mut self, now: Now, timeout_ms: u64) -> Result<FenceId, Full> {
-        // The pointer first: who takes a lower one has its place in the order of events already.
+        // Read the pointer first: a begin with a lower pointer already has its ticket.
         let next = self.next_pointer();
         let (snapshot, decided_to) = (self.published().csn(), self.next_ticket().0);
         self.fences.raise(next, snapshot, decided_to, now.monotonic, timeout_ms)
     }
 
-    /// What came of a fence, if that is known by now; it is forgotten then.
+    /// Returns the outcome of a fence and removes the fence, once the outcome is known.
     pub(crate) fn fence_outcome(&mut self, fence: FenceId, now: Now) -> Option<Fenced> {
         let core = self.core().clone();
         self.fences.outcome(fence, now.monotonic, &core)
@@ -91,11 +90,11 @@ impl<S: Storage> GroupCommit<S> {
         let mut file = Vec::new();
         self.log()
             .write_image(&mut file, |out| out.write_all(&self.published().save_image()))
-            .expect("memory takes all that is written");
+            .expect("writing to a Vec cannot fail");
         file
     }
 
-    /// Tells how the sequencer and its log are. Costs no more than looking: nothing is walked over.
+    /// Updates the gauges of the sequencer and its log, without scanning anything.
     pub(crate) fn count(&self, counts: &Counts, now: Now) {
         let (published, stats) = (self.published(), self.log().stats());
         counts.commits.set(published.csn().0);
@@ -110,7 +109,7 @@ impl<S: Storage> GroupCommit<S> {
         counts.log_segments.set(stats.segments_used as u64);
         let is_failing = self.log().segment_failure().is_some();
         counts.alarms.set(Alarms(counts.alarms.get()).set(AlarmInfo::DISK_FAILING, is_failing).0);
-        counts.log_shortage.set(u64::from(self.has_no_room()));
+        counts.log_shortage.set(u64::from(self.is_out_of_space()));
         counts.images.set(stats.images_saved);
         counts.leads.set(u64::from(self.following.is_none()));
         let oldest = self.snapshot().in_progress.first();
@@ -124,23 +123,24 @@ impl<S: Storage> GroupCommit<S> {
         counts.keeps.add(1);
     }
 
-    /// Logs how the sequencer is, every ten seconds in which anything happened.
-    pub(crate) fn say_statistics(&mut self, now: Now) {
-        let since = match self.statistics.said_at {
+    /// Logs a statistics line every ten seconds, if there was any activity.
+    pub(crate) fn log_statistics(&mut self, now: Now) {
+        let since = match self.statistics.logged_at {
             Some(at) if now.monotonic.saturating_sub(at) < STATISTICS_EVERY => return,
             at => at,
         };
         let (csn, next) = (self.published().csn(), self.next_pointer());
-        let said_labels = self.core().labels_are_full();
-        let said = Statistics { said_at: Some(now.monotonic), csn, next, said_labels, warned_of_truncation: false };
-        let before = std::mem::replace(&mut self.statistics, said);
-        if said_labels && !before.said_labels {
+        let warned_of_labels = self.core().labels_are_full();
+        let logged =
+            Statistics { logged_at: Some(now.monotonic), csn, next, warned_of_labels, warned_of_truncation: false };
+        let before = std::mem::replace(&mut self.statistics, logged);
+        if warned_of_labels && !before.warned_of_labels {
             tracing::warn!(
-                "{LABELS_MAX} different labels have come: transactions with further ones have none until the next start. A \
-                 label says what a transaction is for; a number of its own in each is too much"
+                "the limit of {LABELS_MAX} different labels is reached: new labels are dropped until the next start. \
+                 Use a label for the purpose of a transaction, not for a unique ID"
             );
         }
-        // The first look is at the start.
+        // The first call, at the start, only takes a sample.
         let Some(since) = since.filter(|_| (csn, next) != (before.csn, before.next)) else { return };
         let passed = now.monotonic.saturating_sub(since);
         let published = self.published();

@@ -1,7 +1,8 @@
-//! Logs the ids of a large commit ahead of its decision, one slice in each group, so that small commits share small groups.
+//! Logs the IDs of a large commit ahead of its decision, one slice in each group, so that small commits share small groups.
 //!
-//! Slices promise nothing: a crash or a refusal leaves them without effect. The commit's event holds all ids as ever, and is
-//! written without them only if they all went before it. So a commit that was not sliced, for any reason, is logged whole.
+//! Slices promise nothing: after a crash or a refusal they have no effect. The commit's event still holds all IDs, and
+//! is written without them only if they were all logged before it. So a commit that was not sliced, for any reason, is
+//! logged whole.
 
 use seriatim_core::event::{Event, PointerContext};
 use seriatim_core::{ChangeId, SliceAssembler, SliceRecord, WritePointer};
@@ -13,7 +14,7 @@ use super::GroupCommit;
 /// The commit whose slices are being logged.
 #[derive(Default)]
 pub(super) struct LoggedSlices {
-    /// The transaction, how many of its ids are logged, and how many it has.
+    /// The transaction, how many of its IDs are logged, and how many it has.
     progress: Option<(WritePointer, usize, usize)>,
     /// The open group has a slice.
     pub is_in_open_group: bool,
@@ -38,7 +39,7 @@ impl LoggedSlices {
         }
     }
 
-    /// An event was appended. A recorded batch commits with ids of its own.
+    /// Notes an appended event. An atomic batch commits with its own IDs, not with the slices.
     #[inline]
     pub fn note(&mut self, event: &Event, kind: u8) {
         self.unpublished += usize::from(kind == SliceRecord::KIND_COMMIT);
@@ -74,7 +75,7 @@ impl<S: Storage> GroupCommit<S> {
         if self.log.open_len() == 0 {
             self.start_group();
         }
-        // Another transaction's is a commit whose event has not been appended yet.
+        // Progress of another transaction belongs to a commit whose event is not appended yet.
         let (owner, logged, _) = *self.slices.progress.get_or_insert((tx, 0, ids.len()));
         if owner != tx || self.slices.is_in_open_group {
             return false;
@@ -82,8 +83,8 @@ impl<S: Storage> GroupCommit<S> {
         let end = ids.len().min(logged + ids_max.min(self.log().group_bytes_max() / (2 * size_of::<ChangeId>())));
         self.payload.clear();
         let kind = SliceRecord::encode_slice(tx, logged, &ids[logged..end], &mut self.payload);
-        self.hasten();
-        // A full disk shows in `has_no_room`, and a failed log at the next submit.
+        self.request_sync();
+        // A full disk shows in `is_out_of_space`, and a failed log at the next submit.
         if self.log.append(kind, &self.payload).is_err() {
             return false;
         }

@@ -1,9 +1,10 @@
-//! Who is let in, what they may ask, and who has to go.
+//! Admission control: authentication, authorization and connection limits.
 //!
-//! Before its hello was taken a connection costs its place and [`HELLO_BYTES_MAX`](seriatim_wire::HELLO_BYTES_MAX) of buffer, twice over at most, and has
-//! [`ServerLimits::hello_within`](super::ServerLimits::hello_within) to say it; nothing else that it sends is looked at. Nor can
-//! strangers keep others out, or waiting: when all places are taken, the one that has been silent for longest goes, and only
-//! some of them are heard in each turn.
+//! Until its hello is accepted, a connection costs one slot and at most twice
+//! [`HELLO_BYTES_MAX`](seriatim_wire::HELLO_BYTES_MAX) of buffer. It must send the hello within
+//! [`ServerLimits::hello_within`](super::ServerLimits::hello_within), and no other request is processed.
+//! Unauthenticated connections cannot lock out or delay others: when all slots are taken the oldest of them is closed,
+//! and each turn reads from only a few of them.
 
 use std::collections::{BTreeSet, VecDeque};
 use std::time::Duration;
@@ -21,53 +22,52 @@ use crate::tokens::{Authenticator, Pass};
 use crate::transport::connection::{Connection, Phase};
 use crate::transport::network::{ConnectionId, Network};
 
-/// Connections without a hello that are read from in one turn. Under TLS each may take a handshake, which costs as much as a
-/// hundred requests of those who are in.
-const HEARD_IN_A_TURN: usize = 2;
+/// Unauthenticated connections read in one turn. Each may need a TLS handshake, which costs as much as a hundred
+/// requests.
+const UNAUTHENTICATED_READS_PER_TURN: usize = 2;
 
-/// What a server without tokens and one with them go by.
+/// Authentication settings, and the connections that have not authenticated yet.
 #[derive(Default)]
 pub(super) struct Admission {
-    gate: Option<Authenticator>,
-    /// What this process says to be let in, whatever the gate asks for.
-    own_secret: Option<[u8; 32]>,
-    /// The gate's, when everybody who is in was last looked at.
+    authenticator: Option<Authenticator>,
+    /// The credential of internal clients, accepted in addition to the tokens.
+    internal_secret: Option<[u8; 32]>,
+    /// The authenticator's version when the open connections were last checked.
     version: u64,
-    /// Who has not said hello, by when they came.
-    strangers: BTreeSet<(Duration, ConnectionId)>,
-    /// Those of them who have something to say, and some who have gone, in the order in which they will be heard.
-    callers: VecDeque<ConnectionId>,
+    /// Connections without a hello, oldest first.
+    unauthenticated: BTreeSet<(Duration, ConnectionId)>,
+    /// Those among them with input, in the order in which they are read. May include closed ones.
+    readable: VecDeque<ConnectionId>,
     pub rejections: Rejections,
 }
 
 impl Admission {
-    /// A connection was accepted.
-    pub fn came(&mut self, connection: &Connection) {
-        self.strangers.insert((connection.opened_at, connection.id));
+    /// Registers a newly accepted connection.
+    pub fn register(&mut self, connection: &Connection) {
+        self.unauthenticated.insert((connection.opened_at, connection.id));
     }
 
-    /// It has said hello, or will not.
-    pub fn no_stranger(&mut self, connection: &Connection) {
-        self.strangers.remove(&(connection.opened_at, connection.id));
+    /// Unregisters a connection that has authenticated or is closing.
+    pub fn unregister(&mut self, connection: &Connection) {
+        self.unauthenticated.remove(&(connection.opened_at, connection.id));
     }
 
-    /// A stranger may have sent something.
-    pub fn calls(&mut self, id: ConnectionId) {
-        self.callers.push_back(id);
+    /// Queues an unauthenticated connection that may have input.
+    pub fn mark_readable(&mut self, id: ConnectionId) {
+        self.readable.push_back(id);
     }
 
-    /// True if there are strangers to be heard.
-    pub fn has_callers(&self) -> bool {
-        !self.callers.is_empty()
+    pub fn has_readable(&self) -> bool {
+        !self.readable.is_empty()
     }
 
-    /// Moves those who are heard in this turn to the others who are. Who has gone takes nobody's turn.
-    pub fn let_some_speak(&mut self, ready: &mut Vec<ConnectionId>, is_there: impl Fn(ConnectionId) -> bool) {
+    /// Moves this turn's share of unauthenticated connections to `ready`. Closed ones do not count against the share.
+    pub fn take_readable(&mut self, ready: &mut Vec<ConnectionId>, is_alive: impl Fn(ConnectionId) -> bool) {
         let mut heard = 0;
-        while heard < HEARD_IN_A_TURN
-            && let Some(id) = self.callers.pop_front()
+        while heard < UNAUTHENTICATED_READS_PER_TURN
+            && let Some(id) = self.readable.pop_front()
         {
-            if is_there(id) {
+            if is_alive(id) {
                 ready.push(id);
                 heard += 1;
             }
@@ -76,48 +76,48 @@ impl Admission {
 }
 
 impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
-    /// From now on lets in only who has a token.
-    pub fn ask_for_tokens(&mut self, gate: Authenticator) {
-        self.admission.version = gate.version();
-        self.admission.gate = Some(gate);
+    /// Requires a token from every connection that authenticates from now on.
+    pub fn ask_for_tokens(&mut self, authenticator: Authenticator) {
+        self.admission.version = authenticator.version();
+        self.admission.authenticator = Some(authenticator);
     }
 
-    /// From now on lets in who says this as well, and trusts him: it never leaves the process.
+    /// Also accepts this secret, with full rights. It never leaves the process.
     pub(crate) fn trust(&mut self, secret: [u8; 32]) {
-        self.admission.own_secret = Some(secret);
+        self.admission.internal_secret = Some(secret);
     }
 
     pub(crate) fn rejections(&self) -> RejectionCounts {
         self.admission.rejections.counts.clone()
     }
 
-    /// What a hello's credentials are worth.
+    /// The rights that a hello's credentials grant, if any.
     fn pass(&self, credentials: &[u8]) -> Option<Pass> {
-        let Admission { gate, own_secret, .. } = &self.admission;
-        let is_own = own_secret.is_some_and(|secret| bool::from(secret.as_slice().ct_eq(credentials)));
+        let Admission { authenticator, internal_secret, .. } = &self.admission;
+        let is_own = internal_secret.is_some_and(|secret| bool::from(secret.as_slice().ct_eq(credentials)));
         if is_own {
             return Some(Pass::TRUSTED);
         }
-        gate.as_ref().map_or(Some(Pass::TRUSTED), |gate| gate.admit(credentials))
+        authenticator.as_ref().map_or(Some(Pass::TRUSTED), |authenticator| authenticator.admit(credentials))
     }
 
-    /// Takes the place of the connection that has not said hello for longest. False if all have.
-    pub(super) fn make_room(&mut self) -> bool {
-        let oldest = self.admission.strangers.pop_first();
+    /// Closes the oldest unauthenticated connection to free its slot. Returns false if there is none.
+    pub(super) fn evict_unauthenticated(&mut self) -> bool {
+        let oldest = self.admission.unauthenticated.pop_first();
         let Some(mut connection) = oldest.and_then(|(_, id)| self.connections.remove(&id)) else { return false };
-        self.turn_away(&mut connection);
+        self.reject_over_limit(&mut connection);
         true
     }
 
-    /// Tells a connection that there is no place for it, and closes it.
-    pub(super) fn turn_away(&mut self, connection: &mut Connection) {
+    /// Replies that the connection limit is reached, and closes the connection.
+    pub(super) fn reject_over_limit(&mut self, connection: &mut Connection) {
         let limit = self.limits.connections_max as u64;
         let message = format!("{limit} connections are open, which is the limit");
         let reply = ErrorReply::new(ErrorCode::TooManyConnections, &message).with_numbers(limit, limit);
         self.admission.rejections.note(Rejection::Limit, self.now.monotonic, &message);
         reply.encode(&mut connection.output, 0);
         connection.send(&mut self.network);
-        self.let_go(connection);
+        self.close_socket(connection);
     }
 
     pub(super) fn hello(&mut self, connection: &mut Connection, id: u64, hello: &Hello<'_>) {
@@ -134,18 +134,18 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         };
         let Some(pass) = self.pass(hello.credentials) else {
             let message = match hello.credentials {
-                [] => "this server asks for a token, and there is none",
-                _ => "this token is none of this server's",
+                [] => "this server requires a token, and none was given",
+                _ => "this server does not accept the token",
             };
             return self.refuse_with(connection, id, unauthorized(Role::Client, None, message));
         };
-        let store = seriatim_wire::SequencerId(self.handler.group_commit.store().0);
+        let store = seriatim_wire::SequencerId(self.handler.group_commit.sequencer_id().0);
         if hello.store.is_some_and(|wanted| wanted != store) {
-            let message = format!("this is store {store}");
+            let message = format!("this server's sequencer ID is {store}");
             return self.refuse_with(connection, id, ErrorReply::new(ErrorCode::WrongStore, &message));
         }
         connection.phase = Phase::Open;
-        self.admission.no_stranger(connection);
+        self.admission.unregister(connection);
         connection.pass = pass;
         connection.session = self.sessions.join(hello.session, || self.handler.group_commit.random());
         connection.label = self.handler.group_commit.core().label_id(hello.label);
@@ -166,16 +166,16 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         answer.encode(&mut connection.output, id);
     }
 
-    /// Answers a request that the connection's role does not allow, and says so.
+    /// Refuses a request that the connection's role does not allow. Returns true if it did.
     pub(super) fn is_denied(&mut self, connection: &mut Connection, id: u64, request: &Request<'_>) -> bool {
         let has = connection.pass.role;
         if has == Role::Admin {
             return false;
         }
         let message = if role_of(request) > has {
-            "this takes a token with the role admin"
+            "this request requires a token with the role admin"
         } else if names_others(self.handler.group_commit.core(), connection.session, request) {
-            "this is another session's transaction, which takes a token with the role admin"
+            "this is another session's transaction, which requires a token with the role admin"
         } else {
             return false;
         };
@@ -188,20 +188,20 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         let (has, next) = (connection.pass.role, self.handler.group_commit.next_pointer());
         let is_denied = has != Role::Admin && changes_any(request, |tx| tx >= next);
         if is_denied {
-            let message = "a long request that names a pointer not yet handed out takes a token with the role admin";
+            let message = "a long request that names a pointer not yet issued requires a token with the role admin";
             unauthorized(Role::Admin, Some(has), message).encode(&mut connection.output, id);
         }
         is_denied
     }
 
-    /// Sends away who has not said hello in time, and whose token is none any more. What the latter have been promised they
-    /// still hear.
-    pub(super) fn keep_out(&mut self) {
+    /// Closes connections whose hello is overdue or whose token was revoked. The latter still get their pending
+    /// replies.
+    pub(super) fn close_unauthorized(&mut self) {
         let (now, within) = (self.now.monotonic, self.limits.hello_within);
-        while let Some((came, id)) = self.admission.strangers.first().copied()
-            && now.saturating_sub(came) > within
+        while let Some((opened_at, id)) = self.admission.unauthenticated.first().copied()
+            && now.saturating_sub(opened_at) > within
         {
-            self.admission.strangers.pop_first();
+            self.admission.unauthenticated.pop_first();
             if let Some(connection) = self.connections.get_mut(&id) {
                 self.admission.rejections.note(
                     Rejection::HelloTimeout,
@@ -212,21 +212,21 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 self.touched.insert(id);
             }
         }
-        let Admission { gate, version, .. } = &mut self.admission;
-        let has_changed = |gate: &&Authenticator| {
-            let newest = gate.version();
+        let Admission { authenticator, version, .. } = &mut self.admission;
+        let has_changed = |authenticator: &&Authenticator| {
+            let newest = authenticator.version();
             std::mem::replace(version, newest) != newest
         };
-        let Some(gate) = gate.as_ref().filter(has_changed) else { return };
+        let Some(authenticator) = authenticator.as_ref().filter(has_changed) else { return };
         let mut revoked = Vec::new();
         for connection in self.connections.values_mut().filter(|connection| connection.phase == Phase::Open) {
-            match gate.admit_again(connection.pass) {
+            match authenticator.admit_again(connection.pass) {
                 Some(pass) => connection.pass = pass,
                 None => revoked.push(connection.id),
             }
         }
         for id in revoked {
-            let mut connection = self.connections.remove(&id).expect("it was just there");
+            let mut connection = self.connections.remove(&id).expect("the connection was just listed");
             self.admission.rejections.note(Rejection::Unauthorized, now, "its token was revoked");
             self.end(&mut connection);
             self.connections.insert(id, connection);
@@ -239,7 +239,7 @@ fn unauthorized(takes: Role, has: Option<Role>, message: &str) -> ErrorReply<'_>
     ErrorReply::new(ErrorCode::Unauthorized, message).with_numbers(takes.number(), has.map_or(0, Role::number))
 }
 
-/// The role that a request takes, if it names nobody else's transaction.
+/// The role that a request requires, unless it names another session's transaction.
 fn role_of(request: &Request<'_>) -> Role {
     match request {
         Request::Hello(_)
@@ -262,7 +262,7 @@ fn role_of(request: &Request<'_>) -> Role {
             | BatchRequest::Applied { .. }
             | BatchRequest::Failed { .. },
         )
-        // Stores come by themselves; that one is gone is an operator's word.
+        // Stores register and report themselves, but only an operator may remove one.
         | Request::Store(StoreRequest::Register { .. } | StoreRequest::CleanBound | StoreRequest::Cleaned { .. }) => {
             Role::Client
         }
@@ -279,8 +279,8 @@ fn role_of(request: &Request<'_>) -> Role {
     }
 }
 
-/// True if a request would change an open transaction that another session has begun. Whose it was is not known after a
-/// restart, nor of one that has ended.
+/// Whether a request would change an open transaction of another session. The owner is unknown after a restart, and
+/// once the transaction has ended.
 fn names_others(core: &Sequencer, session: u64, request: &Request<'_>) -> bool {
     let is_others = |tx: WritePointer| core.view(tx).is_some_and(|open| ![0, session].contains(&open.owner));
     changes_any(request, is_others)

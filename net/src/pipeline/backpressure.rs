@@ -1,14 +1,14 @@
-//! Room for what waits. Nobody can have the server keep more than it has room for, alone or with others:
+//! Backpressure: limits for buffered input, unread replies and unsynced commits, across all connections.
 //!
-//! | what waits | when there is no room for more |
+//! | buffer | at its limit |
 //! |---|---|
-//! | large frames that are not decided yet | further ones are read when one of these is, in the order in which they came |
-//! | answers that are not read | whoever leaves most of them unread is sent away, first of those who take nothing at all |
-//! | commits that the disk has still to take | further ones are refused as `Overloaded`, by the desk; small ones last |
+//! | undecided large frames | further ones are read in arrival order, as space becomes free |
+//! | unread replies | the connection with the most is closed, starting with those that read nothing |
+//! | unsynced commits | the request handler refuses further ones as `Overloaded`, small ones last |
 //!
-//! Each of the three has [`ServerLimits::waiting_bytes_max`](super::ServerLimits::waiting_bytes_max). Small frames need no room
-//! of this: whoever asks for little is served as ever. Nor does it wait long: who has sent more than a little is read on a few
-//! at a time.
+//! Each buffer may hold [`ServerLimits::waiting_bytes_max`](super::ServerLimits::waiting_bytes_max). Small frames need
+//! no reservation, so they are always read. Nor do they wait long: of the connections with a backlog of input, each
+//! turn reads only a few.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -23,28 +23,29 @@ use crate::monitoring::rejections::Rejection;
 use crate::transport::connection::{Connection, Phase, TURN_BYTES};
 use crate::transport::network::{ConnectionId, Network};
 
-/// A frame beyond this needs room, and so much is read in one turn from everybody who has sent something: 64 KiB.
+/// Bytes read from each ready connection in one turn: 64 KiB. A larger frame needs a reservation.
 const SMALL_BYTES: usize = 64 << 10;
-/// Connections that are read on in one turn, of those who have sent more than that.
-const READ_ON_IN_A_TURN: usize = 4;
-/// A large frame for whose room others wait has to come at this rate, or its connection is closed: 32 KiB in each half second.
-const COMES_AT_LEAST: usize = 32 << 10;
-/// Who has taken nothing of its answers for so long does not read.
-const DEAF_AFTER: Duration = Duration::from_secs(1);
+/// Connections with a backlog of input that are read in one turn.
+const BACKLOG_READS_PER_TURN: usize = 4;
+/// Minimum receive rate of a large frame while other connections wait for buffer space: 32 KiB per half second. A
+/// slower connection is closed.
+const RECEIVED_BYTES_MIN: usize = 32 << 10;
+/// A client that has read none of its replies for this long counts as stalled.
+const STALLED_AFTER: Duration = Duration::from_secs(1);
 
-/// See the head of this file.
+/// The buffer space in use, and the connections that wait to be read.
 #[derive(Default)]
 pub(super) struct BufferLimits {
     /// Bytes of the large frames that are being read, as their headers say, or decided in slices.
-    pub lent: usize,
-    /// Who has sent the beginning of another one.
+    pub reserved: usize,
+    /// Connections that have begun a large frame and wait for a reservation.
     queue: VecDeque<ConnectionId>,
-    /// Bytes that all connections together have not read.
+    /// Memory held by the unread replies of all connections.
     unsent: usize,
-    /// Who has sent more than was read, in the order in which they are read on,
-    more: VecDeque<ConnectionId>,
-    /// and whose large frame is coming.
-    coming: VecDeque<ConnectionId>,
+    /// Connections with a backlog of input, in the order in which they are read.
+    backlog: VecDeque<ConnectionId>,
+    /// The same for connections that are sending a large request.
+    large_backlog: VecDeque<ConnectionId>,
 }
 
 impl BufferLimits {
@@ -52,137 +53,138 @@ impl BufferLimits {
     pub fn turn_bytes(connection: &Connection) -> usize {
         match connection.phase {
             Phase::New => seriatim_wire::HELLO_BYTES_MAX as usize,
-            // Its rest and no more, for there was room for that alone.
+            // Only the rest of the frame, since the reservation covers no more.
             _ if connection.lent > 0 => connection.lent.saturating_sub(connection.input.len()).clamp(1, TURN_BYTES),
             _ => SMALL_BYTES,
         }
     }
 
-    /// There is more to be read from this connection.
-    pub fn has_more(&mut self, connection: &Connection) {
-        let queue = if connection.lent > LARGE_BYTES { &mut self.coming } else { &mut self.more };
+    /// Queues a connection that has more input.
+    pub fn queue_read(&mut self, connection: &Connection) {
+        let queue = if connection.lent > LARGE_BYTES { &mut self.large_backlog } else { &mut self.backlog };
         queue.push_back(connection.id);
     }
 
-    /// True if more of a large frame is there to be read.
+    /// Whether more of a large request can be read.
     pub fn has_large(&self) -> bool {
-        !self.coming.is_empty()
+        !self.large_backlog.is_empty()
     }
 
-    /// True if anybody waits to be read on, large frames apart.
-    pub fn is_awaited(&self) -> bool {
-        !self.more.is_empty()
+    /// Whether any connection has a backlog of input, not counting large requests.
+    pub fn has_backlog(&self) -> bool {
+        !self.backlog.is_empty()
     }
 
-    /// True if this connection will be looked at again by itself.
+    /// Whether this connection is queued for reading.
     pub fn has(&self, id: ConnectionId) -> bool {
-        self.more.contains(&id) || self.coming.contains(&id)
+        self.backlog.contains(&id) || self.large_backlog.contains(&id)
     }
 
-    /// Moves those who are read on in this turn to the others who are read.
-    pub fn let_some_on(&mut self, ready: &mut Vec<ConnectionId>) {
-        ready.extend(self.more.drain(..self.more.len().min(READ_ON_IN_A_TURN)));
+    /// Moves this turn's share of the connections with a backlog to `ready`.
+    pub fn take_backlog(&mut self, ready: &mut Vec<ConnectionId>) {
+        ready.extend(self.backlog.drain(..self.backlog.len().min(BACKLOG_READS_PER_TURN)));
     }
 
-    /// Whose large frame is read on in this turn.
+    /// The connection whose large request is read in this turn.
     pub fn next_large(&mut self) -> Option<ConnectionId> {
-        self.coming.pop_front()
+        self.large_backlog.pop_front()
     }
 
-    /// The large frame that a connection had room for is whole, or will not be.
-    pub fn give_back(&mut self, connection: &mut Connection) {
-        self.lent -= std::mem::take(&mut connection.lent);
+    /// Frees a connection's reservation: its large frame is complete or abandoned.
+    pub fn release(&mut self, connection: &mut Connection) {
+        self.reserved -= std::mem::take(&mut connection.lent);
         connection.waits_for_room = false;
     }
 
-    /// If a large frame has begun to come, its rest is read when there is room for it.
-    pub fn ask(&mut self, connection: &mut Connection, bytes_max: usize) {
+    /// Reserves space for a large frame that has begun to arrive, or queues the connection until there is space.
+    pub fn reserve(&mut self, connection: &mut Connection, bytes_max: usize) {
         let wanted = connection.input.announced().unwrap_or_default();
         let has_asked = connection.lent > 0 || connection.waits_for_room;
         if connection.phase != Phase::Open || wanted <= SMALL_BYTES || has_asked {
             return;
         }
         // The largest frame fits when it is alone, whatever the limit.
-        if self.queue.is_empty() && (self.lent == 0 || self.lent + wanted <= bytes_max) {
-            self.lend(connection, wanted);
+        if self.queue.is_empty() && (self.reserved == 0 || self.reserved + wanted <= bytes_max) {
+            self.grant(connection, wanted);
         } else {
             connection.waits_for_room = true;
             self.queue.push_back(connection.id);
         }
     }
 
-    fn lend(&mut self, connection: &mut Connection, wanted: usize) {
-        self.lent += wanted;
-        // It has until the next look but one.
+    fn grant(&mut self, connection: &mut Connection, wanted: usize) {
+        self.reserved += wanted;
+        // Its receive rate is first enforced at the second check from now.
         (connection.lent, connection.had_come) = (wanted, 0);
     }
 
-    /// Counts what a connection has not read by now.
+    /// Updates the total with this connection's unread replies.
     pub fn count_unsent(&mut self, connection: &mut Connection) {
-        // The memory that it takes, which is up to twice as much as is in it.
+        // Count the allocation, which is up to twice the content.
         let unsent = if connection.unsent() == 0 { 0 } else { connection.output.capacity() };
         self.unsent = self.unsent + unsent - std::mem::replace(&mut connection.counted, unsent);
     }
 
-    /// True if others wait for the room that this connection has, and next to nothing has come since the last look.
+    /// Whether others wait for this connection's reservation, and it has sent too little since the last check.
     pub fn is_overdue(&self, connection: &mut Connection) -> bool {
         if connection.lent == 0 {
             return false;
         }
-        let came = connection.input.len();
-        let before = std::mem::replace(&mut connection.had_come, came);
-        // Where there is more to be read, or a whole frame waits for its turn, it is the server that is slow.
-        !self.queue.is_empty() && !connection.has_more && before > 0 && came < before + COMES_AT_LEAST
+        let received = connection.input.len();
+        let before = std::mem::replace(&mut connection.had_come, received);
+        // If input is unread, or a complete frame waits for its turn, the delay is the server's.
+        !self.queue.is_empty() && !connection.has_more && before > 0 && received < before + RECEIVED_BYTES_MIN
     }
 }
 
 impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
-    /// Reads on from those who waited for room, as far as there is some.
-    pub(super) fn make_use_of_room(&mut self) {
-        while let Some(id) = self.room.queue.front().copied() {
+    /// Grants waiting reservations in order, as far as space allows.
+    pub(super) fn grant_reservations(&mut self) {
+        while let Some(id) = self.buffers.queue.front().copied() {
             if let Some(connection) = self.connections.get_mut(&id).filter(|connection| connection.waits_for_room) {
                 let wanted = connection.input.announced().unwrap_or(HEADER_BYTES);
-                if self.room.lent > 0 && self.room.lent + wanted > self.limits.waiting_bytes_max {
+                if self.buffers.reserved > 0 && self.buffers.reserved + wanted > self.limits.waiting_bytes_max {
                     return;
                 }
-                self.room.lend(connection, wanted);
+                self.buffers.grant(connection, wanted);
                 connection.waits_for_room = false;
                 connection.has_more = true;
-                self.room.has_more(connection);
+                self.buffers.queue_read(connection);
             }
-            self.room.queue.pop_front();
+            self.buffers.queue.pop_front();
         }
     }
 
-    /// Sends away who leaves most unread, until there is room again. Who takes some has twice as much room.
-    pub(super) fn send_the_deaf_away(&mut self) {
+    /// Closes the connections with the most unread replies until the total is within the limit. Clients that still read
+    /// are closed only above twice the limit.
+    pub(super) fn close_slow_readers(&mut self) {
         let (now, max) = (self.now.monotonic, self.limits.waiting_bytes_max);
-        while self.room.unsent > max {
-            let is_deaf = |one: &Connection| now.saturating_sub(one.took_at) > DEAF_AFTER;
+        while self.buffers.unsent > max {
+            let is_stalled = |one: &Connection| now.saturating_sub(one.took_at) > STALLED_AFTER;
             let all = self.connections.values().filter(|one| one.counted > 0);
-            let Some(most) = all.max_by_key(|one| (is_deaf(one), one.counted)) else { return };
-            if !is_deaf(most) && self.room.unsent <= 2 * max {
+            let Some(most) = all.max_by_key(|one| (is_stalled(one), one.counted)) else { return };
+            if !is_stalled(most) && self.buffers.unsent <= 2 * max {
                 return;
             }
-            let why = format!("it reads too little: {} bytes waited for it", most.unsent());
+            let why = format!("the client reads its replies too slowly: {} bytes are unsent", most.unsent());
             self.admission.rejections.note(Rejection::Slow, now, why);
-            self.end_now(most.id);
+            self.close(most.id);
         }
     }
 
-    /// Closes a connection, whatever it waits for.
-    pub(super) fn end_now(&mut self, id: ConnectionId) {
-        let mut connection = self.connections.remove(&id).expect("only who is there is closed");
+    /// Closes a connection without waiting for its pending replies.
+    pub(super) fn close(&mut self, id: ConnectionId) {
+        let mut connection = self.connections.remove(&id).expect("the connection is open");
         if connection.phase != Phase::Ending {
             self.end(&mut connection);
         }
-        self.let_go(&connection);
+        self.close_socket(&connection);
     }
 
-    /// Closes a connection that is in no list any more.
-    pub(super) fn let_go(&mut self, connection: &Connection) {
+    /// Frees the buffers and the socket of a connection that is no longer in the map.
+    pub(super) fn close_socket(&mut self, connection: &Connection) {
         self.abandon_sliced(connection.id);
-        self.room.unsent -= connection.counted;
+        self.buffers.unsent -= connection.counted;
         self.network.close(connection.id);
     }
 }

@@ -54,11 +54,11 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.handler.group_commit.forge_visibility_bound(on, self.now);
         self.decide_with_cluster_bugs(on);
         self.handler.group_commit.inject_before_maintenance(on, self.now);
-        if on.abort_on_disconnect && self.now.monotonic - self.kept_at >= TURN_MAX {
+        if on.abort_on_disconnect && self.now.monotonic - self.maintained_at >= TURN_MAX {
             self.sessions.start_search(SequencerTime::NEVER);
             self.sessions.search(|_, gone| self.handler.abort_orphans(|session| gone.contains(&session)));
         }
-        self.keep();
+        self.maintain();
         self.flush_with_bugs(on)?;
         if is_slice_due {
             self.decide_sliced();
@@ -73,7 +73,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         if self.publish_with_bugs(on)? {
             self.submit_with_bugs(on)?;
         }
-        self.tell_members();
+        self.send_to_members();
         self.reply();
         Ok(())
     }
@@ -119,7 +119,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         while self.injector().refresh().on.stop_hangs {
             std::thread::park();
         }
-        if self.injector().bugs.on.early_visible && self.agreement.is_none() {
+        if self.injector().bugs.on.early_visible && self.cluster.is_none() {
             // The real stop would apply the group in flight a second time.
             self.handler.group_commit.await_without_applying(self.now)?;
         }

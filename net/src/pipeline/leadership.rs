@@ -1,13 +1,13 @@
-//! How a pipeline of a cluster agrees with the others: who leads, and what that means for whoever is connected.
+//! The pipeline of a cluster member: role changes, leader leases, redirects and membership changes.
 //!
 //! ```text
-//!  follows ──chosen──▶ takes over ──its mark is agreed on──▶ leads ──another one was chosen──▶ follows
+//! follower ──elected──▶ taking over ──start mark committed──▶ leader ──another member elected──▶ follower
 //! ```
-//! A member that begins or ceases to lead parts with all its connections, as a server does that ends: what was asked and not
-//! answered is in doubt, and whoever leads can settle it.
+//! A member that becomes leader or steps down closes all client connections, like a server that stops. Unanswered
+//! commits are then in doubt, and the new leader can settle them.
 //!
-//! A leader answers begins and questions only when nobody else can lead at the moment at which it looks, and it looks after
-//! the request was read. It has a lease for that, and asks a majority where it has none.
+//! A leader answers begins and queries only if no other member can be leader at some moment after the request was read.
+//! Its lease proves that; without a lease it asks a majority.
 
 mod injected_bugs;
 
@@ -16,7 +16,7 @@ use std::time::Duration;
 use seriatim_core::Published;
 use seriatim_quorum::Term;
 use seriatim_quorum::raft::{
-    Change, ChangeRefusal, Member, MemberId, MemberStatus, Members as Everybody, Raft, Standing,
+    Change, ChangeRefusal, Member, MemberId, MemberStatus, Members as Membership, Raft, Standing,
 };
 use seriatim_wal::Storage;
 use seriatim_wire::{
@@ -30,141 +30,141 @@ use crate::failure::Failure;
 use crate::monitoring::alarms::StallAlarm;
 use crate::options::{ClusterStart, Options};
 use crate::peers::Peers;
-use crate::run::Mark;
+use crate::run::StartMark;
 use crate::transport::connection::{Connection, Phase};
 use crate::transport::network::{ConnectionId, Network};
 
-/// How long a change of the members may take before its asker is told that it is not known what comes of it: 5 s.
-const CHANGE_TAKES: Duration = Duration::from_secs(5);
-/// How long a member that stops waits for what it has decided, and for another one to lead: 2 s each.
-const LEAVING_TAKES: Duration = Duration::from_secs(2);
-/// How often a leader without room for its log tries to have another one lead: 5 s.
-const STEPS_ASIDE_EVERY: Duration = Duration::from_secs(5);
-/// A member that was not heard for so long does not count as there: 2 s.
-const SILENT_AFTER: Duration = Duration::from_secs(2);
+/// Time after which a membership change is answered as timed out, with its outcome unknown: 5 s.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Time that a stopping leader waits in each step, for its decisions to commit and for a successor: 2 s.
+const LEAVE_STEP_TIMEOUT: Duration = Duration::from_secs(2);
+/// Interval at which a leader without disk space tries to transfer leadership: 5 s.
+const HANDOVER_RETRY_EVERY: Duration = Duration::from_secs(5);
+/// A member counts as unreachable after 2 s without a message from it.
+const UNREACHABLE_AFTER: Duration = Duration::from_secs(2);
 
-/// See the head of this file.
-pub(super) struct Agreement {
+/// The state that a pipeline has only as a cluster member.
+pub(super) struct ClusterState {
     peers: Box<dyn Peers>,
     options: Options,
     strict: bool,
-    /// This server would begin another cluster if its directory were lost, and has not said so yet.
+    /// This server would found a second cluster if its directory were lost, and has not warned of that yet.
     would_found: bool,
     role: Role,
-    /// The server is stopping and takes nothing new on: how far that is, and since when.
+    /// While the server stops and accepts no new work: the current step, and when it began.
     leaving: Option<(Leaving, Duration)>,
     inbox: Vec<(MemberId, Vec<u8>)>,
-    /// Whom the sockets know.
-    known: Everybody,
+    /// The membership last passed to `peers`.
+    known: Membership,
     unknown_leader: Option<(MemberId, String)>,
-    /// Since when nobody is known to lead; the last look, where somebody is.
+    /// Since when no leader is known. While one is known, the time of the last sample.
     leaderless_since: Option<Duration>,
-    /// Those who wait until it is sure who leads.
-    in_doubt: Vec<ConnectionId>,
-    changes: Vec<Asked>,
-    /// When a leader without room tries again to have another one lead.
-    steps_aside_at: Duration,
+    /// Connections that wait for a majority to confirm this leader.
+    unconfirmed: Vec<ConnectionId>,
+    changes: Vec<PendingChange>,
+    /// When a leader without disk space next tries to transfer leadership.
+    next_handover_at: Duration,
     replication: StallAlarm,
 }
 
 enum Role {
-    Follows,
-    TakesOver(Mark, Term),
-    Leads(Term),
+    Follower,
+    TakingOver(StartMark, Term),
+    Leader(Term),
 }
 
-/// What a leader that stops is doing.
+/// The steps of a leader's shutdown.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Leaving {
-    /// What is decided is agreed on and answered.
-    Finishes,
-    /// So is that it stops.
-    SaysSo,
-    /// Another one is to lead.
-    HandsOver,
+    /// Committing and answering its decisions.
+    Draining,
+    /// Committing the stop event.
+    LoggingStop,
+    /// Transferring leadership.
+    HandingOver,
 }
 
-/// A change of the members that somebody waits for.
-struct Asked {
+/// A membership change whose reply is pending.
+struct PendingChange {
     connection: ConnectionId,
     id: u64,
-    change: Wanted,
+    change: Goal,
     until: Duration,
 }
 
-enum Wanted {
+enum Goal {
     Change(Change),
     Leader(MemberId),
 }
 
 impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
-    /// From now on the members are reached this way. Before that a member of a cluster waits.
+    /// Attaches the transport to the other members. Until then a cluster member takes no part in Raft.
     ///
     /// # Errors
-    /// If the system does not allow to watch for their messages.
+    /// If the transport's descriptor cannot be registered.
     ///
     /// # Panics
-    /// If the pipeline is none of a cluster.
+    /// If `options` has no cluster settings.
     pub fn meet(&mut self, peers: Box<dyn Peers>, options: &Options) -> std::io::Result<()> {
         let cluster = options.cluster.as_ref().expect("options of a member");
         let (strict, would_found) = (cluster.strict, cluster.birth == ClusterStart::Founder);
         if let Some(fd) = peers.wake_fd() {
             self.network.watch(fd)?;
         }
-        self.agreement = Some(Box::new(Agreement {
+        self.cluster = Some(Box::new(ClusterState {
             peers,
             options: options.clone(),
             strict,
             would_found,
-            role: Role::Follows,
+            role: Role::Follower,
             leaving: None,
             inbox: Vec::new(),
-            known: Everybody::default(),
+            known: Membership::default(),
             unknown_leader: None,
             leaderless_since: None,
-            in_doubt: Vec::new(),
+            unconfirmed: Vec::new(),
             changes: Vec::new(),
-            steps_aside_at: Duration::ZERO,
+            next_handover_at: Duration::ZERO,
             replication: StallAlarm::new(AlarmInfo::REPLICATION_STALLED),
         }));
         Ok(())
     }
 
-    /// The name of this member, if it is one.
+    /// This member's ID; `None` on a standalone server.
     pub fn member_id(&self) -> Option<MemberId> {
         self.handler.group_commit.log.member().map(|member| member.id())
     }
 
-    /// This member as the quorum knows it, what it has published, and the token under which it serves, if it does: for simulations,
-    /// which compare members.
+    /// This member's Raft state, its published state and, if it serves as leader, its term. For simulations, which
+    /// compare members.
     #[doc(hidden)]
     pub fn inspect_member(&self) -> Option<(&Raft<S>, &Published, Option<Term>)> {
         let group_commit = &self.handler.group_commit;
-        let token = match self.agreement.as_deref()?.role {
-            Role::Leads(token) => Some(token),
+        let term = match self.cluster.as_deref()?.role {
+            Role::Leader(term) => Some(term),
             _ => None,
         };
-        Some((group_commit.log.member()?, group_commit.published(), token))
+        Some((group_commit.log.member()?, group_commit.published(), term))
     }
 
-    /// Takes what the others said, and takes on or gives up the lead.
-    pub(super) fn agree(&mut self) -> Result<(), Failure> {
-        let Some(mut agreement) = self.agreement.take() else { return Ok(()) };
-        let outcome = self.agree_by(&mut agreement);
-        self.agreement = Some(agreement);
+    /// Processes the messages of other members, and takes over or steps down as Raft requires.
+    pub(super) fn step_cluster(&mut self) -> Result<(), Failure> {
+        let Some(mut cluster) = self.cluster.take() else { return Ok(()) };
+        let outcome = self.step_member(&mut cluster);
+        self.cluster = Some(cluster);
         outcome
     }
 
-    fn agree_by(&mut self, agreement: &mut Agreement) -> Result<(), Failure> {
-        self.drive_raft(agreement)?;
+    fn step_member(&mut self, cluster: &mut ClusterState) -> Result<(), Failure> {
+        self.drive_raft(cluster)?;
         self.hand_over_if_stalled();
-        self.update_role(agreement)
+        self.update_role(cluster)
     }
 
-    fn drive_raft(&mut self, agreement: &mut Agreement) -> Result<(), Failure> {
-        let Agreement { peers, inbox, .. } = agreement;
+    fn drive_raft(&mut self, cluster: &mut ClusterState) -> Result<(), Failure> {
+        let ClusterState { peers, inbox, .. } = cluster;
         peers.receive(&mut |from, message| inbox.push((from, message)));
-        // After they were read: what a member promises counts from here.
+        // Read the clock after the messages: this member's lease promises count from now.
         let now = self.times.monotonic(&self.clock);
         let member = self.handler.group_commit.member_mut();
         if self.times.leapt() {
@@ -186,49 +186,49 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     }
 
     /// Brings the pipeline's role in line with Raft's, resumes requests that waited for Raft, and sends its messages.
-    fn update_role(&mut self, agreement: &mut Agreement) -> Result<(), Failure> {
-        match (&agreement.role, self.handler.group_commit.member().standing()) {
-            (Role::Leads(token), Standing::Leads(same)) if *token == same => self.step_aside(agreement),
-            (Role::Leads(_), _) => self.stand_down(agreement)?,
-            (Role::Follows | Role::TakesOver(..), _) => {
-                self.handler.group_commit.follow(&agreement.options, self.now)?;
-                self.take_over(agreement)?;
+    fn update_role(&mut self, cluster: &mut ClusterState) -> Result<(), Failure> {
+        match (&cluster.role, self.handler.group_commit.member().standing()) {
+            (Role::Leader(term), Standing::Leads(same)) if *term == same => self.hand_over_if_full(cluster),
+            (Role::Leader(_), _) => self.step_down(cluster)?,
+            (Role::Follower | Role::TakingOver(..), _) => {
+                self.handler.group_commit.follow(&cluster.options, self.now)?;
+                self.take_over(cluster)?;
             }
         }
         self.handler.group_commit.offer_state();
-        self.answer_changes(agreement);
+        self.answer_changes(cluster);
         let member = self.handler.group_commit.member();
-        if !agreement.in_doubt.is_empty() && !matches!(member.standing(), Standing::Elected) {
-            self.ready.append(&mut agreement.in_doubt);
+        if !cluster.unconfirmed.is_empty() && !matches!(member.standing(), Standing::Elected) {
+            self.ready.append(&mut cluster.unconfirmed);
         }
-        self.tell(agreement);
+        self.send_messages(cluster);
         Ok(())
     }
 
-    /// Who has no room for what it decides lets another one lead. If nobody has, each tries in its turn.
-    fn step_aside(&mut self, agreement: &mut Agreement) {
+    /// Transfers leadership if the disk is full. If every member's disk is full, leadership rotates.
+    fn hand_over_if_full(&mut self, cluster: &mut ClusterState) {
         let now = self.now.monotonic;
-        if self.handler.group_commit.has_no_room() && now >= agreement.steps_aside_at {
-            agreement.steps_aside_at = now + STEPS_ASIDE_EVERY;
+        if self.handler.group_commit.is_out_of_space() && now >= cluster.next_handover_at {
+            cluster.next_handover_at = now + HANDOVER_RETRY_EVERY;
             if let Ok(to) = self.handler.group_commit.member_mut().hand_over(None) {
-                tracing::warn!("the disk is full or fails: member {to} is to lead");
+                tracing::warn!("the disk is full or failing: handing over to member {to}");
             }
         }
     }
 
-    /// A member that follows looks whether it was chosen, and one that was, whether it may begin.
-    fn take_over(&mut self, agreement: &mut Agreement) -> Result<(), Failure> {
+    /// Logs the start mark once this member is elected, and starts serving once that mark is committed.
+    fn take_over(&mut self, cluster: &mut ClusterState) -> Result<(), Failure> {
         let group_commit = &mut self.handler.group_commit;
-        let Standing::Leads(token) = group_commit.member().standing() else {
-            if matches!(agreement.role, Role::TakesOver(..)) {
-                agreement.role = Role::Follows;
+        let Standing::Leads(term) = group_commit.member().standing() else {
+            if matches!(cluster.role, Role::TakingOver(..)) {
+                cluster.role = Role::Follower;
                 group_commit.prepared = None;
             }
             return Ok(());
         };
-        match &mut agreement.role {
-            Role::TakesOver(mark, marked) if *marked == token => {
-                if !group_commit.is_settled() {
+        match &mut cluster.role {
+            Role::TakingOver(mark, marked) if *marked == term => {
+                if !group_commit.has_no_proposal() {
                     return Ok(());
                 }
                 self.now = self.times.look(&self.clock);
@@ -239,30 +239,30 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                     }
                     return Ok(());
                 }
-                crate::recovery::memory_check::check_tables(&agreement.options.limits)
+                crate::recovery::memory_check::check_tables(&cluster.options.limits)
                     .map_err(|error| Failure::Memory(error.to_string()))?;
-                group_commit.lead(mark, &agreement.options);
-                tracing::info!("leads, token {token}");
-                agreement.role = Role::Leads(token);
+                group_commit.start_leading(mark, &cluster.options);
+                tracing::info!("serving as leader, term {term}");
+                cluster.role = Role::Leader(term);
                 let here = self.address_of(self.handler.group_commit.member().id());
                 self.begin_run(&here);
             }
             _ => {
-                // Deadlines go on from where they were agreed to be.
+                // Deadlines continue from the last committed sequencer time.
                 self.times.go_on_from(group_commit.published.time());
                 self.now = self.times.look(&self.clock);
-                let agreed_ms = group_commit.member().last_commit_time_ms();
-                let is_ahead = agreed_ms != 0 && self.now.wall_ms.saturating_sub(agreed_ms) > START_AHEAD_MS_MAX;
-                if is_ahead && !agreement.options.accept_clock {
+                let committed_ms = group_commit.member().last_commit_time_ms();
+                let is_ahead = committed_ms != 0 && self.now.wall_ms.saturating_sub(committed_ms) > START_AHEAD_MS_MAX;
+                if is_ahead && !cluster.options.accept_clock {
                     tracing::error!(
-                        "this member's clock is more than 7 days ahead of what was agreed last: another one is to lead"
+                        "this member's clock is more than 7 days ahead of the last committed time: handing over leadership"
                     );
                     let _ = group_commit.member_mut().hand_over(None);
                     return Ok(());
                 }
-                match group_commit.leave_mark(self.now)? {
-                    Some(mark) => agreement.role = Role::TakesOver(mark, token),
-                    // Who has no room on its disk must not lead.
+                match group_commit.propose_mark(self.now)? {
+                    Some(mark) => cluster.role = Role::TakingOver(mark, term),
+                    // A member without disk space must not lead.
                     None => drop(group_commit.member_mut().hand_over(None).is_ok()),
                 }
             }
@@ -270,25 +270,25 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         Ok(())
     }
 
-    fn stand_down(&mut self, agreement: &mut Agreement) -> Result<(), Failure> {
-        agreement.role = Role::Follows;
-        self.answer_changes(agreement);
+    fn step_down(&mut self, cluster: &mut ClusterState) -> Result<(), Failure> {
+        cluster.role = Role::Follower;
+        self.answer_changes(cluster);
         let leader = self.address_of_leader();
         let shown = seriatim_core::text::escape(&leader);
-        tracing::warn!("leads no more; {}", if leader.is_empty() { "nobody does that it knows of" } else { &shown });
+        tracing::warn!("no longer the leader; current leader: {}", if leader.is_empty() { "unknown" } else { &shown });
         self.end_sliced();
-        self.handler.group_commit.stand_down(&agreement.options, |core| self.core_now.replace(core));
+        self.handler.group_commit.step_down(&cluster.options, |core| self.current_core.replace(core));
         self.begin_run(&leader);
-        self.handler.group_commit.follow(&agreement.options, self.now)
+        self.handler.group_commit.follow(&cluster.options, self.now)
     }
 
-    /// Parts with everybody who has said hello: what was asked and not answered is in doubt.
+    /// Redirects every authenticated connection to `leader` and closes it. Unanswered commits are in doubt.
     fn begin_run(&mut self, leader: &str) {
         self.handler.begin_run();
         self.large = Default::default();
-        self.core_now.replace(self.handler.group_commit.core());
+        self.current_core.replace(self.handler.group_commit.core());
         let mut connections: Vec<_> = self.connections.keys().copied().collect();
-        // In an order that does not depend on how they are kept.
+        // Sorted, so that the order does not depend on the hash map.
         connections.sort_unstable();
         for id in connections {
             let Some(mut connection) = self.connections.remove(&id) else { continue };
@@ -314,51 +314,51 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         member.map_or_else(String::new, |member| member.clients.clone())
     }
 
-    /// Hands what is to be said to the sockets.
-    pub(super) fn tell_members(&mut self) {
-        if let Some(mut agreement) = self.agreement.take() {
-            self.tell(&mut agreement);
-            self.agreement = Some(agreement);
+    /// Passes Raft's outgoing messages to the transport.
+    pub(super) fn send_to_members(&mut self) {
+        if let Some(mut cluster) = self.cluster.take() {
+            self.send_messages(&mut cluster);
+            self.cluster = Some(cluster);
         }
     }
 
-    fn tell(&mut self, agreement: &mut Agreement) {
+    fn send_messages(&mut self, cluster: &mut ClusterState) {
         let member = self.handler.group_commit.member_mut();
-        if agreement.known != *member.members() || agreement.unknown_leader.as_ref() != member.unknown_leader() {
-            agreement.known = member.members().clone();
-            agreement.unknown_leader = member.unknown_leader().cloned();
-            let others = agreement.known.iter().filter(|other| other.id != member.id());
+        if cluster.known != *member.members() || cluster.unknown_leader.as_ref() != member.unknown_leader() {
+            cluster.known = member.members().clone();
+            cluster.unknown_leader = member.unknown_leader().cloned();
+            let others = cluster.known.iter().filter(|other| other.id != member.id());
             let others = others.map(|other| (other.id, other.peers.clone()));
-            let others: Vec<_> = others.chain(agreement.unknown_leader.clone()).collect();
-            // One that is new knows nobody yet, and keeps to those it was told of when it started.
+            let others: Vec<_> = others.chain(cluster.unknown_leader.clone()).collect();
+            // A new member knows no others yet, and keeps the contacts that it was started with.
             if !others.is_empty() {
-                if std::mem::take(&mut agreement.would_found) {
+                if std::mem::take(&mut cluster.would_found) {
                     tracing::warn!(
-                        "others belong to this cluster now: start this server with --join ADDR,ADDR from now on, and not with \
-                         --cluster-init; if its directory were lost, it would begin a second cluster"
+                        "this cluster now has other members: start this server with --join ADDR,ADDR from now on, and not with \
+                         --cluster-init; if its directory were lost, it would create a second cluster"
                     );
                 }
-                agreement.peers.set_members(&others);
+                cluster.peers.set_members(&others);
             }
         }
-        member.send(|to, message| agreement.peers.send(to, message));
-        self.handler.group_commit.may_slice = agreement.peers.all_read_slices();
+        member.send(|to, message| cluster.peers.send(to, message));
+        self.handler.group_commit.may_slice = cluster.peers.all_read_slices();
     }
 
-    /// True for a request that has to wait until it is sure that nobody else leads.
-    pub(super) fn is_in_doubt(&mut self, connection: &mut Connection, frame: &Frame<'_>) -> bool {
-        let Some(agreement) = &mut self.agreement else { return false };
-        if connection.phase != Phase::Open || !matches!(agreement.role, Role::Leads(_)) || is_for_anybody(frame) {
+    /// Whether a request must wait until a majority confirms that this member is still the leader.
+    pub(super) fn needs_confirmation(&mut self, connection: &mut Connection, frame: &Frame<'_>) -> bool {
+        let Some(cluster) = &mut self.cluster else { return false };
+        if connection.phase != Phase::Open || !matches!(cluster.role, Role::Leader(_)) || needs_no_lease(frame) {
             return false;
         }
         let now = self.times.monotonic(&self.clock);
         let member = self.handler.group_commit.member_mut();
-        let is_sure = member.holds_lease(now) && (!agreement.strict || waits_for_members(frame));
+        let is_sure = member.holds_lease(now) && (!cluster.strict || waits_for_members(frame));
         if is_sure {
             return false;
         }
         match connection.round {
-            // Nothing was read since: all that is here was here when the round began.
+            // The connection was not read meanwhile, so all its frames arrived before the round began.
             Some(round) if member.confirmed() >= round => false,
             Some(_) => true,
             None => {
@@ -368,17 +368,17 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         }
     }
 
-    /// A connection waits for that.
-    pub(super) fn wait_in_doubt(&mut self, id: ConnectionId) {
-        if let Some(agreement) = &mut self.agreement {
-            agreement.in_doubt.push(id);
+    /// Parks a connection until the next Raft step.
+    pub(super) fn await_confirmation(&mut self, id: ConnectionId) {
+        if let Some(cluster) = &mut self.cluster {
+            cluster.unconfirmed.push(id);
         }
     }
 
-    /// Answers what only the leader can if this is another one. True if that was so.
-    pub(super) fn is_for_leader(&mut self, connection: &mut Connection, id: u64, request: &Request<'_>) -> bool {
-        let Some(agreement) = &self.agreement else { return false };
-        let leads = matches!(agreement.role, Role::Leads(_)) && agreement.leaving.is_none();
+    /// Redirects a request that needs the leader if this member is not serving as leader. Returns true if it did.
+    pub(super) fn redirect_to_leader(&mut self, connection: &mut Connection, id: u64, request: &Request<'_>) -> bool {
+        let Some(cluster) = &self.cluster else { return false };
+        let leads = matches!(cluster.role, Role::Leader(_)) && cluster.leaving.is_none();
         if leads || matches!(request, Request::Hello(_) | Request::Ping(_) | Request::State | Request::Members) {
             return false;
         }
@@ -387,7 +387,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         true
     }
 
-    /// What this member knows of the others.
+    /// This member's view of the cluster.
     pub(super) fn members(&mut self) -> Members {
         let Some(member) = self.handler.group_commit.log.member() else { return Members::default() };
         let leader = match member.standing() {
@@ -411,42 +411,42 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         Members { me: member.id(), leader, token: member.epoch().0, committed, applied, lines: lines.collect() }
     }
 
-    /// Tells how the cluster is, as far as this member knows.
-    pub(super) fn count_members(&mut self) {
+    /// Updates the cluster metrics from this member's view.
+    pub(super) fn update_cluster_metrics(&mut self) {
         let Some(member) = self.handler.group_commit.log.member() else { return };
-        let Some(agreement) = self.agreement.as_mut() else { return };
+        let Some(cluster) = self.cluster.as_mut() else { return };
         let (counts, now) = (&self.handler.counts, self.now.monotonic);
         let voters: Vec<_> = member.statuses().into_iter().filter(|status| status.member.votes).collect();
         let is_heard = |status: &&MemberStatus| {
-            let heard = status.heard.is_some_and(|at| now.saturating_sub(at) < SILENT_AFTER);
+            let heard = status.heard.is_some_and(|at| now.saturating_sub(at) < UNREACHABLE_AFTER);
             heard || status.member.id == member.id()
         };
         let has_leader = !matches!(member.standing(), Standing::Follows(None));
-        let since = agreement.leaderless_since.filter(|_| !has_leader).unwrap_or(now);
-        agreement.leaderless_since = Some(since);
+        let since = cluster.leaderless_since.filter(|_| !has_leader).unwrap_or(now);
+        cluster.leaderless_since = Some(since);
         counts.leaderless_ms.set(now.saturating_sub(since).as_millis() as u64);
-        agreement.replication.report(member.replication(), now, counts);
+        cluster.replication.report(member.replication(), now, counts);
         counts.token.set(member.epoch().0);
         counts.voters.set(voters.len() as u64);
         counts.voters_heard.set(voters.iter().filter(is_heard).count() as u64);
     }
 
-    /// Starts a change of the members; its answer waits until it has happened.
+    /// Starts a membership change. The reply waits until the change has taken effect.
     pub(super) fn change_members(&mut self, connection: &mut Connection, id: u64, change: &MembersChange<'_>) {
         let asked = match self.start_change(change) {
             Ok(change) => change,
             Err(refusal) => return reply::change_members(&mut connection.output, id, Err(refusal)),
         };
-        let until = self.now.monotonic + CHANGE_TAKES;
-        if let Some(agreement) = &mut self.agreement {
+        let until = self.now.monotonic + CHANGE_TIMEOUT;
+        if let Some(cluster) = &mut self.cluster {
             connection.waiting += 1;
-            agreement.changes.push(Asked { connection: connection.id, id, change: asked, until });
+            cluster.changes.push(PendingChange { connection: connection.id, id, change: asked, until });
         }
     }
 
-    fn start_change(&mut self, change: &MembersChange<'_>) -> Result<Wanted, MembersRefusal> {
+    fn start_change(&mut self, change: &MembersChange<'_>) -> Result<Goal, MembersRefusal> {
         change.check()?;
-        if self.agreement.is_none() {
+        if self.cluster.is_none() {
             return Err(MembersRefusal::NoCluster);
         }
         let now = self.now.monotonic;
@@ -457,7 +457,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 if !voter {
                     return Err(MembersRefusal::NotVoter);
                 }
-                return member.hand_over(Some(id)).map(Wanted::Leader).map_err(refusal);
+                return member.hand_over(Some(id)).map(Goal::Leader).map_err(refusal);
             }
             MembersChange::Add { id, peer, client, rack } => Change::Add(Member {
                 id,
@@ -468,20 +468,20 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             }),
             MembersChange::Promote { id } => Change::Promote(id),
             MembersChange::Remove { id } => {
-                let is_there = |other: &MemberId| {
+                let is_alive = |other: &MemberId| {
                     let heard = member.statuses().into_iter().find(|status| status.member.id == *other);
                     let heard = heard.and_then(|status| status.heard);
-                    *other == member.id() || heard.is_some_and(|at| now.saturating_sub(at) < SILENT_AFTER)
+                    *other == member.id() || heard.is_some_and(|at| now.saturating_sub(at) < UNREACHABLE_AFTER)
                 };
                 let left: Vec<_> = member.members().voters().filter(|voter| *voter != id).collect();
-                let heard = left.iter().filter(|voter| is_there(voter)).count();
+                let heard = left.iter().filter(|voter| is_alive(voter)).count();
                 if !left.is_empty() && heard <= left.len() / 2 {
                     return Err(MembersRefusal::NoMajority { voters: left.len() as u64, heard: heard as u64 });
                 }
                 if id == member.id() {
-                    // Whoever leads next is asked again, by the client that loses its connection now.
+                    // The client loses its connection now, and repeats the request to the next leader.
                     member.hand_over(None).map_err(refusal)?;
-                    return Ok(Wanted::Change(Change::Remove(id)));
+                    return Ok(Goal::Change(Change::Remove(id)));
                 }
                 Change::Remove(id)
             }
@@ -489,20 +489,20 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         if !is_done(&change, member.members()) {
             member.change(&change).map_err(refusal)?;
         }
-        Ok(Wanted::Change(change))
+        Ok(Goal::Change(change))
     }
 
-    fn answer_changes(&mut self, agreement: &mut Agreement) {
-        if agreement.changes.is_empty() {
+    fn answer_changes(&mut self, cluster: &mut ClusterState) {
+        if cluster.changes.is_empty() {
             return;
         }
         let (member, now) = (self.handler.group_commit.member(), self.now.monotonic);
         let connections = &mut self.connections;
         let touched = &mut self.touched;
-        agreement.changes.retain(|asked| {
+        cluster.changes.retain(|asked| {
             let is_done = match &asked.change {
-                Wanted::Change(change) => member.has_saved_members() && is_done(change, member.members()),
-                Wanted::Leader(leader) => match member.standing() {
+                Goal::Change(change) => member.has_saved_members() && is_done(change, member.members()),
+                Goal::Leader(leader) => match member.standing() {
                     Standing::Follows(known) => known == Some(*leader),
                     _ => *leader == member.id(),
                 },
@@ -520,40 +520,42 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         });
     }
 
-    /// The server stops: what it has decided is agreed on and answered, and another member leads. As far as that takes no longer
-    /// than it may.
+    /// Before a stop: commits and answers all decisions, then transfers leadership. Each step has a timeout.
     pub(super) fn leave_cluster(&mut self) -> Result<(), Failure> {
         while !self.leave()? {}
         Ok(())
     }
 
-    /// One turn of a member that stops; true when it may. For simulations, in which others have to have theirs meanwhile.
+    /// Runs one turn of a stopping member, and returns true once it may stop. For simulations, which run the other
+    /// members in between.
     #[doc(hidden)]
     pub fn leave(&mut self) -> Result<bool, Failure> {
         let now = self.times.monotonic(&self.clock);
         let (leads, has_sliced, group_commit) = (self.leads(), self.has_sliced(), &mut self.handler.group_commit);
-        let Some(agreement) = &mut self.agreement else { return Ok(true) };
-        let (step, since) = *agreement.leaving.get_or_insert((Leaving::Finishes, now));
+        let Some(cluster) = &mut self.cluster else { return Ok(true) };
+        let (step, since) = *cluster.leaving.get_or_insert((Leaving::Draining, now));
         if !leads {
             return Ok(true);
         }
-        if now - since < LEAVING_TAKES && (step == Leaving::HandsOver || group_commit.is_behind() || has_sliced) {
+        if now - since < LEAVE_STEP_TIMEOUT
+            && (step == Leaving::HandingOver || group_commit.has_unsynced() || has_sliced)
+        {
             self.turn()?;
             return Ok(false);
         }
         let next = match step {
-            Leaving::Finishes if group_commit.account_for_all() => Leaving::SaysSo,
-            Leaving::HandsOver => return Ok(true),
-            _ if group_commit.member_mut().hand_over(None).is_ok() => Leaving::HandsOver,
+            Leaving::Draining if group_commit.queue_stop() => Leaving::LoggingStop,
+            Leaving::HandingOver => return Ok(true),
+            _ if group_commit.member_mut().hand_over(None).is_ok() => Leaving::HandingOver,
             _ => return Ok(true),
         };
-        agreement.leaving = Some((next, now));
+        cluster.leaving = Some((next, now));
         self.end_sliced();
         Ok(false)
     }
 
     fn leads(&self) -> bool {
-        self.agreement.as_ref().is_some_and(|agreement| matches!(agreement.role, Role::Leads(_)))
+        self.cluster.as_ref().is_some_and(|cluster| matches!(cluster.role, Role::Leader(_)))
     }
 }
 
@@ -562,17 +564,17 @@ fn not_leader(leader: &str) -> ErrorReply<'_> {
 }
 
 /// Requests that every member answers.
-fn is_for_anybody(frame: &Frame<'_>) -> bool {
+fn needs_no_lease(frame: &Frame<'_>) -> bool {
     [Op::Ping, Op::State, Op::Members, Op::ChangeMembers].iter().any(|op| *op as u8 == frame.op)
 }
 
-/// Requests whose answers mostly leave when a majority has agreed. What is left are transactions that this server never heard of,
-/// as others may have led meanwhile.
+/// Requests whose replies mostly wait for a majority anyway. The exception is a transaction unknown to this server,
+/// which another leader may have begun meanwhile.
 fn waits_for_members(frame: &Frame<'_>) -> bool {
     [Op::Commit, Op::Abort, Op::Invalidate, Op::Settle].iter().any(|op| *op as u8 == frame.op)
 }
 
-fn is_done(change: &Change, members: &Everybody) -> bool {
+fn is_done(change: &Change, members: &Membership) -> bool {
     match change {
         Change::Add(member) => members.get(member.id).is_some_and(|known| {
             (&known.peers, &known.clients, &known.rack) == (&member.peers, &member.clients, &member.rack)

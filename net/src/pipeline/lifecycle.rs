@@ -28,11 +28,12 @@ use crate::transport::network::Network;
 
 /// How long a stopping pipeline keeps trying to send its last replies.
 const LAST_REPLIES: Duration = Duration::from_secs(1);
-/// Snapshots kept as bases of differences.
+/// Snapshots kept as bases for deltas.
 const SNAPSHOTS_MAX: usize = 1024;
 
 impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
-    /// Recovers what the storage remembers and makes this run's first group durable. Serves nobody yet.
+    /// Recovers the state from the storage and makes this run's first group durable. Serving begins with the first
+    /// turn.
     ///
     /// # Errors
     /// See [`StartError`].
@@ -72,23 +73,23 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         limits: ServerLimits,
     ) -> Started<N, C, S, B> {
         let report = std::mem::take(&mut ready.report);
-        let mut times = ready.times.take().expect("recovery started them");
+        let mut times = ready.times.take().expect("recovery sets the times");
         let now = times.look(&clock);
         let counts = Counts { certificate_until_s: options.certificate_until_s.clone(), ..Counts::default() };
         counts.panicked_ms.set(options.panicked_ms);
         let group_commit = GroupCommit::new(ready, options, SNAPSHOTS_MAX);
         let handler = RequestHandler::new(group_commit, Arc::new(counts), limits.waiting_bytes_max);
-        let core_now = Current::new(handler.group_commit.core());
+        let current_core = Current::new(handler.group_commit.core());
         let pipeline = Pipeline {
-            core_now,
-            agreement: None,
+            current_core,
+            cluster: None,
             network,
             clock,
             times,
             now,
             started: now.monotonic,
             admission: Admission::default(),
-            room: BufferLimits::default(),
+            buffers: BufferLimits::default(),
             sessions: Sessions::default(),
             has_more_orphans: false,
             limits,
@@ -97,12 +98,12 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             events: Vec::new(),
             ready: Vec::new(),
             touched: FxHashSet::default(),
-            kept_at: now.monotonic,
-            looked_after_all_at: now.monotonic,
+            maintained_at: now.monotonic,
+            checked_all_at: now.monotonic,
             submitted_at: now.monotonic,
             slow_syncs: LogLimiter::default(),
             disk: StallAlarm::of_disk(),
-            has_walked: false,
+            has_scanned: false,
             large: LargeRequests::default(),
             sliced: SlicedQueue::default(),
             injector: None,
@@ -111,27 +112,26 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         (pipeline, report)
     }
 
-    /// The network that it speaks over.
+    /// The network that the pipeline serves.
     pub fn network(&mut self) -> &mut N {
         &mut self.network
     }
 
-    /// Whether what is acknowledged outlives the process and a power cut.
+    /// Whether acknowledged commits survive a crash and a power failure.
     pub fn is_durable(&self) -> bool {
         self.handler.group_commit.log().is_durable()
     }
 
-    /// The store that it serves.
-    pub(crate) fn store(&self) -> seriatim_wal::SequencerId {
-        self.handler.group_commit.store()
+    pub(crate) fn sequencer_id(&self) -> seriatim_wal::SequencerId {
+        self.handler.group_commit.sequencer_id()
     }
 
-    /// Which way the log is written.
+    /// A description of the I/O method that writes the log.
     pub fn write_path(&self) -> String {
         self.handler.group_commit.log().write_path()
     }
 
-    /// Starts an image of what is published, whatever the log has grown since the last one.
+    /// Starts an image of the published state, however little the log has grown since the last one.
     pub fn save_image_now(&mut self) {
         self.handler.group_commit.start_image();
     }
@@ -139,7 +139,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Has the network watch the log's completions.
     ///
     /// # Errors
-    /// If the system does not allow it.
+    /// If the descriptor cannot be registered.
     pub(crate) fn watch_log(&mut self) -> std::io::Result<()> {
         match self.handler.group_commit.log().wake_fd() {
             Some(fd) => self.network.watch(fd.as_raw_fd()),
@@ -147,23 +147,23 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         }
     }
 
-    /// What it counts. They can be read from any thread.
+    /// The metrics, which any thread may read.
     pub fn counts(&self) -> Arc<Counts> {
         self.handler.counts.clone()
     }
 
-    /// The decided state. It can be asked from any thread.
+    /// The decided state, which any thread may read.
     pub(crate) fn core(&self) -> Current<Sequencer> {
-        self.core_now.clone()
+        self.current_core.clone()
     }
 
-    /// What garbage collection may go by: versions at or below are settled for everybody who reads, so of each key's the
-    /// newest one that counts in the snapshot will do.
+    /// The visibility bound and the newest snapshot, for garbage collection. Versions at or below the bound are settled
+    /// for every reader, so each key needs only the newest of them that the snapshot includes.
     pub fn visibility_bound(&mut self) -> (WritePointer, Arc<Snapshot>) {
         (self.handler.group_commit.visibility_bound(self.now), self.handler.group_commit.snapshot().clone())
     }
 
-    /// Stops cleanly: what is decided is made durable and answered, every pointer is accounted for, the log is closed.
+    /// Stops cleanly: makes all decisions durable, sends their replies, accounts for every pointer and closes the log.
     ///
     /// # Errors
     /// If the log failed on the way.
@@ -171,7 +171,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         if self.injector.is_some() {
             self.inject_before_stop()?;
         }
-        match self.agreement {
+        match self.cluster {
             Some(_) => self.leave_cluster()?,
             None => {
                 self.finish_sliced()?;

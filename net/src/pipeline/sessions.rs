@@ -1,18 +1,16 @@
-//! Which sessions have connections, and which are gone since when: a session that does not come back within its grace
-//! ends its open transactions.
+//! Sessions and their grace period. If a session does not reconnect in time, its open transactions are ended.
 
 use rustc_hash::{FxHashMap, FxHashSet};
 use seriatim_core::{SequencerTime, WritePointer};
 
 use crate::request_handler::Step;
 
-/// See the head of this file.
 #[derive(Default)]
 pub(crate) struct Sessions {
     live: FxHashMap<u64, Live>,
     /// Sessions without a connection, and when their transactions end.
     left: FxHashMap<u64, SequencerTime>,
-    /// Sessions whose transactions are being searched for, and how far that is.
+    /// Expired sessions whose transactions are being searched for, and the position of the search.
     gone: FxHashSet<u64>,
     searched_to: WritePointer,
 }
@@ -21,15 +19,15 @@ pub(crate) struct Sessions {
 #[derive(Default)]
 struct Live {
     connections: u32,
-    /// It has begun transactions, so that its end means work.
+    /// It has begun transactions, so its expiry needs a search.
     has_begun: bool,
 }
 
 impl Sessions {
-    /// A connection of this session has come. 0 asks for a session that nobody else has, and that nobody can guess: who names
-    /// it owns its transactions.
+    /// Adds a connection to a session. 0 requests a new session with an unguessable ID, because any client that
+    /// presents the ID owns the session's transactions.
     pub(crate) fn join(&mut self, session: u64, random: impl FnOnce() -> u64) -> u64 {
-        // Never 0, which is nobody's.
+        // Never 0, which means no owner.
         let session = if session == 0 { random() | 1 << 63 } else { session };
         let live = self.live.entry(session).or_default();
         live.connections += 1;
@@ -37,7 +35,7 @@ impl Sessions {
         session
     }
 
-    /// A connection of this session has gone.
+    /// Removes a connection from a session. After the last one, the session expires at `until`.
     pub(crate) fn leave(&mut self, session: u64, has_begun: bool, until: SequencerTime) {
         let Some(live) = self.live.get_mut(&session) else { return };
         live.connections -= 1;

@@ -1,4 +1,4 @@
-//! The queue of long requests, which get a share of each turn, one request after the other; [`super::large`] says when.
+//! The queue of long requests. They run one after the other, in a share of each turn that [`super::large`] schedules.
 //!
 //! A long frame leaves its connection's buffer, so pings and other threads that share the connection are served meanwhile. A later
 //! frame that names one of its transactions is queued behind it. Among connections the queue is fair by bytes: a shorter request
@@ -21,7 +21,7 @@ use crate::transport::network::{ConnectionId, Network};
 
 /// Time that a turn spends on long requests, and by which it delays the others: 0.5 ms.
 const SHARE: Duration = Duration::from_micros(500);
-/// Steps in a turn at most, whatever the clock says.
+/// Maximum number of steps in a turn, regardless of the clock.
 const STEPS_MAX: usize = 32;
 /// A request with more transactions is taken to name all.
 const NAMED_MAX: usize = 1024;
@@ -40,9 +40,9 @@ pub(super) struct SlicedQueue {
 
 struct Queued {
     connection: ConnectionId,
-    /// The frame is the first in here.
+    /// The request is the first frame in this buffer.
     buffer: FrameBuffer,
-    named: Named,
+    named: NamedTransactions,
     /// `served_bytes` at which it would be done if its connection were served alone.
     due: u64,
     has_begun: bool,
@@ -51,17 +51,17 @@ struct Queued {
 }
 
 /// The transactions of a request; `None` stands for all.
-pub(super) struct Named(Option<FxHashSet<WritePointer>>);
+pub(super) struct NamedTransactions(Option<FxHashSet<WritePointer>>);
 
-impl Named {
-    pub fn by(request: &Request<'_>) -> Named {
+impl NamedTransactions {
+    pub fn by(request: &Request<'_>) -> NamedTransactions {
         let (mut named, mut count) = (FxHashSet::default(), 0);
         let has_more = names_any(request, |tx| {
             named.insert(tx);
             count += 1;
             count > NAMED_MAX
         });
-        Named((!has_more).then_some(named))
+        NamedTransactions((!has_more).then_some(named))
     }
 }
 
@@ -101,9 +101,9 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             || (connection.queued > 0 && Request::decode(frame).is_ok_and(|request| names_any(&request, is_named)))
     }
 
-    /// Whether the queue takes no further frame of a connection. Then it resumes the connection when it does.
+    /// Whether the queue accepts no further frame from a connection. If so, it resumes the connection later.
     pub(super) fn is_queue_full_for(&mut self, connection: &Connection) -> bool {
-        if connection.queued < QUEUED_MAX && self.room.lent <= self.limits.waiting_bytes_max {
+        if connection.queued < QUEUED_MAX && self.buffers.reserved <= self.limits.waiting_bytes_max {
             return false;
         }
         let first = self.sliced.requests.iter_mut().find(|queued| queued.connection == connection.id);
@@ -111,7 +111,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     }
 
     /// Moves the first frame of a connection to the queue.
-    pub(super) fn queue_sliced(&mut self, connection: &mut Connection, named: Named) {
+    pub(super) fn queue_sliced(&mut self, connection: &mut Connection, named: NamedTransactions) {
         let (input, mut buffer) = (&mut connection.input, FrameBuffer::new(self.limits.body_bytes_max));
         let bytes = input.announced().expect("a whole frame");
         // The smaller part is copied.
@@ -122,8 +122,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             buffer.extend(&input.bytes()[bytes..]);
             std::mem::swap(input, &mut buffer);
         }
-        self.room.give_back(connection);
-        self.room.lent += buffer.len();
+        self.buffers.release(connection);
+        self.buffers.reserved += buffer.len();
         connection.waiting += 1;
         connection.queued += 1;
         connection.large_at = Some(self.now.monotonic);
@@ -137,7 +137,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     /// A connection is closed. Items of its queued frames that are not decided stay as they are, like frames that were not read.
     pub(super) fn abandon_sliced(&mut self, id: ConnectionId) {
-        self.room.lent -= self.sliced.of(id).map(|queued| queued.buffer.len()).sum::<usize>();
+        self.buffers.reserved -= self.sliced.of(id).map(|queued| queued.buffer.len()).sum::<usize>();
         self.sliced.requests.retain(|queued| queued.connection != id);
         self.handler.abandon_sliced(id);
     }
@@ -172,12 +172,12 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     pub(super) fn sliced_due_in(&self) -> Option<Duration> {
         // An open group waits for a write or a segment, whose end starts a turn by itself.
         let waits = self.sliced.waits_for_log && self.handler.group_commit.has_open_group();
-        (self.has_sliced() && !waits).then(|| self.large.rest_left(self.now.monotonic))
+        (self.has_sliced() && !waits).then(|| self.large.pause_left(self.now.monotonic))
     }
 
-    /// Asked before a turn reads, so that other large requests cannot take every share.
+    /// Called before a turn reads, so that other large requests cannot take every share.
     pub(super) fn is_slice_due(&self) -> bool {
-        self.has_sliced() && self.large.rest_left(self.now.monotonic).is_zero()
+        self.has_sliced() && self.large.pause_left(self.now.monotonic).is_zero()
     }
 
     /// This turn's share of the long requests.
@@ -206,7 +206,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         let step = if std::mem::replace(&mut queued.has_begun, true) || self.handler.is_sliced(&frame) {
             self.handler.step_sliced(connection, &frame, self.now, self.large.is_alone(self.now.monotonic))
         } else {
-            self.handler.is_patient = frame.flags & FLAG_DEFER_SYNC != 0;
+            self.handler.defers_sync = frame.flags & FLAG_DEFER_SYNC != 0;
             self.handler.decide(
                 connection,
                 frame.id,
@@ -221,10 +221,10 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             connection.large_at = Some(self.now.monotonic);
             self.ready.extend(queued.is_awaited.then_some(connection.id));
             self.touched.insert(connection.id);
-            self.room.lent -= queued.buffer.len();
+            self.buffers.reserved -= queued.buffer.len();
             self.sliced.served_bytes += queued.buffer.len() as u64;
             self.sliced.requests.pop_front();
-            self.make_use_of_room();
+            self.grant_reservations();
         }
         step
     }

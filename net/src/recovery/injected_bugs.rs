@@ -8,7 +8,7 @@ use super::{Ready, Replayed, conflict_floor, index_commits_after, open, recover,
 use crate::clock::{Clock, Times};
 use crate::failure::StartError;
 use crate::options::Options;
-use crate::run::Mark;
+use crate::run::StartMark;
 use crate::testing::{BugFlags, Bugs};
 
 /// Runs the steps of [`recover`], and tampers with the state between them.
@@ -26,13 +26,13 @@ pub(crate) fn recover_with_bugs<S: Storage>(
         open(storage, options, clock, bugs.shadow_replay, &|log| replay_with_bugs(log, options, clock, on))?;
     #[cfg(feature = "cluster")]
     if super::member::is_member(&opened.replayed, options)? {
-        return super::member::take_part(opened, options, clock);
+        return super::member::start_as_follower(opened, options, clock);
     }
     let published = &opened.replayed.published;
     if on.unaccounted_visible && !published.stopped_cleanly() {
         // The crash is made to look like a clean stop.
         let now = Times::start(clock, published.time()).look(clock);
-        let next = Mark::new(published, opened.boot, now).first;
+        let next = StartMark::new(published, opened.boot, now).first;
         opened.write_group(&[Event::Stop { next }], now, options)?;
     }
     let (mut mark, mut times) = opened.write_mark(options, clock)?;
@@ -51,10 +51,10 @@ fn replay_with_bugs(
 ) -> Result<Replayed, StartError> {
     let mut replayed = replay(log, options, clock, |_| ())?;
     let floor = conflict_floor(&replayed.published, CommitNumber(replayed.report.image.unwrap_or(0)));
-    replayed.history =
+    replayed.conflicts =
         RecoveredConflicts::new(&options.limits, if on.image_without_floor { CommitNumber(0) } else { floor });
     if !on.history_forgotten && floor < replayed.published.csn() {
-        index_commits_after(floor, log, &mut replayed.history)?;
+        index_commits_after(floor, log, &mut replayed.conflicts)?;
     }
     Ok(replayed)
 }

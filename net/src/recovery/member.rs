@@ -12,9 +12,9 @@ use crate::options::{ClusterStart, Options};
 use crate::replay::{apply_group, replay_error};
 use crate::run::idle;
 
-pub(crate) fn memory_of_image(recovered: &Recovered) -> Result<Memory, Malformed> {
+pub(crate) fn raft_state_of_image(recovered: &Recovered) -> Result<Memory, Malformed> {
     match &recovered.image {
-        Some(image) => Memory::of_image(image.bytes()).map(|(memory, _)| memory),
+        Some(image) => Memory::of_image(image.bytes()).map(|(raft_state, _)| raft_state),
         None => Ok(Memory::default()),
     }
 }
@@ -22,14 +22,14 @@ pub(crate) fn memory_of_image(recovered: &Recovered) -> Result<Memory, Malformed
 /// Replays all entries of a member, and returns the state up to the last one that is known to be committed.
 pub(crate) fn replay_entries(
     mut published: Published,
-    memory: &Memory,
+    raft_state: &Memory,
     store: SequencerId,
     mut each: impl FnMut(u64),
 ) -> Result<Published, StartError> {
-    let Some(id) = memory.member()? else { return Ok(published) };
-    let known = memory.replay::<StartError>(store, Reach::Committed, |_| Ok(()))?;
+    let Some(id) = raft_state.member()? else { return Ok(published) };
+    let known = raft_state.replay::<StartError>(store, Reach::Committed, |_| Ok(()))?;
     let mut committed = None;
-    let all = memory.replay::<StartError>(store, Reach::Everything, |group| {
+    let all = raft_state.replay::<StartError>(store, Reach::Everything, |group| {
         if group.header().first > known.last() {
             committed.get_or_insert_with(|| published.clone());
         }
@@ -38,13 +38,13 @@ pub(crate) fn replay_entries(
         Ok(())
     })?;
     // The only voter's disk is the majority.
-    let votes_alone = [known, all].iter().all(|stands| stands.members().voters().eq([id]));
+    let votes_alone = [known, all].iter().all(|replayed| replayed.members().voters().eq([id]));
     Ok(committed.filter(|_| !votes_alone).unwrap_or(published))
 }
 
-/// Whether this start is one of a member, by the directory and by what was asked for.
+/// Whether the server starts as a cluster member, given its directory and its options.
 pub(crate) fn is_member(replayed: &Replayed, options: &Options) -> Result<bool, StartError> {
-    match (replayed.memory.member()?, &options.cluster) {
+    match (replayed.raft_state.member()?, &options.cluster) {
         (None, None) => Ok(false),
         (Some(_), None) => Err(StartError::IsMember),
         (None, Some(cluster)) => Ok(cluster.birth != ClusterStart::None),
@@ -52,20 +52,20 @@ pub(crate) fn is_member(replayed: &Replayed, options: &Options) -> Result<bool, 
     }
 }
 
-/// Starts as a member, which at first follows.
-pub(super) fn take_part<S: Storage>(
+/// Starts as a follower, after initialising the Raft state if the directory has none.
+pub(super) fn start_as_follower<S: Storage>(
     opened: Opened<S>,
     options: &Options,
     clock: &impl Clock,
 ) -> Result<Ready<S>, StartError> {
     memory_check::check_tables(&options.limits)?;
     let Opened { mut log, replayed, store, shadow_replay, .. } = opened;
-    let Replayed { mut published, history, report, memory } = replayed;
+    let Replayed { mut published, conflicts, report, raft_state } = replayed;
     let cluster = options.cluster.as_ref().ok_or(StartError::IsMember)?;
-    let memory = match memory.member()? {
-        Some(_) => memory,
+    let raft_state = match raft_state.member()? {
+        Some(_) => raft_state,
         None => {
-            // Short enough to be typed, and never met twice by the few members that a cluster ever has.
+            // Short enough to type, and long enough not to collide among the few members that a cluster ever has.
             let id = (log.random() >> 32).max(1);
             let (peers, clients, rack) = (cluster.peers.clone(), cluster.clients.clone(), cluster.rack.clone());
             let members = match cluster.birth {
@@ -78,31 +78,36 @@ pub(super) fn take_part<S: Storage>(
     };
     let mut times = Times::start(clock, published.time());
     let now = times.look(clock);
-    let raft =
-        Raft::start(log, memory, RaftOptions { two_racks: cluster.two_racks, plant: cluster.plant }, now.monotonic)?;
-    let run = idle(&mut published, history);
+    let raft = Raft::start(
+        log,
+        raft_state,
+        RaftOptions { two_racks: cluster.two_racks, plant: cluster.plant },
+        now.monotonic,
+    )?;
+    let run = idle(&mut published, conflicts);
     let log = Quorum::Raft(Box::new(raft));
     Ok(Ready { run, published, log, times: Some(times), store, shadow_replay, report })
 }
 
-/// What a member goes on with alone.
+/// The state with which [`force_new`] lets a member continue alone.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct RecoveredMember {
-    /// Its name.
+    /// The member's ID.
     pub member: MemberId,
-    /// How many members the cluster had that it leaves.
+    /// Number of members in the old cluster.
     pub members: usize,
-    /// Commits that it has.
+    /// Number of commits that the member has.
     pub commits: u64,
-    /// How many of them it did not know to be agreed. They count from now on.
+    /// How many of them it did not know to be on a majority. They count as committed from now on.
     pub doubtful: u64,
 }
 
-/// Takes a member whose others are lost for good out of their cluster; see [`Raft::force_new`]. The next start serves alone, and
-/// others may join it. Nothing is changed if `confirm` says no to what would become of it.
+/// Makes a member the only one of its cluster, after the others are permanently lost; see [`Raft::force_new`]. It
+/// serves alone from its next start, and new members may join. Changes nothing if `confirm` rejects the resulting
+/// state.
 ///
 /// # Errors
-/// If the directory is none of a member, or cannot be read or written.
+/// If the directory does not belong to a member, or cannot be read or written.
 pub fn force_new<S: Storage>(
     storage: S,
     options: &Options,
@@ -110,27 +115,27 @@ pub fn force_new<S: Storage>(
 ) -> Result<Option<RecoveredMember>, StartError> {
     let (mut log, recovered) = Log::open(storage, options.log.clone())?;
     let mut published = super::from_image(&recovered, options.outcomes_max)?;
-    let mut memory = memory_of_image(&recovered)?;
+    let mut raft_state = raft_state_of_image(&recovered)?;
     for group in recovered.groups() {
-        memory.take(&group)?;
+        raft_state.take(&group)?;
     }
-    let member = memory.member()?.ok_or(StartError::NoMember)?;
+    let member = raft_state.member()?.ok_or(StartError::NoMember)?;
     let store = recovered.store;
     drop(recovered);
-    let mut agreed = published.csn().0;
-    memory.replay::<StartError>(store, Reach::Committed, |group| {
-        agreed = group.stamp().commits;
+    let mut committed = published.csn().0;
+    raft_state.replay::<StartError>(store, Reach::Committed, |group| {
+        committed = group.stamp().commits;
         Ok(())
     })?;
-    let stands = memory.replay::<StartError>(store, Reach::Everything, |group| {
+    let replayed = raft_state.replay::<StartError>(store, Reach::Everything, |group| {
         apply_group(&mut published, group, |_| ()).map_err(replay_error)
     })?;
     let commits = published.csn().0;
-    let members = stands.members().iter().count();
-    let survivor = RecoveredMember { member, members, commits, doubtful: commits.saturating_sub(agreed) };
+    let members = replayed.members().iter().count();
+    let survivor = RecoveredMember { member, members, commits, doubtful: commits.saturating_sub(committed) };
     if !confirm(&survivor) {
         return Ok(None);
     }
-    Raft::force_new(&mut log, &stands, &published.save_image())?;
+    Raft::force_new(&mut log, &replayed, &published.save_image())?;
     Ok(Some(survivor))
 }

@@ -15,7 +15,7 @@ use crate::failure::StartError;
 /// Memory that a sequencer needs beside its tables in order to start: stacks, buffers of the log, code.
 const OTHER_BYTES: usize = 24 << 20;
 
-/// Before the tables are allocated. `log_bytes` are still to be taken by a log in memory.
+/// The check before the tables are allocated. `log_bytes` is the memory that an in-memory log will still take.
 pub(crate) fn check_all(limits: &Limits, log_bytes: usize) -> Result<(), StartError> {
     try_mapping(limits, &[limits.index_bytes(), log_bytes.saturating_add(limits.table_bytes() + OTHER_BYTES)])?;
     // Only an index in large pages is touched at the start.
@@ -27,7 +27,7 @@ pub(crate) fn check_all(limits: &Limits, log_bytes: usize) -> Result<(), StartEr
     }
 }
 
-/// When the index is allocated and the other tables are not. Threads of the log have taken their share by then.
+/// The check after the index is allocated and the log's threads have started, before the other tables are allocated.
 pub(crate) fn check_tables(limits: &Limits) -> Result<(), StartError> {
     try_mapping(limits, &[limits.table_bytes() + OTHER_BYTES / 2])
 }

@@ -1,29 +1,28 @@
-//! A data directory as of an earlier moment, in which no pointer is handed out twice.
+//! Point-in-time restore: builds a data directory as of an earlier moment, without ever issuing a pointer twice.
 //!
-//! The log is replayed up to the moment, and what comes out becomes the image that a new directory begins with. But the world has
-//! gone on: a server handed out pointers after that moment, wrote commits down, and stores hold versions under them. None of that
-//! may be seen in the restored store, and none of those pointers may come again. That is what a start after a crash deals with
-//! all the time ([`seriatim_core::Published`] excludes what was left unaccounted), so the directory is left as a crash would
-//! leave it:
+//! The log is replayed up to the restore point, and the result becomes the first image of a new directory. After that
+//! point the original server issued more pointers and logged more commits, and stores hold versions under them. Those
+//! versions must stay invisible, and those pointers must not be reused. Crash recovery solves the same problem
+//! ([`seriatim_core::Published`] excludes unaccounted pointers), so the directory is made to look crashed:
 //!
-//! - [`Event::Start`] with the first pointer that the state at the moment calls free. It excludes what was handed out before the
-//!   moment and had no begin yet, and it ends a clean stop, should the moment lie behind one: after a stop nothing counts as
+//! - [`Event::Start`] with the first free pointer of the restored state. It excludes earlier pointers whose begin was
+//!   not logged yet. It also cancels a clean stop just before the restore point, after which no pointer would count as
 //!   unaccounted.
-//! - [`Event::Window`] from there to an end above every pointer that can have been handed out until now. There is no hole between
-//!   the two, so the next start excludes all of `[first, end)`: whatever was written under those pointers is in no snapshot, a
-//!   commit among them is answered `Invalid(Unaccounted)`, and new pointers begin at `end` or above. The read pointer stands
-//!   where it stood, and moves with the first commit of the restored store, far above.
-//! - [`Event::Invalidated`] for each transaction that was open. It may have committed since, and its client may ask again; what
-//!   commits would have to be checked against is not known any more. So its writes are excluded too.
+//! - [`Event::Window`] from there to above every pointer that can have been issued until now. There is no gap between
+//!   the two, so the next start excludes all of `[first, end)`: no snapshot includes writes under those pointers, a
+//!   commit of one is answered `Invalid(Unaccounted)`, and new pointers start at `end` or above. The read pointer is
+//!   unchanged until the first new commit moves it far up.
+//! - [`Event::Invalidated`] for each open transaction. It may have committed since and its client may retry, but the
+//!   data for its conflict check is gone. So its writes are excluded too.
 //!
-//! Recorded batches stay recorded: they were promised to happen before the moment, and are applied and committed once more.
+//! Atomic batches stay recorded: they were acknowledged before the restore point, and are applied and committed again.
 //!
-//! Of a cluster's member the state alone is taken, with everything that the member had by then, and no vote. What comes out is
-//! the directory of a single server, from which a new cluster may be founded: a member that came back with an old vote could
-//! break a promise. Its groups then have the lowest token again, so members of the old cluster must not meet it.
+//! From a cluster member only the state is restored, with all entries that it had by then, and not its vote: a member
+//! that returned with an old vote could break Raft's guarantees. The result is a standalone directory, from which a new
+//! cluster can be founded. Its terms start over, so members of the old cluster must not reach it.
 //!
-//! The first record of the log cannot be replayed by itself: should the image be lost, the directory is refused and not taken for
-//! that of an empty store.
+//! The first record of the new log deliberately fails to replay. If the image is lost, the directory is therefore
+//! refused instead of being taken for an empty one.
 
 use seriatim_core::event::{Event, PointerContext};
 use seriatim_core::{InvalidCause, OUTCOMES_MAX_DEFAULT, Published, WritePointer};
@@ -37,25 +36,25 @@ use crate::failure::{Failure, ReplayError, StartError};
 use crate::replay::{apply_event, apply_group, enter_group, replay_error};
 use crate::run::stamp;
 
-/// So far above the clock no pointer was handed out yet, should that of the server have been ahead of ours: 1 min.
-const CLOCKS_APART_MS: u64 = 60_000;
+/// Margin in case the original server's clock was ahead of this machine's: 1 min.
+const CLOCK_SKEW_MS: u64 = 60_000;
 
 /// Events that go into one group.
 const EVENTS_MAX: usize = 1_000;
 
-/// Up to where a log is replayed.
+/// The point up to which a log is replayed.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Until {
     /// To its end.
     End,
-    /// To the last group before the first one that was written later, in ms since the Unix epoch.
+    /// Up to, but not including, the first group written after this time, in ms since the Unix epoch.
     Time(u64),
     /// To this commit exactly.
     Commit(u64),
 }
 
 impl Until {
-    /// Whether more is wanted of a log that has come to this commit time and so many commits.
+    /// Whether replay continues after reaching this commit time and this number of commits.
     pub fn goes_on(self, time_ms: u64, commits: u64) -> bool {
         match self {
             Until::End => true,
@@ -72,7 +71,7 @@ impl Until {
         }
     }
 
-    /// Applies a group as far as it goes.
+    /// Applies the part of a group that precedes the restore point.
     fn apply(self, published: &mut Published, group: &Group<'_>) -> Result<(), (Lsn, ReplayError)> {
         let Until::Commit(last) = self else { return apply_group(published, group, |_| {}) };
         let mut context = PointerContext::default();
@@ -89,11 +88,11 @@ impl Until {
 }
 
 impl SavedState {
-    /// Replays what an archive remembers up to a moment. Of a cluster's member it holds all that the member had, but for what its
-    /// log shows to have been replaced.
+    /// Replays an archive up to a restore point. For a cluster member this includes all its entries, except those that
+    /// its log shows to have been overwritten.
     ///
     /// # Errors
-    /// If the image or a record does not read, or does not follow from what was before.
+    /// If the image or a record cannot be decoded, or is inconsistent with the state before it.
     pub fn replay_until(recovered: &Recovered, until: Until) -> Result<SavedState, StartError> {
         let mut published = from_image(recovered, OUTCOMES_MAX_DEFAULT)?;
         let mut written_ms = 0;
@@ -102,28 +101,28 @@ impl SavedState {
             until.apply(published, group).map_err(replay_error)
         };
         #[cfg(feature = "cluster")]
-        let (mut memory, is_member) = {
+        let (mut raft_state, is_member) = {
             let image = recovered.image.as_ref().map_or(&[][..], |image| image.bytes());
             let state = seriatim_quorum::raft::state_of(image)?;
-            (super::member::memory_of_image(recovered)?, state.len() < image.len())
+            (super::member::raft_state_of_image(recovered)?, state.len() < image.len())
         };
         #[cfg(not(feature = "cluster"))]
         let is_member = false;
         for group in recovered.groups() {
-            // What a member wrote later tells which of its entries were agreed on.
+            // A member's log is read to its end: later records show which entries were committed.
             if !is_member && !until.reaches(group.stamp()) {
                 break;
             }
             #[cfg(feature = "cluster")]
-            if memory.take(&group)? {
+            if raft_state.take(&group)? {
                 continue;
             }
             apply(&mut published, &group)?;
         }
         #[cfg(feature = "cluster")]
-        if memory.member()?.is_some() {
+        if raft_state.member()?.is_some() {
             let mut is_reached = false;
-            memory.replay::<StartError>(recovered.store, seriatim_quorum::raft::Reach::Everything, |group| {
+            raft_state.replay::<StartError>(recovered.store, seriatim_quorum::raft::Reach::Everything, |group| {
                 is_reached |= !until.reaches(group.stamp());
                 if is_reached { Ok(()) } else { apply(&mut published, group) }
             })?;
@@ -132,18 +131,18 @@ impl SavedState {
         Ok(SavedState { store: SequencerId(recovered.store.0), lsn: recovered.durable.0, written_ms, token, published })
     }
 
-    /// Whether a log is that of a cluster's member.
+    /// Whether a log belongs to a cluster member.
     ///
     /// # Errors
-    /// If what it remembers as one does not read.
+    /// If its Raft state cannot be decoded.
     pub fn is_of_member(recovered: &Recovered) -> Result<bool, StartError> {
         #[cfg(feature = "cluster")]
         {
-            let mut memory = super::member::memory_of_image(recovered)?;
+            let mut raft_state = super::member::raft_state_of_image(recovered)?;
             for group in recovered.groups() {
-                memory.take(&group)?;
+                raft_state.take(&group)?;
             }
-            Ok(memory.member()?.is_some())
+            Ok(raft_state.member()?.is_some())
         }
         #[cfg(not(feature = "cluster"))]
         {
@@ -152,12 +151,12 @@ impl SavedState {
         }
     }
 
-    /// Makes a new data directory with this state, for a store that went on after it; see the head of `restoration.rs`. `known`
-    /// is the least pointer that nobody can have been given as far as the caller knows, `now_ms` what time it is. Says which
-    /// pointers are never seen nor handed out: from the first up to the second.
+    /// Creates a data directory with this state, for a sequencer that kept running after it. `known` is the lowest
+    /// pointer that, to the caller's knowledge, was never issued; `now_ms` is the current time. Returns the half-open
+    /// range of pointers that will never be visible or issued.
     ///
     /// # Errors
-    /// If it cannot be written. Then the directory is of no use.
+    /// If a write fails. The directory is then unusable.
     pub fn restore(
         &self,
         storage: impl Storage,
@@ -166,7 +165,7 @@ impl SavedState {
     ) -> Result<(WritePointer, WritePointer), StartError> {
         let state = &self.published;
         let options = LogOptions {
-            // A handful of records goes there; the server makes longer ones.
+            // Only a few records go here; the server creates larger segments.
             segment_bytes: SEGMENT_BYTES_MIN,
             segments_ahead: 1,
             store: Some(seriatim_wal::SequencerId(self.store.0)),
@@ -179,7 +178,7 @@ impl SavedState {
         let now =
             Now { wall_ms: now_ms.max(self.written_ms), sequencer: state.time(), monotonic: std::time::Duration::ZERO };
         let stamp = stamp(state.csn(), 0, now);
-        // Nobody has this pointer.
+        // No transaction has this pointer, so the record fails to replay.
         write(&mut log, &[Event::Refused { tx: WritePointer(1) }], &stamp)?;
         let image = state.save_image();
         let covers = log.durable();
@@ -203,7 +202,7 @@ impl SavedState {
 /// The pointers that may have been handed out after a state.
 fn excluded(state: &Published, known: WritePointer, now_ms: u64) -> (WritePointer, WritePointer) {
     let first = state.first_free().max(WritePointer(1));
-    let margin = WritePointer::at_ms(known.ms_since_epoch().max(now_ms) + CLOCKS_APART_MS);
+    let margin = WritePointer::at_ms(known.ms_since_epoch().max(now_ms) + CLOCK_SKEW_MS);
     (first, margin.max(first))
 }
 

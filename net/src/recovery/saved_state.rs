@@ -1,4 +1,4 @@
-//! The published state without anybody who serves it: from an image file, or from a data directory.
+//! Offline access to the published state, from an image file or a data directory.
 
 use std::io;
 
@@ -13,13 +13,13 @@ use crate::options::Options;
 
 /// A published state.
 pub struct SavedState {
-    /// Which store it is of.
+    /// The sequencer ID.
     pub store: SequencerId,
     /// The last record of the log whose effect it holds.
     pub lsn: u64,
     /// When the group with that record was written, in ms since the Unix epoch; 0 if no record was.
     pub written_ms: u64,
-    /// Fencing token of whoever wrote it.
+    /// The Raft term of its writer.
     pub token: u64,
     /// The state.
     pub published: Published,
@@ -28,10 +28,10 @@ pub struct SavedState {
 /// Why an image file cannot be read.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum SavedStateError {
-    /// The file is no image, or not whole.
+    /// The file is not an image, or is damaged.
     #[error(transparent)]
     File(#[from] ImageFileError),
-    /// The file is whole, and its content does not read.
+    /// The file is intact, but its content cannot be decoded.
     #[error(transparent)]
     Content(#[from] ImageError),
     /// See [`seriatim_quorum::raft::Malformed`].
@@ -53,12 +53,12 @@ impl SavedState {
         Ok(SavedState { store: SequencerId(store.0), lsn: covers.0, written_ms: created_ms, token, published })
     }
 
-    /// Replays what a directory remembers, by the code of a start, up to its last durable record. `each` is told how many commits
-    /// there are, group by group. Of a cluster's member it holds what that member knows to be agreed; the entries
-    /// after that have to replay as well, since the member applies them once they are.
+    /// Replays a directory up to its last durable record, with the code of recovery. `each` gets the number of commits
+    /// after every group. For a cluster member the result includes the entries known to be committed. Later entries
+    /// must replay too, since the member applies them once they are committed.
     ///
     /// # Errors
-    /// If the image or a record does not read, or does not follow from what was before: what a start would be refused for.
+    /// If the image or a record cannot be decoded, or is inconsistent with the state before it. A start would fail too.
     pub fn replay(recovered: &Recovered, mut each: impl FnMut(u64)) -> Result<SavedState, StartError> {
         // No commit is decided here, so the smallest conflict index will do.
         let limits = Limits { conflict_index_bytes: 64, winners: 1, ..Limits::default() };
@@ -66,7 +66,7 @@ impl SavedState {
         let replayed = replay(recovered, &options, &SystemClock::default(), &mut each)?;
         let published = replayed.published;
         #[cfg(feature = "cluster")]
-        let published = super::member::replay_entries(published, &replayed.memory, recovered.store, each)?;
+        let published = super::member::replay_entries(published, &replayed.raft_state, recovered.store, each)?;
         let stamp = recovered.last_stamp.unwrap_or_default();
         Ok(SavedState {
             store: SequencerId(recovered.store.0),
@@ -80,7 +80,7 @@ impl SavedState {
     /// Writes it as an image file.
     ///
     /// # Errors
-    /// What `out` says.
+    /// If writing to `out` fails.
     pub fn write(&self, out: &mut dyn io::Write) -> io::Result<()> {
         let content = self.published.save_image();
         ImageFile {

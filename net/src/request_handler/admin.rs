@@ -1,4 +1,4 @@
-//! The desk's answers to operators: truncation, fences, images.
+//! Admin operations (truncation, store registry, fences, image downloads) and the handler's periodic maintenance.
 
 use std::time::Duration;
 
@@ -6,7 +6,7 @@ use seriatim_core::{Full, WritePointer};
 use seriatim_wal::Storage;
 use seriatim_wire::{IMAGE_PAGE_BYTES_MAX, ImagePage, ImageRequest, StoreReply, StoreRequest, Truncated, reply};
 
-use super::{LateReply, Latest, RequestHandler, overloaded};
+use super::{LatestTicket, PendingReply, RequestHandler, overloaded};
 use crate::clock::Now;
 use crate::group_commit::batches::name as store_name;
 use crate::group_commit::fences::FenceId;
@@ -14,13 +14,13 @@ use crate::monitoring::alarms;
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
 
-/// Images that are kept for their readers at once: 4.
+/// At most 4 images are kept for download; a further request is refused as overloaded.
 const IMAGES_MAX: usize = 4;
 /// How long an image is kept without being read: 60 s.
-const IMAGE_KEPT: Duration = Duration::from_secs(60);
+const IMAGE_IDLE_MAX: Duration = Duration::from_secs(60);
 
-/// A fence, and who waits for it.
-pub(super) struct Waiter {
+/// A request that waits for a fence.
+pub(super) struct FenceWaiter {
     fence: FenceId,
     connection: ConnectionId,
     request: u64,
@@ -36,24 +36,24 @@ pub(super) struct HeldImage {
 
 impl<S: Storage> RequestHandler<S> {
     /// True if the transaction is forgotten.
-    pub(super) fn truncate(&mut self, tx: WritePointer, latest: &mut Latest) -> Result<bool, Full> {
+    pub(super) fn truncate(&mut self, tx: WritePointer, latest: &mut LatestTicket) -> Result<bool, Full> {
         Ok(self.group_commit.truncate(tx)?.inspect(|ticket| latest.note(*ticket)).is_some())
     }
 
     pub(super) fn truncate_before(&mut self, connection: &mut Connection, id: u64, bound: WritePointer) {
         let (truncated, latest) = match self.group_commit.truncate_before(bound) {
-            Ok(Ok((forgotten, ticket))) => (Truncated::Done(forgotten), Latest(Some(ticket))),
-            Ok(Err(open)) => (Truncated::InProgress(open), Latest(None)),
+            Ok(Ok((forgotten, ticket))) => (Truncated::Done(forgotten), LatestTicket(Some(ticket))),
+            Ok(Err(open)) => (Truncated::InProgress(open), LatestTicket(None)),
             Err(full) => return overloaded(connection, id, full),
         };
         let mut bytes = Vec::new();
         reply::truncate_before(&mut bytes, id, truncated);
-        self.answer(connection, latest, LateReply::Ready(bytes));
+        self.answer(connection, latest, PendingReply::Ready(bytes));
     }
 
     pub(super) fn store(&mut self, connection: &mut Connection, id: u64, request: StoreRequest<'_>, now: Now) {
-        let mut latest = Latest::default();
-        let said = match request {
+        let mut latest = LatestTicket::default();
+        let answer = match request {
             StoreRequest::Register { name } => {
                 self.group_commit.register_store(store_name(name), now).map(|registered| {
                     let is_new = registered.map(|ticket| {
@@ -74,11 +74,11 @@ impl<S: Storage> RequestHandler<S> {
                 .map(|cleaned| StoreReply::Cleaned(cleaned.map(|ticket| latest.note(ticket)))),
             StoreRequest::Pruning => Ok(StoreReply::Pruning(Box::new(self.group_commit.prune_report(now)))),
         };
-        match said {
-            Ok(said) => {
+        match answer {
+            Ok(answer) => {
                 let mut bytes = Vec::new();
-                reply::store(&mut bytes, id, &said);
-                self.answer(connection, latest, LateReply::Ready(bytes));
+                reply::store(&mut bytes, id, &answer);
+                self.answer(connection, latest, PendingReply::Ready(bytes));
             }
             Err(full) => overloaded(connection, id, full),
         }
@@ -88,13 +88,13 @@ impl<S: Storage> RequestHandler<S> {
         match self.group_commit.raise_fence(now, timeout_ms) {
             Ok(fence) => {
                 connection.waiting += 1;
-                self.fences.push(Waiter { fence, connection: connection.id, request: id });
+                self.fences.push(FenceWaiter { fence, connection: connection.id, request: id });
             }
             Err(full) => overloaded(connection, id, full),
         }
     }
 
-    /// Hands out the answers of fences that passed, or whose time is up.
+    /// Delivers the replies of fences that passed or timed out.
     pub(super) fn release_fences(
         &mut self,
         now: Now,
@@ -135,28 +135,28 @@ impl<S: Storage> RequestHandler<S> {
         }
     }
 
-    /// Housekeeping: images that nobody reads any more, and what is counted by looking.
-    pub fn keep(&mut self, now: Now) {
+    /// Samples metrics and alarms, and drops abandoned image downloads.
+    pub fn maintain(&mut self, now: Now) {
         self.group_commit.count(&self.counts, now);
         self.counts.waiting_commits_bytes.set(self.waiting_bytes as u64);
         alarms::keep(&self.counts, now);
         let core = self.group_commit.core();
         self.hot_spot.look(&self.counts, now, || core.hot_ids(now.wall_ms).into_iter().next());
         self.sliced.forget_ended(core);
-        self.images.retain(|held| now.monotonic.saturating_sub(held.read_at) < IMAGE_KEPT);
+        self.images.retain(|held| now.monotonic.saturating_sub(held.read_at) < IMAGE_IDLE_MAX);
     }
 
-    /// No more requests come from this connection. Nobody waits for its fences, and nobody reads its image.
+    /// Cancels the fences and the image download of a connection that sends no more requests.
     pub fn forget(&mut self, connection: &mut Connection) {
         self.images.retain(|held| held.reader != connection.id);
         let group_commit = &mut self.group_commit;
         self.fences.retain(|waiter| {
-            let goes = waiter.connection == connection.id;
-            if goes {
+            let is_cancelled = waiter.connection == connection.id;
+            if is_cancelled {
                 group_commit.fences.lower(waiter.fence);
                 connection.waiting -= 1;
             }
-            !goes
+            !is_cancelled
         });
     }
 }

@@ -6,7 +6,7 @@ use seriatim_core::{CommitError, Kind, Status, WritePointer};
 use seriatim_wal::Storage;
 use seriatim_wire::{BeginRequest, Block, CommitItems, Frames, Op, Pointers, Request, StoreRequest, reply, request};
 
-use super::{Answer, Asked, CheckpointAnswer, LateReply, Latest, RequestHandler, Step, overloaded};
+use super::{Answer, CheckpointAnswer, CommitRequest, LatestTicket, PendingReply, RequestHandler, Step, overloaded};
 use crate::clock::Now;
 use crate::testing::{BugFlags, Bugs};
 use crate::transport::connection::Connection;
@@ -49,12 +49,12 @@ impl<S: Storage> RequestHandler<S> {
         };
         let is_unlogged = on.unlogged_checkpoint && matches!(request, Request::Checkpoint(_));
         // A reply that does not wait for the disk triggers no write either.
-        self.is_patient |= on.ack_before_sync || is_unlogged;
-        let held_before = self.waiting.len();
+        self.defers_sync |= on.ack_before_sync || is_unlogged;
+        let held_before = self.held.len();
         self.answer_with_bugs(connection, id, request, now, bugs);
-        if self.waiting.len() > held_before
+        if self.held.len() > held_before
             && let Some(held) = self
-                .waiting
+                .held
                 .pop_back_if(|held| on.ack_before_sync || (is_unlogged && has_only_new_checkpoints(&held.reply)))
         {
             connection.waiting -= 1;
@@ -69,13 +69,13 @@ impl<S: Storage> RequestHandler<S> {
             (Request::Status(all), _) if on.falsify_answers() => {
                 self.report_statuses(connection, Op::Status, id, all, on)
             }
-            (request, _) if self.group_commit.has_no_room() => self.decide(connection, id, request, now),
+            (request, _) if self.group_commit.is_out_of_space() => self.decide(connection, id, request, now),
             (Request::Begin(request), _) => self.begin_with_bugs(connection, id, request, now, bugs),
             (Request::Settle(all), _) if on.settle_looks => self.report_statuses(connection, Op::Settle, id, all, on),
             (list @ (Request::Commit(_) | Request::CanCommit(_) | Request::Abort(_) | Request::Settle(_)), _)
                 if on.falsify_answers() =>
             {
-                let mut latest = Latest::default();
+                let mut latest = LatestTicket::default();
                 match self.decide_list(id, list, now, &mut latest) {
                     Ok(mut reply) => {
                         falsify(&mut reply, &mut latest, on);
@@ -95,7 +95,9 @@ impl<S: Storage> RequestHandler<S> {
             }
             (Request::Batch(request), Some(bug)) => {
                 match self.group_commit.batch_with_bug(request, now, &mut self.scratch, bug) {
-                    Ok((said, ticket)) => self.answer(connection, Latest(ticket), LateReply::Batch(id, said)),
+                    Ok((answer, ticket)) => {
+                        self.answer(connection, LatestTicket(ticket), PendingReply::Batch(id, answer))
+                    }
                     Err(full) => overloaded(connection, id, full),
                 }
             }
@@ -120,8 +122,8 @@ impl<S: Storage> RequestHandler<S> {
         let (start, ticket) = (connection.output.len(), begun.as_ref().ok().map(|begun| begun.ticket));
         self.answer_begin(connection, id, request.base, begun);
         if bugs.on.begin_waits {
-            let reply = LateReply::Ready(connection.output.split_off(start));
-            self.answer(connection, Latest(ticket), reply);
+            let reply = PendingReply::Ready(connection.output.split_off(start));
+            self.answer(connection, LatestTicket(ticket), reply);
         }
     }
 
@@ -143,15 +145,15 @@ impl<S: Storage> RequestHandler<S> {
     /// Takes the held replies out of reach of a change of role. The result puts them back.
     #[cfg(feature = "cluster")]
     pub fn hide_held_replies(&mut self) -> impl FnOnce(&mut Self) + use<S> {
-        let hidden = (std::mem::take(&mut self.waiting), self.waiting_bytes);
-        move |handler| (handler.waiting, handler.waiting_bytes) = hidden
+        let hidden = (std::mem::take(&mut self.held), self.waiting_bytes);
+        move |handler| (handler.held, handler.waiting_bytes) = hidden
     }
 }
 
 /// Encodes the commits again in `frame`, without their reads, or with their writes as marks, which are not checked.
 fn without_checks<'f>(items: CommitItems<'_>, on: &BugFlags, frame: &'f mut Vec<u8>) -> Request<'f> {
-    let mut commits: Vec<Asked> = items.map(Asked::of).collect();
-    for Asked { changes, .. } in &mut commits {
+    let mut commits: Vec<CommitRequest> = items.map(CommitRequest::of).collect();
+    for CommitRequest { changes, .. } in &mut commits {
         if on.lost_update {
             changes.marks = std::mem::take(&mut changes.writes);
         }
@@ -165,13 +167,13 @@ fn without_checks<'f>(items: CommitItems<'_>, on: &BugFlags, frame: &'f mut Vec<
 }
 
 /// Changes the answers of a reply, and lets it leave at once if none of them is left to wait for the disk.
-fn falsify(reply: &mut LateReply, latest: &mut Latest, on: &BugFlags) {
+fn falsify(reply: &mut PendingReply, latest: &mut LatestTicket, on: &BugFlags) {
     match reply {
-        LateReply::Commit(_, answers) => {
+        PendingReply::Commit(_, answers) => {
             let mut waits = false;
             for answer in answers {
                 match *answer {
-                    Answer::Asked(tx) | Answer::Known(Err(CommitError::NotInProgress { tx, .. }))
+                    Answer::Lookup(tx) | Answer::Known(Err(CommitError::NotInProgress { tx, .. }))
                         if on.repeat_denied =>
                     {
                         *answer = Answer::Known(Err(CommitError::NotInProgress { tx, ended: Status::Aborted }));
@@ -183,14 +185,14 @@ fn falsify(reply: &mut LateReply, latest: &mut Latest, on: &BugFlags) {
             }
             latest.0.take_if(|_| !waits && (on.repeat_denied || on.unlogged_refusal));
         }
-        LateReply::Checks(_, answers) => {
+        PendingReply::Checks(_, answers) => {
             for answer in answers {
                 if let Answer::Known(Err(CommitError::NotInProgress { ended, .. })) = answer {
                     *ended = guess(*ended, on);
                 }
             }
         }
-        LateReply::Statuses(.., answers) => {
+        PendingReply::Statuses(.., answers) => {
             for answer in answers {
                 if let Answer::Known(status) = answer {
                     *status = guess(*status, on);
@@ -205,7 +207,7 @@ fn guess(status: Status, on: &BugFlags) -> Status {
     if on.forgotten_outcome && status == Status::Forgotten { Status::Aborted } else { status }
 }
 
-fn has_only_new_checkpoints(reply: &LateReply) -> bool {
+fn has_only_new_checkpoints(reply: &PendingReply) -> bool {
     let is_new = |answer: &CheckpointAnswer| matches!(answer, CheckpointAnswer::Now(Answer::Known(Ok(_))));
-    matches!(reply, LateReply::Checkpoints(_, answers) if answers.iter().all(is_new))
+    matches!(reply, PendingReply::Checkpoints(_, answers) if answers.iter().all(is_new))
 }

@@ -1,4 +1,5 @@
-//! Walks over open and invalid transactions in the order of their pointers, a page at a time, each in time proportional to its size.
+//! Scans of open and invalid transactions in pointer order, a page at a time. A page takes time proportional to its
+//! size.
 
 use std::collections::VecDeque;
 use std::ops::Range;
@@ -9,10 +10,10 @@ use seriatim_wire::{ListKind, ListRequest, TransactionInfo, reply};
 
 use super::{RequestHandler, Step};
 use crate::clock::Now;
-use crate::transaction_info::listed;
+use crate::transaction_info::describe_open;
 use crate::transport::connection::Connection;
 
-/// Transactions that one page of a list holds at most.
+/// Maximum number of transactions in one page of a listing.
 const LIST_MAX: usize = 10_000;
 
 /// Open transactions that the search for orphans visits in one turn.
@@ -41,7 +42,7 @@ impl<S: Storage> RequestHandler<S> {
             ListKind::Open => self
                 .open_after(request.after)
                 .take(max + 1)
-                .map(|open| listed(&open, self.group_commit.core(), now))
+                .map(|open| describe_open(&open, self.group_commit.core(), now))
                 .collect(),
             ListKind::Invalid => self.list_invalid(request.after, max + 1),
         };
@@ -51,7 +52,8 @@ impl<S: Storage> RequestHandler<S> {
         reply::list(&mut connection.output, id, more, &entries);
     }
 
-    /// The open transactions behind `after`, ascending. The table has no order, so their pointers come from elsewhere.
+    /// The open transactions above `after`, ascending. The table is unordered, so the pointers come from the published
+    /// state and the unpublished begins.
     pub(super) fn open_after(&self, after: WritePointer) -> impl Iterator<Item = OpenView> {
         let (group_commit, from) = (&self.group_commit, WritePointer(after.0.saturating_add(1)));
         let published = group_commit.published().open_from(from).map(|open| open.tx);
@@ -81,13 +83,13 @@ impl<S: Storage> RequestHandler<S> {
         single.chain(whole).collect()
     }
 
-    /// Ends the open SHORT transactions of sessions that are gone, in the page behind `after`, and advances `after`.
+    /// Ends the open SHORT transactions of expired sessions in the page above `after`, and advances `after`.
     pub fn end_orphans(&self, after: &mut WritePointer, is_gone: impl Fn(u64) -> bool) -> Step {
         let (core, mut all) = (self.group_commit.core(), self.open_after(*after));
         for open in all.by_ref().take(ORPHAN_PAGE) {
             if open.kind == Kind::Short && !open.detached && is_gone(open.owner) {
                 let end = match open.deferred {
-                    // No write of it reached a store.
+                    // None of its writes reached a store.
                     true => core.abort(open.tx),
                     false => core.invalidate(open.tx, InvalidCause::Disconnected),
                 };

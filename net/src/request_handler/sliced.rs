@@ -1,6 +1,6 @@
 //! Long requests, decided one step at a time: lists of many items, and commits and checks of large change sets.
 //!
-//! Small items are decided some at a time by the code for short requests. A large commit goes through these phases:
+//! Small items are decided a few at a time by the code for short requests. A large commit goes through these phases:
 //!
 //! ```text
 //!  copy ──▶ check ──▶ log slices ──▶ commit ──▶ reply waits for its group
@@ -15,16 +15,16 @@ use seriatim_core::{Advice, ChangeSet, CommitError, Decision, Full, LargeCommit,
 use seriatim_wal::Storage;
 use seriatim_wire::{CommitItem, FLAG_DEFER_SYNC, Frame, Op, Request};
 
-use super::{LateReply, Latest, RequestHandler, overloaded};
+use super::{LatestTicket, PendingReply, RequestHandler, overloaded};
 use crate::clock::Now;
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
 
-/// Bytes of a change id or a pointer in a request.
+/// Bytes of a change ID or a pointer in a request.
 const WORD_BYTES: usize = 8;
-/// Without other clients a group takes this many times as many ids, which saves syncs.
+/// Without other clients a group takes this many times as many IDs, which saves syncs.
 const ALONE_FACTOR: usize = 4;
-/// An id is copied this many times as fast as it is checked.
+/// An ID is copied this many times as fast as it is checked.
 const COPY_FACTOR: usize = 8;
 
 /// The result of one step of long work.
@@ -40,7 +40,7 @@ pub(crate) enum Step {
 #[derive(Default)]
 pub(super) struct Sliced {
     request: Option<LongRequest>,
-    /// A decided commit whose ids are still entering the conflict index. It outlives its connection.
+    /// A decided commit whose IDs are still entering the conflict index. It outlives its connection.
     storing: Option<LargeCommit<Arc<ChangeSet>>>,
     /// Transactions whose large set passed a check: their commit is a short frame, and long work.
     checked: Vec<WritePointer>,
@@ -51,15 +51,15 @@ struct LongRequest {
     started: Duration,
     /// Bytes of the body whose items are answered.
     done: usize,
-    answers: Option<LateReply>,
-    latest: Latest,
+    answers: Option<PendingReply>,
+    latest: LatestTicket,
     /// The next item, if it is large and begun.
     item: Option<(WritePointer, Phase)>,
 }
 
 enum Phase {
     Copying(ChangeSet),
-    /// A check before a commit, with the number of ids that have passed.
+    /// A check before a commit, with the number of IDs that have passed.
     Advising(Arc<ChangeSet>, usize),
     Committing(LargeCommit<Arc<ChangeSet>>),
 }
@@ -71,7 +71,7 @@ impl Sliced {
 }
 
 impl LongRequest {
-    fn answer(&mut self, answers: LateReply, bytes: usize) {
+    fn answer(&mut self, answers: PendingReply, bytes: usize) {
         self.done += bytes;
         match &mut self.answers {
             Some(all) => all.extend(answers),
@@ -102,19 +102,19 @@ impl<S: Storage> RequestHandler<S> {
         self.sliced.storing.is_some()
     }
 
-    /// One step of storing it.
+    /// Stores the next IDs of that commit in the conflict index.
     pub fn step_storing(&mut self) {
         self.sliced.storing.take_if(|commit| commit.store(self.group_commit.slicing.step_ids));
     }
 
-    /// One step of a valid request for which [`Self::is_sliced`] held. The caller brings the same frame until it is done or
-    /// abandoned, and only while nothing is being stored.
+    /// One step of a valid request for which [`Self::is_sliced`] held. The caller passes the same frame until it is
+    /// done or abandoned, and only while no commit is being stored.
     pub fn step_sliced(&mut self, connection: &mut Connection, frame: &Frame<'_>, now: Now, is_alone: bool) -> Step {
         let writes = frame.op != Op::Status as u8 && frame.op != Op::CanCommit as u8;
         let is_commit = frame.op == Op::Commit as u8;
         let mut request = match self.sliced.request.take() {
             Some(request) => request,
-            None if writes && self.group_commit.has_no_room() => {
+            None if writes && self.group_commit.is_out_of_space() => {
                 self.refuse_for_space(connection, frame.id);
                 return Step::Done;
             }
@@ -124,7 +124,7 @@ impl<S: Storage> RequestHandler<S> {
             }
             None => {
                 let (connection, started) = (connection.id, now.monotonic);
-                LongRequest { connection, started, done: 0, answers: None, latest: Latest::default(), item: None }
+                LongRequest { connection, started, done: 0, answers: None, latest: LatestTicket::default(), item: None }
             }
         };
         let step = match self.step_request(&mut request, frame, now, is_alone) {
@@ -138,9 +138,9 @@ impl<S: Storage> RequestHandler<S> {
             self.sliced.request = Some(request);
             return step;
         }
-        self.is_patient = frame.flags & FLAG_DEFER_SYNC != 0;
+        self.defers_sync = frame.flags & FLAG_DEFER_SYNC != 0;
         let weight = if is_commit { (frame.body.len(), Some(request.started)) } else { (0, None) };
-        self.answer_to(connection, request.latest, request.answers.expect("a long request has items"), weight);
+        self.answer_with_cost(connection, request.latest, request.answers.expect("a long request has items"), weight);
         Step::Done
     }
 
@@ -168,7 +168,7 @@ impl<S: Storage> RequestHandler<S> {
         let answers = self.decide_list(frame.id, slice, now, &mut request.latest)?;
         request.answer(answers, bytes);
         // Otherwise many slices would collect in one group, which is published whole.
-        request.latest.0.into_iter().for_each(|ticket| self.group_commit.hasten_to(ticket));
+        request.latest.0.into_iter().for_each(|ticket| self.group_commit.request_sync_to(ticket));
         Ok(Step::More)
     }
 
@@ -187,7 +187,7 @@ impl<S: Storage> RequestHandler<S> {
             (None, Some(digest)) => match core.checked_changes(tx, digest) {
                 Some(changes) => start(changes, self.group_commit.random()),
                 None => {
-                    // The code for short requests says why there is no such set.
+                    // The code for short requests reports why there is no such set.
                     self.sliced.checked.retain(|checked| *checked != tx);
                     return Step::More;
                 }
@@ -208,12 +208,12 @@ impl<S: Storage> RequestHandler<S> {
                         self.sliced.checked.push(tx);
                     }
                     let answer = self.check_answer(tx, advice, &mut request.latest);
-                    request.answer(LateReply::Checks(rest.id, vec![answer]), bytes);
+                    request.answer(PendingReply::Checks(rest.id, vec![answer]), bytes);
                     return Step::More;
                 }
                 Ok(Phase::Advising(changes, done))
             }
-            (Some(Phase::Committing(_)), _) if self.group_commit.has_no_room() => {
+            (Some(Phase::Committing(_)), _) if self.group_commit.is_out_of_space() => {
                 Err(Decision::Denied(CommitError::Overloaded(Full::Disk)))
             }
             (Some(Phase::Committing(mut commit)), _) => {
@@ -235,13 +235,13 @@ impl<S: Storage> RequestHandler<S> {
                     self.group_commit.forget_slices(tx);
                 }
                 let answer = self.commit_answer(tx, decision, &mut request.latest);
-                request.answer(LateReply::Commit(rest.id, vec![answer]), bytes);
+                request.answer(PendingReply::Commit(rest.id, vec![answer]), bytes);
             }
         }
         step
     }
 
-    /// Drops the request under way if it is of this connection.
+    /// Drops the request in progress if it belongs to this connection.
     pub fn abandon_sliced(&mut self, connection: ConnectionId) {
         let request = self.sliced.request.take_if(|request| request.connection == connection);
         if let Some((tx, _)) = request.and_then(|request| request.item) {
@@ -261,7 +261,7 @@ fn items(mut body: &[u8]) -> impl Iterator<Item = (CommitItem<'_>, usize)> {
     std::iter::from_fn(move || CommitItem::first_of(body).inspect(|(_, length)| body = &body[*length..]))
 }
 
-/// Copies at most `ids_max` further ids of each list.
+/// Copies at most `ids_max` further IDs of each list.
 fn copy_more(item: &CommitItem<'_>, changes: &mut ChangeSet, ids_max: usize) {
     let ChangeSet { writes, reads, marks } = changes;
     for (to, from) in [(writes, item.writes), (reads, item.reads), (marks, item.marks)] {

@@ -7,34 +7,34 @@ use seriatim_core::event::Event;
 use seriatim_quorum::raft::Standing;
 use seriatim_wal::Storage;
 
-use super::{Agreement, Pipeline, Role};
+use super::{ClusterState, Pipeline, Role};
 use crate::clock::Clock;
 use crate::failure::Failure;
-use crate::run::Mark;
+use crate::run::StartMark;
 use crate::testing::{BugFlags, Bugs};
 use crate::transport::network::Network;
 
 impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     pub(crate) fn step_cluster_with_bugs(&mut self, bugs: &Bugs) -> Result<(), Failure> {
-        let Some(mut agreement) = self.agreement.take() else { return Ok(()) };
-        let outcome = self.step_member_with_bugs(&mut agreement, bugs);
-        self.agreement = Some(agreement);
+        let Some(mut cluster) = self.cluster.take() else { return Ok(()) };
+        let outcome = self.step_member_with_bugs(&mut cluster, bugs);
+        self.cluster = Some(cluster);
         outcome
     }
 
-    fn step_member_with_bugs(&mut self, agreement: &mut Agreement, bugs: &Bugs) -> Result<(), Failure> {
+    fn step_member_with_bugs(&mut self, cluster: &mut ClusterState, bugs: &Bugs) -> Result<(), Failure> {
         let on = &bugs.on;
-        self.drive_raft(agreement)?;
+        self.drive_raft(cluster)?;
         if !(bugs.stall_ignored)(self.handler.group_commit.member().write_pending_for()) {
             self.hand_over_if_stalled();
         }
         let affects_takeover =
             on.history_forgotten || on.unaccounted_visible || on.window_reused || on.mark_not_awaited;
-        if affects_takeover && !matches!(agreement.role, Role::Leads(_)) {
-            self.inject_before_takeover(agreement, on)?;
+        if affects_takeover && !matches!(cluster.role, Role::Leader(_)) {
+            self.inject_before_takeover(cluster, on)?;
         }
         let put_back = on.answers_kept.then(|| self.handler.hide_held_replies());
-        self.update_role(agreement)?;
+        self.update_role(cluster)?;
         if let Some(put_back) = put_back {
             put_back(&mut self.handler);
         }
@@ -42,22 +42,22 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     }
 
     /// Applies the committed groups ahead of the real step, then tampers with the start mark of an elected member.
-    fn inject_before_takeover(&mut self, agreement: &mut Agreement, on: &BugFlags) -> Result<(), Failure> {
+    fn inject_before_takeover(&mut self, cluster: &mut ClusterState, on: &BugFlags) -> Result<(), Failure> {
         let group_commit = &mut self.handler.group_commit;
         let hidden = group_commit.following.take_if(|_| on.history_forgotten);
-        group_commit.follow(&agreement.options, self.now)?;
+        group_commit.follow(&cluster.options, self.now)?;
         if hidden.is_some() {
             group_commit.following = hidden;
         }
-        let Standing::Leads(token) = group_commit.member().standing() else { return Ok(()) };
-        match &mut agreement.role {
-            Role::TakesOver(mark, marked) if *marked == token => {
+        let Standing::Leads(term) = group_commit.member().standing() else { return Ok(()) };
+        match &mut cluster.role {
+            Role::TakingOver(mark, marked) if *marked == term => {
                 if on.window_reused {
                     mark.first = WritePointer(group_commit.published.read_pointer().0 + 1);
                 }
                 if on.mark_not_awaited {
                     group_commit.prepared = None;
-                    self.take_over(agreement)?;
+                    self.take_over(cluster)?;
                 }
             }
             _ if on.unaccounted_visible && !group_commit.published.stopped_cleanly() => {
@@ -65,11 +65,11 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 self.times.go_on_from(group_commit.published.time());
                 self.now = self.times.look(&self.clock);
                 let boot = group_commit.random().max(1);
-                let mark = Mark::new(&group_commit.published, boot, self.now);
+                let mark = StartMark::new(&group_commit.published, boot, self.now);
                 let mut events = mark.events(self.now);
                 events.insert(0, Event::Stop { next: mark.first });
                 if group_commit.prepare_events(&events, self.now)? {
-                    agreement.role = Role::TakesOver(mark, token);
+                    cluster.role = Role::TakingOver(mark, term);
                 }
             }
             _ => {}
@@ -79,23 +79,23 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     /// Decides the turn's requests under a forged role or a forged confirmation of leadership.
     pub(crate) fn decide_with_cluster_bugs(&mut self, on: &BugFlags) {
-        let Some(agreement) = &mut self.agreement else { return self.decide() };
+        let Some(cluster) = &mut self.cluster else { return self.decide() };
         let member = self.handler.group_commit.member();
-        let pretends = on.follower_answers && !matches!(agreement.role, Role::Leads(_));
-        let had_lease = on.old_look && !agreement.strict && member.holds_lease(self.now.monotonic);
+        let pretends = on.follower_answers && !matches!(cluster.role, Role::Leader(_));
+        let had_lease = on.old_look && !cluster.strict && member.holds_lease(self.now.monotonic);
         if pretends || had_lease || on.lease_ignored {
             for id in &self.ready {
                 // Round 0 always counts as confirmed.
                 self.connections.entry(*id).and_modify(|connection| connection.round = Some(0));
             }
         }
-        let role = pretends.then(|| std::mem::replace(&mut agreement.role, Role::Leads(member.epoch())));
-        let leaving = agreement.leaving.take_if(|_| on.follower_answers);
+        let role = pretends.then(|| std::mem::replace(&mut cluster.role, Role::Leader(member.epoch())));
+        let leaving = cluster.leaving.take_if(|_| on.follower_answers);
         self.decide();
-        let agreement = self.agreement.as_mut().expect("a member stays a member");
-        agreement.leaving = agreement.leaving.or(leaving);
+        let cluster = self.cluster.as_mut().expect("a member stays a member");
+        cluster.leaving = cluster.leaving.or(leaving);
         if let Some(role) = role {
-            agreement.role = role;
+            cluster.role = role;
         }
     }
 
