@@ -10,8 +10,8 @@
 use std::any::TypeId;
 use std::time::Duration;
 
-use seriatim_core::Begun;
 use seriatim_core::event::Event;
+use seriatim_core::{Begun, Ticket, WritePointer};
 
 use crate::append_guard::SHADOW_REPLAY;
 use crate::slicing::Slicing;
@@ -196,14 +196,20 @@ pub(crate) struct Injector {
     reread: fn(Bugs) -> Bugs,
     /// Copies of the events in the open group, for `early_visible`.
     pub open_group: Vec<Event>,
+    /// The last reset, taken from the group commit for `reset_seen_early`.
+    pub hidden_reset: Option<(Ticket, WritePointer)>,
 }
 
 impl Injector {
+    fn new(bugs: Bugs, reread: fn(Bugs) -> Bugs) -> Box<Injector> {
+        Box::new(Injector { bugs, reread, open_group: Vec::new(), hidden_reset: None })
+    }
+
     /// `None` for [`NoBugs`] without a batch bug.
     pub fn of_hooks<B: BugHooks>(batch: Option<BatchBug>) -> Option<Box<Injector>> {
         let is_needed = TypeId::of::<B>() != TypeId::of::<NoBugs>() || batch.is_some();
         let reread = |bugs: Bugs| Bugs::of::<B>(bugs.batch);
-        is_needed.then(|| Box::new(Injector { bugs: Bugs::of::<B>(batch), reread, open_group: Vec::new() }))
+        is_needed.then(|| Injector::new(Bugs::of::<B>(batch), reread))
     }
 
     /// `None` if neither argument names a bug.
@@ -219,7 +225,7 @@ impl Injector {
             InjectedBug::ClockTimestamps => bugs.on.clock_timestamps = true,
             InjectedBug::StopHangs => bugs.on.stop_hangs = true,
         }
-        Some(Box::new(Injector { bugs, reread: |bugs| bugs, open_group: Vec::new() }))
+        Some(Injector::new(bugs, |bugs| bugs))
     }
 
     /// Reads the hooks again: a test may switch them while the pipeline runs.

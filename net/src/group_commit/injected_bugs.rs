@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use seriatim_core::event::{Event, PointerContext};
-use seriatim_core::{Batch, End, Full, InvalidCause, Scratch, SnapshotId, Status, WritePointer};
+use seriatim_core::{Batch, End, Full, InvalidCause, Scratch, SnapshotId, Status, Ticket, WritePointer};
 use seriatim_quorum::QuorumCommit;
 use seriatim_wal::Storage;
 use seriatim_wire::{BatchReply, BatchRequest};
@@ -149,13 +149,16 @@ impl<S: Storage> GroupCommit<S> {
         Ok(answer)
     }
 
-    /// The status of a transaction, including a refusal or a reset that is not durable yet.
+    /// The status of a transaction, including a refusal that is not durable yet.
     pub(crate) fn status_with_bugs(&self, tx: WritePointer, on: &BugFlags) -> Status {
         match self.core.look(tx) {
             Some(Status::Refused) if on.refusal_seen_early => Status::Refused,
-            None if on.reset_seen_early => self.published.status(tx),
             _ => self.status(tx),
         }
+    }
+
+    pub(crate) fn last_reset_mut(&mut self) -> &mut Option<(Ticket, WritePointer)> {
+        &mut self.reset
     }
 
     pub(crate) fn oldest_snapshot(&self) -> SnapshotId {

@@ -9,7 +9,7 @@ use crate::clock::Clock;
 use crate::failure::{Failure, StartError};
 use crate::options::Options;
 use crate::recovery::injected_bugs::recover_with_bugs;
-use crate::testing::{BatchBug, BugFlags, Bugs, Injector};
+use crate::testing::{BatchBug, BugFlags, Injector};
 use crate::transport::connection::Connection;
 use crate::transport::network::Network;
 
@@ -102,13 +102,20 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     #[cold]
     pub(super) fn dispatch_with_bugs(&mut self, connection: &mut Connection, id: u64, request: Request<'_>) {
-        let bugs: Bugs = self.injector().bugs;
+        let bugs = self.injector().bugs;
         match request {
             Request::Hello(hello) if bugs.on.return_ignored => {
                 self.hello(connection, id, &Hello { session: 0, ..hello })
             }
             Request::Hello(_) | Request::Members | Request::ChangeMembers(_) | Request::State => {
                 self.dispatch(connection, id, request)
+            }
+            request if bugs.on.reset_seen_early => {
+                // Only batch requests get to know of a reset that is not durable yet.
+                let hidden = self.injector().hidden_reset;
+                *self.handler.group_commit.last_reset_mut() = hidden.filter(|_| matches!(request, Request::Batch(_)));
+                self.handler.decide_with_bugs(connection, id, request, self.now, &bugs);
+                self.injector().hidden_reset = self.handler.group_commit.last_reset_mut().take().or(hidden);
             }
             request => self.handler.decide_with_bugs(connection, id, request, self.now, &bugs),
         }
@@ -133,7 +140,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
 #[cfg(not(feature = "cluster"))]
 impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
-    fn step_cluster_with_bugs(&mut self, _: &Bugs) -> Result<(), Failure> {
+    fn step_cluster_with_bugs(&mut self, _: &crate::testing::Bugs) -> Result<(), Failure> {
         Ok(())
     }
 
@@ -141,7 +148,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.decide();
     }
 
-    fn ignores_stalls(&self, _: &Bugs) -> bool {
+    fn ignores_stalls(&self, _: &crate::testing::Bugs) -> bool {
         false
     }
 }

@@ -23,7 +23,6 @@ impl BugFlags {
             || self.settle_looks
             || self.forgotten_outcome
             || self.refusal_seen_early
-            || self.reset_seen_early
     }
 }
 
