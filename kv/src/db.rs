@@ -89,10 +89,11 @@ impl Db {
         let directory = directory.as_ref();
         let failed = |source: BoxError| Error::Open { directory: directory.to_path_buf(), source };
         crate::store::fjall::create_private(directory).map_err(|error| failed(error.into()))?;
-        let sequencer = seriatim_net::Embedded::open(directory.join("log"), &seriatim_net::Options::default())
-            .map_err(|error| failed(error.into()))?;
-        let store = crate::store::fjall::FjallStore::open(directory.join("store"), crate::store::Durability::Sync)
-            .map_err(|error| failed(error.into()))?;
+        let (log, store) = (directory.join("log"), directory.join("store"));
+        let is_new = !log.exists() && !store.exists();
+        let open_log = || Ok(seriatim_net::Embedded::open(&log, &seriatim_net::Options::default())?);
+        let (store, sequencer) =
+            crate::store::fjall::FjallStore::open_with_log(&store, is_new, open_log).map_err(failed)?;
         Ok(Db::new(store, sequencer))
     }
 

@@ -98,7 +98,7 @@ impl Embedded {
     /// # Errors
     /// See [`StartError`].
     pub fn open(directory: impl Into<PathBuf>, options: &Options) -> Result<Embedded, StartError> {
-        Embedded::over(Box::new(DiskStorage::new(directory.into(), DiskOptions::default())), options)
+        Embedded::over(Box::new(DiskStorage::growing(directory.into(), DiskOptions::default())), options)
             .map(|(embedded, _)| embedded)
     }
 

@@ -14,7 +14,7 @@ use fjall::{Database, Keyspace, KeyspaceCreateOptions, PersistMode};
 use seriatim_core::WritePointer;
 
 use super::{Durability, Page, PageLimits, Row, Store, StoreError, Version, Versions};
-use crate::error::BoxError;
+use crate::box_error::BoxError;
 
 const KEYSPACE: &str = "seriatim_rows";
 const POINTER_BYTES: usize = 8;

@@ -32,7 +32,7 @@ pub(super) fn recovery(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
     let mut left = commits;
     while left > 0 {
         let run = left.min(RUN_COMMITS);
-        let sequencer = Embedded::open(directory.path().join("data"), &options)?;
+        let sequencer = open_as_server(directory.path().join("data"), &options)?;
         let mut driver = Driver::new(&sequencer, sizes.seed + left, WRITES);
         for _ in 0..run / TURN as u64 {
             driver.turn(TURN, true)?;
@@ -42,6 +42,11 @@ pub(super) fn recovery(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
     let mut recovery = Recovery { directory, options, commits, bytes: 0 };
     recovery.bytes = recovery.used_bytes()?;
     Ok(Box::new(recovery))
+}
+
+/// Opens a log with a server's full-size segments and disk probe.
+fn open_as_server(directory: PathBuf, options: &Options) -> Result<Embedded, Error> {
+    Ok(Embedded::over(Box::new(DiskStorage::new(directory, DiskOptions::default())), options)?.0)
 }
 
 impl Recovery {
@@ -84,7 +89,7 @@ impl Pair for Recovery {
     fn product(&mut self) -> Result<f64, Error> {
         self.evict()?;
         let started = Instant::now();
-        let sequencer = Embedded::open(self.data(), &self.options)?;
+        let sequencer = open_as_server(self.data(), &self.options)?;
         let elapsed = started.elapsed().as_secs_f64();
         drop(sequencer);
         Ok(elapsed)

@@ -101,6 +101,11 @@ impl Storage for SimStorage {
         !is_injected(Bug::CacheBelieved)
     }
 
+    /// One run in four has segments that grow from two blocks.
+    fn initial_segment_bytes(&self) -> Option<u64> {
+        self.disk().rng.get_seed().is_multiple_of(4).then_some(8 << 10)
+    }
+
     fn write_path(&self) -> String {
         "simulated".into()
     }
