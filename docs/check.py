@@ -27,7 +27,8 @@ OTHERS = ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "wire/PROTOCOL.md",
           "benches/README.md", "clients/python/README.md", "packaging/README.md")  # fmt: skip
 # Files with user-facing errors. Each message needs an entry in `failures.md`.
 MESSAGES = """net/src/failure.rs net/src/tokens.rs net/src/transport/tls.rs wal/src/error.rs wal/src/options.rs client/src/error.rs
-    client/src/failure.rs client/src/executor.rs client/src/tls.rs core/src/transaction.rs core/src/stores.rs core/src/limits.rs
+    client/src/context/failure.rs client/src/context/executor.rs client/src/config/tls.rs
+    core/src/transaction.rs core/src/stores.rs core/src/limits.rs
     kv/src/error.rs kv/src/store.rs wire/src/members.rs quorum/src/raft/bootstrap.rs quorum/src/raft/persistent_state.rs
     quorum/src/two_phase.rs cli/src/time_arg.rs""".split()
 SETTINGS = "packaging/seriatim.toml"

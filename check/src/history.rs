@@ -58,7 +58,7 @@ pub fn run(args: &HistoryArgs) -> Outcome {
     if history.is_empty() {
         return Err(EmptyError { file: args.file.clone() }.into());
     }
-    let report = history.judge(args.examples);
+    let report = history.check(args.examples);
     args.output.print(&report, |report, out| writeln!(out, "{report}"))?;
     Ok(if report.failed { ExitCode::from(EXIT_FAILED) } else { ExitCode::SUCCESS })
 }

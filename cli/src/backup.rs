@@ -11,7 +11,7 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use seriatim_net::SavedState;
-use seriatim_wal::{Inspection, Lsn, OpenError, Stretch, archive};
+use seriatim_wal::{Inspection, LogRange, Lsn, OpenError, archive};
 
 use crate::directory::require_directory;
 use crate::format::{SequencerIdKeys, utc};
@@ -167,7 +167,7 @@ impl Contents {
 }
 
 impl Part {
-    fn of(inspection: &mut Inspection, stretch: &Stretch) -> Result<Part, Box<dyn Error>> {
+    fn of(inspection: &mut Inspection, stretch: &LogRange) -> Result<Part, Box<dyn Error>> {
         let mut from = (stretch.first == Lsn(1)).then_some(Point { time_ms: stretch.begun_ms, commit: 0 });
         for image in &stretch.images {
             if from.is_some() {

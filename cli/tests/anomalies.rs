@@ -22,14 +22,14 @@ fn check_passes_under_faults() {
 
 #[test]
 fn check_detects_lost_updates() {
-    let (code, report) = anomalies(&["--secs", "2", "--plant", "lost-update"]);
+    let (code, report) = anomalies(&["--secs", "2", "--inject-bug", "lost-update"]);
     assert_eq!((code, &report["failed"]), (3, &true.into()));
     assert!(report["counts"]["lost-update"].as_u64() > Some(0));
 }
 
 #[test]
 fn check_detects_ack_before_sync() {
-    let (code, report) = anomalies(&["--secs", "5", "--storage", "lossy", "--plant", "ack-before-sync"]);
+    let (code, report) = anomalies(&["--secs", "5", "--storage", "lossy", "--inject-bug", "ack-before-sync"]);
     assert_eq!((code, &report["failed"]), (3, &true.into()));
 }
 

@@ -54,18 +54,18 @@ fn check_passes_while_servers_and_clients_are_killed() {
 
 #[test]
 fn check_detects_lost_updates() {
-    assert_fails(&["--secs", "2", "--kill-every", "0", "--plant", "lost-update"], "snapshot_sum_errors");
+    assert_fails(&["--secs", "2", "--kill-every", "0", "--inject-bug", "lost-update"], "snapshot_sum_errors");
 }
 
 #[test]
 fn check_detects_visibility_before_durability() {
-    let arguments = ["--secs", "6", "--kill-every", "2", "--storage", "lossy", "--plant", "early-visible"];
+    let arguments = ["--secs", "6", "--kill-every", "2", "--storage", "lossy", "--inject-bug", "early-visible"];
     assert_fails(&arguments, "reads_taken_back");
 }
 
 #[test]
 fn check_detects_abort_on_disconnect() {
-    assert_fails(&["--secs", "3", "--kill-every", "0", "--plant", "abort-on-disconnect"], "snapshot_sum_errors");
+    assert_fails(&["--secs", "3", "--kill-every", "0", "--inject-bug", "abort-on-disconnect"], "snapshot_sum_errors");
 }
 
 #[test]

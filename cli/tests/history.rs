@@ -85,14 +85,15 @@ fn bank_history_under_kills_has_no_anomalies() {
 
 #[test]
 fn bank_history_reveals_abort_on_disconnect() {
-    let (code, report) = check_bank_history(&["--secs", "3", "--kill-every", "0", "--plant", "abort-on-disconnect"]);
+    let (code, report) =
+        check_bank_history(&["--secs", "3", "--kill-every", "0", "--inject-bug", "abort-on-disconnect"]);
     assert_eq!(code, 3);
     assert!(report["counts"]["stale-read"].as_u64() > Some(0));
 }
 
 #[test]
 fn bank_history_reveals_lost_updates() {
-    let (code, report) = check_bank_history(&["--secs", "2", "--kill-every", "0", "--plant", "lost-update"]);
+    let (code, report) = check_bank_history(&["--secs", "2", "--kill-every", "0", "--inject-bug", "lost-update"]);
     assert_eq!(code, 3);
     for kind in ["both-committed", "lost-update"] {
         assert!(report["counts"][kind].as_u64() > Some(0), "{kind}");

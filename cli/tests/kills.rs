@@ -25,7 +25,7 @@ fn check_passes_on_every_write_path() {
 
 #[test]
 fn check_detects_ack_before_sync() {
-    let (code, report) = kills(&["--storage", "lossy", "--plant", "ack-before-sync"]);
+    let (code, report) = kills(&["--storage", "lossy", "--inject-bug", "ack-before-sync"]);
     assert_eq!((code, &report["failed"]), (3, &true.into()));
     // A client may detect the bug itself, when an acknowledged commit is not yet visible.
     assert!(report["acknowledged_lost"].as_u64() > Some(0) || report["error"].is_string());

@@ -31,23 +31,23 @@ fn assert_fails(name: &str, arguments: &[&str]) {
 fn commit_has_one_outcome_despite_retries_and_kills() {
     let seen = ["told_committed", "told_refused", "replies_lost", "requests_repeated", "kills"];
     assert_passes("once", &["--commits", "200", "--kills", "1"], &seen);
-    assert_fails("once", &["--commits", "100", "--kills", "0", "--plant", "repeat-denied"]);
+    assert_fails("once", &["--commits", "100", "--kills", "0", "--inject-bug", "repeat-denied"]);
 }
 
 #[test]
 fn pointers_never_repeat_or_decrease() {
     assert_passes("pointers", &["--restarts", "2"], &["numbers", "over_a_kill"]);
-    assert_fails("pointers", &["--restarts", "1", "--plant", "clock-timestamps"]);
+    assert_fails("pointers", &["--restarts", "1", "--inject-bug", "clock-timestamps"]);
 }
 
 #[test]
 fn one_of_many_writers_of_a_key_commits() {
     assert_passes("storm", &["--rounds", "100"], &["committed", "conflicts"]);
-    assert_fails("storm", &["--rounds", "2", "--plant", "lost-update"]);
+    assert_fails("storm", &["--rounds", "2", "--inject-bug", "lost-update"]);
 }
 
 #[test]
 fn long_open_transaction_overwrites_no_newer_commit() {
     assert_passes("held", &["--thousands", "5"], &["touched_refused", "untouched_committed"]);
-    assert_fails("held", &["--thousands", "1", "--plant", "lost-update"]);
+    assert_fails("held", &["--thousands", "1", "--inject-bug", "lost-update"]);
 }

@@ -140,6 +140,7 @@ impl ServerArgs {
         client.members().ok()?.leading().map(|leader| leader.client.clone())
     }
 
+    /// The token and the TLS configuration.
     pub fn credentials(&self) -> Result<Credentials, Box<dyn Error>> {
         if let Some(read) = self.credentials.get() {
             return Ok(read.clone());

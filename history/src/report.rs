@@ -56,6 +56,7 @@ pub enum Order {
 
 impl History {
     /// Former name of [`History::check`].
+    #[deprecated(note = "renamed to `check`")]
     pub fn judge(&self, kept_max: u64) -> Report {
         self.check(kept_max)
     }

@@ -723,7 +723,7 @@ fn propagate(publisher: &mut Publisher, fences: &mut Fences, appliers: &mut Appl
             fences.ended(tx, snapshot);
             appliers.ended(tx);
         }
-        // Fences keep waiting: a recorded batch has not ended.
+        // Fences keep waiting: an atomic batch has not ended.
         Applied::Recorded(tx) => publisher.forget(tx),
         Applied::Window(end) => publisher.set_window_end(end),
         // The table was cleared when the reset was decided.

@@ -213,7 +213,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         {
             match connection.phase {
                 Phase::New => self.admission.mark_readable(id),
-                Phase::Open if connection.lent > LARGE_BYTES => self.buffers.queue_read(connection),
+                Phase::Open if connection.granted_bytes > LARGE_BYTES => self.buffers.queue_read(connection),
                 Phase::Open | Phase::Ending => self.ready.push(id),
             }
         }

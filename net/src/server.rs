@@ -27,7 +27,7 @@ use crate::testing::{InjectedBug, Injector, NoBugs};
 use crate::tokens::Authenticator;
 use crate::transport::io_threads::IoThreads;
 use crate::transport::network::Network;
-use crate::transport::sockets::{Door, Sockets, Stop};
+use crate::transport::sockets::{InternalConnector, Sockets, Stop};
 #[cfg(feature = "tls")]
 use crate::transport::tls::Identity;
 
@@ -154,7 +154,7 @@ impl ServerOptions {
 #[derive(Clone)]
 #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the admin port"))]
 pub(crate) struct Inside {
-    pub door: Door,
+    pub connector: InternalConnector,
     /// The credential of internal clients. It never leaves the process.
     pub secret: [u8; 32],
     /// External clients must present a token.
@@ -225,7 +225,7 @@ impl Server {
         #[cfg(feature = "tls")]
         options.identity.iter().for_each(|identity| sockets.encrypt(identity.clone()));
         let address = sockets.local_addr().map_err(listen)?;
-        let door = sockets.door(&stop);
+        let connector = sockets.connector(&stop);
         let (network, stop): (Box<dyn Network + Send>, Stop) = match options.io_threads {
             0 => {
                 sockets.spin_for(options.spin);
@@ -268,7 +268,7 @@ impl Server {
             None => None,
         };
         let asks_for_tokens = options.gate.is_some();
-        let inside = Inside { door, secret: random(), asks_for_tokens, rejections: pipeline.rejections() };
+        let inside = Inside { connector, secret: random(), asks_for_tokens, rejections: pipeline.rejections() };
         pipeline.trust(inside.secret);
         options.gate.into_iter().for_each(|gate| pipeline.ask_for_tokens(gate));
         let (write_path, durable) = (pipeline.write_path(), pipeline.is_durable());

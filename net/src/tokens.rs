@@ -156,14 +156,14 @@ struct Shared {
 
 /// A connection's role, and the token that granted it, if one was required.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Pass {
+pub(crate) struct Credentials {
     pub role: Role,
     token: Option<TokenHash>,
 }
 
-impl Pass {
+impl Credentials {
     /// Full access: for every client of a server without tokens, and for the internal client.
-    pub const TRUSTED: Pass = Pass { role: Role::Admin, token: None };
+    pub const TRUSTED: Credentials = Credentials { role: Role::Admin, token: None };
 }
 
 impl Authenticator {
@@ -186,14 +186,14 @@ impl Authenticator {
         self.0.version.load(Ordering::Acquire)
     }
 
-    pub(crate) fn admit(&self, credentials: &[u8]) -> Option<Pass> {
-        self.admit_again(Pass { role: Role::Client, token: Some(TokenHash::of(credentials)) })
+    pub(crate) fn admit(&self, credentials: &[u8]) -> Option<Credentials> {
+        self.admit_again(Credentials { role: Role::Client, token: Some(TokenHash::of(credentials)) })
     }
 
     /// Checks a pass against the current tokens. A pass without a token is the internal client's and stays valid.
-    pub(crate) fn admit_again(&self, pass: Pass) -> Option<Pass> {
+    pub(crate) fn admit_again(&self, pass: Credentials) -> Option<Credentials> {
         let Some(token) = pass.token else { return Some(pass) };
-        Some(Pass { role: self.0.tokens.load().role(token)?, ..pass })
+        Some(Credentials { role: self.0.tokens.load().role(token)?, ..pass })
     }
 }
 

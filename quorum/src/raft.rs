@@ -39,7 +39,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType, Message, MessageType};
 use raft::{Config, ProgressState, RawNode, SnapshotStatus, StateRole};
-use seriatim_wal::{ImageFailed, Log, LooseGroup, Lsn, Poisoned, SequencerId, Storage};
+use seriatim_wal::{DetachedGroup, ImageFailed, Log, Lsn, Poisoned, SequencerId, Storage};
 
 pub use bootstrap::FoundError;
 pub use changes::{ChangeRefusal, MemberStatus};
@@ -155,7 +155,7 @@ pub struct Raft<S: Storage> {
     voters: Vec<MemberId>,
     rng: fastrand::Rng,
     /// The open group, and the one that was committed last.
-    open: LooseGroup,
+    open: DetachedGroup,
     group: Option<Bytes>,
     /// A received image that the caller has yet to load.
     state: Option<Bytes>,
@@ -250,7 +250,7 @@ impl<S: Storage> Raft<S> {
             members_at: Lsn::ZERO,
             members_since: 0,
             rng,
-            open: LooseGroup::default(),
+            open: DetachedGroup::default(),
             group: None,
             state: None,
             prepared: None,
@@ -347,6 +347,7 @@ impl<S: Storage> Raft<S> {
     }
 
     /// Former name of [`Raft::term`].
+    #[deprecated(note = "renamed to `term`")]
     pub fn epoch(&self) -> Term {
         self.term()
     }
@@ -454,7 +455,7 @@ impl<S: Storage> Raft<S> {
         if seen != self.seen {
             self.election_ticks = self.rng.usize(ELECTION_TICKS..ELECTION_TICKS_MAX);
             // The next leader decides the fate of the group in flight. The open group was never sent, and is dropped.
-            (self.prepared, self.open) = (None, LooseGroup::default());
+            (self.prepared, self.open) = (None, DetachedGroup::default());
             self.handover = Handover::default();
             if seen.1 == StateRole::Candidate {
                 self.election.campaign = (seen.0, self.now);

@@ -258,14 +258,14 @@ pub trait QuorumMember: ReplicatedLog {
 
 #[cfg(test)]
 mod tests {
-    use seriatim_wal::LooseGroup;
+    use seriatim_wal::DetachedGroup;
 
     use super::*;
 
     const STORE: SequencerId = SequencerId(7);
 
     fn group(tail: &Tail, token: u64, commit_time_ms: u64) -> (GroupHeader, Vec<u8>) {
-        let mut group = LooseGroup::default();
+        let mut group = DetachedGroup::default();
         group.push(1, b"begin");
         group.seal(STORE, &Stamp { token, commit_time_ms, ..Stamp::default() }, tail.next, tail.digest)
     }

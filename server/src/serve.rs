@@ -141,10 +141,11 @@ fn admin_from(text: &str) -> Result<AdminAt, String> {
 }
 
 impl ServeArgs {
-    pub fn log_format(&self) -> LogFormat {
+    pub(crate) fn log_format(&self) -> LogFormat {
         self.log_format
     }
 
+    /// The format of the result.
     pub fn output(&self) -> OutputArgs {
         self.output
     }

@@ -38,10 +38,13 @@ const SIMILARITY_MIN: f64 = 0.75;
 /// The source of a setting.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub enum Origin {
+    /// The command line.
     Flag,
-    /// With the name of the variable.
+    /// This environment variable.
     Environment(String),
+    /// This settings file.
     File(PathBuf),
+    /// Not given.
     Default,
 }
 

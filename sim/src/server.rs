@@ -62,7 +62,7 @@ impl World {
         self.incarnation += 1;
         self.stepped_us = self.now();
         self.knobs.options.accept_clock = false;
-        self.probes.hit_if(report.notes.iter().any(|note| note.contains("passed over")), Probe::ImagePassedOver);
+        self.probes.hit_if(report.notes.iter().any(|note| note.contains("was skipped")), Probe::ImagePassedOver);
         self.damaged = None;
         let values = [
             ("incarnation", self.incarnation),

@@ -4,3 +4,11 @@
 //! Enum::*`.
 
 pub use crate::SequencerId as StoreId;
+
+/// Former name of [`crate::DetachedGroup`].
+#[deprecated(note = "renamed to `DetachedGroup`")]
+pub type LooseGroup = crate::DetachedGroup;
+
+/// Former name of [`crate::LogRange`].
+#[deprecated(note = "renamed to `LogRange`")]
+pub type Stretch = crate::LogRange;

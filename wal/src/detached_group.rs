@@ -12,19 +12,19 @@ use crate::segment::Origin;
 
 /// A builder for a group to replicate.
 #[derive(Debug)]
-pub struct LooseGroup {
+pub struct DetachedGroup {
     /// Space for the header, then the records.
     bytes: Vec<u8>,
     records: u32,
 }
 
-impl Default for LooseGroup {
-    fn default() -> LooseGroup {
-        LooseGroup { bytes: vec![0; GROUP_HEADER_BYTES], records: 0 }
+impl Default for DetachedGroup {
+    fn default() -> DetachedGroup {
+        DetachedGroup { bytes: vec![0; GROUP_HEADER_BYTES], records: 0 }
     }
 }
 
-impl LooseGroup {
+impl DetachedGroup {
     /// The number of records.
     pub fn records(&self) -> u32 {
         self.records
@@ -109,7 +109,7 @@ mod tests {
 
     #[test]
     fn detached_group_round_trips_and_detects_bit_flips() {
-        let mut group = LooseGroup::default();
+        let mut group = DetachedGroup::default();
         group.push(1, b"begin");
         group.push(2, &[9; 300]);
         let stamp = Stamp { token: 3, ..Stamp::default() };

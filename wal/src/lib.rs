@@ -83,7 +83,7 @@ mod tail_check;
 pub use archive::{ArchiveError, Archived, archive};
 #[doc(hidden)]
 pub use deprecated::*;
-pub use detached_group::LooseGroup;
+pub use detached_group::DetachedGroup;
 pub use error::{AppendError, ForeignReason, ImageFailed, OpenError, Poisoned, SaveError, SubmitError, Successor};
 pub use field::BLOCK_BYTES;
 pub use file_name::FileName;
@@ -92,7 +92,7 @@ pub use identity::{FORMAT_VERSION, SequencerId};
 pub use image::{ImageFile, ImageFileError};
 pub use inspection::{FoundImage, Inspection, SegmentFile, SegmentGroups, SegmentState};
 pub use log::{Log, Stats, Submitted};
-pub use log_range::{ArchivedImage, Stretch};
+pub use log_range::{ArchivedImage, LogRange};
 pub use lsn::Lsn;
 pub use options::{BadOption, Options, RECORD_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
 pub use record::{Record, Records};

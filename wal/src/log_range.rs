@@ -21,7 +21,7 @@ use crate::storage::Files;
 
 /// A gapless run of segments, and the images from which it can be replayed.
 #[derive(Clone, Debug)]
-pub struct Stretch {
+pub struct LogRange {
     /// The first record.
     pub first: Lsn,
     /// The last record in a complete group.
@@ -48,7 +48,7 @@ pub struct ArchivedImage {
     pub bytes: u64,
 }
 
-impl Stretch {
+impl LogRange {
     /// How many segments it has.
     pub fn segments(&self) -> usize {
         self.segments.len()
@@ -78,15 +78,15 @@ impl Inspection {
     ///
     /// # Errors
     /// If it cannot be read.
-    pub fn stretches(&mut self) -> Result<Vec<Stretch>, OpenError> {
-        let mut stretches: Vec<Stretch> = Vec::new();
+    pub fn stretches(&mut self) -> Result<Vec<LogRange>, OpenError> {
+        let mut stretches: Vec<LogRange> = Vec::new();
         let mut before_bytes = 0;
         // A segment with an invalid header becomes a gap; `Inspection::faults` reports it.
         let mut used = self.used()?;
         take_superseded(&mut used);
         for header in used {
             let bytes = self.listing.bytes_of(FileName::Segment(header.origin.segment));
-            let goes_on = |stretch: &&mut Stretch| {
+            let goes_on = |stretch: &&mut LogRange| {
                 let last = stretch.segments.last().expect("a stretch has a segment");
                 header.previous == last.origin.segment && u64::from(header.previous_end) <= before_bytes
             };
@@ -95,7 +95,7 @@ impl Inspection {
                     stretch.bytes += bytes;
                     stretch.segments.push(header);
                 }
-                None => stretches.push(Stretch {
+                None => stretches.push(LogRange {
                     first: header.first,
                     last: before(&header),
                     begun_ms: header.created_ms,
@@ -158,7 +158,7 @@ impl Inspection {
     /// If a group is damaged, or a file cannot be read.
     pub fn read_stretch(
         &mut self,
-        stretch: &Stretch,
+        stretch: &LogRange,
         image: Option<Image>,
         goes_on: impl Fn(u64, u64) -> bool,
     ) -> Result<Recovered, OpenError> {
@@ -202,7 +202,7 @@ impl Inspection {
     ///
     /// # Errors
     /// If a file cannot be read.
-    pub fn faults(&mut self, stretches: &[Stretch]) -> Result<Vec<(String, u64, Fault)>, OpenError> {
+    pub fn faults(&mut self, stretches: &[LogRange]) -> Result<Vec<(String, u64, Fault)>, OpenError> {
         let mut faults = Vec::new();
         for (name, _) in self.listing.files.clone() {
             let FileName::Segment(segment) = name else { continue };

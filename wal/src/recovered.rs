@@ -53,7 +53,7 @@ impl Image {
 
 /// A damaged image.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{file} is damaged and was passed over")]
+#[error("{file} is damaged and was skipped")]
 pub struct BadImage {
     /// The file.
     pub file: String,

@@ -412,7 +412,7 @@ fn damaged_images_fall_back_until_records_are_missing() {
         let torn = change(&storage, newest, |file| file.truncate(cut));
         let (_, recovered) = Writer::open(boxed(&torn), small());
         assert_eq!((recovered.image.as_ref().unwrap().covers, recovered.bad_images.len()), (Lsn(40), 1));
-        assert_eq!(recovered.bad_images[0].to_string(), format!("memory/{newest} is damaged and was passed over"));
+        assert_eq!(recovered.bad_images[0].to_string(), format!("memory/{newest} is damaged and was skipped"));
         assert_eq!(records(&recovered), taken[40..]);
     }
     let none = change(&storage, newest, |file| file[100] ^= 1);

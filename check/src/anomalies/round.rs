@@ -73,6 +73,6 @@ impl Round<'_> {
         record.finish()?;
         let history = File::open(path("history.jsonl")).map_err(doing("read the history"))?;
         let history = History::read(BufReader::with_capacity(1 << 20, history), |_| ()).map_err(CheckError::History)?;
-        Ok(RoundResult { report: history.judge(EXAMPLES), client_kills: pool.kills })
+        Ok(RoundResult { report: history.check(EXAMPLES), client_kills: pool.kills })
     }
 }

@@ -10,14 +10,14 @@ use super::messages::Message;
 use super::record;
 
 /// The row of the current transaction. A client runs one transaction at a time.
-pub struct Scribe {
+pub struct HistoryRecorder {
     client: u32,
     row: Mutex<Option<Row>>,
 }
 
-impl Scribe {
-    pub fn new(client: u32) -> Scribe {
-        Scribe { client, row: Mutex::new(None) }
+impl HistoryRecorder {
+    pub fn new(client: u32) -> HistoryRecorder {
+        HistoryRecorder { client, row: Mutex::new(None) }
     }
 
     /// Starts a row. `sent` is the time of the begin request.

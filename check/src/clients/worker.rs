@@ -16,7 +16,7 @@ use seriatim_kv::{
     TransportError,
 };
 
-use super::history_recorder::Scribe;
+use super::history_recorder::HistoryRecorder;
 use super::messages::{Message, Order};
 use super::record;
 use crate::error::CheckError;
@@ -54,7 +54,7 @@ pub struct Worker {
     pub db: Db,
     /// Options for its transactions.
     pub options: RunOptions,
-    recorder: Option<Arc<Scribe>>,
+    recorder: Option<Arc<HistoryRecorder>>,
     orders: Arc<Orders>,
 }
 
@@ -72,7 +72,7 @@ impl Worker {
         let orders = Arc::new(Orders::default());
         let halting = Halting { orders: orders.clone(), last: AtomicU64::new(0) };
         let store = Intercepted::<_, Halting>::new(HostedStore::new(&args.store), halting);
-        let recorder = args.record.then(|| Arc::new(Scribe::new(args.number)));
+        let recorder = args.record.then(|| Arc::new(HistoryRecorder::new(args.number)));
         let db = Db::new(store, Reporting { coordinator, recorder: recorder.clone() });
         let retry = RetryPolicy { attempts_max: ATTEMPTS_MAX, pause_max: PAUSE_MAX, ..RetryPolicy::default() };
         Ok(Worker { db, options: RunOptions { retry, ..RunOptions::default() }, recorder, orders })
@@ -195,7 +195,7 @@ impl Interceptor for Halting {
 /// Wraps the sequencer to report each begin and each settled commit, and to record the history.
 struct Reporting<C> {
     coordinator: C,
-    recorder: Option<Arc<Scribe>>,
+    recorder: Option<Arc<HistoryRecorder>>,
 }
 
 impl<C: Coordinator> Coordinator for Reporting<C> {

@@ -262,7 +262,7 @@ impl Server {
         // The default admin port, one above the client port, may be in use.
         arguments.extend(["--admin".into(), "off".into()]);
         if let Some(bug) = setup.bug {
-            arguments.extend(["--plant".into(), bug.to_string()]);
+            arguments.extend(["--inject-bug".into(), bug.to_string()]);
         }
         arguments.extend_from_slice(&setup.arguments);
         arguments.extend(flags.iter().map(ToString::to_string));

@@ -50,7 +50,7 @@ pub fn run(context: &Context<'_>, findings: &mut Findings) -> Result<(), CheckEr
 fn start_with_bug(context: &Context<'_>, bug: &str) -> Result<Server, CheckError> {
     let directory = context.directory.join(bug);
     std::fs::create_dir(&directory).map_err(doing("create a directory"))?;
-    let arguments = vec!["--plant".into(), bug.into()];
+    let arguments = vec!["--inject-bug".into(), bug.into()];
     Server::start(ServerSetup { storage: StorageKind::Memory, arguments, ..ServerSetup::within(&directory) })
 }
 

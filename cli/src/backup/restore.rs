@@ -13,7 +13,7 @@ use clap::Args;
 use serde::Serialize;
 use seriatim_core::WritePointer;
 use seriatim_net::{Clock, SavedState, SystemClock, Until};
-use seriatim_wal::{DiskOptions, DiskStorage, FileName, Inspection, Lsn, OpenError, Stretch};
+use seriatim_wal::{DiskOptions, DiskStorage, FileName, Inspection, LogRange, Lsn, OpenError};
 
 use super::{Part, open_archive, utc};
 use crate::format::SequencerIdKeys;
@@ -149,14 +149,14 @@ fn text(report: &Report, args: &RestoreArgs, out: &mut dyn Write) -> io::Result<
 }
 
 /// The newest state in an archive.
-pub fn newest(inspection: &mut Inspection, stretches: &[Stretch]) -> Result<SavedState, Box<dyn Error>> {
+pub fn newest(inspection: &mut Inspection, stretches: &[LogRange]) -> Result<SavedState, Box<dyn Error>> {
     state_at(inspection, stretches, Until::End, &mut Vec::new())
 }
 
 /// The state at a restore point: the newest intact image before it, plus the log after that image.
 fn state_at(
     inspection: &mut Inspection,
-    stretches: &[Stretch],
+    stretches: &[LogRange],
     until: Until,
     notes: &mut Vec<String>,
 ) -> Result<SavedState, Box<dyn Error>> {
@@ -203,7 +203,7 @@ fn state_at(
 #[expect(clippy::type_complexity, reason = "the only caller destructures it")]
 fn image_before(
     inspection: &mut Inspection,
-    stretch: &Stretch,
+    stretch: &LogRange,
     until: Until,
     notes: &mut Vec<String>,
 ) -> Result<Option<(Option<seriatim_wal::Image>, u64)>, Box<dyn Error>> {
@@ -224,7 +224,7 @@ fn image_before(
 }
 
 /// An error that lists the ranges that can be restored.
-fn not_covered(inspection: &mut Inspection, stretches: &[Stretch]) -> Result<Box<dyn Error>, Box<dyn Error>> {
+fn not_covered(inspection: &mut Inspection, stretches: &[LogRange]) -> Result<Box<dyn Error>, Box<dyn Error>> {
     let mut reach = Vec::new();
     for stretch in stretches {
         let Part { from, to, .. } = Part::of(inspection, stretch)?;

@@ -44,7 +44,7 @@ impl<'t> InternalClient<'t> {
         token: Option<&str>,
     ) -> Result<InternalClient<'t>, Refused> {
         let turn = turn.lock().await;
-        let stream = inside.door.enter()?;
+        let stream = inside.connector.enter()?;
         stream.set_nonblocking(true)?;
         let input = FrameBuffer::new(BODY_BYTES_MAX);
         let mut client = InternalClient { _turn: turn, stream: UnixStream::from_std(stream)?, input, asked: 0 };

@@ -106,7 +106,7 @@ impl<S: Storage> GroupCommit<S> {
         for (kind, payload) in AppendGuard::encode_group(&self.published, events, self.shadow_replay)? {
             if let Err(error) = self.log.append(kind, &payload) {
                 tracing::error!("this member cannot lead: {error}");
-                self.log.abort_2phase(self.member().epoch());
+                self.log.abort_2phase(self.member().term());
                 return Ok(false);
             }
         }
@@ -117,7 +117,7 @@ impl<S: Storage> GroupCommit<S> {
         })?;
         if prepared.is_none() {
             // No group is accepted during a leadership transfer, and these events must not end up in a later one.
-            self.log.abort_2phase(self.member().epoch());
+            self.log.abort_2phase(self.member().term());
         }
         self.prepared = prepared;
         Ok(prepared.is_some())

@@ -52,7 +52,7 @@ impl StallAlarm {
 }
 
 /// Updates the active alarms and logs the changes.
-pub(crate) fn keep(counts: &Counts, now: Now) {
+pub(crate) fn update(counts: &Counts, now: Now) {
     let (before, active) = (Alarms(counts.alarms.get()), active(counts, now.wall_ms));
     if before == active {
         return;

@@ -25,7 +25,7 @@ pub(crate) struct HotSpot {
 
 impl HotSpot {
     /// Takes a sample if one is due. Returns whether it logged a warning.
-    pub(crate) fn look(&mut self, counts: &Counts, now: Now, hottest: impl FnOnce() -> Option<HotId>) -> bool {
+    pub(crate) fn sample(&mut self, counts: &Counts, now: Now, hottest: impl FnOnce() -> Option<HotId>) -> bool {
         if self.sampled_at.is_some_and(|at| now.monotonic.saturating_sub(at) < SAMPLE_EVERY) {
             return false;
         }
@@ -64,7 +64,7 @@ mod tests {
             counts.refused[0].add(lost);
             counts.commits.add(won);
             let now = Now { wall_ms: 1, sequencer: SequencerTime(1), monotonic: Duration::from_secs(s) };
-            spot.look(&counts, now, || None)
+            spot.sample(&counts, now, || None)
         };
         assert!(!after(0, 500, 1_000_000), "the first sample is the baseline");
         assert!(after(10, 100, 400));

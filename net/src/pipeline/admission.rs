@@ -18,7 +18,7 @@ use super::Pipeline;
 use super::sliced::names_any;
 use crate::clock::Clock;
 use crate::monitoring::rejections::{Rejection, RejectionCounts, Rejections};
-use crate::tokens::{Authenticator, Pass};
+use crate::tokens::{Authenticator, Credentials};
 use crate::transport::connection::{Connection, Phase};
 use crate::transport::network::{ConnectionId, Network};
 
@@ -92,13 +92,13 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     }
 
     /// The rights that a hello's credentials grant, if any.
-    fn pass(&self, credentials: &[u8]) -> Option<Pass> {
+    fn pass(&self, credentials: &[u8]) -> Option<Credentials> {
         let Admission { authenticator, internal_secret, .. } = &self.admission;
         let is_own = internal_secret.is_some_and(|secret| bool::from(secret.as_slice().ct_eq(credentials)));
         if is_own {
-            return Some(Pass::TRUSTED);
+            return Some(Credentials::TRUSTED);
         }
-        authenticator.as_ref().map_or(Some(Pass::TRUSTED), |authenticator| authenticator.admit(credentials))
+        authenticator.as_ref().map_or(Some(Credentials::TRUSTED), |authenticator| authenticator.admit(credentials))
     }
 
     /// Closes the oldest unauthenticated connection to free its slot. Returns false if there is none.

@@ -54,14 +54,16 @@ impl BufferLimits {
         match connection.phase {
             Phase::New => seriatim_wire::HELLO_BYTES_MAX as usize,
             // Only the rest of the frame, since the reservation covers no more.
-            _ if connection.lent > 0 => connection.lent.saturating_sub(connection.input.len()).clamp(1, TURN_BYTES),
+            _ if connection.granted_bytes > 0 => {
+                connection.granted_bytes.saturating_sub(connection.input.len()).clamp(1, TURN_BYTES)
+            }
             _ => SMALL_BYTES,
         }
     }
 
     /// Queues a connection that has more input.
     pub fn queue_read(&mut self, connection: &Connection) {
-        let queue = if connection.lent > LARGE_BYTES { &mut self.large_backlog } else { &mut self.backlog };
+        let queue = if connection.granted_bytes > LARGE_BYTES { &mut self.large_backlog } else { &mut self.backlog };
         queue.push_back(connection.id);
     }
 
@@ -92,14 +94,14 @@ impl BufferLimits {
 
     /// Frees a connection's reservation: its large frame is complete or abandoned.
     pub fn release(&mut self, connection: &mut Connection) {
-        self.reserved -= std::mem::take(&mut connection.lent);
-        connection.waits_for_room = false;
+        self.reserved -= std::mem::take(&mut connection.granted_bytes);
+        connection.waits_for_buffer = false;
     }
 
     /// Reserves space for a large frame that has begun to arrive, or queues the connection until there is space.
     pub fn reserve(&mut self, connection: &mut Connection, bytes_max: usize) {
         let wanted = connection.input.announced().unwrap_or_default();
-        let has_asked = connection.lent > 0 || connection.waits_for_room;
+        let has_asked = connection.granted_bytes > 0 || connection.waits_for_buffer;
         if connection.phase != Phase::Open || wanted <= SMALL_BYTES || has_asked {
             return;
         }
@@ -107,7 +109,7 @@ impl BufferLimits {
         if self.queue.is_empty() && (self.reserved == 0 || self.reserved + wanted <= bytes_max) {
             self.grant(connection, wanted);
         } else {
-            connection.waits_for_room = true;
+            connection.waits_for_buffer = true;
             self.queue.push_back(connection.id);
         }
     }
@@ -115,7 +117,7 @@ impl BufferLimits {
     fn grant(&mut self, connection: &mut Connection, wanted: usize) {
         self.reserved += wanted;
         // Its receive rate is first enforced at the second check from now.
-        (connection.lent, connection.had_come) = (wanted, 0);
+        (connection.granted_bytes, connection.received_at_check) = (wanted, 0);
     }
 
     /// Updates the total with this connection's unread replies.
@@ -127,11 +129,11 @@ impl BufferLimits {
 
     /// Whether others wait for this connection's reservation, and it has sent too little since the last check.
     pub fn is_overdue(&self, connection: &mut Connection) -> bool {
-        if connection.lent == 0 {
+        if connection.granted_bytes == 0 {
             return false;
         }
         let received = connection.input.len();
-        let before = std::mem::replace(&mut connection.had_come, received);
+        let before = std::mem::replace(&mut connection.received_at_check, received);
         // If input is unread, or a complete frame waits for its turn, the delay is the server's.
         !self.queue.is_empty() && !connection.has_more && before > 0 && received < before + RECEIVED_BYTES_MIN
     }
@@ -141,13 +143,13 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Grants waiting reservations in order, as far as space allows.
     pub(super) fn grant_reservations(&mut self) {
         while let Some(id) = self.buffers.queue.front().copied() {
-            if let Some(connection) = self.connections.get_mut(&id).filter(|connection| connection.waits_for_room) {
+            if let Some(connection) = self.connections.get_mut(&id).filter(|connection| connection.waits_for_buffer) {
                 let wanted = connection.input.announced().unwrap_or(HEADER_BYTES);
                 if self.buffers.reserved > 0 && self.buffers.reserved + wanted > self.limits.waiting_bytes_max {
                     return;
                 }
                 self.buffers.grant(connection, wanted);
-                connection.waits_for_room = false;
+                connection.waits_for_buffer = false;
                 connection.has_more = true;
                 self.buffers.queue_read(connection);
             }

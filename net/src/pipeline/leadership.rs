@@ -408,7 +408,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 false => status.heard.map(|at| now.saturating_sub(at).as_millis() as u64),
             },
         });
-        Members { me: member.id(), leader, token: member.epoch().0, committed, applied, lines: lines.collect() }
+        Members { me: member.id(), leader, token: member.term().0, committed, applied, lines: lines.collect() }
     }
 
     /// Updates the cluster metrics from this member's view.
@@ -426,7 +426,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         cluster.leaderless_since = Some(since);
         counts.leaderless_ms.set(now.saturating_sub(since).as_millis() as u64);
         cluster.replication.report(member.replication(), now, counts);
-        counts.token.set(member.epoch().0);
+        counts.token.set(member.term().0);
         counts.voters.set(voters.len() as u64);
         counts.voters_heard.set(voters.iter().filter(is_heard).count() as u64);
     }

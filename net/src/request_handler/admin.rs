@@ -139,9 +139,9 @@ impl<S: Storage> RequestHandler<S> {
     pub fn maintain(&mut self, now: Now) {
         self.group_commit.count(&self.counts, now);
         self.counts.waiting_commits_bytes.set(self.waiting_bytes as u64);
-        alarms::keep(&self.counts, now);
+        alarms::update(&self.counts, now);
         let core = self.group_commit.core();
-        self.hot_spot.look(&self.counts, now, || core.hot_ids(now.wall_ms).into_iter().next());
+        self.hot_spot.sample(&self.counts, now, || core.hot_ids(now.wall_ms).into_iter().next());
         self.sliced.forget_ended(core);
         self.images.retain(|held| now.monotonic.saturating_sub(held.read_at) < IMAGE_IDLE_MAX);
     }

@@ -5,7 +5,7 @@ use std::time::Duration;
 use seriatim_core::LabelId;
 use seriatim_wire::{FrameBuffer, HELLO_BYTES_MAX};
 
-use crate::tokens::Pass;
+use crate::tokens::Credentials;
 use crate::transport::network::{ConnectionId, Network};
 
 /// Unsent output beyond which nothing more is read from a connection: 4 MiB.
@@ -35,7 +35,7 @@ pub(crate) struct Connection {
     pub phase: Phase,
     pub opened_at: Duration,
     /// Its authorization; valid after the hello.
-    pub pass: Pass,
+    pub pass: Credentials,
     /// The session that owns its transactions; 0 before the hello.
     pub session: u64,
     /// The default label of its transactions.
@@ -69,11 +69,11 @@ pub(crate) struct Connection {
     pub is_broken: bool,
     /// Since when the output has been over its bound.
     pub full_since: Option<Duration>,
-    /// Buffer space granted for the rest of a large frame. `had_come` is the input received at the last rate check.
-    pub lent: usize,
-    pub had_come: usize,
+    /// Buffer space granted for the rest of a large frame. `received_at_check` is the input received at the last rate check.
+    pub granted_bytes: usize,
+    pub received_at_check: usize,
     /// A large frame has started, and reading is paused until there is buffer space for the rest.
-    pub waits_for_room: bool,
+    pub waits_for_buffer: bool,
     /// Its unsent bytes as last counted in the total of all connections.
     pub counted: usize,
 }
@@ -84,7 +84,7 @@ impl Connection {
             id,
             phase: Phase::New,
             opened_at,
-            pass: Pass::TRUSTED,
+            pass: Credentials::TRUSTED,
             session: 0,
             label: LabelId::NONE,
             input: FrameBuffer::new(HELLO_BYTES_MAX),
@@ -102,9 +102,9 @@ impl Connection {
             has_ended: false,
             is_broken: false,
             full_since: None,
-            lent: 0,
-            had_come: 0,
-            waits_for_room: false,
+            granted_bytes: 0,
+            received_at_check: 0,
+            waits_for_buffer: false,
             counted: 0,
         }
     }
@@ -116,7 +116,7 @@ impl Connection {
 
     /// Whether requests may be read: the connection is not closing, and has buffer space for input and replies.
     pub fn may_read(&self) -> bool {
-        self.phase != Phase::Ending && !self.waits_for_room && self.unsent() <= OUTPUT_BYTES_MAX
+        self.phase != Phase::Ending && !self.waits_for_buffer && self.unsent() <= OUTPUT_BYTES_MAX
     }
 
     /// True if nothing more will ever be sent.

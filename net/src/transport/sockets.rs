@@ -106,12 +106,12 @@ impl Stop {
 
 /// Opens in-process connections to a pipeline, bypassing its listeners and TLS.
 #[derive(Clone)]
-pub(crate) struct Door {
+pub(crate) struct InternalConnector {
     sender: Sender<std::os::unix::net::UnixStream>,
     waker: Arc<Waker>,
 }
 
-impl Door {
+impl InternalConnector {
     /// Opens a connection. The caller still has to send a hello.
     #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the admin port"))]
     pub(crate) fn enter(&self) -> io::Result<std::os::unix::net::UnixStream> {
@@ -190,10 +190,10 @@ impl Sockets {
     }
 
     /// Enables in-process connections.
-    pub(crate) fn door(&mut self, stop: &Stop) -> Door {
+    pub(crate) fn connector(&mut self, stop: &Stop) -> InternalConnector {
         let (sender, internal) = mpsc::channel();
         self.internal = Some(internal);
-        Door { sender, waker: stop.waker() }
+        InternalConnector { sender, waker: stop.waker() }
     }
 
     fn accept_internal(&mut self, events: &mut Vec<NetworkEvent>) {

@@ -123,7 +123,7 @@ impl Node {
             self.index,
             self.id,
             member.standing(),
-            member.epoch().0,
+            member.term().0,
         )
     }
 }
@@ -325,7 +325,7 @@ impl Cluster {
             self.members = (applied, raft.members().clone());
         }
         let (before, is_new) = (member.leads, member.leads != serving_term);
-        let term = raft.epoch().0;
+        let term = raft.term().0;
         let member = &mut self.nodes[node];
         (member.seen, member.leads) = (applied.max(member.seen), serving_term);
         if is_new {

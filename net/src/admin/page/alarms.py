@@ -72,9 +72,9 @@ def expect(browser: Browser, server: Server, alarm: str) -> None:
 
 def panic(binary: str, directory: Path, stack: ExitStack) -> Server:
     # Servers with injected bugs use a separate directory, so the restart needs an injected bug too.
-    dead = Server(binary, directory, "panic", "--plant", "panic-in-a-thread")
+    dead = Server(binary, directory, "panic", "--inject-bug", "panic-in-a-thread")
     assert dead.process.wait(timeout=20) == 101
-    return Server(binary, directory, "panic", "--plant", "stuck-disk")
+    return Server(binary, directory, "panic", "--inject-bug", "stuck-disk")
 
 
 def full_disk(binary: str, directory: Path, stack: ExitStack) -> Server:

@@ -89,7 +89,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 self.connections.entry(*id).and_modify(|connection| connection.round = Some(0));
             }
         }
-        let role = pretends.then(|| std::mem::replace(&mut cluster.role, Role::Leader(member.epoch())));
+        let role = pretends.then(|| std::mem::replace(&mut cluster.role, Role::Leader(member.term())));
         let leaving = cluster.leaving.take_if(|_| on.follower_answers);
         self.decide();
         let cluster = self.cluster.as_mut().expect("a member stays a member");
