@@ -84,6 +84,7 @@ pub(crate) struct GroupCommit<S: Storage> {
     context: PointerContext,
     guard: AppendGuard,
     /// Whether the append guard also replays each record on a second state.
+    #[cfg_attr(not(feature = "cluster"), expect(dead_code, reason = "only a member begins further runs"))]
     shadow_replay: bool,
     pub(crate) slicing: Slicing,
     slices: LoggedSlices,
