@@ -8,12 +8,12 @@ fn git(arguments: &[&str]) -> Option<String> {
 }
 
 fn main() {
-    println!("cargo::rustc-env=SERIATIM_TARGET={}", std::env::var("TARGET").expect("cargo sets it"));
+    println!("cargo::rustc-env=BUILT_FOR_TARGET={}", std::env::var("TARGET").expect("cargo sets it"));
     println!("cargo::rerun-if-env-changed=SERIATIM_REVISION");
     // Packages are built from a source archive and set the variable.
     let given = std::env::var("SERIATIM_REVISION").ok();
     let revision = given.or_else(|| git(&["rev-parse", "--short=12", "HEAD"])).unwrap_or_else(|| "unknown".to_owned());
-    println!("cargo::rustc-env=SERIATIM_REVISION={revision}");
+    println!("cargo::rustc-env=BUILT_FROM_REVISION={revision}");
     // The reflog changes with each commit.
     match git(&["rev-parse", "--path-format=absolute", "--git-path", "logs/HEAD"]) {
         Some(log) if std::path::Path::new(&log).exists() => println!("cargo::rerun-if-changed={log}"),

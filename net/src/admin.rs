@@ -51,7 +51,7 @@ use tokio::time::Instant;
 use crate::clock::{Clock, SystemClock};
 use crate::failure::StartError;
 use crate::monitoring::counts::Counts;
-use crate::server::{Inside, Server, outlasting_a_dying_server};
+use crate::server::{InternalAccess, Server, retry_while_in_use};
 use internal_client::{InternalClient, Refused, unavailable, unexpected};
 use status::About;
 
@@ -88,7 +88,7 @@ impl Admin {
     pub fn listen(address: SocketAddr, trust_network: bool) -> Result<Admin, StartError> {
         Admin::check(address, trust_network)?;
         let failed = |source| StartError::Listen { address: format!("{address} for the admin port"), source };
-        let listener = outlasting_a_dying_server(|| TcpListener::bind(address).map_err(failed))?;
+        let listener = retry_while_in_use(|| TcpListener::bind(address).map_err(failed))?;
         listener.set_nonblocking(true).map_err(failed)?;
         let address = listener.local_addr().map_err(failed)?;
         Ok(Admin { listener, address, dropped_log_lines: || 0 })
@@ -127,14 +127,14 @@ impl Admin {
             tokio::runtime::Builder::new_current_thread().enable_io().enable_time().build().map_err(thread)?;
         let counts = server.counts();
         let hot_ids = Box::new(server.hot_ids());
-        let inside = server.inside();
+        let internal = server.internal();
         let about = About {
             revision,
             address: server.address().to_string(),
             store: server.store().to_string(),
             storage: server.write_path().to_owned(),
             durable: server.is_durable(),
-            asks_for_tokens: inside.asks_for_tokens,
+            asks_for_tokens: internal.asks_for_tokens,
         };
         let (registry, started) = (metrics::registry(server, revision, self.dropped_log_lines), Instant::now());
         let site = Arc::new(Site {
@@ -142,7 +142,7 @@ impl Admin {
             counts,
             hot_ids,
             about,
-            inside,
+            internal,
             client_lock: Mutex::new(()),
             started,
             on_loopback: self.address.ip().is_loopback(),
@@ -227,7 +227,7 @@ struct Site {
     counts: Arc<Counts>,
     hot_ids: Box<dyn Fn() -> Vec<HotId> + Send + Sync>,
     about: About,
-    inside: Inside,
+    internal: InternalAccess,
     client_lock: Mutex<()>,
     started: Instant,
     on_loopback: bool,
@@ -300,7 +300,7 @@ impl Site {
         if self.counts.voters.get() == 0 {
             return Ok(None);
         }
-        let mut client = InternalClient::connect(&self.inside, &self.client_lock, None).await?;
+        let mut client = InternalClient::connect(&self.internal, &self.client_lock, None).await?;
         let asked = client.ask(ask::members, |reply| match reply {
             Answer::Members(members) => Ok(members),
             other => Err(unexpected(&other)),
@@ -316,7 +316,7 @@ impl Site {
     }
 
     async fn transactions(&self) -> Result<serde_json::Value, Refused> {
-        let mut client = InternalClient::connect(&self.inside, &self.client_lock, None).await?;
+        let mut client = InternalClient::connect(&self.internal, &self.client_lock, None).await?;
         let list = ListRequest { kind: ListKind::Open, after: WritePointer(0), max: OLDEST_SHOWN };
         let wall_ms = SystemClock::default().wall_ms();
         let asked = client.ask(
@@ -342,8 +342,8 @@ impl Site {
             return Err(Refused(StatusCode::FORBIDDEN, why.to_owned()));
         }
         let given = headers.get(AUTHORIZATION).and_then(|value| value.to_str().ok()?.strip_prefix("Bearer "));
-        let token = self.inside.asks_for_tokens.then(|| given.unwrap_or_default());
-        let status = InternalClient::connect(&self.inside, &self.client_lock, token).await?.invalidate(tx).await?;
+        let token = self.internal.asks_for_tokens.then(|| given.unwrap_or_default());
+        let status = InternalClient::connect(&self.internal, &self.client_lock, token).await?.invalidate(tx).await?;
         match status {
             seriatim_core::Status::Invalid(_) => Ok(json!({ "status": status::name(status) })),
             _ => Err(Refused(StatusCode::CONFLICT, format!("the transaction is {} already", status::name(status)))),
@@ -383,7 +383,7 @@ impl Site {
         }
         if writes {
             let committed =
-                async { InternalClient::connect(&self.inside, &self.client_lock, None).await?.commit_empty().await };
+                async { InternalClient::connect(&self.internal, &self.client_lock, None).await?.commit_empty().await };
             if let Err(Refused(status, why)) = committed.await {
                 return text(status, format!("a transaction could not be committed: {why}\n"));
             }

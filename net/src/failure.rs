@@ -60,7 +60,7 @@ pub enum StartError {
     Malformed(#[from] seriatim_quorum::raft::Malformed),
     /// The directory could not be initialised for a member.
     #[cfg(feature = "cluster")]
-    #[error("initialise the data directory for a cluster member")]
+    #[error("cannot initialise the data directory for a cluster member")]
     Found(#[from] seriatim_quorum::raft::FoundError),
     /// Limits that contradict each other.
     #[error(transparent)]
@@ -87,13 +87,13 @@ pub enum StartError {
         source: AppendError,
     },
     /// The first group was not written.
-    #[error("submit the log's first group")]
+    #[error("cannot submit the log's first group")]
     FirstSubmit(#[source] SubmitError),
     /// The log failed at its first group.
     #[error("the log failed at its first group")]
     Log(#[from] Failure),
     /// Saving the image of a restored directory could not be started.
-    #[error("start saving the image of the restored state")]
+    #[error("cannot start saving the image of the restored state")]
     RestoreImage(#[source] SaveError),
     /// The image of a restored directory was not written.
     #[error("the restored state was not written: free disk space and try again")]

@@ -153,7 +153,7 @@ impl ServerOptions {
 /// Access to the pipeline for clients inside this process.
 #[derive(Clone)]
 #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the admin port"))]
-pub(crate) struct Inside {
+pub(crate) struct InternalAccess {
     pub connector: InternalConnector,
     /// The credential of internal clients. It never leaves the process.
     pub secret: [u8; 32],
@@ -174,7 +174,7 @@ pub struct Server {
     counts: Arc<Counts>,
     core: Current<Sequencer>,
     #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the admin port"))]
-    inside: Inside,
+    internal: InternalAccess,
     store: seriatim_wire::SequencerId,
     serve: Box<dyn FnOnce() -> Result<(), Failure> + Send>,
 }
@@ -191,7 +191,7 @@ impl Server {
     /// Like [`Server::start`], with a wrapper around the storage: for fault injection.
     #[doc(hidden)]
     pub fn start_wrapped(options: ServerOptions, wrap: Wrap<'_>) -> Result<Server, StartError> {
-        outlasting_a_dying_server(|| Server::try_start(options.clone(), wrap))
+        retry_while_in_use(|| Server::try_start(options.clone(), wrap))
     }
 
     fn try_start(options: ServerOptions, wrap: Wrap<'_>) -> Result<Server, StartError> {
@@ -268,8 +268,9 @@ impl Server {
             None => None,
         };
         let asks_for_tokens = options.gate.is_some();
-        let inside = Inside { connector, secret: random(), asks_for_tokens, rejections: pipeline.rejections() };
-        pipeline.trust(inside.secret);
+        let internal =
+            InternalAccess { connector, secret: random(), asks_for_tokens, rejections: pipeline.rejections() };
+        pipeline.trust(internal.secret);
         options.gate.into_iter().for_each(|gate| pipeline.ask_for_tokens(gate));
         let (write_path, durable) = (pipeline.write_path(), pipeline.is_durable());
         let store = seriatim_wire::SequencerId(pipeline.sequencer_id().0);
@@ -291,7 +292,7 @@ impl Server {
             member,
             counts,
             core,
-            inside,
+            internal,
             store,
             serve,
         })
@@ -334,8 +335,8 @@ impl Server {
     }
 
     #[cfg(feature = "admin")]
-    pub(crate) fn inside(&self) -> Inside {
-        self.inside.clone()
+    pub(crate) fn internal(&self) -> InternalAccess {
+        self.internal.clone()
     }
 
     /// A function that returns the change IDs with the most conflicts, from any thread while the server runs. See
@@ -403,7 +404,7 @@ fn not_listening(address: SocketAddr, source: io::Error) -> StartError {
 }
 
 /// Retries `start` briefly while a server that was just killed may still hold the address or the directory.
-pub(crate) fn outlasting_a_dying_server<T>(start: impl Fn() -> Result<T, StartError>) -> Result<T, StartError> {
+pub(crate) fn retry_while_in_use<T>(start: impl Fn() -> Result<T, StartError>) -> Result<T, StartError> {
     let started = Instant::now();
     loop {
         match start() {

@@ -19,7 +19,7 @@ use crate::slicing::Slicing;
 /// Declares each on/off bug once, as a method of `BugHooks` and a field of `BugFlags`.
 macro_rules! bugs {
     ($($(#[$doc:meta])* $name:ident,)*) => {
-        /// The bugs of a pipeline. It reads the on/off hooks at its start and before each turn.
+        /// The bugs of a pipeline. It reads the on/off hooks at its start and, except `clean_early`, before each turn.
         pub trait BugHooks: Send + 'static {
             $($(#[$doc])* fn $name() -> bool { false })*
 

@@ -10,6 +10,6 @@ pub mod serve;
 pub mod settings;
 
 /// The Git commit of the build, or `unknown`.
-pub const REVISION: &str = env!("SERIATIM_REVISION");
+pub const REVISION: &str = env!("BUILT_FROM_REVISION");
 /// The output of `--version`.
-pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("SERIATIM_REVISION"), ")");
+pub const VERSION: &str = concat!(env!("CARGO_PKG_VERSION"), " (", env!("BUILT_FROM_REVISION"), ")");

@@ -37,6 +37,12 @@ fn main() -> ExitCode {
 fn cargo_run_seriatim() -> Option<Command> {
     env::var_os("CARGO_PKG_NAME").filter(|name| name == env!("CARGO_PKG_NAME"))?;
     let mut cargo = Command::new(env::var_os("CARGO")?);
+    // Build scripts watch the variables that `cargo run` has set, so inheriting them would rebuild their crates on every call.
+    for name in env::vars_os().filter_map(|(name, _)| name.into_string().ok()) {
+        if name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_") || name == "OUT_DIR" {
+            cargo.env_remove(name);
+        }
+    }
     // The workspace's manifest selects the same features as the first build, so that its crates are reused.
     let manifest = Path::new(&env::var_os("CARGO_MANIFEST_DIR")?).with_file_name("Cargo.toml");
     cargo.args(["run", "--bin", "seriatim", "--manifest-path"]).arg(manifest);
@@ -48,8 +54,8 @@ fn cargo_run_seriatim() -> Option<Command> {
         cargo.arg("--profile").arg(profile);
     }
     let mut directory = binary.parent()?.parent()?;
-    if directory.ends_with(env!("SERIATIM_TARGET")) {
-        cargo.args(["--target", env!("SERIATIM_TARGET")]);
+    if directory.ends_with(env!("BUILT_FOR_TARGET")) {
+        cargo.args(["--target", env!("BUILT_FOR_TARGET")]);
         directory = directory.parent()?;
     }
     cargo.arg("--target-dir").arg(directory);

@@ -31,7 +31,7 @@ fn serve_runs_without_the_full_binary() {
 fn other_commands_go_to_cargo_with_the_same_build_options() {
     let scratch = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).unwrap();
     let directory = scratch.path().canonicalize().unwrap();
-    let target = env!("SERIATIM_TARGET");
+    let target = env!("BUILT_FOR_TARGET");
     for (folder, options) in [
         ("debug", ""),
         ("release", " --profile release"),
@@ -51,4 +51,14 @@ fn other_commands_go_to_cargo_with_the_same_build_options() {
 fn other_commands_are_usage_errors_outside_cargo() {
     let output = under_cargo(BINARY).env("CARGO_PKG_NAME", "another").arg("status").output().unwrap();
     assert_eq!((output.status.code(), output.stdout), (Some(2), Vec::new()));
+}
+
+#[test]
+fn cargo_inherits_only_the_users_variables() {
+    let directory = tempfile::tempdir().unwrap();
+    // `sh run …` executes this file.
+    fs::write(directory.path().join("run"), "echo $CARGO_PKG_NAME$CARGO_MANIFEST_DIR$OUT_DIR$RUSTFLAGS").unwrap();
+    let variables = [("CARGO", "sh"), ("OUT_DIR", "out"), ("RUSTFLAGS", "-g")];
+    let output = under_cargo(BINARY).envs(variables).current_dir(&directory).arg("status").output().unwrap();
+    assert_eq!(String::from_utf8_lossy(&output.stdout), "-g\n");
 }

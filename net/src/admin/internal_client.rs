@@ -12,7 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::UnixStream;
 use tokio::sync::{Mutex, MutexGuard};
 
-use crate::server::Inside;
+use crate::server::InternalAccess;
 
 /// Timeout for a reply from the pipeline: 5 s.
 const ANSWER_WITHIN: Duration = Duration::from_secs(5);
@@ -39,16 +39,16 @@ pub(super) struct InternalClient<'t> {
 impl<'t> InternalClient<'t> {
     /// Connects with `token`, or without one as the process itself, which has the role admin.
     pub async fn connect(
-        inside: &Inside,
+        internal: &InternalAccess,
         turn: &'t Mutex<()>,
         token: Option<&str>,
     ) -> Result<InternalClient<'t>, Refused> {
         let turn = turn.lock().await;
-        let stream = inside.connector.enter()?;
+        let stream = internal.connector.enter()?;
         stream.set_nonblocking(true)?;
         let input = FrameBuffer::new(BODY_BYTES_MAX);
         let mut client = InternalClient { _turn: turn, stream: UnixStream::from_std(stream)?, input, asked: 0 };
-        let credentials = token.map_or(inside.secret.as_slice(), str::as_bytes);
+        let credentials = token.map_or(internal.secret.as_slice(), str::as_bytes);
         let hello = Hello { credentials, label: "admin port", ..Hello::new(0) };
         client.ask(|out, id| hello.encode(out, id), |_| ()).await?;
         Ok(client)

@@ -29,7 +29,7 @@ pub(super) fn registry(server: &Server, revision: &str, dropped_log_lines: fn() 
     ];
     registry.register("server", "Version and storage of this server", Info::new(about.to_vec()));
     let started_s = SystemClock::default().wall_ms() / 1000;
-    let (counts, rejections) = (server.counts(), server.inside().rejections);
+    let (counts, rejections) = (server.counts(), server.internal().rejections);
     registry.register_collector(Box::new(ServerMetrics { counts, rejections, dropped_log_lines, started_s }));
     registry
 }

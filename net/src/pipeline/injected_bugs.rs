@@ -110,6 +110,12 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             Request::Hello(_) | Request::Members | Request::ChangeMembers(_) | Request::State => {
                 self.dispatch(connection, id, request)
             }
+            // The hooks of a begin are functions, which cannot be compared with their defaults.
+            request
+                if bugs.on == BugFlags::default() && bugs.batch.is_none() && !matches!(request, Request::Begin(_)) =>
+            {
+                self.dispatch(connection, id, request)
+            }
             request if bugs.on.reset_seen_early => {
                 // Only batch requests get to know of a reset that is not durable yet.
                 let hidden = self.injector().hidden_reset;

@@ -14,7 +14,11 @@ use crate::transport::connection::Connection;
 impl BugFlags {
     /// Whether a bug affects requests that are answered item by item.
     pub(crate) fn affect_lists(&self) -> bool {
-        self.lost_update || self.reads_unchecked || self.ack_before_sync || self.falsify_answers()
+        self.lost_update
+            || self.reads_unchecked
+            || self.ack_before_sync
+            || self.unlogged_checkpoint
+            || self.falsify_answers()
     }
 
     fn falsify_answers(&self) -> bool {
