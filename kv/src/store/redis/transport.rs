@@ -45,7 +45,9 @@ impl Transport {
         let tcp = info.tcp_settings().clone().set_linger_time(Duration::ZERO);
         #[cfg(target_os = "linux")]
         let tcp = tcp.set_user_timeout(TIMEOUT);
-        let connection = Client::open(info.clone().set_tcp_settings(tcp))?.get_connection_with_timeout(TIMEOUT)?;
+        let connection = Client::open(info.clone().set_tcp_settings(tcp))?
+            .get_connection_with_timeout(TIMEOUT)
+            .map_err(without_reply)?;
         connection.set_read_timeout(Some(TIMEOUT))?;
         connection.set_write_timeout(Some(TIMEOUT))?;
         Ok(Transport::Tls(Box::new(connection)))
@@ -136,5 +138,25 @@ impl Read for Timed<'_> {
 impl From<RedisError> for Failure {
     fn from(error: RedisError) -> Failure {
         if error.is_timeout() { Failure::timed_out() } else { Failure::new(Fault::Lost, error) }
+    }
+}
+
+/// Drops the server's reply from a failed login, because it may quote the password.
+fn without_reply(error: RedisError) -> Failure {
+    match error.is_io_error() {
+        true => error.into(),
+        false => Failure::new(Fault::Lost, format!("login failed ({})", error.code().unwrap_or(error.category()))),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn failed_tls_login_does_not_quote_the_reply() {
+        let reply = redis::parse_redis_value(b"-ERR unknown command 'AUTH', with args beginning with: 'hunter2'\r\n");
+        let failure = without_reply(reply.unwrap().extract_error().unwrap_err());
+        assert_eq!(failure.source.to_string(), "login failed (ERR)");
     }
 }

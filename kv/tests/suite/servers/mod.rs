@@ -55,7 +55,7 @@ fn errors_do_not_quote_passwords() {
             RedisStore::connect(&address, Durability::Sync).err(),
             PostgresStore::connect(&address, Durability::Sync).err(),
         ];
-        let text = format!("{:?}", errors.map(Option::unwrap));
+        let text = errors.map(|error| format!("{0} {0:?}", error.unwrap())).concat();
         assert!(!text.contains("hunter2"), "{text}");
     }
 }
