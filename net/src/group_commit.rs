@@ -58,7 +58,7 @@ const WINDOW_AHEAD_MS: u64 = 100;
 const IDLE_AFTER: Duration = Duration::from_secs(5);
 /// Delay of a group that no client waits for: 10 ms. This includes the empty group that closes a quiet log, so that the
 /// last acknowledged group has a successor.
-const CLOSE_AFTER: Duration = Duration::from_millis(10);
+const UNAWAITED_WRITE_DELAY: Duration = Duration::from_millis(10);
 /// Size at which the open group is written even if no client waits for it: 64 KiB.
 const DEFERRED_BYTES_MAX: usize = 64 << 10;
 /// Transactions that expire in one turn, so that a million with one deadline do not stall other clients.
@@ -73,10 +73,10 @@ pub(crate) struct GroupCommit<S: Storage> {
     pub(crate) published: Published,
     pub(crate) log: Quorum<S>,
     /// The group that was handed to the quorum and is not published yet.
-    pub(crate) prepared: Option<Prepared>,
+    pub(crate) in_flight: Option<Prepared>,
     /// On a follower, the conflict index that it will use as leader. `None` while this server decides.
     pub(crate) following: Option<RecoveredConflicts>,
-    store: SequencerId,
+    sequencer_id: SequencerId,
     invalid_max: u64,
     /// Events that left the ring but are not in the open group yet, in order. No event overtakes them.
     queued: VecDeque<(Option<Ticket>, Event)>,
@@ -146,9 +146,9 @@ impl<S: Storage> GroupCommit<S> {
             publisher,
             published,
             log,
-            prepared: None,
+            in_flight: None,
             following,
-            store,
+            sequencer_id: store,
             invalid_max: options.invalid_max,
             queued: VecDeque::new(),
             context: PointerContext::default(),
@@ -192,7 +192,7 @@ impl<S: Storage> GroupCommit<S> {
         let acknowledged = self.published.stores().iter().map(|(_, store)| store.bound).max();
         self.bounds.begin_run(acknowledged.unwrap_or_default());
         let before = std::mem::replace(&mut self.core, publisher.sequencer().clone());
-        (self.publisher, self.following, self.prepared) = (publisher, following, None);
+        (self.publisher, self.following, self.in_flight) = (publisher, following, None);
         self.recent = VecDeque::from([snapshot]);
         self.queued.clear();
         // Only an append clears this, and the events that found no space are gone.
@@ -228,7 +228,7 @@ impl<S: Storage> GroupCommit<S> {
     }
 
     pub(crate) fn sequencer_id(&self) -> SequencerId {
-        self.store
+        self.sequencer_id
     }
 
     /// The pointer that is handed out next.
@@ -489,8 +489,8 @@ impl<S: Storage> GroupCommit<S> {
     /// started.
     ///
     /// Begins trigger no write: a commit right after its begin would find the begin's group in flight and wait for two
-    /// syncs. They go out with the next awaited event, or after [`CLOSE_AFTER`]. When the log has been quiet for that
-    /// long, an empty group follows the last one.
+    /// syncs. They go out with the next awaited event, or after [`UNAWAITED_WRITE_DELAY`]. When the log has been quiet for that
+    /// long, an empty group follows the last one. Nothing is delayed while the transaction table is half full.
     pub(crate) fn submit(&mut self, now: Now) -> Result<bool, Failure> {
         let stamp = stamp(self.submitted_csn, self.appended_csn.0 - self.submitted_csn.0, now);
         let submitted = if self.log.open_len() > 0 {
@@ -498,14 +498,15 @@ impl<S: Storage> GroupCommit<S> {
             // Ended transactions occupy the table until they are published.
             let has_free_slots = self.core.open_len() < u64::from(self.core.limits().open_max) / 2;
             let may_wait = has_free_slots
-                && now.monotonic.saturating_sub(opened_at) < CLOSE_AFTER
+                && now.monotonic.saturating_sub(opened_at) < UNAWAITED_WRITE_DELAY
                 && self.log.open_bytes() < DEFERRED_BYTES_MAX
                 && self.queued.is_empty();
             if may_wait && !self.is_sync_requested && self.awaited_to <= self.submitted_to {
                 return Ok(false);
             }
+            // Phase one starts the write, here and on the other members.
             self.log.prepare_2phase(&stamp)
-        } else if self.closing_due_in(now) == Some(Duration::ZERO) {
+        } else if self.next_write_due_in(now) == Some(Duration::ZERO) {
             // If there is no disk space for it, the next attempt comes after the same delay.
             self.durable_at = now.monotonic;
             self.log.close_group(&stamp)
@@ -517,7 +518,7 @@ impl<S: Storage> GroupCommit<S> {
             error => panic!("the log rejected a group of the current term: {error}"),
         })?;
         if submitted.is_some() {
-            self.prepared = submitted;
+            self.in_flight = submitted;
             self.submitted_to = self.appended_to;
             self.submitted_csn = self.appended_csn;
             self.waited = self.opened_at.map(|at| now.monotonic.saturating_sub(at));
@@ -537,14 +538,19 @@ impl<S: Storage> GroupCommit<S> {
     }
 
     /// Time until a group that no client waits for is due: the open group, or an empty closing group.
-    pub(crate) fn closing_due_in(&self, now: Now) -> Option<Duration> {
+    pub(crate) fn next_write_due_in(&self, now: Now) -> Option<Duration> {
         if self.log.open_len() > 0 && !self.log.is_prepared() {
             let open_for = self.opened_at.map_or(Duration::ZERO, |at| now.monotonic.saturating_sub(at));
             // An overdue group found no disk space at the last attempt, so the retry pauses.
-            return Some(CLOSE_AFTER.checked_sub(open_for).filter(|left| !left.is_zero()).unwrap_or(CLOSE_AFTER));
+            return Some(
+                UNAWAITED_WRITE_DELAY
+                    .checked_sub(open_for)
+                    .filter(|left| !left.is_zero())
+                    .unwrap_or(UNAWAITED_WRITE_DELAY),
+            );
         }
         let quiet = now.monotonic.saturating_sub(self.durable_at);
-        (self.log.wants_closing() && !self.log.is_prepared()).then(|| CLOSE_AFTER.saturating_sub(quiet))
+        (self.log.wants_closing() && !self.log.is_prepared()).then(|| UNAWAITED_WRITE_DELAY.saturating_sub(quiet))
     }
 
     /// True while the open group has records.
@@ -565,7 +571,8 @@ impl<S: Storage> GroupCommit<S> {
         if self.following.is_some() {
             return Ok(false);
         }
-        let outcome = match &self.prepared {
+        let outcome = match &self.in_flight {
+            // Phase two polls whether a quorum has synced the group.
             Some(prepared) => self.log.commit_2phase(prepared)?,
             // No group is in flight, but the log may have other completions to process.
             None => self.log.follow().map(|_| Outcome::Pending)?,
@@ -575,7 +582,7 @@ impl<S: Storage> GroupCommit<S> {
 
     /// As [`GroupCommit::publish`], but waits for the group in flight.
     pub(crate) fn publish_blocking(&mut self, now: Now) -> Result<bool, Failure> {
-        let outcome = self.log.commit_blocking(self.prepared.as_ref())?;
+        let outcome = self.log.commit_blocking(self.in_flight.as_ref())?;
         self.publish_if(outcome, now)
     }
 
@@ -595,7 +602,7 @@ impl<S: Storage> GroupCommit<S> {
         if outcome == Outcome::Pending {
             return false;
         }
-        self.prepared = None;
+        self.in_flight = None;
         // Unknown: another member leads, and the clients that wait for this group are redirected to it.
         outcome != Outcome::Unknown
     }
@@ -665,7 +672,7 @@ impl<S: Storage> GroupCommit<S> {
         let now = read_clock();
         let stamp = stamp(self.submitted_csn, 0, now);
         if let Ok(closing @ Some(_)) = self.log.close_group(&stamp) {
-            self.prepared = closing;
+            self.in_flight = closing;
             self.publish_blocking(now)?;
         }
         Ok(())

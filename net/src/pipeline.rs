@@ -1,7 +1,7 @@
 //! The path of a request, step by step. Start reading the code here.
 //!
-//! One thread calls [`Pipeline::turn`] in a loop. It takes requests from their sockets to the disk and back, with no
-//! handoff to another thread. Clock, network and storage are traits, so the simulation runs this same code.
+//! One thread calls [`Pipeline::turn`] in a loop. It takes requests from their sockets to the disk and back; by default
+//! no other thread is involved. Clock, network and storage are traits, so the simulation runs this same code.
 //!
 //! ```text
 //!   read ──▶ decode ──▶ decide ──▶ append ──▶ submit ┄┄▶ (disk) ┄┄▶ publish ──▶ reply
@@ -150,7 +150,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.decide();
         self.maintain();
         self.flush()?;
-        // Long requests come last, while the disk writes what the short ones decided.
+        // Sliced requests come last, while the disk writes what the short ones decided.
         if is_slice_due {
             self.decide_sliced();
             self.flush()?;
@@ -173,7 +173,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Waits for a network event, a disk completion or the next timer.
     fn wait(&mut self) -> Result<(), Failure> {
         let due = [
-            self.handler.group_commit.closing_due_in(self.now),
+            self.handler.group_commit.next_write_due_in(self.now),
             self.large.due_in(self.now.monotonic, self.buffers.has_large()),
             self.handler.group_commit.log.due_in(self.now.monotonic),
             self.sliced_due_in(),
@@ -325,13 +325,13 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                     pause = Some(Pause::Confirmation);
                     break;
                 }
-                Ok(Some(frame)) if self.is_for_queue(connection, &frame) => {
+                Ok(Some(frame)) if self.needs_sliced_queue(connection, &frame) => {
                     if self.is_queue_full_for(connection) {
                         pause = Some(Pause::Large);
                         break;
                     }
                     if let Some(request) = self.admit_frame(connection, &frame)
-                        && !self.is_denied_later(connection, frame.id, &request)
+                        && !self.deny_if_unissued(connection, frame.id, &request)
                     {
                         (sliced, pause) = (Some(NamedTransactions::by(&request)), Some(Pause::Queued));
                         break;
@@ -386,13 +386,13 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 self.not_hello(connection, frame, &format!("a connection starts with a hello: {error}"))
             }
             (_, Err(DecodeError::CountTooLarge { value, .. })) if frame.op == Op::Begin as u8 => {
-                self.handler.refuse_block(connection, frame.id, value)
+                self.handler.deny_block(connection, frame.id, value)
             }
             (_, Err(error)) => self.refuse(connection, frame.id, &error),
             (Phase::New, Ok(hello @ Request::Hello(_))) => return Some(hello),
             (Phase::New, _) => self.not_hello(connection, frame, "a connection starts with a hello"),
             (_, Ok(Request::Hello(_))) => self.not_hello(connection, frame, "this connection has already sent a hello"),
-            (_, Ok(request)) if self.is_denied(connection, frame.id, &request) => {}
+            (_, Ok(request)) if self.deny_if_unauthorized(connection, frame.id, &request) => {}
             (_, Ok(request)) if self.redirect_to_leader(connection, frame.id, &request) => {}
             (_, Ok(request)) => return Some(request),
         }
@@ -603,7 +603,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 enum Pause {
     /// This turn has used its one scan.
     Scan,
-    /// The frame before it has moved to the queue of long requests.
+    /// The frame before it has moved to the queue of sliced requests.
     Queued,
     /// Another large request is in progress, or the pause after one has not ended.
     Large,

@@ -3,10 +3,13 @@
 //! Begins and queries are answered at once. A reply that ends or changes a transaction, including a refusal, carries
 //! the ticket of its event and is held until that ticket is published. Tickets mostly increase in the order of
 //! decisions, so the held replies form a queue; a reply about an earlier event waits behind those queued before it.
+//!
+//! A *refused* commit is a logged, final decision, such as a conflict. A *denied* request changes nothing and is not logged.
 
 mod admin;
 mod injected_bugs;
 mod listing;
+mod orphans;
 mod sliced;
 
 pub(crate) use sliced::Step;
@@ -94,7 +97,7 @@ struct HeldReply {
     /// Bytes of change IDs that must reach the disk first.
     bytes: usize,
     /// When the request was read, if it was a commit.
-    committed_at: Option<Duration>,
+    received_at: Option<Duration>,
 }
 
 /// The content of a reply, to be encoded when it is sent.
@@ -181,7 +184,7 @@ impl<S: Storage> RequestHandler<S> {
         ) || matches!(request, Request::Store(request) if request.changes())
             || matches!(request, Request::Batch(BatchRequest::Manage { .. }));
         if changes && self.group_commit.is_out_of_space() {
-            return self.refuse_for_space(connection, id);
+            return self.deny_for_space(connection, id);
         }
         match request {
             Request::Hello(_) => unreachable!("the pipeline answers hellos"),
@@ -228,7 +231,7 @@ impl<S: Storage> RequestHandler<S> {
         }
     }
 
-    fn refuse_for_space(&self, connection: &mut Connection, id: u64) {
+    fn deny_for_space(&self, connection: &mut Connection, id: u64) {
         if let Some(error) = self.group_commit.log().segment_failure() {
             let message = format!("the log cannot make another segment: {error}; nothing was done");
             let reply = ErrorReply::new(ErrorCode::Overloaded, &message).with_numbers(Full::Disk as u64, 0);
@@ -315,7 +318,7 @@ impl<S: Storage> RequestHandler<S> {
     }
 
     /// Refuses a begin of more transactions than a request can hold.
-    pub fn refuse_block(&self, connection: &mut Connection, id: u64, asked: u64) {
+    pub fn deny_block(&self, connection: &mut Connection, id: u64, asked: u64) {
         let max = self.group_commit.core().limits().block_max.into();
         self.counts.begins_refused.add(1);
         reply::begin_refused(&mut connection.output, id, &BeginError::BlockSize { asked, max });
@@ -357,6 +360,7 @@ impl<S: Storage> RequestHandler<S> {
         commits.extend(items.map(CommitRequest::of));
         let core = self.group_commit.core().clone();
         let mut outcomes = Vec::with_capacity(commits.len());
+        // This iterator prefetches the buckets of the commits ahead.
         for (tx, submission) in core.turn(commits.iter().map(|commit| (commit.tx, commit.submission()))) {
             if let Changes::Given(changes) = submission.changes {
                 self.large_sets.note(core.limits(), now.monotonic, tx, changes.len());
@@ -577,7 +581,7 @@ impl<S: Storage> RequestHandler<S> {
         connection: &mut Connection,
         latest: LatestTicket,
         reply: PendingReply,
-        (bytes, committed_at): (usize, Option<Duration>),
+        (bytes, received_at): (usize, Option<Duration>),
     ) {
         match latest.0.filter(|ticket| !self.group_commit.is_released(*ticket)) {
             None => reply.write(&self.group_commit, &mut connection.output),
@@ -590,7 +594,7 @@ impl<S: Storage> RequestHandler<S> {
                 }
                 connection.waiting += 1;
                 self.waiting_bytes += bytes;
-                self.held.push_back(HeldReply { ticket, connection: connection.id, reply, bytes, committed_at });
+                self.held.push_back(HeldReply { ticket, connection: connection.id, reply, bytes, received_at });
             }
         }
     }
@@ -613,10 +617,10 @@ impl<S: Storage> RequestHandler<S> {
     /// Calls `deliver` for each reply whose ticket is released, with its connection and a function that encodes it.
     pub fn release(&mut self, now: Now, mut deliver: impl FnMut(ConnectionId, &mut dyn FnMut(&mut Vec<u8>))) {
         while self.held.front().is_some_and(|first| self.group_commit.is_released(first.ticket)) {
-            let HeldReply { connection, reply, bytes, committed_at, .. } =
+            let HeldReply { connection, reply, bytes, received_at, .. } =
                 self.held.pop_front().expect("the queue is not empty");
             self.waiting_bytes -= bytes;
-            if let Some(at) = committed_at {
+            if let Some(at) = received_at {
                 let took = now.monotonic.saturating_sub(at);
                 self.counts.commit_time.note(took.as_micros() as u64);
                 self.note_slow_commit(took, now);

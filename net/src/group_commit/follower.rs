@@ -61,12 +61,12 @@ impl<S: Storage> GroupCommit<S> {
     }
 
     fn next_committed(&mut self) -> Result<bool, Failure> {
-        if let Some(prepared) = &self.prepared {
+        if let Some(prepared) = &self.in_flight {
             let outcome = self.log.commit_2phase(prepared)?;
             if outcome == Outcome::Pending {
                 return Ok(false);
             }
-            self.prepared = None;
+            self.in_flight = None;
             if outcome == Outcome::Committed {
                 return Ok(true);
             }
@@ -119,13 +119,13 @@ impl<S: Storage> GroupCommit<S> {
             // No group is accepted during a leadership transfer, and these events must not end up in a later one.
             self.log.abort_2phase(self.member().term());
         }
-        self.prepared = prepared;
+        self.in_flight = prepared;
         Ok(prepared.is_some())
     }
 
     /// Whether the last proposed group is published or lost.
     pub(crate) fn has_no_proposal(&self) -> bool {
-        self.prepared.is_none()
+        self.in_flight.is_none()
     }
 
     /// Starts deciding. The start mark must be committed.

@@ -95,7 +95,7 @@ impl<S: Storage> GroupCommit<S> {
 
     /// Publishes as a follower, or without the steps that [`Self::make_visible`] takes at the wrong time.
     pub(crate) fn publish_with_bugs(&mut self, on: &BugFlags, now: Now) -> Result<bool, Failure> {
-        let outcome = match &self.prepared {
+        let outcome = match &self.in_flight {
             Some(prepared) if (on.early_visible || on.late_visible) && self.following.is_none() => {
                 self.log.commit_2phase(prepared)?
             }
@@ -115,8 +115,8 @@ impl<S: Storage> GroupCommit<S> {
 
     /// Waits for the group in flight, whose events [`Self::make_visible`] has applied already.
     pub(crate) fn await_without_applying(&mut self, now: Now) -> Result<(), Failure> {
-        while self.prepared.is_some() {
-            let outcome = self.log.commit_blocking(self.prepared.as_ref())?;
+        while self.in_flight.is_some() {
+            let outcome = self.log.commit_blocking(self.in_flight.as_ref())?;
             if self.finish_group(outcome) {
                 self.release_tickets(now);
             } else if self.is_out_of_space() {

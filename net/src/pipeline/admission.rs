@@ -167,7 +167,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     }
 
     /// Refuses a request that the connection's role does not allow. Returns true if it did.
-    pub(super) fn is_denied(&mut self, connection: &mut Connection, id: u64, request: &Request<'_>) -> bool {
+    pub(super) fn deny_if_unauthorized(&mut self, connection: &mut Connection, id: u64, request: &Request<'_>) -> bool {
         let has = connection.pass.role;
         if has == Role::Admin {
             return false;
@@ -184,14 +184,14 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     }
 
     /// The same for a request that is decided later: a pointer that is not handed out yet may be another session's by then.
-    pub(super) fn is_denied_later(&self, connection: &mut Connection, id: u64, request: &Request<'_>) -> bool {
+    pub(super) fn deny_if_unissued(&self, connection: &mut Connection, id: u64, request: &Request<'_>) -> bool {
         let (has, next) = (connection.pass.role, self.handler.group_commit.next_pointer());
-        let is_denied = has != Role::Admin && changes_any(request, |tx| tx >= next);
-        if is_denied {
+        let deny_if_unauthorized = has != Role::Admin && changes_any(request, |tx| tx >= next);
+        if deny_if_unauthorized {
             let message = "a long request that names a pointer not yet issued requires a token with the role admin";
             unauthorized(Role::Admin, Some(has), message).encode(&mut connection.output, id);
         }
-        is_denied
+        deny_if_unauthorized
     }
 
     /// Closes connections whose hello is overdue or whose token was revoked. The latter still get their pending

@@ -83,9 +83,9 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             let appended = self.handler.group_commit.append_and_copy()?;
             self.injector().open_group.extend(appended);
         }
-        let was_idle = self.handler.group_commit.prepared.is_none();
+        let was_idle = self.handler.group_commit.in_flight.is_none();
         self.submit()?;
-        if (on.early_visible || on.late_visible) && was_idle && self.handler.group_commit.prepared.is_some() {
+        if (on.early_visible || on.late_visible) && was_idle && self.handler.group_commit.in_flight.is_some() {
             let events = std::mem::take(&mut self.injector().open_group);
             self.handler.group_commit.make_visible(events)?;
         }

@@ -222,7 +222,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         let Standing::Leads(term) = group_commit.member().standing() else {
             if matches!(cluster.role, Role::TakingOver(..)) {
                 cluster.role = Role::Follower;
-                group_commit.prepared = None;
+                group_commit.in_flight = None;
             }
             return Ok(());
         };

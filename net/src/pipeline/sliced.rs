@@ -1,4 +1,4 @@
-//! The queue of long requests. They run one after the other, in a share of each turn that [`super::large`] schedules.
+//! The queue of sliced requests. They run one after the other, in a share of each turn that [`super::large`] schedules.
 //!
 //! A long frame leaves its connection's buffer, so pings and other threads that share the connection are served meanwhile. A later
 //! frame that names one of its transactions is queued behind it. Among connections the queue is fair by bytes: a shorter request
@@ -19,7 +19,7 @@ use crate::request_handler::Step;
 use crate::transport::connection::Connection;
 use crate::transport::network::{ConnectionId, Network};
 
-/// Time that a turn spends on long requests, and by which it delays the others: 0.5 ms.
+/// Time that a turn spends on sliced requests, and by which it delays the others: 0.5 ms.
 const SHARE: Duration = Duration::from_micros(500);
 /// Maximum number of steps in a turn, regardless of the clock.
 const STEPS_MAX: usize = 32;
@@ -28,7 +28,7 @@ const NAMED_MAX: usize = 1024;
 /// Queued frames of one connection at most. Beyond that, or without buffer space, the connection is not read.
 const QUEUED_MAX: usize = 256;
 
-/// The long requests, and the frames that wait for them.
+/// The sliced requests, and the frames that wait for them.
 #[derive(Default)]
 pub(super) struct SlicedQueue {
     /// The first one may have begun; the others are ordered by `due`.
@@ -93,7 +93,7 @@ impl SlicedQueue {
 
 impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Whether a frame is long, or names a transaction of a queued frame of its connection.
-    pub(super) fn is_for_queue(&self, connection: &Connection, frame: &Frame<'_>) -> bool {
+    pub(super) fn needs_sliced_queue(&self, connection: &Connection, frame: &Frame<'_>) -> bool {
         let is_named = |tx| {
             self.sliced.of(connection.id).any(|queued| queued.named.0.as_ref().is_none_or(|all| all.contains(&tx)))
         };
@@ -142,7 +142,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.handler.abandon_sliced(id);
     }
 
-    /// The run ends, and its long requests with it.
+    /// The run ends, and its sliced requests with it.
     #[cfg(feature = "cluster")]
     pub(super) fn end_sliced(&mut self) {
         while let Some(id) = self.sliced.requests.front().map(|queued| queued.connection) {
@@ -180,7 +180,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.has_sliced() && self.large.pause_left(self.now.monotonic).is_zero()
     }
 
-    /// This turn's share of the long requests.
+    /// This turn's share of the sliced requests.
     pub(super) fn decide_sliced(&mut self) {
         let from = self.times.monotonic(&self.clock);
         let mut now = from;

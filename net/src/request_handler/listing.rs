@@ -4,20 +4,17 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
-use seriatim_core::{Begun, CommitNumber, End, InvalidCause, Kind, OpenView, Status, Ticket, WritePointer};
+use seriatim_core::{Begun, CommitNumber, InvalidCause, Kind, OpenView, Status, Ticket, WritePointer};
 use seriatim_wal::Storage;
 use seriatim_wire::{ListKind, ListRequest, TransactionInfo, reply};
 
-use super::{RequestHandler, Step};
+use super::RequestHandler;
 use crate::clock::Now;
 use crate::transaction_info::describe_open;
 use crate::transport::connection::Connection;
 
 /// Maximum number of transactions in one page of a listing.
 const LIST_MAX: usize = 10_000;
-
-/// Open transactions that the search for orphans visits in one turn.
-const ORPHAN_PAGE: usize = 2_048;
 
 /// The pointers of begins that the published state may not know yet, ascending.
 #[derive(Default)]
@@ -81,24 +78,5 @@ impl<S: Storage> RequestHandler<S> {
         let whole =
             whole.map(|(first, end)| listed(WritePointer(*first), end - first, Kind::Long, InvalidCause::Unaccounted));
         single.chain(whole).collect()
-    }
-
-    /// Ends the open SHORT transactions of expired sessions in the page above `after`, and advances `after`.
-    pub fn end_orphans(&self, after: &mut WritePointer, is_gone: impl Fn(u64) -> bool) -> Step {
-        let (core, mut all) = (self.group_commit.core(), self.open_after(*after));
-        for open in all.by_ref().take(ORPHAN_PAGE) {
-            if open.kind == Kind::Short && !open.detached && is_gone(open.owner) {
-                let end = match open.deferred {
-                    // None of its writes reached a store.
-                    true => core.abort(open.tx),
-                    false => core.invalidate(open.tx, InvalidCause::Disconnected),
-                };
-                if matches!(end, End::Denied(_)) {
-                    return Step::WaitsForLog;
-                }
-            }
-            *after = open.tx;
-        }
-        if all.next().is_some() { Step::More } else { Step::Done }
     }
 }

@@ -1,4 +1,4 @@
-//! Long requests, decided one step at a time: lists of many items, and commits and checks of large change sets.
+//! Sliced requests, decided one step at a time: lists of many items, and commits and checks of large change sets.
 //!
 //! Small items are decided a few at a time by the code for short requests. A large commit goes through these phases:
 //!
@@ -36,7 +36,7 @@ pub(crate) enum Step {
     Done,
 }
 
-/// The state of long requests.
+/// The state of sliced requests.
 #[derive(Default)]
 pub(super) struct Sliced {
     request: Option<LongRequest>,
@@ -115,7 +115,7 @@ impl<S: Storage> RequestHandler<S> {
         let mut request = match self.sliced.request.take() {
             Some(request) => request,
             None if writes && self.group_commit.is_out_of_space() => {
-                self.refuse_for_space(connection, frame.id);
+                self.deny_for_space(connection, frame.id);
                 return Step::Done;
             }
             None if is_commit && self.waiting_bytes > self.waiting_bytes_max => {

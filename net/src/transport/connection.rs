@@ -46,7 +46,7 @@ pub(crate) struct Connection {
     sent: usize,
     /// Replies that wait for their group.
     pub waiting: usize,
-    /// Those among them whose frames are still in the queue of long requests.
+    /// Those among them whose frames are still in the queue of sliced requests.
     pub queued: usize,
     /// Process it again without a new event: the socket may hold unread bytes, or the buffer unhandled frames.
     pub has_more: bool,

@@ -56,7 +56,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                     mark.first = WritePointer(group_commit.published.read_pointer().0 + 1);
                 }
                 if on.mark_not_awaited {
-                    group_commit.prepared = None;
+                    group_commit.in_flight = None;
                     self.take_over(cluster)?;
                 }
             }
