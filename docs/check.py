@@ -30,7 +30,7 @@ MESSAGES = """net/src/failure.rs net/src/tokens.rs net/src/transport/tls.rs wal/
     client/src/context/failure.rs client/src/context/executor.rs client/src/config/tls.rs
     core/src/transaction.rs core/src/stores.rs core/src/limits.rs
     kv/src/error.rs kv/src/store.rs wire/src/members.rs quorum/src/raft/bootstrap.rs quorum/src/raft/persistent_state.rs
-    quorum/src/two_phase.rs cli/src/time_arg.rs""".split()
+    quorum/src/two_phase.rs kv/src/coordinator.rs wal/src/archive.rs cli/src/time_arg.rs""".split()
 SETTINGS = "packaging/seriatim.toml"
 LOGGING = ("cli/src", "console/src", "server/src", "net/src", "wal/src", "quorum/src")
 ADDRESS = "127.0.0.1:7600"  # the address in the pages, so that their examples run unchanged
