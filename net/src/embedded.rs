@@ -43,6 +43,8 @@ use crate::testing::{BatchBug, BugFlags};
 const MAINTENANCE_EVERY: Duration = Duration::from_millis(10);
 /// Maximum time that a waiting thread sleeps before it checks again without being woken.
 const SLEEP_MAX: Duration = Duration::from_secs(1);
+/// Maximum time that a call waits for a log segment that cannot be created.
+const SEGMENT_WAIT_MAX: Duration = Duration::from_secs(3);
 /// Spins before a waiting thread sleeps, if the log is in memory. They take about 2 µs, as does a group, whereas
 /// sleeping and waking takes 27 µs.
 const SPINS: u32 = 40;
@@ -437,7 +439,7 @@ pub enum EmbeddedError<E: std::error::Error + 'static> {
     #[error(transparent)]
     Refused(E),
     /// The log failed, now or earlier; every later call that needs it fails too. Also returned for an invalid argument,
-    /// and in a forked process.
+    /// in a forked process, and for a decision that finds no disk space.
     #[error(transparent)]
     Failed(#[from] Failure),
 }
@@ -522,14 +524,19 @@ impl Shared {
         let Some(ticket) = ticket else { return Ok(()) };
         // Acquire, paired with the release in `write_group_as`.
         let is_waiting = || self.released_to.load(Ordering::Acquire) <= ticket.0;
-        let mut spins = 0;
+        let (mut spins, mut stuck_since) = (0, None);
         while is_waiting() {
             if let Some(mut writer) = self.try_lock_writer() {
                 writer.check()?;
                 self.write_group_as(&mut writer, true)?;
+                let lacks_segment = !writer.group_commit.log().is_in_flight();
                 drop(writer);
                 // On a full disk there is no progress until the maintenance thread finds space.
                 if self.is_out_of_space.load(Ordering::Relaxed) && is_waiting() {
+                    // Leaving is like a lost reply: the event stays queued, in order.
+                    if lacks_segment && stuck_since.get_or_insert_with(Instant::now).elapsed() >= SEGMENT_WAIT_MAX {
+                        return Err(Failure::DiskFull);
+                    }
                     self.wait_queue.sleep(ticket, MAINTENANCE_EVERY, is_waiting);
                 }
             } else if spins < self.spins {

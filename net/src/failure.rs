@@ -150,7 +150,7 @@ pub enum ReplayError {
 }
 
 /// Why a running pipeline stopped. No reply is sent after the failure, and acknowledged commits remain durable.
-/// `Forked` and `InvalidArgument` are exceptions: they refuse one call to an embedded sequencer, which keeps running.
+/// `Forked`, `InvalidArgument` and `DiskFull` are exceptions: they end one call to an embedded sequencer, which keeps running.
 #[derive(Clone, Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum Failure {
@@ -186,6 +186,10 @@ pub enum Failure {
     /// An embedded sequencer was called with an argument that no request can have. Only this call failed.
     #[error("invalid argument: {0}")]
     InvalidArgument(seriatim_wire::DecodeError),
+    /// An embedded sequencer found no log space for a decision within 3 s. It writes the decision when space is freed, unless
+    /// it stops first.
+    #[error("no log space for the decision, so its outcome is unknown: free disk space, then settle the transaction")]
+    DiskFull,
 }
 
 impl From<CommitError> for Failure {

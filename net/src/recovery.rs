@@ -135,7 +135,8 @@ impl<S: Storage> Opened<S> {
 
     /// Writes events as one group, waits until it is durable, and applies it.
     fn write_group(&mut self, events: &[Event], now: Now, options: &Options) -> Result<(), StartError> {
-        let (log, published, needed_bytes) = (&mut self.log, &mut self.replayed.published, options.log.segment_bytes);
+        let (log, published) = (&mut self.log, &mut self.replayed.published);
+        let needed_bytes = log.storage().initial_segment_bytes().unwrap_or(options.log.segment_bytes);
         for (kind, payload) in AppendGuard::encode_group(published, events, self.shadow_replay)? {
             log.append(kind, &payload).map_err(|source| StartError::FirstGroup { needed_bytes, source })?;
         }

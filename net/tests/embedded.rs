@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use crate::common::{change_set, small};
 use seriatim_core::{BeginError, BeginOptions, CommitError, Full, HotId, Status, StoreName, WritePointer};
-use seriatim_net::{Embedded, EmbeddedError, SavedState, StoreReportError};
+use seriatim_net::{Embedded, EmbeddedError, Failure, SavedState, StoreReportError};
 use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage};
 
 #[test]
@@ -159,4 +159,25 @@ fn statistics_and_hot_ids_reflect_the_workload() {
     embedded.abort(open).unwrap();
     let stats = embedded.statistics().unwrap();
     assert_eq!((stats.aborted, stats.open), (2, 1), "{stats:?}");
+}
+
+/// A growing log has too little space prepared for this commit, and cannot create a longer segment.
+#[test]
+fn commit_without_log_space_returns_and_settles_later() {
+    let disk = MemoryStorage::new();
+    disk.set_initial_segment_bytes(64 << 10);
+    let open = || Embedded::over(Box::new(disk.clone()), &small()).unwrap().0;
+    let embedded = open();
+    let tx = embedded.begin(&BeginOptions::default()).unwrap().first;
+    disk.set_capacity_bytes(disk.used_bytes());
+    let keys: Vec<String> = (0..10_000).map(|key| key.to_string()).collect();
+    let outcome = embedded.commit(tx, &change_set(&keys.iter().map(String::as_str).collect::<Vec<_>>()));
+    assert!(matches!(outcome, Err(EmbeddedError::Failed(Failure::DiskFull))), "{outcome:?}");
+    assert!(!embedded.snapshot().is_visible(tx));
+
+    disk.set_capacity_bytes(u64::MAX);
+    let settled = embedded.settle(tx).unwrap();
+    assert!(matches!(settled, Status::Committed(_)), "{settled:?}");
+    drop(embedded);
+    assert_eq!(open().status(tx), settled);
 }

@@ -157,3 +157,18 @@ fn recovery_keeps_unused_segment_space_out_of_memory() {
     let kib: u64 = mapping.split_whitespace().skip_while(|word| *word != "Rss:").nth(1).unwrap().parse().unwrap();
     assert!(kib <= 4096, "{kib} KiB resident");
 }
+
+#[test]
+fn log_reopens_with_less_free_space_than_one_segment() {
+    let storage = memory();
+    storage.set_initial_segment_bytes(256 << 10);
+    let mut taken = Vec::new();
+    // The prepared segments last for two of these starts.
+    for _ in 0..6 {
+        let mut writer = Writer::reopen(Box::new(storage.clone()), Options::default(), &taken);
+        commit(&mut writer, 100);
+        taken = writer.taken;
+        storage.set_capacity_bytes(storage.used_bytes() + (100 << 10));
+    }
+    assert_eq!(taken.len(), 6);
+}

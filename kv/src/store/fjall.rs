@@ -101,11 +101,11 @@ pub(crate) fn create_private(directory: &Path) -> std::io::Result<()> {
 
 /// Removes the files of a creation that a crash or a full disk interrupted, which fjall would refuse forever.
 ///
-/// fjall creates its journal, then its version marker, then the first keyspace. With neither of the last two there is no data.
+/// fjall creates its journal, then its 4-byte version marker, then the first keyspace. With neither of the last two there is no data.
 fn discard_unfinished(directory: &Path) -> std::io::Result<()> {
     use std::io::ErrorKind::NotFound;
     let is_unfinished = || {
-        directory.join("version").metadata().map_or_else(|error| error.kind() == NotFound, |marker| marker.len() == 0)
+        directory.join("version").metadata().map_or_else(|error| error.kind() == NotFound, |marker| marker.len() < 4)
             && directory.join("keyspaces").read_dir().is_ok_and(|mut keyspaces| keyspaces.next().is_none())
     };
     // The second check holds fjall's lock: another process may have been creating the store.

@@ -51,7 +51,7 @@ fn only_an_unfinished_store_is_created_again() {
     for files in [&["lock", "0.jnl"][..], &["lock", "0.jnl", "version"]] {
         let root = tempfile::tempdir().unwrap();
         fs::create_dir(root.path().join("keyspaces")).unwrap();
-        files.iter().for_each(|name| fs::write(root.path().join(name), "").unwrap());
+        files.iter().for_each(|name| fs::write(root.path().join(name), "FJL").unwrap());
         drop(FjallStore::open(&root, Durability::Sync).unwrap());
         // Now it has keyspaces, so a missing marker is damage.
         fs::remove_file(root.path().join("version")).unwrap();

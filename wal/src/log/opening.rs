@@ -32,6 +32,8 @@ use crate::storage::{Buffer, Job, Storage, Wait, is_out_of_space};
 /// Space after the copy in the short segment with which a log starts on a full disk. Every start uses up a segment, and
 /// on a copy-on-write file system truncating the previous one may free nothing.
 const SHORT_SEGMENT_SPARE_BYTES: u64 = 256 << 10;
+/// The same for a growing log, whose whole segments may be no longer than that.
+const GROWING_SPARE_BYTES: u64 = 32 << 10;
 
 impl<S: Storage> Log<S> {
     /// Opens and recovers the log in a directory, or creates it in an empty one. Everything recovered is durable when
@@ -121,7 +123,9 @@ impl<S: Storage> Log<S> {
         };
         log.cover();
         log.segments.request(copy_bytes.saturating_sub(BLOCK_BYTES) as u64, &mut log.storage);
-        log.await_segment(in_doubt.map(|_| copy_bytes as u64 + SHORT_SEGMENT_SPARE_BYTES));
+        let spare_bytes =
+            log.storage.initial_segment_bytes().map_or(SHORT_SEGMENT_SPARE_BYTES, |_| GROWING_SPARE_BYTES);
+        log.await_segment(in_doubt.map(|_| copy_bytes as u64 + spare_bytes));
         if !log.segments.has_place(0) && (in_doubt.is_some() || log.segment_failure().is_some()) {
             let source = log.segments.shortage().map_or_else(|| io::ErrorKind::WouldBlock.into(), unshared);
             return Err(OpenError::Io { action: "make a segment in", file: log.storage.directory(), source });

@@ -32,6 +32,7 @@ struct Directory {
     locked: bool,
     prepare_error: Option<i32>,
     has_page_cache: bool,
+    initial_segment_bytes: Option<u64>,
     random: u64,
 }
 
@@ -67,6 +68,7 @@ impl MemoryStorage {
                 locked: false,
                 prepare_error: None,
                 has_page_cache: false,
+                initial_segment_bytes: None,
                 random: seed,
             })),
             holds_lock: false,
@@ -83,6 +85,11 @@ impl MemoryStorage {
     /// From now on a log that is opened here writes its last group again, as on a disk: see [`Storage::has_page_cache`].
     pub fn assume_page_cache(&self) {
         self.shared().has_page_cache = true;
+    }
+
+    /// From now on a log that is opened here grows: see [`Storage::initial_segment_bytes`].
+    pub fn set_initial_segment_bytes(&self, bytes: u64) {
+        self.shared().initial_segment_bytes = Some(bytes);
     }
 
     /// From now on preparing a segment fails with this error number of the system, or with `None` works again.
@@ -116,6 +123,7 @@ impl MemoryStorage {
         copy.shared().files.clone_from(&now.files);
         copy.shared().capacity_bytes = now.capacity_bytes;
         copy.shared().has_page_cache = now.has_page_cache;
+        copy.shared().initial_segment_bytes = now.initial_segment_bytes;
         copy
     }
 
@@ -230,6 +238,10 @@ impl Storage for MemoryStorage {
 
     fn is_durable(&self) -> bool {
         false
+    }
+
+    fn initial_segment_bytes(&self) -> Option<u64> {
+        self.shared().initial_segment_bytes
     }
 
     fn has_page_cache(&self) -> bool {
