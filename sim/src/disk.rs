@@ -46,6 +46,8 @@ pub(crate) struct Disk {
     clock: SimClock,
     rng: fastrand::Rng,
     pub behavior: DiskBehavior,
+    /// Some runs use growing segments, as an embedded sequencer does. Cluster members never do.
+    pub may_grow: bool,
     files: BTreeMap<FileName, Vec<u8>>,
     is_locked: bool,
     writing: Option<PendingWrite>,
@@ -129,6 +131,7 @@ impl Disk {
             clock,
             rng,
             behavior,
+            may_grow: false,
             files: BTreeMap::new(),
             is_locked: false,
             writing: None,

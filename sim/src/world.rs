@@ -164,7 +164,8 @@ impl World {
         knobs.options.batch_plant = options.plant.and_then(Bug::in_batches);
         knobs.options.log.cuts_damage = is_injected(Bug::CutMiddle);
         let clock = SimClock::new();
-        let disk = Disk::new(clock.clone(), rng.fork(), knobs.behavior);
+        let mut disk = Disk::new(clock.clone(), rng.fork(), knobs.behavior);
+        disk.may_grow = true;
         World {
             clients: Vec::new(),
             rng,

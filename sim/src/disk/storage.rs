@@ -103,7 +103,8 @@ impl Storage for SimStorage {
 
     /// One run in four has segments that grow from two blocks.
     fn initial_segment_bytes(&self) -> Option<u64> {
-        self.disk().rng.get_seed().is_multiple_of(4).then_some(8 << 10)
+        let disk = self.disk();
+        (disk.may_grow && disk.rng.get_seed().is_multiple_of(4)).then_some(8 << 10)
     }
 
     fn write_path(&self) -> String {
