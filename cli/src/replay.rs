@@ -141,7 +141,7 @@ pub fn run(args: &ReplayArgs) -> Outcome {
         let is_left = |batch: &BatchInfo| batch.parts.iter().any(|part| names.contains(&part.store));
         let left = client.list_batches(WritePointer(0), LIST_MAX, false)?.iter().filter(|batch| is_left(batch)).count();
         if left > 0 {
-            return Err(format!("{left} batches for these stores are left: see `seriatim batch ls`").into());
+            return Err(format!("{left} batches for these stores are still pending: see `seriatim batch ls`").into());
         }
     }
     Ok(ExitCode::SUCCESS)

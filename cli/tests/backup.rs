@@ -111,7 +111,7 @@ fn backup_under_load_keeps_commits_and_reuses_no_pointer() {
 
     // The restored directory has diverged from the archive.
     let error = refused(&["create", "--data", served.data().to_str().unwrap(), "--to", &archive]);
-    assert!(error.contains("another data directory of this store"), "{error}");
+    assert!(error.contains("another data directory with this sequencer ID"), "{error}");
 }
 
 #[test]

@@ -131,9 +131,10 @@ fn every_workspace_member_has_a_dependency_rule() {
 #[test]
 fn unsafe_code_is_only_in_the_listed_files() {
     let words = ["{", "impl", "fn", "trait"].map(|what| ["unsafe", what].join(" "));
-    let has_unsafe = |text: &str| text.lines().any(|line| words.iter().any(|word| code(line).contains(word.as_str())));
+    let needs_unsafe_code =
+        |text: &str| text.lines().any(|line| words.iter().any(|word| code(line).contains(word.as_str())));
     let mut found: Vec<String> =
-        sources().into_iter().filter(|(_, text)| has_unsafe(text)).map(|(name, _)| name).collect();
+        sources().into_iter().filter(|(_, text)| needs_unsafe_code(text)).map(|(name, _)| name).collect();
     found.sort();
     assert_eq!(found, UNSAFE, "unsafe code was added or removed: list the file in UNSAFE, with the reason");
 }
@@ -144,8 +145,8 @@ fn every_crate_forbids_or_denies_unsafe_code() {
         let library = root().join(krate).join("src/lib.rs");
         let crate_root = if library.exists() { library } else { root().join(krate).join("src/main.rs") };
         let text = fs::read_to_string(crate_root).expect("a crate has a root");
-        let has_unsafe = UNSAFE.iter().any(|file| file.starts_with(&format!("{krate}/src/")));
-        let lint = if has_unsafe { "deny" } else { "forbid" };
+        let needs_unsafe_code = UNSAFE.iter().any(|file| file.starts_with(&format!("{krate}/src/")));
+        let lint = if needs_unsafe_code { "deny" } else { "forbid" };
         assert!(text.contains(&format!("#![{lint}(unsafe_code)]")), "{krate}: its root has to {lint} unsafe_code");
     }
 }

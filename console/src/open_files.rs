@@ -9,7 +9,7 @@ pub const OTHER_FILES: u64 = 32;
 pub fn raise_limit() -> u64 {
     let limit = getrlimit(Resource::Nofile);
     if let Err(error) = setrlimit(Resource::Nofile, Rlimit { current: limit.maximum, ..limit }) {
-        tracing::warn!("raise the limit of open files: {error}");
+        tracing::warn!("cannot raise the limit of open files: {error}");
     }
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }

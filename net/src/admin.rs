@@ -175,7 +175,7 @@ impl Drop for AdminThread {
 async fn answer_all(listener: TcpListener, site: Arc<Site>, mut stopped: oneshot::Receiver<()>) {
     let listener = match tokio::net::TcpListener::from_std(listener) {
         Ok(listener) => listener,
-        Err(error) => return tracing::error!("watch the admin port: {error}"),
+        Err(error) => return tracing::error!("cannot watch the admin port: {error}"),
     };
     let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let accept = async {
@@ -202,7 +202,7 @@ async fn answer_all(listener: TcpListener, site: Arc<Site>, mut stopped: oneshot
                     });
                 }
                 Err(error) => {
-                    tracing::warn!("accept at the admin port: {error}");
+                    tracing::warn!("cannot accept at the admin port: {error}");
                     tokio::time::sleep(ACCEPT_AGAIN).await;
                 }
             }

@@ -32,7 +32,7 @@ pub enum StartError {
     },
     /// The wall clock is so far ahead of the last durable time that it is more likely wrong than right.
     #[error(
-        "the clock is {ahead_days} days ahead of the last durable time: correct the clock, or accept it for good with \
+        "the clock is {ahead_days} days ahead of the last durable time: correct the clock, or accept it permanently with \
          --accept-clock"
     )]
     ClockAhead {
@@ -90,7 +90,7 @@ pub enum StartError {
     #[error("cannot submit the log's first group")]
     FirstSubmit(#[source] SubmitError),
     /// The log failed at its first group.
-    #[error("the log failed at its first group")]
+    #[error("the first log write failed")]
     Log(#[from] Failure),
     /// Saving the image of a restored directory could not be started.
     #[error("cannot start saving the image of the restored state")]
@@ -123,7 +123,7 @@ pub enum StartError {
         address: std::net::SocketAddr,
     },
     /// No thread could be started.
-    #[error("start a thread")]
+    #[error("cannot start a thread")]
     Thread {
         /// The cause.
         source: io::Error,
@@ -158,7 +158,7 @@ pub enum Failure {
     #[error(transparent)]
     Poisoned(#[from] Poisoned),
     /// The published state rejected an event that this process decided: a bug.
-    #[error("the published state refused a durable event: {0}")]
+    #[error("internal error: cannot apply a logged event: {0}")]
     Replay(#[from] ReplayError),
     /// This process was about to log an event that replay would refuse: a bug. The log is intact.
     #[error(
@@ -175,10 +175,10 @@ pub enum Failure {
     #[error("a thread panicked while it was the log writer")]
     Panicked,
     /// The system's event loop failed.
-    #[error("wait for events: {0}")]
+    #[error("cannot wait for events: {0}")]
     Poll(String),
     /// A member was elected, and has no memory for its tables.
-    #[error("become the leader: {0}")]
+    #[error("cannot become the leader: {0}")]
     Memory(String),
     /// An embedded sequencer was called in a forked process. The parent's is not affected.
     #[error("an embedded sequencer belongs to the process that opened it: open it after the fork, or run a server")]

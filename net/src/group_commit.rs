@@ -60,7 +60,7 @@ const IDLE_AFTER: Duration = Duration::from_secs(5);
 /// last acknowledged group has a successor.
 const UNAWAITED_WRITE_DELAY: Duration = Duration::from_millis(10);
 /// Size at which the open group is written even if no client waits for it: 64 KiB.
-const DEFERRED_BYTES_MAX: usize = 64 << 10;
+const UNAWAITED_BYTES_MAX: usize = 64 << 10;
 /// Transactions that expire in one turn, so that a million with one deadline do not stall other clients.
 const EXPIRIES_PER_TURN: usize = 2_048;
 /// Log bytes between two images, whichever runs wrote them.
@@ -95,6 +95,7 @@ pub(crate) struct GroupCommit<S: Storage> {
     payload: Vec<u8>,
     appended_to: u64,
     submitted_to: u64,
+    /// Tickets below this one are published, which releases their replies.
     released_to: u64,
     /// Commits decided up to the end of the open group.
     appended_csn: CommitNumber,
@@ -111,8 +112,9 @@ pub(crate) struct GroupCommit<S: Storage> {
     opened_at: Option<Duration>,
     /// How long the last submitted group had been open; `None` if it was empty.
     pub(crate) waited: Option<Duration>,
-    /// When a pointer was last requested, and when a group last became durable.
+    /// When a client last may have requested a pointer.
     pointer_requested_at: Duration,
+    /// When a group last became durable, or a closing group was last attempted.
     pub(crate) durable_at: Duration,
     /// The pointer counter after the last tick.
     ticked_to: WritePointer,
@@ -485,8 +487,7 @@ impl<S: Storage> GroupCommit<S> {
         }
     }
 
-    /// Starts writing the open group if no group is in flight and a client waits for it. Returns true if a write
-    /// started.
+    /// Starts writing the open group if no group is in flight and it is due. Returns true if a write started.
     ///
     /// Begins trigger no write: a commit right after its begin would find the begin's group in flight and wait for two
     /// syncs. They go out with the next awaited event, or after [`UNAWAITED_WRITE_DELAY`]. When the log has been quiet for that
@@ -499,7 +500,7 @@ impl<S: Storage> GroupCommit<S> {
             let has_free_slots = self.core.open_len() < u64::from(self.core.limits().open_max) / 2;
             let may_wait = has_free_slots
                 && now.monotonic.saturating_sub(opened_at) < UNAWAITED_WRITE_DELAY
-                && self.log.open_bytes() < DEFERRED_BYTES_MAX
+                && self.log.open_bytes() < UNAWAITED_BYTES_MAX
                 && self.queued.is_empty();
             if may_wait && !self.is_sync_requested && self.awaited_to <= self.submitted_to {
                 return Ok(false);
@@ -590,7 +591,7 @@ impl<S: Storage> GroupCommit<S> {
         if !self.finish_group(outcome) {
             return Ok(false);
         }
-        self.apply_committed()?;
+        self.apply_durable()?;
         self.swap_snapshot();
         self.release_tickets(now);
         self.save_image();
@@ -608,7 +609,7 @@ impl<S: Storage> GroupCommit<S> {
     }
 
     /// Advances the published state from the bytes that were written.
-    fn apply_committed(&mut self) -> Result<(), Failure> {
+    fn apply_durable(&mut self) -> Result<(), Failure> {
         let group = self.log.group().expect("a committed group is kept until the next one is prepared");
         self.slices.note_published(&group);
         let (publisher, fences, appliers) = (&mut self.publisher, &mut self.fences, &mut self.appliers);
@@ -652,7 +653,7 @@ impl<S: Storage> GroupCommit<S> {
         let state = self.published.clone();
         match self.log.save_image(Box::new(move || state.save_image())) {
             Ok(()) | Err(SaveError::Busy | SaveError::NotNewer { .. }) => {}
-            Err(error) => tracing::warn!("save an image: {error}"),
+            Err(error) => tracing::warn!("cannot save an image: {error}"),
         }
     }
 

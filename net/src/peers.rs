@@ -158,7 +158,7 @@ impl PeerSockets {
     /// Requests another call of `receive`.
     fn wake(&self) {
         if let Err(error) = self.waker.wake() {
-            tracing::error!("wake the sockets between members: {error}");
+            tracing::error!("cannot wake the sockets between members: {error}");
         }
     }
 
@@ -202,7 +202,7 @@ impl PeerSockets {
         if let Err(error) = self.poll.poll(&mut self.events, Some(Duration::ZERO)) {
             let is_interrupted = error.kind() == io::ErrorKind::Interrupted;
             if !is_interrupted {
-                tracing::error!("poll the sockets between members: {error}");
+                tracing::error!("cannot poll the sockets between members: {error}");
             }
             return is_interrupted;
         }
@@ -245,7 +245,7 @@ impl PeerSockets {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(error) => {
                     // Probably out of descriptors. Retry in the next regular turn, without a wake-up.
-                    tracing::warn!("accept a member: {error}");
+                    tracing::warn!("cannot accept a member: {error}");
                     self.accept_is_due = true;
                     return;
                 }

@@ -351,7 +351,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                     self.decide_frame(connection, &frame);
                 }
                 Ok(None) => break,
-                Err(error) => self.refuse(connection, 0, &error),
+                Err(error) => self.deny_malformed(connection, 0, &error),
             }
             taken = frames.taken();
         }
@@ -386,9 +386,9 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 self.not_hello(connection, frame, &format!("a connection starts with a hello: {error}"))
             }
             (_, Err(DecodeError::CountTooLarge { value, .. })) if frame.op == Op::Begin as u8 => {
-                self.handler.deny_block(connection, frame.id, value)
+                self.handler.deny_oversized_begin(connection, frame.id, value)
             }
-            (_, Err(error)) => self.refuse(connection, frame.id, &error),
+            (_, Err(error)) => self.deny_malformed(connection, frame.id, &error),
             (Phase::New, Ok(hello @ Request::Hello(_))) => return Some(hello),
             (Phase::New, _) => self.not_hello(connection, frame, "a connection starts with a hello"),
             (_, Ok(Request::Hello(_))) => self.not_hello(connection, frame, "this connection has already sent a hello"),
@@ -557,7 +557,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.refuse_with(connection, frame.id, reply);
     }
 
-    fn refuse(&mut self, connection: &mut Connection, id: u64, error: &DecodeError) {
+    fn deny_malformed(&mut self, connection: &mut Connection, id: u64, error: &DecodeError) {
         let ((asked, limit), message) = (error.numbers(), error.to_string());
         self.refuse_with(connection, id, ErrorReply::new(error.code(), &message).with_numbers(asked, limit));
     }
@@ -605,7 +605,7 @@ enum Pause {
     Scan,
     /// The frame before it has moved to the queue of sliced requests.
     Queued,
-    /// Another large request is in progress, or the pause after one has not ended.
+    /// Another large request is in progress, the pause after one has not ended, or the sliced queue is full.
     Large,
     /// This member must first confirm that it is still the leader.
     Confirmation,

@@ -233,7 +233,7 @@ impl<S: Storage> RequestHandler<S> {
 
     fn deny_for_space(&self, connection: &mut Connection, id: u64) {
         if let Some(error) = self.group_commit.log().segment_failure() {
-            let message = format!("the log cannot make another segment: {error}; nothing was done");
+            let message = format!("cannot create a log segment: {error}; nothing was done");
             let reply = ErrorReply::new(ErrorCode::Overloaded, &message).with_numbers(Full::Disk as u64, 0);
             return reply.encode(&mut connection.output, id);
         }
@@ -317,8 +317,8 @@ impl<S: Storage> RequestHandler<S> {
         }
     }
 
-    /// Refuses a begin of more transactions than a request can hold.
-    pub fn deny_block(&self, connection: &mut Connection, id: u64, asked: u64) {
+    /// Denies a begin of more transactions than a request can hold.
+    pub fn deny_oversized_begin(&self, connection: &mut Connection, id: u64, asked: u64) {
         let max = self.group_commit.core().limits().block_max.into();
         self.counts.begins_refused.add(1);
         reply::begin_refused(&mut connection.output, id, &BeginError::BlockSize { asked, max });
@@ -336,7 +336,7 @@ impl<S: Storage> RequestHandler<S> {
     }
 
     fn commit(&mut self, connection: &mut Connection, id: u64, items: CommitItems<'_>, now: Now) {
-        // Small frames get twice the limit, so large ones are refused first.
+        // Small frames get twice the limit, so large ones are denied first. The protocol reports this as a full ring.
         let limit =
             if items.bytes() <= SMALL_COMMITS_BYTES { 2 * self.waiting_bytes_max } else { self.waiting_bytes_max };
         if self.waiting_bytes > limit {
@@ -525,8 +525,8 @@ impl<S: Storage> RequestHandler<S> {
         end_answer(end, tx, latest).map(|answer| matches!(answer, Answer::Known(_)))
     }
 
-    fn reset(&mut self, connection: &mut Connection, id: u64, store: u128) {
-        if store != self.group_commit.sequencer_id().0 {
+    fn reset(&mut self, connection: &mut Connection, id: u64, sequencer_id: u128) {
+        if sequencer_id != self.group_commit.sequencer_id().0 {
             let message = "reset refused: this server has a different sequencer ID";
             return ErrorReply::new(ErrorCode::WrongStore, message).encode(&mut connection.output, id);
         }

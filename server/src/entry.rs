@@ -34,7 +34,7 @@ pub fn run_server(args: &ServeArgs) -> Outcome {
 
 /// Keeps a command that clients depend on from blocking on a log collector.
 pub fn log_in_background() -> Result<(), String> {
-    logs::write_in_background().map_err(|error| format!("start a thread: {error}"))
+    logs::write_in_background().map_err(|error| format!("cannot start a thread: {error}"))
 }
 
 /// Parses the command line. For a server, settings from the environment and the file are inserted before the flags. A

@@ -298,7 +298,7 @@ fn members_join_with_differently_saved_secrets() {
 fn endless_files_and_directories_are_refused() {
     let shell = Shell::new();
     let others = ["$S status --addr unix:none --token-file f", "SERIATIM_CLUSTER_SECRET=f $S config check /dev/null"];
-    for (target, cause, image_cause) in [("/dev/zero", " bytes", "no image"), ("home", "directory", "directory")] {
+    for (target, cause, image_cause) in [("/dev/zero", " bytes", "not an image"), ("home", "directory", "directory")] {
         shell.succeeds(&format!("ln -sfn {target} f"), "");
         // The memory limit protects the machine from an unbounded read.
         let fails = |line: &str, cause| drop(shell.fails(&format!("ulimit -v 2000000; {line}"), cause));

@@ -31,6 +31,7 @@ pub(super) fn status(about: &About, counts: &Counts, uptime_ms: u64, wall_ms: u6
         "version": env!("CARGO_PKG_VERSION"),
         "revision": about.revision,
         "address": about.address,
+        "sequencer_id": about.store,
         "store": about.store,
         "uptime_ms": uptime_ms,
         "server_time_ms": wall_ms,

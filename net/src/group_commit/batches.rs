@@ -303,7 +303,7 @@ impl<S: Storage> GroupCommit<S> {
 
     fn set_aside(&mut self, tx: WritePointer, why: &str) -> Result<Ticket, Full> {
         let ticket = self.push(Event::BatchAside { tx, is_aside: true })?;
-        tracing::error!("batch {tx} waits for an operator, and its writes stay excluded: {why}");
+        tracing::error!("batch {tx} is quarantined, and its writes stay invisible: {why}");
         Ok(ticket)
     }
 

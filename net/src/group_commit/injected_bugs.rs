@@ -106,7 +106,7 @@ impl<S: Storage> GroupCommit<S> {
             return Ok(false);
         }
         if !on.early_visible {
-            self.apply_committed()?;
+            self.apply_durable()?;
             self.save_image();
         }
         self.release_tickets(now);

@@ -166,7 +166,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         answer.encode(&mut connection.output, id);
     }
 
-    /// Refuses a request that the connection's role does not allow. Returns true if it did.
+    /// Denies a request that the connection's role does not allow. Returns true if it did.
     pub(super) fn deny_if_unauthorized(&mut self, connection: &mut Connection, id: u64, request: &Request<'_>) -> bool {
         let has = connection.pass.role;
         if has == Role::Admin {
@@ -186,12 +186,12 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// The same for a request that is decided later: a pointer that is not handed out yet may be another session's by then.
     pub(super) fn deny_if_unissued(&self, connection: &mut Connection, id: u64, request: &Request<'_>) -> bool {
         let (has, next) = (connection.pass.role, self.handler.group_commit.next_pointer());
-        let deny_if_unauthorized = has != Role::Admin && changes_any(request, |tx| tx >= next);
-        if deny_if_unauthorized {
-            let message = "a long request that names a pointer not yet issued requires a token with the role admin";
+        let is_denied = has != Role::Admin && changes_any(request, |tx| tx >= next);
+        if is_denied {
+            let message = "a sliced request that names a pointer not yet issued requires a token with the role admin";
             unauthorized(Role::Admin, Some(has), message).encode(&mut connection.output, id);
         }
-        deny_if_unauthorized
+        is_denied
     }
 
     /// Closes connections whose hello is overdue or whose token was revoked. The latter still get their pending
@@ -240,6 +240,8 @@ fn unauthorized(takes: Role, has: Option<Role>, message: &str) -> ErrorReply<'_>
 }
 
 /// The role that a request requires, unless it names another session's transaction.
+///
+/// `is_scan` in the pipeline assumes that scans require the role admin.
 fn role_of(request: &Request<'_>) -> Role {
     match request {
         Request::Hello(_)

@@ -89,7 +89,7 @@ impl<T> Mailbox<T> {
         messages.append(new);
         drop(messages);
         if was_empty && let Err(error) = self.waker.wake() {
-            tracing::error!("wake a thread: {error}");
+            tracing::error!("cannot wake a thread: {error}");
         }
     }
 
@@ -355,7 +355,7 @@ impl Worker {
                 match order {
                     Order::Adopt(stream) => match self.sockets.adopt(stream) {
                         Ok(id) => self.open(id, &mut busy),
-                        Err(error) => tracing::warn!("take over a connection: {error}"),
+                        Err(error) => tracing::warn!("cannot take over a connection: {error}"),
                     },
                     Order::Send(id, bytes) => {
                         if let Some(state) = self.states.get_mut(&id) {

@@ -94,7 +94,7 @@ impl Stop {
         // Release, paired with the acquire in `is_asked`. The flag publishes no other data.
         self.asked.store(true, Ordering::Release);
         if let Err(error) = self.waker.wake() {
-            tracing::error!("wake the pipeline: {error}");
+            tracing::error!("cannot wake the pipeline: {error}");
         }
     }
 
@@ -200,7 +200,7 @@ impl Sockets {
         while let Some(Ok(stream)) = self.internal.as_ref().map(Receiver::try_recv) {
             match self.add(Stream::Unix(UnixStream::from_std(stream))) {
                 Ok(id) => events.push(NetworkEvent::Opened(id)),
-                Err(error) => tracing::warn!("accept an in-process connection: {error}"),
+                Err(error) => tracing::warn!("cannot accept an in-process connection: {error}"),
             }
         }
     }
@@ -238,7 +238,7 @@ impl Sockets {
                 Err(error) if error.kind() == io::ErrorKind::WouldBlock => return,
                 Err(error) if is_of_one_connection(&error) => {}
                 Err(error) => {
-                    tracing::warn!("accept a connection: {error}");
+                    tracing::warn!("cannot accept a connection: {error}");
                     self.accept_again = Some(ACCEPT_AGAIN);
                     return;
                 }

@@ -15,7 +15,7 @@ pub enum FoundError {
     #[error("this member was removed from its cluster and its data is stale: use the directory of a current member")]
     Removed,
     /// The first vote record could not be appended.
-    #[error("append the member's first record to the log")]
+    #[error("cannot append the member's first record to the log")]
     Append(#[from] AppendError),
     /// See [`SubmitError`].
     #[error(transparent)]
@@ -24,7 +24,7 @@ pub enum FoundError {
     #[error(transparent)]
     Poisoned(#[from] Poisoned),
     /// Saving the first image could not be started.
-    #[error("start saving the member's first image")]
+    #[error("cannot start saving the member's first image")]
     Save(#[from] SaveError),
     /// The first image was not written.
     #[error(transparent)]

@@ -86,7 +86,7 @@ impl<S: Storage> Raft<S> {
         let covers = Lsn(self.log.durable().0 - 1);
         match self.log.save_image(covers, Box::new(move |out| out.write_all(&state))) {
             Ok(()) => self.saving = Saving::State(index),
-            Err(error) => tracing::warn!("save the image received from the leader: {error}"),
+            Err(error) => tracing::warn!("cannot save the image received from the leader: {error}"),
         }
     }
 

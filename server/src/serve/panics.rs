@@ -38,7 +38,7 @@ pub fn exit_on_panic(directory: Option<PathBuf>) {
             let report = format!("seriatim {}\nthread {thread}: {panic}\n\n{trace}", crate::VERSION);
             let file = seriatim_wal::create_private_file(&directory.join(REPORT_FILE));
             if let Err(error) = file.and_then(|mut file| file.write_all(report.as_bytes())) {
-                tracing::error!("write the panic report: {error}");
+                tracing::error!("cannot write the panic report: {error}");
             }
         }
         logs::drain();
