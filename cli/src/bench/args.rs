@@ -164,6 +164,13 @@ fn milliseconds(text: &str) -> Result<Duration, String> {
     }
 }
 
+/// The server that a load generator connects to: in a cluster, the leader.
+pub fn target(server: &ServerArgs) -> Result<Target, Box<dyn std::error::Error>> {
+    let (token, tls) = server.credentials()?;
+    let address = server.leader().unwrap_or_else(|| server.addr.clone());
+    Ok(Target { address: address.into(), token, tls })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -174,11 +181,4 @@ mod tests {
         assert_eq!(milliseconds("0.5"), Ok(Duration::from_micros(500)));
         assert!(["-1", "x", "inf", "nan"].iter().all(|text| seconds(text).is_err() && milliseconds(text).is_err()));
     }
-}
-
-/// The server that a load generator connects to: in a cluster, the leader.
-pub fn target(server: &ServerArgs) -> Result<Target, Box<dyn std::error::Error>> {
-    let (token, tls) = server.credentials()?;
-    let address = server.leader().unwrap_or_else(|| server.addr.clone());
-    Ok(Target { address: address.into(), token, tls })
 }
