@@ -40,8 +40,12 @@ const TIMER: Token = Token(usize::MAX);
 /// # Errors
 /// If the load is invalid, a connection fails or the server stalls. The error includes any partial report.
 pub fn drive_server(load: &Load, target: impl Into<Target>, watch: &mut dyn FnMut(&Moment)) -> Result<Report, Failed> {
+    drive_target(load, &target.into(), watch)
+}
+
+/// Not generic, so that the loop is compiled with this crate's optimisation level instead of the caller's.
+fn drive_target(load: &Load, target: &Target, watch: &mut dyn FnMut(&Moment)) -> Result<Report, Failed> {
     load.check()?;
-    let target = &target.into();
     let mut first = BlockingConnection::connect(target)?;
     let state = first.state()?;
     let pid = server_process::of(&first.socket);
