@@ -200,6 +200,7 @@ struct Created {
 }
 
 fn create(args: &CreateArgs) -> Outcome {
+    crate::directory::require_directory(&args.data)?;
     let copied = archive(&args.data, &args.to)?;
     let created = Created {
         copied_segments: copied.segments,

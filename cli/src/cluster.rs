@@ -27,7 +27,7 @@ pub enum ClusterCommand {
     /// Show the members, the leader and replication lag; exit code 1 if there is no leader
     #[command(after_help = "Example: seriatim cluster status --addr a:7600,b:7600,c:7600")]
     Status(CommonArgs),
-    /// Add a member as a learner, which replicates the log but does not vote
+    /// Add a member as a learner, which replicates the log but does not vote. `serve --join` normally does this
     #[command(after_help = "Example: seriatim cluster add 4 --peer d:7602 --client d:7600 --addr a:7600")]
     Add(AddArgs),
     /// Make a learner a voter, once it has caught up

@@ -85,7 +85,10 @@ fn text(report: &Report, out: &mut dyn Write) -> io::Result<()> {
         writeln!(out, "{:<18} {:>10} {:>12}  {winner}{key}", row.change_id, row.conflicts, row.overestimate)?;
     }
     if report.change_ids.iter().all(|row| row.key.is_none()) {
-        writeln!(out, "a change ID is the XXH3-64 of a key: pass candidate keys with --key to identify them")?;
+        writeln!(
+            out,
+            "a change ID is the XXH3-64 of a key: pass candidate keys with --key, and for seriatim-kv their --table"
+        )?;
     }
     Ok(())
 }

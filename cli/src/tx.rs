@@ -263,7 +263,8 @@ fn list_text(list: &List, invalid: bool, out: &mut dyn Write) -> io::Result<()> 
     writeln!(out, "{:<20} {:<6} {:<12} status", "transaction", "kind", "expires in")?;
     for row in &list.transactions {
         let expires = row.open.remaining_ms.map_or("-".to_owned(), duration);
-        let more = if row.count > 1 { format!(" and {} more", row.count - 1) } else { String::new() };
+        let more =
+            if row.count > 1 { format!(": a skipped range of {} reserved pointers", row.count) } else { String::new() };
         let label = row.open.label.as_ref().map_or(String::new(), |label| format!(", label {}", quoted(label)));
         writeln!(out, "{:<20} {:<6} {:<12} {}{more}{label}", row.tx, row.open.kind, expires, row.status)?;
     }

@@ -117,6 +117,9 @@ impl ServerArgs {
                 "you may not use the socket at {addr}: join the group that it belongs to, `seriatim` for the packaged service, \
                  and log in again"
             )),
+            _ if addr.starts_with("http://") || addr.starts_with("https://") => {
+                Some(format!("cannot resolve {addr}: write HOST:PORT, not a URL"))
+            }
             // A failed lookup has no `ErrorKind`.
             (Some(_), _) if why.contains("lookup address") => {
                 Some(format!("cannot resolve {addr}: check the host name, or give its IP address ({why})"))

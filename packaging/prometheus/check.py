@@ -104,9 +104,7 @@ class Prometheus:
 
 def promtool(*arguments: Union[str, pathlib.Path], text: Optional[str] = None) -> list[str]:
     """Runs promtool and returns the problems it reports."""
-    done = subprocess.run(
-        ["promtool", *map(str, arguments)], input=text, capture_output=True, text=True, timeout=TIMEOUT_SECS
-    )
+    done = subprocess.run(["promtool", *map(str, arguments)], input=text, capture_output=True, text=True, timeout=TIMEOUT_SECS)
     return [] if done.returncode == 0 else [f"promtool {' '.join(map(str, arguments[:2]))}:\n{done.stdout}{done.stderr}"]
 
 

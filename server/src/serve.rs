@@ -273,7 +273,8 @@ pub fn run(args: &ServeArgs) -> Outcome {
     let listen = |address| Admin::listen(address, args.trust_network);
     let admin = args.admin()?.map(listen).transpose().map_err(|error| {
         format!(
-            "{}: is another server running? Choose another address with --admin ADDR, or use --admin off",
+            "{}: is another server running? Choose another address with --admin ADDR, or use --admin off. \
+             By default the admin port follows that of --listen",
             chain(&error)
         )
     })?;

@@ -144,7 +144,12 @@ impl MemberArgs {
             Err(error) if directory.is_some_and(|directory| directory.join("identity").exists()) => {
                 tracing::warn!("cannot reach the cluster at {join} yet: {error}");
             }
-            Err(error) => return Err(format!("join the cluster at {join}: {error}").into()),
+            Err(error) => {
+                return Err(format!(
+                    "cannot join the cluster at {join}: {error}; --join takes a member's --listen address"
+                )
+                .into());
+            }
         }
         let (learner, rack, advertise) = (self.learner, self.rack.clone(), self.advertise.clone());
         Ok(Some(Joining { servers, options: client, learner, rack, advertise }))
