@@ -142,6 +142,8 @@ impl<S: Storage> Opened<S> {
         }
         let stamp = stamp(published.csn(), 0, now);
         while log.submit(&stamp).map_err(StartError::FirstSubmit)?.is_none() {
+            // A shortage may show only after the append, and may never end.
+            log.check_room(log.open_bytes()).map_err(|source| StartError::FirstGroup { needed_bytes, source })?;
             log.wait().map_err(Failure::from)?;
         }
         while log.is_in_flight() {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use seriatim_core::{Snapshot, WritePointer};
 use seriatim_net::{Pipeline, RecoveryReport, StartError};
-use seriatim_wal::OpenError;
+use seriatim_wal::{FileName, OpenError};
 
 use crate::clock::SimClock;
 use crate::disk::{SimStorage, Torn, lock};
@@ -95,6 +95,14 @@ impl World {
             StartError::Open(OpenError::Corrupt { .. }) if self.damaged.is_some() => {
                 self.note("damage refused", &[]);
                 self.probes.hit(Probe::DamageRefused);
+                self.repair();
+            }
+            // A damaged group without a successor looks unfinished, and only the image that covers it shows the loss.
+            StartError::Open(OpenError::Missing { last, .. })
+                if self.damaged.is_some_and(|damage| matches!(damage.file, FileName::Segment(_)))
+                    && lock(&self.disk).images().any(|(image, _)| image == FileName::Image(last.0)) =>
+            {
+                self.note("damage refused", &[]);
                 self.repair();
             }
             StartError::ClockAhead { .. } => {

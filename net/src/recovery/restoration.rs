@@ -215,6 +215,8 @@ fn write<S: Storage>(log: &mut Log<S>, events: &[Event], stamp: &Stamp) -> Resul
         log.append(event.kind() as u8, &payload).map_err(|source| StartError::FirstGroup { needed_bytes, source })?;
     }
     while log.submit(stamp).map_err(StartError::FirstSubmit)?.is_none() {
+        // A shortage may show only after the append, and may never end.
+        log.check_room(log.open_bytes()).map_err(|source| StartError::FirstGroup { needed_bytes, source })?;
         log.wait().map_err(Failure::from)?;
     }
     while log.is_in_flight() {

@@ -66,6 +66,7 @@ impl<S: Storage> Raft<S> {
         // Reuse the last term, so that a failure leaves the directory in its previous state.
         let stamp = log.last_stamp().unwrap_or_default();
         while log.submit(&stamp)?.is_none() {
+            log.check_room(log.open_bytes())?;
             log.wait()?;
         }
         while log.is_in_flight() {
