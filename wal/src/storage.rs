@@ -14,6 +14,7 @@ mod background;
 pub(crate) mod buffer;
 pub(crate) mod directory;
 pub(crate) mod disk;
+mod file_lock;
 pub(crate) mod file_system;
 mod log_thread;
 pub(crate) mod memory;

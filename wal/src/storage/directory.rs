@@ -11,6 +11,7 @@ use memmap2::Mmap;
 
 use crate::field::BLOCK_BYTES;
 use crate::file_name::{FileName, TEMPORARY_SUFFIX};
+use crate::storage::file_lock::FileLock;
 use crate::storage::file_system::NETWORK_MARKER;
 use crate::storage::permissions::{create_private_directory, create_private_file, restrict};
 use crate::storage::reading::read_front;
@@ -22,7 +23,7 @@ const MAPPED_BYTES_MIN: usize = 32 << 10;
 /// A directory, locked while `lock` is open.
 pub(crate) struct Directory {
     path: PathBuf,
-    lock: Option<File>,
+    lock: Option<FileLock>,
 }
 
 impl Directory {
@@ -62,7 +63,7 @@ impl Directory {
         for (file, _) in self.list().map_err(error("list", &self.path))?.files {
             restrict(&self.file_path(file));
         }
-        self.lock = Some(lock);
+        self.lock = Some(FileLock::new(lock));
         Ok(())
     }
 
@@ -78,7 +79,7 @@ impl Directory {
             TryLockError::WouldBlock => LockError::Held { directory: path.clone() },
             TryLockError::Error(source) => error("lock")(source),
         })?;
-        self.lock = Some(lock);
+        self.lock = Some(FileLock::new(lock));
         Ok(())
     }
 

@@ -13,6 +13,7 @@ use rustix::fs::{OFlags, fcntl_setfl};
 use crate::file_name::FileName;
 use crate::storage::background::{BackgroundThread, Done, RETRY};
 use crate::storage::directory::Directory;
+use crate::storage::file_lock::FileLock;
 use crate::storage::file_system::FileSystem;
 use crate::storage::log_thread::LogThread;
 use crate::storage::probe::{DeferredProbe, OpenWriter, faster_sync, open_flags};
@@ -81,7 +82,7 @@ pub struct DiskStorage {
     sync_reason: String,
     directory: Directory,
     /// See [`FileSystem::admit`].
-    network_lock: Option<File>,
+    network_lock: Option<FileLock>,
 }
 
 enum Kind {
@@ -234,7 +235,7 @@ impl Files for DiskStorage {
 
 impl Storage for DiskStorage {
     fn lock(&mut self) -> Result<(), LockError> {
-        self.network_lock = FileSystem::of(self.directory.path()).admit(self.directory.path())?;
+        self.network_lock = FileSystem::of(self.directory.path()).admit(self.directory.path())?.map(FileLock::new);
         self.directory.lock()?;
         self.start_threads().map_err(|source| LockError::Io {
             action: "start the background thread for",
