@@ -554,16 +554,16 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     fn not_hello(&mut self, connection: &mut Connection, frame: &Frame<'_>, message: &str) {
         let reply = ErrorReply::new(ErrorCode::NotHello, message).with_numbers(u64::from(frame.op), 0);
-        self.refuse_with(connection, frame.id, reply);
+        self.deny_with(connection, frame.id, reply);
     }
 
     fn deny_malformed(&mut self, connection: &mut Connection, id: u64, error: &DecodeError) {
         let ((asked, limit), message) = (error.numbers(), error.to_string());
-        self.refuse_with(connection, id, ErrorReply::new(error.code(), &message).with_numbers(asked, limit));
+        self.deny_with(connection, id, ErrorReply::new(error.code(), &message).with_numbers(asked, limit));
     }
 
     /// Replies with an error. Any error closes an unauthenticated connection.
-    fn refuse_with(&mut self, connection: &mut Connection, id: u64, reply: ErrorReply<'_>) {
+    fn deny_with(&mut self, connection: &mut Connection, id: u64, reply: ErrorReply<'_>) {
         let closes = reply.closes || connection.phase == Phase::New;
         ErrorReply { closes, ..reply }.encode(&mut connection.output, id);
         if closes {
@@ -614,5 +614,5 @@ enum Pause {
 /// Whether a request scans a page or all of the open or invalid transactions. Only admins may send those.
 fn is_scan(connection: &Connection, frame: &Frame<'_>) -> bool {
     let scans = [Op::List, Op::TruncateBefore, Op::Image].iter().any(|walk| *walk as u8 == frame.op);
-    scans && connection.pass.role == Role::Admin
+    scans && connection.credentials.role == Role::Admin
 }

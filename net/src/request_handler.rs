@@ -5,6 +5,7 @@
 //! decisions, so the held replies form a queue; a reply about an earlier event waits behind those queued before it.
 //!
 //! A *refused* commit is a logged, final decision, such as a conflict. A *denied* request changes nothing and is not logged.
+//! The metrics count a commit that the sequencer denies among the refused ones.
 
 mod admin;
 mod injected_bugs;

@@ -92,7 +92,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     }
 
     /// The rights that a hello's credentials grant, if any.
-    fn pass(&self, credentials: &[u8]) -> Option<Credentials> {
+    fn authenticate(&self, credentials: &[u8]) -> Option<Credentials> {
         let Admission { authenticator, internal_secret, .. } = &self.admission;
         let is_own = internal_secret.is_some_and(|secret| bool::from(secret.as_slice().ct_eq(credentials)));
         if is_own {
@@ -130,23 +130,23 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             );
             let (theirs, ours) = (u64::from(hello.version_max), u64::from(seriatim_wire::VERSION));
             let reply = ErrorReply::new(ErrorCode::BadVersion, &message).with_numbers(theirs, ours);
-            return self.refuse_with(connection, id, reply);
+            return self.deny_with(connection, id, reply);
         };
-        let Some(pass) = self.pass(hello.credentials) else {
+        let Some(credentials) = self.authenticate(hello.credentials) else {
             let message = match hello.credentials {
                 [] => "this server requires a token, and none was given",
                 _ => "this server does not accept the token",
             };
-            return self.refuse_with(connection, id, unauthorized(Role::Client, None, message));
+            return self.deny_with(connection, id, unauthorized(Role::Client, None, message));
         };
         let store = seriatim_wire::SequencerId(self.handler.group_commit.sequencer_id().0);
         if hello.store.is_some_and(|wanted| wanted != store) {
             let message = format!("this server's sequencer ID is {store}");
-            return self.refuse_with(connection, id, ErrorReply::new(ErrorCode::WrongStore, &message));
+            return self.deny_with(connection, id, ErrorReply::new(ErrorCode::WrongStore, &message));
         }
         connection.phase = Phase::Open;
         self.admission.unregister(connection);
-        connection.pass = pass;
+        connection.credentials = credentials;
         connection.session = self.sessions.join(hello.session, || self.handler.group_commit.random());
         connection.label = self.handler.group_commit.core().label_id(hello.label);
         let limits = self.handler.group_commit.core().limits();
@@ -168,7 +168,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     /// Denies a request that the connection's role does not allow. Returns true if it did.
     pub(super) fn deny_if_unauthorized(&mut self, connection: &mut Connection, id: u64, request: &Request<'_>) -> bool {
-        let has = connection.pass.role;
+        let has = connection.credentials.role;
         if has == Role::Admin {
             return false;
         }
@@ -185,7 +185,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     /// The same for a request that is decided later: a pointer that is not handed out yet may be another session's by then.
     pub(super) fn deny_if_unissued(&self, connection: &mut Connection, id: u64, request: &Request<'_>) -> bool {
-        let (has, next) = (connection.pass.role, self.handler.group_commit.next_pointer());
+        let (has, next) = (connection.credentials.role, self.handler.group_commit.next_pointer());
         let is_denied = has != Role::Admin && changes_any(request, |tx| tx >= next);
         if is_denied {
             let message = "a sliced request that names a pointer not yet issued requires a token with the role admin";
@@ -220,8 +220,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         let Some(authenticator) = authenticator.as_ref().filter(has_changed) else { return };
         let mut revoked = Vec::new();
         for connection in self.connections.values_mut().filter(|connection| connection.phase == Phase::Open) {
-            match authenticator.admit_again(connection.pass) {
-                Some(pass) => connection.pass = pass,
+            match authenticator.admit_again(connection.credentials) {
+                Some(credentials) => connection.credentials = credentials,
                 None => revoked.push(connection.id),
             }
         }

@@ -4,7 +4,7 @@
 //! |---|---|
 //! | undecided large frames | further ones are read in arrival order, as space becomes free |
 //! | unread replies | the connection with the most is closed, starting with those that read nothing |
-//! | unsynced commits | the request handler refuses further ones as `Overloaded`, small ones last |
+//! | unsynced commits | the request handler denies further ones as `Overloaded`, small ones last |
 //!
 //! Each buffer may hold [`ServerLimits::waiting_bytes_max`](super::ServerLimits::waiting_bytes_max). Small frames need
 //! no reservation, so they are always read. Nor do they wait long: of the connections with a backlog of input, each

@@ -295,7 +295,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             if connection.phase == Phase::Open {
                 connection.waiting = 0;
                 connection.is_paused = false;
-                self.refuse_with(&mut connection, 0, not_leader(leader));
+                self.deny_with(&mut connection, 0, not_leader(leader));
                 self.touched.insert(id);
             }
             self.connections.insert(id, connection);
@@ -383,7 +383,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             return false;
         }
         let leader = self.address_of_leader();
-        self.refuse_with(connection, id, not_leader(&leader));
+        self.deny_with(connection, id, not_leader(&leader));
         true
     }
 

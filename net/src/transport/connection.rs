@@ -35,7 +35,7 @@ pub(crate) struct Connection {
     pub phase: Phase,
     pub opened_at: Duration,
     /// Its authorization; valid after the hello.
-    pub pass: Credentials,
+    pub credentials: Credentials,
     /// The session that owns its transactions; 0 before the hello.
     pub session: u64,
     /// The default label of its transactions.
@@ -84,7 +84,7 @@ impl Connection {
             id,
             phase: Phase::New,
             opened_at,
-            pass: Credentials::TRUSTED,
+            credentials: Credentials::TRUSTED,
             session: 0,
             label: LabelId::NONE,
             input: FrameBuffer::new(HELLO_BYTES_MAX),
