@@ -54,7 +54,7 @@ mutant "buckets are not claimed" commits_with_a_common_id_have_one_winner confli
 mutant "another thread's bucket counts as claimed" commits_with_a_common_id_have_one_winner conflict.rs \
     '            buckets.contains(&bucket)' '            true'
 mutant "an eviction leaves no mark" eviction_hides_no_conflict conflict.rs \
-    'self.raise_mark(CommitNumber(base + u64::from(before)));' ''
+    'self.raise_mark(evicted);' ''
 mutant "a transaction has two owners" commit_and_expiry_have_one_winner table/guards.rs \
     'OPEN | REFUSED => {' 'OPEN | REFUSED | DECIDING if word != 0 => {'
 mutant "an abort takes a transaction that another thread holds" commit_and_abort_have_one_winner table/guards.rs \
@@ -94,6 +94,10 @@ mutant "a sliced commit misses what commits after its check" sliced_and_small_co
     'self.csn.is_none() && self.lost.is_none()' 'false'
 mutant "a sliced commit leaves before it has stored" sliced_and_small_commit_have_one_winner sequencer/large.rs \
     'self.store(usize::MAX);' 'self.sequencer.large.release(); self.store(usize::MAX);'
+mutant "a bulk releases a bucket before its stores are seen" bulk_and_single_commit_have_one_winner conflict/bulk.rs \
+    'store(mark << 1, Ordering::Release);' 'store(mark << 1, Ordering::Relaxed);'
+mutant "a bulk passes over a claimed bucket" bulk_and_single_commit_have_one_winner conflict/bulk.rs \
+    'if is_among(covered(at), id) {' 'if is_among(covered(at), id) || true {'
 
 echo "$made mutants, $survived survived"
 ((survived == 0))

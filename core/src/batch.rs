@@ -90,7 +90,7 @@ impl Batch {
 
     /// The IDs that later commits are checked against.
     pub(crate) fn stored(&self) -> ChangeIds {
-        self.changes.writes.iter().chain(&self.changes.marks).copied().collect()
+        self.changes.stored()
     }
 
     /// One bit for each part.
@@ -169,14 +169,19 @@ impl HeldIds {
     /// Checks a change set against the held IDs.
     #[inline]
     pub fn check(&self, changes: &ChangeSet) -> Result<(), Verdict> {
+        self.check_lists(&changes.writes, &changes.marks)
+    }
+
+    #[inline]
+    pub fn check_lists(&self, writes: &[ChangeId], marks: &[ChangeId]) -> Result<(), Verdict> {
         // Relaxed: see above.
-        if self.count.load(Ordering::Relaxed) == 0 { Ok(()) } else { check(&self.holders(), changes) }
+        if self.count.load(Ordering::Relaxed) == 0 { Ok(()) } else { check(&self.holders(), writes, marks) }
     }
 
     /// Holds a batch's IDs, unless they conflict with another batch.
     pub fn hold(&self, tx: WritePointer, batch: &Batch) -> Result<(), Verdict> {
         let mut holders = self.holders();
-        check(&holders, &batch.changes)?;
+        check(&holders, &batch.changes.writes, &batch.changes.marks)?;
         // The batch commits later, so its reads must stay valid until then: no other batch may be about to write them.
         check_ids(&holders, &batch.changes.reads, |used| used != Use::Reads)?;
         self.add(&mut holders, tx, batch);
@@ -219,12 +224,12 @@ impl HeldIds {
 
 /// Refuses writes to keys that a batch writes or has read.
 #[cold]
-fn check(holders: &Holders, changes: &ChangeSet) -> Result<(), Verdict> {
-    check_ids(holders, &changes.writes, |used| used != Use::Marks)?;
-    check_ids(holders, &changes.marks, |used| used == Use::Reads)
+fn check(holders: &Holders, writes: &[ChangeId], marks: &[ChangeId]) -> Result<(), Verdict> {
+    check_ids(holders, writes, |used| used != Use::Marks)?;
+    check_ids(holders, marks, |used| used == Use::Reads)
 }
 
-fn check_ids(holders: &Holders, ids: &ChangeIds, conflicts_with: fn(Use) -> bool) -> Result<(), Verdict> {
+fn check_ids(holders: &Holders, ids: &[ChangeId], conflicts_with: fn(Use) -> bool) -> Result<(), Verdict> {
     let holder =
         |id: &ChangeId| holders.get(id)?.iter().find(|(_, used)| conflicts_with(*used)).map(|(tx, _)| (*id, *tx));
     ids.iter().find_map(holder).map_or(Ok(()), |(id, batch)| Err(Verdict::Held { id, batch }))

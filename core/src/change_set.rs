@@ -15,6 +15,7 @@ pub struct ChangeId(pub u64);
 
 impl ChangeId {
     /// The change ID of a key's bytes. Put the table's name into the bytes where tables share a sequencer.
+    #[inline]
     pub fn of(key: &[u8]) -> ChangeId {
         ChangeId(xxhash_rust::xxh3::xxh3_64(key))
     }
@@ -47,6 +48,7 @@ impl ChangeSet {
     }
 
     /// Number of IDs in all lists, duplicates counted.
+    #[inline]
     pub fn len(&self) -> usize {
         self.writes.len() + self.reads.len() + self.marks.len()
     }
@@ -77,6 +79,15 @@ impl ChangeSet {
             }
         }
         hasher.digest()
+    }
+
+    /// The IDs that later commits are checked against.
+    #[inline]
+    pub(crate) fn stored(&self) -> ChangeIds {
+        match self.marks.is_empty() {
+            true => ChangeIds::from_slice(&self.writes),
+            false => self.writes.iter().chain(&self.marks).copied().collect(),
+        }
     }
 
     /// Replaces the contents with a range of `other`, whose IDs are numbered across writes, reads and marks.

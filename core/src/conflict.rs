@@ -31,12 +31,17 @@
 //! | words 1-7 | the claim's holder | the same | Relaxed: covered by the claim |
 //! | `floor` | constant once the index is shared | holders | none needed |
 
+mod bulk;
+
+pub(crate) use bulk::BulkClaims;
+
 use std::convert::Infallible;
 
+use crate::bulk::CommitList;
 use crate::change_set::{ChangeId, ChangeSet};
 use crate::memory::{LARGE_PAGE_BYTES, Pages, ZeroedArray, prefetch};
 use crate::pointer::{CommitNumber, WritePointer};
-use crate::sync::{AtomicU64, Ordering, SPINS, spin_loop, yield_now};
+use crate::sync::{AtomicU64, Ordering, SPINS, select_unpredictable, spin_loop, yield_now};
 
 const SLOTS: usize = 4;
 const WORDS: usize = 8;
@@ -63,6 +68,9 @@ const AHEAD: usize = 16;
 pub struct Scratch {
     /// Buckets of the change set, each once.
     buckets: Vec<u32>,
+    claims: Vec<bulk::Claim>,
+    /// A list for [`Sequencer::commit_bulk`](crate::Sequencer::commit_bulk), which a caller may take and put back.
+    pub commits: CommitList,
 }
 
 impl Scratch {
@@ -219,10 +227,7 @@ impl ConflictIndex {
     /// Claims a bucket if it is free.
     #[inline]
     fn try_claim(&self, bucket: u32) -> bool {
-        let head = &self.buckets[bucket as usize][0];
-        let mark = head.load(Ordering::Relaxed);
-        // Acquire: sees the previous holder's stores.
-        mark & 1 == 0 && head.compare_exchange(mark, mark | 1, Ordering::Acquire, Ordering::Relaxed).is_ok()
+        Cells(&self.buckets[bucket as usize]).try_claim().is_some()
     }
 
     fn release(&self, buckets: &[u32]) {
@@ -297,7 +302,39 @@ pub(crate) fn ids(changes: &ChangeSet) -> impl Iterator<Item = ChangeId> + '_ {
 /// Access to a claimed bucket.
 struct Cells<'b>(&'b Bucket);
 
+/// What a bucket knows of an ID.
+struct Probe {
+    /// The slot that has the ID, or else the one with the oldest entry, which is a free slot if there is any.
+    slot: usize,
+    is_there: bool,
+    /// The commit of the entry in that slot; 0 if it is free.
+    csn: u64,
+}
+
 impl Cells<'_> {
+    /// Claims the bucket if it is free, and returns its mark.
+    #[inline]
+    fn try_claim(&self) -> Option<u64> {
+        let head = &self.0[0];
+        let mark = Some(head.load(Ordering::Relaxed)).filter(|mark| mark & 1 == 0)?;
+        // Acquire: sees the previous holder's stores.
+        head.compare_exchange(mark, mark | 1, Ordering::Acquire, Ordering::Relaxed).ok().map(|_| mark >> 1)
+    }
+
+    #[inline(always)]
+    fn probe(&self, id: ChangeId) -> Probe {
+        let distances = self.distances();
+        // A weight has the slot in its low bits, and above them the distance, negated if the slot has the ID.
+        let weight = |slot: usize| {
+            let distance = i64::from(distances[slot]);
+            select_unpredictable(self.holds(slot, id), -distance, distance) << 2 | slot as i64
+        };
+        let lightest = weight(0).min(weight(1)).min(weight(2).min(weight(3)));
+        let distance = (lightest >> 2).unsigned_abs();
+        let csn = select_unpredictable(distance == 0, 0, self.word(BASE) + distance);
+        Probe { slot: lightest as usize % SLOTS, is_there: lightest < 0, csn }
+    }
+
     fn word(&self, index: usize) -> u64 {
         // Relaxed, here and below: covered by the claim.
         self.0[index].load(Ordering::Relaxed)
@@ -359,26 +396,14 @@ impl Cells<'_> {
         if csn.0 - self.word(BASE) > u64::from(u32::MAX) {
             self.move_base(csn);
         }
-        let (base, distances) = (self.word(BASE), self.distances());
-        // Choose the slot that has the ID, or else the one with the smallest distance, which is a free slot if there is
-        // any. The weight has the distance in its high bits and the slot in its low bits.
-        let weight = |slot: usize| {
-            let distance = u64::from(distances[slot]);
-            let is_there = self.holds(slot, id) && distance != 0;
-            (if is_there { 0 } else { distance + 1 }) << 2 | slot as u64
-        };
-        let lightest = weight(0).min(weight(1)).min(weight(2).min(weight(3)));
-        let (slot, is_there) = (lightest as usize % SLOTS, lightest < 4);
-        let (before, distance) = (distances[slot], (csn.0 - base) as u32);
-        if !is_there && before != 0 {
-            self.raise_mark(CommitNumber(base + u64::from(before)));
-            if before == distance {
-                // All entries belong to this commit. The mark, now at its number, covers its remaining IDs.
-                return;
-            }
+        let probe = self.probe(id);
+        let evicted = CommitNumber(select_unpredictable(probe.is_there, 0, probe.csn));
+        self.raise_mark(evicted);
+        // If all entries belong to this commit, the mark, now at its number, covers its remaining IDs.
+        if evicted != csn {
+            self.set_word(IDS + probe.slot, id.0);
+            self.set_distance(probe.slot, (csn.0 - self.word(BASE)) as u32);
         }
-        self.set_word(IDS + slot, id.0);
-        self.set_distance(slot, distance);
     }
 
     /// Stores an ID under a commit number that may be smaller than others in the bucket.

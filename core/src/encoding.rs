@@ -23,6 +23,7 @@ pub enum EventError {
 }
 
 /// Appends an unsigned LEB128 varint.
+#[inline]
 pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
     while value >= 0x80 {
         out.push(value as u8 | 0x80);
@@ -35,16 +36,26 @@ pub fn put_varint(out: &mut Vec<u8>, mut value: u64) {
 ///
 /// # Errors
 /// If the bytes end inside it, or it is over 64 bits.
+#[inline]
 pub fn take_varint(bytes: &mut &[u8]) -> Result<u64, EventError> {
+    let value;
+    (value, *bytes) = match *bytes {
+        [byte @ ..0x80, rest @ ..] => (u64::from(*byte), rest),
+        longer => split_varint(longer)?,
+    };
+    Ok(value)
+}
+
+fn split_varint(mut bytes: &[u8]) -> Result<(u64, &[u8]), EventError> {
     let mut value = 0;
     for shift in (0..64).step_by(7) {
-        let byte = take_byte(bytes)?;
+        let byte = take_byte(&mut bytes)?;
         if shift == 63 && byte > 1 {
             return Err(EventError::OutOfRange);
         }
         value |= u64::from(byte & 0x7f) << shift;
         if byte & 0x80 == 0 {
-            return Ok(value);
+            return Ok((value, bytes));
         }
     }
     Err(EventError::OutOfRange)

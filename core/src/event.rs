@@ -252,12 +252,37 @@ impl<Ids> Event<Ids> {
 pub struct PointerContext(u64);
 
 impl PointerContext {
+    #[inline]
     fn put(&mut self, out: &mut Vec<u8>, pointer: WritePointer) {
         let distance = pointer.0.wrapping_sub(self.0) as i64;
         put_varint(out, ((distance << 1) ^ (distance >> 63)) as u64);
         self.0 = pointer.0;
     }
 
+    /// Appends the payload of a commit, or of an abort if there are no IDs.
+    #[inline]
+    pub fn put_end(&mut self, out: &mut Vec<u8>, tx: WritePointer, stored: &[ChangeId]) {
+        self.put(out, tx);
+        out.extend(stored.iter().flat_map(|id| id.0.to_le_bytes()));
+    }
+
+    /// The transaction of a well-formed commit or abort. Any other record leaves the context as it is.
+    #[inline(always)]
+    pub(crate) fn take_end(&mut self, kind: u8, mut payload: &[u8]) -> Option<u64> {
+        let is_commit = kind == EventKind::Commit as u8;
+        if !is_commit && kind != EventKind::Aborted as u8 {
+            return None;
+        }
+        let tx = PointerContext(self.0).take(&mut payload).ok()?;
+        let extra_bytes = if is_commit { payload.len() % size_of::<ChangeId>() } else { payload.len() };
+        if extra_bytes > 0 {
+            return None;
+        }
+        self.0 = tx.0;
+        Some(tx.0)
+    }
+
+    #[inline(always)]
     fn take(&mut self, bytes: &mut &[u8]) -> Result<WritePointer, EventError> {
         let zigzag = take_varint(bytes)?;
         let distance = (zigzag >> 1) as i64 ^ -((zigzag & 1) as i64);
@@ -277,12 +302,7 @@ impl Event<ChangeIds> {
     pub fn encode(&self, context: &mut PointerContext, out: &mut Vec<u8>) {
         match self {
             Event::Begin(begin) => begin.encode(context, out),
-            Event::Commit { tx, stored } => {
-                context.put(out, *tx);
-                for id in stored {
-                    out.extend_from_slice(&id.0.to_le_bytes());
-                }
-            }
+            Event::Commit { tx, stored } => context.put_end(out, *tx, stored),
             Event::Refused { tx } | Event::Aborted { tx } | Event::Truncate { tx } => context.put(out, *tx),
             Event::Checkpoint { tx, pointer } => {
                 context.put(out, *tx);

@@ -156,6 +156,9 @@ impl Published {
             }
         }
         take_pairs(rest, |tx, word| {
+            if word > crate::outcomes::WORD_MAX {
+                return Err(EventError::OutOfRange);
+            }
             state.outcomes.push(in_range(tx)?, word);
             Ok(())
         })?;

@@ -66,10 +66,15 @@ impl LargeSlot {
         drop(ids);
     }
 
+    #[inline]
+    pub fn is_taken(&self) -> bool {
+        self.is_taken.load(Ordering::Relaxed)
+    }
+
     /// The large commit under way, for a caller that holds its claims.
     #[inline]
     pub fn under_way(&self) -> Option<MutexGuard<'_, LargeIds>> {
-        self.is_taken.load(Ordering::Relaxed).then(|| self.lock()).filter(|ids| !ids.entries.is_empty())
+        self.is_taken().then(|| self.lock()).filter(|ids| !ids.entries.is_empty())
     }
 
     #[cold]

@@ -5,6 +5,7 @@
 #![deny(unsafe_code)]
 
 mod batch;
+mod bulk;
 mod change_set;
 mod conflict;
 #[allow(unsafe_code)]
@@ -24,7 +25,6 @@ mod open_set;
 mod outcomes;
 mod pending;
 mod pointer;
-mod pointer_map;
 mod pointer_page;
 mod pointer_set;
 mod pointers;
@@ -53,6 +53,7 @@ extern crate self as seriatim_core;
 mod harness;
 
 pub use batch::{BATCH_LEASE_MS_MAX, BATCH_PARTS_MAX, Batch, BatchPart, all_parts};
+pub use bulk::{BulkEnds, CommitList, Decided};
 pub use change_set::{CHANGE_IDS_MAX, CHANGE_IDS_WARN, ChangeId, ChangeIds, ChangeSet, Changes, Submission};
 pub use conflict::Scratch;
 #[doc(hidden)]
@@ -67,12 +68,13 @@ pub use pointer::{CommitNumber, POINTERS_PER_MS, SequencerTime, WritePointer};
 pub use pointer_page::{ChunkWords, chunk_start};
 pub use pointer_set::PointerSet;
 pub use prefetched_commits::PrefetchedCommits;
-pub use published::{Applied, ApplyError, Published, RecordedBatch};
+pub use published::{Applied, ApplyError, Effect, Published, RecordedBatch};
 pub use publisher::Publisher;
 pub use recovered_conflicts::RecoveredConflicts;
 pub use ring::Ticket;
 pub use sequencer::{
-    Advice, Begun, Checkpointing, Decision, End, LargeCommit, Owner, Resume, Sequencer, resume, resume_with,
+    Advice, Begun, BulkCommitted, Checkpointing, Decision, End, LargeCommit, Owner, Resume, Sequencer, resume,
+    resume_with,
 };
 pub use slice_record::{SliceAssembler, SliceRecord};
 pub use snapshot::{InvalidSet, Snapshot, SnapshotId};

@@ -1,166 +1,175 @@
 //! The open transactions of the published state, by pointer and by deadline.
 //!
-//! Deadlines are tracked in a hashed timer wheel (Varghese and Lauck 1987, scheme 6). Nearby transactions with the same
-//! deadline, such as those of one turn, share one *timer*. So a begin or an end touches only the transaction and its
-//! timer's count, and takes constant time. Deadlines beyond one revolution of the wheel are skipped until they are due.
+//! The set is a sparse bitmap of 64-pointer *words*. Transactions that begin together share one copy of their fields,
+//! and a word has one timer. So a begin or an end of up to 64 neighbours takes one lookup and one mask.
 
+use std::collections::BTreeSet;
+use std::collections::hash_map::Entry;
 use std::ops::Range;
+use std::sync::OnceLock;
 
-use crate::memory::prefetch;
+use rustc_hash::FxHashMap;
+
 use crate::pointer::{SequencerTime, WritePointer};
-use crate::pointer_map::{self, PointerMap};
+use crate::pointer_page::bits;
 use crate::transaction::OpenTransaction;
 
-/// Milliseconds of one slot of the wheel: how late an expiry may be noticed.
+/// Resolution of the timers, in ms: how late an expiry may be noticed.
 pub const TICK_MS: u64 = 64;
-/// Slots of the wheel: 65 s per revolution, twice the default timeout.
-const SLOTS: usize = 1024;
 /// Delay after which an expired transaction that is still open is reported again.
 const REPEAT_MS: u64 = 1_000;
-/// Maximum pointer range of one timer. The whole range is searched when the timer fires.
-const TIMER_POINTERS: u64 = 256;
-/// The end of a list, or no timer.
-const NONE: u32 = u32::MAX;
+/// Pointers in one word.
+pub(crate) const WORD_POINTERS: u64 = u64::BITS as u64;
 
 /// Open transactions, indexed by pointer and by deadline.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct OpenSet {
-    places: PointerMap,
-    entries: Vec<Entry>,
-    free_entries: Vec<u32>,
-    timers: Vec<Timer>,
-    free_timers: Vec<u32>,
-    /// The timer that the latest transaction joined.
-    latest: u32,
-    /// First timer of each slot.
-    slots: Vec<u32>,
-    /// The tick up to which slots have been visited.
-    visited: u64,
-}
-
-/// A transaction, on its own cache line.
-#[derive(Clone, Debug)]
-#[repr(align(64))]
-struct Entry {
-    transaction: OpenTransaction,
-    /// `NONE` if it never comes due.
-    timer: u32,
+    /// The words that have an open transaction, by number.
+    words: FxHashMap<u64, Word>,
+    /// Each word's `due` and number.
+    timers: BTreeSet<(u64, u64)>,
+    len: usize,
 }
 
 #[derive(Clone, Debug)]
-struct Timer {
-    first: u64,
-    last: u64,
-    /// Number of its transactions that are still open.
-    open: u32,
-    deadline: SequencerTime,
-    /// Next firing time: the deadline, or later if the timer has fired before.
+struct Word {
+    open: u64,
+    /// No block is due before this time.
     due: u64,
-    /// The wheel slot whose list contains it.
-    slot: u32,
-    before: u32,
-    after: u32,
+    /// Each open transaction is a member of exactly one. Ended ones may still be members.
+    blocks: Vec<Block>,
+    /// One copy for each transaction, made when a caller needs references. May include ended transactions.
+    expanded: OnceLock<Box<[OpenTransaction]>>,
 }
 
-impl Default for OpenSet {
-    fn default() -> OpenSet {
-        OpenSet {
-            places: PointerMap::default(),
-            entries: Vec::new(),
-            free_entries: Vec::new(),
-            timers: Vec::new(),
-            free_timers: Vec::new(),
-            latest: NONE,
-            slots: vec![NONE; SLOTS],
-            visited: 0,
-        }
-    }
+/// Transactions of one word that differ only in their pointers.
+#[derive(Clone, Copy, Debug)]
+struct Block {
+    members: u64,
+    /// When they are reported next: the deadline, or later if they were reported before.
+    due: u64,
+    /// The fields of one of them.
+    shared: OpenTransaction,
 }
 
 impl OpenSet {
     /// Number of open transactions.
     pub fn len(&self) -> usize {
-        self.places.len()
+        self.len
     }
 
-    /// Prefetches a transaction's index entry.
-    pub(crate) fn prefetch_place(&self, tx: WritePointer) {
-        self.places.prefetch(tx);
-    }
-
-    /// Prefetches the index entries of a range of pointers.
-    pub(crate) fn prefetch_places(&self, pointers: Range<u64>) {
-        pointers.step_by(pointer_map::WIDTH).for_each(|pointer| self.places.prefetch(WritePointer(pointer)));
-    }
-
-    /// Prefetches the transaction itself. Reads its index entry.
-    pub(crate) fn prefetch_entry(&self, tx: WritePointer) {
-        if let Some(place) = self.places.get(tx) {
-            prefetch(&self.entries[place as usize]);
-        }
-    }
-
-    /// Prefetches a transaction's timer. Reads the transaction.
-    pub(crate) fn prefetch_timer(&self, tx: WritePointer) {
-        let timer = self.places.get(tx).map(|place| self.entries[place as usize].timer);
-        if let Some(timer) = timer.filter(|timer| *timer != NONE) {
-            prefetch(&self.timers[timer as usize]);
-        }
+    pub fn contains(&self, tx: WritePointer) -> bool {
+        self.word_of(tx).is_some()
     }
 
     /// The transaction with this pointer, if it is open.
-    pub fn get(&self, tx: WritePointer) -> Option<&OpenTransaction> {
-        self.places.get(tx).map(|place| &self.entries[place as usize].transaction)
+    pub fn get(&self, tx: WritePointer) -> Option<OpenTransaction> {
+        let block = self.word_of(tx)?.blocks.iter().find(|block| block.members & bit(tx) != 0)?;
+        Some(OpenTransaction { tx, ..block.shared })
     }
 
-    /// The transaction with this pointer. The caller must not change its pointer or deadline.
-    pub fn get_mut(&mut self, tx: WritePointer) -> Option<&mut OpenTransaction> {
-        self.places.get(tx).map(|place| &mut self.entries[place as usize].transaction)
+    /// As [`OpenSet::get`], at the cost of expanding the transaction's word.
+    pub fn get_ref(&self, tx: WritePointer) -> Option<&OpenTransaction> {
+        self.word_of(tx)?.iter_refs().find(|open| open.tx == tx)
     }
 
     /// Every open transaction, in no order.
-    pub fn iter(&self) -> impl Iterator<Item = &OpenTransaction> {
-        self.places.places().map(|place| &self.entries[place as usize].transaction)
+    pub fn iter(&self) -> impl Iterator<Item = OpenTransaction> {
+        self.words.values().flat_map(Word::iter)
+    }
+
+    /// As [`OpenSet::iter`], at the cost of expanding every word.
+    pub fn iter_refs(&self) -> impl Iterator<Item = &OpenTransaction> {
+        self.words.values().flat_map(Word::iter_refs)
+    }
+
+    /// The transaction with this pointer, in a block of its own. The caller must not change its pointer or deadline.
+    pub fn get_mut(&mut self, tx: WritePointer) -> Option<&mut OpenTransaction> {
+        let word = self.words.get_mut(&(tx.0 / WORD_POINTERS)).filter(|word| word.open & bit(tx) != 0)?;
+        let mut at = word.blocks.iter().position(|block| block.members & bit(tx) != 0)?;
+        word.expanded.take();
+        if word.blocks[at].members != bit(tx) {
+            word.blocks[at].members &= !bit(tx);
+            word.blocks.push(Block { members: bit(tx), ..word.blocks[at] });
+            at = word.blocks.len() - 1;
+        }
+        word.blocks[at].shared.tx = tx;
+        Some(&mut word.blocks[at].shared)
     }
 
     /// Adds a transaction. False, and nothing is added, if there is one with its pointer.
     #[must_use]
     pub fn insert(&mut self, transaction: OpenTransaction) -> bool {
-        if self.places.get(transaction.tx).is_some() {
-            return false;
+        self.insert_range(transaction, transaction.tx.0 + 1).is_ok()
+    }
+
+    /// Adds `first`, and its like under every further pointer below `end`. Fails with a pointer that is open already.
+    pub fn insert_range(&mut self, first: OpenTransaction, end: u64) -> Result<(), WritePointer> {
+        let (mut at, due) = (first.tx.0, first.deadline.0);
+        while at < end {
+            let number = at / WORD_POINTERS;
+            let stop = end.min((number + 1) * WORD_POINTERS);
+            let shared = OpenTransaction { tx: WritePointer(at), ..first };
+            let block = Block { members: mask(at..stop), due, shared };
+            match self.words.entry(number) {
+                Entry::Vacant(new) => {
+                    new.insert(Word { open: block.members, due, blocks: vec![block], expanded: OnceLock::new() });
+                    self.timers.insert((due, number));
+                }
+                Entry::Occupied(known) => {
+                    let word = known.into_mut();
+                    if let Some(repeated) = block.iter(word.open).next() {
+                        return Err(repeated.tx);
+                    }
+                    word.add(block);
+                    if due < word.due {
+                        self.timers.remove(&(std::mem::replace(&mut word.due, due), number));
+                        self.timers.insert((due, number));
+                    }
+                }
+            }
+            self.len += (stop - at) as usize;
+            at = stop;
         }
-        let entry = Entry { transaction, timer: self.join(&transaction) };
-        let place = put(&mut self.entries, &mut self.free_entries, entry);
-        self.places.insert(transaction.tx, place);
-        true
+        Ok(())
     }
 
     pub fn remove(&mut self, tx: WritePointer) -> Option<OpenTransaction> {
-        let place = self.places.remove(tx)?;
-        self.free_entries.push(place);
-        let Entry { transaction, timer } = &self.entries[place as usize];
-        let (transaction, timer) = (*transaction, *timer);
-        if timer != NONE {
-            self.timers[timer as usize].open -= 1;
-            if self.timers[timer as usize].open == 0 {
-                self.unlink(timer);
-                self.free_timers.push(timer);
-                if self.latest == timer {
-                    self.latest = NONE;
-                }
-            }
+        self.get(tx).filter(|_| self.remove_range(tx.0..tx.0 + 1))
+    }
+
+    /// Removes a non-empty range within one word. False, and nothing is removed, unless all of it is open.
+    #[inline]
+    pub fn remove_range(&mut self, pointers: Range<u64>) -> bool {
+        let (number, count) = (pointers.start / WORD_POINTERS, pointers.end - pointers.start);
+        let ended = mask(pointers);
+        let Some(word) = self.words.get_mut(&number).filter(|word| word.open & ended == ended) else { return false };
+        word.open &= !ended;
+        self.len -= count as usize;
+        if word.open == 0 {
+            self.remove_word(number);
+        } else if word.blocks.len() > 2 {
+            word.shrink();
         }
-        Some(transaction)
+        true
+    }
+
+    fn remove_word(&mut self, number: u64) {
+        if let Some(word) = self.words.remove(&number) {
+            self.timers.remove(&(word.due, number));
+        }
     }
 
     /// Extends all deadlines to at least `earliest`: clients could not end their transactions during a restart.
     pub fn postpone_to(&mut self, earliest: SequencerTime) {
-        let mut all: Vec<OpenTransaction> = self.iter().copied().collect();
-        all.sort_unstable_by_key(|open| open.tx);
-        *self = OpenSet { visited: self.visited, ..OpenSet::default() };
-        for open in all {
-            let is_new = self.insert(OpenTransaction { deadline: open.deadline.max(earliest), ..open });
-            debug_assert!(is_new);
+        self.timers.clear();
+        for (number, word) in &mut self.words {
+            word.expanded.take();
+            for block in &mut word.blocks {
+                block.shared.deadline = block.shared.deadline.max(earliest);
+                block.due = block.shared.deadline.0;
+            }
+            self.timers.insert((word.reschedule(), *number));
         }
     }
 
@@ -169,98 +178,88 @@ impl OpenSet {
         self.for_some_due(now, usize::MAX, report);
     }
 
-    /// The same, but stops after the timer that reaches `count` transactions. The next call continues there.
+    /// The same, but stops after the word that reaches `count` transactions. The next call continues there.
     pub fn for_some_due(&mut self, now: SequencerTime, mut count: usize, mut report: impl FnMut(&OpenTransaction)) {
-        let tick = now.0 / TICK_MS;
-        let span = tick.saturating_sub(self.visited).min(SLOTS as u64);
-        let (mut late, mut visited) = (Vec::new(), tick);
-        'slots: for tick in tick - span..tick {
-            let mut timer = self.slots[tick as usize % SLOTS];
-            while timer != NONE {
-                if count == 0 {
-                    visited = tick;
-                    break 'slots;
-                }
-                let Timer { due, after, open, .. } = self.timers[timer as usize];
-                if due <= now.0 {
-                    count = count.saturating_sub(open as usize);
-                    late.push(timer);
-                }
-                timer = after;
+        let is_due = |due: u64| due < now.0 - now.0 % TICK_MS;
+        while count > 0
+            && let Some((_, number)) = self.timers.first().copied().filter(|(due, _)| is_due(*due))
+        {
+            self.timers.pop_first();
+            let word = self.words.get_mut(&number).expect("a timer has its word");
+            let mut reported = 0;
+            for block in word.blocks.iter_mut().filter(|block| is_due(block.due)) {
+                block.iter(word.open).for_each(|open| report(&open));
+                reported += (block.members & word.open).count_ones() as usize;
+                block.due = now.plus_ms(REPEAT_MS).0;
             }
-        }
-        self.visited = self.visited.max(visited);
-        for timer in late {
-            let Timer { first, last, .. } = self.timers[timer as usize];
-            let places = (first..=last).filter_map(|pointer| self.places.get(WritePointer(pointer)));
-            let entries = places.map(|place| &self.entries[place as usize]);
-            entries.filter(|entry| entry.timer == timer).for_each(|entry| report(&entry.transaction));
-            self.unlink(timer);
-            self.timers[timer as usize].due = now.0 + REPEAT_MS;
-            self.link(timer);
+            // A timer whose transactions have ended is work too.
+            count = count.saturating_sub(reported.max(1));
+            self.timers.insert((word.reschedule(), number));
         }
     }
 
-    /// The timer for a new transaction: the latest one if deadline and pointer range fit, or else a new one.
-    fn join(&mut self, new: &OpenTransaction) -> u32 {
-        let (tx, deadline) = (new.tx.0, new.deadline);
-        if deadline == SequencerTime::NEVER {
-            return NONE;
-        }
-        if self.latest != NONE {
-            let timer = &mut self.timers[self.latest as usize];
-            // A timer that has fired is rescheduled, and would report the new transaction late.
-            let is_fresh = timer.due == timer.deadline.0;
-            if is_fresh && timer.deadline == deadline && timer.last < tx && tx - timer.first < TIMER_POINTERS {
-                timer.last = tx;
-                timer.open += 1;
-                return self.latest;
-            }
-        }
-        let timer =
-            Timer { first: tx, last: tx, open: 1, deadline, due: deadline.0, slot: NONE, before: NONE, after: NONE };
-        let place = put(&mut self.timers, &mut self.free_timers, timer);
-        self.link(place);
-        self.latest = place;
-        place
-    }
-
-    /// Inserts a timer at the front of its slot's list.
-    fn link(&mut self, place: u32) {
-        // A slot is visited after its tick, so an overdue timer goes into the next slot to be visited.
-        let slot = (self.timers[place as usize].due / TICK_MS).max(self.visited) as usize % SLOTS;
-        let first = std::mem::replace(&mut self.slots[slot], place);
-        if first != NONE {
-            self.timers[first as usize].before = place;
-        }
-        let timer = &mut self.timers[place as usize];
-        (timer.slot, timer.before, timer.after) = (slot as u32, NONE, first);
-    }
-
-    fn unlink(&mut self, place: u32) {
-        let Timer { slot, before, after, .. } = self.timers[place as usize];
-        match before {
-            NONE => self.slots[slot as usize] = after,
-            before => self.timers[before as usize].after = after,
-        }
-        if after != NONE {
-            self.timers[after as usize].before = before;
-        }
+    /// The word of an open transaction.
+    fn word_of(&self, tx: WritePointer) -> Option<&Word> {
+        self.words.get(&(tx.0 / WORD_POINTERS)).filter(|word| word.open & bit(tx) != 0)
     }
 }
 
-/// Stores an item at a free index, or appends it.
-fn put<T>(items: &mut Vec<T>, free: &mut Vec<u32>, item: T) -> u32 {
-    match free.pop() {
-        Some(place) => {
-            items[place as usize] = item;
-            place
-        }
-        None => {
-            items.push(item);
-            (items.len() - 1) as u32
+impl Word {
+    fn iter(&self) -> impl Iterator<Item = OpenTransaction> {
+        self.blocks.iter().flat_map(|block| block.iter(self.open))
+    }
+
+    fn iter_refs(&self) -> impl Iterator<Item = &OpenTransaction> {
+        self.expanded.get_or_init(|| self.iter().collect()).iter().filter(|open| self.open & bit(open.tx) != 0)
+    }
+
+    /// Adds transactions whose pointers were never in the word.
+    fn add(&mut self, block: Block) {
+        self.open |= block.members;
+        self.expanded.take();
+        let is_alike = |last: &&mut Block| {
+            last.due == block.due && last.shared == OpenTransaction { tx: last.shared.tx, ..block.shared }
+        };
+        match self.blocks.last_mut().filter(is_alike) {
+            Some(last) => last.members |= block.members,
+            None => self.blocks.push(block),
         }
     }
+
+    /// Frees the blocks of ended transactions once they are the majority, so that one straggler does not keep 64.
+    fn shrink(&mut self) {
+        if self.blocks.len() > 2 * self.open.count_ones() as usize {
+            self.blocks.retain(|block| block.members & self.open != 0);
+            self.blocks.shrink_to_fit();
+            self.expanded.take();
+        }
+    }
+
+    /// Sets `due` to that of the earliest open transaction, and returns it.
+    fn reschedule(&mut self) -> u64 {
+        let open = self.blocks.iter().filter(|block| block.members & self.open != 0);
+        self.due = open.map(|block| block.due).fold(u64::MAX, u64::min);
+        self.due
+    }
+}
+
+impl Block {
+    /// Its members among `open`, ascending.
+    fn iter(&self, open: u64) -> impl Iterator<Item = OpenTransaction> {
+        let start = self.shared.tx.0 - self.shared.tx.0 % WORD_POINTERS;
+        bits(self.members & open).map(move |bit| OpenTransaction { tx: WritePointer(start + bit), ..self.shared })
+    }
+}
+
+fn bit(tx: WritePointer) -> u64 {
+    1 << (tx.0 % WORD_POINTERS)
+}
+
+/// The bits of a non-empty range within one word.
+#[inline]
+fn mask(pointers: Range<u64>) -> u64 {
+    debug_assert_eq!(pointers.start / WORD_POINTERS, (pointers.end - 1) / WORD_POINTERS);
+    u64::MAX >> (WORD_POINTERS - (pointers.end - pointers.start)) << (pointers.start % WORD_POINTERS)
 }
 
 #[cfg(test)]
@@ -365,13 +364,36 @@ mod tests {
             }
             assert!(set.iter().all(|open| model.contains_key(&open.tx.0)));
             model.keys().for_each(|tx| assert!(set.remove(WritePointer(*tx)).is_some()));
-            assert_eq!(set.free_timers.len(), set.timers.len(), "seed {seed}: a timer leaked");
-            assert!(set.slots.iter().all(|slot| *slot == NONE), "seed {seed}: a timer is still linked");
+            assert!(set.timers.is_empty() && set.words.is_empty(), "seed {seed}: a timer or a word leaked");
         }
     }
 
     #[test]
-    fn a_long_pause_visits_every_slot_once() {
+    fn neighbours_share_fields_until_one_changes() {
+        let mut set = OpenSet::default();
+        assert_eq!(set.insert_range(open_transaction(60, 9), 200), Ok(()));
+        assert_eq!(set.insert_range(open_transaction(50, 9), 62), Err(WritePointer(60)));
+        assert_eq!(set.iter_refs().count(), 140);
+        set.get_mut(WritePointer(70)).unwrap().refused = true;
+        assert!(set.remove_range(130..140) && !set.remove_range(128..131));
+        for tx in 0..300 {
+            let is_open = (60..130).contains(&tx) || (140..200).contains(&tx);
+            let expected = is_open.then_some(OpenTransaction { refused: tx == 70, ..open_transaction(tx, 9) });
+            assert_eq!((set.get(WritePointer(tx)), set.get_ref(WritePointer(tx))), (expected, expected.as_ref()));
+        }
+        assert_eq!((set.len(), set.iter().count(), set.iter_refs().count()), (130, 130, 130));
+    }
+
+    #[test]
+    fn a_straggler_does_not_keep_its_neighbours_blocks() {
+        let mut set = OpenSet::default();
+        (0..64).for_each(|tx| assert!(set.insert(open_transaction(tx, tx))));
+        (1..64).for_each(|tx| assert!(set.remove_range(tx..tx + 1)));
+        assert!(set.words[&0].blocks.capacity() <= 2);
+    }
+
+    #[test]
+    fn a_long_pause_reports_every_transaction_once() {
         let mut set = OpenSet::default();
         for tx in 0..5_000 {
             assert!(set.insert(open_transaction(tx, tx * 37)));

@@ -2,33 +2,66 @@
 //!
 //! Outcomes are appended in the order in which transactions end, to shared chunks, so an image can be written from a
 //! clone. Each chunk records its pointer range. Transactions end nearly in pointer order, so a lookup scans one or two
-//! chunks. Lookups are rare (after a lost reply) and appends are frequent: an append writes 16 bytes.
+//! chunks. Lookups are rare (after a lost reply) and appends are frequent: an append writes 16 bytes, for
+//! one transaction or for up to 64 neighbours that ended alike.
 
 use std::collections::VecDeque;
+use std::ops::Range;
 use std::sync::Arc;
 
 use crate::pointer::{CommitNumber, WritePointer};
 use crate::transaction::Status;
 
-/// Outcomes kept by default: 2^20, 16 MiB.
+/// Outcomes kept by default: 2^20, at most 16 MiB.
 pub const OUTCOMES_MAX_DEFAULT: usize = 1 << 20;
 /// Outcomes in one chunk, unless there are few in all.
 const CHUNK: usize = 1024;
 
 /// The word of an aborted transaction; every other word is a commit number, and commit numbers start at 1.
-const ABORTED: u64 = 0;
+pub(crate) const ABORTED: u64 = 0;
+
+/// Low bits of [`Span::packed`], which hold the number of transactions less one.
+const COUNT_BITS: u32 = 6;
+/// The greatest word that fits beside them.
+pub(crate) const WORD_MAX: u64 = u64::MAX >> COUNT_BITS;
+
+/// Consecutive transactions that all aborted, or committed under consecutive numbers.
+#[derive(Clone, Copy, Debug)]
+struct Span {
+    first: u64,
+    /// The first transaction's word, and the count.
+    packed: u64,
+}
+
+impl Span {
+    fn pointers(self) -> Range<u64> {
+        self.first..self.first + self.packed % (1 << COUNT_BITS) + 1
+    }
+
+    fn word_of(self, tx: u64) -> u64 {
+        advance(self.packed >> COUNT_BITS, tx - self.first)
+    }
+}
+
+/// The word of the transaction that is `steps` further on in a span.
+fn advance(word: u64, steps: u64) -> u64 {
+    if word == ABORTED { ABORTED } else { word + steps }
+}
 
 #[derive(Clone, Debug)]
 struct Chunk {
-    min: u64,
-    max: u64,
-    entries: Vec<(u64, u64)>,
+    /// Covers all of its spans.
+    pointers: Range<u64>,
+    spans: Arc<[Span]>,
 }
 
 /// The last outcomes, in the order of the ends. Cloning shares all full chunks.
 #[derive(Clone, Debug)]
 pub struct Outcomes {
-    chunks: VecDeque<Arc<Chunk>>,
+    chunks: VecDeque<Chunk>,
+    /// The chunk that is being filled, and its number of outcomes.
+    newest: Vec<Span>,
+    newest_len: usize,
     max: usize,
     /// Outcomes in one chunk.
     chunk: usize,
@@ -38,7 +71,7 @@ impl Outcomes {
     /// Keeps at least `max` outcomes and less than 1024 more.
     pub fn new(max: usize) -> Outcomes {
         // A small limit gets small chunks, so that eviction stays proportionate.
-        Outcomes { chunks: VecDeque::new(), max, chunk: (max / 4).clamp(16, CHUNK) }
+        Outcomes { chunks: VecDeque::new(), newest: Vec::new(), newest_len: 0, max, chunk: (max / 4).clamp(16, CHUNK) }
     }
 
     /// Notes that a transaction committed.
@@ -54,39 +87,58 @@ impl Outcomes {
 
     /// A transaction's latest outcome: [`Status::Committed`] or [`Status::Aborted`].
     pub fn get(&self, tx: WritePointer) -> Option<Status> {
-        let chunks = self.chunks.iter().rev().filter(|chunk| (chunk.min..=chunk.max).contains(&tx.0));
-        let word = chunks.flat_map(|chunk| chunk.entries.iter().rev()).find(|(pointer, _)| *pointer == tx.0)?.1;
+        let chunks = self.chunks.iter().filter(|chunk| chunk.pointers.contains(&tx.0));
+        let mut spans = chunks.flat_map(|chunk| chunk.spans.iter()).chain(&self.newest);
+        let word = spans.rfind(|span| span.pointers().contains(&tx.0))?.word_of(tx.0);
         Some(if word == ABORTED { Status::Aborted } else { Status::Committed(CommitNumber(word)) })
     }
 
     /// Number of outcomes kept.
     pub fn len(&self) -> usize {
-        self.chunks.iter().map(|chunk| chunk.entries.len()).sum()
+        self.chunks.len() * self.chunk + self.newest_len
     }
 
     /// Drops everything.
     pub fn clear(&mut self) {
-        self.chunks.clear();
+        *self = Outcomes::new(self.max);
     }
 
     /// The outcomes in the order of the ends, as pointer and word.
     pub(crate) fn words(&self) -> impl Iterator<Item = (u64, u64)> + Clone + '_ {
-        self.chunks.iter().flat_map(|chunk| chunk.entries.iter().copied())
+        let spans = self.chunks.iter().flat_map(|chunk| chunk.spans.iter()).chain(&self.newest);
+        spans.flat_map(|span| span.pointers().map(|tx| (tx, span.word_of(tx))))
     }
 
     /// Appends an outcome by its word.
     pub(crate) fn push(&mut self, tx: u64, word: u64) {
-        if self.chunks.back().is_none_or(|chunk| chunk.entries.len() == self.chunk) {
-            if self.chunks.len() * self.chunk >= self.max + self.chunk {
-                self.chunks.pop_front();
+        self.push_range(tx..tx + 1, word);
+    }
+
+    /// Appends the outcomes of at most 64 consecutive transactions, by the word of the first.
+    #[inline]
+    pub(crate) fn push_range(&mut self, mut pointers: Range<u64>, mut word: u64) {
+        debug_assert!(pointers.end - pointers.start <= 1 << COUNT_BITS);
+        while !pointers.is_empty() {
+            if self.newest_len == self.chunk {
+                self.seal();
             }
-            let empty = Chunk { min: u64::MAX, max: 0, entries: Vec::with_capacity(self.chunk) };
-            self.chunks.push_back(Arc::new(empty));
+            let count = (pointers.end - pointers.start).min((self.chunk - self.newest_len) as u64);
+            self.newest.push(Span { first: pointers.start, packed: word << COUNT_BITS | (count - 1) });
+            self.newest_len += count as usize;
+            (pointers.start, word) = (pointers.start + count, advance(word, count));
         }
-        let chunk = Arc::make_mut(self.chunks.back_mut().expect("a chunk was just made"));
-        chunk.min = chunk.min.min(tx);
-        chunk.max = chunk.max.max(tx);
-        chunk.entries.push((tx, word));
+    }
+
+    /// Starts a new chunk, and drops the oldest if enough outcomes remain.
+    fn seal(&mut self) {
+        let cover = |all: Range<u64>, one: Range<u64>| all.start.min(one.start)..all.end.max(one.end);
+        let pointers = self.newest.iter().map(|span| span.pointers()).reduce(cover).unwrap_or_default();
+        self.chunks.push_back(Chunk { pointers, spans: self.newest.as_slice().into() });
+        self.newest.clear();
+        self.newest_len = 0;
+        if self.chunks.len() * self.chunk >= self.max + self.chunk {
+            self.chunks.pop_front();
+        }
     }
 }
 

@@ -102,8 +102,8 @@ impl Block<'_> {
         self.slot.as_ref().expect("a block has its slot until it ends").ticket()
     }
 
-    pub(crate) fn pointers(&self) -> impl Iterator<Item = WritePointer> + use<> {
-        (self.first.0..self.first.0 + u64::from(self.count)).map(WritePointer)
+    pub(crate) fn pointers(&self) -> std::ops::Range<u64> {
+        self.first.0..self.first.0 + u64::from(self.count)
     }
 
     /// Emits the event that assigns the pointers to transactions.
@@ -143,7 +143,7 @@ mod tests {
         assert_eq!(pointers.take(ring.reserve().unwrap(), 6).err(), Some(Full::Window));
         assert_eq!(pointers.next(), WritePointer(10));
         let block = pointers.take(ring.reserve().unwrap(), 5).unwrap();
-        assert!(block.pointers().map(|p| p.0).eq(10..15));
+        assert!(block.pointers().eq(10..15));
         drop(block);
         assert_eq!(pointers.take(ring.reserve().unwrap(), 1).err(), Some(Full::Window));
         pointers.set_end(WritePointer(12));

@@ -8,11 +8,13 @@
 
 mod batches;
 mod in_progress;
+mod records;
 mod stray_ticks;
 
 pub(crate) use batches::Batches;
 pub use batches::RecordedBatch;
 pub(crate) use in_progress::InProgress;
+pub use records::Effect;
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -219,16 +221,6 @@ impl Published {
         }
     }
 
-    /// Prefetches the transactions that these events end. Pass several events at once: transactions end in any order,
-    /// and finding one takes three dependent loads.
-    #[inline]
-    pub fn prefetch<'e>(&self, events: impl Iterator<Item = &'e Event<IdBytes<'e>>> + Clone) {
-        let ended = events.filter_map(ended_by);
-        ended.clone().for_each(|tx| self.open.prefetch_place(tx));
-        ended.clone().for_each(|tx| self.open.prefetch_entry(tx));
-        ended.for_each(|tx| self.open.prefetch_timer(tx));
-    }
-
     /// Notes the sequencer time that a group carries.
     pub fn set_time(&mut self, time: SequencerTime) {
         self.time = self.time.max(time);
@@ -323,8 +315,13 @@ impl Published {
     }
 
     /// The open transactions, in no order.
-    pub fn open(&self) -> impl Iterator<Item = &OpenTransaction> {
+    pub fn iter_open(&self) -> impl Iterator<Item = OpenTransaction> {
         self.open.iter()
+    }
+
+    /// As [`Published::iter_open`], by reference. Neighbours share their fields, so this makes and keeps a copy of each.
+    pub fn open(&self) -> impl Iterator<Item = &OpenTransaction> {
+        self.open.iter_refs()
     }
 
     /// Number of open transactions.
@@ -334,7 +331,7 @@ impl Published {
 
     /// An open transaction.
     pub fn open_transaction(&self, tx: WritePointer) -> Option<&OpenTransaction> {
-        self.open.get(tx)
+        self.open.get_ref(tx)
     }
 
     /// The checkpoint pointers of an open or invalid transaction, ascending.
@@ -389,36 +386,23 @@ impl Published {
 
     fn begin(&mut self, begin: &Begin) -> Result<Applied, ApplyError> {
         let end = begin.first.0 + u64::from(begin.count);
-        self.open.prefetch_places(begin.first.0..end);
-        for pointer in begin.first.0..end {
-            let tx = WritePointer(pointer);
-            if tx < self.floor {
-                // A reset intervened, so this transaction can no longer be ended.
-                self.finish(tx, 1);
-                continue;
-            }
-            let has_ended = pointer < self.known_to && !self.in_progress.set().contains(tx);
-            let is_open = !self.open.insert(OpenTransaction {
-                tx,
-                kind: begin.kind,
-                deferred: begin.deferred,
-                detached: begin.detached,
-                refused: false,
-                checkpoints: 0,
-                deadline: begin.deadline,
-                snapshot: begin.snapshot,
-                settled: begin.settled,
-            });
-            if has_ended || is_open {
-                return Err(ApplyError::Repeated(tx));
-            }
+        // A reset intervened for those below the floor, so they can no longer be ended.
+        let first = self.floor.0.clamp(begin.first.0, end);
+        self.finish(begin.first, first - begin.first.0);
+        let mut tracked = (first..end.min(self.known_to)).map(WritePointer);
+        if let Some(ended) = tracked.find(|tx| !self.in_progress.set().contains(*tx)) {
+            return Err(ApplyError::Repeated(ended));
         }
+        let Begin { kind, deferred, detached, deadline, snapshot, settled, .. } = *begin;
+        let (tx, refused, checkpoints) = (WritePointer(first), false, 0);
+        let first = OpenTransaction { tx, kind, deferred, detached, refused, checkpoints, deadline, snapshot, settled };
+        self.open.insert_range(first, end).map_err(ApplyError::Repeated)?;
         self.named_to = self.named_to.max(end);
         Ok(Applied::Nothing)
     }
 
     fn abort(&mut self, tx: WritePointer) -> Result<Applied, ApplyError> {
-        if self.open.get(tx).is_some() {
+        if self.open.contains(tx) {
             let (open, _) = self.end_open("abort", tx)?;
             self.read_pointer = self.read_pointer.max(tx);
             self.outcomes.aborted(tx);
@@ -495,7 +479,7 @@ impl Published {
         self.account_to(self.named_to);
         let further: FxHashSet<WritePointer> =
             self.checkpoints.values().flatten().copied().chain(self.batches.pointers()).collect();
-        let is_known = |pointer: &WritePointer| self.open.get(*pointer).is_some() || further.contains(pointer);
+        let is_known = |pointer: &WritePointer| self.open.contains(*pointer) || further.contains(pointer);
         let lost: Vec<WritePointer> = self.in_progress.set().iter().filter(|pointer| !is_known(pointer)).collect();
         let kept = InvalidTransaction { kind: Kind::Long, cause: InvalidCause::Unaccounted, writes_until };
         for tx in lost {
@@ -525,13 +509,6 @@ impl Published {
             self.account_for(pointer.0, pointer.0 + 1);
         }
         Ok((open, checkpoints))
-    }
-}
-
-fn ended_by(event: &Event<IdBytes<'_>>) -> Option<WritePointer> {
-    match event {
-        Event::Commit { tx, .. } | Event::Aborted { tx } | Event::Invalidated { tx, .. } => Some(*tx),
-        _ => None,
     }
 }
 

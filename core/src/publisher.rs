@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::bulk::Decided;
 use crate::current::Replacer;
 use crate::event::Event;
 use crate::pointer::WritePointer;
@@ -48,8 +49,14 @@ impl Publisher {
     }
 
     /// Removes at most `max` events in order and returns their number. Stops at a slot that is reserved but not filled.
+    /// The events of a bulk decision count as one.
     pub fn drain(&mut self, max: usize, visit: impl FnMut(Ticket, Event)) -> usize {
         self.consumer.drain(max, visit)
+    }
+
+    /// As [`Publisher::drain`], without copying the events of a bulk decision apart.
+    pub fn drain_decided(&mut self, max: usize, visit: impl FnMut(Ticket, Decided)) -> usize {
+        self.consumer.drain_decided(max, visit)
     }
 
     /// The ticket below which all events were drained. Abandoned slots have tickets but no events, so this may be ahead
@@ -95,6 +102,11 @@ impl Publisher {
     /// If the transaction is in the table and has not ended.
     pub fn forget(&mut self, tx: WritePointer) {
         self.sequencer.table.forget(tx);
+    }
+
+    /// As [`Publisher::forget`] for each pointer of a range.
+    pub fn forget_range(&mut self, pointers: std::ops::Range<u64>) {
+        self.sequencer.table.forget_all(pointers);
     }
 
     /// Sets whether LONG begins are refused because the invalid set is at its limit.

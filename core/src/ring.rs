@@ -14,7 +14,8 @@
 //!
 //! The halves of the head count modulo 2^32 and are incremented separately, so neither carries into the other. The full
 //! numbers are derived from the consumer's 64-bit counters: the consumer cannot pass an unfilled slot, so it is at most
-//! one ring length behind that slot's producer, and never ahead.
+//! one ring length behind that slot's producer, and never ahead. A slot holds one event or a bulk of at most 64, so
+//! the commit numbers of 2^24 slots are less than 2^31 apart too.
 //!
 //! The ABA case: a producer sleeps between reading and swapping the head while exactly 2^32 slots and a multiple of
 //! 2^32 commits pass. Its capacity check is then stale, and it waits on the slot's stamp, which is never ambiguous.
@@ -30,12 +31,13 @@ use std::sync::Arc;
 
 use crossbeam_utils::CachePadded;
 
+use crate::bulk::Decided;
 use crate::event::Event;
 use crate::pointer::CommitNumber;
 use crate::sync::{AtomicU64, Backoff, Ordering, UnsafeCell};
 use crate::transaction::Full;
 
-/// The sequence number of an event within this run, from 0.
+/// The sequence number of an event within this run, from 0. The events of a bulk decision share one.
 ///
 /// A reply that reports the change may be sent once the event with this ticket is durable and published.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -60,7 +62,7 @@ struct Consumed {
 struct Slot {
     stamp: AtomicU64,
     /// `None` if the slot was abandoned; the consumer skips it.
-    event: UnsafeCell<Option<Event>>,
+    event: UnsafeCell<Option<Decided>>,
 }
 
 // SAFETY: only the slot's owner accesses the event: the producer from its compare-and-swap to its stamp, then the
@@ -108,12 +110,12 @@ pub(crate) struct Reserved<'r> {
 impl Ring {
     /// Reserves a slot for a later event. The consumer cannot pass the slot until it is filled.
     pub(crate) fn reserve(&self) -> Result<Reserved<'_>, Full> {
-        self.take(false)
+        self.take(0)
     }
 
     /// Takes a slot and fills it. `make` learns the ticket before the consumer can see the event.
     pub(crate) fn push(&self, make: impl FnOnce(Ticket) -> Event) -> Result<Ticket, Full> {
-        let slot = self.take(false)?;
+        let slot = self.take(0)?;
         let event = make(slot.ticket());
         Ok(slot.fill(event))
     }
@@ -123,10 +125,17 @@ impl Ring {
         &self,
         make: impl FnOnce(Ticket, CommitNumber) -> Event,
     ) -> Result<(Ticket, CommitNumber), Full> {
-        let slot = self.take(true)?;
-        let csn = slot.csn.expect("taken with a commit number");
+        let (slot, csn) = self.reserve_commits(1)?;
         let event = make(slot.ticket(), csn);
         Ok((slot.fill(event), csn))
+    }
+
+    /// Takes a slot and `count` commit numbers in one step, and returns the first. The slot must be filled with as many
+    /// commits.
+    pub(crate) fn reserve_commits(&self, count: u32) -> Result<(Reserved<'_>, CommitNumber), Full> {
+        let slot = self.take(count)?;
+        let first = slot.csn.expect("taken with a commit number");
+        Ok((slot, first))
     }
 
     /// The ticket that the next event gets.
@@ -148,7 +157,7 @@ impl Ring {
         base.wrapping_add_signed(i64::from(low.wrapping_sub(base as u32) as i32))
     }
 
-    fn take(&self, commit: bool) -> Result<Reserved<'_>, Full> {
+    fn take(&self, count: u32) -> Result<Reserved<'_>, Full> {
         let mut head = self.head.load(Ordering::Relaxed);
         loop {
             // Acquire, pair B: a slot that counts as free was stamped free.
@@ -159,7 +168,7 @@ impl Ring {
             if waiting >= self.slots.len() as i32 {
                 return Err(Full::EventRing);
             }
-            let commits = (head >> 32).wrapping_add(u64::from(commit));
+            let commits = (head >> 32).wrapping_add(u64::from(count));
             let next = pack(commits, u64::from((head as u32).wrapping_add(1)));
             // AcqRel, pair A: the previous producer saw the consumer at most one ring length behind, so the base that
             // `full_number` reads next is close enough.
@@ -169,7 +178,7 @@ impl Ring {
             }
         }
         let ticket = self.full_number(&self.consumed.read, head as u32);
-        let csn = commit.then(|| {
+        let csn = (count > 0).then(|| {
             let before = self.full_number(&self.consumed.commits, (head >> 32) as u32);
             CommitNumber(before + 1)
         });
@@ -180,7 +189,7 @@ impl Ring {
         &self.slots[ticket as usize & (self.slots.len() - 1)]
     }
 
-    fn write(&self, ticket: u64, event: Option<Event>) {
+    fn write(&self, ticket: u64, event: Option<Decided>) {
         let slot = self.slot(ticket);
         let mut wait = Backoff::default();
         // Acquire, pair C: the consumer has removed the previous lap's event. Capacity was checked at reservation, so
@@ -209,8 +218,12 @@ impl Reserved<'_> {
 
     /// Fills the slot and gives it to the consumer.
     pub(crate) fn fill(self, event: Event) -> Ticket {
+        self.fill_with(Decided::One(event))
+    }
+
+    pub(crate) fn fill_with(self, decided: Decided) -> Ticket {
         let ticket = self.ticket();
-        self.ring.write(self.ticket, Some(event));
+        self.ring.write(self.ticket, Some(decided));
         std::mem::forget(self);
         ticket
     }
@@ -233,7 +246,7 @@ impl Consumer {
     }
 
     /// Removes the next event, if its slot is filled.
-    fn pop(&mut self) -> Option<(Ticket, Option<Event>)> {
+    fn pop(&mut self) -> Option<(Ticket, Option<Decided>)> {
         let slot = self.ring.slot(self.next);
         // Acquire, pair C: the stamp publishes the event.
         if slot.stamp.load(Ordering::Acquire) != self.next + 1 {
@@ -246,12 +259,17 @@ impl Consumer {
         slot.stamp.store(self.next + self.ring.slots.len() as u64, Ordering::Release);
         let ticket = Ticket(self.next);
         self.next += 1;
-        self.commits += u64::from(matches!(event, Some(Event::Commit { .. })));
+        self.commits += event.as_ref().map_or(0, Decided::commits);
         Some((ticket, event))
     }
 
-    /// Removes at most `max` events in order and returns their number. Stops at the first unfilled slot.
+    /// As [`Consumer::drain_decided`], event by event.
     pub(crate) fn drain(&mut self, max: usize, mut visit: impl FnMut(Ticket, Event)) -> usize {
+        self.drain_decided(max, |ticket, decided| decided.for_each(|event| visit(ticket, event)))
+    }
+
+    /// Empties at most `max` slots in order and returns their number. Stops at the first unfilled slot.
+    pub(crate) fn drain_decided(&mut self, max: usize, mut visit: impl FnMut(Ticket, Decided)) -> usize {
         /// Interval for storing the position, so that the producers' cache line is not invalidated for every event.
         const STEP: u64 = 64;
         let guard = PositionGuard(self);

@@ -13,6 +13,7 @@
 //!   the state → fill the slot → store IDs → release. Holding precedes claiming (`table.rs`), and nothing is stored
 //!   until all IDs pass (`conflict.rs`). The state is set first because the entry may be freed as soon as the event is
 //!   visible.
+//! - **bulk**: the same for many commits or aborts under one ticket (`sequencer/bulk.rs`).
 //! - **large commit**: the same in slices (`sequencer/large.rs`), ordered against other commits by `large_slot.rs`.
 //! - **can_commit**: hold → claim → check → release → keep the set. It is advisory: no event, no reservation.
 //! - **checkpoint**: hold → slot → pointer → count → event. Holding puts its event before that of any end.
@@ -25,8 +26,10 @@
 //! releases its locks and returns `Overloaded`.
 
 mod batches;
+mod bulk;
 mod large;
 
+pub use bulk::BulkCommitted;
 pub use large::LargeCommit;
 
 use std::sync::Arc;
@@ -535,7 +538,7 @@ impl Sequencer {
         // Allocation and blocking happen before the first claim.
         self.drop_pending(tx, &held);
         let label = self.labels.of_committed(held.label());
-        let mut stored: ChangeIds = changes.writes.iter().chain(&changes.marks).copied().collect();
+        let mut stored = changes.stored();
         let claims = self.index.claim(changes, scratch);
         let large = self.large.under_way();
         let checked = check(&claims, large.as_deref(), held.snapshot(), changes);
@@ -696,9 +699,7 @@ impl Sequencer {
         let Owner { session: owner, label } = owner;
         let new_entry =
             NewEntry { kind, deferred, detached, snapshot: snapshot.csn, deadline, owner, label, checkpoints: 0 };
-        for tx in block.pointers() {
-            reservation.enter(tx, &new_entry);
-        }
+        reservation.enter_range(block.pointers(), &new_entry);
         let ticket = block.begun(Event::Begin(Begin {
             first,
             count,

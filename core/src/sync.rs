@@ -2,6 +2,7 @@
 //! code. All other files of this crate take their atomics, fences and yields from here.
 
 use std::hash::Hash;
+pub(crate) use std::hint::select_unpredictable;
 use std::ops::Deref;
 
 use dashmap::DashMap;

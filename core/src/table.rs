@@ -30,6 +30,8 @@
 //! | `passed` | the inserter; the publisher | searches | Relaxed: a thread that knows a pointer has seen its insert |
 //! | `open` | begins; the publisher | any thread | Relaxed: only a count |
 
+use std::ops::Range;
+
 use crossbeam_utils::CachePadded;
 
 use crate::labels::LabelId;
@@ -48,6 +50,9 @@ const WIDTH: usize = if cfg!(loom) { 2 } else { 8 };
 const WIDTH_BITS: u32 = WIDTH.trailing_zeros();
 /// 2^64 by the golden ratio, for Fibonacci hashing (Knuth, volume 3, 6.4).
 const RATIO: u64 = 0x9e37_79b9_7f4a_7c15;
+
+/// Prefetch distance of a begin, in entries. An entry was last used a lap of the table ago, and has left the caches.
+const ENTER_AHEAD: u64 = 32;
 
 const FREE: u64 = 0;
 const ENTERING: u64 = 1;
@@ -151,11 +156,7 @@ impl Table {
 
     /// Prefetches a transaction's home entry.
     pub(crate) fn prefetch(&self, tx: WritePointer) {
-        let bucket = self.home(tx);
-        let at = bucket << WIDTH_BITS | tx.0 as usize & (WIDTH - 1);
-        prefetch(&self.words[bucket]);
-        prefetch(&self.fields[at]);
-        prefetch(&self.extras[at]);
+        self.entries().prefetch(tx);
     }
 
     /// A transaction's status; `None` if it is not in the table.
@@ -198,18 +199,27 @@ impl Table {
     /// Frees the entry of a transaction whose end is published. Only the publisher calls this. Does nothing if the
     /// transaction is not in the table.
     pub(crate) fn forget(&self, tx: WritePointer) {
-        let Some((at, word)) = self.find(tx) else { return };
-        assert!(
-            matches!(word & STATE_MASK, COMMITTING | ABORTING | INVALIDATING),
-            "transaction {tx} was forgotten in state {} without an end",
-            word & STATE_MASK
-        );
-        // Release, pair A: orders the next insert after us. No other thread writes an ended word, so a store suffices.
-        self.word(at).store(FREE, Ordering::Release);
-        for passed in self.overflow_counters(tx, at) {
-            passed.fetch_sub(1, Ordering::Relaxed);
+        self.forget_all([tx.0].into_iter());
+    }
+
+    /// As [`Table::forget`] for each pointer.
+    pub(crate) fn forget_all(&self, pointers: impl Iterator<Item = u64>) {
+        let (entries, mut freed) = (self.entries(), 0);
+        for tx in pointers.map(WritePointer) {
+            let Some((at, word)) = entries.find_at_home(tx).or_else(|| self.search(tx)) else { continue };
+            let state = word & STATE_MASK;
+            if !matches!(state, COMMITTING | ABORTING | INVALIDATING) {
+                forgotten_early(tx, state);
+            }
+            // Release, pair A: orders the next insert after us. No other thread writes an ended word, so a store
+            // suffices.
+            entries.words[at].store(FREE, Ordering::Release);
+            if at != entries.home(tx) {
+                self.count_overflow(tx, at, -1);
+            }
+            freed += 1;
         }
-        self.open.fetch_sub(1, Ordering::Relaxed);
+        self.open.fetch_sub(freed, Ordering::Relaxed);
     }
 
     /// Empties the table. No other thread may insert or decide meanwhile.
@@ -224,7 +234,13 @@ impl Table {
     }
 
     /// The entry of a transaction and its state word, if it has entered.
+    #[inline(always)]
     fn find(&self, tx: WritePointer) -> Option<(usize, u64)> {
+        self.entries().find_at_home(tx).or_else(|| self.search(tx))
+    }
+
+    #[cold]
+    fn search(&self, tx: WritePointer) -> Option<(usize, u64)> {
         for bucket in self.probe_sequence(tx) {
             for step in 0..WIDTH {
                 let at = bucket << WIDTH_BITS | (tx.0 as usize ^ step) & (WIDTH - 1);
@@ -269,46 +285,42 @@ impl Table {
         }
     }
 
-    fn enter(&self, tx: WritePointer, new_entry: &NewEntry, refused: bool) {
-        let (at, entered) = self.take_entry(tx);
-        // Release, pair B: a thread that reads a field stored below and then rereads the word sees that it changed.
-        fence(Ordering::Release);
-        let flags = [
-            (new_entry.kind == Kind::Long, FLAG_LONG),
-            (new_entry.deferred, FLAG_DEFERRED),
-            (new_entry.detached, FLAG_DETACHED),
-        ];
-        assert!(new_entry.snapshot.0 < 1 << CSN_BITS, "commit number {} is out of range", new_entry.snapshot);
-        let flags: u64 = flags.iter().filter(|(set, _)| *set).map(|(_, flag)| flag).sum();
-        let fields = &self.fields[at];
-        fields[BEGUN].store(new_entry.snapshot.0 | flags | high(tx) << HIGH_SHIFT, Ordering::Relaxed);
-        fields[DEADLINE].store(new_entry.deadline.0, Ordering::Relaxed);
-        fields[OWNER].store(new_entry.owner, Ordering::Relaxed);
-        fields[TICKET].store(0, Ordering::Relaxed);
-        let extra = u32::from(new_entry.label.0) | new_entry.checkpoints << CHECKPOINTS_SHIFT;
-        self.extras[at].store(extra, Ordering::Relaxed);
-        // Release, pair A: the state word publishes the fields.
-        entered.store(tag(tx) | if refused { REFUSED } else { OPEN }, Ordering::Release);
+    /// Enters transactions that differ only in their pointers.
+    fn enter(&self, pointers: Range<u64>, new_entry: &NewEntry, state: u64) {
+        let NewEntry { kind, deferred, detached, snapshot, deadline, owner, label, checkpoints } = *new_entry;
+        assert!(snapshot.0 < 1 << CSN_BITS, "commit number {snapshot} is out of range");
+        let flags = [(kind == Kind::Long, FLAG_LONG), (deferred, FLAG_DEFERRED), (detached, FLAG_DETACHED)];
+        let begun = snapshot.0 | flags.iter().filter(|(set, _)| *set).map(|(_, flag)| flag).sum::<u64>();
+        let extra = u32::from(label.0) | checkpoints << CHECKPOINTS_SHIFT;
+        let entries = self.entries();
+        for tx in pointers.map(WritePointer) {
+            entries.prefetch(WritePointer(tx.0 + ENTER_AHEAD));
+            let home = entries.home(tx);
+            let at = if try_take(&entries.words[home], tx) { home } else { self.take_entry(tx) };
+            // Release, pair B: a thread that reads a field stored below and then rereads the word sees that it changed.
+            fence(Ordering::Release);
+            let fields = &entries.fields[at];
+            fields[BEGUN].store(begun | high(tx) << HIGH_SHIFT, Ordering::Relaxed);
+            fields[DEADLINE].store(deadline.0, Ordering::Relaxed);
+            fields[OWNER].store(owner, Ordering::Relaxed);
+            fields[TICKET].store(0, Ordering::Relaxed);
+            entries.extras[at].store(extra, Ordering::Relaxed);
+            // Release, pair A: the state word publishes the fields.
+            entries.words[at].store(tag(tx) | state, Ordering::Release);
+        }
     }
 
     /// Takes the first free entry in the pointer's probe sequence. The caller's reservation guarantees that there is
     /// one.
-    fn take_entry(&self, tx: WritePointer) -> (usize, &AtomicU64) {
+    #[cold]
+    fn take_entry(&self, tx: WritePointer) -> usize {
         loop {
             for bucket in self.probe_sequence(tx) {
                 for step in 0..WIDTH {
                     let at = bucket << WIDTH_BITS | (tx.0 as usize ^ step) & (WIDTH - 1);
-                    let word = self.word(at);
-                    if word.load(Ordering::Relaxed) == FREE
-                        // Acquire, pair A: after the publisher freed it.
-                        && word
-                            .compare_exchange(FREE, tag(tx) | ENTERING, Ordering::Acquire, Ordering::Relaxed)
-                            .is_ok()
-                    {
-                        for passed in self.overflow_counters(tx, at) {
-                            passed.fetch_add(1, Ordering::Relaxed);
-                        }
-                        return (at, word);
+                    if self.word(at).load(Ordering::Relaxed) == FREE && try_take(self.word(at), tx) {
+                        self.count_overflow(tx, at, 1);
+                        return at;
                     }
                 }
             }
@@ -317,9 +329,12 @@ impl Table {
         }
     }
 
-    /// The overflow counters of the buckets that precede this entry in the transaction's probe sequence.
-    fn overflow_counters(&self, tx: WritePointer, at: usize) -> impl Iterator<Item = &AtomicU32> {
-        self.probe_sequence(tx).take_while(move |bucket| *bucket != at >> WIDTH_BITS).map(|bucket| &self.passed[bucket])
+    /// Adds to the overflow counters of the buckets that precede this entry in the transaction's probe sequence.
+    #[cold]
+    fn count_overflow(&self, tx: WritePointer, at: usize, change: i32) {
+        for bucket in self.probe_sequence(tx).take_while(|bucket| *bucket != at >> WIDTH_BITS) {
+            self.passed[bucket].fetch_add(change.cast_unsigned(), Ordering::Relaxed);
+        }
     }
 
     /// A transaction's probe sequence, which visits every bucket once.
@@ -335,8 +350,61 @@ impl Table {
     }
 
     fn word(&self, at: usize) -> &AtomicU64 {
-        &self.words[at >> WIDTH_BITS][at & (WIDTH - 1)]
+        &self.words.as_flattened()[at]
     }
+
+    #[inline(always)]
+    fn entries(&self) -> Entries<'_> {
+        let len = self.fields.len();
+        Entries { words: &self.words.as_flattened()[..len], fields: &self.fields, extras: &self.extras[..len] }
+    }
+}
+
+/// The table's arrays as slices of one length. They stay in registers across atomic operations, and share their bounds
+/// checks.
+#[derive(Clone, Copy)]
+struct Entries<'t> {
+    words: &'t [AtomicU64],
+    fields: &'t [[AtomicU64; 4]],
+    extras: &'t [AtomicU32],
+}
+
+impl Entries<'_> {
+    /// The first entry of a pointer's probe sequence, where nearly every transaction is.
+    #[inline(always)]
+    fn home(self, tx: WritePointer) -> usize {
+        tx.0 as usize & (self.words.len() - 1)
+    }
+
+    #[inline(always)]
+    fn find_at_home(self, tx: WritePointer) -> Option<(usize, u64)> {
+        let at = self.home(tx);
+        // Acquire, pair A: makes the fields visible.
+        let word = self.words[at].load(Ordering::Acquire);
+        let is_there = (OPEN..=STATE_MASK).contains(&(word ^ tag(tx)))
+            && self.fields[at][BEGUN].load(Ordering::Relaxed) >> HIGH_SHIFT == high(tx);
+        is_there.then_some((at, word))
+    }
+
+    #[inline(always)]
+    fn prefetch(self, tx: WritePointer) {
+        let at = self.home(tx);
+        prefetch(&self.words[at]);
+        prefetch(&self.fields[at]);
+        prefetch(&self.extras[at]);
+    }
+}
+
+/// Takes an entry for a transaction if it is free.
+#[inline]
+fn try_take(word: &AtomicU64, tx: WritePointer) -> bool {
+    // Acquire, pair A: after the publisher freed it. Reading first would fault a new page in twice.
+    word.compare_exchange(FREE, tag(tx) | ENTERING, Ordering::Acquire, Ordering::Relaxed).is_ok()
+}
+
+#[cold]
+fn forgotten_early(tx: WritePointer, state: u64) -> ! {
+    panic!("transaction {tx} was forgotten in state {state} without an end")
 }
 
 fn tag(tx: WritePointer) -> u64 {

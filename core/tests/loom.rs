@@ -318,6 +318,66 @@ fn commits_with_a_common_id_have_one_winner() {
     model(3, &["the first", "the second"], || two_commits(&[], &[1, 2], &[2, 3]));
 }
 
+/// Commits in bulk as far as possible, and the rest singly. Returns which transactions committed.
+fn commit_in_bulk(sequencer: &Sequencer, commits: &[(WritePointer, &[u64])]) -> Vec<bool> {
+    let (mut list, mut committed) = (CommitList::default(), Vec::new());
+    commits.iter().for_each(|(tx, ids)| list.push(*tx, (&writes(ids)).into()));
+    while let Some((tx, ids)) = commits.get(committed.len()) {
+        match sequencer.commit_bulk(NOW, &mut list, committed.len(), &mut Scratch::new()) {
+            Some(bulk) => committed.extend(bulk.numbers().map(|_| true)),
+            None => committed.push(matches!(commit(sequencer, *tx, ids), Decision::Committed { .. })),
+        }
+    }
+    committed
+}
+
+/// Never: a commit in a bulk and another of its ID on one snapshot, or a commit number without its commit.
+#[test]
+fn bulk_and_single_commit_have_one_winner() {
+    model(3, &["the bulk", "the single commit"], || {
+        let (sequencer, mut harness) = harness(Limits { conflict_index_bytes: 128, ..limits() });
+        let [a, b, rival] = [(); 3].map(|()| begin(&sequencer).first);
+        harness.publish();
+        let other = thread::spawn({
+            let sequencer = sequencer.clone();
+            move || matches!(commit(&sequencer, rival, &[3]), Decision::Committed { .. })
+        });
+        let bulk = commit_in_bulk(&sequencer, &[(a, &[2]), (b, &[3])]);
+        let single = other.join().unwrap();
+        harness.publish();
+        every_number_has_its_commit(&harness)?;
+        match (&bulk[..], single) {
+            ([true, true], false) => Ok("the bulk"),
+            ([true, false], true) => Ok("the single commit"),
+            both => Err(format!("not one winner: {both:?}")),
+        }
+    });
+}
+
+/// Never: a transaction that a bulk commits and another aborts, or that neither ends.
+#[test]
+fn bulk_commit_and_bulk_abort_have_one_winner() {
+    model(3, &["the abort", "the commit"], || {
+        let (sequencer, mut harness) = harness(Limits { conflict_index_bytes: 128, ..limits() });
+        let [a, contested, b] = [(); 3].map(|()| begin(&sequencer).first);
+        harness.publish();
+        let other = thread::spawn({
+            let sequencer = sequencer.clone();
+            move || sequencer.abort_bulk(&[b, contested]).map(|(count, _)| count)
+        });
+        let committed = commit_in_bulk(&sequencer, &[(a, &[2]), (contested, &[3])]);
+        let aborted = other.join().unwrap();
+        harness.publish();
+        every_number_has_its_commit(&harness)?;
+        ensure(harness.ends == 3 && sequencer.open_len() == 0, || format!("{} ends", harness.ends))?;
+        match (&committed[..], aborted) {
+            ([true, true], Some(1)) => Ok("the commit"),
+            ([true, false], Some(2)) => Ok("the abort"),
+            both => Err(format!("two ends or none: {both:?}")),
+        }
+    });
+}
+
 /// Never: two entries for one ID, because two commits each evicted a different entry.
 #[test]
 fn inserts_into_a_full_bucket_have_one_winner() {

@@ -6,6 +6,7 @@
 
 use seriatim_core::event::{Event, PointerContext};
 use seriatim_core::{Published, WritePointer};
+use seriatim_wal::RecordBuffer;
 
 use crate::failure::Failure;
 use crate::replay::apply_event;
@@ -91,6 +92,19 @@ impl AppendGuard {
     pub fn replay(&mut self, kind: u8, payload: &[u8]) -> Result<(), Failure> {
         let Some((state, context)) = self.shadow.as_deref_mut() else { return Ok(()) };
         apply_event(state, kind, payload, context).map(drop).map_err(|error| Failure::Unreplayable(error.to_string()))
+    }
+
+    /// As [`AppendGuard::replay`] for each record.
+    pub fn replay_all(&mut self, records: &RecordBuffer) -> Result<(), Failure> {
+        if self.shadow.is_none() {
+            return Ok(());
+        }
+        records.records().try_for_each(|record| self.replay(record.kind, record.payload))
+    }
+
+    /// Whether this server has a run in the log, which is all that [`AppendGuard::check`] asks of an end.
+    pub fn has_run(&self) -> bool {
+        self.run_first.is_some()
     }
 
     fn advance(&mut self, from: WritePointer, to: WritePointer) -> bool {

@@ -8,6 +8,7 @@
 //! Durability, refusals, snapshots and crash recovery are the same as in a server.
 
 pub(crate) mod admin;
+mod commits;
 mod large;
 mod log_writer;
 pub(crate) mod statistics;
@@ -21,9 +22,9 @@ use std::thread::{JoinHandle, yield_now};
 use std::time::{Duration, Instant};
 
 use seriatim_core::{
-    Advice, BeginError, BeginOptions, Begun, ChangeSet, Changes, Checkpointing, CommitError, CommitNumber, Decision,
-    End, Full, InvalidCause, Owner, PrefetchedCommits, Scratch, Sequencer, SequencerTime, Snapshot, Status, Submission,
-    Ticket, WritePointer,
+    Advice, BeginError, BeginOptions, Begun, ChangeSet, Checkpointing, CommitError, CommitNumber, End, Full,
+    InvalidCause, Owner, PrefetchedCommits, Scratch, Sequencer, SequencerTime, Snapshot, Status, Submission, Ticket,
+    WritePointer,
 };
 use seriatim_quorum::Activity;
 use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, Storage};
@@ -202,7 +203,8 @@ impl Embedded {
         tx: WritePointer,
         submission: impl Into<Submission<'c>>,
     ) -> Result<CommitNumber, EmbeddedError<CommitError>> {
-        let mut outcome = self.commit_many(std::iter::once((tx, submission)), &mut Scratch::default())?;
+        let shared = self.inner.shared.check_process()?;
+        let mut outcome = shared.commit_all(&[(tx, submission.into())], &mut Scratch::default())?;
         outcome.pop().expect("one outcome for one commit").map_err(EmbeddedError::Refused)
     }
 
@@ -215,48 +217,8 @@ impl Embedded {
         commits: impl IntoIterator<Item = (WritePointer, C)>,
         scratch: &mut Scratch,
     ) -> Result<Vec<Result<CommitNumber, CommitError>>, Failure> {
-        let shared = self.inner.shared.check_process()?;
-        let now = shared.now();
-        let mut latest = None;
-        let mut undecided = Vec::new();
-        let mut outcomes: Vec<Result<CommitNumber, CommitError>> = Vec::new();
-        for (index, (tx, submission)) in commits.into_iter().enumerate() {
-            let submission = submission.into();
-            if let Changes::Given(changes) = submission.changes {
-                shared.note_large(tx, changes);
-            }
-            if shared.is_out_of_space.load(Ordering::Relaxed) {
-                outcomes.push(Err(CommitError::Overloaded(Full::Disk)));
-                continue;
-            }
-            let mut decision = shared.commit(now, tx, submission, scratch)?;
-            if let Decision::Denied(CommitError::Overloaded(_)) = decision {
-                shared.write_group(true)?;
-                decision = shared.commit(now, tx, submission, scratch)?;
-            }
-            let (outcome, ticket) = match decision {
-                Decision::Committed { csn, ticket } => (Ok(csn), Some(ticket)),
-                Decision::Refused { error, ticket } => (Err(error), Some(ticket)),
-                Decision::Denied(error) => (Err(error), None),
-                Decision::Ending { ticket } => {
-                    undecided.push(index);
-                    (Err(CommitError::NotInProgress { tx, ended: Status::Deciding }), Some(ticket))
-                }
-                Decision::Unknown => {
-                    undecided.push(index);
-                    (Err(CommitError::NotInProgress { tx, ended: Status::Forgotten }), None)
-                }
-            };
-            latest = latest.max(ticket);
-            outcomes.push(outcome);
-        }
-        shared.wait_for(latest)?;
-        for index in undecided {
-            if let Err(CommitError::NotInProgress { tx, ended }) = &mut outcomes[index] {
-                *ended = shared.status(*tx);
-            }
-        }
-        Ok(outcomes)
+        let commits: Vec<_> = commits.into_iter().map(|(tx, submission)| (tx, submission.into())).collect();
+        self.inner.shared.check_process()?.commit_all(&commits, scratch)
     }
 
     /// Checks whether these changes would commit now, and keeps the set for a commit that names it by its digest
@@ -324,8 +286,7 @@ impl Embedded {
         }
     }
 
-    /// Wraps commits for [`Embedded::commit_many`] so that the memory of each is prefetched while earlier ones are
-    /// decided. Pays off from a few commits on.
+    /// Yields the commits unchanged, and prefetches their memory. [`Embedded::commit_many`] does that by itself.
     pub fn turn<'c, I, C>(&self, commits: I) -> PrefetchedCommits<'_, I::IntoIter>
     where
         I: IntoIterator<Item = (WritePointer, C), IntoIter: Clone>,

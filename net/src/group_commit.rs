@@ -13,6 +13,7 @@
 //! A reply that depends on ticket `t` may be sent once `t < released_to`: its group is durable, the published state
 //! includes it, and so does the snapshot of every later begin.
 
+mod append;
 pub(crate) mod batches;
 pub(crate) mod bounds;
 pub(crate) mod fences;
@@ -26,13 +27,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seriatim_core::event::{Begin, Event, PointerContext};
+use seriatim_core::event::{Event, PointerContext};
 use seriatim_core::{
-    Applied, CommitError, CommitNumber, End, Full, InvalidCause, Kind, Published, Publisher, RecoveredConflicts,
-    Sequencer, Snapshot, SnapshotId, Status, Ticket, WritePointer,
+    Applied, CommitError, CommitNumber, Decided, Effect, End, Full, InvalidCause, Kind, Published, Publisher,
+    RecoveredConflicts, Sequencer, Snapshot, SnapshotId, Status, Ticket, WritePointer,
 };
 use seriatim_quorum::{Outcome, Prepared, Quorum, QuorumCommit, ReplicatedLog};
-use seriatim_wal::{AppendError, Log, SaveError, SequencerId, Storage, SubmitError};
+use seriatim_wal::{Log, RecordBuffer, SaveError, SequencerId, Storage, SubmitError};
 
 use crate::append_guard::AppendGuard;
 use crate::clock::Now;
@@ -41,7 +42,7 @@ use crate::monitoring::log_limiter::LogLimiter;
 use crate::monitoring::tally::Tally;
 use crate::options::Options;
 use crate::recovery::Ready;
-use crate::replay::apply_group;
+use crate::replay::{apply_event, apply_group, enter_group};
 use crate::run::{Run, WINDOW_IDLE_MS, stamp, window_ms};
 use crate::slicing::Slicing;
 use batches::Appliers;
@@ -79,7 +80,7 @@ pub(crate) struct GroupCommit<S: Storage> {
     sequencer_id: SequencerId,
     invalid_max: u64,
     /// Events that left the ring but are not in the open group yet, in order. No event overtakes them.
-    queued: VecDeque<(Option<Ticket>, Event)>,
+    queued: VecDeque<(Option<Ticket>, Decided)>,
     /// The encoder's context after the last record of the open group.
     context: PointerContext,
     guard: AppendGuard,
@@ -92,7 +93,9 @@ pub(crate) struct GroupCommit<S: Storage> {
     pub(crate) may_slice: bool,
     /// This follower has more to apply than it did in the last turn.
     pub(crate) has_backlog: bool,
+    /// Working memory for encoding one event, and a bulk.
     payload: Vec<u8>,
+    records: RecordBuffer,
     appended_to: u64,
     submitted_to: u64,
     /// Tickets below this one are published, which releases their replies.
@@ -158,6 +161,7 @@ impl<S: Storage> GroupCommit<S> {
             may_slice: true,
             has_backlog: false,
             payload: Vec::new(),
+            records: RecordBuffer::default(),
             appended_to: 0,
             submitted_to: 0,
             released_to: 0,
@@ -331,7 +335,7 @@ impl<S: Storage> GroupCommit<S> {
         self.pointer_requested_at = now.monotonic;
         // Events now in the ring name pointers before the jump; later events may name pointers after it.
         if let Some(tick) = self.publisher.tick(now.wall_ms) {
-            self.queued.push_back((None, tick));
+            self.queued.push_back((None, Decided::One(tick)));
         }
         self.ticked_to = self.publisher.next_pointer();
     }
@@ -343,6 +347,11 @@ impl<S: Storage> GroupCommit<S> {
         if !self.is_idle() {
             self.tick(now);
         }
+    }
+
+    /// Whether the stop event is queued, so that this run may issue no further pointer.
+    pub(crate) fn has_stopped(&self) -> bool {
+        self.has_stopped
     }
 
     /// Whether no pointer was taken since the last tick.
@@ -427,63 +436,6 @@ impl<S: Storage> GroupCommit<S> {
         let end = WritePointer::at_ms(reach.ms_since_epoch() + ahead_ms);
         if self.publisher.push(Event::Window { end }).is_ok() {
             self.window_requested = end;
-        }
-    }
-
-    /// Moves events from the ring to the open group, in order, until the group is full.
-    pub(crate) fn append(&mut self) -> Result<(), Failure> {
-        if self.log.open_len() == 0 {
-            self.start_group();
-        }
-        loop {
-            while let Some((ticket, event)) = self.queued.front() {
-                let mut context = self.context;
-                self.payload.clear();
-                let kind = self.slices.encode(event, &mut context, &mut self.payload);
-                match self.log.append(kind, &self.payload) {
-                    Ok(_) => self.append_lacks_space = false,
-                    Err(AppendError::Full { .. }) => return Ok(()),
-                    Err(AppendError::DiskFull(error) | AppendError::NoSegment(error)) => {
-                        // The reserve is used up too. Decided events stay queued, in order.
-                        self.append_lacks_space = true;
-                        self.log_shortage(Some(&error));
-                        return Ok(());
-                    }
-                    Err(AppendError::Poisoned(poisoned)) => return Err(poisoned.into()),
-                    Err(error) => panic!("the log rejected an event within its limits: {error}"),
-                }
-                self.guard.check(event)?;
-                self.guard.replay(kind, &self.payload)?;
-                self.context = context;
-                self.appended_to = ticket.map_or(self.appended_to, |ticket| ticket.0 + 1);
-                self.appended_csn.0 += u64::from(matches!(event, Event::Commit { .. }));
-                self.tally.note(event);
-                self.slices.note(event, kind);
-                // The next begin may need the new window.
-                self.is_sync_requested |= matches!(event, Event::Window { .. });
-                self.queued.pop_front();
-            }
-            let queued = &mut self.queued;
-            if self.publisher.drain(DRAIN_EVENTS, |ticket, event| enqueue(queued, ticket, event)) == 0 {
-                self.skip_unused_tickets();
-                return Ok(());
-            }
-        }
-    }
-
-    /// Resets the encoder for an empty open group: the previous one was submitted, or dropped at a step-down.
-    fn start_group(&mut self) {
-        self.context = PointerContext::default();
-        self.guard.start_group();
-        self.slices.is_in_open_group = false;
-    }
-
-    /// Once the ring is empty, skips tickets that have no event, such as that of a begin that was refused late.
-    fn skip_unused_tickets(&mut self) {
-        self.appended_to = self.publisher.drained_to().0;
-        if self.log.open_len() == 0 && !self.log.is_prepared() {
-            self.submitted_to = self.appended_to;
-            self.released_to = self.appended_to;
         }
     }
 
@@ -613,8 +565,20 @@ impl<S: Storage> GroupCommit<S> {
         let group = self.log.group().expect("a committed group is kept until the next one is prepared");
         self.slices.note_published(&group);
         let (publisher, fences, appliers) = (&mut self.publisher, &mut self.fences, &mut self.appliers);
-        apply_group(&mut self.published, &group, |applied| propagate(publisher, fences, appliers, applied))
-            .map_err(|(_, error)| Failure::Replay(error))
+        if fences.is_empty() {
+            let applied = apply_group(&mut self.published, &group, |effect| match effect {
+                Effect::Ended(pointers) => publisher.forget_range(pointers),
+                Effect::Applied(applied) => propagate(publisher, fences, appliers, applied),
+            });
+            return applied.map_err(|(_, error)| Failure::Replay(error));
+        }
+        // A fence needs the snapshot of each transaction that ends.
+        let mut context = PointerContext::default();
+        for record in enter_group(&mut self.published, &group) {
+            let applied = apply_event(&mut self.published, record.kind, record.payload, &mut context);
+            propagate(publisher, fences, appliers, applied.map_err(Failure::Replay)?);
+        }
+        Ok(())
     }
 
     fn release_tickets(&mut self, now: Now) {
@@ -701,27 +665,6 @@ impl<S: Storage> GroupCommit<S> {
             }
         }
     }
-}
-
-/// Events drained from the ring at once.
-const DRAIN_EVENTS: usize = 64;
-
-/// Queues an event for the open group. Consecutive begins with equal options merge into one record.
-fn enqueue(queued: &mut VecDeque<(Option<Ticket>, Event)>, ticket: Ticket, event: Event) {
-    if let (Event::Begin(begin), Some((last, Event::Begin(before)))) = (&event, queued.back_mut())
-        && continues(before, begin)
-    {
-        before.count += begin.count;
-        *last = Some(ticket);
-        return;
-    }
-    queued.push_back((Some(ticket), event));
-}
-
-fn continues(before: &Begin, begin: &Begin) -> bool {
-    let expected =
-        Begin { first: WritePointer(before.first.0 + u64::from(before.count)), count: begin.count, ..*before };
-    *begin == expected && before.count.checked_add(begin.count).is_some()
 }
 
 /// Passes the effect of a published event on to the decided state, the fences and the appliers.

@@ -2,13 +2,12 @@
 //! code.
 
 use seriatim_core::event::{Event, EventError, EventKind, IdBytes, PointerContext};
-use seriatim_core::{Applied, CommitNumber, Published, RecoveredConflicts, SequencerTime, SliceRecord, WritePointer};
+use seriatim_core::{
+    Applied, CommitNumber, Effect, Published, RecoveredConflicts, SequencerTime, SliceRecord, WritePointer,
+};
 use seriatim_wal::{Group, Lsn, Records};
 
 use crate::failure::{ReplayError, StartError};
-
-/// Events decoded before the first of them is applied, so that their memory can be prefetched together.
-const EVENTS_AHEAD: usize = 64;
 
 /// Takes a group's time into the published state, and returns the records to apply.
 pub(crate) fn enter_group<'g>(published: &mut Published, group: &Group<'g>) -> Records<'g> {
@@ -30,35 +29,25 @@ pub(crate) fn enter_group<'g>(published: &mut Published, group: &Group<'g>) -> R
     records
 }
 
-/// Applies a durable group to the published state, and passes the effect of every event to `each`.
+/// Applies a durable group to the published state, and passes the effects to `each`.
 pub(crate) fn apply_group(
     published: &mut Published,
     group: &Group<'_>,
-    mut each: impl FnMut(Applied),
+    mut each: impl FnMut(Effect),
 ) -> Result<(), (Lsn, ReplayError)> {
-    let mut context = PointerContext::default();
-    let mut records = enter_group(published, group);
-    let mut events = Vec::with_capacity(EVENTS_AHEAD);
-    loop {
-        while events.len() < EVENTS_AHEAD
-            && let Some(record) = records.next()
-        {
-            match Event::decode(record.kind, record.payload, &mut context) {
-                Ok(event) => events.push((record.lsn, event)),
-                Err(error) => {
-                    let event = decode_sliced(error, record.payload).map_err(|error| (record.lsn, error.into()))?;
-                    events.extend(event.map(|event| (record.lsn, event)));
-                }
-            }
-        }
-        if events.is_empty() {
-            return Ok(());
-        }
-        published.prefetch(events.iter().map(|(_, event)| event));
-        for (lsn, event) in events.drain(..) {
-            each(published.apply(&event).map_err(|error| (lsn, error.into()))?);
-        }
-    }
+    let records = enter_group(published, group);
+    apply_records(published, records, &mut each)
+}
+
+/// Not generic, so that the loop is compiled once, with this crate's optimisation level.
+fn apply_records(
+    published: &mut Published,
+    records: Records<'_>,
+    each: &mut dyn FnMut(Effect),
+) -> Result<(), (Lsn, ReplayError)> {
+    let Some(first) = records.clone().next() else { return Ok(()) };
+    let applied = published.apply_records(records.map(|record| (record.kind, record.payload)), each);
+    applied.map_err(|(index, error)| (Lsn(first.lsn.0 + index), error))
 }
 
 /// Reads one record and applies it.
@@ -68,15 +57,7 @@ pub(crate) fn apply_event(
     payload: &[u8],
     context: &mut PointerContext,
 ) -> Result<Applied, ReplayError> {
-    let event = Event::decode(kind, payload, context).map(Some).or_else(|error| decode_sliced(error, payload))?;
-    event.map_or(Ok(Applied::Nothing), |event| Ok(published.apply(&event)?))
-}
-
-/// The effect on the published state of a record that is no event, if it is part of a sliced commit.
-#[cold]
-fn decode_sliced(error: EventError, payload: &[u8]) -> Result<Option<Event<IdBytes<'static>>>, EventError> {
-    let EventError::UnknownKind(kind) = error else { return Err(error) };
-    SliceRecord::decode(kind, payload).map(SliceRecord::published_event)
+    published.apply_record(kind, payload, context)
 }
 
 /// Adds the commits of a group to the conflict index.

@@ -74,7 +74,7 @@ impl StartMark {
             csn: published.csn(),
             index_floor: CommitNumber(0),
             snapshot: snapshot.clone(),
-            open: published.open().copied().collect(),
+            open: published.iter_open().collect(),
             batches: published.batches_after(WritePointer(0)).map(|(tx, kept)| (tx, kept.batch.clone())).collect(),
         };
         let (_, publisher) = resume_with(limits, resume, conflicts);

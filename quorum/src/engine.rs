@@ -5,7 +5,7 @@
 
 use std::time::Duration;
 
-use seriatim_wal::{AppendError, Group, ImageFailed, Log, Lsn, SaveError, Stamp, Storage, SubmitError};
+use seriatim_wal::{AppendError, Group, ImageFailed, Log, Lsn, RecordBuffer, SaveError, Stamp, Storage, SubmitError};
 
 #[cfg(feature = "raft")]
 use crate::raft::Raft;
@@ -130,6 +130,10 @@ impl<S: Storage> Quorum<S> {
 impl<S: Storage> ReplicatedLog for Quorum<S> {
     fn append(&mut self, kind: u8, payload: &[u8]) -> Result<(), AppendError> {
         each!(self, member => member.append(kind, payload))
+    }
+
+    fn try_append_all(&mut self, records: &RecordBuffer) -> bool {
+        each!(self, member => member.try_append_all(records))
     }
 
     fn open_len(&self) -> u32 {

@@ -1,7 +1,8 @@
 //! The quorum of a standalone server: a group is committed once it is durable in the local log.
 
 use seriatim_wal::{
-    AppendError, Group, ImageFailed, Log, Lsn, Poisoned, SaveError, Stamp, Storage, SubmitError, Submitted,
+    AppendError, Group, ImageFailed, Log, Lsn, Poisoned, RecordBuffer, SaveError, Stamp, Storage, SubmitError,
+    Submitted,
 };
 
 use crate::two_phase::{AbortEffect, CommitError, Outcome, Prepared, QuorumCommit, ReplicatedLog, Term};
@@ -74,6 +75,10 @@ impl<S: Storage> Solo<S> {
 impl<S: Storage> ReplicatedLog for Solo<S> {
     fn append(&mut self, kind: u8, payload: &[u8]) -> Result<(), AppendError> {
         self.log.append(kind, payload).map(|_| ())
+    }
+
+    fn try_append_all(&mut self, records: &RecordBuffer) -> bool {
+        self.log.try_append_all(records)
     }
 
     fn open_len(&self) -> u32 {

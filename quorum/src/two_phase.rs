@@ -3,8 +3,8 @@
 use std::fmt;
 
 use seriatim_wal::{
-    AppendError, Digest, Fault, Group, GroupHeader, ImageFailed, Lsn, Poisoned, SaveError, SequencerId, Stamp,
-    SubmitError,
+    AppendError, Digest, Fault, Group, GroupHeader, ImageFailed, Lsn, Poisoned, RecordBuffer, SaveError, SequencerId,
+    Stamp, SubmitError,
 };
 
 /// A Raft term: a period with at most one leader. Terms only increase. A standalone server's term is 0.
@@ -187,6 +187,12 @@ pub trait ReplicatedLog {
     /// # Errors
     /// As [`seriatim_wal::Log::append`].
     fn append(&mut self, kind: u8, payload: &[u8]) -> Result<(), AppendError>;
+
+    /// Appends all records or, if the result is false, none; see [`seriatim_wal::Log::try_append_all`].
+    #[must_use]
+    fn try_append_all(&mut self, _records: &RecordBuffer) -> bool {
+        false
+    }
 
     /// Records in the open group.
     fn open_len(&self) -> u32;

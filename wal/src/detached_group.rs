@@ -7,7 +7,7 @@ use crate::field::u128_at;
 use crate::group::{Digest, Fault, GROUP_HEADER_BYTES, Group, GroupHeader, Stamp, digest};
 use crate::identity::SequencerId;
 use crate::lsn::Lsn;
-use crate::record::{are_records, put_record, record_bytes};
+use crate::record::{RecordBuffer, are_records, put_record, record_bytes};
 use crate::segment::Origin;
 
 /// A builder for a group to replicate.
@@ -46,6 +46,12 @@ impl DetachedGroup {
         self.bytes.resize(at + record_bytes(payload.len()), 0);
         put_record(&mut self.bytes[at..], kind, payload);
         self.records += 1;
+    }
+
+    /// Adds several records.
+    pub fn push_all(&mut self, records: &RecordBuffer) {
+        self.bytes.extend_from_slice(records.bytes());
+        self.records += records.count();
     }
 
     /// Finishes the group and returns its header and encoding. `first` is the LSN of its first record, `previous` the

@@ -95,7 +95,7 @@ pub use log::{Log, Stats, Submitted};
 pub use log_range::{ArchivedImage, LogRange};
 pub use lsn::Lsn;
 pub use options::{BadOption, Options, RECORD_BYTES_MAX, SEGMENT_BYTES_MAX, SEGMENT_BYTES_MIN};
-pub use record::{Record, Records};
+pub use record::{Record, RecordBuffer, Records};
 pub use recovered::{BadImage, Cut, Image, Recovered};
 pub use storage::directory::create_directory;
 pub use storage::disk::{DiskOptions, DiskStorage, Engine, SyncMode};

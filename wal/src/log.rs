@@ -24,6 +24,7 @@ use crate::image::ImageHeader;
 use crate::lsn::Lsn;
 use crate::open_group::{OpenGroup, payload_in};
 use crate::options::Options;
+use crate::record::RecordBuffer;
 use crate::segment::{Origin, SegmentFlags};
 use crate::segments::{Place, Segments};
 use crate::storage::{Buffer, Content, Finished, Job, SegmentWrite, Storage, Wait, is_out_of_space};
@@ -132,6 +133,20 @@ impl<S: Storage> Log<S> {
         self.check_room(after)?;
         self.open.push(kind, payload);
         Ok(self.appended())
+    }
+
+    /// Appends all records if the open group takes them. Otherwise appends none and returns false; [`Log::append`] of
+    /// each then takes those that fit, and gives the reason for the rest.
+    #[must_use]
+    pub fn try_append_all(&mut self, records: &RecordBuffer) -> bool {
+        let after = self.open.payload_bytes() + records.bytes().len();
+        let fits = self.check_poison().is_ok()
+            && after <= self.options.group_payload_bytes_max().min(self.options.record_bytes_max())
+            && self.check_room(after).is_ok();
+        if fits {
+            self.open.push_all(records);
+        }
+        fits
     }
 
     /// Checks that there is disk space for a group with `payload_bytes` of records.

@@ -5,7 +5,7 @@ use std::ops::Range;
 use crate::field::BLOCK_BYTES;
 use crate::group::{Digest, GROUP_HEADER_BYTES, GroupHeader, Stamp};
 use crate::lsn::Lsn;
-use crate::record::{put_record, record_bytes};
+use crate::record::{RecordBuffer, put_record, record_bytes};
 use crate::segment::{Origin, SegmentFlags, SegmentHeader};
 use crate::segments::Place;
 use crate::storage::Buffer;
@@ -58,6 +58,14 @@ impl OpenGroup {
         put_record(&mut self.buffer[PAYLOAD_AT + self.payload_bytes..], kind, payload);
         self.payload_bytes = self.bytes_with(payload);
         self.records += 1;
+    }
+
+    /// Appends records. The caller has checked that they fit.
+    pub(crate) fn push_all(&mut self, records: &RecordBuffer) {
+        let bytes = records.bytes();
+        self.buffer[PAYLOAD_AT + self.payload_bytes..][..bytes.len()].copy_from_slice(bytes);
+        self.payload_bytes += bytes.len();
+        self.records += records.count();
     }
 
     /// Turns this empty group into a copy of another one.

@@ -43,7 +43,13 @@ pub(crate) fn put_record(out: &mut [u8], kind: u8, payload: &[u8]) {
 }
 
 /// Decodes the record at the front of `bytes` and advances past it; `None` if it is malformed.
+#[inline(always)]
 fn take_record<'a>(bytes: &mut &'a [u8]) -> Option<(u8, &'a [u8])> {
+    if let [kind, length @ ..0x80, rest @ ..] = *bytes {
+        let payload;
+        (payload, *bytes) = rest.split_at_checked(usize::from(*length))?;
+        return Some((*kind, payload));
+    }
     let (kind, mut rest) = bytes.split_first()?;
     let mut length = 0u64;
     for shift in (0..35).step_by(7) {
@@ -71,6 +77,51 @@ pub(crate) fn are_records(mut payload: &[u8], count: u32) -> bool {
     seen == count
 }
 
+/// Encoded records, to be appended to a log together.
+#[derive(Clone, Debug, Default)]
+pub struct RecordBuffer {
+    bytes: Vec<u8>,
+    count: u32,
+}
+
+impl RecordBuffer {
+    /// Removes all records and keeps the memory.
+    pub fn clear(&mut self) {
+        self.bytes.clear();
+        self.count = 0;
+    }
+
+    /// Adds a record. `put_payload` may only append to the bytes that it gets.
+    #[inline]
+    pub fn push_with(&mut self, kind: u8, put_payload: impl FnOnce(&mut Vec<u8>)) {
+        let start = self.bytes.len();
+        self.bytes.extend_from_slice(&[kind, 0]);
+        put_payload(&mut self.bytes);
+        let mut length = self.bytes.len() - start - 2;
+        let mut at = start + 1;
+        while length >= 0x80 {
+            self.bytes.insert(at, length as u8 | 0x80);
+            (length, at) = (length >> 7, at + 1);
+        }
+        self.bytes[at] = length as u8;
+        self.count += 1;
+    }
+
+    /// The records, numbered from 0.
+    pub fn records(&self) -> Records<'_> {
+        Records::new(Lsn(0), &self.bytes)
+    }
+
+    /// The records as they are stored.
+    pub fn bytes(&self) -> &[u8] {
+        &self.bytes
+    }
+
+    pub(crate) fn count(&self) -> u32 {
+        self.count
+    }
+}
+
 /// The records of a group in order.
 #[derive(Clone, Debug)]
 pub struct Records<'a> {
@@ -93,6 +144,7 @@ impl<'a> Records<'a> {
 impl<'a> Iterator for Records<'a> {
     type Item = Record<'a>;
 
+    #[inline(always)]
     fn next(&mut self) -> Option<Record<'a>> {
         if self.bytes.is_empty() {
             return None;

@@ -62,12 +62,17 @@ impl From<PointerSet> for InProgress {
 impl Published {
     /// The open transactions from this pointer on, ascending, in time proportional to the number taken.
     pub fn open_from(&self, from: WritePointer) -> impl Iterator<Item = &OpenTransaction> {
+        self.open_pointers_from(from).filter_map(|tx| self.open.get_ref(tx))
+    }
+
+    /// The pointers of [`Published::open_from`], which cost no copies.
+    pub fn open_pointers_from(&self, from: WritePointer) -> impl Iterator<Item = WritePointer> {
         // No pointer from `known_to` on has ended: all are in progress that lie between the jumps.
         let passed = self.jumps.partition_point(|(_, new_start)| *new_start <= from.0);
         let starts = [self.known_to.max(from.0)].into_iter().chain(self.jumps.range(passed..).map(|jump| jump.1));
         let ends = self.jumps.range(passed..).map(|jump| jump.0).chain([self.named_to]);
         let newest = starts.zip(ends).flat_map(|(start, end)| start..end.min(self.named_to)).map(WritePointer);
-        self.in_progress.set.iter_from(from).chain(newest).filter_map(|tx| self.open.get(tx))
+        self.in_progress.set.iter_from(from).chain(newest).filter(|tx| self.open.contains(*tx))
     }
 
     pub(super) fn tick(&mut self, old_end: WritePointer, new_start: WritePointer) -> Result<Applied, ApplyError> {
@@ -92,13 +97,16 @@ impl Published {
 
     /// Ends `[first, end)`, and marks all untracked issued pointers below it as in progress. Transactions that end in
     /// pointer order never enter the set.
+    #[inline]
     pub(super) fn account_for(&mut self, first: u64, end: u64) {
-        self.account_to(first);
-        if self.known_to == first && self.jumps.front().is_none_or(|(old_end, _)| *old_end >= end) {
-            self.known_to = end;
-            return;
+        if self.known_to < end {
+            self.account_to(first);
+            if self.known_to == first && self.jumps.front().is_none_or(|(old_end, _)| *old_end >= end) {
+                self.known_to = end;
+                return;
+            }
+            self.account_to(end);
         }
-        self.account_to(end);
         (first..end).for_each(|pointer| self.in_progress.end(pointer));
     }
 

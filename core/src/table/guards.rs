@@ -1,13 +1,15 @@
 //! Guards for the table: capacity reserved for new transactions, and the exclusive right to decide one.
 
+use std::ops::Range;
+
 use super::{
-    ABORTING, BEGUN, CHECKPOINTS_SHIFT, COMMITTING, DEADLINE, DECIDING, FLAG_PENDING, INVALIDATING, LABEL_MASK,
-    NewEntry, OPEN, REFUSED, STATE_MASK, TICKET, Table, kind, snapshot, tag,
+    ABORTING, BEGUN, CHECKPOINTS_SHIFT, COMMITTING, DEADLINE, DECIDING, Entries, FLAG_PENDING, INVALIDATING,
+    LABEL_MASK, NewEntry, OPEN, REFUSED, STATE_MASK, TICKET, Table, kind, snapshot,
 };
 use crate::labels::LabelId;
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::ring::Ticket;
-use crate::sync::{Backoff, Ordering};
+use crate::sync::{AtomicU32, AtomicU64, Backoff, Ordering};
 use crate::transaction::{Full, Kind};
 
 /// Table capacity reserved for new transactions. Dropping it releases the unused part.
@@ -26,8 +28,9 @@ pub(crate) enum Hold<'t> {
 
 /// Exclusive access to a transaction. Dropping it without a decision restores the previous state.
 pub(crate) struct Held<'t> {
-    table: &'t Table,
-    at: usize,
+    word: &'t AtomicU64,
+    fields: &'t [AtomicU64; 4],
+    extra: &'t AtomicU32,
     /// The state word before it was taken.
     before: u64,
 }
@@ -62,6 +65,15 @@ impl Table {
         Reservation { table: self, left: count as u64 }
     }
 
+    /// Holds a transaction without waiting, if it is open and SHORT and has neither checkpoints nor a checked set.
+    #[inline(always)]
+    pub(crate) fn hold_plain(&self, tx: WritePointer) -> Option<Held<'_>> {
+        let entries = self.entries();
+        let (at, word) = entries.find_at_home(tx).or_else(|| self.search(tx))?;
+        let held = entries.try_hold(at, word & !STATE_MASK | OPEN)?;
+        (held.kind() == Kind::Short && held.extra() <= LABEL_MASK).then_some(held)
+    }
+
     /// Holds a transaction, waiting while another thread holds it.
     pub(crate) fn hold(&self, tx: WritePointer) -> Hold<'_> {
         let mut wait = Backoff::default();
@@ -69,10 +81,8 @@ impl Table {
             let Some((at, word)) = self.find(tx) else { return Hold::Absent };
             match word & STATE_MASK {
                 OPEN | REFUSED => {
-                    let deciding = tag(tx) | DECIDING;
-                    // AcqRel, pair A: makes the fields and the previous holder's writes visible.
-                    if self.word(at).compare_exchange(word, deciding, Ordering::AcqRel, Ordering::Relaxed).is_ok() {
-                        return Hold::Held(Held { table: self, at, before: word });
+                    if let Some(held) = self.entries().try_hold(at, word) {
+                        return Hold::Held(held);
                     }
                 }
                 DECIDING => wait.snooze(),
@@ -87,8 +97,20 @@ impl Table {
     }
 }
 
+impl<'t> Entries<'t> {
+    /// Holds the entry if its state word is still `before`.
+    #[inline(always)]
+    fn try_hold(self, at: usize, before: u64) -> Option<Held<'t>> {
+        let (word, fields, extra) = (&self.words[at], &self.fields[at], &self.extras[at]);
+        // AcqRel, pair A: makes the fields and the previous holder's writes visible.
+        word.compare_exchange(before, before & !STATE_MASK | DECIDING, Ordering::AcqRel, Ordering::Relaxed).ok()?;
+        Some(Held { word, fields, extra, before })
+    }
+}
+
 impl Reservation<'_> {
     /// Enters one transaction, open.
+    #[cfg(test)]
     pub(crate) fn enter(&mut self, tx: WritePointer, new_entry: &NewEntry) {
         self.enter_as(tx, new_entry, false);
     }
@@ -96,7 +118,13 @@ impl Reservation<'_> {
     /// Enters one transaction, open or refused.
     pub(crate) fn enter_as(&mut self, tx: WritePointer, new_entry: &NewEntry, refused: bool) {
         self.left = self.left.checked_sub(1).expect("capacity was reserved");
-        self.table.enter(tx, new_entry, refused);
+        self.table.enter(tx.0..tx.0 + 1, new_entry, if refused { REFUSED } else { OPEN });
+    }
+
+    /// Enters consecutive transactions, open.
+    pub(crate) fn enter_range(&mut self, pointers: Range<u64>, new_entry: &NewEntry) {
+        self.left = self.left.checked_sub(pointers.end - pointers.start).expect("capacity was reserved");
+        self.table.enter(pointers, new_entry, OPEN);
     }
 }
 
@@ -152,11 +180,11 @@ impl Held<'_> {
 
     // Relaxed, both: only the holder writes, and pair A orders successive holders.
     fn extra(&self) -> u32 {
-        self.table.extras[self.at].load(Ordering::Relaxed)
+        self.extra.load(Ordering::Relaxed)
     }
 
     fn set_extra(&self, extra: u32) {
-        self.table.extras[self.at].store(extra, Ordering::Relaxed);
+        self.extra.store(extra, Ordering::Relaxed);
     }
 
     /// The ticket of the refusal, if that was in this run.
@@ -176,20 +204,20 @@ impl Held<'_> {
     }
 
     fn leave(self, state: u64, ticket: Ticket) {
-        self.table.fields[self.at][TICKET].store(ticket.0 + 1, Ordering::Relaxed);
+        self.fields[TICKET].store(ticket.0 + 1, Ordering::Relaxed);
         // Release, pair A: the state publishes the ticket.
-        self.table.word(self.at).store(self.before & !STATE_MASK | state, Ordering::Release);
+        self.word.store(self.before & !STATE_MASK | state, Ordering::Release);
         std::mem::forget(self);
     }
 
     fn field(&self, index: usize) -> u64 {
-        self.table.fields[self.at][index].load(Ordering::Relaxed)
+        self.fields[index].load(Ordering::Relaxed)
     }
 }
 
 impl Drop for Held<'_> {
     fn drop(&mut self) {
         // Release, pair A: orders the next holder after this one.
-        self.table.word(self.at).store(self.before, Ordering::Release);
+        self.word.store(self.before, Ordering::Release);
     }
 }

@@ -110,7 +110,7 @@ impl<S: Storage> GroupCommit<S> {
         {
             return bound;
         }
-        let open = published.open().map(|open| open.settled).min();
+        let open = published.iter_open().map(|open| open.settled).min();
         let late = late_appliers(published, bounds, now).map(|(late, _)| late);
         let begun = publisher.settled_floor(released_to.checked_sub(1).map(Ticket));
         let others = [begun, bounds.settled_for_unknown(at)];

@@ -77,7 +77,7 @@ impl Fences {
     pub(crate) fn count(&mut self, published: &Published, released_to: u64) {
         let uncounted = |fence: &&mut Fence| matches!(fence.open, Open::Uncounted) && fence.decided_to <= released_to;
         if let Some(fence) = self.raised.iter_mut().find(uncounted) {
-            let open = published.open().map(|open| (open.tx, open.snapshot));
+            let open = published.iter_open().map(|open| (open.tx, open.snapshot));
             let recorded = published.batches_after(WritePointer(0)).map(|(tx, recorded)| (tx, recorded.snapshot));
             let waited_for = open.chain(recorded).filter(|(tx, snapshot)| fence.waits_for(*tx, *snapshot));
             fence.open = Open::Published(waited_for.count() as u64);
@@ -91,6 +91,10 @@ impl Fences {
                 *open -= 1;
             }
         }
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.raised.is_empty()
     }
 
     /// A reset has dropped everything that was open.

@@ -8,8 +8,9 @@ use seriatim_quorum::QuorumCommit;
 use seriatim_wal::Storage;
 use seriatim_wire::{BatchReply, BatchRequest};
 
+use super::append::{DRAIN_EVENTS, enqueue};
 use super::batches::{Answer, BatchAnswer};
-use super::{DRAIN_EVENTS, EXPIRIES_PER_TURN, GroupCommit, enqueue, propagate};
+use super::{EXPIRIES_PER_TURN, GroupCommit, propagate};
 use crate::clock::Now;
 use crate::failure::Failure;
 use crate::replay::apply_event;
@@ -58,7 +59,7 @@ impl<S: Storage> GroupCommit<S> {
     /// Puts a wrong visibility bound into the cache, which is valid for the rest of the turn.
     pub(crate) fn forge_visibility_bound(&mut self, on: &BugFlags, now: Now) {
         if on.bound_by_pointers {
-            let smallest = self.published.open().map(|open| WritePointer(open.tx.0 - 1)).min();
+            let smallest = self.published.iter_open().map(|open| WritePointer(open.tx.0 - 1)).min();
             self.bounds.visible = Some((now.monotonic, smallest.unwrap_or(self.published.read_pointer())));
         }
     }
@@ -73,11 +74,18 @@ impl<S: Storage> GroupCommit<S> {
 
     /// Appends the decided events, and returns copies of those that the open group took.
     pub(crate) fn append_and_copy(&mut self) -> Result<Vec<Event>, Failure> {
-        while self.publisher.drain(DRAIN_EVENTS, |ticket, event| enqueue(&mut self.queued, ticket, event)) > 0 {}
-        let mut events: Vec<Event> = self.queued.iter().map(|(_, event)| event.clone()).collect();
+        let queued = &mut self.queued;
+        while self.publisher.drain_decided(DRAIN_EVENTS, |ticket, decided| enqueue(queued, ticket, decided)) > 0 {}
+        let mut events = self.queued_events();
         self.append()?;
-        events.truncate(events.len() - self.queued.len());
+        events.truncate(events.len() - self.queued_events().len());
         Ok(events)
+    }
+
+    fn queued_events(&self) -> Vec<Event> {
+        let mut events = Vec::new();
+        self.queued.iter().for_each(|(_, decided)| decided.clone().for_each(|event| events.push(event)));
+        events
     }
 
     /// Applies events that are not durable, if any, and swaps in the next snapshot.

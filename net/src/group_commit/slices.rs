@@ -48,6 +48,10 @@ impl LoggedSlices {
         }
     }
 
+    pub fn is_under_way(&self) -> bool {
+        self.progress.is_some()
+    }
+
     /// A group was published.
     pub fn note_published(&mut self, group: &Group<'_>) {
         let sliced = group.records().filter_map(|record| SliceRecord::decode(record.kind, record.payload).ok());

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use seriatim_core::InvalidCause;
-use seriatim_core::event::Event;
+use seriatim_core::event::{Event, EventKind};
+use seriatim_core::{BulkEnds, InvalidCause};
 
 use crate::monitoring::counts::Histogram;
 
@@ -34,6 +34,12 @@ impl Tally {
                 self.expired += u64::from(*cause == InvalidCause::Expired);
             }
             _ => {}
+        }
+    }
+
+    pub(crate) fn note_bulk(&mut self, bulk: &BulkEnds) {
+        if bulk.kind() == EventKind::Aborted {
+            self.aborted += bulk.iter().len() as u64;
         }
     }
 

@@ -3,7 +3,8 @@
 use raft::StateRole;
 use raft::eraftpb::EntryType;
 use seriatim_wal::{
-    AppendError, GROUP_HEADER_BYTES, Group, GroupHeader, ImageFailed, Lsn, SaveError, Stamp, Storage, SubmitError,
+    AppendError, GROUP_HEADER_BYTES, Group, GroupHeader, ImageFailed, Lsn, RecordBuffer, SaveError, Stamp, Storage,
+    SubmitError,
 };
 
 use super::persistent_state::ENTRY_OVERHEAD;
@@ -56,7 +57,7 @@ impl<S: Storage> Raft<S> {
 
 impl<S: Storage> ReplicatedLog for Raft<S> {
     fn append(&mut self, kind: u8, payload: &[u8]) -> Result<(), AppendError> {
-        let bytes_max = self.log.record_bytes_max() - ENTRY_OVERHEAD - GROUP_HEADER_BYTES - RECORD_OVERHEAD;
+        let bytes_max = payload_bytes_max(&self.log);
         if payload.len() > bytes_max {
             return Err(AppendError::TooLarge { bytes: payload.len(), bytes_max });
         }
@@ -67,6 +68,16 @@ impl<S: Storage> ReplicatedLog for Raft<S> {
         self.log.check_room(bytes)?;
         self.open.push(kind, payload);
         Ok(())
+    }
+
+    fn try_append_all(&mut self, records: &RecordBuffer) -> bool {
+        let bytes = GROUP_HEADER_BYTES + self.open.payload_bytes() + records.bytes().len();
+        let fits =
+            bytes <= self.log.group_bytes_max().min(payload_bytes_max(&self.log)) && self.log.check_room(bytes).is_ok();
+        if fits {
+            self.open.push_all(records);
+        }
+        fits
     }
 
     fn open_len(&self) -> u32 {
@@ -171,4 +182,9 @@ impl<S: Storage> QuorumMember for Raft<S> {
     fn on_commit(&mut self) -> Result<bool, CommitError> {
         self.deliver().map_err(CommitError::Diverged)
     }
+}
+
+/// The largest payload whose group fits one Raft entry in this log.
+fn payload_bytes_max<S: Storage>(log: &seriatim_wal::Log<S>) -> usize {
+    log.record_bytes_max() - ENTRY_OVERHEAD - GROUP_HEADER_BYTES - RECORD_OVERHEAD
 }
