@@ -35,7 +35,7 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use seriatim_core::Sequencer;
 use seriatim_quorum::{Activity, ReplicatedLog};
 use seriatim_wal::Storage;
-use seriatim_wire::{DecodeError, ErrorCode, ErrorReply, FLAG_DEFER_SYNC, Frame, Op, Request, Role, reply};
+use seriatim_wire::{DecodeError, ErrorCode, ErrorReply, Frame, Op, Request, Role, reply};
 
 use crate::clock::{Clock, Now, Times};
 use crate::failure::Failure;
@@ -166,7 +166,10 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             self.submit()?;
         }
         self.send_to_members();
-        self.reply();
+        if self.reply() {
+            // The next wait then ends when their group is due.
+            self.handler.group_commit.append()?;
+        }
         Ok(())
     }
 
@@ -401,7 +404,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     fn decide_frame(&mut self, connection: &mut Connection, frame: &Frame<'_>) {
         let Some(request) = self.admit_frame(connection, frame) else { return };
-        self.handler.defers_sync = frame.flags & FLAG_DEFER_SYNC != 0;
+        self.handler.set_flags(frame.flags);
         match self.injector {
             None => self.dispatch(connection, frame.id, request),
             Some(_) => self.dispatch_with_bugs(connection, frame.id, request),
@@ -516,13 +519,10 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         }
     }
 
-    /// Encodes the released replies, then sends as much as each affected connection accepts.
-    fn reply(&mut self) {
+    /// Encodes the released replies, decides the begins chained to them, then sends as much as each affected connection
+    /// accepts. Returns true if there were such begins.
+    fn reply(&mut self) -> bool {
         let now = Now { monotonic: self.times.monotonic(&self.clock), ..self.now };
-        if let begins @ 1.. = std::mem::take(&mut self.handler.begins) {
-            let took = now.monotonic - self.now.monotonic;
-            self.handler.counts.begin_time.note_all(took.as_micros() as u64, begins);
-        }
         let (connections, touched) = (&mut self.connections, &mut self.touched);
         self.handler.release(now, |id, write| {
             if let Some(connection) = connections.get_mut(&id) {
@@ -531,6 +531,18 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 touched.insert(id);
             }
         });
+        let mut has_begun = false;
+        while let Some(begin) = self.handler.next_chained() {
+            if let Some(connection) = self.connections.get_mut(&begin.connection) {
+                self.touched.insert(begin.connection);
+                self.handler.begin_chained(connection, begin, self.now);
+                has_begun = true;
+            }
+        }
+        if let begins @ 1.. = std::mem::take(&mut self.handler.begins) {
+            let took = now.monotonic - self.now.monotonic;
+            self.handler.counts.begin_time.note_all(took.as_micros() as u64, begins);
+        }
         for id in std::mem::take(&mut self.touched) {
             let Some(connection) = self.connections.get_mut(&id) else { continue };
             let was_full = !connection.may_read();
@@ -550,6 +562,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             }
         }
         self.close_slow_readers();
+        has_begun
     }
 
     fn not_hello(&mut self, connection: &mut Connection, frame: &Frame<'_>, message: &str) {

@@ -8,6 +8,8 @@
 //! The metrics count a commit that the sequencer denies among the refused ones.
 
 mod admin;
+mod chained;
+mod commits;
 mod injected_bugs;
 mod listing;
 mod orphans;
@@ -20,13 +22,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::{
-    Advice, BeginError, Begun, ChangeId, ChangeSet, Changes, Checkpointing, CommitError, CommitNumber, Decision, End,
-    Full, InvalidCause, Owner, Scratch, SnapshotId, Status, Submission, Ticket, WritePointer,
+    Advice, BeginError, Begun, Checkpointing, CommitError, CommitList, End, Full, InvalidCause, Owner, Scratch,
+    SnapshotId, Status, Ticket, WritePointer,
 };
 use seriatim_wal::Storage;
 use seriatim_wire::{
-    Alarms, BatchRequest, BeginRequest, Block, Checkpoints, CommitItem, CommitItems, ErrorCode, ErrorReply, Op,
-    Pointers, Request, State, reply,
+    Alarms, BatchRequest, BeginRequest, Block, Checkpoints, CommitItem, ErrorCode, ErrorReply, FLAG_CHAINED,
+    FLAG_DEFER_SYNC, Op, Pointers, Request, State, reply,
 };
 
 use crate::clock::Now;
@@ -38,12 +40,11 @@ use crate::monitoring::large_sets::LargeSets;
 use crate::monitoring::log_limiter::LogLimiter;
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
+use chained::ChainedBegin;
+use commits::CommitAnswers;
 
 /// Commit latency from which a warning is logged: 1 s.
 const SLOW_COMMIT: Duration = Duration::from_secs(1);
-
-/// A frame with at most 4 KiB of commits counts as small.
-const SMALL_COMMITS_BYTES: usize = 4 << 10;
 
 /// The stage between the connections and the group commit.
 pub(crate) struct RequestHandler<S: Storage> {
@@ -52,14 +53,17 @@ pub(crate) struct RequestHandler<S: Storage> {
     /// Begin requests answered in this turn.
     pub begins: u64,
     held: VecDeque<HeldReply>,
-    /// Bytes of change IDs in commits whose replies are held, and the limit for them.
+    chained: VecDeque<ChainedBegin>,
+    /// Bytes of chained begins and of the change IDs in commits whose replies are held, and the limit for them.
     pub waiting_bytes: usize,
     waiting_bytes_max: usize,
     /// Working memory, reused across requests.
     scratch: Scratch,
-    commits: Vec<CommitRequest>,
+    commits: CommitList,
     /// The next request has `FLAG_DEFER_SYNC`: its reply triggers no log write.
-    pub defers_sync: bool,
+    defers_sync: bool,
+    /// The next request has `FLAG_CHAINED`.
+    is_chained: bool,
     fences: Vec<admin::FenceWaiter>,
     large_sets: LargeSets,
     sliced: sliced::Sliced,
@@ -68,26 +72,6 @@ pub(crate) struct RequestHandler<S: Storage> {
     hot_spot: HotSpot,
     images: Vec<admin::HeldImage>,
     last_image: u64,
-}
-
-/// One commit of a frame.
-struct CommitRequest {
-    tx: WritePointer,
-    changes: ChangeSet,
-    checked: Option<u64>,
-    checkpoints: u32,
-}
-
-impl CommitRequest {
-    #[inline]
-    fn of(item: CommitItem<'_>) -> CommitRequest {
-        CommitRequest { tx: item.tx, changes: item.change_set(), checked: item.checked, checkpoints: item.checkpoints }
-    }
-
-    fn submission(&self) -> Submission<'_> {
-        let changes = self.checked.map_or(Changes::Given(&self.changes), Changes::Checked);
-        Submission { changes, checkpoints: self.checkpoints }
-    }
 }
 
 /// A reply that waits for its ticket.
@@ -106,7 +90,7 @@ enum PendingReply {
     /// Already encoded.
     Ready(Vec<u8>),
     /// Commit outcomes, some of which are looked up in the published state.
-    Commit(u64, Vec<CommitAnswer>),
+    Commit(u64, Vec<CommitAnswers>),
     /// Whether the request changed each transaction.
     Bools(Op, u64, Vec<bool>),
     /// Statuses, some of which are looked up.
@@ -123,8 +107,6 @@ enum CheckpointAnswer {
     /// A repeated request: the pointer of the transaction's checkpoint with this number is looked up.
     Repeated(WritePointer, u32),
 }
-
-type CommitAnswer = Answer<Result<CommitNumber, CommitError>>;
 
 /// The answer to one item of a request.
 enum Answer<T> {
@@ -152,11 +134,13 @@ impl<S: Storage> RequestHandler<S> {
             counts,
             begins: 0,
             held: VecDeque::new(),
+            chained: VecDeque::new(),
             waiting_bytes: 0,
             waiting_bytes_max,
             scratch: Scratch::default(),
-            commits: Vec::new(),
+            commits: CommitList::default(),
             defers_sync: false,
+            is_chained: false,
             fences: Vec::new(),
             large_sets: LargeSets::default(),
             sliced: Default::default(),
@@ -166,6 +150,11 @@ impl<S: Storage> RequestHandler<S> {
             images: Vec::new(),
             last_image: 0,
         }
+    }
+
+    /// Takes the flags of the frame that is decided next.
+    pub fn set_flags(&mut self, flags: u8) {
+        (self.defers_sync, self.is_chained) = (flags & FLAG_DEFER_SYNC != 0, flags & FLAG_CHAINED != 0);
     }
 
     /// Decides a request of an authenticated connection, and writes its reply or holds it.
@@ -189,10 +178,13 @@ impl<S: Storage> RequestHandler<S> {
         }
         match request {
             Request::Hello(_) => unreachable!("the pipeline answers hellos"),
-            Request::Begin(request) => {
-                let begun = self.begin(connection, &request, now);
-                self.answer_begin(connection, id, request.base, begun);
-            }
+            Request::Begin(request) => match self.chained_to(connection) {
+                Some(ticket) => self.chain(connection, id, &request, ticket),
+                None => {
+                    let begun = self.begin(connection, &request, now);
+                    self.answer_begin(connection, id, request.base, begun);
+                }
+            },
             Request::Commit(items) => self.commit(connection, id, items, now),
             Request::Abort(_)
             | Request::Invalidate(_)
@@ -255,11 +247,11 @@ impl<S: Storage> RequestHandler<S> {
             pointers.iter().map(one).collect()
         }
         Ok(match request {
-            Request::Commit(items) => PendingReply::Commit(id, self.commit_items(items, now, latest)),
+            Request::Commit(items) => PendingReply::Commit(id, self.commit_items(items, now, latest).0),
             Request::CanCommit(items) => {
                 PendingReply::Checks(id, items.map(|item| self.can_commit(&item, now, latest)).collect())
             }
-            Request::Abort(all) => PendingReply::Statuses(Op::Abort, id, each(all, |tx| self.abort(tx, latest))?),
+            Request::Abort(all) => PendingReply::Statuses(Op::Abort, id, self.abort_items(all, latest)?),
             Request::Settle(all) => PendingReply::Statuses(Op::Settle, id, each(all, |tx| self.settle(tx, latest))?),
             Request::Status(all) => {
                 PendingReply::Statuses(Op::Status, id, each(all, |tx| Ok(Answer::Known(self.group_commit.status(tx))))?)
@@ -286,11 +278,13 @@ impl<S: Storage> RequestHandler<S> {
     }
 
     fn begin(&self, connection: &Connection, request: &BeginRequest<'_>, now: Now) -> Result<Begun, BeginError> {
-        let core = self.group_commit.core();
-        let label = request.label.map_or(connection.label, |label| core.label_id(label));
-        let owner = Owner { session: connection.session, label };
         // The request was read before this point, so the snapshot that the begin loads is no older than the request.
-        core.begin(now.sequencer, &request.options, request.count, owner)
+        self.group_commit.core().begin(now.sequencer, &request.options, request.count, self.owner(connection, request))
+    }
+
+    fn owner(&self, connection: &Connection, request: &BeginRequest<'_>) -> Owner {
+        let label = request.label.map_or(connection.label, |label| self.group_commit.core().label_id(label));
+        Owner { session: connection.session, label }
     }
 
     /// Replies at once. The snapshot is sent as a delta if the client's `base` is still kept.
@@ -334,66 +328,6 @@ impl<S: Storage> RequestHandler<S> {
         let block = block.map(|(first, _)| Block { first, count });
         self.counts.timestamps.add(block.as_ref().map_or(0, |block| block.count));
         reply::timestamps(&mut connection.output, id, &block);
-    }
-
-    fn commit(&mut self, connection: &mut Connection, id: u64, items: CommitItems<'_>, now: Now) {
-        // Small frames get twice the limit, so large ones are denied first. The protocol reports this as a full ring.
-        let limit =
-            if items.bytes() <= SMALL_COMMITS_BYTES { 2 * self.waiting_bytes_max } else { self.waiting_bytes_max };
-        if self.waiting_bytes > limit {
-            return overloaded(connection, id, Full::EventRing);
-        }
-        let mut latest = LatestTicket::default();
-        let outcomes = self.commit_items(items, now, &mut latest);
-        let bytes = self.commits.iter().map(|commit| size_of::<ChangeId>() * commit.changes.len()).sum();
-        let has_lookups = outcomes.iter().any(|outcome| matches!(outcome, Answer::Lookup(_)));
-        let reply = if has_lookups {
-            PendingReply::Commit(id, outcomes)
-        } else {
-            PendingReply::Ready(commit_bytes(id, outcomes))
-        };
-        self.answer_with_cost(connection, latest, reply, (bytes, Some(now.monotonic)));
-    }
-
-    fn commit_items(&mut self, items: CommitItems<'_>, now: Now, latest: &mut LatestTicket) -> Vec<CommitAnswer> {
-        let mut commits = std::mem::take(&mut self.commits);
-        commits.clear();
-        commits.extend(items.map(CommitRequest::of));
-        let core = self.group_commit.core().clone();
-        let mut outcomes = Vec::with_capacity(commits.len());
-        // This iterator prefetches the buckets of the commits ahead.
-        for (tx, submission) in core.turn(commits.iter().map(|commit| (commit.tx, commit.submission()))) {
-            if let Changes::Given(changes) = submission.changes {
-                self.large_sets.note(core.limits(), now.monotonic, tx, changes.len());
-            }
-            let decision = core.commit(now.sequencer, tx, submission, &mut self.scratch);
-            outcomes.push(self.commit_answer(tx, decision, latest));
-        }
-        self.commits = commits;
-        outcomes
-    }
-
-    #[inline]
-    fn commit_answer(&self, tx: WritePointer, decision: Decision, latest: &mut LatestTicket) -> CommitAnswer {
-        if let Decision::Refused { error, .. } | Decision::Denied(error) = &decision {
-            self.counts.refuse(error);
-        }
-        match decision {
-            Decision::Committed { csn, ticket } => {
-                latest.note(ticket);
-                Answer::Known(Ok(csn))
-            }
-            Decision::Refused { error, ticket } => {
-                latest.note(ticket);
-                Answer::Known(Err(error))
-            }
-            Decision::Denied(error) => Answer::Known(Err(error)),
-            Decision::Ending { ticket } => {
-                latest.note(ticket);
-                Answer::Lookup(tx)
-            }
-            Decision::Unknown => self.not_open(tx, latest),
-        }
     }
 
     /// The error for a transaction that is not open.
@@ -592,6 +526,7 @@ impl<S: Storage> RequestHandler<S> {
                     // one.
                     let last = self.held.back().map_or(ticket, |last| last.ticket.max(ticket));
                     self.group_commit.request_sync_to(last);
+                    connection.awaited = connection.awaited.max(Some(ticket));
                 }
                 connection.waiting += 1;
                 self.waiting_bytes += bytes;
@@ -600,10 +535,11 @@ impl<S: Storage> RequestHandler<S> {
         }
     }
 
-    /// Drops the held replies, fences and images of the previous run.
+    /// Drops the held replies, chained begins, fences and images of the previous run.
     #[cfg(feature = "cluster")]
     pub fn begin_run(&mut self) {
         self.held.clear();
+        self.chained.clear();
         self.waiting_bytes = 0;
         self.fences.clear();
         self.images.clear();
@@ -659,9 +595,7 @@ impl PendingReply {
     fn write<S: Storage>(self, group_commit: &GroupCommit<S>, output: &mut Vec<u8>) {
         match self {
             PendingReply::Ready(bytes) => output.extend_from_slice(&bytes),
-            PendingReply::Commit(id, outcomes) => {
-                reply::commit(output, id, outcomes.into_iter().map(|outcome| resolve(outcome, group_commit)));
-            }
+            PendingReply::Commit(id, answers) => commits::write_reply(output, id, answers, group_commit),
             PendingReply::Statuses(op, id, statuses) => {
                 let statuses = statuses.into_iter().map(|status| match status {
                     Answer::Known(status) => status,
@@ -693,16 +627,6 @@ fn resolve<T, S: Storage>(
         Answer::Known(known) => known,
         Answer::Lookup(tx) => Err(CommitError::NotInProgress { tx, ended: group_commit.published().status(tx) }),
     }
-}
-
-fn commit_bytes(id: u64, outcomes: Vec<CommitAnswer>) -> Vec<u8> {
-    let mut bytes = Vec::with_capacity(32 + 4 * outcomes.len());
-    let outcomes = outcomes.into_iter().map(|outcome| match outcome {
-        Answer::Known(outcome) => outcome,
-        Answer::Lookup(_) => unreachable!("replies with lookups are encoded when they are sent"),
-    });
-    reply::commit(&mut bytes, id, outcomes);
-    bytes
 }
 
 /// The answer for an attempt to end a transaction in the table.

@@ -3,6 +3,7 @@
 mod backpressure;
 mod bad_input;
 mod batches;
+mod chained;
 mod clock_steps;
 mod common;
 mod conformance;

@@ -14,6 +14,9 @@ use crate::error::DecodeError;
 pub const FLAG_MORE: u8 = 1;
 /// Request flag: the reply is not urgent. The change is logged with the next urgent record, or after a short delay.
 pub const FLAG_DEFER_SYNC: u8 = 1;
+/// Request flag of a begin: it is decided once the commits before it on its connection are durable, and sees them.
+/// Requires [`Features::CHAINED_BEGIN`](crate::Features::CHAINED_BEGIN).
+pub const FLAG_CHAINED: u8 = 2;
 
 /// A request's operation. A reply carries the same code with the highest bit set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
@@ -141,7 +144,7 @@ impl Op {
 pub struct Frame<'a> {
     /// See [`Op`]; a reply's with [`Op::REPLY`], an error's [`Op::ERROR`].
     pub op: u8,
-    /// Replies: [`FLAG_MORE`]. Requests: [`FLAG_DEFER_SYNC`].
+    /// Replies: [`FLAG_MORE`]. Requests: [`FLAG_DEFER_SYNC`], [`FLAG_CHAINED`].
     pub flags: u8,
     /// Chosen by the client, echoed by the server.
     pub id: u64,
@@ -212,7 +215,11 @@ impl<'o> FrameWriter<'o> {
 
     /// Sets [`FLAG_DEFER_SYNC`]: the reply is not urgent.
     pub fn patient(self) -> FrameWriter<'o> {
-        self.out[self.start + 5] = FLAG_DEFER_SYNC;
+        self.with_flags(FLAG_DEFER_SYNC)
+    }
+
+    pub(crate) fn with_flags(self, flags: u8) -> FrameWriter<'o> {
+        self.out[self.start + 5] = flags;
         self
     }
 
@@ -233,6 +240,7 @@ impl<'o> FrameWriter<'o> {
     }
 
     /// The output buffer. The caller may only append to it.
+    #[inline]
     pub fn body(&mut self) -> &mut Vec<u8> {
         self.out
     }

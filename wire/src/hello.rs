@@ -134,6 +134,28 @@ impl Default for HelloLimits {
     }
 }
 
+/// The optional parts of the protocol that a server supports. Unknown bits are kept and mean nothing.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Default)]
+pub struct Features(pub u64);
+
+impl Features {
+    /// A begin may have [`FLAG_CHAINED`](crate::FLAG_CHAINED).
+    pub const CHAINED_BEGIN: Features = Features(1);
+    /// All that this crate knows.
+    pub const ALL: Features = Features::CHAINED_BEGIN;
+
+    /// Whether all of `others` are supported.
+    pub fn contains(self, others: Features) -> bool {
+        self.0 & others.0 == others.0
+    }
+
+    /// The features in the body of a hello's reply; none if it has no such field.
+    pub fn of_hello_reply(body: &[u8]) -> Features {
+        let mut reader = Reader(body);
+        HelloReply::take(&mut reader).and_then(|_| reader.u64()).map_or(Features::default(), Features)
+    }
+}
+
 /// The server's reply to a hello.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct HelloReply {
@@ -150,8 +172,13 @@ pub struct HelloReply {
 }
 
 impl HelloReply {
-    /// Appends the reply as a whole frame.
+    /// Appends the reply as a whole frame, for a server without [`Features`].
     pub fn encode(&self, out: &mut Vec<u8>, id: u64) {
+        self.encode_with(out, id, Features::default());
+    }
+
+    /// Appends the reply as a whole frame.
+    pub fn encode_with(&self, out: &mut Vec<u8>, id: u64, features: Features) {
         let mut frame = FrameWriter::reply(out, Op::Hello, id);
         let body = frame.body();
         body.extend_from_slice(&self.version.to_le_bytes());
@@ -162,11 +189,17 @@ impl HelloReply {
         for limit in [body_bytes, change_ids, block, snapshot_age_ms, grace_ms] {
             body.extend_from_slice(&limit.to_le_bytes());
         }
+        if features != Features::default() {
+            put_u64(body, features.0);
+        }
         frame.finish();
     }
 
     pub(crate) fn decode(body: &[u8]) -> Result<HelloReply, DecodeError> {
-        let mut reader = Reader(body);
+        HelloReply::take(&mut Reader(body))
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<HelloReply, DecodeError> {
         Ok(HelloReply {
             version: reader.u16()?,
             store: SequencerId(reader.u128()?),

@@ -1,7 +1,7 @@
 //! The repeated items of a request: pointers, checkpoints, and commits with their change sets.
 
 use seriatim_core::event::IdBytes;
-use seriatim_core::{ChangeId, ChangeIds, ChangeSet, Changes, Submission, WritePointer};
+use seriatim_core::{ChangeId, ChangeIds, ChangeSet, Changes, CommitList, Submission, WritePointer};
 
 use crate::bytes::{Reader, put_u64, put_varint};
 use crate::error::DecodeError;
@@ -126,10 +126,19 @@ fn put_changes(body: &mut Vec<u8>, changes: &ChangeSet) -> u8 {
             put_varint(body, list.len() as u64);
         }
     }
-    for id in writes.iter().chain(reads).chain(marks) {
-        put_u64(body, id.0);
+    for list in [writes, reads, marks] {
+        body.extend(list.iter().flat_map(|id| id.0.to_le_bytes()));
     }
     (if reads.is_empty() { 0 } else { FLAG_READS }) | (if marks.is_empty() { 0 } else { FLAG_MARKS })
+}
+
+/// Takes an item that has only writes, fewer than 128, as most do.
+#[inline(always)]
+fn take_plain_item<'a>(reader: &mut Reader<'a>) -> Option<(WritePointer, IdBytes<'a>)> {
+    let (tx, [0, writes @ ..0x80, rest @ ..]) = reader.0.split_first_chunk()? else { return None };
+    let ids;
+    (ids, reader.0) = rest.split_at_checked(8 * usize::from(*writes))?;
+    Some((WritePointer(u64::from_le_bytes(*tx)), IdBytes::new(ids.as_chunks().0)))
 }
 
 pub(crate) fn take_commit_item<'a>(reader: &mut Reader<'a>) -> Result<CommitItem<'a>, DecodeError> {
@@ -212,7 +221,9 @@ impl<'a> CommitItems<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<CommitItems<'a>, DecodeError> {
         let (mut reader, mut left) = (Reader(body), 0);
         while !reader.is_empty() {
-            take_commit_item(&mut reader)?;
+            if take_plain_item(&mut reader).is_none() {
+                take_commit_item(&mut reader)?;
+            }
             left += 1;
         }
         Ok(CommitItems { rest: Reader(body), left })
@@ -221,6 +232,26 @@ impl<'a> CommitItems<'a> {
     /// Size of the remaining items, in bytes.
     pub fn bytes(&self) -> usize {
         self.rest.0.len()
+    }
+
+    /// Replaces the contents of `list` with the remaining items, and returns the number of their change IDs.
+    pub fn list_into(&self, list: &mut CommitList) -> usize {
+        let (mut rest, mut ids, none) = (self.rest, 0, IdBytes::new(&[]));
+        list.clear();
+        for _ in 0..self.left {
+            if let Some((tx, writes)) = take_plain_item(&mut rest) {
+                list.push_encoded(tx, writes, none, none);
+                ids += writes.bytes().len();
+                continue;
+            }
+            let item = take_commit_item(&mut rest).expect("the items were validated");
+            match (item.checked, item.checkpoints) {
+                (None, 0) => list.push_encoded(item.tx, item.writes, item.reads, item.marks),
+                _ => list.push_placeholder(item.tx),
+            }
+            ids += item.ids_len();
+        }
+        ids
     }
 
     /// Decodes the items of a check, which may have neither a digest nor a checkpoint count.

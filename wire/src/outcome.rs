@@ -74,6 +74,9 @@ pub(crate) fn take_begin_error(reader: &mut Reader<'_>) -> Result<Option<BeginEr
     }))
 }
 
+/// The encoded outcome of a commit whose number follows the one before it, as nearly all do.
+pub(crate) const NEXT_COMMITTED: [u8; 2] = [0, 2];
+
 /// Writes the outcome of one commit; `last` is the commit number before it in the same frame, at first 0.
 pub(crate) fn put_outcome(body: &mut Vec<u8>, outcome: &Result<CommitNumber, CommitError>, last: &mut u64) {
     match outcome {
@@ -84,6 +87,14 @@ pub(crate) fn put_outcome(body: &mut Vec<u8>, outcome: &Result<CommitNumber, Com
         }
         Err(error) => put_commit_error(body, error),
     }
+}
+
+/// Skips an outcome if it is [`NEXT_COMMITTED`].
+#[inline(always)]
+fn take_next_committed(reader: &mut Reader<'_>, last: &mut u64) -> Option<CommitNumber> {
+    reader.0 = reader.0.strip_prefix(&NEXT_COMMITTED)?;
+    *last = last.wrapping_add(1);
+    Some(CommitNumber(*last))
 }
 
 fn take_outcome(reader: &mut Reader<'_>, last: &mut u64) -> Result<Result<CommitNumber, CommitError>, DecodeError> {
@@ -217,8 +228,10 @@ impl<'a> Outcomes<'a> {
     pub(crate) fn decode(body: &'a [u8]) -> Result<Outcomes<'a>, DecodeError> {
         let (mut reader, mut last, mut left) = (Reader(body), 0, 0);
         while !reader.is_empty() {
-            // Only decoding errors matter here; the inner result is the transaction's outcome.
-            let _ = take_outcome(&mut reader, &mut last)?;
+            if take_next_committed(&mut reader, &mut last).is_none() {
+                // Only decoding errors matter here; the inner result is the transaction's outcome.
+                let _ = take_outcome(&mut reader, &mut last)?;
+            }
             left += 1;
         }
         Ok(Outcomes { rest: Reader(body), last: 0, left })
@@ -228,9 +241,13 @@ impl<'a> Outcomes<'a> {
 impl Iterator for Outcomes<'_> {
     type Item = Result<CommitNumber, CommitError>;
 
+    #[inline]
     fn next(&mut self) -> Option<Self::Item> {
         self.left = self.left.checked_sub(1)?;
-        take_outcome(&mut self.rest, &mut self.last).ok()
+        match take_next_committed(&mut self.rest, &mut self.last) {
+            Some(csn) => Some(Ok(csn)),
+            None => take_outcome(&mut self.rest, &mut self.last).ok(),
+        }
     }
 
     fn size_hint(&self) -> (usize, Option<usize>) {

@@ -11,8 +11,8 @@ use crate::frame::{Frame, FrameWriter, Op};
 use crate::hello::HelloReply;
 use crate::members::{Members, MembersRefusal, put_changed, take_changed};
 use crate::outcome::{
-    Bools, Outcomes, Results, Statuses, put_advice, put_begin_error, put_checkpoint, put_outcome, put_status,
-    take_begin_error,
+    Bools, NEXT_COMMITTED, Outcomes, Results, Statuses, put_advice, put_begin_error, put_checkpoint, put_outcome,
+    put_status, take_begin_error,
 };
 use crate::snapshot::{SnapshotBytes, encode_snapshot};
 use crate::state::{Listing, State, TransactionInfo};
@@ -197,12 +197,44 @@ pub fn begin_refused(out: &mut Vec<u8>, id: u64, error: &BeginError) {
 
 /// Appends the reply to a commit: the outcomes in request order.
 pub fn commit(out: &mut Vec<u8>, id: u64, outcomes: impl IntoIterator<Item = Result<CommitNumber, CommitError>>) {
-    let mut frame = FrameWriter::reply(out, Op::Commit, id);
-    let mut last = 0;
-    for outcome in outcomes {
-        put_outcome(frame.body(), &outcome, &mut last);
+    let mut reply = CommitWriter::new(out, id);
+    outcomes.into_iter().for_each(|outcome| reply.push(&outcome));
+    reply.finish();
+}
+
+/// Appends the reply to a commit, outcome by outcome in request order.
+#[must_use = "a reply that is not finished has no length"]
+#[derive(Debug)]
+pub struct CommitWriter<'o> {
+    frame: FrameWriter<'o>,
+    /// The last commit number written.
+    last: u64,
+}
+
+impl<'o> CommitWriter<'o> {
+    /// Opens the reply to request `id`.
+    pub fn new(out: &'o mut Vec<u8>, id: u64) -> CommitWriter<'o> {
+        CommitWriter { frame: FrameWriter::reply(out, Op::Commit, id), last: 0 }
     }
-    frame.finish();
+
+    /// Adds one outcome.
+    #[inline]
+    pub fn push(&mut self, outcome: &Result<CommitNumber, CommitError>) {
+        put_outcome(self.frame.body(), outcome, &mut self.last);
+    }
+
+    /// Adds `count` commits with consecutive numbers.
+    pub fn push_committed(&mut self, first: CommitNumber, count: usize) {
+        let Some(further) = count.checked_sub(1) else { return };
+        self.push(&Ok(first));
+        self.frame.body().extend(std::iter::repeat_n(NEXT_COMMITTED, further).flatten());
+        self.last += further as u64;
+    }
+
+    /// Closes the reply.
+    pub fn finish(self) {
+        self.frame.finish();
+    }
 }
 
 /// Appends the reply to [`Op::Abort`], [`Op::Status`] or [`Op::Settle`]: the statuses in request order.

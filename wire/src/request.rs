@@ -6,7 +6,7 @@ use crate::admin::ImageRequest;
 use crate::batches::BatchRequest;
 use crate::bytes::{Reader, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
-use crate::frame::{FLAG_DEFER_SYNC, Frame, FrameWriter, Op};
+use crate::frame::{FLAG_CHAINED, FLAG_DEFER_SYNC, Frame, FrameWriter, Op};
 use crate::hello::{Hello, SequencerId};
 use crate::items::{Checkpoints, CommitItems, Pointers, put_checkpoint_item, put_commit_item};
 use crate::members::MembersChange;
@@ -101,7 +101,8 @@ impl<'a> Request<'a> {
     /// If the operation is unknown or the body is invalid. No item is returned then.
     pub fn decode(frame: &Frame<'a>) -> Result<Request<'a>, DecodeError> {
         let op = Op::from_u8(frame.op).ok_or(DecodeError::UnknownOp(frame.op))?;
-        if frame.flags & !FLAG_DEFER_SYNC != 0 {
+        let known = if op == Op::Begin { FLAG_DEFER_SYNC | FLAG_CHAINED } else { FLAG_DEFER_SYNC };
+        if frame.flags & !known != 0 {
             return Err(DecodeError::UnknownFlags { what: "request", flags: u32::from(frame.flags) });
         }
         let body = frame.body;
@@ -150,7 +151,15 @@ const FLAG_LABEL: u8 = 32;
 
 /// Appends a begin.
 pub fn begin(out: &mut Vec<u8>, id: u64, request: &BeginRequest<'_>) {
-    let mut frame = FrameWriter::request(out, Op::Begin, id);
+    put_begin(FrameWriter::request(out, Op::Begin, id), request);
+}
+
+/// As [`begin`], with [`FLAG_CHAINED`] set.
+pub fn chained_begin(out: &mut Vec<u8>, id: u64, request: &BeginRequest<'_>) {
+    put_begin(FrameWriter::request(out, Op::Begin, id).with_flags(FLAG_CHAINED), request);
+}
+
+fn put_begin(mut frame: FrameWriter<'_>, request: &BeginRequest<'_>) {
     let body = frame.body();
     let BeginOptions { kind, timeout_ms, deferred, detached } = request.options;
     let flags = [

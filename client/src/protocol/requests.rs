@@ -65,12 +65,13 @@ impl Open {
     }
 }
 
-/// A begin request that still accepts calls with the same options and label.
+/// A begin request that still accepts calls with the same options, label and chaining.
 #[derive(Debug)]
 struct OpenBegin {
     id: u64,
     options: BeginOptions,
     label: Option<Arc<str>>,
+    is_chained: bool,
     count: u32,
 }
 
@@ -119,11 +120,13 @@ impl Requests {
         &mut self,
         options: BeginOptions,
         label: Option<&Arc<str>>,
+        is_chained: bool,
         count: u32,
         limits: &HelloLimits,
         current: Option<&Arc<Snapshot>>,
     ) -> AnswerPlace {
-        let is_same = |open: &OpenBegin| open.options == options && open.label.as_ref() == label;
+        let is_same =
+            |open: &OpenBegin| open.options == options && open.label.as_ref() == label && open.is_chained == is_chained;
         if let Some(at) = self.begins.iter().position(is_same) {
             let open = &mut self.begins[at];
             if open.count.checked_add(count).is_some_and(|total| total <= limits.block) {
@@ -132,10 +135,14 @@ impl Requests {
                 return place;
             }
             let open = self.begins.swap_remove(at);
+            if is_chained {
+                // It has to follow its commits.
+                self.close_items();
+            }
             self.close_begin(&open, current);
         }
         let id = self.register(Op::Begin, 0);
-        self.begins.push(OpenBegin { id, options, label: label.cloned(), count });
+        self.begins.push(OpenBegin { id, options, label: label.cloned(), is_chained, count });
         AnswerPlace { request: id, index: 0 }
     }
 
@@ -238,9 +245,7 @@ impl Requests {
     /// Closes all frames and moves them to `into`. Snapshots are requested as deltas from `current`.
     pub fn take_output(&mut self, into: &mut Vec<u8>, current: Option<&Arc<Snapshot>>) {
         // Requests that free server capacity go first. Begins go last, to get the newest snapshot.
-        while let Some((kind, open)) = self.items.pop() {
-            self.close(kind, open);
-        }
+        self.close_items();
         self.close_timestamps();
         if let Some(id) = self.snapshot.take() {
             let base = self.name_base(id, 1, current);
@@ -266,6 +271,12 @@ impl Requests {
         Open { id: self.register(op, 0), items: 0, body: self.spare.pop().unwrap_or_default() }
     }
 
+    fn close_items(&mut self) {
+        while let Some((kind, open)) = self.items.pop() {
+            self.close(kind, open);
+        }
+    }
+
     fn close(&mut self, kind: FrameKind, mut open: Open) {
         self.set_items(open.id, open.items);
         let write = if kind.defers_sync { request::patient_with_body } else { request::with_body };
@@ -278,11 +289,12 @@ impl Requests {
     }
 
     fn close_begin(&mut self, open: &OpenBegin, current: Option<&Arc<Snapshot>>) {
-        let OpenBegin { id, options, ref label, count } = *open;
+        let OpenBegin { id, options, ref label, is_chained, count } = *open;
         let base = self.name_base(id, u64::from(count), current);
         self.expect_above(id);
         let label = label.as_deref();
-        request::begin(&mut self.out, id, &BeginRequest { options, count, base, label });
+        let write = if is_chained { request::chained_begin } else { request::begin };
+        write(&mut self.out, id, &BeginRequest { options, count, base, label });
         self.closed.push(id);
     }
 

@@ -6,7 +6,7 @@
 //! **Frames stay open until they are sent.** A call joins the open frame of its kind or opens one, and
 //! [`Session::take_output`] closes all frames. So calls share frames without a timer. A begin never joins a frame that
 //! was already sent, so it sees every commit that was acknowledged before the call. Calls between two `take_output`s
-//! are unordered.
+//! are unordered, except that a chained begin follows the commits before it.
 
 use std::sync::Arc;
 
@@ -15,8 +15,8 @@ use seriatim_core::{
 };
 use seriatim_wire::{
     BLOCK_MAX_DEFAULT, BODY_BYTES_MAX, BatchReply, BatchRequest, Block, Bools, DecodeError, ErrorReply, FLAG_MORE,
-    Fenced, FrameBuffer, Hello, HelloLimits, HelloReply, ImagePage, ImageRequest, ListRequest, Listing, Members,
-    MembersChange, MembersRefusal, Op, Outcomes, Reply, Results, SequencerId, SnapshotBytes, State, Statuses,
+    Features, Fenced, FrameBuffer, Hello, HelloLimits, HelloReply, ImagePage, ImageRequest, ListRequest, Listing,
+    Members, MembersChange, MembersRefusal, Op, Outcomes, Reply, Results, SequencerId, SnapshotBytes, State, Statuses,
     StoreReply, StoreRequest, Truncated, commit_item_bytes, request,
 };
 
@@ -170,6 +170,7 @@ pub struct Session {
     parts_of: Option<(u8, u64)>,
     current: Option<Arc<Snapshot>>,
     limits: HelloLimits,
+    features: Features,
 }
 
 impl Session {
@@ -184,6 +185,7 @@ impl Session {
             parts_of: None,
             current: None,
             limits: HelloLimits { block: BLOCK_MAX_DEFAULT, ..HelloLimits::default() },
+            features: Features::default(),
         }
     }
 
@@ -222,6 +224,11 @@ impl Session {
         self.limits
     }
 
+    /// The server's features; none until its hello has come.
+    pub fn features(&self) -> Features {
+        self.features
+    }
+
     /// Requests that were made and not answered, those in open frames included.
     pub fn in_flight(&self) -> usize {
         self.requests.in_flight()
@@ -234,7 +241,21 @@ impl Session {
 
     /// As [`Session::begin`], with a label of their own instead of the session's.
     pub fn begin_as(&mut self, options: BeginOptions, label: Option<&Arc<str>>, count: u32) -> AnswerPlace {
-        self.requests.begin(options, label, count, &self.limits, self.current.as_ref())
+        self.requests.begin(options, label, false, count, &self.limits, self.current.as_ref())
+    }
+
+    /// As [`Session::begin_as`], but the server decides the begin once this session's earlier commits are durable, so
+    /// it sees them. A commit and the next begin then take one round trip.
+    ///
+    /// `None`, and nothing is queued, unless the server has [`Features::CHAINED_BEGIN`].
+    pub fn begin_chained(
+        &mut self,
+        options: BeginOptions,
+        label: Option<&Arc<str>>,
+        count: u32,
+    ) -> Option<AnswerPlace> {
+        let is_supported = self.features.contains(Features::CHAINED_BEGIN);
+        is_supported.then(|| self.requests.begin(options, label, true, count, &self.limits, self.current.as_ref()))
     }
 
     /// Checks whether these changes could commit. The server keeps the set for a commit by digest.
@@ -425,7 +446,7 @@ impl Session {
             return Ok(None);
         }
         // The answer borrows `incoming` and `parts` while the other fields change.
-        let Session { requests, incoming, parts, parts_of, current, limits } = self;
+        let Session { requests, incoming, parts, parts_of, current, limits, features } = self;
         let Some(frame) = incoming.next_frame()? else { return Ok(None) };
         let body = match parts_of.take() {
             None => frame.body,
@@ -453,7 +474,7 @@ impl Session {
         let count = |got: usize| check_count(id, request.items, got as u64);
         let answer = match reply {
             Reply::Hello(hello) => {
-                *limits = hello.limits;
+                (*limits, *features) = (hello.limits, Features::of_hello_reply(body));
                 if current.as_ref().is_some_and(|current| current.id.boot != hello.boot) {
                     *current = None;
                 }

@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use seriatim_core::{Sequencer, WritePointer};
 use seriatim_wal::Storage;
-use seriatim_wire::{BatchRequest, ErrorCode, ErrorReply, Hello, HelloLimits, HelloReply, Request, Role, StoreRequest};
+use seriatim_wire::{
+    BatchRequest, ErrorCode, ErrorReply, Features, Hello, HelloLimits, HelloReply, Request, Role, StoreRequest,
+};
 use subtle::ConstantTimeEq;
 
 use super::Pipeline;
@@ -163,7 +165,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 grace_ms: self.limits.grace_ms as u32,
             },
         };
-        answer.encode(&mut connection.output, id);
+        answer.encode_with(&mut connection.output, id, Features::ALL);
     }
 
     /// Denies a request that the connection's role does not allow. Returns true if it did.

@@ -10,7 +10,7 @@ use std::time::Duration;
 use rustc_hash::FxHashSet;
 use seriatim_core::WritePointer;
 use seriatim_wal::Storage;
-use seriatim_wire::{BatchRequest, FLAG_DEFER_SYNC, Frame, FrameBuffer, Request};
+use seriatim_wire::{BatchRequest, FLAG_CHAINED, Frame, FrameBuffer, Request};
 
 use super::Pipeline;
 use crate::clock::Clock;
@@ -92,13 +92,14 @@ impl SlicedQueue {
 }
 
 impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
-    /// Whether a frame is long, or names a transaction of a queued frame of its connection.
+    /// Whether a frame is long, or must follow a queued frame of its connection: it is chained, or names one of that
+    /// frame's transactions.
     pub(super) fn needs_sliced_queue(&self, connection: &Connection, frame: &Frame<'_>) -> bool {
         let is_named = |tx| {
             self.sliced.of(connection.id).any(|queued| queued.named.0.as_ref().is_none_or(|all| all.contains(&tx)))
         };
-        self.handler.is_sliced(frame)
-            || (connection.queued > 0 && Request::decode(frame).is_ok_and(|request| names_any(&request, is_named)))
+        let follows = |request| frame.flags & FLAG_CHAINED != 0 || names_any(&request, is_named);
+        self.handler.is_sliced(frame) || (connection.queued > 0 && Request::decode(frame).is_ok_and(follows))
     }
 
     /// Whether the queue accepts no further frame from a connection. If so, it resumes the connection later.
@@ -206,7 +207,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         let step = if std::mem::replace(&mut queued.has_begun, true) || self.handler.is_sliced(&frame) {
             self.handler.step_sliced(connection, &frame, self.now, self.large.is_alone(self.now.monotonic))
         } else {
-            self.handler.defers_sync = frame.flags & FLAG_DEFER_SYNC != 0;
+            self.handler.set_flags(frame.flags);
             self.handler.decide(
                 connection,
                 frame.id,

@@ -6,7 +6,8 @@ use seriatim_core::{CommitError, Kind, Status, WritePointer};
 use seriatim_wal::Storage;
 use seriatim_wire::{BeginRequest, Block, CommitItems, Frames, Op, Pointers, Request, StoreRequest, reply, request};
 
-use super::{Answer, CheckpointAnswer, CommitRequest, LatestTicket, PendingReply, RequestHandler, Step, overloaded};
+use super::commits::{CommitAnswers, submission};
+use super::{Answer, CheckpointAnswer, LatestTicket, PendingReply, RequestHandler, Step, overloaded};
 use crate::clock::Now;
 use crate::testing::{BugFlags, Bugs};
 use crate::transport::connection::Connection;
@@ -73,7 +74,9 @@ impl<S: Storage> RequestHandler<S> {
                 self.report_statuses(connection, Op::Status, id, all, on)
             }
             (request, _) if self.group_commit.is_out_of_space() => self.decide(connection, id, request, now),
-            (Request::Begin(request), _) => self.begin_with_bugs(connection, id, request, now, bugs),
+            (Request::Begin(request), _) if self.chained_to(connection).is_none() => {
+                self.begin_with_bugs(connection, id, request, now, bugs)
+            }
             (Request::Settle(all), _) if on.settle_looks => self.report_statuses(connection, Op::Settle, id, all, on),
             (list @ (Request::Commit(_) | Request::CanCommit(_) | Request::Abort(_) | Request::Settle(_)), _)
                 if on.falsify_answers() =>
@@ -155,8 +158,8 @@ impl<S: Storage> RequestHandler<S> {
 
 /// Encodes the commits again in `frame`, without their reads, or with their writes as marks, which are not checked.
 fn without_checks<'f>(items: CommitItems<'_>, on: &BugFlags, frame: &'f mut Vec<u8>) -> Request<'f> {
-    let mut commits: Vec<CommitRequest> = items.map(CommitRequest::of).collect();
-    for CommitRequest { changes, .. } in &mut commits {
+    let mut commits: Vec<_> = items.map(|item| (item, item.change_set())).collect();
+    for (_, changes) in &mut commits {
         if on.lost_update {
             changes.marks = std::mem::take(&mut changes.writes);
         }
@@ -164,7 +167,7 @@ fn without_checks<'f>(items: CommitItems<'_>, on: &BugFlags, frame: &'f mut Vec<
             changes.reads.clear();
         }
     }
-    request::commit(frame, 1, commits.iter().map(|commit| (commit.tx, commit.submission())));
+    request::commit(frame, 1, commits.iter().map(|(item, changes)| (item.tx, submission(item, changes))));
     let frame = Frames::new(frame, u32::MAX).next().ok().flatten().expect("a whole frame was just encoded");
     Request::decode(&frame).expect("a valid request was just encoded")
 }
@@ -174,7 +177,11 @@ fn falsify(reply: &mut PendingReply, latest: &mut LatestTicket, on: &BugFlags) {
     match reply {
         PendingReply::Commit(_, answers) => {
             let mut waits = false;
-            for answer in answers {
+            for answers in answers {
+                let CommitAnswers::One(answer) = answers else {
+                    waits = true;
+                    continue;
+                };
                 match *answer {
                     Answer::Lookup(tx) | Answer::Known(Err(CommitError::NotInProgress { tx, .. }))
                         if on.repeat_denied =>

@@ -53,7 +53,7 @@ impl<S: Storage> RequestHandler<S> {
     /// state and the unpublished begins.
     pub(super) fn open_after(&self, after: WritePointer) -> impl Iterator<Item = OpenView> {
         let (group_commit, from) = (&self.group_commit, WritePointer(after.0.saturating_add(1)));
-        let published = group_commit.published().open_from(from).map(|open| open.tx);
+        let published = group_commit.published().open_pointers_from(from);
         let all = published.chain(self.unpublished.from(from, group_commit.released_to()));
         all.filter_map(|tx| group_commit.core().view(tx))
     }

@@ -13,8 +13,9 @@ use std::time::Duration;
 use seriatim_core::event::IdBytes;
 use seriatim_core::{Advice, ChangeSet, CommitError, Decision, Full, LargeCommit, Sequencer, WritePointer};
 use seriatim_wal::Storage;
-use seriatim_wire::{CommitItem, FLAG_DEFER_SYNC, Frame, Op, Request};
+use seriatim_wire::{CommitItem, Frame, Op, Request};
 
+use super::commits::CommitAnswers;
 use super::{LatestTicket, PendingReply, RequestHandler, overloaded};
 use crate::clock::Now;
 use crate::transport::connection::Connection;
@@ -138,7 +139,7 @@ impl<S: Storage> RequestHandler<S> {
             self.sliced.request = Some(request);
             return step;
         }
-        self.defers_sync = frame.flags & FLAG_DEFER_SYNC != 0;
+        self.set_flags(frame.flags);
         let weight = if is_commit { (frame.body.len(), Some(request.started)) } else { (0, None) };
         self.answer_with_cost(connection, request.latest, request.answers.expect("a long request has items"), weight);
         Step::Done
@@ -235,7 +236,7 @@ impl<S: Storage> RequestHandler<S> {
                     self.group_commit.forget_slices(tx);
                 }
                 let answer = self.commit_answer(tx, decision, &mut request.latest);
-                request.answer(PendingReply::Commit(rest.id, vec![answer]), bytes);
+                request.answer(PendingReply::Commit(rest.id, vec![CommitAnswers::One(answer)]), bytes);
             }
         }
         step

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use seriatim_core::LabelId;
+use seriatim_core::{LabelId, Ticket};
 use seriatim_wire::{FrameBuffer, HELLO_BYTES_MAX};
 
 use crate::tokens::Credentials;
@@ -48,6 +48,10 @@ pub(crate) struct Connection {
     pub waiting: usize,
     /// Those among them whose frames are still in the queue of sliced requests.
     pub queued: usize,
+    /// Those among them that are chained begins.
+    pub chained: usize,
+    /// The latest ticket that an urgent reply has waited for. A chained begin waits for it too.
+    pub awaited: Option<Ticket>,
     /// Process it again without a new event: the socket may hold unread bytes, or the buffer unhandled frames.
     pub has_more: bool,
     /// One of its frames is deferred to the next turn. Reading stops until that frame is handled, which bounds the
@@ -92,6 +96,8 @@ impl Connection {
             sent: 0,
             waiting: 0,
             queued: 0,
+            chained: 0,
+            awaited: None,
             has_more: false,
             is_paused: false,
             round: None,

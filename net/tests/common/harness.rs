@@ -298,6 +298,12 @@ impl<P: BugHooks> Harness<P> {
         Ok(())
     }
 
+    /// Stops the server cleanly.
+    pub fn stop(&mut self) {
+        self.pipeline.stop().unwrap_or_else(|failure| panic!("{failure}"));
+        self.collect();
+    }
+
     /// Runs turns until all work is durable, including lazily written begins.
     pub fn settle_down(&mut self) {
         self.turn();
