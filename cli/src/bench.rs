@@ -11,7 +11,9 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use seriatim_net::Options;
-use seriatim_perf::{EmbeddedTarget, Error, Failed, Kind, Load, Moment, Report, drive_embedded, drive_server};
+use seriatim_perf::{
+    EmbeddedTarget, Error, Failed, Kind, Load, Moment, Report, drive_embedded, drive_server, drive_server_chained,
+};
 
 use args::{BeginArgs, LoadArgs, Storage, TsoArgs, TxArgs};
 use seriatim_check::workload::{self, WorkloadCommand};
@@ -44,10 +46,10 @@ pub fn run(command: &BenchCommand) -> Outcome {
             progress.clear();
             print(result, args.load.output)
         }
-        BenchCommand::Tx(args) => over_network(&tx_load(args), &args.load),
-        BenchCommand::Begin(args) => over_network(&load_of(Kind::Begin, &args.load), &args.load),
+        BenchCommand::Tx(args) => over_network(&tx_load(args), &args.load, args.chain),
+        BenchCommand::Begin(args) => over_network(&load_of(Kind::Begin, &args.load), &args.load, false),
         BenchCommand::Tso(args) => {
-            over_network(&Load { block: args.block, ..load_of(Kind::Tso, &args.load) }, &args.load)
+            over_network(&Load { block: args.block, ..load_of(Kind::Tso, &args.load) }, &args.load, false)
         }
         BenchCommand::Workload(command) => workload::run(command),
         BenchCommand::Sweep(args) => sweep::run(args),
@@ -55,9 +57,10 @@ pub fn run(command: &BenchCommand) -> Outcome {
     }
 }
 
-fn over_network(load: &Load, args: &LoadArgs) -> Outcome {
+fn over_network(load: &Load, args: &LoadArgs, chains: bool) -> Outcome {
     let mut progress = Progress::new();
-    let result = drive_server(load, args::target(&args.server)?, &mut |moment| progress.show(moment));
+    let drive = if chains { drive_server_chained } else { drive_server };
+    let result = drive(load, args::target(&args.server)?, &mut |moment| progress.show(moment));
     progress.clear();
     let advice = match &result {
         Err(Failed { error: Error::Connect { source, .. } | Error::Io { source, .. }, partial: None }) => {

@@ -162,13 +162,14 @@ pub fn benchmarks() -> Vec<Benchmark> {
     };
     vec![
         new("P1", "begin+commit in process, turns of 64", "tx/s", AtLeast(0.4), in_process::turns),
-        new("P1/one", "the same, one by one", "tx/s", AtLeast(0.25), in_process::one_by_one),
+        new("P1/one", "the same, begun one by one", "tx/s", AtLeast(0.25), in_process::one_by_one),
         new("P2", "P1 with 10 000 open and 1 000 000 invalid", "tx/s", AtLeast(0.9), in_process::many_open),
         new("P3", "P1 with one open for 1 000 000 commits", "tx/s", AtLeast(0.9), in_process::one_open),
         new("P4/1", "durable server: begins at depth 1", "begins/s", AtLeast(0.85), served::begins_1),
         new("P4/16", "durable server: begins at depth 16", "begins/s", AtLeast(0.85), served::begins_16),
         new("P4/128", "durable server: begins at depth 128", "begins/s", AtLeast(0.85), served::begins_128),
-        new("P5", "durable begin+commit over loopback, 16 x 64", "tx/s", AtLeast(0.5), served::transactions),
+        new("P5", "durable commit + chained begin, 16 x 64", "tx/s", AtLeast(0.5), served::transactions),
+        new("P5/unchained", "the same in two round trips", "tx/s", AtLeast(0.5), served::unchained),
         new("P6", "durable commit, one client, one at a time: p50", "us", AtMost(1.15), served::one_commit).of(TAIL),
         new("P7", "log bytes of a transaction of 4 ids", "bytes", AtMost(1.0), in_process::log_bytes).of(BYTES),
         new("P8", "recovery from cold files", "s", AtMost(2.0), recovery::recovery),
@@ -181,6 +182,7 @@ pub fn benchmarks() -> Vec<Benchmark> {
         new("P14", "P5 as atomic batches of 1 000 bytes", "tx/s", AtLeast(0.2), replay::recorded),
         new("P15", "p99 of a commit with 10 000 stale batches", "us", AtMost(1.5), replay::replay).of(LONG),
         new("P16", "transactions over fjall, against fjall alone", "tx/s", AtLeast(0.4), kv::kv),
+        new("P18", "durable commit + chained begin, 64 x 1", "tx/s", AtLeast(0.85), served::one_at_a_time),
     ]
 }
 

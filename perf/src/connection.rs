@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use seriatim_client::Answer;
 use seriatim_client::Session;
 use seriatim_core::{BeginOptions, CommitError, WritePointer};
-use seriatim_wire::{FLAG_MORE, FrameBuffer, Op};
+use seriatim_wire::{FLAG_MORE, Features, FrameBuffer, Op};
 
 use crate::blocking_connection::{BlockingConnection, server_error};
 use crate::error::Error;
@@ -48,6 +48,7 @@ struct BeginFrame {
     count: u32,
     sent_at: Instant,
     runs: Vec<Run>,
+    is_chained: bool,
 }
 
 /// Commits that were asked for in one frame.
@@ -56,6 +57,8 @@ struct CommitFrame {
     request: u64,
     transactions: Vec<Open>,
     sent_at: Instant,
+    /// Chained begins have taken their pipeline slots already.
+    has_successors: bool,
 }
 
 /// State shared by the connections of one thread.
@@ -73,6 +76,8 @@ struct Settings {
     block: u32,
     think: Duration,
     is_open_loop: bool,
+    /// Each commit is sent with the begin of the next transaction.
+    chains: bool,
 }
 
 /// A non-blocking connection and its transactions in flight.
@@ -111,7 +116,10 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Turns an established connection into connection `index` of the load, and begins its share of [`Load::rolling`].
-    pub fn new(mut connection: BlockingConnection, load: &Load, index: u32) -> Result<Connection, Error> {
+    pub fn new(mut connection: BlockingConnection, load: &Load, index: u32, chains: bool) -> Result<Connection, Error> {
+        if chains && !connection.session.features().contains(Features::CHAINED_BEGIN) {
+            return Err(Error::Refused("this server has no chained begins; upgrade it".to_owned()));
+        }
         let rolling = load.rolling / load.connections + u32::from(index < load.rolling % load.connections);
         let lives_long = rolling > 0 || !load.think.is_zero();
         let options = if lives_long { begin_for(load) } else { BEGIN };
@@ -125,6 +133,7 @@ impl Connection {
             block: load.block,
             think: load.think,
             is_open_loop: load.rate.is_some(),
+            chains: chains && load.rate.is_none(),
         };
         Ok(Connection {
             socket,
@@ -287,7 +296,7 @@ impl Connection {
                 for same in frame.transactions.chunk_by(|a, b| a.due == b.due && a.begin_sent_at == b.begin_sent_at) {
                     tally.tx_latency(same.len() as u64, same[0].due, same[0].begin_sent_at, now);
                 }
-                self.take_ended(frame.transactions);
+                self.take_ended(frame);
             }
             Answer::Batch(reply) => self.take_recorded(request, reply, now, tally),
             Answer::Error(reply) if reply.closes => return Err(server_error(&reply)),
@@ -309,7 +318,12 @@ impl Connection {
         now: Instant,
         shared: &mut Shared<'_>,
     ) {
-        let BeginFrame { count, sent_at: begin_sent_at, runs, .. } = frame;
+        let BeginFrame { count, sent_at: mut begin_sent_at, mut runs, is_chained, .. } = frame;
+        if is_chained {
+            // Their wait was that of the commits before them, and is counted there.
+            (begin_sent_at, runs[0]) = (now, (now, count));
+            runs.truncate(1);
+        }
         let tally = &mut *shared.tally;
         tally.begins_answered(count);
         runs.iter().for_each(|(due, count)| tally.begin_latency(*count, *due, now));
@@ -339,8 +353,8 @@ impl Connection {
     }
 
     /// Frees the pipeline slots of ended transactions.
-    fn take_ended(&mut self, mut transactions: Vec<Open>) {
-        self.vacant += transactions.len() as u32;
+    fn take_ended(&mut self, CommitFrame { mut transactions, has_successors, .. }: CommitFrame) {
+        self.vacant += if has_successors { 0 } else { transactions.len() as u32 };
         transactions.clear();
         self.spare.push(transactions);
     }
@@ -360,7 +374,7 @@ impl Connection {
         } else if let Some(frame) = remove(&mut self.commits, |frame| frame.request == request) {
             tally.errors(kind, frame.transactions.len() as u64);
             self.refused.extend(frame.transactions.iter().map(|open| open.tx));
-            self.take_ended(frame.transactions);
+            self.take_ended(frame);
         } else if let Some(record) = remove(&mut self.records, |record| record.request == request) {
             tally.errors(kind, 1);
             self.refused.push(record.open.tx);
@@ -380,15 +394,16 @@ impl Connection {
         while let Some((_, open)) = self.thinking.pop_front_if(|(until, _)| *until <= now) {
             self.begun.push(open);
         }
+        let is_chained = self.settings.chains && self.writes.is_empty() && !self.begun.is_empty();
         match self.writes.is_empty() {
             true => self.queue_commits(now, shared.tally),
             false => self.queue_batches(now),
         }
-        self.queue_begins(now, shared);
+        self.queue_begins(now, is_chained, shared);
     }
 
     /// Queues the begins that are due, up to the pipeline depth.
-    fn queue_begins(&mut self, now: Instant, shared: &mut Shared<'_>) {
+    fn queue_begins(&mut self, now: Instant, is_chained: bool, shared: &mut Shared<'_>) {
         let block_max = match self.settings.kind {
             Kind::Tx | Kind::Begin => self.session.limits().block.max(1),
             // The session counts the timestamps.
@@ -408,6 +423,12 @@ impl Connection {
             }
             shared.tally.begun += u64::from(count);
             let request = match self.settings.kind {
+                Kind::Tx if is_chained => {
+                    self.session
+                        .begin_chained(self.settings.options, None, count)
+                        .expect("checked at the start")
+                        .request
+                }
                 Kind::Tx | Kind::Begin => self.session.begin(self.settings.options, count).request,
                 Kind::Tso => self.session.timestamps(u64::from(self.settings.block)).request,
             };
@@ -418,7 +439,7 @@ impl Connection {
                     last.runs.append(&mut runs);
                     self.spare_runs.push(runs);
                 }
-                _ => self.begins.push_back(BeginFrame { request, count, sent_at: now, runs }),
+                _ => self.begins.push_back(BeginFrame { request, count, sent_at: now, runs, is_chained }),
             }
         }
     }
@@ -453,8 +474,10 @@ impl Connection {
                         request: ticket.request,
                         transactions: self.spare.pop().unwrap_or_default(),
                         sent_at: now,
+                        has_successors: self.settings.chains,
                     });
                     frame.transactions.push(open);
+                    self.vacant += u32::from(frame.has_successors);
                 }
                 // The session enforces the server's limits locally.
                 Err(error) => {

@@ -277,7 +277,7 @@ impl<'w> Worker<'w> {
         let (sequencer, transactions, changes) = (self.sequencer, &self.transactions, &self.changes);
         let asked_at = Instant::now();
         let commits = zip(transactions, changes).map(|(tx, own)| (*tx, own));
-        let outcomes = sequencer.commit_many(sequencer.turn(commits), &mut self.scratch)?;
+        let outcomes = sequencer.commit_many(commits, &mut self.scratch)?;
         let now = Instant::now();
         let (mut commits, mut conflicts) = (0, 0);
         for (tx, outcome) in zip(transactions, outcomes) {

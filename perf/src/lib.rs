@@ -49,7 +49,7 @@ pub use error::{Error, Failed};
 pub use load::{Arrival, Kind, Load, LoadError};
 pub use machine::{Machine, RunInfo};
 pub use report::{Latency, Report, Second, ServerInfo, Sweep, Transport, WholeRun};
-pub use server_driver::drive_server;
+pub use server_driver::{drive_server, drive_server_chained};
 pub use target::Target;
 pub use watch::{Moment, Phase};
 

@@ -12,7 +12,7 @@ use crate::benchmarks::in_process::server_options;
 use crate::error::Error;
 use crate::load::Load;
 use crate::report::Report;
-use crate::server_driver::drive_server;
+use crate::server_driver::{drive_server, drive_server_chained};
 use crate::watch::Moment;
 
 /// A durable server on a free port, in a temporary directory. It ends when this is dropped.
@@ -51,6 +51,10 @@ impl LocalServer {
 
     pub fn drive(&self, load: &Load) -> Result<Report, Error> {
         self.drive_watched(load, &mut |_| {})
+    }
+
+    pub fn drive_chained(&self, load: &Load) -> Result<Report, Error> {
+        drive_server_chained(load, &self.address, &mut |_| {}).map_err(|failed| failed.error)
     }
 
     pub fn drive_watched(&self, load: &Load, watch: &mut dyn FnMut(&Moment)) -> Result<Report, Error> {

@@ -89,11 +89,11 @@ impl Scenario {
             let patient = BeginOptions { timeout_ms: Some(3_600_000), ..BEGIN };
             sequencer.begin(&patient).map_err(refused)?;
             for _ in 0..self.behind_old / 50 {
-                driver.turn(50, true)?;
+                driver.turn(50)?;
             }
         }
         // Warm up, so that the tables' memory is already mapped.
-        rate(side / 2, 50, || driver.turn(50, true))?;
+        rate(side / 2, 50, || driver.turn(50))?;
         let mut queue = VecDeque::new();
         for _ in 0..self.queued {
             queue.extend(driver.begin(1)?.drain(..));
@@ -103,7 +103,7 @@ impl Scenario {
         }
         rate_on(self.threads, |thread| {
             let mut driver = Driver::new(&sequencer, seed_of(seed, 2 + thread), WRITES);
-            rate(side, turn, || driver.turn(turn, true))
+            rate(side, turn, || driver.turn(turn))
         })
     }
 }
@@ -113,7 +113,7 @@ fn turn_through(driver: &mut Driver, queue: &mut VecDeque<WritePointer>, turn: u
     let transactions = driver.begin(turn)?;
     queue.extend(transactions.drain(..));
     transactions.extend(queue.drain(..turn));
-    driver.commit(true).map(drop)
+    driver.commit().map(drop)
 }
 
 #[cfg(test)]

@@ -40,19 +40,32 @@ const TIMER: Token = Token(usize::MAX);
 /// # Errors
 /// If the load is invalid, a connection fails or the server stalls. The error includes any partial report.
 pub fn drive_server(load: &Load, target: impl Into<Target>, watch: &mut dyn FnMut(&Moment)) -> Result<Report, Failed> {
-    drive_target(load, &target.into(), watch)
+    drive_target(load, &target.into(), false, watch)
+}
+
+/// As [`drive_server`], but a closed loop sends each commit together with a chained begin of the next transaction. That
+/// begin is answered with the commit, so its own latency counts as zero.
+///
+/// # Errors
+/// As [`drive_server`], or if the server has no chained begins.
+pub fn drive_server_chained(
+    load: &Load,
+    target: impl Into<Target>,
+    watch: &mut dyn FnMut(&Moment),
+) -> Result<Report, Failed> {
+    drive_target(load, &target.into(), true, watch)
 }
 
 /// Not generic, so that the loop is compiled with this crate's optimisation level instead of the caller's.
-fn drive_target(load: &Load, target: &Target, watch: &mut dyn FnMut(&Moment)) -> Result<Report, Failed> {
+fn drive_target(load: &Load, target: &Target, chains: bool, watch: &mut dyn FnMut(&Moment)) -> Result<Report, Failed> {
     load.check()?;
     let mut first = BlockingConnection::connect(target)?;
     let state = first.state()?;
     let pid = server_process::of(&first.socket);
     let mut preload = Preload::make(load, target)?;
-    let mut connections = vec![Connection::new(first, load, 0)?];
+    let mut connections = vec![Connection::new(first, load, 0, chains)?];
     for index in 1..load.connections {
-        connections.push(Connection::new(BlockingConnection::connect(target)?, load, index)?);
+        connections.push(Connection::new(BlockingConnection::connect(target)?, load, index, chains)?);
     }
     let server = ServerInfo { version: state.version, storage: state.storage, durable: state.durable };
     let transport = match target.address {

@@ -99,6 +99,9 @@ pub struct TxArgs {
     /// Keep a pool of N open transactions; each new one replaces one of them, which commits
     #[arg(long, value_name = "N", default_value_t = 0)]
     pub rolling: u32,
+    /// Send each commit together with the next begin, so that a transaction takes one round trip
+    #[arg(long, conflicts_with_all = ["rate", "recorded", "embedded"])]
+    pub chain: bool,
     /// Measure an embedded sequencer in this process instead of a server
     #[arg(long, conflicts_with_all = ["addr", "token_file", "tls_ca"])]
     pub embedded: bool,

@@ -15,6 +15,7 @@ use mio::event::Source;
 use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token, Waker};
 
+use super::sync_write::SyncFile;
 use crate::keys::Keys;
 
 /// Minimum frame size: the two lengths, 4 bytes each.
@@ -71,12 +72,17 @@ impl EchoServer {
     /// # Errors
     /// If the socket, the poll or the thread cannot be created.
     pub fn start() -> io::Result<EchoServer> {
+        EchoServer::start_with(None)
+    }
+
+    /// With a `log`, the server writes and syncs all waiting requests together before it answers them.
+    pub(crate) fn start_with(log: Option<SyncFile>) -> io::Result<EchoServer> {
         let poll = Poll::new()?;
         let mut listener = TcpListener::bind(SocketAddr::from(([127, 0, 0, 1], 0)))?;
         let address = listener.local_addr()?;
         listener.register(poll.registry(), LISTENER, Interest::READABLE)?;
         let stop = Waker::new(poll.registry(), STOP)?;
-        let thread = std::thread::Builder::new().name("echo".to_owned()).spawn(move || serve(poll, &listener))?;
+        let thread = std::thread::Builder::new().name("echo".to_owned()).spawn(move || serve(poll, &listener, log))?;
         Ok(EchoServer { address, stop, thread: Some(thread) })
     }
 
@@ -97,14 +103,15 @@ impl Drop for EchoServer {
     }
 }
 
-fn serve(mut poll: Poll, listener: &TcpListener) -> io::Result<()> {
+fn serve(mut poll: Poll, listener: &TcpListener, mut log: Option<SyncFile>) -> io::Result<()> {
     let mut events = Events::with_capacity(1024);
-    let mut ends: Vec<Option<End>> = Vec::new();
+    let (mut ends, mut waiting): (Vec<Option<End>>, _) = (Vec::new(), Vec::new());
     loop {
         match poll.poll(&mut events, None) {
             Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
             polled => polled?,
         }
+        let mut received = 0;
         for event in &events {
             match event.token() {
                 STOP => return Ok(()),
@@ -116,12 +123,25 @@ fn serve(mut poll: Poll, listener: &TcpListener) -> io::Result<()> {
                 }
                 Token(index) => {
                     let Some(end) = &mut ends[index] else { continue };
+                    let served = match log {
+                        None => end.take_requests().and_then(|_| end.write()).map(drop),
+                        Some(_) => end.take_requests().map(|bytes| {
+                            received += bytes as usize;
+                            waiting.push(index);
+                        }),
+                    };
                     // The client has disconnected.
-                    if end.answer().is_err() {
+                    if served.is_err() {
                         ends[index] = None;
                     }
                 }
             }
+        }
+        if let Some(log) = log.as_mut().filter(|_| received > 0) {
+            log.write_once(received)?;
+        }
+        for index in waiting.drain(..) {
+            ends[index].take_if(|end| end.write().is_err());
         }
     }
 }
@@ -190,11 +210,11 @@ impl End {
         Ok(sent)
     }
 
-    fn answer(&mut self) -> io::Result<()> {
-        self.read()?;
+    /// Reads requests and queues their replies. Returns the bytes read.
+    fn take_requests(&mut self) -> io::Result<u64> {
+        let received = self.read()?;
         self.frames(|output, wanted| put_frame(output, wanted, 0));
-        self.write()?;
-        Ok(())
+        Ok(received)
     }
 }
 

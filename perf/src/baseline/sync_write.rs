@@ -84,31 +84,32 @@ impl SyncFile {
     /// # Errors
     /// If a write or a sync fails, or a write is short.
     pub fn write(&mut self, bytes: usize, writes: u64) -> io::Result<Synced> {
-        let most = WRITE_BYTES_MAX / BLOCK_BYTES;
-        let count = bytes.div_ceil(BLOCK_BYTES).clamp(1, most.min(self.blocks as usize));
-        let length = count * BLOCK_BYTES;
         let latency_ns = Histogram::new_with_max(60_000_000_000, 3).expect("valid histogram bounds");
         let mut synced = Synced { writes: 0, bytes: 0, latency_ns };
         for _ in 0..writes {
-            if self.next + count as u64 > self.blocks {
-                self.next = 0;
-            }
-            let offset = self.next * BLOCK_BYTES as u64;
             let started = Instant::now();
-            let written = match &mut self.ring {
-                Some(ring) => ring.write(&self.file, length, offset, self.path)?,
-                None => self.call(length, offset)?,
-            };
+            synced.bytes += self.write_once(bytes)? as u64;
             let ns = started.elapsed().as_nanos() as u64;
-            if written != length {
-                return Err(io::ErrorKind::WriteZero.into());
-            }
             synced.latency_ns.record(ns.clamp(1, 60_000_000_000)).expect("within bounds");
             synced.writes += 1;
-            synced.bytes += written as u64;
-            self.next += count as u64;
         }
         Ok(synced)
+    }
+
+    /// One of those writes. Returns its rounded length.
+    pub(crate) fn write_once(&mut self, bytes: usize) -> io::Result<usize> {
+        let most = WRITE_BYTES_MAX / BLOCK_BYTES;
+        let count = bytes.div_ceil(BLOCK_BYTES).clamp(1, most.min(self.blocks as usize));
+        if self.next + count as u64 > self.blocks {
+            self.next = 0;
+        }
+        let (length, offset) = (count * BLOCK_BYTES, self.next * BLOCK_BYTES as u64);
+        let written = match &mut self.ring {
+            Some(ring) => ring.write(&self.file, length, offset, self.path)?,
+            None => self.call(length, offset)?,
+        };
+        self.next += count as u64;
+        if written == length { Ok(length) } else { Err(io::ErrorKind::WriteZero.into()) }
     }
 
     fn call(&self, length: usize, offset: u64) -> io::Result<usize> {

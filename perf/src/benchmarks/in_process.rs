@@ -49,7 +49,7 @@ impl Harness {
         let harness = Harness { sequencer, options };
         let mut driver = Driver::new(&harness.sequencer, seed_of(seed, 1), FILL_WRITES);
         for _ in 0..ids / (TURN as u64 * u64::from(FILL_WRITES)) {
-            driver.turn(TURN, true)?;
+            driver.turn(TURN)?;
         }
         Ok(harness)
     }
@@ -83,7 +83,7 @@ impl<'s> Driver<'s> {
     }
 
     /// Commits the pending transactions and returns the errors of those refused.
-    pub(crate) fn commit(&mut self, as_turn: bool) -> Result<Vec<CommitError>, Error> {
+    pub(crate) fn commit(&mut self) -> Result<Vec<CommitError>, Error> {
         while self.changes.len() < self.transactions.len() {
             self.changes.push(ChangeSet::default());
         }
@@ -91,10 +91,7 @@ impl<'s> Driver<'s> {
         changes.iter_mut().for_each(|changes| self.keys.fill(changes));
         let (sequencer, changes) = (self.sequencer, &*changes);
         let commits = zip(&self.transactions, changes).map(|(tx, own)| (*tx, own));
-        let outcomes = match as_turn {
-            true => sequencer.commit_many(sequencer.turn(commits), &mut self.scratch)?,
-            false => sequencer.commit_many(commits, &mut self.scratch)?,
-        };
+        let outcomes = sequencer.commit_many(commits, &mut self.scratch)?;
         let mut errors = Vec::new();
         for (tx, outcome) in zip(self.transactions.drain(..), outcomes) {
             if let Err(error) = outcome {
@@ -106,17 +103,17 @@ impl<'s> Driver<'s> {
     }
 
     /// A turn of `count` transactions, all of which are to commit.
-    pub(crate) fn turn(&mut self, count: usize, as_turn: bool) -> Result<(), Error> {
+    pub(crate) fn turn(&mut self, count: usize) -> Result<(), Error> {
         self.begin(count)?;
-        self.commit(as_turn).map(drop)
+        self.commit().map(drop)
     }
 
-    /// A turn whose transactions are begun and decided one by one.
+    /// A turn whose transactions are begun one by one.
     fn turn_one_by_one(&mut self) -> Result<(), Error> {
         for _ in 0..TURN {
             self.begin(1)?;
         }
-        self.commit(false).map(drop)
+        self.commit().map(drop)
     }
 }
 
@@ -183,7 +180,7 @@ impl Pair for AgainstTable {
     fn product(&mut self) -> Result<f64, Error> {
         let mut driver = Driver::new(&self.harness.sequencer, seed_of(self.seed, 3), WRITES);
         let one_by_one = self.one_by_one;
-        rate(self.side, TURN, || if one_by_one { driver.turn_one_by_one() } else { driver.turn(TURN, true) })
+        rate(self.side, TURN, || if one_by_one { driver.turn_one_by_one() } else { driver.turn(TURN) })
     }
 }
 
@@ -226,7 +223,7 @@ pub(super) fn one_open(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
     for harness in [&usual, &burdened] {
         let mut driver = Driver::new(&harness.sequencer, seed_of(sizes.seed, 5), WRITES);
         for _ in 0..COMMITS / TURN {
-            driver.turn(TURN, true)?;
+            driver.turn(TURN)?;
         }
     }
     let rng = fastrand::Rng::with_seed(sizes.seed);
@@ -236,7 +233,7 @@ pub(super) fn one_open(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
 impl Pair for AgainstUsual {
     fn baseline(&mut self) -> Result<f64, Error> {
         let mut driver = Driver::new(&self.usual.sequencer, self.rng.u64(..), WRITES);
-        rate(self.side, TURN, || driver.turn(TURN, true))
+        rate(self.side, TURN, || driver.turn(TURN))
     }
 
     fn product(&mut self) -> Result<f64, Error> {
@@ -250,7 +247,7 @@ impl Pair for AgainstUsual {
                     std::mem::swap(tx, &mut open[place]);
                 }
             }
-            driver.commit(true).map(drop)
+            driver.commit().map(drop)
         })
     }
 }
@@ -276,7 +273,7 @@ impl TwoThreads {
         let (sequencer, side, seed) = (&self.harness.sequencer, self.side, self.seed);
         rate_on(threads, |thread| {
             let mut driver = Driver::new(sequencer, seed_of(seed, 10 + thread), WRITES);
-            rate(side, SHORT_TURN, || driver.turn(SHORT_TURN, true))
+            rate(side, SHORT_TURN, || driver.turn(SHORT_TURN))
         })
     }
 }
@@ -314,7 +311,7 @@ impl Pair for LogBytes {
         let (sequencer, _) = Embedded::over(Box::new(storage.clone()), &options)?;
         let mut driver = Driver::new(&sequencer, self.seed, WRITES);
         for _ in 0..TURNS {
-            driver.turn(TURN, true)?;
+            driver.turn(TURN)?;
         }
         drop(sequencer);
         let open = |error: seriatim_wal::OpenError| Error::Refused(error.to_string());
@@ -369,12 +366,12 @@ impl Pair for TooOld {
         while tried < 100_000 {
             driver.begin(TURN)?;
             old.extend(driver.transactions.drain(TURN - WAITING..).map(|tx| (tx, commits)));
-            commits += driver.transactions.len() as u64 - driver.commit(true)?.len() as u64;
+            commits += driver.transactions.len() as u64 - driver.commit()?.len() as u64;
             while let Some((tx, _)) = old.pop_front_if(|(_, begun)| commits - *begun >= AGE) {
                 driver.transactions.push(tx);
             }
             tried += driver.transactions.len() as u64;
-            let refusals = driver.commit(true)?;
+            let refusals = driver.commit()?;
             too_old += refusals.iter().filter(|error| matches!(error, CommitError::TooOld { .. })).count() as u64;
         }
         for (tx, _) in old {

@@ -35,7 +35,7 @@ pub(super) fn recovery(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
         let sequencer = open_as_server(directory.path().join("data"), &options)?;
         let mut driver = Driver::new(&sequencer, sizes.seed + left, WRITES);
         for _ in 0..run / TURN as u64 {
-            driver.turn(TURN, true)?;
+            driver.turn(TURN)?;
         }
         left -= run;
     }

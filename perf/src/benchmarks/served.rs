@@ -1,4 +1,4 @@
-//! The benchmarks over loopback with a log on disk: P4, P5, P6.
+//! The benchmarks over loopback with a log on disk: P4, P5, P6, P18.
 //!
 //! The load generator is that of `seriatim bench`. The echo baseline uses the same bytes, round trips and pipeline
 //! depth.
@@ -13,6 +13,7 @@ use crate::baseline::sync_write::{BLOCK_BYTES, Engine, SyncFile, SyncPath};
 use crate::error::Error;
 use crate::load::{Kind, Load};
 use crate::local_server::LocalServer;
+use crate::report::Report;
 
 const WARM_UP: Duration = Duration::from_millis(200);
 /// A short run is retried, because a disk stall can leave it without any commit.
@@ -34,26 +35,44 @@ fn io(source: std::io::Error) -> Error {
     Error::Io { what: "run a baseline", source }
 }
 
-/// P4 and P5: throughput against an echo of the same bytes.
+/// How the two sides of a throughput benchmark run.
+#[derive(Clone, Copy)]
+struct Exchange {
+    /// The load sends each commit together with the next begin.
+    chains: bool,
+    /// The echo's round trips for one operation.
+    round_trips: usize,
+    /// The echo writes and syncs the waiting requests before it answers them.
+    syncs: bool,
+}
+
+/// P4, P5 and P18: throughput against an echo of the same bytes.
 struct AgainstEcho {
     server: LocalServer,
     echo: EchoServer,
     load: Load,
+    chains: bool,
     same: EchoLoad,
 }
 
 impl AgainstEcho {
-    fn prepare(load: Load, round_trips: usize) -> Result<Box<dyn Pair>, Error> {
-        let (server, echo) = (LocalServer::start()?, EchoServer::start().map_err(io)?);
+    fn prepare(load: Load, Exchange { chains, round_trips, syncs }: Exchange) -> Result<Box<dyn Pair>, Error> {
+        let server = LocalServer::start()?;
+        let log = syncs.then(|| quickest(&server.directory)).transpose()?;
+        let echo = EchoServer::start_with(log.map(|(file, _)| file)).map_err(io)?;
         // Measure the sizes at full speed, since they depend on how many operations share a frame.
-        let report = server.drive(&load)?;
+        let report = drive(&server, &load, chains)?;
         let each = |bytes: Option<f64>| bytes.unwrap_or_default() / round_trips as f64;
         let step = (each(report.sent_bytes_per_tx), each(report.received_bytes_per_tx));
         let (connections, time) = (load.connections as usize, load.measured);
         let draw = if load.kind == Kind::Tx { (load.keys, load.writes) } else { (1, 0) };
         let same = EchoLoad { connections, depth: load.depth, steps: vec![step; round_trips], draw, time };
-        Ok(Box::new(AgainstEcho { server, echo, load, same }))
+        Ok(Box::new(AgainstEcho { server, echo, load, chains, same }))
     }
+}
+
+fn drive(server: &LocalServer, load: &Load, chains: bool) -> Result<Report, Error> {
+    if chains { server.drive_chained(load) } else { server.drive(load) }
 }
 
 impl Pair for AgainstEcho {
@@ -64,18 +83,18 @@ impl Pair for AgainstEcho {
 
     fn product(&mut self) -> Result<f64, Error> {
         self.load.seed += 1;
-        Ok(self.server.drive(&self.load)?.tx_per_s)
+        Ok(drive(&self.server, &self.load, self.chains)?.tx_per_s)
     }
 
     fn note(&self) -> Option<String> {
-        let (sent, received) = self.same.steps[0];
-        Some(format!("{sent:.1} bytes to the server and {received:.1} back, {} round trips", self.same.steps.len()))
+        let ((sent, received), trips) = (self.same.steps[0], self.same.steps.len());
+        Some(format!("the echo: {sent:.1} bytes to the server and {received:.1} back, {trips} round trips"))
     }
 }
 
 fn begins(sizes: &Sizes, depth: u32) -> Result<Box<dyn Pair>, Error> {
     let load = Load { kind: Kind::Begin, connections: 1, depth, warmup: WARM_UP, measured: sizes.side, ..load(sizes) };
-    AgainstEcho::prepare(load, 1)
+    AgainstEcho::prepare(load, Exchange { chains: false, round_trips: 1, syncs: false })
 }
 
 fn load(sizes: &Sizes) -> Load {
@@ -97,9 +116,20 @@ pub(super) fn begins_128(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
     begins(sizes, 128)
 }
 
-/// P5.
+/// P5: with chained begins, against an echo that takes a round trip each for begin and commit, and never waits for a disk.
 pub(super) fn transactions(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
-    AgainstEcho::prepare(load(sizes), 2)
+    AgainstEcho::prepare(load(sizes), Exchange { chains: true, round_trips: 2, syncs: false })
+}
+
+/// P5 without chained begins.
+pub(super) fn unchained(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
+    AgainstEcho::prepare(load(sizes), Exchange { chains: false, round_trips: 2, syncs: false })
+}
+
+/// P18: both sides take one round trip and one shared sync for a transaction.
+pub(super) fn one_at_a_time(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
+    let load = Load { connections: 64, depth: 1, ..load(sizes) };
+    AgainstEcho::prepare(load, Exchange { chains: true, round_trips: 1, syncs: true })
 }
 
 /// P6: one commit at a time against one synced write and one round trip.
