@@ -10,7 +10,7 @@ use std::hint::black_box;
 use gungraun::prelude::*;
 use gungraun::{Callgrind, EventKind};
 use seriatim_benches::{Harness, TURN, change_sets, options};
-use seriatim_core::{ChangeSet, CommitNumber, Decision, WritePointer};
+use seriatim_core::{ChangeSet, CommitList, CommitNumber, Decision, WritePointer};
 use seriatim_wal::{Log, MemoryStorage, Options, Stamp};
 use seriatim_wire::{BODY_BYTES_MAX, BeginRequest, Block, Frames, Reply, Request, reply, request};
 
@@ -99,9 +99,33 @@ fn commit(mut turn: Turn) -> Turn {
     turn
 }
 
+/// A warmed-up harness with one block of open transactions, as a pipelining client has.
+fn block(ids: usize) -> Turn {
+    let Turn { mut harness, open, sets } = turn(ids);
+    harness.commit_all(&open, &sets);
+    harness.publish();
+    let first = harness.begin_block(TURN as u32);
+    let open = (first.0..first.0 + TURN as u64).map(WritePointer).collect();
+    Turn { harness, open, sets: change_sets(3_000, TURN, ids) }
+}
+
+fn decided_in_bulk(ids: usize) -> Turn {
+    let mut turn = block(ids);
+    turn.harness.commit_all(&turn.open, &turn.sets);
+    turn
+}
+
+#[library_benchmark]
+#[bench::of_4_ids(args = (4), setup = block, config = counted(98_000))]
+fn commit_in_bulk(mut turn: Turn) -> Turn {
+    assert_eq!(turn.harness.commit_all(&turn.open, &turn.sets), TURN);
+    turn
+}
+
 // Events to bytes, bytes to events, events into the published state, and the next snapshot.
 #[library_benchmark]
 #[bench::commits_of_4_ids(args = (4), setup = decided, config = counted(111_908))]
+#[bench::a_bulk_of_4_ids(args = (4), setup = decided_in_bulk, config = counted(111_000))]
 #[bench::ends_in_random_order(args = (500), setup = decided_of_many_open, config = counted(135_050))]
 fn publish(mut turn: Turn) -> Turn {
     turn.harness.publish();
@@ -133,10 +157,11 @@ fn group((mut log, records): (Log<MemoryStorage>, usize)) -> Log<MemoryStorage> 
 struct Sent {
     sets: Vec<ChangeSet>,
     bytes: Vec<u8>,
+    list: CommitList,
 }
 
 fn to_send() -> Sent {
-    let mut sent = Sent { sets: change_sets(6, TURN, 4), bytes: Vec::new() };
+    let mut sent = Sent { sets: change_sets(6, TURN, 4), bytes: Vec::new(), list: CommitList::default() };
     write_requests(&mut sent);
     sent
 }
@@ -158,14 +183,12 @@ fn write_request(mut sent: Sent) -> Sent {
 
 #[library_benchmark]
 #[bench::a_begin_and_64_commits(setup = to_send, config = counted(24_614))]
-fn read_request(sent: Sent) -> Sent {
+fn read_request(mut sent: Sent) -> Sent {
     let mut frames = Frames::new(&sent.bytes, BODY_BYTES_MAX);
     while let Some(frame) = frames.next().expect("whole frames") {
         match Request::decode(&frame).expect("reads back") {
             Request::Commit(items) => {
-                items.for_each(|item| {
-                    black_box(item.change_set());
-                });
+                black_box(items.list_into(&mut sent.list));
             }
             request => {
                 black_box(request);
@@ -188,7 +211,9 @@ fn write_replies((turn, bytes): &mut (Turn, Vec<u8>)) {
     let snapshot = turn.harness.sequencer.snapshot();
     let block = Block { first: turn.open[0], count: TURN as u64 };
     reply::begin(bytes, 1, block, &snapshot, Some(&snapshot));
-    reply::commit(bytes, 2, (0..TURN as u64).map(|index| Ok(CommitNumber(5_000 + index))));
+    let mut outcomes = reply::CommitWriter::new(bytes, 2);
+    outcomes.push_committed(CommitNumber(5_000), TURN);
+    outcomes.finish();
 }
 
 #[library_benchmark]
@@ -217,7 +242,18 @@ fn read_reply(answered: (Turn, Vec<u8>)) -> (Turn, Vec<u8>) {
 
 library_benchmark_group!(
     name = hot_paths,
-    benchmarks = [begin, begin_block, commit, publish, group, write_request, read_request, write_reply, read_reply]
+    benchmarks = [
+        begin,
+        begin_block,
+        commit,
+        commit_in_bulk,
+        publish,
+        group,
+        write_request,
+        read_request,
+        write_reply,
+        read_reply
+    ]
 );
 
 main!(library_benchmark_groups = hot_paths);

@@ -82,6 +82,22 @@ impl Harness {
         self.sequencer.commit(NOW, tx, changes, &mut self.scratch)
     }
 
+    /// Commits transactions in bulk as far as possible, as a server does with a frame. Returns the number committed.
+    pub fn commit_all(&mut self, open: &[WritePointer], sets: &[ChangeSet]) -> usize {
+        let (mut list, mut done, mut committed) = (std::mem::take(&mut self.scratch.commits), 0, 0);
+        list.clear();
+        open.iter().zip(sets).for_each(|(tx, set)| list.push(*tx, set.into()));
+        while done < open.len() {
+            let (decided, succeeded) = match self.sequencer.commit_bulk(NOW, &mut list, done, &mut self.scratch) {
+                Some(bulk) => (bulk.count, bulk.count),
+                None => (1, usize::from(matches!(self.commit(open[done], &sets[done]), Decision::Committed { .. }))),
+            };
+            (done, committed) = (done + decided, committed + succeeded);
+        }
+        self.scratch.commits = list;
+        committed
+    }
+
     /// Checks whether a transaction could commit.
     pub fn check(&mut self, tx: WritePointer, changes: &ChangeSet) -> Advice {
         self.sequencer.can_commit(NOW, tx, changes, &mut self.scratch)

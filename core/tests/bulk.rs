@@ -54,20 +54,7 @@ fn abort_in_bulk(sequencer: &Sequencer, mut transactions: &[WritePointer]) {
     }
 }
 
-/// Applies events as the records of one group.
-fn apply_as_group(published: &mut Published, events: &[Event]) -> Result<Vec<Effect>, (u64, String)> {
-    let mut context = PointerContext::default();
-    let encode = |event: &Event| {
-        let mut payload = Vec::new();
-        event.encode(&mut context, &mut payload);
-        (event.kind() as u8, payload)
-    };
-    let (records, mut effects) = (events.iter().map(encode).collect::<Vec<_>>(), Vec::new());
-    let records = records.iter().map(|(kind, payload)| (*kind, &payload[..]));
-    let applied = published.apply_records::<Box<dyn std::error::Error>>(records, &mut |effect| effects.push(effect));
-    applied.map(|()| effects).map_err(|(index, error)| (index, error.to_string()))
-}
-
+/// Publishes the decided events as one group, and returns them.
 fn events_of(harness: &mut Harness) -> Vec<Event> {
     harness.publish().into_iter().map(|(_, event)| event).collect()
 }
@@ -77,7 +64,7 @@ fn compare(seed: u64, index_bytes: usize, keys: u64) -> (usize, usize) {
     let [(bulk, mut bulk_log), (single, mut single_log)] =
         [(); 2].map(|()| harness(limits(index_bytes), FIRST, 1 << 40));
     let both: [&Arc<Sequencer>; 2] = [&bulk, &single];
-    let (mut random, mut grouped) = (Random::new(seed), bulk_log.published.clone());
+    let (mut random, mut stepwise) = (Random::new(seed), bulk_log.published.clone());
     let (mut open, mut in_bulk, mut refusals) = (Vec::new(), 0, 0);
     for round in 0..40 {
         let now = NOW.plus_ms(round * 10);
@@ -119,9 +106,11 @@ fn compare(seed: u64, index_bytes: usize, keys: u64) -> (usize, usize) {
 
         let events = events_of(&mut bulk_log);
         assert_eq!(events, events_of(&mut single_log), "seed {seed}, round {round}");
-        apply_as_group(&mut grouped, &events).unwrap();
-        assert_eq!(grouped.next_snapshot().in_progress, single_log.publisher.sequencer().snapshot().in_progress);
-        assert!(grouped.save_image() == single_log.published.save_image(), "seed {seed}, round {round}");
+        for event in events {
+            harness::apply(&mut stepwise, event);
+        }
+        assert_eq!(stepwise.next_snapshot().in_progress, bulk.snapshot().in_progress, "seed {seed}, round {round}");
+        assert!(stepwise.save_image() == bulk_log.published.save_image(), "seed {seed}, round {round}");
         assert_eq!((bulk.open_len(), bulk.pending_len()), (single.open_len(), single.pending_len()));
     }
     (in_bulk, refusals)
@@ -155,9 +144,16 @@ fn full_ring_leaves_a_bulk_undecided() {
 
 #[test]
 fn group_with_a_repeated_end_names_that_record() {
-    let (sequencer, log) = harness(limits(1 << 12), FIRST, 1 << 40);
-    drop(sequencer);
     let commit = |tx| Event::Commit { tx: WritePointer(FIRST + tx), stored: ChangeIds::new() };
     let events = [Event::Begin(harness::begin_record(FIRST, 3)), commit(1), commit(0), commit(1), commit(2)];
-    assert_eq!(apply_as_group(&mut log.published.clone(), &events).unwrap_err().0, 3);
+    let mut context = PointerContext::default();
+    let records = events.map(|event| {
+        let mut payload = Vec::new();
+        event.encode(&mut context, &mut payload);
+        (event.kind() as u8, payload)
+    });
+    let records = records.iter().map(|(kind, payload)| (*kind, &payload[..]));
+    let mut published = harness::started(16, NOW, FIRST, 1 << 40);
+    let (index, _) = published.apply_records::<Box<dyn std::error::Error>>(records, &mut drop).unwrap_err();
+    assert_eq!(index, 3);
 }

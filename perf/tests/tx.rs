@@ -9,6 +9,7 @@ use seriatim_client::Address;
 use seriatim_net::{Failure, Options, Server, ServerOptions, Stop, StorageKind};
 use seriatim_perf::{
     Arrival, EmbeddedTarget, Error, Kind, Load, LoadError, Moment, Report, Transport, drive_embedded, drive_server,
+    drive_server_chained,
 };
 
 /// Far longer than any of these runs: what ends them is their count, or a failure.
@@ -101,6 +102,20 @@ fn a_load_of_few_keys_conflicts_and_rolls_back() {
     assert_eq!(report.whole.errors, 0, "{report:?}");
     // Refused transactions were aborted.
     assert_eq!(open_and_invalid(&server), (0, 0));
+}
+
+#[test]
+fn chained_load_adds_up_and_sees_its_own_commits() {
+    let server = Running::in_memory();
+    // Each transaction writes the one key, so it would conflict with a predecessor that it does not see.
+    let alone =
+        drive_server_chained(&Load { keys: 1, ..counted(1, 1, 500) }, server.address(), &mut silent).expect("runs");
+    assert_eq!((alone.whole.begun, alone.whole.commits), (500, 500));
+    let load = Load { keys: 50, ..counted(4, 32, 4_000) };
+    let report = drive_server_chained(&load, server.address(), &mut silent).expect("runs");
+    assert_adds_up(&report);
+    assert!(report.conflicts > 0 && report.commits > 0, "{report:?}");
+    assert_eq!((report.whole.begun, report.whole.errors, open_and_invalid(&server)), (4_000, 0, (0, 0)));
 }
 
 #[test]

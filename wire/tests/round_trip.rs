@@ -27,6 +27,11 @@ fn handshake_round_trips_and_ignores_trailing_bytes() {
     bytes.extend_from_slice(b"new");
     bytes[..4].copy_from_slice(&longer);
     assert!(matches!(answer(&bytes), Reply::Hello(read) if read == reply));
+    for features in [Features::default(), Features::CHAINED_BEGIN, Features(1 << 63)] {
+        let bytes = written(|out| reply.encode_with(out, 1, features));
+        assert!(matches!(answer(&bytes), Reply::Hello(read) if read == reply));
+        assert_eq!(Features::of_hello_reply(&bytes[HEADER_BYTES..]), features);
+    }
 }
 
 #[test]
@@ -296,4 +301,21 @@ fn too_many_members_or_bad_addresses_are_rejected() {
         assert_eq!(add(id, peer, rack).check(), Err(MembersRefusal::NoSuchAddress), "{id} {peer} {rack}");
     }
     assert_eq!(MembersChange::Remove { id: 0 }.check(), Err(MembersRefusal::NoSuchAddress));
+}
+
+#[test]
+fn consecutive_commits_encode_as_single_ones() {
+    let refusal = Err(CommitError::Expired { tx: WritePointer(9) });
+    let outcomes =
+        [Ok(CommitNumber(300)), Ok(CommitNumber(301)), Ok(CommitNumber(302)), refusal.clone(), Ok(CommitNumber(303))];
+    let bytes = written(|out| {
+        let mut reply = reply::CommitWriter::new(out, 1);
+        reply.push_committed(CommitNumber(300), 3);
+        reply.push(&refusal);
+        reply.push_committed(CommitNumber(7), 0);
+        reply.push_committed(CommitNumber(303), 1);
+        reply.finish();
+    });
+    assert_eq!(bytes, written(|out| reply::commit(out, 1, outcomes.clone())));
+    assert!(matches!(answer(&bytes), Reply::Commit(read) if read.clone().eq(outcomes)));
 }

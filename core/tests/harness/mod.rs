@@ -18,7 +18,7 @@ pub struct Harness {
     pub published: Published,
     /// Number of transaction ends that were published.
     pub ends: usize,
-    /// Kind and length of each record of the current group. Reused, as is `payload`, so benchmarks time no allocation.
+    /// Kind and end offset of each record of the current group. Reused, as is `payload`, so benchmarks time no allocation.
     records: Vec<(u8, usize)>,
     payload: Vec<u8>,
 }
@@ -110,24 +110,35 @@ impl Harness {
         self.ends += update_decided(&mut self.publisher, apply(&mut self.published, event));
     }
 
-    /// Drains at most `max` events, passes each to `visit`, and applies them as one group.
-    pub fn apply_group(&mut self, max: usize, mut visit: impl FnMut(Ticket, &Event)) {
-        self.records.clear();
-        self.payload.clear();
+    /// Empties at most `max` slots of the ring, passes each to `visit`, and applies their events as one group.
+    pub fn apply_group(&mut self, max: usize, mut visit: impl FnMut(Ticket, &Decided)) {
+        let Harness { publisher, published, ends, records, payload } = self;
+        records.clear();
+        payload.clear();
         let mut context = PointerContext::default();
-        self.publisher.drain(max, |ticket, event| {
-            let start = self.payload.len();
-            event.encode(&mut context, &mut self.payload);
-            self.records.push((event.kind() as u8, self.payload.len() - start));
-            visit(ticket, &event);
+        publisher.drain_decided(max, |ticket, decided| {
+            match &decided {
+                Decided::One(event) => {
+                    event.encode(&mut context, payload);
+                    records.push((event.kind() as u8, payload.len()));
+                }
+                Decided::Bulk(bulk) => bulk.iter().for_each(|(tx, stored)| {
+                    context.put_end(payload, tx, stored);
+                    records.push((bulk.kind() as u8, payload.len()));
+                }),
+            }
+            visit(ticket, &decided);
         });
-        let (mut context, mut rest) = (PointerContext::default(), &self.payload[..]);
-        for (kind, length) in &self.records {
-            let (record, behind) = rest.split_at(*length);
-            rest = behind;
-            let event = Event::decode(*kind, record, &mut context).expect("event decodes");
-            self.ends += update_decided(&mut self.publisher, self.published.apply(&event).expect("event was rejected"));
-        }
+        let mut start = 0;
+        let records = records.iter().map(|(kind, end)| (*kind, &payload[std::mem::replace(&mut start, *end)..*end]));
+        let applied = published.apply_records::<Box<dyn std::error::Error>>(records, &mut |effect| match effect {
+            Effect::Ended(pointers) => {
+                *ends += (pointers.end - pointers.start) as usize;
+                publisher.forget_range(pointers);
+            }
+            Effect::Applied(applied) => *ends += update_decided(publisher, applied),
+        });
+        applied.expect("event was rejected");
     }
 
     /// Makes the applied events visible to new transactions.
@@ -138,7 +149,7 @@ impl Harness {
     /// Publishes at most `max` events and returns them.
     pub fn publish_some(&mut self, max: usize) -> Vec<(Ticket, Event)> {
         let mut events = Vec::new();
-        self.apply_group(max, |ticket, event| events.push((ticket, event.clone())));
+        self.apply_group(max, |ticket, decided| decided.clone().for_each(|event| events.push((ticket, event))));
         if !events.is_empty() {
             self.publish_snapshot();
         }
