@@ -91,6 +91,7 @@ fn child_ends_no_inherited_transaction(client: &Client) {
     let (tx, mut context) = open.unwrap();
     fork(&mut || {
         assert!(matches!(tx.commit(&ChangeSet::default()), Err(Error::Forked { .. })));
+        assert!(matches!(tx.commit_and_begin(&ChangeSet::default()), Err(Error::Forked { .. })));
         assert!(matches!(tx.commit_with(Writes::new().put("bern", b"a", b"x")), Err(Error::Forked { .. })));
         assert!(matches!((tx.abort(), tx.invalidate()), (Err(Error::Forked { .. }), Err(Error::Forked { .. }))));
         assert_eq!(context.abort().unwrap_err().state(), TransactionState::Unknown);

@@ -1,6 +1,7 @@
 //! The blocking client, with its transactions, pipelines and atomic batches.
 
 pub(crate) mod batch;
+pub(crate) mod chained;
 pub(crate) mod client;
 pub(crate) mod pipeline;
 pub(crate) mod read_snapshot;

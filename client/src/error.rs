@@ -123,6 +123,18 @@ pub enum Error {
     /// An argument that the protocol cannot carry. Nothing was sent.
     #[error("invalid argument: {0}")]
     InvalidArgument(DecodeError),
+    /// The begin of [`Tx::commit_and_begin`](crate::Tx::commit_and_begin) failed. The commit is durable, so this error
+    /// is never retryable: `cause` shows whether another begin may succeed.
+    #[error("transaction {tx} committed as number {csn}, but the next one did not begin: {cause}")]
+    NextBegin {
+        /// The committed transaction.
+        tx: WritePointer,
+        /// Its commit number.
+        csn: CommitNumber,
+        /// The error of the begin.
+        #[source]
+        cause: Arc<Error>,
+    },
 }
 
 /// The status of a transaction, as a clause.
@@ -249,7 +261,7 @@ pub enum Outcome {
     Undecided,
     /// It did not commit and never will.
     NotCommitted,
-    /// An earlier call committed it.
+    /// An earlier call committed it, or only the next begin failed.
     Committed(CommitNumber),
     /// Not known.
     Unknown,
@@ -269,6 +281,7 @@ impl Error {
             Error::Unknown { .. } | Error::Service(_) | Error::KeysTooLarge { .. } => false,
             Error::Write(_) | Error::Store(_) | Error::Members(_) => false,
             Error::OtherWrites { .. } | Error::Forked { .. } | Error::InvalidArgument(_) => false,
+            Error::NextBegin { .. } => false,
         }
     }
 
@@ -312,6 +325,7 @@ impl Error {
                 | CommitError::Expired { .. },
             )
             | Error::NotCommitted { .. } => Outcome::NotCommitted,
+            Error::NextBegin { csn, .. } => Outcome::Committed(*csn),
             Error::Unknown { .. }
             | Error::OtherWrites { .. }
             | Error::Forked { .. }

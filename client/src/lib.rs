@@ -147,6 +147,7 @@ mod tasks;
 mod util;
 
 pub use blocking::batch::{RecordedBatch, Writes};
+pub use blocking::chained::Chained;
 pub use blocking::client::Client;
 pub use blocking::pipeline::{Pipeline, Pipelined};
 pub use blocking::read_snapshot::ReadSnapshot;

@@ -1,6 +1,7 @@
 //! The integration tests in one binary, so that their helpers are compiled and linked once.
 
 mod callers;
+mod chained;
 mod cluster;
 mod context;
 mod double;

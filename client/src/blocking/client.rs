@@ -88,7 +88,7 @@ impl Client {
     }
 
     fn begin_by(&self, options: BeginOptions, label: Option<&Arc<str>>) -> Result<Tx, Error> {
-        Tx::from_reply(self.ask(Call::Begin(options, label))?, &self.connection, options)
+        Tx::from_reply(self.ask(Call::Begin(options, label))?, &self.connection, options, label)
     }
 
     /// The newest snapshot, for reading without a transaction.

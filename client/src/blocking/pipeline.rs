@@ -98,7 +98,7 @@ impl<'p> Pipeline<'p> {
                 Ok(tx) => Ok(tx),
                 Err(first) => call_retry::ask(caller, Call::Begin(options, None), deadline, Some(first))
                     .await
-                    .and_then(|done| Tx::from_reply(done, &connection, options)),
+                    .and_then(|done| Tx::from_reply(done, &connection, options, None)),
             });
         }
         for ((tx, _), submission) in commits.into_iter().zip(submissions) {

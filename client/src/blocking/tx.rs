@@ -29,6 +29,8 @@ pub struct Tx {
     pointer: WritePointer,
     snapshot: Arc<Snapshot>,
     options: BeginOptions,
+    /// The label of the begin, if it overrode the client's.
+    label: Option<Arc<str>>,
     /// The write pointer was read, so stores may hold writes.
     dirty: AtomicBool,
     /// The transaction is known to have ended.
@@ -59,6 +61,7 @@ impl Tx {
             pointer,
             snapshot,
             options,
+            label: None,
             dirty: AtomicBool::new(false),
             ended: AtomicBool::new(false),
             checkpoints: Mutex::default(),
@@ -73,9 +76,21 @@ impl Tx {
         reply: Done,
         connection: &Arc<SharedConnection>,
         options: BeginOptions,
+        label: Option<&Arc<str>>,
     ) -> Result<Tx, Error> {
         let Done::Begun { pointer, snapshot } = reply else { return Err(reply.unexpected()) };
-        Ok(Tx::new(Arc::clone(connection), pointer, snapshot, options))
+        let mut tx = Tx::new(Arc::clone(connection), pointer, snapshot, options);
+        tx.label = label.cloned();
+        Ok(tx)
+    }
+
+    /// The transaction in the reply to a begin with this one's options and label.
+    pub(crate) fn successor(&self, reply: Done) -> Result<Tx, Error> {
+        Tx::from_reply(reply, &self.connection, self.options, self.label())
+    }
+
+    pub(crate) fn label(&self) -> Option<&Arc<str>> {
+        self.label.as_ref()
     }
 
     /// The version to write under: the newest pointer. Calling this marks the transaction as having possibly written.

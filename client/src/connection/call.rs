@@ -18,6 +18,9 @@ use crate::protocol::session::Session;
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum Call<'c> {
     Begin(BeginOptions, Option<&'c Arc<str>>),
+    /// A begin that waits for the commits before it. It is a plain one if a reconnect has led to a server without that
+    /// feature, so the caller checks the snapshot.
+    ChainedBegin(BeginOptions, Option<&'c Arc<str>>),
     Commit(WritePointer, Submission<'c>),
     CanCommit(WritePointer, &'c ChangeSet),
     Checkpoint(WritePointer, u32),
@@ -43,6 +46,9 @@ impl Call<'_> {
     pub fn put(self, session: &mut Session) -> Result<AnswerPlace, CommitError> {
         Ok(match self {
             Call::Begin(options, label) => session.begin_as(options, label, 1),
+            Call::ChainedBegin(options, label) => {
+                session.begin_chained(options, label, 1).unwrap_or_else(|| session.begin_as(options, label, 1))
+            }
             Call::Commit(tx, submission) => session.commit(tx, submission)?,
             Call::CanCommit(tx, changes) => session.can_commit(tx, changes)?,
             Call::Checkpoint(tx, number) => session.checkpoint(tx, number),

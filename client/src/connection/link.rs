@@ -22,7 +22,7 @@ use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashMap;
-use seriatim_wire::{ErrorCode, HelloReply};
+use seriatim_wire::{ErrorCode, Features, HelloReply};
 
 use crate::config::address::{Address, Addresses};
 use crate::config::options::ClientOptions;
@@ -236,6 +236,11 @@ impl Link {
     /// The server's reply to the latest handshake.
     pub fn hello(&self) -> HelloReply {
         self.lock().hello
+    }
+
+    /// True if the server of the latest handshake accepts chained begins.
+    pub fn has_chained_begins(&self) -> bool {
+        self.lock().session.features().contains(Features::CHAINED_BEGIN)
     }
 
     pub fn in_flight(&self) -> usize {

@@ -92,7 +92,7 @@ impl AsyncClient {
     pub async fn begin(&self, options: BeginOptions) -> Result<AsyncTx, Error> {
         // There is no await between the reply and the guard, so cancellation cannot leak the transaction.
         let reply = self.ask(Call::Begin(options, None)).await?;
-        Tx::from_reply(reply, self.client.connection(), options).map(AsyncTx::new)
+        Tx::from_reply(reply, self.client.connection(), options, None).map(AsyncTx::new)
     }
 
     /// As [`Client::begin_as`].
@@ -102,7 +102,7 @@ impl AsyncClient {
     pub async fn begin_as(&self, options: BeginOptions, label: &str) -> Result<AsyncTx, Error> {
         let label = label.into();
         let reply = self.ask(Call::Begin(options, Some(&label))).await?;
-        Tx::from_reply(reply, self.client.connection(), options).map(AsyncTx::new)
+        Tx::from_reply(reply, self.client.connection(), options, Some(&label)).map(AsyncTx::new)
     }
 
     /// Runs a closure in a transaction and commits the change set that it returns with its value. Conflicts and

@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Snapshot, Status, WritePointer};
 use seriatim_wire::Op;
 
+use crate::blocking::chained::Chained;
 use crate::blocking::tx::Tx;
 use crate::connection::call::Call;
 use crate::error::Error;
@@ -110,6 +111,17 @@ impl AsyncTx {
         let result = self.caller().commit(self.id(), submission).await;
         self.tx.learn_outcome(&result);
         result
+    }
+
+    /// As [`Tx::commit_and_begin`]. If the future is dropped, the next transaction is aborted, and the commit may still
+    /// succeed.
+    ///
+    /// # Errors
+    /// As [`Tx::commit`].
+    pub async fn commit_and_begin(&self, changes: &ChangeSet) -> Result<Chained<AsyncTx>, Error> {
+        self.finish_checkpoint().await;
+        let Chained { csn, next } = self.tx.commit_and_begin_by(&self.caller(), changes).await?;
+        Ok(Chained { csn, next: next.map(AsyncTx::new) })
     }
 
     /// As [`Tx::abort`].

@@ -44,10 +44,14 @@ pub type Hook = Box<dyn FnMut(&mut Sequencer, &Request<'_>, u64, &mut Vec<u8>) -
 /// The smallest sequencer: no conflicts, no deadlines, no disk.
 pub struct Sequencer {
     pub hello: HelloReply,
+    /// The features that it announces. It commits at once, so every begin sees the commits before it.
+    pub features: Features,
     pub snapshot: Arc<Snapshot>,
     pub next: WritePointer,
     pub status: BTreeMap<WritePointer, Status>,
     pub seen: Vec<Seen>,
+    /// The op and the flags of the frames of each read.
+    pub reads: Vec<Vec<(u8, u8)>>,
     pub connections: usize,
     /// Connections that have ended.
     pub ended: usize,
@@ -69,10 +73,12 @@ impl Sequencer {
         let bases = vec![Arc::clone(&snapshot)];
         Sequencer {
             hello,
+            features: Features::ALL,
             snapshot,
             next: first,
             status: BTreeMap::new(),
             seen: Vec::new(),
+            reads: Vec::new(),
             connections: 0,
             ended: 0,
             bases,
@@ -182,7 +188,7 @@ impl Sequencer {
                         &ErrorReply { closes: true, ..ErrorReply::new(ErrorCode::WrongStore, "not here") },
                     );
                 }
-                _ => self.hello.encode(out, id),
+                _ => self.hello.encode_with(out, id, self.features),
             },
             Request::Begin(BeginRequest { count, base, .. }) => {
                 let snapshot = Arc::clone(&self.snapshot);
@@ -429,10 +435,12 @@ fn converse(mut stream: Stream, sequencer: &Mutex<Sequencer>, gate: &Gate) {
             closed = gate.changed.wait(closed).unwrap();
         }
         drop(closed);
-        let mut alive = true;
+        let (mut alive, mut read) = (true, Vec::new());
         while alive && let Ok(Some(frame)) = input.next_frame() {
+            read.push((frame.op, frame.flags));
             alive = sequencer.lock().unwrap().handle(&frame, &mut out);
         }
+        sequencer.lock().unwrap().reads.push(read);
         if stream.write(&out).is_err() || !alive {
             break;
         }
