@@ -1,6 +1,6 @@
 """A client of Seriatim, the transaction sequencer. The asyncio client is in `seriatim.aio`."""
 
-from .client import Client, Transaction, connect
+from .client import Chain, Client, Transaction, connect
 from .errors import (
     BeginRefused,
     CommitRefused,
@@ -32,6 +32,7 @@ __all__ = [
     "Batch",
     "BeginRefused",
     "Cause",
+    "Chain",
     "Client",
     "CleanBound",
     "CommitRefused",

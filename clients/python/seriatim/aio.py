@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING, Any, Callable, Optional, TypeVar, Union
 from . import arguments
 from .aio_link import Link, open_link
 from .base import BaseClient, log
+from .chain import BaseChain
 from .errors import Interrupted, Late, Lost, SeriatimError, Unavailable, WrongType
 from .interrupts import from_handler, reraise_interrupt
 from .messages import Batch, Begin, CleanBound, HotId, ServerState, Status, begin_options
@@ -98,6 +99,51 @@ class Transaction(Changes):
         finally:
             self._abandon()
             self._client._send_cleanups()
+
+
+class Chain(BaseChain):
+    """As the blocking `seriatim.Chain`, for one task at a time."""
+
+    def __init__(self, client: Client, options: Begin) -> None:
+        super().__init__(options)
+        self._client = client
+
+    async def __aenter__(self) -> Chain:
+        self._open = True
+        return self
+
+    async def __aexit__(self, *error: object) -> None:
+        await self._client._run(self._close())
+
+    def transaction(self) -> Transaction:
+        """The next transaction, for an `async with` block. It ends and fails as one of `Client.transaction` does."""
+        self._check_open()
+        tx = Transaction(self._client, self._options)
+        tx._chain = self
+        return tx
+
+    async def run(self, function: Callable[[Transaction], Awaitable[T]], *, retries: int = 10) -> T:
+        """As `Client.run`, in the chain's next transaction."""
+        return await _retry(self.transaction, function, retries)
+
+
+async def _retry(new: Callable[[], Transaction], function: Callable[[Transaction], Awaitable[T]], retries: int) -> T:
+    arguments.function(function)
+    arguments.retries(retries)
+    for attempt, pause in enumerate(pauses()):
+        tx = new()
+        try:
+            async with tx:
+                pending = function(tx)
+                if not inspect.isawaitable(pending):
+                    raise WrongType("the asyncio client needs an async function")
+                result = await pending
+            return result
+        except SeriatimError as error:
+            if attempt >= retries or not tx._may_retry(error):
+                raise
+        await asyncio.sleep(jitter(pause))
+    raise AssertionError("unreachable: pauses() is infinite")
 
 
 class _Connection:
@@ -219,22 +265,14 @@ class Client(BaseClient[_Loops]):
 
         The other arguments are those of `transaction`. Side effects of `function` may happen several times.
         """
-        arguments.function(function)
-        arguments.retries(retries)
-        for attempt, pause in enumerate(pauses()):
-            tx = self.transaction(label=label, timeout=timeout, long=long, deferred=deferred, detached=detached)
-            try:
-                async with tx:
-                    pending = function(tx)
-                    if not inspect.isawaitable(pending):
-                        raise WrongType("the asyncio client needs an async function")
-                    result = await pending
-                return result
-            except SeriatimError as error:
-                if attempt >= retries or not tx._may_retry(error):
-                    raise
-            await asyncio.sleep(jitter(pause))
-        raise AssertionError("unreachable: pauses() is infinite")
+        new = functools.partial(
+            self.transaction, label=label, timeout=timeout, long=long, deferred=deferred, detached=detached
+        )
+        return await _retry(new, function, retries)
+
+    def chain(self, *, label: Optional[str] = None, timeout: Optional[float] = None, deferred: bool = False) -> Chain:
+        """A chain of back-to-back transactions with these options, for an `async with` block. Each takes one round trip."""
+        return Chain(self, begin_options(label, timeout, False, deferred, False))
 
     def transactional(
         self,
@@ -449,7 +487,7 @@ class Client(BaseClient[_Loops]):
         address, (seconds, silence) = self._route.address, self._connect_limits()
         try:
             link = await open_link(session, address, seconds, self._tls, silence, self._reply_timeout)
-            session.welcome(await link.ask(session.hello(), seconds))
+            link.features = session.welcome(await link.ask(session.hello(), seconds))
             if self._closed:
                 raise Unavailable("the client is closed")
             connection.link = link

@@ -12,6 +12,7 @@ from typing import TYPE_CHECKING, Callable, Optional, TypeVar, Union
 
 from . import arguments
 from .base import BaseClient, log
+from .chain import BaseChain
 from .errors import Late, Lost, SeriatimError, Unavailable, WrongType
 from .interrupts import from_handler, reraise_interrupt
 from .link import Link
@@ -105,6 +106,52 @@ def _not_async(result: T) -> T:
     return result
 
 
+class Chain(BaseChain):
+    """Back-to-back transactions of one thread. Each commit also begins the next transaction, which saves a round trip.
+
+    A transaction sees the chain's earlier commits. Its snapshot and its timeout date from the previous commit, if that was less
+    than a second ago. The end of the `with` block aborts the transaction that the last commit began.
+    """
+
+    def __init__(self, client: Client, options: Begin) -> None:
+        super().__init__(options)
+        self._client = client
+
+    def __enter__(self) -> Chain:
+        self._open = True
+        return self
+
+    def __exit__(self, *error: object) -> None:
+        self._client._run(self._close())
+
+    def transaction(self) -> Transaction:
+        """The next transaction, for a `with` block. It ends and fails as one of `Client.transaction` does."""
+        self._check_open()
+        tx = Transaction(self._client, self._options)
+        tx._chain = self
+        return tx
+
+    def run(self, function: Callable[[Transaction], T], *, retries: int = 10) -> T:
+        """As `Client.run`, in the chain's next transaction."""
+        return _retry(self.transaction, function, retries)
+
+
+def _retry(new: Callable[[], Transaction], function: Callable[[Transaction], T], retries: int) -> T:
+    arguments.function(function)
+    arguments.retries(retries)
+    for attempt, pause in enumerate(pauses()):
+        tx = new()
+        try:
+            with tx:
+                result = _not_async(function(tx))
+            return result
+        except SeriatimError as error:
+            if attempt >= retries or not tx._may_retry(error):
+                raise
+        time.sleep(jitter(pause))
+    raise AssertionError("unreachable: pauses() is infinite")
+
+
 class _Connection:
     """The connection of one process."""
 
@@ -177,19 +224,14 @@ class Client(BaseClient[_Connection]):
 
         The other arguments are those of `transaction`. Side effects of `function` may happen several times.
         """
-        arguments.function(function)
-        arguments.retries(retries)
-        for attempt, pause in enumerate(pauses()):
-            tx = self.transaction(label=label, timeout=timeout, long=long, deferred=deferred, detached=detached)
-            try:
-                with tx:
-                    result = _not_async(function(tx))
-                return result
-            except SeriatimError as error:
-                if attempt >= retries or not tx._may_retry(error):
-                    raise
-            time.sleep(jitter(pause))
-        raise AssertionError("unreachable: pauses() is infinite")
+        new = functools.partial(
+            self.transaction, label=label, timeout=timeout, long=long, deferred=deferred, detached=detached
+        )
+        return _retry(new, function, retries)
+
+    def chain(self, *, label: Optional[str] = None, timeout: Optional[float] = None, deferred: bool = False) -> Chain:
+        """A chain of back-to-back transactions with these options, for a `with` block. Each takes one round trip."""
+        return Chain(self, begin_options(label, timeout, False, deferred, False))
 
     def transactional(
         self,
@@ -396,7 +438,7 @@ class Client(BaseClient[_Connection]):
                 raise Late(sent=False)
             link = Link(session, address, min(deadline, time.monotonic() + seconds), self._tls, silence, self._reply_timeout)
             session.check_process()
-            session.welcome(link.ask(session.hello(), min(deadline, time.monotonic() + seconds)))
+            link.features = session.welcome(link.ask(session.hello(), min(deadline, time.monotonic() + seconds)))
             return link
         except BaseException as error:
             connection.interrupted_seconds = spent + time.monotonic() - start

@@ -65,6 +65,16 @@ def read_welcome(reader: Reader) -> Welcome:
     return Welcome(reader.u16(), reader.take(16), reader.u64(), reader.u64(), *(reader.u32() for _ in range(5)))
 
 
+CHAINED_BEGIN = 1
+"""The feature bit of a server that accepts chained begins."""
+
+
+def read_features(reader: Reader) -> int:
+    """The features that follow the fields of `read_welcome`; none if the body ends before them."""
+    field = reader.rest()[:8]
+    return int.from_bytes(field, "little") if len(field) == 8 else 0
+
+
 class State(IntEnum):
     """The state of a transaction."""
 

@@ -50,6 +50,8 @@ class Ask(NamedTuple):
     body: bytes
     late: Optional[Callable[[Reader], Optional["Ask"]]] = None
     """Makes a cleanup request from a reply that arrives after the caller has given up."""
+    then: Optional["Ask"] = None
+    """A chained begin for the same write, if the server accepts one. Its reply goes to its `late`."""
 
     def __repr__(self) -> str:
         return f"Ask({self.op!r}, {len(self.body)} bytes)"  # The body of a hello contains the token.
@@ -132,21 +134,29 @@ class Session:
         """The first request of every connection."""
         return Ask(Op.HELLO, messages.hello(self._id, self._store, self._label, self._token))
 
-    def welcome(self, reply: Reader) -> None:
-        """Processes the reply to a hello, and pins the sequencer ID: another sequencer lacks this one's decisions."""
+    def welcome(self, reply: Reader) -> int:
+        """Processes the reply to a hello, and returns the features of its connection.
+
+        Pins the sequencer ID: another sequencer lacks this one's decisions.
+        """
         server = messages.read_welcome(reply)
         if server.version != messages.VERSION:
             raise ProtocolError(f"the server chose version {server.version}")
         self.server, self._store, self.reached_server = server, server.store, True
+        return messages.read_features(reply)
+
+    def known(self) -> tuple[Optional[Snapshot], int, int]:
+        """The newest snapshot, pointer and commit number, against which the reply to a request made now is read."""
+        return self._base, self._pointer, self._csn
 
     def begin(self, options: Begin) -> Steps[tuple[int, Snapshot]]:
         """The write pointer of a new transaction, and its snapshot."""
         for base in (self._base, None):
             pointer_before, csn_before = self._pointer, self._csn
-            reply = yield from self._request_pointers(Ask(Op.BEGIN, messages.begin(options, base), _abort_late))
-            pointer = self._read_pointers(reply, 1, pointer_before)
+            reply = yield from self._request_pointers(Ask(Op.BEGIN, messages.begin(options, base), abort_late))
+            pointer = self.read_pointers(reply, 1, pointer_before)
             try:
-                return pointer, self._read_snapshot(reply, base, csn_before)
+                return pointer, self.read_snapshot(reply, base, csn_before)
             except Mismatch:
                 # A later snapshot would not be this transaction's.
                 yield from self.abort(pointer)
@@ -158,7 +168,7 @@ class Session:
             asked, csn_before = time.monotonic(), self._csn
             reply = yield from self.ask(Op.SNAPSHOT, messages.snapshot(base))
             try:
-                snapshot = self._read_snapshot(reply, base, csn_before)
+                snapshot = self.read_snapshot(reply, base, csn_before)
             except Mismatch:
                 continue
             assert self.server is not None
@@ -172,16 +182,22 @@ class Session:
             raise BeginRefused("cannot get 2^32 or more timestamps at once: ask for fewer")
         count, before = arguments.unsigned("count", count, 32), self._pointer
         reply = yield from self._request_pointers(Ask(Op.TIMESTAMPS, varint(count)))
-        first = self._read_pointers(reply, count, before)
+        first = self.read_pointers(reply, count, before)
         reply.end()
         return range(first, first + count)
 
     def commit(
-        self, pointer: int, writes: Sequence[int], reads: Sequence[int] = (), marks: Sequence[int] = (), in_doubt: bool = False
+        self,
+        pointer: int,
+        writes: Sequence[int],
+        reads: Sequence[int] = (),
+        marks: Sequence[int] = (),
+        in_doubt: bool = False,
+        then: Optional[Ask] = None,
     ) -> Steps[int]:
-        """The commit number. `in_doubt`: an earlier, interrupted call may have sent the commit."""
+        """The commit number. `in_doubt`: an earlier, interrupted call may have sent the commit. `then`: see `Ask`."""
         csn = yield from self._decide(
-            pointer, Op.COMMIT, messages.commit(pointer, writes, reads, marks), messages.read_outcome, in_doubt
+            pointer, Op.COMMIT, messages.commit(pointer, writes, reads, marks), messages.read_outcome, in_doubt, then
         )
         self._csn = max(self._csn, csn)
         return csn
@@ -202,7 +218,13 @@ class Session:
         return (yield from self._decide(pointer, Op.RECORD, body, messages.read_recorded, in_doubt))
 
     def _decide(
-        self, pointer: int, op: Op, body: bytes, read: Callable[[Reader], Union[int, SeriatimError]], in_doubt: bool
+        self,
+        pointer: int,
+        op: Op,
+        body: bytes,
+        read: Callable[[Reader], Union[int, SeriatimError]],
+        in_doubt: bool,
+        then: Optional[Ask] = None,
     ) -> Steps[int]:
         """Sends a commit or record. Resending after a lost reply is safe: the server decides a transaction only
         once.
@@ -211,8 +233,9 @@ class Session:
             raise CommitRefused(f"the change set has {len(body)} bytes; the limit is {self.server.body_bytes_max}")
         try:
             for pause in pauses():
+                ask, then = Ask(op, body, then=then), None  # Only the first attempt begins a transaction.
                 try:
-                    outcome = read((yield Ask(op, body)))
+                    outcome = read((yield ask))
                 except Lost as lost:
                     reraise_interrupt(lost)
                     in_doubt = in_doubt or lost.sent
@@ -353,7 +376,7 @@ class Session:
             yield from _pause(pause, refusal)
         raise AssertionError("unreachable: pauses() is infinite")
 
-    def _read_pointers(self, reply: Reader, count: int, before: int) -> int:
+    def read_pointers(self, reply: Reader, count: int, before: int) -> int:
         """Reads the first of `count` pointers, which must exceed `before`, the highest seen before the request."""
         first, given = reply.u64(), reply.varint()
         if given != count:
@@ -363,7 +386,7 @@ class Session:
         self._pointer = max(self._pointer, first + count - 1)
         return first
 
-    def _read_snapshot(self, reply: Reader, base: Optional[Snapshot], csn_before: int) -> Snapshot:
+    def read_snapshot(self, reply: Reader, base: Optional[Snapshot], csn_before: int) -> Snapshot:
         try:
             snapshot = read_snapshot(reply, base)
         except Mismatch:
@@ -393,7 +416,7 @@ def _raise(error: Optional[SeriatimError]) -> None:
         raise error
 
 
-def _abort_late(reply: Reader) -> Optional[Ask]:
+def abort_late(reply: Reader) -> Optional[Ask]:
     """Aborts the transaction of an abandoned begin, which would otherwise expire and stay invalid."""
     if messages.read_refusal(reply) is not None:
         return None

@@ -10,6 +10,7 @@ from collections.abc import Mapping
 from typing import Any, Callable, NoReturn, Optional, Union
 
 from . import arguments
+from .chain import BaseChain
 from .errors import CommitRefused, Conflict, NotInProgress, Outcome, SeriatimError, Unavailable, UnknownOutcome, WrongType
 from .interrupts import from_handler, reraise_interrupt
 from .messages import Begin, Op, State, Status
@@ -27,6 +28,7 @@ class Changes:
     def __init__(self, session: Session, options: Begin) -> None:
         self._session = session  # Replaced at the begin, which may be in another process.
         self._options = options
+        self._chain: Optional[BaseChain] = None
         self._pointer: Optional[int] = None
         self._snapshot: Optional[Snapshot] = None
         self._pointer_was_read = False
@@ -120,16 +122,32 @@ class Changes:
         if self._pointer is not None:
             raise RuntimeError("a transaction begins only once")
         self._session = session
-        self._pointer, self._snapshot = yield from session.begin(self._options)
+        steps = session.begin(self._options) if self._chain is None else self._chain._begin(session)
+        self._pointer, self._snapshot = yield from steps
 
     def _commit(self) -> Steps[int]:
         # An interrupted record is repeated: a plain commit in its place would drop the writes.
-        return self._decide(self._parts if self._in_doubt else None)
+        parts = self._parts if self._in_doubt else None
+        if self._chain is None or parts is not None:
+            return self._decide(parts)
+        return self._commit_and_begin(self._chain)
+
+    def _commit_and_begin(self, chain: BaseChain) -> Steps[int]:
+        spare = chain._new_spare(self._session)
+        if spare is None:
+            return (yield from self._decide(None))
+        try:
+            csn = yield from self._decide(None, spare.ask())
+            chain._keep(spare, csn)
+            return csn
+        except BaseException:
+            spare.discard()
+            raise
 
     def _record(self, parts: Mapping[str, bytes]) -> Steps[int]:
         return self._decide(arguments.writes(parts))
 
-    def _decide(self, parts: Optional[dict[str, bytes]]) -> Steps[int]:
+    def _decide(self, parts: Optional[dict[str, bytes]], then: Optional[Ask] = None) -> Steps[int]:
         """Commits, or records if there are `parts`. Returns the commit number, or 0 for a record."""
         pointer = self._begun()
         self._session.check_process()
@@ -143,7 +161,7 @@ class Changes:
         self._in_doubt = True
         try:
             if parts is None:
-                self.csn = yield from self._session.commit(pointer, *changes, repeated)
+                self.csn = yield from self._session.commit(pointer, *changes, repeated, then)
             else:
                 yield from self._session.record(parts, pointer, *changes, repeated)
         except SeriatimError as error:

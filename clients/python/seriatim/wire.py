@@ -10,6 +10,7 @@ from .errors import ProtocolError
 _HEADER = Struct("<IBBHQ")
 BODY_BYTES_MAX = 16 << 20
 ERROR = 0xFF
+CHAINED = 2
 _MORE = 1
 _u16, _u32, _u64 = Struct("<H"), Struct("<I"), Struct("<Q")
 
@@ -113,9 +114,9 @@ class Frame(NamedTuple):
     body: bytes
 
 
-def frame(op: int, request_id: int, body: bytes) -> bytes:
+def frame(op: int, request_id: int, body: bytes, flags: int = 0) -> bytes:
     """A request's frame."""
-    return _HEADER.pack(len(body), op, 0, 0, request_id) + body
+    return _HEADER.pack(len(body), op, flags, 0, request_id) + body
 
 
 class Frames:

@@ -96,9 +96,9 @@ class Interrupts(unittest.TestCase):
 
         return handler
 
-    def sweep(self, sweep: Sweep, *, reconnect: bool = False, fail: bool = False) -> None:
+    def sweep(self, sweep: Sweep, *, reconnect: bool = False, fail: bool = False, chain: Any = None) -> None:
         for _ in sweep:
-            attempt, self.raised = Attempt(self.client, next(self.keys)), None
+            attempt, self.raised = Attempt(chain or self.client, next(self.keys)), None
             sweep.phase = lambda attempt=attempt: not reconnect and attempt.pointer is None
             if reconnect:
                 self.client._local()[1].link.close()
@@ -130,6 +130,11 @@ class Interrupts(unittest.TestCase):
     def test_handler_errors_are_not_taken_for_replies(self) -> None:
         self.start()
         self.sweep(Sweep(self.raising(lambda: seriatim.Conflict(1, 1, None, ""))))
+
+    def test_interrupt_anywhere_in_a_chain(self) -> None:
+        self.start()
+        with self.client.chain() as chain:
+            self.sweep(Sweep(self.raising(lambda: seriatim.Conflict(1, 1, None, "")), (*STATEFUL, "chain")), chain=chain)
 
     def test_interrupt_anywhere_in_a_rollback(self) -> None:
         self.start()

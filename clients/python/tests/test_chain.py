@@ -1,0 +1,230 @@
+"""Chains against a real server: a block's outcome is its own, it sees the commit before it, and no transaction leaks."""
+
+import asyncio
+import contextlib
+import os
+import threading
+import unittest
+from collections.abc import Iterator
+from typing import Any, Callable, Optional
+from unittest import mock
+
+import seriatim
+from seriatim import Outcome, State, aio, chain, messages
+from seriatim.link import Link
+from seriatim.messages import Op
+from seriatim.wire import CHAINED, Frame, Reader
+
+from .server import Proxy, Server
+from .test_server import once
+
+BEGIN, COMMIT, ABORT, CHAINED_BEGIN = (Op.BEGIN, 0), (Op.COMMIT, 0), (Op.ABORT, 0), (Op.BEGIN, CHAINED)
+
+
+@contextlib.contextmanager
+def writes() -> Iterator[list[list[tuple[int, int]]]]:
+    """Records the op and the flags of the frames in each write of the blocking client."""
+    seen, send = [], Link._send
+
+    def record(link: Link, call: Any) -> None:
+        data, frames = b"".join(link._queue), []
+        while data:
+            frames.append((data[4], data[5]))
+            data = data[16 + int.from_bytes(data[:4], "little") :]
+        if frames:
+            seen.append(frames)
+        send(link, call)
+
+    with mock.patch.object(Link, "_send", record):
+        yield seen
+
+
+def write(tx: Any, key: str = "alice") -> int:
+    """Two of these conflict unless the second sees the first."""
+    tx.write(key)
+    return int(tx.write_pointer)
+
+
+class Chains(unittest.TestCase):
+    def setUp(self) -> None:
+        self.server = Server("--dev")
+        self.addCleanup(self.server.close)
+        self.client = self.connect(self.server.address)
+        # A busy machine must not make a spare stale.
+        patch = mock.patch.object(chain, "_SPARE_SECONDS_MAX", 600.0)
+        patch.start()
+        self.addCleanup(patch.stop)
+
+    def connect(self, address: str, **options: Any) -> seriatim.Client:
+        client = seriatim.connect(address, **options)
+        self.addCleanup(client.close)
+        return client
+
+    def through(self, passes: Callable[[Frame], Optional[bool]]) -> str:
+        proxy = Proxy(self.server, passes)
+        self.addCleanup(proxy.close)
+        return proxy.address
+
+    def assert_ended(self, commits: int, aborts: int) -> None:
+        self.client.abort(self.client.run(lambda tx: tx.write_pointer))  # Its commit publishes all earlier ends.
+        numbers = self.client.state().numbers
+        found = numbers["csn"] - 1, numbers["outcomes"] - numbers["csn"], numbers["open"], numbers["invalid"]
+        self.assertEqual(found, (commits, aborts, 0, 0))
+
+    def test_one_write_carries_the_commit_and_the_begin(self) -> None:
+        with writes() as seen, self.client.chain() as transactions:
+            first = transactions.run(write, retries=0)
+            with transactions.transaction() as tx:
+                self.assertTrue(tx.is_visible(first))
+                write(tx)
+        self.assertEqual(seen, [[BEGIN], [COMMIT, CHAINED_BEGIN], [COMMIT, CHAINED_BEGIN], [ABORT]])
+        self.assert_ended(2, 1)
+
+    def test_server_without_the_feature_gets_plain_begins(self) -> None:
+        self.assertEqual([messages.read_features(Reader(rest)) for rest in (b"", b"\1", b"\3" + bytes(9))], [0, 0, 3])
+        with mock.patch.object(messages, "read_features", return_value=0):
+            client = self.connect(self.server.address)
+        with writes() as seen, client.chain() as transactions:
+            for _ in range(2):
+                transactions.run(write, retries=0)
+        self.assertEqual(seen, [[BEGIN], [COMMIT]] * 2)
+
+    def test_chained_transaction_has_the_label(self) -> None:
+        with self.client.chain(label="import") as transactions:
+            transactions.run(write)
+            with self.assertRaises(seriatim.Conflict) as raised, self.client.transaction() as loser:
+                write(loser)
+                transactions.run(write)
+        self.assertEqual(raised.exception.label, "import")
+
+    def test_conflict_rolls_back_and_aborts_the_spare(self) -> None:
+        undone = []
+        with self.client.chain() as transactions:
+            with self.assertRaises(seriatim.Conflict), transactions.transaction() as tx:
+                tx.on_rollback(lambda: undone.append(True))
+                write(tx)
+                self.client.run(write)
+            self.assertEqual((undone, tx.outcome), ([True], Outcome.NOT_COMMITTED))
+            self.assert_ended(1, 2)
+
+    def test_refused_begin_does_not_fail_the_commit(self) -> None:
+        refused = messages.begin(messages.Begin(timeout=0), None)
+        with self.client.chain() as transactions:
+            with transactions.transaction() as tx, mock.patch.object(messages, "begin", return_value=refused):
+                write(tx)
+                tx.commit()
+            self.assertEqual(tx.outcome, Outcome.COMMITTED)
+            transactions.run(write, retries=0)
+        self.assert_ended(2, 1)
+
+    def test_next_sees_a_commit_whose_reply_was_lost(self) -> None:
+        with self.connect(self.through(once(Op.COMMIT))).chain() as transactions:
+            first = transactions.run(write, retries=0)
+            self.assertTrue(transactions.run(lambda tx: tx.is_visible(first)))
+
+    def test_spare_that_overtook_a_resent_commit_is_replaced(self) -> None:
+        ask, held = Link.ask, []
+
+        def overloaded_once(link: Link, step: Any, until: float) -> Reader:
+            """Sends the first chained begin without its commit, and reports that commit as refused for overload."""
+            if step.then is None or held:
+                return ask(link, step, until)
+            held.append(ask(link, step._replace(op=Op.PING, body=b""), until))
+            self.client.ping()
+            return Reader(b"\7\3")
+
+        with mock.patch.object(Link, "ask", overloaded_once), self.client.chain() as transactions:
+            for _ in range(2):
+                transactions.run(write, retries=0)
+        self.assert_ended(2, 2)
+
+    def test_commit_in_doubt_is_unknown(self) -> None:
+        client = self.connect(self.through(lambda reply: reply.op != Op.COMMIT + 0x80))
+        with client.chain() as transactions, transactions.transaction() as tx:
+            write(tx)
+            self.assertRaises(seriatim.UnknownOutcome, tx.commit, timeout=1)
+        self.assertEqual((tx.outcome, self.client.settle(tx.write_pointer).state), (Outcome.UNKNOWN, State.COMMITTED))
+
+    def test_stale_spare_is_replaced(self) -> None:
+        with mock.patch.object(chain, "_SPARE_SECONDS_MAX", 0.0), self.client.chain() as transactions:
+            transactions.run(write)
+            self.client.run(write)
+            transactions.run(write, retries=0)
+        self.assert_ended(3, 2)
+
+    def test_end_without_a_server_raises_nothing(self) -> None:
+        with self.connect(self.server.address, timeout=1).chain() as transactions:
+            transactions.run(write)
+            self.server.kill()
+
+    def test_chain_works_only_in_its_block(self) -> None:
+        transactions = self.client.chain()
+        self.assertRaises(RuntimeError, transactions.transaction)
+        with contextlib.ExitStack() as later:
+            with transactions:
+                write(later.enter_context(transactions.transaction()))
+        self.assertRaises(RuntimeError, transactions.run, write)
+        self.assert_ended(1, 0)
+
+    def test_forked_child_leaves_the_spare_to_its_parent(self) -> None:
+        with self.client.chain() as transactions:
+            transactions.run(write)
+            child = os.fork()
+            if child == 0:
+                try:
+                    transactions.run(lambda tx: write(tx, "bob"), retries=0)
+                    transactions.__exit__()
+                finally:
+                    os._exit(0)
+            os.waitpid(child, 0)
+            transactions.run(write, retries=0)
+        self.assert_ended(3, 2)
+
+    def test_threads_with_their_own_chains_share_a_client(self) -> None:
+        def work(key: str) -> None:
+            with self.client.chain() as transactions:
+                for _ in range(50):
+                    transactions.run(lambda tx: write(tx, key), retries=0)
+
+        threads = [threading.Thread(target=work, args=(key,)) for key in "abcd"]
+        for thread in threads:
+            thread.start()
+        for thread in threads:
+            thread.join()
+        self.assertEqual(self.client.state().numbers["csn"], 200)
+
+    def test_tasks_use_every_spare_but_the_last(self) -> None:
+        async def work(client: aio.Client, key: str) -> None:
+            async def last(tx: aio.Transaction) -> int:
+                return write(tx, key)
+
+            async with client.chain() as transactions:
+                for _ in range(9):
+                    async with transactions.transaction() as tx:
+                        write(tx, key)
+                await transactions.run(last, retries=0)
+
+        async def main() -> None:
+            async with aio.connect(self.server.address) as client:
+                await asyncio.gather(*(work(client, key) for key in "abcd"))
+
+        asyncio.run(main())
+        self.assert_ended(40, 4)
+
+    def test_cancelled_commit_aborts_the_spare(self) -> None:
+        async def work(client: aio.Client) -> None:
+            async with client.chain() as transactions, transactions.transaction() as tx:
+                write(tx)
+                task = asyncio.current_task()
+                assert task is not None
+                asyncio.get_running_loop().call_soon(task.cancel)
+
+        async def main() -> None:
+            async with aio.connect(self.server.address) as client:
+                with self.assertRaises(asyncio.CancelledError):
+                    await asyncio.ensure_future(work(client))
+                await client.ping()  # The spare has begun by now.
+                await client.ping()  # The server has read its abort.
+
+        asyncio.run(main())
+        self.assert_ended(1, 1)
