@@ -14,8 +14,10 @@ use seriatim_wire::{
     RecordRequest, SequencerId, State, StoreReply, StoreRequest, TransactionInfo, Truncated,
 };
 
+use crate::chain::ChainCheck;
 use crate::client_network::Connection;
 use crate::invariants;
+use crate::job::Job;
 use crate::probes::Probe;
 use crate::queue::Event;
 use crate::store::PARTS;
@@ -40,6 +42,8 @@ struct Link {
     connection: u64,
     session: Session,
     waiting: FxHashMap<u64, Vec<Waiting>>,
+    /// The chained begins, by their step.
+    chains: FxHashMap<u64, ChainCheck>,
     /// The server's sequencer ID, known after its hello.
     store: SequencerId,
     will_flush: bool,
@@ -52,6 +56,8 @@ struct Waiting {
     step: u64,
     call: Call,
     context: CallContext,
+    /// For a chained begin and its commit: the begin's step.
+    chain: Option<u64>,
 }
 
 /// A request from a worker.
@@ -216,8 +222,14 @@ impl World {
         let gone_us = self.clock.now_us() - me.left_us;
         let grace_us = self.knobs.limits.grace_ms * 1_000;
         self.probes.hit_if(me.left_us > 0 && gone_us < grace_us, Probe::BackInGrace);
-        me.link =
-            Some(Link { connection, session, waiting: FxHashMap::default(), store: SequencerId(0), will_flush: false });
+        me.link = Some(Link {
+            connection,
+            session,
+            waiting: FxHashMap::default(),
+            chains: FxHashMap::default(),
+            store: SequencerId(0),
+            will_flush: false,
+        });
         self.note("connect", &[("client", client as u64), ("connection", connection)]);
         for worker in 0..self.clients[client].workers.len() {
             self.put(client, worker);
@@ -315,7 +327,56 @@ impl World {
         };
         let slot = slot.expect("change sets are small");
         worker_state.set_sent();
-        let waiting = Waiting { index: slot.index, worker, step: worker_state.step(), call, context };
+        let waiting = Waiting { index: slot.index, worker, step: worker_state.step(), call, context, chain: None };
+        link.waiting.entry(slot.request).or_default().push(waiting);
+        self.flush_soon(client);
+        if matches!(call, Call::Commit(..)) {
+            self.chain_sometimes(client, worker);
+        }
+    }
+
+    /// Puts the begin of `job` behind the worker's commit. Returns false before the server's hello has come.
+    pub fn put_chained(&mut self, client: usize, worker: usize, job: &Job, step: u64) -> bool {
+        let context = CallContext { label: job.label, ..self.context(client, worker) };
+        let me = &mut self.clients[client];
+        let Some(link) = me.link.as_mut() else { return false };
+        let label = job.label.map(Arc::from);
+        let Some(slot) = link.session.begin_chained(job.options, label.as_ref(), 1) else { return false };
+        let (chain, commit_step) = (Some(step), me.workers[worker].step());
+        let commit = link.waiting.values_mut().flatten().find(|waiting| waiting.step == commit_step);
+        commit.expect("the commit was just put").chain = chain;
+        let waiting = Waiting { index: slot.index, worker, step, call: Call::Begin(1), context, chain };
+        link.waiting.entry(slot.request).or_default().push(waiting);
+        true
+    }
+
+    /// Checks the reply to a chained begin or to its commit.
+    fn chain_answered(&mut self, client: usize, worker: usize, chain: u64, result: &CallResult) -> CheckResult {
+        let me = &mut self.clients[client];
+        let Some(link) = me.link.as_mut() else { return Ok(()) };
+        let check = link.chains.entry(chain).or_default();
+        match result {
+            CallResult::Committed(outcome) => check.commit_answered(outcome),
+            CallResult::Begun(Ok((tx, snapshot))) => {
+                check.begun(snapshot)?;
+                if me.workers[worker].step() != chain {
+                    self.abort_unused(client, worker, chain, *tx);
+                }
+                Ok(())
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Aborts the transaction of a chained begin that no worker waits for, as the real client does.
+    fn abort_unused(&mut self, client: usize, worker: usize, step: u64, tx: WritePointer) {
+        if let Some(known) = self.reference.transaction_mut(tx) {
+            known.requested.abort = true;
+        }
+        let context = CallContext { has_ended: false, ..self.context(client, worker) };
+        let Some(link) = self.clients[client].link.as_mut() else { return };
+        let slot = link.session.abort(tx);
+        let waiting = Waiting { index: slot.index, worker, step, call: Call::Abort(tx), context, chain: None };
         link.waiting.entry(slot.request).or_default().push(waiting);
         self.flush_soon(client);
     }
@@ -368,8 +429,12 @@ impl World {
                     format!("a reply has {} results for {} calls", result.len(), asked.len()),
                 );
             }
-            for (Waiting { worker, step, call, context, .. }, result) in asked.into_iter().zip(result) {
+            for (Waiting { worker, step, call, context, chain, .. }, result) in asked.into_iter().zip(result) {
                 self.check_reply(call, &result, &context, step)?;
+                if let Some(chain) = chain {
+                    self.clients[client].workers[worker].forget_next(step);
+                    self.chain_answered(client, worker, chain, &result)?;
+                }
                 self.answered(client, worker, step, call, result)?;
             }
         }

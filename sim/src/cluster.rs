@@ -85,6 +85,7 @@ enum Event {
 /// The state of one cluster run.
 struct Cluster {
     knobs: Knobs,
+    chain_one_in: Option<u32>,
     rng: fastrand::Rng,
     clock: SimClock,
     queue: Queue<Event>,
@@ -139,6 +140,7 @@ impl Cluster {
         let nodes = (0..options.nodes.max(REDUNDANT)).map(|node| Node::new(node, &mut rng, &knobs)).collect();
         Cluster {
             lifecycle: Lifecycle::draw(&mut rng, &knobs, options.nodes, clock.now_us()),
+            chain_one_in: crate::chain::chain_one_in(seed),
             has_load: false,
             disturbed_to_us: 0,
             clients: Vec::new(),

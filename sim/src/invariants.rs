@@ -10,6 +10,7 @@ pub(crate) const TABLE: &str = "the server's state matches the requests and the 
 pub(crate) const LIMITS: &str = "requests within the limits are accepted";
 pub(crate) const FAILED: &str = "a failed write stops the server";
 pub(crate) const ACKNOWLEDGED: &str = "acknowledged commits are visible";
+pub(crate) const CHAINED: &str = "a chained begin sees the commit before it";
 pub(crate) const ROLLED_BACK: &str = "only its client can declare a transaction rolled back";
 pub(crate) const SNAPSHOT: &str = "a snapshot is exactly the commits up to its number";
 pub(crate) const READ: &str = "a read is the newest committed value of its snapshot";

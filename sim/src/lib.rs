@@ -21,7 +21,8 @@
 //! decodes each log write independently as it becomes durable and rejects illegal events. The online checker
 //! (`checker.rs`) compares every reply, snapshot, read and bound with that model. At the end, `recorder.rs` passes the
 //! clients' observations to `seriatim-history`, which does not see the log. In addition, `reply_monitor.rs` verifies on
-//! every connection that begins do not wait for the disk.
+//! every connection that begins do not wait for the disk. Only a chained begin does, and `chain.rs` verifies that it sees
+//! the commit that it was sent with.
 //!
 //! **The simulation tests itself.** It must find each bug in [`BUGS`], and a long campaign must reach the rare state
 //! of each [`Probe`]; otherwise the binary fails. A hash of the trace verifies determinism.
@@ -42,6 +43,7 @@
 #![forbid(unsafe_code)]
 
 mod campaign;
+mod chain;
 mod checker;
 mod client;
 mod client_network;

@@ -1,9 +1,10 @@
 //! Decodes the traffic of one connection to match replies with requests and to count rare states.
 //!
-//! It checks that a begin, like any other query, is answered in the turn that reads it, whatever the disk does.
+//! It checks that a begin, like any other query, is answered in the turn that reads it, whatever the disk does. A
+//! chained begin is exempt.
 
 use seriatim_core::event::take_varint;
-use seriatim_wire::{BODY_BYTES_MAX, FrameBuffer, Op, Reply, Request, SnapshotBytes};
+use seriatim_wire::{BODY_BYTES_MAX, FLAG_CHAINED, FrameBuffer, Op, Reply, Request, SnapshotBytes};
 
 /// Turns after which an immediate reply is overdue, unless its request is queued behind a scan.
 const OVERDUE_TURNS: u64 = 2;
@@ -69,7 +70,7 @@ impl ReplyMonitor {
         self.requests.extend(bytes);
         let mut mine = self.scans();
         while let Ok(Some(frame)) = self.requests.next_frame() {
-            if !IMMEDIATE.iter().chain(&SCANS).any(|op| *op as u8 == frame.op) {
+            if frame.flags & FLAG_CHAINED != 0 || !IMMEDIATE.iter().chain(&SCANS).any(|op| *op as u8 == frame.op) {
                 continue;
             }
             let has_base = match Request::decode(&frame) {

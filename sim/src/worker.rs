@@ -4,6 +4,7 @@
 //! rolls writes back only when the transaction is certain not to commit.
 
 mod batches;
+mod chained;
 mod maintenance;
 mod replies;
 
@@ -28,6 +29,8 @@ pub(crate) struct Worker {
     /// ID of the current step. Events and replies for earlier steps are ignored.
     step: u64,
     pub job: Option<Job>,
+    /// The job whose begin is chained to the current call.
+    next: Option<chained::NextJob>,
     call: Option<Call>,
     requested_us: u64,
     /// The call was sent on the current connection.
@@ -55,8 +58,14 @@ impl Worker {
         self.is_sent = true;
     }
 
+    /// Gives up the next job if its begin has this step. The reply has come before that of the commit.
+    pub fn forget_next(&mut self, step: u64) {
+        self.next.take_if(|next| next.step == step);
+    }
+
     /// Handles a lost connection: a commit that was sent is now in doubt.
     pub fn connection_lost(&mut self) {
+        self.next = None;
         let was_sent = std::mem::take(&mut self.is_sent);
         if let (Some(Call::Commit(..) | Call::Record(_)), Some(job), true) = (self.call, self.job.as_mut(), was_sent) {
             job.in_doubt = true;
@@ -127,6 +136,7 @@ impl World {
         let state = self.worker(client, worker);
         state.step = step;
         state.call = None;
+        state.next = None;
         step
     }
 

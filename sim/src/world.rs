@@ -80,6 +80,7 @@ pub(crate) enum Phase {
 /// The state of one standalone run.
 pub(crate) struct World {
     pub knobs: Knobs,
+    pub chain_one_in: Option<u32>,
     pub rng: fastrand::Rng,
     pub clock: SimClock,
     pub queue: Queue,
@@ -167,6 +168,7 @@ impl World {
         let mut disk = Disk::new(clock.clone(), rng.fork(), knobs.behavior);
         disk.may_grow = true;
         World {
+            chain_one_in: crate::chain::chain_one_in(seed),
             clients: Vec::new(),
             rng,
             queue: Queue::default(),

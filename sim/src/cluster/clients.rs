@@ -13,6 +13,7 @@ use super::checker::Reported;
 use super::node::Node;
 use super::operator::AdminOperation;
 use super::{Cluster, Event};
+use crate::chain::ChainCheck;
 use crate::invariants;
 use crate::network::Arrival;
 use crate::probes::Probe;
@@ -45,6 +46,17 @@ struct Link {
     connection: u64,
     node: usize,
     session: Session,
+    /// The latest commit with a chained begin.
+    chain: Option<Chain>,
+}
+
+/// A commit and the chained begin that was sent with it.
+struct Chain {
+    commit: u64,
+    /// The begin's request ID, until it is answered.
+    begin: Option<u64>,
+    context: CallContext,
+    check: ChainCheck,
 }
 
 /// A call that awaits its reply.
@@ -195,7 +207,7 @@ impl Cluster {
         let me = &mut self.clients[client];
         let mut session = Session::new(&Hello::new(me.session));
         session.set_current_snapshot(me.kept.take());
-        me.link = Some(Link { connection, node, session });
+        me.link = Some(Link { connection, node, session, chain: None });
         self.note("connect", &[("client", client as u64), ("node", node as u64), ("connection", connection)]);
         self.put(client);
         self.flush(client);
@@ -290,13 +302,19 @@ impl Cluster {
     }
 
     fn start_call(&mut self, client: usize, call: Call) {
-        let at = self.now() + self.knobs.call_us.max(if matches!(call, Call::Change(_)) { 6_000_000 } else { 0 });
-        let me = &mut self.clients[client];
-        me.step += 1;
-        me.pending = Some(PendingCall { call, request: None, context: CallContext::default() });
-        self.queue.push(at, Event::TimeOut { client, step: me.step });
+        self.wait_for(client, PendingCall { call, request: None, context: CallContext::default() });
         self.put(client);
         self.flush(client);
+    }
+
+    /// Makes a call the pending one, and starts its timeout.
+    fn wait_for(&mut self, client: usize, pending: PendingCall) {
+        let at =
+            self.now() + self.knobs.call_us.max(if matches!(pending.call, Call::Change(_)) { 6_000_000 } else { 0 });
+        let me = &mut self.clients[client];
+        me.step += 1;
+        me.pending = Some(pending);
+        self.queue.push(at, Event::TimeOut { client, step: me.step });
     }
 
     /// Puts the pending call into the session, if the client is connected.
@@ -304,8 +322,10 @@ impl Cluster {
         let timeout_ms = self.rng.u64(self.knobs.timeout_ms.0..=self.knobs.timeout_ms.1);
         let is_deferred = self.rng.bool();
         let is_over = self.phase == Phase::Liveness;
+        let timeout_ms = Some(if is_over { 30_000 } else { timeout_ms });
+        let options = BeginOptions { timeout_ms, deferred: is_deferred, ..BeginOptions::default() };
         let me = &mut self.clients[client];
-        let (Some(PendingCall { call, request, context }), Some(Link { session, node, connection })) =
+        let (Some(PendingCall { call, request, context }), Some(Link { session, node, connection, chain })) =
             (&mut me.pending, &mut me.link)
         else {
             return;
@@ -313,15 +333,21 @@ impl Cluster {
         let reported = call.tx().map_or(Reported::Nothing, |tx| self.checker.reported(tx.0));
         *context = CallContext { csn: self.checker.acked_csn, pointer: self.checker.issued_pointer, reported };
         let answer = match call {
-            Call::Begin => {
-                let timeout_ms = Some(if is_over { 30_000 } else { timeout_ms });
-                session.begin(BeginOptions { timeout_ms, deferred: is_deferred, ..BeginOptions::default() }, 1)
-            }
+            Call::Begin => session.begin(options, 1),
             Call::Commit(tx) => {
                 let own = me.tx.as_mut().expect("a committing client has a transaction");
                 let before = own.commit_sent_to.replace((*node, *connection));
                 self.probes.hit_if(before.is_some_and(|(before, _)| before != *node), Probe::CommitRepeatedElsewhere);
-                session.commit(*tx, &own.changes).expect("change sets are small")
+                let commit = session.commit(*tx, &own.changes).expect("change sets are small");
+                if !is_over
+                    && chain.as_ref().is_none_or(|chain| chain.begin.is_none())
+                    && self.chain_one_in.is_some_and(|one_in| self.rng.u32(..one_in) == 0)
+                    && let Some(begin) = session.begin_chained(options, None, 1)
+                {
+                    let (begin, check) = (Some(begin.request), ChainCheck::default());
+                    *chain = Some(Chain { commit: commit.request, begin, context: *context, check });
+                }
+                commit
             }
             Call::Abort(tx) => session.abort(*tx),
             Call::Invalidate(tx) => session.invalidate(*tx),
@@ -368,10 +394,38 @@ impl Cluster {
                 self.refused(client, request, code, &text);
                 continue;
             }
+            self.check_chain(client, request, &result)?;
+            let me = &mut self.clients[client];
             let Some(pending) = me.pending.take_if(|pending| pending.request == Some(request)) else { continue };
             me.failures = 0;
             self.answered(client, &pending, result)?;
         }
+    }
+
+    /// Checks the reply to a chained begin or to its commit.
+    fn check_chain(&mut self, client: usize, request: u64, result: &CallResult) -> CheckResult {
+        let me = &mut self.clients[client];
+        let Some(chain) = me.link.as_mut().and_then(|link| link.chain.as_mut()) else { return Ok(()) };
+        let is_begin = chain.begin.take_if(|begin| *begin == request).is_some();
+        match result {
+            CallResult::Committed(outcome) if request == chain.commit => chain.check.commit_answered(outcome),
+            CallResult::Begun(Ok((tx, snapshot))) if is_begin => {
+                chain.check.begun(snapshot)?;
+                if me.pending.as_ref().is_some_and(|pending| pending.request == Some(request)) {
+                    return Ok(());
+                }
+                // The commit did not succeed, so the client abandons this transaction.
+                self.checker.check_pointers(*tx, 1, chain.context.pointer)?;
+                self.checker.check_snapshot(snapshot, chain.context.csn)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// The unanswered begin that is chained to this request.
+    fn chained_begin(&self, client: usize, commit: Option<u64>) -> Option<PendingCall> {
+        let chain = self.clients[client].link.as_ref()?.chain.as_ref().filter(|chain| Some(chain.commit) == commit)?;
+        Some(PendingCall { call: Call::Begin, request: Some(chain.begin?), context: chain.context })
     }
 
     /// Handles the rejection of a request or of the whole connection.
@@ -440,7 +494,7 @@ impl Cluster {
     fn answered(
         &mut self,
         client: usize,
-        PendingCall { call, context, .. }: &PendingCall,
+        PendingCall { call, request, context }: &PendingCall,
         result: CallResult,
     ) -> CheckResult {
         let node = self.clients[client].link.as_ref().map_or(0, |link| link.node) as u64;
@@ -479,6 +533,10 @@ impl Cluster {
                 }
                 if !is_open {
                     self.clients[client].tx = None;
+                }
+                if let Some(begin) = self.chained_begin(client, *request).filter(|_| outcome.is_ok()) {
+                    self.wait_for(client, begin);
+                    return Ok(());
                 }
             }
             (Call::Abort(tx) | Call::Settle(tx), CallResult::Status(status)) => {

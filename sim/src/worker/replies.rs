@@ -92,7 +92,11 @@ impl World {
                 ensure(!self.job(client, worker).miscounts, invariants::TABLE, || {
                     format!("{tx} committed with a wrong number of checkpoints")
                 })?;
+                let next = self.worker(client, worker).next.take();
                 self.committed(client, worker, tx, csn);
+                if let Some(next) = next {
+                    self.take_up(client, worker, next);
+                }
             }
             (Call::Commit(tx, _), CallResult::Committed(Err(error))) => {
                 self.commit_refused(client, worker, tx, call, error)?
