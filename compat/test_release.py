@@ -7,13 +7,14 @@ import contextlib
 import http.client
 import json
 import re
+import sys
 import tempfile
 import unittest
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from processes import NEW, OLD, RELEASE, STORED, Server, run, run_json, wait_until
+from processes import NEW, OLD, RELEASE, ROOT, STORED, Server, run, run_json, wait_until
 
 import seriatim
 from seriatim import State, aio
@@ -97,6 +98,21 @@ class OldClients(Case):
                 return (await client.status(tx.write_pointer)).state
 
         self.assertEqual(asyncio.run(outcome(self.serve(NEW, "data").address)), State.COMMITTED)
+
+    def test_new_python_chain_works_with_the_old_server(self) -> None:
+        program = """
+import sys
+sys.path.insert(0, sys.argv[1])
+import seriatim
+with seriatim.connect(sys.argv[2]) as client, client.chain() as chain:
+    for _ in range(3):
+        chain.run(lambda tx: tx.write("alice"), retries=0)
+"""
+        address = self.serve(OLD, "data").address
+        run(sys.executable, "-B", "-c", program, ROOT / "clients/python", address)
+        with seriatim.connect(address) as client:
+            numbers = client.state().numbers
+        self.assertEqual((numbers["csn"], numbers["open"], numbers["outcomes"]), (3, 0, 3))
 
     def test_rust_clients_work_in_both_directions(self) -> None:
         for name, server, client in (("new", NEW, OLD), ("old", OLD, NEW)):
