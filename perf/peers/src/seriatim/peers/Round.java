@@ -1,0 +1,109 @@
+package seriatim.peers;
+
+import org.HdrHistogram.AtomicHistogram;
+
+import java.io.BufferedReader;
+import java.io.InputStreamReader;
+import java.nio.charset.StandardCharsets;
+import java.util.Arrays;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ThreadLocalRandom;
+import java.util.concurrent.TimeUnit;
+import java.util.concurrent.atomic.AtomicInteger;
+
+/** One closed-loop measurement. Its callers run on any thread. */
+final class Round {
+    private static final long LATENCY_MAX_NS = TimeUnit.SECONDS.toNanos(60);
+    private static final long DRAIN_MAX_NS = TimeUnit.SECONDS.toNanos(30);
+
+    private final AtomicHistogram latencies = new AtomicHistogram(LATENCY_MAX_NS, 3);
+    private final CompletableFuture<Void> drained = new CompletableFuture<>();
+
+    /** Starts at one for the thread that starts the callers, so that it is zero only at the end. */
+    private final AtomicInteger callers = new AtomicInteger(1);
+
+    private final long from;
+    private final long until;
+    private final int writes;
+    private final long keys;
+
+    /** A system's client. */
+    interface Client {
+        /** Opens the connections that are still missing, before the clock starts. */
+        void connect(int connections, int depth) throws Exception;
+
+        /** Starts callers, which repeat transactions until the round is over. */
+        void start(int connections, int depth, Round round);
+    }
+
+    private Round(long warmUpNs, long measuredNs, int writes, long keys) {
+        this.from = System.nanoTime() + warmUpNs;
+        this.until = from + measuredNs;
+        this.writes = writes;
+        this.keys = keys;
+    }
+
+    /**
+     * Runs a round for each input line, so that compiled code survives between rounds, and then
+     * ends the process. A line holds connections, depth, warm-up in ns, duration in ns, keys per
+     * transaction and keys to draw from. The reply holds commits, p50 in ns and p99 in ns.
+     */
+    static void serve(Client client) {
+        var input = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
+        try {
+            for (String line = input.readLine(); line != null; line = input.readLine()) {
+                long[] fields = Arrays.stream(line.split(" ")).mapToLong(Long::parseLong).toArray();
+                int connections = (int) fields[0];
+                int depth = (int) fields[1];
+                client.connect(connections, depth);
+                var round = new Round(fields[2], fields[3], (int) fields[4], fields[5]);
+                client.start(connections, depth, round);
+                System.out.println(round.result());
+            }
+        } catch (Exception | LinkageError error) {
+            error.printStackTrace();
+            // The client's threads would keep the process alive.
+            System.exit(1);
+        }
+        System.exit(0);
+    }
+
+    private String result() throws Exception {
+        leave();
+        drained.get(until - System.nanoTime() + DRAIN_MAX_NS, TimeUnit.NANOSECONDS);
+        long p50 = latencies.getValueAtPercentile(50);
+        long p99 = latencies.getValueAtPercentile(99);
+        return latencies.getTotalCount() + " " + p50 + " " + p99;
+    }
+
+    /** Draws the keys of one transaction. */
+    long[] drawKeys() {
+        long[] drawn = new long[writes];
+        Arrays.setAll(drawn, index -> ThreadLocalRandom.current().nextLong(keys));
+        return drawn;
+    }
+
+    /** Counts a transaction if it has committed. Returns whether to begin another. */
+    boolean ended(long began, boolean committed) {
+        long now = System.nanoTime();
+        boolean continues = now - until < 0;
+        if (committed && continues && now - from >= 0) {
+            latencies.recordValue(Math.min(now - began, LATENCY_MAX_NS));
+        }
+        return continues;
+    }
+
+    void enter() {
+        callers.incrementAndGet();
+    }
+
+    void leave() {
+        if (callers.decrementAndGet() == 0) {
+            drained.complete(null);
+        }
+    }
+
+    void fail(Throwable error) {
+        drained.completeExceptionally(error);
+    }
+}
