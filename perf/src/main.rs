@@ -9,7 +9,7 @@ use serde::Serialize;
 use seriatim_core::text::escape;
 use seriatim_perf::Error;
 use seriatim_perf::benchmarks::{Benchmark, Outcome, Sizes, benchmarks, measure, write_table};
-use seriatim_perf::peers::{Peer, PeerSizes, Shape, compare, write_comparisons};
+use seriatim_perf::peers::{PeerSizes, Shape, System, compare_system, write_comparisons};
 use seriatim_perf::scenarios::{Measured, measure_scenarios};
 
 /// Exit code if a target is missed under `--strict`.
@@ -78,10 +78,10 @@ struct PeersArgs {
     #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000))]
     rounds: u32,
     /// Duration of each side of a round, in ms
-    #[arg(long, value_name = "MS", default_value_t = 1000, value_parser = clap::value_parser!(u64).range(1..=600_000))]
+    #[arg(long, value_name = "MS", default_value_t = 500, value_parser = clap::value_parser!(u64).range(1..=600_000))]
     side_ms: u64,
     /// Loads to run, each as connections x pipeline depth
-    #[arg(long, value_name = "CxD,...", value_delimiter = ',', default_value = "1x1,16x1,16x64")]
+    #[arg(long, value_name = "CxD,...", value_delimiter = ',', default_value = "1x1,16x1,64x1,16x64")]
     shapes: Vec<Shape>,
     #[command(flatten)]
     common: CommonArgs,
@@ -98,10 +98,14 @@ struct ScenariosArgs {
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum PeerName {
-    /// redis-server: INCR
+    /// redis-server: INCR, and transactions in Lua
     Redis,
     /// etcd: puts
     Etcd,
+    /// Apache Tephra: transactions; the first run downloads it with Maven
+    Tephra,
+    /// Apache Omid's TSO: transactions; the first run downloads it with Maven
+    Omid,
 }
 
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
@@ -183,17 +187,22 @@ fn run_benchmarks(args: &BenchmarksArgs) -> io::Result<ExitCode> {
 }
 
 fn run_peers(args: &PeersArgs) -> io::Result<ExitCode> {
-    let peer = match args.peer {
-        PeerName::Redis => Peer::Redis,
-        PeerName::Etcd => Peer::Etcd,
+    let system = match args.peer {
+        PeerName::Redis => System::Redis,
+        PeerName::Etcd => System::Etcd,
+        PeerName::Tephra => System::Tephra,
+        PeerName::Omid => System::Omid,
     };
     let (rounds, side, shapes) = (args.rounds, Duration::from_millis(args.side_ms), args.shapes.clone());
-    let compared =
-        compare(peer, &PeerSizes { rounds, side, shapes, seed: args.common.seed }, &mut |what, round, ratio| {
+    let compared = compare_system(
+        system,
+        &PeerSizes { rounds, side, shapes, seed: args.common.seed },
+        &mut |what, round, ratio| {
             if io::stderr().is_terminal() {
                 let _ = write!(io::stderr(), "\r\x1b[K{what} round {round} of {rounds}: {ratio:.3}");
             }
-        });
+        },
+    );
     if io::stderr().is_terminal() {
         let _ = write!(io::stderr(), "\r\x1b[K");
     }

@@ -1,13 +1,17 @@
-//! Comparisons with Redis and etcd, as packaged by Debian, on the same machine.
+//! Comparisons with Redis, etcd, Apache Tephra and Apache Omid on the same machine.
 //!
 //! Each comparison names the durability of both sides, which use the same connections, pipeline depth, loopback
-//! interface and disk. Redis is driven by `redis-benchmark`, etcd by a gRPC client, and Seriatim by the load generator
-//! of `seriatim bench`. The sides alternate (A B A B …), and the result is the median ratio. The other system runs on a
-//! free port in a temporary directory, and dies with this process.
+//! interface and disk. Seriatim is driven by the load generator of `seriatim bench`. The sides alternate (A B A B …),
+//! and the result is the median ratio. The other system runs on a free port in a temporary directory, and dies with this
+//! process.
 
 mod child;
 mod etcd;
+mod java;
+mod lua;
+mod maven;
 mod redis;
+mod tasks;
 
 use std::fmt;
 use std::io::{self, Write};
@@ -23,10 +27,38 @@ use crate::local_server::LocalServer;
 use crate::machine::RunInfo;
 use crate::report::Report;
 
-/// Warm-up of each Seriatim run.
+/// Warm-up of each run of Seriatim or of a Java system.
 const WARM_UP: Duration = Duration::from_millis(200);
+/// Keys per transaction where the other system detects conflicts too.
+const WRITES: u32 = 10;
+/// Keys that transactions draw from.
+const KEYS: u64 = 10_000_000;
+const EMPTY_ROUND: &str = "no operation completed within a round; use longer rounds";
 
-/// Another system.
+/// A system to compare with.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum System {
+    /// `redis-server`: `INCR` of one key, and transactions in Lua.
+    Redis,
+    /// `etcd`: puts of small values.
+    Etcd,
+    /// Apache Tephra's transaction server. Needs Java and Maven.
+    Tephra,
+    /// Apache Omid's TSO server. Needs Java and Maven.
+    Omid,
+}
+
+impl From<Peer> for System {
+    fn from(peer: Peer) -> System {
+        match peer {
+            Peer::Redis => System::Redis,
+            Peer::Etcd => System::Etcd,
+        }
+    }
+}
+
+/// The systems that [`compare`] takes. [`System`] has all of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Peer {
     /// `redis-server`: `INCR` of one key.
@@ -78,11 +110,11 @@ pub struct PeerSizes {
 }
 
 impl Default for PeerSizes {
-    /// Three rounds of a second at 1x1, 16x1 and 16x64.
+    /// Three rounds of half a second at 1x1, 16x1, 64x1 and 16x64.
     fn default() -> PeerSizes {
         let shape = |connections, depth| Shape { connections, depth };
-        let shapes = vec![shape(1, 1), shape(16, 1), shape(16, 64)];
-        PeerSizes { rounds: 3, side: Duration::from_secs(1), shapes, seed: 1 }
+        let shapes = vec![shape(1, 1), shape(16, 1), shape(64, 1), shape(16, 64)];
+        PeerSizes { rounds: 3, side: Duration::from_millis(500), shapes, seed: 1 }
     }
 }
 
@@ -96,7 +128,7 @@ struct Measured {
 
 impl Measured {
     fn of(report: &Report) -> Result<Measured, Error> {
-        let ended = report.tx_us.ok_or_else(|| Error::Refused("no operation completed within a round".to_owned()))?;
+        let ended = report.tx_us.ok_or_else(|| Error::Refused(EMPTY_ROUND.to_owned()))?;
         Ok(Measured { per_s: report.tx_per_s, p50_us: ended.p50, p99_us: ended.p99 })
     }
 }
@@ -106,12 +138,46 @@ trait Running {
     fn measure(&mut self, shape: Shape, side: Duration) -> Result<Measured, Error>;
 }
 
-/// An operation of the other system and its Seriatim counterpart.
+/// An operation of the other system and its Seriatim counterparts, which share its rounds.
 struct Pair {
     theirs: &'static str,
-    ours: &'static str,
-    load: Load,
+    ours: &'static [Counterpart],
     start: fn() -> Result<Box<dyn Running>, Error>,
+}
+
+/// An operation of Seriatim.
+#[derive(Clone, Copy)]
+struct Counterpart {
+    name: &'static str,
+    kind: Kind,
+    writes: u32,
+    /// Whether a commit and the next begin share a round trip.
+    chains: bool,
+}
+
+/// Timestamps, which stay unique across crashes.
+const TIMESTAMP: Counterpart =
+    Counterpart { name: "timestamp, never again", kind: Kind::Tso, writes: 0, chains: false };
+const ONE_ID: Counterpart = Counterpart { name: "begin + durable commit", kind: Kind::Tx, writes: 1, chains: false };
+const ONE_ID_CHAINED: Counterpart = Counterpart { name: "chained begin + durable commit", chains: true, ..ONE_ID };
+const TEN_IDS_CHAINED: Counterpart =
+    Counterpart { name: "chained begin + durable commit, 10 IDs", writes: WRITES, ..ONE_ID_CHAINED };
+
+impl Counterpart {
+    fn measure(&self, server: &LocalServer, shape: Shape, side: Duration, seed: u64) -> Result<Measured, Error> {
+        let load = Load {
+            kind: self.kind,
+            connections: shape.connections,
+            depth: shape.depth,
+            writes: self.writes,
+            keys: KEYS,
+            warmup: WARM_UP,
+            measured: side,
+            seed,
+            ..Load::default()
+        };
+        Measured::of(&if self.chains { server.drive_chained(&load) } else { server.drive(&load) }?)
+    }
 }
 
 /// The rounds of one side.
@@ -166,57 +232,72 @@ pub struct PeerReport {
     pub run: RunInfo,
 }
 
-/// Runs the comparisons. Calls `progress` after each round with a description, the round number and the ratio.
+/// As [`compare_system`].
 ///
 /// # Errors
-/// [`Error::NotInstalled`] if there is no such peer on this machine; whatever else stops a run.
+/// As [`compare_system`].
 pub fn compare(peer: Peer, sizes: &PeerSizes, progress: &mut dyn FnMut(&str, u32, f64)) -> Result<PeerReport, Error> {
-    let (version, pairs) = match peer {
-        Peer::Redis => (redis::version()?, redis::pairs()),
-        Peer::Etcd => (etcd::version()?, etcd::pairs()),
+    compare_system(peer.into(), sizes, progress)
+}
+
+/// Runs the comparisons. Calls `progress` after each round with a description, the round number and the ratio.
+///
+/// The first comparison with a Java system downloads it with Maven, and builds its load generator in the user's cache
+/// directory.
+///
+/// # Errors
+/// [`Error::NotInstalled`] if a program that the system needs is missing; whatever else stops a run.
+pub fn compare_system(
+    system: System,
+    sizes: &PeerSizes,
+    progress: &mut dyn FnMut(&str, u32, f64),
+) -> Result<PeerReport, Error> {
+    let (version, pairs) = match system {
+        System::Redis => (redis::version()?, redis::pairs()),
+        System::Etcd => (etcd::version()?, etcd::pairs()),
+        System::Tephra => (java::TEPHRA.version()?, java::tephra_pairs()),
+        System::Omid => (java::OMID.version()?, java::omid_pairs()),
     };
     let mut comparisons = Vec::new();
     for pair in pairs {
-        let (mut running, server) = ((pair.start)()?, LocalServer::start()?);
-        for shape in &sizes.shapes {
-            let mut load = Load {
-                connections: shape.connections,
-                depth: shape.depth,
-                warmup: WARM_UP,
-                measured: sizes.side,
-                seed: sizes.seed,
-                ..pair.load.clone()
-            };
-            let (mut theirs, mut ours) = (Vec::new(), Vec::new());
-            for round in 1..=sizes.rounds.max(1) {
-                theirs.push(running.measure(*shape, sizes.side)?);
-                load.seed += 1;
-                ours.push(Measured::of(&server.drive(&load)?)?);
-                let ratio = ours[ours.len() - 1].per_s / theirs[theirs.len() - 1].per_s;
-                progress(&format!("{} {shape}", pair.theirs), round, ratio);
-            }
-            let ratios = ours.iter().zip(&theirs).map(|(ours, theirs)| ours.per_s / theirs.per_s);
-            comparisons.push(Comparison {
-                theirs: pair.theirs,
-                ours: pair.ours,
-                shape: *shape,
-                ratio: Spread::of(ratios).expect("at least one round"),
-                peer: Side::of(&theirs),
-                seriatim: Side::of(&ours),
-            });
-        }
+        comparisons.extend(compare_pair(&pair, sizes, progress)?);
     }
     Ok(PeerReport { version, comparisons, rounds: sizes.rounds.max(1), run: RunInfo::here() })
 }
 
-/// Timestamps, which stay unique across crashes.
-fn timestamps() -> Load {
-    Load { kind: Kind::Tso, ..Load::default() }
-}
-
-/// A begin and a durable commit of one key.
-fn one_write() -> Load {
-    Load { writes: 1, ..Load::default() }
+/// The comparisons of one pair, by counterpart and then by shape.
+fn compare_pair(
+    pair: &Pair,
+    sizes: &PeerSizes,
+    progress: &mut dyn FnMut(&str, u32, f64),
+) -> Result<Vec<Comparison>, Error> {
+    let (mut running, server) = ((pair.start)()?, LocalServer::start()?);
+    let mut rows = vec![Vec::new(); pair.ours.len()];
+    for &shape in &sizes.shapes {
+        let (mut theirs, mut ours) = (Vec::new(), vec![Vec::new(); pair.ours.len()]);
+        for round in 1..=sizes.rounds.max(1) {
+            let other = running.measure(shape, sizes.side)?;
+            theirs.push(other);
+            for (counterpart, rounds) in pair.ours.iter().zip(&mut ours) {
+                let measured =
+                    counterpart.measure(&server, shape, sizes.side, sizes.seed.wrapping_add(round.into()))?;
+                rounds.push(measured);
+                progress(&format!("{} {shape}", pair.theirs), round, measured.per_s / other.per_s);
+            }
+        }
+        for ((counterpart, ours), rows) in pair.ours.iter().zip(&ours).zip(&mut rows) {
+            let ratios = ours.iter().zip(&theirs).map(|(ours, theirs)| ours.per_s / theirs.per_s);
+            rows.push(Comparison {
+                theirs: pair.theirs,
+                ours: counterpart.name,
+                shape,
+                ratio: Spread::of(ratios).expect("at least one round"),
+                peer: Side::of(&theirs),
+                seriatim: Side::of(ours),
+            });
+        }
+    }
+    Ok(rows.concat())
 }
 
 /// Writes the comparisons as a table.
@@ -229,15 +310,17 @@ pub fn write_comparisons(report: &PeerReport, out: &mut dyn Write) -> io::Result
         "{}; medians of {} alternating rounds; ratio: our throughput / theirs",
         report.version, report.rounds
     )?;
+    let width = |name: fn(&Comparison) -> &str| report.comparisons.iter().map(|row| name(row).len()).max().unwrap_or(0);
+    let (left, right) = (width(|row| row.theirs), width(|row| row.ours));
     writeln!(
         out,
-        "{:<30} {:<26} {:>7} {:>11} {:>11}  {:>7} {:>7} {:>7}  {:>9} {:>9}  {:>9} {:>9}",
+        "{:<left$}  {:<right$} {:>7} {:>11} {:>11}  {:>7} {:>7} {:>7}  {:>9} {:>9}  {:>9} {:>9}",
         "theirs", "ours", "shape", "theirs /s", "ours /s", "min", "ratio", "max", "p50 us", "p99", "ours p50", "p99"
     )?;
     for Comparison { theirs, ours, shape, peer, seriatim, ratio } in &report.comparisons {
         writeln!(
             out,
-            "{theirs:<30} {ours:<26} {:>7} {:>11.0} {:>11.0}  {:>7.2} {:>7.2} {:>7.2}  {:>9.0} {:>9.0}  {:>9.0} {:>9.0}",
+            "{theirs:<left$}  {ours:<right$} {:>7} {:>11.0} {:>11.0}  {:>7.2} {:>7.2} {:>7.2}  {:>9.0} {:>9.0}  {:>9.0} {:>9.0}",
             shape.to_string(),
             peer.per_s.median,
             seriatim.per_s.median,

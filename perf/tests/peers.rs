@@ -1,5 +1,8 @@
 //! `seriatim-perf peers`, where the other systems are installed and where they are not.
 
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::Path;
 use std::process::Command;
 
 fn run(peer: &str, arguments: &[&str], path: Option<&str>) -> (i32, String, String) {
@@ -18,6 +21,8 @@ fn missing_system_is_skipped_with_a_message() {
     for (peer, line) in [
         ("redis", "redis-benchmark is not installed (Debian package redis-tools)"),
         ("etcd", "etcd is not installed (Debian package etcd-server)"),
+        ("tephra", "java is not installed (Debian package default-jdk-headless)"),
+        ("omid", "java is not installed (Debian package default-jdk-headless)"),
     ] {
         let skipped = run(peer, &[], Some("/nowhere"));
         assert_eq!(skipped, (0, format!("skipped: {line}\n"), String::new()));
@@ -29,7 +34,7 @@ fn missing_system_is_skipped_with_a_message() {
 
 #[test]
 fn installed_system_is_compared() {
-    for (peer, comparisons) in [("redis", 3), ("etcd", 1)] {
+    for (peer, comparisons) in [("redis", 5), ("etcd", 1)] {
         let small = ["--rounds", "1", "--side-ms", "30", "--shapes", "2x3", "-o", "json"];
         let (code, out, error) = run(peer, &small, None);
         assert_eq!(code, 0, "{error}");
@@ -47,6 +52,38 @@ fn installed_system_is_compared() {
             }
         }
     }
+}
+
+/// Puts a shell script in `directory` that stands in for a program.
+fn stand_in(directory: &Path, program: &str, script: &str) {
+    // Another process writes it: a file that this one has open could leak into a concurrent fork, and fail with ETXTBSY.
+    let path = directory.join(program);
+    let written =
+        Command::new("sh").args(["-c", r#"printf '#!/bin/sh\n%s\n' "$1" >"$0""#]).arg(&path).arg(script).status();
+    assert!(written.unwrap().success());
+    fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+}
+
+#[test]
+fn java_system_without_maven_is_skipped() {
+    let programs = tempfile::tempdir().unwrap();
+    stand_in(programs.path(), "java", "echo openjdk 17");
+    let skipped = run("omid", &[], programs.path().to_str());
+    assert_eq!(skipped, (0, "skipped: mvn is not installed (Debian package maven)\n".to_owned(), String::new()));
+}
+
+#[test]
+fn failed_java_build_is_reported_and_not_cached() {
+    let (programs, cache) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+    stand_in(programs.path(), "java", "echo openjdk 17");
+    stand_in(programs.path(), "mvn", "test -s pom.xml && echo no such artifact; exit 1");
+    let path = format!("{}:{}", programs.path().display(), std::env::var("PATH").unwrap());
+    let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim-perf"));
+    let output =
+        command.args(["peers", "tephra"]).env("PATH", path).env("XDG_CACHE_HOME", cache.path()).output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(1) && error.contains("no such artifact"), "{error}");
+    assert_eq!(fs::read_dir(cache.path().join("seriatim-perf")).unwrap().count(), 0);
 }
 
 #[test]

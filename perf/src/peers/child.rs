@@ -1,6 +1,7 @@
 //! Runs another system on a free port in a temporary directory. The child dies with this process.
 
-use std::io::{self, Read};
+use std::fs::{self, File};
+use std::io;
 use std::net::{TcpListener, TcpStream};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
@@ -16,6 +17,30 @@ const START_MAX: Duration = Duration::from_secs(20);
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// Start attempts: another process may take a port after it was found free.
 const TRIES: u32 = 3;
+/// Where a program's standard error goes. A pipe that nobody reads would block the program once it is full.
+const STDERR: &str = "stderr";
+
+/// A command whose process is killed when the calling thread ends, even by a signal.
+pub fn command(program: &str) -> Command {
+    let mut command = Command::new("setpriv");
+    command.args(["--pdeathsig", "KILL", "--", program]);
+    command
+}
+
+/// A program's failure.
+pub fn failed(program: &'static str, error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
+    Error::Program { program, source: io::Error::other(error) }
+}
+
+/// A process that is killed when this is dropped.
+pub struct Process(pub Child);
+
+impl Drop for Process {
+    fn drop(&mut self) {
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
 
 /// The first line of `program --version`; [`Error::NotInstalled`] if there is no such program.
 pub fn version(program: &'static str, package: &'static str) -> Result<String, Error> {
@@ -29,10 +54,11 @@ pub fn version(program: &'static str, package: &'static str) -> Result<String, E
 
 /// A running process and its directory.
 pub struct Running {
-    process: Child,
+    process: Process,
     /// Where it listens on loopback.
     pub port: u16,
-    _directory: TempDir,
+    /// Its working directory, which is removed after the process has ended.
+    pub directory: TempDir,
 }
 
 impl Running {
@@ -48,12 +74,12 @@ impl Running {
             let directory = scratch()?;
             let path = directory.path().canonicalize().map_err(failed)?;
             let ports = free_ports::<PORTS>().map_err(failed)?;
-            // `setpriv` requests SIGKILL on this process's death, then execs the program.
-            let mut command = Command::new("setpriv");
-            command.args(["--pdeathsig", "KILL", "--", program]).args(arguments(&path, ports));
-            command.current_dir(&path).stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::piped());
-            let process = command.spawn().map_err(failed)?;
-            let mut running = Running { process, port: ports[0], _directory: directory };
+            let stderr = File::create(path.join(STDERR)).map_err(failed)?;
+            let mut command = command(program);
+            command.args(arguments(&path, ports));
+            command.current_dir(&path).stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr);
+            let process = Process(command.spawn().map_err(failed)?);
+            let mut running = Running { process, port: ports[0], directory };
             match running.wait_until_it_listens() {
                 Ok(()) => return Ok(running),
                 Err(_) if tries < TRIES => tries += 1,
@@ -65,11 +91,8 @@ impl Running {
     fn wait_until_it_listens(&mut self) -> io::Result<()> {
         let started = Instant::now();
         while TcpStream::connect(("127.0.0.1", self.port)).is_err() {
-            if let Some(status) = self.process.try_wait()? {
-                let mut said = String::new();
-                if let Some(mut stderr) = self.process.stderr.take() {
-                    stderr.read_to_string(&mut said)?;
-                }
+            if let Some(status) = self.process.0.try_wait()? {
+                let said = fs::read_to_string(self.directory.path().join(STDERR))?;
                 return Err(io::Error::other(format!("it ended with {status}: {}", said.trim())));
             }
             if started.elapsed() > START_MAX {
@@ -78,13 +101,6 @@ impl Running {
             std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
-    }
-}
-
-impl Drop for Running {
-    fn drop(&mut self) {
-        let _ = self.process.kill();
-        let _ = self.process.wait();
     }
 }
 

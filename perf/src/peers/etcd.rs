@@ -1,13 +1,9 @@
 //! etcd: puts of small values through its gRPC interface, one member, every put synced.
 
-use std::cell::RefCell;
 use std::path::Path;
-use std::rc::Rc;
 use std::time::{Duration, Instant};
 
-use hdrhistogram::Histogram;
 use prost::Message;
-use tokio::task::LocalSet;
 use tonic::client::Grpc;
 use tonic::codegen::http::uri::PathAndQuery;
 use tonic::transport::{Channel, Endpoint};
@@ -15,7 +11,8 @@ use tonic::{Request, Status};
 use tonic_prost::ProstCodec;
 
 use super::child::{self, Running as Child};
-use super::{Measured, Pair, Running, Shape, one_write};
+use super::tasks::{self, Round};
+use super::{Measured, ONE_ID_CHAINED, Pair, Running, Shape};
 use crate::error::Error;
 
 const SERVER: &str = "etcd";
@@ -30,7 +27,7 @@ pub(super) fn version() -> Result<String, Error> {
 }
 
 pub(super) fn pairs() -> Vec<Pair> {
-    vec![Pair { theirs: "put, synced", ours: "begin + durable commit", load: one_write(), start: Etcd::start }]
+    vec![Pair { theirs: "put, synced", ours: &[ONE_ID_CHAINED], start: Etcd::start }]
 }
 
 /// `etcdserverpb.PutRequest`, as far as it is used.
@@ -70,8 +67,7 @@ impl Etcd {
             ];
             settings.iter().flat_map(|(name, value)| [(*name).to_owned(), (*value).clone()]).collect()
         })?;
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        let etcd = Etcd { child, runtime: runtime.map_err(|source| Error::Program { program: SERVER, source })? };
+        let etcd = Etcd { child, runtime: tasks::runtime(SERVER)? };
         etcd.wait_until_it_takes_puts()?;
         Ok(Box::new(etcd))
     }
@@ -96,7 +92,7 @@ impl Etcd {
 }
 
 fn failed(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
-    Error::Program { program: SERVER, source: std::io::Error::other(error) }
+    child::failed(SERVER, error)
 }
 
 /// One put, and its answer.
@@ -110,10 +106,7 @@ async fn put(grpc: &mut Grpc<Channel>, key: u64) -> Result<(), Status> {
 
 impl Running for Etcd {
     fn measure(&mut self, shape: Shape, side: Duration) -> Result<Measured, Error> {
-        let latency = Histogram::<u64>::new_with_max(60_000_000_000, 3).expect("valid histogram bounds");
-        let latency = Rc::new(RefCell::new(latency));
-        let tasks = LocalSet::new();
-        let elapsed = tasks.block_on(&self.runtime, async {
+        self.runtime.block_on(async {
             let mut callers = Vec::new();
             for connection in 0..u64::from(shape.connections) {
                 let channel = self.endpoint().connect().await.map_err(failed)?;
@@ -121,29 +114,19 @@ impl Running for Etcd {
                     callers.push((Grpc::new(channel.clone()), connection << 32 | caller));
                 }
             }
-            let started = Instant::now();
-            let calls = callers.into_iter().map(|(mut grpc, seed)| {
-                let latency = latency.clone();
-                tokio::task::spawn_local(async move {
-                    let mut random = fastrand::Rng::with_seed(seed);
-                    while started.elapsed() < side {
-                        let asked = Instant::now();
-                        put(&mut grpc, random.u64(0..KEYS)).await?;
-                        let ns = asked.elapsed().as_nanos() as u64;
-                        latency.borrow_mut().record(ns.clamp(1, 60_000_000_000)).expect("within bounds");
-                    }
-                    Ok::<(), Status>(())
-                })
-            });
-            for call in calls.collect::<Vec<_>>() {
-                call.await.map_err(failed)?.map_err(failed)?;
-            }
-            Ok::<Duration, Error>(started.elapsed())
-        })?;
-        let latency = latency.borrow();
-        let us = |quantile| latency.value_at_quantile(quantile) as f64 / 1e3;
-        Ok(Measured { per_s: latency.len() as f64 / elapsed.as_secs_f64(), p50_us: us(0.5), p99_us: us(0.99) })
+            tasks::measure(SERVER, side, callers, repeat_puts).await
+        })
     }
+}
+
+async fn repeat_puts((mut grpc, seed): (Grpc<Channel>, u64), round: Round) -> Result<(), Error> {
+    let mut random = fastrand::Rng::with_seed(seed);
+    while !round.is_over() {
+        let asked = Instant::now();
+        put(&mut grpc, random.u64(0..KEYS)).await.map_err(failed)?;
+        round.record(asked.elapsed());
+    }
+    Ok(())
 }
 
 #[cfg(test)]

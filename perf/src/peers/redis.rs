@@ -1,14 +1,15 @@
-//! Redis: `INCR` of one key, driven by `redis-benchmark`.
+//! Redis: `INCR` of one key, driven by `redis-benchmark`, and transactions in Lua.
 
 use std::path::Path;
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::Duration;
 
 use super::child::{self, Running as Child};
-use super::{Measured, Pair, Running, Shape, one_write, timestamps};
+use super::lua::Lua;
+use super::{Measured, ONE_ID, ONE_ID_CHAINED, Pair, Running, Shape, TEN_IDS_CHAINED, TIMESTAMP};
 use crate::error::Error;
 
-const SERVER: &str = "redis-server";
+pub(super) const SERVER: &str = "redis-server";
 const BENCHMARK: &str = "redis-benchmark";
 const PACKAGE: &str = "redis-server";
 /// Length of the calibration run, as a multiple of the operations in flight.
@@ -20,12 +21,37 @@ pub(super) fn version() -> Result<String, Error> {
 }
 
 pub(super) fn pairs() -> Vec<Pair> {
-    let pair = |theirs, ours, load, start| Pair { theirs, ours, load, start };
     vec![
-        pair("INCR, in memory", "timestamp, never again", timestamps(), || Redis::start(false)),
-        pair("INCR, synced each time", "timestamp, never again", timestamps(), || Redis::start(true)),
-        pair("INCR, synced each time", "begin + durable commit", one_write(), || Redis::start(true)),
+        Pair { theirs: "INCR, in memory", ours: &[TIMESTAMP], start: || Redis::start(false) },
+        Pair {
+            theirs: "INCR, synced each time",
+            ours: &[TIMESTAMP, ONE_ID, ONE_ID_CHAINED],
+            start: || Redis::start(true),
+        },
+        Pair {
+            theirs: "Lua chained begin + commit, 10 keys, synced",
+            ours: &[TEN_IDS_CHAINED],
+            start: || Ok(Box::new(Lua::load(serve(true)?)?)),
+        },
     ]
+}
+
+/// Starts a server. If it is durable, it syncs its append-only file before each reply.
+pub(super) fn serve(durable: bool) -> Result<Child, Error> {
+    Child::start(SERVER, |directory: &Path, [port]: [u16; 1]| {
+        let (directory, port) = (directory.to_string_lossy(), port.to_string());
+        let settings = [
+            ["--port", &port],
+            ["--bind", "127.0.0.1"],
+            ["--dir", &directory],
+            ["--appendonly", if durable { "yes" } else { "no" }],
+            ["--appendfsync", "always"],
+            // A snapshot or rewrite forks a process, which would run on during Seriatim's round.
+            ["--save", ""],
+            ["--auto-aof-rewrite-percentage", "0"],
+        ];
+        settings.into_iter().flatten().map(str::to_owned).collect()
+    })
 }
 
 struct Redis {
@@ -36,15 +62,7 @@ struct Redis {
 
 impl Redis {
     fn start(durable: bool) -> Result<Box<dyn Running>, Error> {
-        let child = Child::start(SERVER, |directory: &Path, [port]: [u16; 1]| {
-            let directory = directory.to_string_lossy();
-            let port = port.to_string();
-            // No RDB snapshots. The append-only file, if enabled, is synced before each reply.
-            let settings = ["--port", &port, "--bind", "127.0.0.1", "--dir", &directory, "--save", ""];
-            let log = if durable { ["--appendonly", "yes"] } else { ["--appendonly", "no"] };
-            settings.into_iter().chain(log).chain(["--appendfsync", "always"]).map(str::to_owned).collect()
-        })?;
-        Ok(Box::new(Redis { child, last: None }))
+        Ok(Box::new(Redis { child: serve(durable)?, last: None }))
     }
 
     fn run(&self, shape: Shape, operations: u64) -> Result<Measured, Error> {
@@ -52,7 +70,7 @@ impl Redis {
         let [port, connections, depth, operations] =
             [u64::from(self.child.port), u64::from(shape.connections), u64::from(shape.depth), operations]
                 .map(|number| number.to_string());
-        let mut command = Command::new(BENCHMARK);
+        let mut command = child::command(BENCHMARK);
         command.args(["-h", "127.0.0.1", "-p", &port, "-c", &connections, "-P", &depth, "-n", &operations]);
         command.args(["-t", "incr", "--csv"]).stdin(Stdio::null());
         let output = command.output().map_err(failed)?;

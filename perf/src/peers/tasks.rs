@@ -1,0 +1,69 @@
+//! A closed loop of asynchronous callers on one thread, as Seriatim's load generator has one thread.
+
+use std::cell::RefCell;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use hdrhistogram::Histogram;
+use tokio::runtime::{Builder, Runtime};
+use tokio::task::LocalSet;
+
+use super::child::failed;
+use super::{EMPTY_ROUND, Measured};
+use crate::error::Error;
+
+const LATENCY_MAX_NS: u64 = 60_000_000_000;
+/// How long the last replies may take.
+const DRAIN_MAX: Duration = Duration::from_secs(60);
+
+pub(super) fn runtime(program: &'static str) -> Result<Runtime, Error> {
+    Builder::new_current_thread().enable_all().build().map_err(|source| Error::Program { program, source })
+}
+
+/// The deadline and the latencies, which all callers share.
+#[derive(Clone)]
+pub(super) struct Round {
+    until: Instant,
+    latency: Rc<RefCell<Histogram<u64>>>,
+}
+
+impl Round {
+    pub fn is_over(&self) -> bool {
+        Instant::now() >= self.until
+    }
+
+    /// Counts one completed operation.
+    pub fn record(&self, latency: Duration) {
+        self.latency.borrow_mut().saturating_record(latency.as_nanos() as u64);
+    }
+}
+
+/// Runs `repeat` for all callers at once, until each has seen the round end and has its last reply.
+pub(super) async fn measure<C, F>(
+    program: &'static str,
+    side: Duration,
+    callers: Vec<C>,
+    repeat: fn(C, Round) -> F,
+) -> Result<Measured, Error>
+where
+    F: Future<Output = Result<(), Error>> + 'static,
+{
+    let latency = Histogram::new_with_max(LATENCY_MAX_NS, 3).expect("valid histogram bounds");
+    let started = Instant::now();
+    let round = Round { until: started + side, latency: Rc::new(RefCell::new(latency)) };
+    let tasks = LocalSet::new();
+    let calls: Vec<_> = callers.into_iter().map(|caller| tasks.spawn_local(repeat(caller, round.clone()))).collect();
+    let all = tasks.run_until(async {
+        for call in calls {
+            call.await.map_err(|error| failed(program, error))??;
+        }
+        Ok::<(), Error>(())
+    });
+    tokio::time::timeout(side + DRAIN_MAX, all).await.map_err(|_| failed(program, "it stopped replying"))??;
+    let (elapsed, latency) = (started.elapsed(), round.latency.borrow());
+    if latency.is_empty() {
+        return Err(failed(program, EMPTY_ROUND));
+    }
+    let us = |quantile| latency.value_at_quantile(quantile) as f64 / 1e3;
+    Ok(Measured { per_s: latency.len() as f64 / elapsed.as_secs_f64(), p50_us: us(0.5), p99_us: us(0.99) })
+}
