@@ -1,9 +1,9 @@
 //! P8: recovery time from the log alone, against the time to read the log.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Instant;
 
-use seriatim_net::{Embedded, Options};
+use seriatim_net::{Embedded, Options, RecoveryReport};
 use seriatim_wal::{BLOCK_BYTES, DiskOptions, DiskStorage, Log};
 use tempfile::TempDir;
 
@@ -13,7 +13,7 @@ use crate::baseline::cold_read::{files_of, make_cold, read};
 use crate::error::Error;
 use crate::local_server::scratch;
 
-/// Commits between restarts. More would trigger an image, which truncates the log.
+/// Commits between restarts.
 const RUN_COMMITS: u64 = 2_000_000;
 /// Transactions of a turn.
 const TURN: usize = 1_000;
@@ -28,11 +28,13 @@ struct Recovery {
 /// P8: a million commits, or ten million with [`Sizes::full`].
 pub(super) fn recovery(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
     let commits = if sizes.full { 10_000_000 } else { 1_000_000 };
-    let (directory, options) = (scratch()?, Options::default());
+    let (directory, mut options) = (scratch()?, Options::default());
+    // No segment is recycled while there are fewer images, so the log stays complete without them.
+    options.log.images_kept = 64;
     let mut left = commits;
     while left > 0 {
         let run = left.min(RUN_COMMITS);
-        let sequencer = open_as_server(directory.path().join("data"), &options)?;
+        let (sequencer, _) = open_as_server(directory.path().join("data"), &options)?;
         let mut driver = Driver::new(&sequencer, sizes.seed + left, WRITES);
         for _ in 0..run / TURN as u64 {
             driver.turn(TURN)?;
@@ -40,13 +42,14 @@ pub(super) fn recovery(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
         left -= run;
     }
     let mut recovery = Recovery { directory, options, commits, bytes: 0 };
+    recovery.evict()?;
     recovery.bytes = recovery.used_bytes()?;
     Ok(Box::new(recovery))
 }
 
 /// Opens a log with a server's full-size segments and disk probe.
-fn open_as_server(directory: PathBuf, options: &Options) -> Result<Embedded, Error> {
-    Ok(Embedded::over(Box::new(DiskStorage::new(directory, DiskOptions::default())), options)?.0)
+fn open_as_server(directory: PathBuf, options: &Options) -> Result<(Embedded, RecoveryReport), Error> {
+    Ok(Embedded::over(Box::new(DiskStorage::new(directory, DiskOptions::default())), options)?)
 }
 
 impl Recovery {
@@ -70,10 +73,14 @@ impl Recovery {
         Ok(bytes)
     }
 
+    /// Removes the images, which would spare recovery most of the log, and returns the segments, cold.
     fn evict(&self) -> Result<Vec<PathBuf>, Error> {
         let io = |source| Error::Io { what: "evict the log from the page cache", source };
+        let is_named =
+            |file: &Path, prefix| file.file_name().is_some_and(|name| name.to_string_lossy().starts_with(prefix));
         let mut files = files_of(&self.data()).map_err(io)?;
-        files.retain(|file| file.file_name().is_some_and(|name| name.to_string_lossy().starts_with("segment-")));
+        files.iter().filter(|file| is_named(file, "image-")).try_for_each(std::fs::remove_file).map_err(io)?;
+        files.retain(|file| is_named(file, "segment-"));
         make_cold(&files).map_err(io)?;
         Ok(files)
     }
@@ -89,9 +96,12 @@ impl Pair for Recovery {
     fn product(&mut self) -> Result<f64, Error> {
         self.evict()?;
         let started = Instant::now();
-        let sequencer = open_as_server(self.data(), &self.options)?;
+        let (sequencer, report) = open_as_server(self.data(), &self.options)?;
         let elapsed = started.elapsed().as_secs_f64();
         drop(sequencer);
+        if report.commits != self.commits {
+            return Err(Error::Refused(format!("recovery replayed {} of {} commits", report.commits, self.commits)));
+        }
         Ok(elapsed)
     }
 
