@@ -11,6 +11,7 @@
 //! ended. That end is final, whatever bytes follow it. The exception is an unfinished copy of the last group: see
 //! [`crate::chain`].
 
+use std::convert::Infallible;
 use std::io;
 use std::sync::Arc;
 
@@ -338,6 +339,8 @@ impl<'a> Walk<'a> {
         if used[start].first == Lsn(1) && used[start].digest != Digest::default() {
             return Err(self.corrupt(used[start].origin.segment, 0, Fault::Chain, None));
         }
+        let sealed = |pair: &[SegmentHeader]| (FileName::Segment(pair[0].origin.segment), pair[1].previous_end.into());
+        let _reading = self.files.read_ahead(used[start..].windows(2).map(sealed).collect());
         for (index, header) in used.iter().enumerate().skip(start) {
             match used.get(index + 1) {
                 Some(next) => self.sealed(header, next)?,
@@ -386,15 +389,15 @@ impl<'a> Walk<'a> {
         if next.previous != id || end < BLOCK_BYTES || !end.is_multiple_of(BLOCK_BYTES) {
             return Err(self.corrupt(next_id, 0, chain, None));
         }
-        let bytes = Arc::new(self.load(id, end as u64)?);
-        let (reached, fault) = self.groups(header, &bytes, end);
+        let bytes = self.load_lazily(id, end as u64)?;
+        let (reached, fault) = self.groups(header, &bytes, end)?;
         if let Some(fault) = fault {
             return Err(self.corrupt(id, reached, fault, Some(follows)));
         }
         if next.first != self.tail.next || next.digest != self.tail.digest {
             return Err(self.corrupt(next_id, 0, chain, None));
         }
-        self.extents.push(Extent { bytes, end, origin: header.origin });
+        self.extents.push(Extent { bytes: Arc::new(bytes.into_fetched()), end, origin: header.origin });
         Ok(())
     }
 
@@ -405,9 +408,8 @@ impl<'a> Walk<'a> {
         // Waits for a write that a killed process may still have in flight. This does not prove the last group durable:
         // after a failed sync the kernel treats the pages as clean.
         self.files.sync(name).map_err(io_error(self.files, "sync", name))?;
-        let bytes = Arc::new(self.files.load_lazily(name).map_err(io_error(self.files, "read", name))?);
-        fetch_groups(&bytes, header.origin).map_err(io_error(self.files, "read", name))?;
-        let (reached, fault) = self.groups(header, &bytes, bytes.len());
+        let bytes = Arc::new(self.load_lazily(id, u64::MAX)?);
+        let (reached, fault) = self.groups(header, &bytes, bytes.len())?;
         let end = reached as usize;
         if header.flags.is_copy() && end == BLOCK_BYTES {
             return Err(self.changed(id, end));
@@ -428,9 +430,24 @@ impl<'a> Walk<'a> {
     }
 
     /// Verifies groups up to `end`. Returns the offset reached, and the fault there if it is before `end`.
-    fn groups(&mut self, header: &SegmentHeader, bytes: &[u8], end: usize) -> (u64, Option<Fault>) {
+    ///
+    /// Each group is fetched just before it is verified, so that the disk reads ahead meanwhile.
+    fn groups(
+        &mut self,
+        header: &SegmentHeader,
+        bytes: &FileBytes,
+        end: usize,
+    ) -> Result<(u64, Option<Fault>), OpenError> {
         let tail = &mut self.tail;
-        let (reached, fault) = verify_groups(header.origin, bytes, end, (tail.next, tail.digest), |_, group| {
+        let mut fetched = 0;
+        let fetch_to = |needed: usize| {
+            if needed > fetched {
+                let from = std::mem::replace(&mut fetched, needed.next_multiple_of(FETCH_BYTES));
+                bytes.fetch(from..fetched)?;
+            }
+            Ok(())
+        };
+        let verified = verify_fetching(header.origin, bytes, end, (tail.next, tail.digest), fetch_to, |_, group| {
             (tail.next, tail.digest, tail.stamp) = (group.next(), group.digest, Some(group.stamp));
             tail.original_digest = header.flags.copy_of.filter(|_| group.block == 1).unwrap_or(group.digest);
             self.last_group = Some(*group);
@@ -439,9 +456,11 @@ impl<'a> Walk<'a> {
                 self.new_bytes += group.padded_bytes() as u64;
             }
         });
+        let (reached, fault) =
+            verified.map_err(io_error(self.files, "read", FileName::Segment(header.origin.segment)))?;
         tail.segment = header.origin.segment;
         tail.end = u32::try_from(reached).expect("a segment within its limit");
-        (reached as u64, fault)
+        Ok((reached as u64, fault))
     }
 
     /// Checks the files that may have been written after the apparent end.
@@ -462,7 +481,14 @@ impl<'a> Walk<'a> {
     /// lose acknowledged records.
     fn check_skipped(&mut self, header: &SegmentHeader) -> Result<(), OpenError> {
         let SegmentHeader { origin, first, digest, previous, previous_end, .. } = *header;
-        let bytes = Arc::new(self.load(origin.segment, u64::MAX)?);
+        let bytes = Arc::new(self.load_lazily(origin.segment, u64::MAX)?);
+        // The tail check fetches the rest.
+        let fetch_to = |needed| bytes.fetch(0..needed);
+        fetch_group(&bytes, BLOCK_BYTES, origin, fetch_to).map_err(io_error(
+            self.files,
+            "read",
+            FileName::Segment(origin.segment),
+        ))?;
         let group = GroupHeader::check(&bytes, BLOCK_BYTES, bytes.len(), origin, first, digest);
         let (end, fault) = (BLOCK_BYTES + group.map_or(0, |group| group.padded_bytes()), group.err());
         // The original is gone too, so the loss is reported.
@@ -491,7 +517,7 @@ impl<'a> Walk<'a> {
         self.files.sync(name).map_err(io_error(self.files, "sync", name))?;
         let head = self.files.head(name, 2 * BLOCK_BYTES).map_err(io_error(self.files, "read", name))?;
         let first = GroupHeader::read_any_salt(&head, BLOCK_BYTES, self.store, id);
-        let bytes = Arc::new(self.files.load_lazily(name).map_err(io_error(self.files, "read", name))?);
+        let bytes = Arc::new(self.load_lazily(id, u64::MAX)?);
         let place = (self.files.display(name), 0);
         self.tail_checks.push(TailCheck::for_any_generation(
             self.store,
@@ -558,9 +584,9 @@ impl<'a> Walk<'a> {
         self.corrupt(self.tail.segment, u64::from(self.tail.end), fault, Some(successor))
     }
 
-    fn load(&mut self, id: u64, bytes_max: u64) -> Result<FileBytes, OpenError> {
+    fn load_lazily(&mut self, id: u64, bytes_max: u64) -> Result<FileBytes, OpenError> {
         let name = FileName::Segment(id);
-        self.files.load(name, bytes_max).map_err(io_error(self.files, "read", name))
+        self.files.load_lazily(name, bytes_max).map_err(io_error(self.files, "read", name))
     }
 
     fn corrupt(&self, segment: u64, offset: u64, fault: Fault, successor: Option<Successor>) -> OpenError {
@@ -574,21 +600,46 @@ pub(crate) fn verify_groups(
     origin: Origin,
     bytes: &[u8],
     end: usize,
-    (mut next, mut previous): (Lsn, Digest),
-    mut each: impl FnMut(usize, &GroupHeader),
+    start: (Lsn, Digest),
+    each: impl FnMut(usize, &GroupHeader),
 ) -> (usize, Option<Fault>) {
+    let Ok(verified) = verify_fetching::<Infallible>(origin, bytes, end, start, |_| Ok(()), each);
+    verified
+}
+
+/// As [`verify_groups`], and reads no byte before `fetch_to` has succeeded for an offset after it.
+fn verify_fetching<E>(
+    origin: Origin,
+    bytes: &[u8],
+    end: usize,
+    (mut next, mut previous): (Lsn, Digest),
+    mut fetch_to: impl FnMut(usize) -> Result<(), E>,
+    mut each: impl FnMut(usize, &GroupHeader),
+) -> Result<(usize, Option<Fault>), E> {
     let mut offset = BLOCK_BYTES;
     while offset < end {
+        fetch_group(bytes, offset, origin, &mut fetch_to)?;
         match GroupHeader::check(bytes, offset, end, origin, next, previous) {
             Ok(group) => {
                 each(offset, &group);
                 offset += group.padded_bytes();
                 (next, previous) = (group.next(), group.digest);
             }
-            Err(fault) => return (offset, Some(fault)),
+            Err(fault) => return Ok((offset, Some(fault))),
         }
     }
-    (offset, None)
+    Ok((offset, None))
+}
+
+/// Fetches the block at `offset`, and the whole group if the block has a valid header.
+fn fetch_group<E>(
+    bytes: &[u8],
+    offset: usize,
+    origin: Origin,
+    mut fetch_to: impl FnMut(usize) -> Result<(), E>,
+) -> Result<(), E> {
+    fetch_to(offset + BLOCK_BYTES)?;
+    GroupHeader::read(bytes, offset, origin).map_or(Ok(()), |group| fetch_to(offset + group.padded_bytes()))
 }
 
 /// Whether `bytes` starts with part of a write of this file generation.
@@ -596,19 +647,78 @@ fn was_begun(bytes: &[u8], origin: Origin) -> bool {
     bytes.len() >= BLOCK_BYTES && GroupHeader::has_magic(bytes) && u64_at(bytes, 40) == origin.salt
 }
 
-/// Fetches a segment as far as its group headers reach, and one block more. The tail check reads the rest.
-fn fetch_groups(bytes: &FileBytes, origin: Origin) -> io::Result<()> {
-    let (mut offset, mut fetched) = (BLOCK_BYTES, 0);
-    loop {
-        if fetched < offset + BLOCK_BYTES {
-            bytes.fetch(fetched..offset + FETCH_BYTES)?;
-            fetched = offset + FETCH_BYTES;
-        }
-        let Ok(group) = GroupHeader::read(bytes, offset, origin) else { return Ok(()) };
-        offset += group.padded_bytes();
-    }
-}
-
 fn missing(files: &dyn Files, first: Lsn, last: Lsn) -> OpenError {
     OpenError::Missing { directory: files.directory(), first, last }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{DiskOptions, DiskStorage, Log};
+
+    /// Truncates one segment once it is mapped. A page past the end raises `SIGBUS`, like one on a bad sector.
+    struct BadSector {
+        files: DiskStorage,
+        file: FileName,
+        from: u64,
+    }
+
+    impl Files for BadSector {
+        fn display(&self, file: FileName) -> String {
+            self.files.display(file)
+        }
+
+        fn directory(&self) -> String {
+            self.files.directory()
+        }
+
+        fn list(&mut self) -> io::Result<Listing> {
+            self.files.list()
+        }
+
+        fn load(&mut self, file: FileName, bytes_max: u64) -> io::Result<FileBytes> {
+            self.files.load(file, bytes_max)
+        }
+
+        fn load_lazily(&mut self, file: FileName, bytes_max: u64) -> io::Result<FileBytes> {
+            let bytes = self.files.load_lazily(file, bytes_max)?;
+            if file == self.file {
+                std::fs::File::options().write(true).open(self.display(file))?.set_len(self.from)?;
+            }
+            Ok(bytes)
+        }
+
+        fn head(&mut self, file: FileName, bytes: usize) -> io::Result<Vec<u8>> {
+            self.files.head(file, bytes)
+        }
+
+        fn sync(&mut self, file: FileName) -> io::Result<()> {
+            self.files.sync(file)
+        }
+    }
+
+    #[test]
+    fn unreadable_page_within_a_group_is_an_error_with_offset() {
+        let options = Options { segment_bytes: 6 << 20, ..Options::default() };
+        // A sealed segment and the last one, each with one group of three parts.
+        for (segment, from) in [(1, 1 << 20), (1, 9 << 19), (2, 9 << 19)] {
+            let directory = tempfile::tempdir().unwrap();
+            let disk = || DiskStorage::new(directory.path(), DiskOptions::default());
+            let (mut log, Recovered { store, .. }) = Log::open(disk(), options.clone()).unwrap();
+            for _ in 0..2 {
+                log.append(1, &vec![7; 5 << 20]).unwrap();
+                while log.durable() < log.appended() {
+                    log.submit(&Stamp::default()).unwrap();
+                    log.wait().unwrap();
+                }
+            }
+            drop(log);
+            let mut files = BadSector { files: disk(), file: FileName::Segment(segment), from };
+            let listing = files.list().unwrap();
+            let error = recover(&mut files, store, &listing, &options, None, Arc::new(())).err().unwrap();
+            let OpenError::Io { file, source, .. } = &error else { panic!("{error}") };
+            assert_eq!(*file, files.display(files.file));
+            assert!(source.to_string().starts_with(&format!("unreadable at byte {from}: ")), "{source}");
+        }
+    }
 }

@@ -20,6 +20,7 @@ mod log_thread;
 pub(crate) mod memory;
 pub(crate) mod permissions;
 mod probe;
+mod read_ahead;
 pub(crate) mod reading;
 mod reserve;
 mod ring;
@@ -29,6 +30,7 @@ mod transfer;
 mod uring;
 mod wake;
 mod writer;
+mod zeros;
 
 use std::fmt;
 use std::io::{self, Write};
@@ -61,13 +63,21 @@ pub trait Files {
     /// If it is not there or cannot be read.
     fn load(&mut self, file: FileName, bytes_max: u64) -> io::Result<FileBytes>;
 
-    /// Like [`Files::load`] for a whole file, but may defer reading until the log checks the bytes.
+    /// Like [`Files::load`], but may defer reading until the log checks the bytes. Only for recovery: no process may be
+    /// writing the file.
     ///
     /// # Errors
     /// If it is not there or cannot be opened.
     #[doc(hidden)]
-    fn load_lazily(&mut self, file: FileName) -> io::Result<FileBytes> {
-        self.load(file, u64::MAX)
+    fn load_lazily(&mut self, file: FileName, bytes_max: u64) -> io::Result<FileBytes> {
+        self.load(file, bytes_max)
+    }
+
+    /// Announces that the first bytes of these files will be loaded, in order. Reading ahead ends when the result is
+    /// dropped.
+    #[doc(hidden)]
+    fn read_ahead(&mut self, _fronts: Vec<(FileName, u64)>) -> Option<Box<dyn Send>> {
+        None
     }
 
     /// The first `bytes` of a file, or all of it if it is shorter.
@@ -180,8 +190,12 @@ impl<S: Files + ?Sized> Files for Box<S> {
         (**self).load(file, bytes_max)
     }
 
-    fn load_lazily(&mut self, file: FileName) -> io::Result<FileBytes> {
-        (**self).load_lazily(file)
+    fn load_lazily(&mut self, file: FileName, bytes_max: u64) -> io::Result<FileBytes> {
+        (**self).load_lazily(file, bytes_max)
+    }
+
+    fn read_ahead(&mut self, fronts: Vec<(FileName, u64)>) -> Option<Box<dyn Send>> {
+        (**self).read_ahead(fronts)
     }
 
     fn head(&mut self, file: FileName, bytes: usize) -> io::Result<Vec<u8>> {
@@ -284,7 +298,7 @@ impl Listing {
     }
 }
 
-/// Bytes of a lazily loaded file that recovery fetches at a time.
+/// Bytes of a lazily loaded file that recovery fetches at a time: a huge page.
 pub(crate) const FETCH_BYTES: usize = 2 << 20;
 
 /// The bytes of a file.
@@ -308,10 +322,21 @@ impl FileBytes {
         }
     }
 
-    /// Takes fetched pages out of this process's resident memory. They stay readable.
+    /// Closes the file of a mapping that was fetched completely. A long log would otherwise hold a descriptor for each
+    /// segment.
+    pub(crate) fn into_fetched(self) -> FileBytes {
+        match self.0 {
+            Bytes::Lazy(map, _) => FileBytes(Bytes::Mapped(map)),
+            read => FileBytes(read),
+        }
+    }
+
+    /// Takes fetched pages that are no longer needed out of this process's resident memory, and whole huge pages out of
+    /// the page cache too.
     pub(crate) fn release(&self, range: Range<usize>) {
-        if let Bytes::Lazy(map, _) = &self.0 {
-            directory::release_pages(map, range);
+        if let Bytes::Lazy(map, file) = &self.0 {
+            directory::release_pages(map, range.clone());
+            reading::evict_range(file, range.start.next_multiple_of(FETCH_BYTES)..range.end);
         }
     }
 }

@@ -64,8 +64,8 @@ impl TailCheck {
                 GroupHeader::is_successor(&self.bytes, at, Origin { store, segment, salt }, self.from)
             }),
         };
-        for start in (self.from..self.bytes.len()).step_by(FETCH_BYTES) {
-            let part = start..self.bytes.len().min(start + FETCH_BYTES);
+        for start in (self.from - self.from % FETCH_BYTES..self.bytes.len()).step_by(FETCH_BYTES) {
+            let part = start.max(self.from)..self.bytes.len().min(start + FETCH_BYTES);
             self.bytes.fetch(part.clone()).map_err(|source| OpenError::Io {
                 action: "read",
                 file: self.file.clone(),
@@ -75,7 +75,7 @@ impl TailCheck {
                 let successor = Some(Successor { file: self.file.clone(), offset: found as u64 });
                 return Err(OpenError::Corrupt { file: self.file, offset: self.offset, fault: self.fault, successor });
             }
-            // From the beginning, since a page fault also maps pages before its address.
+            // The next parts reuse the memory. From the beginning, since a page fault also maps earlier pages.
             self.bytes.release(self.from..part.end);
         }
         Ok(())

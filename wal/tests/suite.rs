@@ -8,6 +8,7 @@ mod damage;
 mod directory;
 mod faults;
 mod growth;
+mod long_log;
 mod page_cache;
 mod restarts;
 mod torn;

@@ -4,7 +4,6 @@
 use std::collections::VecDeque;
 use std::fs::{File, OpenOptions};
 use std::io::{self, Write};
-use std::num::NonZeroU64;
 use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::{Path, PathBuf};
@@ -13,14 +12,16 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, TryRecvError, channel}
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use rustix::fs::{Advice, FallocateFlags, fadvise, fallocate};
+use rustix::fs::{FallocateFlags, fallocate};
 use rustix::io::Errno;
 
 use crate::field::BLOCK_BYTES;
 use crate::file_name::FileName;
 use crate::storage::directory::{await_direct_writes, make_file, sync_directory};
 use crate::storage::file_system::disable_copy_on_write;
+use crate::storage::reading::evict;
 use crate::storage::wake::Wake;
+use crate::storage::zeros::Zeros;
 use crate::storage::{Content, Finished, Job, Source, Wait};
 
 /// Bytes per write and sync. Short syncs let the log's own writes interleave. The thread checks its queue between
@@ -184,6 +185,8 @@ impl Worker {
             let text = format!("the prepared segment has {found} bytes, expected {bytes}");
             return Err(io::Error::new(io::ErrorKind::InvalidData, text));
         }
+        // Direct writes would have to evict cached pages one by one, and recovery may have left huge ones.
+        evict(&file);
         Ok(file)
     }
 
@@ -205,14 +208,14 @@ impl Worker {
     /// Reuses a file, which saves writing all its blocks. The first block is zeroed before the rename, so the file is
     /// never mistaken for a segment in use.
     fn recycle(&mut self, old: FileName, new: FileName, bytes: u64, sync_bytes: usize) -> io::Result<()> {
-        let mut file = OpenOptions::new().read(true).write(true).open(self.path(old))?;
+        let file = OpenOptions::new().read(true).write(true).open(self.path(old))?;
         file.write_all_at(&[0; BLOCK_BYTES], 0)?;
         file.sync_data()?;
         let found = file.metadata()?.len();
         if found > bytes {
             file.set_len(bytes)?;
         } else {
-            self.fill(&mut file, found, bytes, sync_bytes)?;
+            self.fill(&file, found, bytes, sync_bytes)?;
         }
         file.sync_all()?;
         std::fs::rename(self.path(old), self.path(new))?;
@@ -221,7 +224,7 @@ impl Worker {
 
     /// Allocates and zeroes `from..to`. Syncing a previously written block costs half as much as syncing one that is
     /// only allocated, because no metadata changes.
-    fn fill(&mut self, file: &mut File, from: u64, to: u64, sync_bytes: usize) -> io::Result<()> {
+    fn fill(&mut self, file: &File, from: u64, to: u64, sync_bytes: usize) -> io::Result<()> {
         if from == to {
             return Ok(());
         }
@@ -230,21 +233,18 @@ impl Worker {
             Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => {}
             Err(error) => return Err(error.into()),
         }
-        let zeros = vec![0; CHUNK_BYTES];
+        // The log waits for a whole segment, usually at a start.
+        let is_direct = from == 0 && sync_bytes == URGENT_BYTES && to >= URGENT_BYTES as u64;
+        let mut zeros = if is_direct { Zeros::direct(file) } else { Zeros::buffered(file, CHUNK_BYTES) }?;
         let mut at = from;
         while at < to {
             self.check_cancelled()?;
-            let bytes = (to - at).min(CHUNK_BYTES as u64);
-            file.write_all_at(&zeros[..bytes as usize], at)?;
-            at += bytes;
+            at = zeros.write(at, to)?;
             if (at - from).is_multiple_of(sync_bytes as u64) {
                 file.sync_data()?;
             }
         }
-        file.sync_all()?;
-        // Cached zeros are useless, and direct writes would have to evict them page by page.
-        let _ = fadvise(&*file, 0, NonZeroU64::new(to), Advice::DontNeed);
-        Ok(())
+        file.sync_all()
     }
 
     fn save(&mut self, name: FileName, content: Content) -> io::Result<u64> {
@@ -258,7 +258,7 @@ impl Worker {
             out.write_chunk()
         })?;
         let bytes = file.metadata()?.len();
-        let _ = fadvise(&file, 0, NonZeroU64::new(bytes), Advice::DontNeed);
+        evict(&file);
         Ok(bytes)
     }
 

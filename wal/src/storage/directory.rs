@@ -14,8 +14,8 @@ use crate::file_name::{FileName, TEMPORARY_SUFFIX};
 use crate::storage::file_lock::FileLock;
 use crate::storage::file_system::NETWORK_MARKER;
 use crate::storage::permissions::{create_private_directory, create_private_file, restrict};
-use crate::storage::reading::read_front;
-use crate::storage::{Bytes, FileBytes, Listing, LockError};
+use crate::storage::reading::{advise_huge_pages, advise_small_pages, forbid_readahead, read_front};
+use crate::storage::{Bytes, FETCH_BYTES, FileBytes, Listing, LockError};
 
 /// A shorter file is not worth a mapping.
 const MAPPED_BYTES_MIN: usize = 32 << 10;
@@ -133,17 +133,19 @@ impl Directory {
 
     /// See [`crate::Storage::load`].
     pub(crate) fn load(&self, file: FileName, bytes_max: u64) -> io::Result<FileBytes> {
-        let bytes = self.load_lazily(file, bytes_max)?;
+        // A backup loads segments that a server is writing; see `reading`.
+        let advise = if matches!(file, FileName::Segment(_)) { advise_small_pages } else { advise_huge_pages };
+        let bytes = self.map(file, bytes_max, advise)?;
         bytes.fetch(0..bytes.len())?;
-        Ok(match bytes.0 {
-            // A long log would otherwise hold a descriptor for each segment.
-            Bytes::Lazy(map, _) => FileBytes(Bytes::Mapped(map)),
-            read => FileBytes(read),
-        })
+        Ok(bytes.into_fetched())
     }
 
     /// See [`crate::Storage::load_lazily`].
     pub(crate) fn load_lazily(&self, file: FileName, bytes_max: u64) -> io::Result<FileBytes> {
+        self.map(file, bytes_max, advise_huge_pages)
+    }
+
+    fn map(&self, file: FileName, bytes_max: u64, advise: fn(&Mmap)) -> io::Result<FileBytes> {
         let file = File::open(self.file_path(file))?;
         let bytes = file.metadata()?.len().min(bytes_max);
         let bytes = usize::try_from(bytes).map_err(|_| io::ErrorKind::FileTooLarge)?;
@@ -165,7 +167,12 @@ impl Directory {
 
     /// See [`crate::Storage::head`].
     pub(crate) fn head(&self, file: FileName, bytes: usize) -> io::Result<Vec<u8>> {
-        read_front(&File::open(self.file_path(file))?, bytes as u64)
+        let file = File::open(self.file_path(file))?;
+        if bytes < FETCH_BYTES {
+            // Readahead that starts here would continue in small pages when the file is loaded.
+            forbid_readahead(&file);
+        }
+        read_front(&file, bytes as u64)
     }
 
     /// See [`crate::Storage::sync`].
@@ -189,13 +196,6 @@ pub(crate) fn release_pages(map: &Mmap, range: Range<usize>) {
     // SAFETY: the mapping is shared and read-only, so it has no private pages to lose. The next access maps the same
     // page of the file again, as after an eviction.
     let _ = unsafe { map.unchecked_advise_range(memmap2::UncheckedAdvice::DontNeed, range.start, range.len()) };
-}
-
-/// The file is read once, from front to end.
-fn advise(map: &Mmap) {
-    // These hints only affect speed.
-    let _ = map.advise(memmap2::Advice::Sequential);
-    let _ = map.advise(memmap2::Advice::WillNeed);
 }
 
 /// Creates a directory and its missing parents with mode 0700, and makes the name of each durable. An existing empty directory

@@ -17,6 +17,7 @@ use crate::storage::file_lock::FileLock;
 use crate::storage::file_system::FileSystem;
 use crate::storage::log_thread::LogThread;
 use crate::storage::probe::{DeferredProbe, OpenWriter, faster_sync, open_flags};
+use crate::storage::read_ahead::ReadAhead;
 use crate::storage::reserve::Reserve;
 use crate::storage::wake::Wake;
 use crate::storage::writer::{Sync, Writer};
@@ -220,8 +221,12 @@ impl Files for DiskStorage {
         self.directory.load(file, bytes_max)
     }
 
-    fn load_lazily(&mut self, file: FileName) -> io::Result<FileBytes> {
-        self.directory.load_lazily(file, u64::MAX)
+    fn load_lazily(&mut self, file: FileName, bytes_max: u64) -> io::Result<FileBytes> {
+        self.directory.load_lazily(file, bytes_max)
+    }
+
+    fn read_ahead(&mut self, fronts: Vec<(FileName, u64)>) -> Option<Box<dyn Send>> {
+        Some(Box::new(ReadAhead::start(self.directory.path(), fronts)?))
     }
 
     fn head(&mut self, file: FileName, bytes: usize) -> io::Result<Vec<u8>> {
@@ -353,6 +358,27 @@ impl Storage for DiskStorage {
 mod tests {
     use super::*;
     use crate::storage::{Source, is_out_of_space};
+
+    #[test]
+    fn pages_that_recovery_read_are_evicted_before_writing() {
+        let directory = tempfile::tempdir().unwrap();
+        let (name, bytes) = (FileName::Segment(1), 4 << 20);
+        let mut storage = DiskStorage::new(directory.path(), DiskOptions::default());
+        storage.lock().unwrap();
+        let bytes_from_disk = || {
+            let counters = std::fs::read_to_string("/proc/thread-self/io").unwrap_or_default();
+            counters.lines().find_map(|line| line.strip_prefix("read_bytes: ")?.parse().ok()).unwrap_or(0u64)
+        };
+        let was_cold = [Source::New, Source::Existing].map(|source| {
+            storage.start(Job::Prepare { segment: 1, bytes, source, is_urgent: true, again: false });
+            storage.finished(Wait::Yes).unwrap();
+            let before = bytes_from_disk();
+            storage.load_lazily(name, bytes).unwrap().fetch(0..usize::MAX).unwrap();
+            bytes_from_disk() - before > bytes / 2
+        });
+        // A file system in memory never reads a disk.
+        assert_eq!(was_cold[1], was_cold[0]);
+    }
 
     #[test]
     fn write_refused_for_space_is_retried_by_every_engine() {

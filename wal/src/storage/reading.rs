@@ -1,11 +1,19 @@
 //! Reads files so that an unreadable sector is an error with its offset, and not `SIGBUS`.
+//!
+//! Recovery asks for huge pages. The kernel then reads 2 MiB at a time, one request ahead, and maps them with one
+//! entry, which takes a twentieth of the processor time of 4 KiB pages. A file that is being written must not be cached
+//! that way, because a small write would dirty a huge page. So a segment is evicted when it is prepared.
 
 use std::fs::File;
 use std::io;
+use std::num::NonZeroU64;
 use std::ops::Range;
 use std::os::unix::fs::FileExt;
 
 use memmap2::{Advice, Mmap};
+use rustix::fs::{Advice as FileAdvice, fadvise};
+
+use crate::storage::FETCH_BYTES;
 
 /// Bytes read at a time where a mapping cannot be populated.
 const CHUNK_BYTES: usize = 1 << 20;
@@ -19,12 +27,46 @@ pub(crate) fn read_front(file: &File, bytes_max: u64) -> io::Result<Vec<u8>> {
     Ok(front)
 }
 
+/// Announces that the file is read once, from front to end. Hints only affect speed.
+pub(crate) fn advise_small_pages(map: &Mmap) {
+    let _ = map.advise(Advice::Sequential);
+    let _ = map.advise(Advice::WillNeed);
+}
+
+/// The same for a file that nobody writes. `WillNeed` would fill its front with small pages.
+pub(crate) fn advise_huge_pages(map: &Mmap) {
+    let _ = map.advise(Advice::Sequential);
+    if map.len() < FETCH_BYTES || map.advise(Advice::HugePage).is_err() {
+        let _ = map.advise(Advice::WillNeed);
+    }
+}
+
+/// Makes reads through this descriptor fetch only the pages that they ask for.
+pub(crate) fn forbid_readahead(file: &File) {
+    let _ = fadvise(file, 0, None, FileAdvice::Random);
+}
+
+/// Drops the clean, unmapped pages of a file from the page cache. A failure only costs speed.
+pub(crate) fn evict(file: &File) {
+    let _ = fadvise(file, 0, None, FileAdvice::DontNeed);
+}
+
+/// The same for the pages that lie within `range`.
+pub(crate) fn evict_range(file: &File, range: Range<usize>) {
+    if let Some(bytes) = NonZeroU64::new(range.len() as u64) {
+        let _ = fadvise(file, range.start as u64, Some(bytes), FileAdvice::DontNeed);
+    }
+}
+
 /// Reads the pages of `range` in a mapping of `file`.
 pub(crate) fn populate(map: &Mmap, file: &File, range: Range<usize>) -> io::Result<()> {
-    if map.advise_range(Advice::PopulateRead, range.start, range.len()).is_ok() {
-        return Ok(());
+    match map.advise_range(Advice::PopulateRead, range.start, range.len()) {
+        Ok(()) => return Ok(()),
+        // The kernel is older than 5.14.
+        Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
+        // A page cannot be read, and the kernel does not say which.
+        Err(_) => use_small_pages(map, file, &range),
     }
-    // A page cannot be read, and the kernel does not say which; or it is older than 5.14.
     let mut chunk = vec![0; CHUNK_BYTES];
     for offset in range.clone().step_by(CHUNK_BYTES) {
         let wanted = CHUNK_BYTES.min(range.end - offset);
@@ -34,6 +76,15 @@ pub(crate) fn populate(map: &Mmap, file: &File, range: Range<usize>) -> io::Resu
         }
     }
     Ok(())
+}
+
+/// Makes the kernel read `range` again in 4 KiB pages. One bad sector fails its whole huge page, which would blur the
+/// offset of the error, or fail bytes that are needed because of others that are not.
+fn use_small_pages(map: &Mmap, file: &File, range: &Range<usize>) {
+    let _ = map.advise(Advice::NoHugePage);
+    let _ = map.advise(Advice::Random);
+    forbid_readahead(file);
+    evict_range(file, range.start - range.start % FETCH_BYTES..range.end.next_multiple_of(FETCH_BYTES));
 }
 
 /// Fills `out` unless the file ends. The kernel returns the bytes before a bad page first, so the offset of an error is exact.

@@ -65,8 +65,12 @@ impl<S: Files> Files for Stallable<S> {
         self.inner.load(file, bytes_max)
     }
 
-    fn load_lazily(&mut self, file: FileName) -> io::Result<FileBytes> {
-        self.inner.load_lazily(file)
+    fn load_lazily(&mut self, file: FileName, bytes_max: u64) -> io::Result<FileBytes> {
+        self.inner.load_lazily(file, bytes_max)
+    }
+
+    fn read_ahead(&mut self, fronts: Vec<(FileName, u64)>) -> Option<Box<dyn Send>> {
+        self.inner.read_ahead(fronts)
     }
 
     fn head(&mut self, file: FileName, bytes: usize) -> io::Result<Vec<u8>> {
