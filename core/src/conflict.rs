@@ -17,10 +17,11 @@
 //! conflict with a snapshot at or after the mark; a transaction with an older snapshot is refused as too old. A refusal
 //! may be a false positive, but a conflict is never missed.
 //!
-//! **Locking.** Claims are fine-grained spin locks, so the index is not lock-free. A claim lasts a few loads and
-//! stores; nothing under it blocks, allocates or panics. A small set is claimed unsorted and released at once if a
-//! bucket is taken: without waiting there is no deadlock. A thread that must wait claims in address order, which also
-//! prevents deadlock. It spins about a hundred times, then releases its claims, yields and starts again.
+//! **Locking.** Claims are fine-grained spin locks, so the index is not lock-free. A claim lasts for one commit or
+//! one bulk, and nothing under it allocates or panics. It waits for a mutex only while a large commit or an atomic batch
+//! is under way. A small set is claimed unsorted and released at once if a bucket is taken: without waiting there is no
+//! deadlock. A thread that must wait claims in address order, which also prevents deadlock. It spins about a hundred
+//! times, then releases its claims, yields and starts again.
 //!
 //! **Branch-free search.** An ID's slot in its bucket is effectively random. A branch on it would be mispredicted half
 //! the time, at the cost of a dozen loads, so slots are compared in registers instead.

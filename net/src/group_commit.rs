@@ -454,7 +454,7 @@ impl<S: Storage> GroupCommit<S> {
                 && now.monotonic.saturating_sub(opened_at) < UNAWAITED_WRITE_DELAY
                 && self.log.open_bytes() < UNAWAITED_BYTES_MAX
                 && self.queued.is_empty();
-            if may_wait && !self.is_sync_requested && self.awaited_to <= self.submitted_to {
+            if may_wait && !self.is_sync_requested && !self.is_awaited() {
                 return Ok(false);
             }
             // Phase one starts the write, here and on the other members.
@@ -478,6 +478,11 @@ impl<S: Storage> GroupCommit<S> {
             (self.is_sync_requested, self.opened_at) = (false, None);
         }
         Ok(submitted.is_some())
+    }
+
+    /// Whether a reply waits for an event that is not submitted yet.
+    pub(crate) fn is_awaited(&self) -> bool {
+        self.awaited_to > self.submitted_to
     }
 
     /// Has the open group written without delay.

@@ -143,8 +143,11 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     fn run_turn(&mut self) -> Result<(), Failure> {
         self.wait()?;
         self.step_cluster()?;
-        // Publish first, so that this turn's begins see the group that became durable during the wait.
-        self.publish()?;
+        // Publish first, so that this turn's begins see the group that became durable during the wait. Its clients
+        // then work while this turn decides.
+        if self.publish()? {
+            self.reply();
+        }
         let is_slice_due = self.is_slice_due();
         self.read();
         self.decide();
@@ -160,9 +163,13 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     /// Passes the decisions on to the disk, the other members and the clients.
     fn flush(&mut self) -> Result<(), Failure> {
+        // The disk comes first only if a reply waits for it.
+        if !self.handler.group_commit.is_awaited() {
+            self.reply();
+        }
         self.submit()?;
         // Storage in memory completes at once.
-        if self.publish()? {
+        if self.handler.group_commit.in_flight.is_some() && self.publish()? {
             self.submit()?;
         }
         self.send_to_members();
@@ -188,8 +195,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.events.clear();
         self.network.poll(Some(timeout), &mut self.events).map_err(|error| Failure::Poll(error.to_string()))?;
         self.now = self.times.look(&self.clock);
-        for event in std::mem::take(&mut self.events) {
-            match event {
+        for place in 0..self.events.len() {
+            match self.events[place] {
                 NetworkEvent::Opened(id) => self.open(id),
                 NetworkEvent::Readable(id) => self.mark_ready(id),
                 NetworkEvent::Writable(id) => {
@@ -270,7 +277,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             self.handler.group_commit.tick(self.now);
         }
         self.has_scanned = false;
-        let ready = std::mem::take(&mut self.ready);
+        let next = Vec::with_capacity(self.ready.len());
+        let ready = std::mem::replace(&mut self.ready, next);
         // Connections that wait for a scan go ahead of the one that just had one, so that none starves.
         let mut later = Vec::new();
         for id in ready {
@@ -543,7 +551,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             let took = now.monotonic - self.now.monotonic;
             self.handler.counts.begin_time.note_all(took.as_micros() as u64, begins);
         }
-        for id in std::mem::take(&mut self.touched) {
+        let next = FxHashSet::with_capacity_and_hasher(self.touched.len(), Default::default());
+        for id in std::mem::replace(&mut self.touched, next) {
             let Some(connection) = self.connections.get_mut(&id) else { continue };
             let was_full = !connection.may_read();
             let unsent = connection.unsent();

@@ -245,7 +245,7 @@ pub(crate) fn from_image(recovered: &Recovered, outcomes_max: usize) -> Result<P
 /// need more: LONG transactions are not checked, and new ones get a new snapshot. The change IDs of commits up to
 /// `image` are lost, so a transaction that needs them is refused as too old.
 fn conflict_floor(published: &Published, image: CommitNumber) -> CommitNumber {
-    let survivors = published.open().filter(|open| open.kind == Kind::Short && !open.refused);
+    let survivors = published.iter_open().filter(|open| open.kind == Kind::Short && !open.refused);
     let oldest = survivors.map(|open| open.snapshot).min().unwrap_or(published.csn());
     oldest.max(image)
 }

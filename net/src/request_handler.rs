@@ -53,7 +53,7 @@ pub(crate) struct RequestHandler<S: Storage> {
     /// Begin requests answered in this turn.
     pub begins: u64,
     held: VecDeque<HeldReply>,
-    chained: VecDeque<ChainedBegin>,
+    chained: VecDeque<(Ticket, ChainedBegin)>,
     /// Bytes of chained begins and of the change IDs in commits whose replies are held, and the limit for them.
     pub waiting_bytes: usize,
     waiting_bytes_max: usize,
@@ -178,13 +178,11 @@ impl<S: Storage> RequestHandler<S> {
         }
         match request {
             Request::Hello(_) => unreachable!("the pipeline answers hellos"),
-            Request::Begin(request) => match self.chained_to(connection) {
-                Some(ticket) => self.chain(connection, id, &request, ticket),
-                None => {
-                    let begun = self.begin(connection, &request, now);
-                    self.answer_begin(connection, id, request.base, begun);
-                }
-            },
+            Request::Begin(request) if self.is_chained => self.chain(connection, id, &request, now),
+            Request::Begin(request) => {
+                let begun = self.begin(connection, &request, now);
+                self.answer_begin(connection, id, request.base, begun);
+            }
             Request::Commit(items) => self.commit(connection, id, items, now),
             Request::Abort(_)
             | Request::Invalidate(_)

@@ -1,6 +1,7 @@
 //! Chained begins: a begin that is sent with a commit, and decided once that commit is published.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use seriatim_core::{BeginError, BeginOptions, CommitError, CommitNumber, Full, Snapshot, WritePointer};
 use seriatim_net::ConnectionId;
@@ -69,21 +70,45 @@ fn only_chained_begins_of_that_connection_wait() {
     assert!(matches!(begun(&mut server, other, begin), Some(Ok(_))));
 }
 
-#[test]
-fn chained_begin_waits_for_a_sliced_commit() {
+/// A client that has sent a commit of many IDs, with its transaction and the request ID.
+fn sliced() -> (Harness, ConnectionId, WritePointer, u64) {
     let mut machine = Machine::new();
     machine.options.limits.conflict_index_bytes = 16 << 20;
     let mut server = machine.start();
     let client = server.connect(1);
-    let (tx, _) = server.begin(client);
-    let changes = crate::common::large_set();
+    let ((tx, _), changes) = (server.begin(client), crate::common::large_set());
     let commit = server.send(client, |out, id| request::commit(out, id, [(tx, &changes)]));
+    (server, client, tx, commit)
+}
+
+#[test]
+fn chained_begin_waits_for_a_sliced_commit() {
+    let (mut server, client, tx, commit) = sliced();
     let begin = send_chained(&mut server, client);
-    for _ in 0..200 {
-        server.settle_down();
-    }
+    (0..200).for_each(|_| server.settle_down());
     assert_eq!(server.outcome(client, commit), Some(Ok(CommitNumber(1))));
     assert!(begun(&mut server, client, begin).unwrap().unwrap().1.is_visible(tx));
+}
+
+#[test]
+fn chained_begins_catch_up_after_a_sliced_commit() {
+    let (mut server, client, ..) = sliced();
+    let mut last = 0;
+    for _ in 0..400 {
+        last = send_chained(&mut server, client);
+        server.clock_only(Duration::from_millis(1));
+    }
+    assert!(server.has_reply(client, last), "it is still queued behind the begins before it");
+}
+
+#[test]
+fn closing_behind_a_sliced_commit_begins_nothing() {
+    let (mut server, client, _, commit) = sliced();
+    let begin = send_chained(&mut server, client);
+    server.shut(client);
+    (0..200).for_each(|_| server.settle_down());
+    assert_eq!(server.outcome(client, commit), Some(Ok(CommitNumber(1))));
+    assert_eq!(begun(&mut server, client, begin).unwrap().unwrap_err(), BeginError::Overloaded(Full::Window));
 }
 
 #[test]

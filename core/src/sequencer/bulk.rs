@@ -52,7 +52,7 @@ impl Sequencer {
         from: usize,
         scratch: &mut Scratch,
     ) -> Option<BulkCommitted> {
-        let commits = list.commits.get(from..).filter(|_| !self.large.is_taken())?;
+        let commits = list.commits.get(from..).filter(|commits| !commits.is_empty() && !self.large.is_taken())?;
         // The caller warns of a large set when it decides it singly.
         let len_max = self.limits.change_ids_max.min(self.limits.change_ids_warn.saturating_sub(1));
         let mut holds = SmallVec::<[Held<'_>; BULK_ENDS_MAX]>::new();

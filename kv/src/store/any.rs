@@ -32,6 +32,7 @@ impl AnyStore {
     ///
     /// # Errors
     /// If the address is of neither kind, or as the store's own `connect`.
+    #[cfg_attr(not(any(feature = "redis", feature = "postgres")), expect(unused_variables))]
     pub fn connect(address: &str, durability: Durability) -> Result<AnyStore, StoreError> {
         match address.split_once(':').map_or("", |(scheme, _)| scheme) {
             #[cfg(feature = "redis")]

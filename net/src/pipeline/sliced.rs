@@ -204,7 +204,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         let Some(queued) = self.sliced.requests.front_mut() else { return Step::Done };
         let connection = self.connections.get_mut(&queued.connection).expect("closing abandons the request");
         let frame = queued.buffer.frames().next().ok().flatten().expect("a whole frame");
-        let step = if std::mem::replace(&mut queued.has_begun, true) || self.handler.is_sliced(&frame) {
+        let is_long = std::mem::replace(&mut queued.has_begun, true) || self.handler.is_sliced(&frame);
+        let step = if is_long {
             self.handler.step_sliced(connection, &frame, self.now, self.large.is_alone(self.now.monotonic))
         } else {
             self.handler.set_flags(frame.flags);
@@ -227,6 +228,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             self.sliced.requests.pop_front();
             self.grant_reservations();
         }
-        step
+        // Short frames leave the queue faster than they join it, or chained begins would follow each other in forever.
+        if is_long { step } else { Step::More }
     }
 }

@@ -188,7 +188,7 @@ impl SavedState {
         let (first, end) = excluded(state, known, now_ms);
         let boot = log.random().max(1);
         let mut events = vec![Event::Start { boot, first, time: state.time() }, Event::Window { end }];
-        events.extend(state.open().map(|open| Event::Invalidated { tx: open.tx, cause: InvalidCause::Asked }));
+        events.extend(state.iter_open().map(|open| Event::Invalidated { tx: open.tx, cause: InvalidCause::Asked }));
         events.chunks(EVENTS_MAX).try_for_each(|events| write(&mut log, events, &stamp))?;
         // So that damage to the last group would be noticed.
         log.close_group(&stamp).map_err(StartError::FirstSubmit)?;

@@ -1,13 +1,13 @@
 //! Chained begins, which wait for the commits before them on their connection.
 //!
 //! A client sends a commit and a chained begin together. The begin is decided once the commit is published, so its
-//! snapshot includes the commit, and both replies leave in one write. Until then it has no pointer and nothing is
+//! snapshot includes the commit, and the two replies normally leave in one write. Until then it has no pointer and nothing is
 //! logged: a connection that closes leaves no transaction behind.
 //!
 //! In a cluster, the leader's lease is checked when the request is read, as for any begin. A later snapshot of the same
 //! run only includes more, and the end of the run drops the waiting begins.
 
-use seriatim_core::{BeginError, BeginOptions, Full, Owner, SnapshotId, Ticket};
+use seriatim_core::{BeginError, BeginOptions, Full, Owner, SnapshotId};
 use seriatim_wal::Storage;
 use seriatim_wire::BeginRequest;
 
@@ -19,10 +19,9 @@ use crate::transport::network::ConnectionId;
 /// Chained begins that one connection may have waiting. Further ones are refused as overloaded.
 const CHAINED_MAX: usize = 1024;
 
-/// A begin that waits for a ticket.
+/// The request of a chained begin.
 pub(crate) struct ChainedBegin {
     pub connection: ConnectionId,
-    ticket: Ticket,
     id: u64,
     options: BeginOptions,
     count: u32,
@@ -31,25 +30,25 @@ pub(crate) struct ChainedBegin {
 }
 
 impl<S: Storage> RequestHandler<S> {
-    /// The ticket that the current request has to wait for, if it is a chained begin.
-    pub(super) fn chained_to(&self, connection: &Connection) -> Option<Ticket> {
-        connection.awaited.filter(|ticket| self.is_chained && !self.group_commit.is_released(*ticket))
-    }
-
-    pub(super) fn chain(&mut self, connection: &mut Connection, id: u64, request: &BeginRequest<'_>, ticket: Ticket) {
+    /// Queues a chained begin, or decides it now if its connection waits for nothing.
+    pub(super) fn chain(&mut self, connection: &mut Connection, id: u64, request: &BeginRequest<'_>, now: Now) {
+        let (BeginRequest { options, count, base, .. }, owner) = (*request, self.owner(connection, request));
+        let begin = ChainedBegin { connection: connection.id, id, options, count, base, owner };
+        let Some(ticket) = connection.awaited.filter(|ticket| !self.group_commit.is_released(*ticket)) else {
+            return self.decide_chained(connection, begin, now);
+        };
         if connection.chained >= CHAINED_MAX || self.waiting_bytes > 2 * self.waiting_bytes_max {
             return self.answer_begin(connection, id, None, Err(BeginError::Overloaded(Full::EventRing)));
         }
         connection.waiting += 1;
         connection.chained += 1;
         self.waiting_bytes += size_of::<ChainedBegin>();
-        let (BeginRequest { options, count, base, .. }, owner) = (*request, self.owner(connection, request));
-        self.chained.push_back(ChainedBegin { connection: connection.id, ticket, id, options, count, base, owner });
+        self.chained.push_back((ticket, begin));
     }
 
     /// Removes the next begin whose ticket is released.
     pub fn next_chained(&mut self) -> Option<ChainedBegin> {
-        let begin = self.chained.pop_front_if(|begin| self.group_commit.is_released(begin.ticket))?;
+        let (_, begin) = self.chained.pop_front_if(|(ticket, _)| self.group_commit.is_released(*ticket))?;
         self.waiting_bytes -= size_of::<ChainedBegin>();
         Some(begin)
     }
@@ -58,6 +57,10 @@ impl<S: Storage> RequestHandler<S> {
     pub fn begin_chained(&mut self, connection: &mut Connection, begin: ChainedBegin, now: Now) {
         connection.waiting -= 1;
         connection.chained -= 1;
+        self.decide_chained(connection, begin, now);
+    }
+
+    fn decide_chained(&mut self, connection: &mut Connection, begin: ChainedBegin, now: Now) {
         if self.group_commit.is_out_of_space() {
             return self.deny_for_space(connection, begin.id);
         }

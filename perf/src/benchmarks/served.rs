@@ -116,14 +116,14 @@ pub(super) fn begins_128(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
     begins(sizes, 128)
 }
 
-/// P5: with chained begins, against an echo that takes a round trip each for begin and commit, and never waits for a disk.
+/// P5.
 pub(super) fn transactions(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
-    AgainstEcho::prepare(load(sizes), Exchange { chains: true, round_trips: 2, syncs: false })
+    AgainstEcho::prepare(load(sizes), Exchange { chains: false, round_trips: 2, syncs: false })
 }
 
-/// P5 without chained begins.
-pub(super) fn unchained(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
-    AgainstEcho::prepare(load(sizes), Exchange { chains: false, round_trips: 2, syncs: false })
+/// P5 with chained begins. The echo is still that of P5, with its two round trips.
+pub(super) fn chained(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
+    AgainstEcho::prepare(load(sizes), Exchange { chains: true, round_trips: 2, syncs: false })
 }
 
 /// P18: both sides take one round trip and one shared sync for a transaction.

@@ -11,7 +11,7 @@ use super::{Outcome, Spread};
 pub fn write_table(outcomes: &[Outcome], out: &mut dyn Write) -> io::Result<()> {
     writeln!(
         out,
-        "{:<12} {:<48} {:>12} {:>12} {:<9} {:>6} {:>6} {:>6}  {:>7}",
+        "{:<10} {:<48} {:>12} {:>12} {:<9} {:>6} {:>6} {:>6}  {:>7}",
         "benchmark", "description", "product", "baseline", "", "min", "ratio", "max", "target"
     )?;
     for outcome in outcomes {
@@ -24,7 +24,7 @@ pub fn write_table(outcomes: &[Outcome], out: &mut dyn Write) -> io::Result<()> 
         let part = |of: fn(Spread) -> f64| outcome.ratio.map_or("-".to_owned(), |ratio| format!("{:.2}", of(ratio)));
         writeln!(
             out,
-            "{:<12} {:<48} {:>12} {:>12} {:<9} {:>6} {:>6} {:>6}  {} {:<5} {verdict}",
+            "{:<10} {:<48} {:>12} {:>12} {:<9} {:>6} {:>6} {:>6}  {} {:<5} {verdict}",
             outcome.id,
             outcome.what,
             side(outcome.product),
