@@ -12,6 +12,7 @@
 //! Invariants between the steps:
 //! - A begin loads its snapshot after its request was read, so it sees every commit acknowledged before it was sent.
 //! - A begin enters the event ring before its reply is sent, but the reply does not wait for the disk.
+//! - A chained begin is decided after the commits before it on its connection are published.
 //! - A reply that reports the end of a transaction is sent after the group with that end is durable and published.
 
 mod admission;

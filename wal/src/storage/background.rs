@@ -228,7 +228,7 @@ impl Worker {
         if from == to {
             return Ok(());
         }
-        match fallocate(&*file, FallocateFlags::empty(), from, to - from) {
+        match fallocate(file, FallocateFlags::empty(), from, to - from) {
             // Without `fallocate`, the writes allocate the blocks.
             Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => {}
             Err(error) => return Err(error.into()),
