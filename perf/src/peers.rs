@@ -1,9 +1,10 @@
 //! Comparisons with Redis, etcd, Apache Tephra and Apache Omid on the same machine.
 //!
-//! Each comparison names the durability of both sides, which use the same connections, pipeline depth, loopback
-//! interface and disk. Seriatim is driven by the load generator of `seriatim bench`. The sides alternate (A B A B …),
-//! and the result is the median ratio. The other system runs on a free port in a temporary directory, and dies with this
-//! process.
+//! Each comparison names the durability of both sides, which use the same loopback interface and disk, and the same
+//! connections and pipeline depth. The exception is Tephra's blocking client, which has one connection for each
+//! transaction in flight, up to 256. Seriatim is driven by the load generator of `seriatim bench`. The sides alternate
+//! (A B A B …), and the result is the median ratio. The other system runs on a free port in a temporary directory, and
+//! dies with this process.
 
 mod child;
 mod etcd;
@@ -61,7 +62,7 @@ impl From<Peer> for System {
 /// The systems that [`compare`] takes. [`System`] has all of them.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Peer {
-    /// `redis-server`: `INCR` of one key.
+    /// `redis-server`: `INCR` of one key, and transactions in Lua.
     Redis,
     /// `etcd`: puts of small values.
     Etcd,

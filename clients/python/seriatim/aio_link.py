@@ -15,11 +15,11 @@ from typing import Any, Callable, Optional, TypeVar, cast
 from .errors import Interrupted, Late, Lost, SeriatimError
 from .fork import private_socket
 from .interrupts import reraise_interrupt
-from .messages import CHAINED_BEGIN, Op, read_error
+from .messages import Op, read_error
 from .route import parse_address, resolve
 from .session import Ask, Session
 from .tls import Cipher
-from .wire import CHAINED, ERROR, Frame, Frames, Reader, frame
+from .wire import ERROR, Frame, Frames, Reader, frame
 
 T = TypeVar("T")
 
@@ -213,14 +213,6 @@ class Link(asyncio.BufferedProtocol):
             self.close(Interrupted())
             raise
 
-    def _chained(self, begin: Optional[Ask]) -> bytes:
-        """The frame of a chained begin, if the server accepts one. No call waits for its reply."""
-        if begin is None or begin.late is None or not self.features & CHAINED_BEGIN:
-            return b""
-        request_id = next(self._ids)
-        self._abandoned[request_id] = begin.late
-        return frame(begin.op, request_id, begin.body, CHAINED)
-
     async def ask(self, ask: Ask, seconds: float) -> Reader:
         if self.lost is not None:
             raise Lost(self.lost, sent=False)
@@ -236,7 +228,7 @@ class Link(asyncio.BufferedProtocol):
             self._abandoned[request_id] = ask.late
         self._deadlines[caller] = now + seconds
         self._set_timer(now + seconds, now)
-        self._send(frame(ask.op, request_id, ask.body) + self._chained(ask.then), now)
+        self._send(frame(ask.op, request_id, ask.body) + ask.chained_frame(self.features, self._ids, self._abandoned), now)
         answered = False
         try:
             reply = await caller

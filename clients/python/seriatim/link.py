@@ -29,11 +29,11 @@ from typing import Any, Callable, Optional
 from .errors import Interrupted, Late, Lost, SeriatimError
 from .fork import private_socket
 from .interrupts import reraise_interrupt
-from .messages import CHAINED_BEGIN, Op, read_error
+from .messages import Op, read_error
 from .route import parse_address, resolve
 from .session import Ask, Session
 from .tls import Cipher
-from .wire import CHAINED, ERROR, Frame, Frames, Reader, frame
+from .wire import ERROR, Frame, Frames, Reader, frame
 
 _READ_BYTES = 1 << 16
 _WAIT_SECONDS_MAX = 0.05
@@ -137,7 +137,9 @@ class Link:
                 raise Lost(self.lost, sent=False)
             if self._session.cleanups and ask.op is not Op.HELLO:
                 self._queue.extend([frame(end.op, next(self._ids), end.body) for end in self._session.take_cleanups()])
-            self._queue.append(frame(ask.op, request_id, ask.body) + self._chained(ask.then))
+            self._queue.append(
+                frame(ask.op, request_id, ask.body) + ask.chained_frame(self.features, self._ids, self._abandoned)
+            )
             reply = self._wait(call, until)
             self._leave(request_id, call)
         except BaseException:
@@ -150,14 +152,6 @@ class Link:
         if reply.op == ERROR:
             raise read_error(Reader(reply.body))
         return Reader(reply.body)
-
-    def _chained(self, begin: Optional[Ask]) -> bytes:
-        """The frame of a chained begin, if the server accepts one. No call waits for its reply."""
-        if begin is None or begin.late is None or not self.features & CHAINED_BEGIN:
-            return b""
-        request_id = next(self._ids)
-        self._abandoned[request_id] = begin.late
-        return frame(begin.op, request_id, begin.body, CHAINED)
 
     def _expect_reply(self, call: _Call, idle: bool) -> None:
         """Starts the timeouts of the connection, unless they still run for an earlier request."""

@@ -35,7 +35,7 @@ from .fork import process
 from .interrupts import reraise_interrupt
 from .messages import Batch, Begin, CleanBound, HotId, Op, ServerState, State, Status, Welcome
 from .snapshot import Mismatch, Snapshot, read_snapshot
-from .wire import Reader, text, u64, varint
+from .wire import CHAINED, Reader, frame, text, u64, varint
 
 T = TypeVar("T")
 
@@ -52,6 +52,17 @@ class Ask(NamedTuple):
     """Makes a cleanup request from a reply that arrives after the caller has given up."""
     then: Optional["Ask"] = None
     """A chained begin for the same write, if the server accepts one. Its reply goes to its `late`."""
+
+    def chained_frame(
+        self, features: int, ids: Iterator[int], abandoned: dict[int, Callable[[Reader], Optional[Ask]]]
+    ) -> bytes:
+        """The frame of `then`, if the server accepts it. No call waits for its reply, so it counts as abandoned."""
+        begin = self.then
+        if begin is None or begin.late is None or not features & messages.CHAINED_BEGIN:
+            return b""
+        request_id = next(ids)
+        abandoned[request_id] = begin.late
+        return frame(begin.op, request_id, begin.body, CHAINED)
 
     def __repr__(self) -> str:
         return f"Ask({self.op!r}, {len(self.body)} bytes)"  # The body of a hello contains the token.

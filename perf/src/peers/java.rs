@@ -57,7 +57,7 @@ pub(super) const OMID: Project = Project {
 };
 
 pub(super) fn tephra_pairs() -> Vec<Pair> {
-    let theirs = "begin + commit, 10 keys, log not synced";
+    let theirs = "begin + commit, 10 keys, log not synced, at most 256x1";
     vec![Pair { theirs, ours: &[TEN_IDS_CHAINED], start: || TEPHRA.start("log") }]
 }
 

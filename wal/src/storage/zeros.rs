@@ -7,6 +7,8 @@ use std::os::unix::fs::FileExt;
 use memmap2::{Advice, MmapMut};
 use rustix::fs::{OFlags, fcntl_setfl};
 
+use crate::storage::is_out_of_space;
+
 /// Bytes of a direct write: a huge page, which the device takes as one piece.
 const DIRECT_BYTES: usize = 2 << 20;
 
@@ -36,8 +38,8 @@ impl<'f> Zeros<'f> {
     pub(crate) fn write(&mut self, from: u64, to: u64) -> io::Result<u64> {
         let part = &self.bytes[..(to - from).min(self.bytes.len() as u64) as usize];
         match self.file.write_all_at(part, from) {
-            // The file system needs a coarser alignment.
-            Err(error) if self.is_direct && error.kind() == io::ErrorKind::InvalidInput => {
+            // The file system needs a coarser alignment, or accepted the flag without supporting it.
+            Err(error) if self.is_direct && !is_out_of_space(&error) && error.raw_os_error() != Some(libc::EIO) => {
                 fcntl_setfl(self.file, OFlags::empty())?;
                 self.is_direct = false;
                 self.file.write_all_at(part, from)?;
