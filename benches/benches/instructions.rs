@@ -73,7 +73,7 @@ fn decided_of_many_open(rounds: usize) -> Turn {
 }
 
 #[library_benchmark]
-#[bench::one_by_one(args = (0), setup = turn, config = counted(34_108))]
+#[bench::one_by_one(args = (0), setup = turn, config = counted(27_975))]
 fn begin(turn: Turn) -> Turn {
     for _ in 0..TURN {
         black_box(turn.harness.begin());
@@ -82,16 +82,16 @@ fn begin(turn: Turn) -> Turn {
 }
 
 #[library_benchmark]
-#[bench::of_64(args = (0), setup = turn, config = counted(9_213))]
+#[bench::of_64(args = (0), setup = turn, config = counted(2_448))]
 fn begin_block(turn: Turn) -> Turn {
     black_box(turn.harness.begin_block(TURN as u32));
     turn
 }
 
 #[library_benchmark]
-#[bench::without_ids(args = (0), setup = turn, config = counted(45_062))]
-#[bench::of_4_ids(args = (4), setup = turn, config = counted(98_986))]
-#[bench::of_64_ids(args = (64), setup = turn, config = counted(926_425))]
+#[bench::without_ids(args = (0), setup = turn, config = counted(40_144))]
+#[bench::of_4_ids(args = (4), setup = turn, config = counted(91_116))]
+#[bench::of_64_ids(args = (64), setup = turn, config = counted(906_539))]
 fn commit(mut turn: Turn) -> Turn {
     for (tx, set) in turn.open.iter().zip(&turn.sets) {
         commits(&mut turn.harness, *tx, set);
@@ -116,7 +116,7 @@ fn decided_in_bulk(ids: usize) -> Turn {
 }
 
 #[library_benchmark]
-#[bench::of_4_ids(args = (4), setup = block, config = counted(98_000))]
+#[bench::of_4_ids(args = (4), setup = block, config = counted(64_876))]
 fn commit_in_bulk(mut turn: Turn) -> Turn {
     assert_eq!(turn.harness.commit_all(&turn.open, &turn.sets), TURN);
     turn
@@ -124,9 +124,9 @@ fn commit_in_bulk(mut turn: Turn) -> Turn {
 
 // Events to bytes, bytes to events, events into the published state, and the next snapshot.
 #[library_benchmark]
-#[bench::commits_of_4_ids(args = (4), setup = decided, config = counted(111_908))]
-#[bench::a_bulk_of_4_ids(args = (4), setup = decided_in_bulk, config = counted(111_000))]
-#[bench::ends_in_random_order(args = (500), setup = decided_of_many_open, config = counted(135_050))]
+#[bench::commits_of_4_ids(args = (4), setup = decided, config = counted(85_873))]
+#[bench::a_bulk_of_4_ids(args = (4), setup = decided_in_bulk, config = counted(16_559))]
+#[bench::ends_in_random_order(args = (500), setup = decided_of_many_open, config = counted(131_623))]
 fn publish(mut turn: Turn) -> Turn {
     turn.harness.publish();
     turn
@@ -147,7 +147,7 @@ fn append_and_submit(log: &mut Log<MemoryStorage>, records: usize) {
 }
 
 #[library_benchmark]
-#[bench::of_64(args = (TURN), setup = log, config = counted(14_199))]
+#[bench::of_64(args = (TURN), setup = log, config = counted(12_874))]
 fn group((mut log, records): (Log<MemoryStorage>, usize)) -> Log<MemoryStorage> {
     append_and_submit(&mut log, records);
     log
@@ -175,14 +175,14 @@ fn write_requests(sent: &mut Sent) {
 }
 
 #[library_benchmark]
-#[bench::a_begin_and_64_commits(setup = to_send, config = counted(15_097))]
+#[bench::a_begin_and_64_commits(setup = to_send, config = counted(9_328))]
 fn write_request(mut sent: Sent) -> Sent {
     write_requests(&mut sent);
     sent
 }
 
 #[library_benchmark]
-#[bench::a_begin_and_64_commits(setup = to_send, config = counted(24_614))]
+#[bench::a_begin_and_64_commits(setup = to_send, config = counted(11_371))]
 fn read_request(mut sent: Sent) -> Sent {
     let mut frames = Frames::new(&sent.bytes, BODY_BYTES_MAX);
     while let Some(frame) = frames.next().expect("whole frames") {
@@ -217,14 +217,14 @@ fn write_replies((turn, bytes): &mut (Turn, Vec<u8>)) {
 }
 
 #[library_benchmark]
-#[bench::a_begin_and_64_outcomes(setup = to_answer, config = counted(4_627))]
+#[bench::a_begin_and_64_outcomes(setup = to_answer, config = counted(608))]
 fn write_reply(mut answered: (Turn, Vec<u8>)) -> (Turn, Vec<u8>) {
     write_replies(&mut answered);
     answered
 }
 
 #[library_benchmark]
-#[bench::a_begin_and_64_outcomes(setup = to_answer, config = counted(11_419))]
+#[bench::a_begin_and_64_outcomes(setup = to_answer, config = counted(3_656))]
 fn read_reply(answered: (Turn, Vec<u8>)) -> (Turn, Vec<u8>) {
     let mut frames = Frames::new(&answered.1, BODY_BYTES_MAX);
     while let Some(frame) = frames.next().expect("whole frames") {
