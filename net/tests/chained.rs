@@ -128,6 +128,16 @@ fn closing_connection_begins_nothing() {
 }
 
 #[test]
+fn chained_begin_read_with_the_close_is_refused() {
+    let mut server = Machine::new().start();
+    let client = server.connect(1);
+    let begin = send_chained(&mut server, client);
+    server.shut(client);
+    server.turn();
+    assert_eq!(begun(&mut server, client, begin).unwrap().unwrap_err(), BeginError::Overloaded(Full::Window));
+}
+
+#[test]
 fn stopping_server_commits_and_refuses_the_chained_begin() {
     let machine = Machine::new();
     let mut server = machine.start();

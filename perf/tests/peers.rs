@@ -54,7 +54,7 @@ fn installed_system_is_compared() {
     }
 }
 
-/// Puts a shell script in `directory` that stands in for a program.
+/// Puts a shell script in `directory` that replaces a program.
 fn stand_in(directory: &Path, program: &str, script: &str) {
     // Another process writes it: a file that this one has open could leak into a concurrent fork, and fail with ETXTBSY.
     let path = directory.join(program);

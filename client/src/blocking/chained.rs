@@ -13,7 +13,7 @@ use crate::error::Error;
 pub struct Chained<T> {
     /// The commit number.
     pub csn: CommitNumber,
-    /// The next transaction, or [`Error::NextBegin`]. The commit stands in both cases.
+    /// The next transaction, or [`Error::NextBegin`]. The commit has succeeded in both cases.
     pub next: Result<T, Error>,
 }
 

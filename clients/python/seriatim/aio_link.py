@@ -66,6 +66,7 @@ class Link(asyncio.BufferedProtocol):
         self._callers: dict[int, asyncio.Future[Frame]] = {}
         self._deadlines: dict[asyncio.Future[Frame], float] = {}
         self._abandoned: dict[int, Callable[[Reader], Optional[Ask]]] = {}
+        self._cleanups: dict[int, Ask] = {}
         self._unsent: list[bytes] = []
         self._transport: Optional[asyncio.Transport] = None
         self.lost: Optional[BaseException] = None
@@ -80,6 +81,7 @@ class Link(asyncio.BufferedProtocol):
     def close(self, why: BaseException) -> None:
         if self.lost is None:
             self.lost = why
+        self._session.requeue_cleanups(self._cleanups)
         if self._session.inherited() or self._loop.is_closed():  # A child shares the selector of the parent's loop.
             return
         if self._timer is not None:
@@ -180,6 +182,7 @@ class Link(asyncio.BufferedProtocol):
             error = read_error(Reader(reply.body))
             if error.closes or reply.id == 0:
                 self.close(error)
+        self._cleanups.pop(reply.id, None)
 
     def _follow_up(self, reply: Frame) -> None:
         """Cleans up after a reply to an abandoned request."""
@@ -190,8 +193,8 @@ class Link(asyncio.BufferedProtocol):
 
     def send_cleanups(self) -> None:
         if self.lost is None and not self._loop.is_closed():
-            for ask in self._session.take_cleanups():
-                self._send(frame(ask.op, next(self._ids), ask.body), self._loop.time())
+            for data in self._session.cleanup_frames(self._ids, self._cleanups):
+                self._send(data, self._loop.time())
 
     def _send(self, data: bytes, now: float) -> None:
         """Requests of one turn of the loop leave together. An overdue flush may have been lost to an interrupt."""

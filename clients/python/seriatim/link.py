@@ -87,6 +87,7 @@ class Link:
         self._frames = Frames()
         # For each abandoned request, the function that makes a cleanup request from its reply.
         self._abandoned: dict[int, Callable[[Reader], Optional[Ask]]] = {}
+        self._cleanups: dict[int, Ask] = {}
         self._shut_down = False
         self._silence = silence
         self._silent_since = 0.0
@@ -109,6 +110,7 @@ class Link:
     def _give_up(self, why: BaseException) -> None:
         if self.lost is None:
             self.lost = why
+        self._session.requeue_cleanups(self._cleanups)
         for call in self._calls.copy().values():
             call.wake()
 
@@ -136,7 +138,7 @@ class Link:
             if self.lost is not None:
                 raise Lost(self.lost, sent=False)
             if self._session.cleanups and ask.op is not Op.HELLO:
-                self._queue.extend([frame(end.op, next(self._ids), end.body) for end in self._session.take_cleanups()])
+                self._queue.extend(self._session.cleanup_frames(self._ids, self._cleanups))
             self._queue.append(
                 frame(ask.op, request_id, ask.body) + ask.chained_frame(self.features, self._ids, self._abandoned)
             )
@@ -257,6 +259,7 @@ class Link:
             error = read_error(Reader(reply.body))
             if error.closes or reply.id == 0:
                 self.close(error)
+        self._cleanups.pop(reply.id, None)
         if call is not None and call.alarm is not None:
             call.wake()
         if self._abandoned:

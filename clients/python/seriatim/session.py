@@ -132,14 +132,22 @@ class Session:
         if ask is not None:
             self.cleanups.append(ask)
 
-    def take_cleanups(self) -> list[Ask]:
-        taken = []
+    def cleanup_frames(self, ids: Iterator[int], unanswered: dict[int, Ask]) -> list[bytes]:
+        """Takes the queued cleanups as frames, and notes each in `unanswered` under its request ID."""
+        frames = []
         try:
             while self.cleanups:
-                taken.append(self.cleanups.popleft())
+                ask, request_id = self.cleanups.popleft(), next(ids)
+                unanswered[request_id] = ask
+                frames.append(frame(ask.op, request_id, ask.body))
         except IndexError as error:  # Another thread took the last one.
             reraise_interrupt(error)
-        return taken
+        return frames
+
+    def requeue_cleanups(self, unanswered: dict[int, Ask]) -> None:
+        """Queues the cleanups of a lost connection again. Repeating one is harmless."""
+        for request_id in list(unanswered):
+            self.clean_up(unanswered.pop(request_id, None))
 
     def hello(self) -> Ask:
         """The first request of every connection."""

@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import os
+import socket
 import threading
 import unittest
 from collections.abc import Iterator
@@ -43,6 +44,21 @@ def write(tx: Any, key: str = "alice") -> int:
     """Two of these conflict unless the second sees the first."""
     tx.write(key)
     return int(tx.write_pointer)
+
+
+class LosesAnAbort(Proxy):
+    """Disconnects instead of forwarding the first write that starts with an abort."""
+
+    has_lost = False
+
+    def _requests(self, client: socket.socket, server: socket.socket) -> None:
+        with contextlib.suppress(OSError):
+            while data := client.recv(1 << 16):
+                if data[4:5] == bytes([Op.ABORT]) and not self.has_lost:
+                    self.has_lost = True
+                    break
+                server.sendall(data)
+            server.shutdown(socket.SHUT_RDWR)
 
 
 class Chains(unittest.TestCase):
@@ -144,6 +160,27 @@ class Chains(unittest.TestCase):
             write(tx)
             self.assertRaises(seriatim.UnknownOutcome, tx.commit, timeout=1)
         self.assertEqual((tx.outcome, self.client.settle(tx.write_pointer).state), (Outcome.UNKNOWN, State.COMMITTED))
+
+    def test_abort_lost_with_its_connection_is_resent(self) -> None:
+        def blocking(address: str) -> None:
+            with self.connect(address).chain() as transactions:
+                for _ in range(2):
+                    transactions.run(write)
+
+        async def tasks(address: str) -> None:
+            async with await aio.connect(address) as client, client.chain() as transactions:
+                for _ in range(2):
+                    async with transactions.transaction() as tx:
+                        write(tx)
+
+        for run in (blocking, lambda address: asyncio.run(tasks(address))):
+            proxy = LosesAnAbort(self.server, lambda reply: True)
+            self.addCleanup(proxy.close)
+            # The second block finds its spare stale, and aborts it along with its own begin.
+            with mock.patch.object(chain, "_SPARE_SECONDS_MAX", 0.0):
+                run(proxy.address)
+            self.client.run(write)  # Its commit publishes all earlier ends.
+            self.assertEqual((proxy.has_lost, self.client.state().numbers["open"]), (True, 0))
 
     def test_stale_spare_is_replaced(self) -> None:
         with mock.patch.object(chain, "_SPARE_SECONDS_MAX", 0.0), self.client.chain() as transactions:

@@ -65,7 +65,8 @@ impl<S: Storage> RequestHandler<S> {
             return self.deny_for_space(connection, begin.id);
         }
         // A closing connection could not end the transaction, and a run that has logged its stop has no pointers.
-        let begun = if connection.phase != Phase::Open || self.group_commit.has_stopped() {
+        let is_closing = connection.has_ended || connection.phase != Phase::Open;
+        let begun = if is_closing || self.group_commit.has_stopped() {
             Err(BeginError::Overloaded(Full::Window))
         } else if connection.unsent() > OUTPUT_BYTES_MAX {
             Err(BeginError::Overloaded(Full::EventRing))
