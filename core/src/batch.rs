@@ -19,6 +19,7 @@
 //! bound stays below a batch until its last possible lease has expired.
 
 use std::collections::BTreeSet;
+use std::collections::hash_map::Entry;
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustc_hash::FxHashMap;
@@ -202,10 +203,11 @@ impl HeldIds {
     pub fn release(&self, tx: WritePointer, batch: &Batch) {
         let mut holders = self.holders();
         for (id, _) in batch.held() {
-            let Some(held_by) = holders.get_mut(&id) else { continue };
-            held_by.retain(|(holder, _)| *holder != tx);
-            if held_by.is_empty() {
-                holders.remove(&id);
+            let Entry::Occupied(mut held_by) = holders.entry(id) else { continue };
+            if held_by.get().iter().all(|(holder, _)| *holder == tx) {
+                held_by.remove();
+            } else {
+                held_by.get_mut().retain(|(holder, _)| *holder != tx);
             }
         }
         self.count.fetch_sub(batch.changes.len() as u64, Ordering::Relaxed);

@@ -271,9 +271,10 @@ impl<S: Storage> GroupCommit<S> {
         }
         let applied = (before | work.applied | parts) & batch.all_parts();
         if applied == batch.all_parts() {
-            let (_, ticket) = core.commit_recorded(tx, &batch, scratch)?;
+            let (csn, ticket) = core.commit_recorded(tx, &batch, scratch)?;
             work.ended = Some(ticket);
-            return Ok((status, Some(ticket)));
+            // Looking the outcome up would scan the recent ones.
+            return Ok((BatchAnswer::Known(BatchReply::Applied(Status::Committed(csn))), Some(ticket)));
         }
         // End the lease: the remaining parts may be for stores that this applier cannot reach.
         (work.applied, work.is_leased, work.free_at) = (applied, false, Duration::ZERO);
