@@ -94,7 +94,9 @@ fn chained_begin_waits_for_a_sliced_commit() {
 fn chained_begins_catch_up_after_a_sliced_commit() {
     let (mut server, client, ..) = sliced();
     let mut last = 0;
-    for _ in 0..400 {
+    for turn in 0..200 {
+        // Begins queue up behind the commit meanwhile.
+        server.stall_disk(turn < 20);
         last = send_chained(&mut server, client);
         server.clock_only(Duration::from_millis(1));
     }
