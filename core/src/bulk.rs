@@ -1,6 +1,6 @@
 //! The input and the output of bulk decisions, which `sequencer/bulk.rs` makes.
 
-use crate::change_set::{ChangeId, ChangeIds, Changes, Submission};
+use crate::change_set::{ChangeId, ChangeIds, ChangeSet, Changes, Submission};
 use crate::event::{Event, EventKind, IdBytes};
 use crate::pointer::WritePointer;
 
@@ -38,6 +38,38 @@ impl CommitList {
         self.commits.clear();
         self.ids.clear();
         self.prefetched = 0;
+    }
+
+    /// Number of commits.
+    pub fn len(&self) -> usize {
+        self.commits.len()
+    }
+
+    /// Whether there is no commit.
+    pub fn is_empty(&self) -> bool {
+        self.commits.is_empty()
+    }
+
+    /// Drops the commits from this index on.
+    pub fn truncate(&mut self, len: usize) {
+        if let Some(first) = self.commits.get(len) {
+            self.ids.truncate(first.start);
+            self.commits.truncate(len);
+        }
+    }
+
+    /// Whether any commit from this index on is a placeholder.
+    pub fn has_placeholder(&self, from: usize) -> bool {
+        self.commits[from..].iter().any(|commit| commit.len == u16::MAX)
+    }
+
+    /// A copy of a commit, for deciding it singly. `None` for a placeholder.
+    pub fn get(&self, index: usize) -> Option<(WritePointer, ChangeSet)> {
+        let commit = self.commits.get(index).filter(|commit| commit.len != u16::MAX)?;
+        let (stored, reads) = self.ids[commit.start..][..commit.len.into()].split_at(commit.stored.into());
+        let (writes, marks) = stored.split_at(commit.writes.into());
+        let [writes, reads, marks] = [writes, reads, marks].map(ChangeIds::from_slice);
+        Some((commit.tx, ChangeSet { writes, reads, marks }))
     }
 
     /// Adds a commit.

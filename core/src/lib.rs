@@ -11,6 +11,7 @@ mod conflict;
 #[allow(unsafe_code)]
 mod current;
 mod deprecated;
+mod doorbell;
 mod encoding;
 pub mod event;
 mod hot_ids;
@@ -58,6 +59,8 @@ pub use change_set::{CHANGE_IDS_MAX, CHANGE_IDS_WARN, ChangeId, ChangeIds, Chang
 pub use conflict::Scratch;
 #[doc(hidden)]
 pub use deprecated::*;
+#[doc(hidden)]
+pub use doorbell::Doorbell;
 pub use hot_ids::{HOT_IDS_MAX, HotId};
 pub use image::ImageError;
 pub use invalid::{InvalidTransaction, StillWriting, WRITES_WITHOUT_DEADLINE_MS};

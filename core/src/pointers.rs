@@ -12,30 +12,36 @@
 //!
 //! | field | written by | read by | ordering |
 //! |---|---|---|---|
-//! | `next` | allocating threads; the publisher's tick | the same | Relaxed: read-modify-write on one counter suffices |
+//! | `ticks` | ticking threads; the publisher empties it | the publisher | its lock, which also covers the jump |
+//! | `next` | allocating and ticking threads | the same | Relaxed: read-modify-write on one counter suffices |
 //! | `end` | the publisher | allocating threads | Relaxed: it only grows, so a stale value only refuses more |
+
+use std::sync::PoisonError;
 
 use crossbeam_utils::CachePadded;
 
 use crate::event::Event;
 use crate::pointer::WritePointer;
 use crate::ring::{Reserved, Ticket};
-use crate::sync::{AtomicU64, Ordering};
+use crate::sync::{AtomicU64, Mutex, Ordering, SharedWord};
 use crate::transaction::Full;
 
 pub(crate) struct Pointers {
     /// The pointer that is issued next.
-    next: CachePadded<AtomicU64>,
+    next: SharedWord,
     /// The first pointer that may not be issued.
     end: CachePadded<AtomicU64>,
+    /// Jumps that are not logged yet, in order.
+    ticks: CachePadded<Mutex<Vec<Event>>>,
 }
 
 impl Pointers {
     pub(crate) fn new(next: WritePointer, end: WritePointer) -> Pointers {
         assert!(next.0 > 0, "pointer 0 is never handed out");
         Pointers {
-            next: CachePadded::new(AtomicU64::new(next.0)),
+            next: SharedWord::new(next.0),
             end: CachePadded::new(AtomicU64::new(end.min(WritePointer::MAX).0)),
+            ticks: CachePadded::new(Mutex::new(Vec::new())),
         }
     }
 
@@ -44,7 +50,7 @@ impl Pointers {
         // Check first, so that any number of refused begins consumes no pointers.
         self.check_end(self.next.load(Ordering::Relaxed), count)?;
         // Relaxed: the caller's snapshot load provides the ordering; see [`crate::pointers`].
-        let first = self.next.fetch_add(u64::from(count), Ordering::Relaxed);
+        let first = self.next.update().fetch_add(u64::from(count), Ordering::Relaxed);
         // From here on the block reports itself when it is dropped.
         let block = Block { slot: Some(slot), first: WritePointer(first), count };
         self.check_end(first, count)?;
@@ -65,8 +71,21 @@ impl Pointers {
     /// be smaller.
     pub(crate) fn tick(&self, now_ms: u64) -> Option<Event> {
         let target = WritePointer::at_ms(now_ms).0.min(self.end.load(Ordering::Relaxed));
-        let old = self.next.fetch_max(target, Ordering::Relaxed);
+        let old = self.next.update().fetch_max(target, Ordering::Relaxed);
         (old < target).then_some(Event::Tick { old_end: WritePointer(old), new_start: WritePointer(target) })
+    }
+
+    /// As [`Pointers::tick`], for any thread. The jump happens under the lock that [`Pointers::take_ticks`] takes, so a
+    /// publisher that has seen a pointer of the new range finds it.
+    pub(crate) fn tick_and_keep(&self, now_ms: u64) {
+        if self.next() < WritePointer::at_ms(now_ms).min(self.end()) {
+            let mut ticks = self.ticks.lock().unwrap_or_else(PoisonError::into_inner);
+            ticks.extend(self.tick(now_ms));
+        }
+    }
+
+    pub(crate) fn take_ticks(&self) -> Vec<Event> {
+        std::mem::take(&mut self.ticks.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
     pub(crate) fn next(&self) -> WritePointer {

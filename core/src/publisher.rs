@@ -38,6 +38,13 @@ impl Publisher {
         self.sequencer.pointers.tick(now_ms)
     }
 
+    /// Removes the jumps of [`Sequencer::tick`], in order. Call it **after** each drain, and log the result **before**
+    /// the drained events.
+    #[must_use = "the log must record which pointers were skipped"]
+    pub fn take_ticks(&mut self) -> Vec<Event> {
+        self.sequencer.pointers.take_ticks()
+    }
+
     /// Adds an event that does not come from a transaction's own end: a window, a start, a stop, a reset, the rollback
     /// of an invalid transaction.
     ///

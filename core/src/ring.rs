@@ -34,7 +34,7 @@ use crossbeam_utils::CachePadded;
 use crate::bulk::Decided;
 use crate::event::Event;
 use crate::pointer::CommitNumber;
-use crate::sync::{AtomicU64, Backoff, Ordering, UnsafeCell};
+use crate::sync::{AtomicU64, Backoff, Ordering, SharedWord, UnsafeCell};
 use crate::transaction::Full;
 
 /// The sequence number of an event within this run, from 0. The events of a bulk decision share one.
@@ -44,7 +44,7 @@ use crate::transaction::Full;
 pub struct Ticket(pub u64);
 
 pub(crate) struct Ring {
-    head: CachePadded<AtomicU64>,
+    head: SharedWord,
     consumed: CachePadded<Consumed>,
     slots: Box<[Slot]>,
 }
@@ -92,7 +92,7 @@ fn ring_at(slots: u32, first: u64, last: CommitNumber) -> (Arc<Ring>, Consumer) 
         event: UnsafeCell::new(None),
     });
     let ring = Arc::new(Ring {
-        head: CachePadded::new(AtomicU64::new(pack(last.0, first))),
+        head: SharedWord::new(pack(last.0, first)),
         consumed: CachePadded::new(Consumed { read: AtomicU64::new(first), commits: AtomicU64::new(last.0) }),
         slots: slots.collect(),
     });
@@ -172,7 +172,7 @@ impl Ring {
             let next = pack(commits, u64::from((head as u32).wrapping_add(1)));
             // AcqRel, pair A: the previous producer saw the consumer at most one ring length behind, so the base that
             // `full_number` reads next is close enough.
-            match self.head.compare_exchange_weak(head, next, Ordering::AcqRel, Ordering::Relaxed) {
+            match self.head.update().compare_exchange_weak(head, next, Ordering::AcqRel, Ordering::Relaxed) {
                 Ok(_) => break,
                 Err(now) => head = now,
             }

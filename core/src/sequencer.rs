@@ -8,7 +8,8 @@
 //!
 //! - **begin**: reserve table capacity → reserve a ring slot → load the snapshot → take pointers → insert entries →
 //!   fill the slot, all under one epoch pin. `pointers.rs` explains why the snapshot precedes the pointers. The slot
-//!   precedes the entries so that the begin is logged before any end.
+//!   precedes the entries so that the begin is logged before any end. The begins of several clients may take these steps
+//!   together (`sequencer/begins.rs`).
 //! - **commit**: hold → check the deadline → claim buckets → check IDs → take slot and commit number in one step → set
 //!   the state → fill the slot → store IDs → release. Holding precedes claiming (`table.rs`), and nothing is stored
 //!   until all IDs pass (`conflict.rs`). The state is set first because the entry may be freed as soon as the event is
@@ -26,6 +27,7 @@
 //! releases its locks and returns `Overloaded`.
 
 mod batches;
+mod begins;
 mod bulk;
 mod large;
 
@@ -39,23 +41,23 @@ use crossbeam_epoch::pin;
 use crate::batch::{Batch, HeldIds};
 use crate::change_set::{ChangeIds, ChangeSet, Changes, Submission};
 use crate::conflict::{Claims, ConflictIndex, Scratch, Verdict};
-use crate::current::{Current, Entry, current};
-use crate::event::{Begin, Event};
+use crate::current::{Current, current};
+use crate::event::Event;
 use crate::hot_ids::{HotId, HotIds};
 use crate::labels::{LabelId, Labels};
 use crate::large_slot::{LargeIds, LargeSlot};
 use crate::limits::Limits;
 use crate::pending::PendingSets;
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
-use crate::pointers::{Block, Pointers};
+use crate::pointers::Pointers;
 use crate::publisher::Publisher;
 use crate::recent_commits::RecentCommits;
 use crate::recovered_conflicts::RecoveredConflicts;
-use crate::ring::{Reserved, Ring, Ticket, ring};
+use crate::ring::{Ring, Ticket, ring};
 use crate::snapshot::Snapshot;
-use crate::sync::{AtomicBool, Ordering};
+use crate::sync::AtomicBool;
 use crate::table::{CHECKPOINTS_MAX, Ending, Held, Hold, NewEntry, OpenView, Table};
-use crate::transaction::{BeginError, BeginOptions, CommitError, Full, InvalidCause, Kind, OpenTransaction, Status};
+use crate::transaction::{CommitError, Full, InvalidCause, Kind, OpenTransaction, Status};
 
 /// The decided state, shared by all threads. It runs ahead of the log; a [`Publisher`] makes its decisions visible.
 pub struct Sequencer {
@@ -303,37 +305,6 @@ impl Sequencer {
     /// The limits that it was created with.
     pub fn limits(&self) -> &Limits {
         &self.limits
-    }
-
-    /// Begins `count` transactions on the newest snapshot.
-    ///
-    /// # Errors
-    /// If the options or the size of the block are out of range, or a limit is reached. No pointer is issued then.
-    pub fn begin(
-        &self,
-        now: SequencerTime,
-        options: &BeginOptions,
-        count: u32,
-        owner: impl Into<Owner>,
-    ) -> Result<Begun, BeginError> {
-        let guard = pin();
-        self.begin_by(now, options, count, owner.into(), |slot| {
-            // The snapshot must be loaded before the pointers are taken; see [`crate::pointers`].
-            let entry = self.current.load(&guard);
-            Ok((entry, self.pointers.take(slot, count)?))
-        })
-    }
-
-    /// Takes `count` consecutive pointers that are unique and ascending and never become transactions. They are
-    /// reported as finished at once.
-    ///
-    /// # Errors
-    /// If the size of the block is out of range, or a limit is reached. No pointer is issued then.
-    pub fn timestamps(&self, count: u32) -> Result<(WritePointer, Ticket), BeginError> {
-        self.check_block(count)?;
-        let slot = self.ring.reserve().map_err(BeginError::Overloaded)?;
-        let block = self.pointers.take(slot, count).map_err(BeginError::Overloaded)?;
-        Ok((block.first(), block.finish()))
     }
 
     /// The newest snapshot.
@@ -665,6 +636,11 @@ impl Sequencer {
         self.table.len()
     }
 
+    /// The ticket that the next event gets.
+    pub fn next_ticket(&self) -> Ticket {
+        self.ring.next_ticket()
+    }
+
     /// Number of the last commit that was decided.
     pub fn decided_csn(&self) -> CommitNumber {
         self.ring.last_commit()
@@ -675,51 +651,6 @@ impl Sequencer {
     /// Scans the whole table, 16 MiB by default, so do not call it once per transaction.
     pub fn for_each_open(&self, visit: impl FnMut(&OpenView)) {
         self.table.for_each(visit);
-    }
-
-    fn begin_by<'s>(
-        &'s self,
-        now: SequencerTime,
-        options: &BeginOptions,
-        count: u32,
-        owner: Owner,
-        load_and_take: impl FnOnce(Reserved<'s>) -> Result<(&'s Entry, Block<'s>), Full>,
-    ) -> Result<Begun, BeginError> {
-        self.check_block(count)?;
-        let deadline = self.limits.deadline(now, options)?;
-        // Relaxed: a limit of ten million need not be exact.
-        if options.kind == Kind::Long && self.invalid_full.load(Ordering::Relaxed) {
-            return Err(BeginError::Overloaded(Full::Invalid));
-        }
-        let mut reservation = self.table.reserve(count).map_err(BeginError::Overloaded)?;
-        let slot = self.ring.reserve().map_err(BeginError::Overloaded)?;
-        let (entry, block) = load_and_take(slot).map_err(BeginError::Overloaded)?;
-        let (first, snapshot) = (block.first(), &entry.snapshot);
-        let BeginOptions { kind, deferred, detached, .. } = *options;
-        let Owner { session: owner, label } = owner;
-        let new_entry =
-            NewEntry { kind, deferred, detached, snapshot: snapshot.csn, deadline, owner, label, checkpoints: 0 };
-        reservation.enter_range(block.pointers(), &new_entry);
-        let ticket = block.begun(Event::Begin(Begin {
-            first,
-            count,
-            kind,
-            deferred,
-            detached,
-            deadline,
-            snapshot: snapshot.csn,
-            settled: entry.settled,
-        }));
-        Ok(Begun { first, count, snapshot: snapshot.clone(), deadline, ticket })
-    }
-
-    fn check_block(&self, count: u32) -> Result<(), BeginError> {
-        let max = self.limits.block_max;
-        if (1..=max).contains(&count) {
-            Ok(())
-        } else {
-            Err(BeginError::BlockSize { asked: u64::from(count), max: u64::from(max) })
-        }
     }
 }
 
@@ -747,24 +678,9 @@ fn decision(pushed: Result<Ticket, Full>, error: CommitError) -> Decision {
     }
 }
 
-/// Injected bugs, which the loom models must find.
+/// An injected bug, which the loom models must find.
 #[cfg(loom)]
 impl Sequencer {
-    /// A begin that takes its pointers before it loads its snapshot.
-    pub fn begin_add_before_load(
-        &self,
-        now: SequencerTime,
-        options: &BeginOptions,
-        count: u32,
-        owner: impl Into<Owner>,
-    ) -> Result<Begun, BeginError> {
-        let guard = pin();
-        self.begin_by(now, options, count, owner.into(), |slot| {
-            let block = self.pointers.take(slot, count)?;
-            Ok((self.current.load(&guard), block))
-        })
-    }
-
     /// A tick on a thread other than the publisher's, which can only be logged later.
     pub fn tick_apart(&self, now_ms: u64) -> Option<Event> {
         self.pointers.tick(now_ms)

@@ -5,6 +5,7 @@ use std::hash::Hash;
 pub(crate) use std::hint::select_unpredictable;
 use std::ops::Deref;
 
+use crossbeam_utils::CachePadded;
 use dashmap::DashMap;
 use rustc_hash::FxBuildHasher;
 
@@ -24,6 +25,36 @@ pub(crate) use loom::{
     sync::{Mutex, MutexGuard},
     thread::yield_now,
 };
+
+/// A word that every deciding thread updates, on a cache line of its own. Each update moves that line between processors,
+/// so unit tests count them.
+#[derive(Debug)]
+pub(crate) struct SharedWord(CachePadded<AtomicU64>);
+
+#[cfg(test)]
+thread_local! {
+    /// This thread's updates of any [`SharedWord`].
+    pub(crate) static SHARED_WRITES: std::cell::Cell<u64> = const { std::cell::Cell::new(0) };
+}
+
+impl SharedWord {
+    pub(crate) fn new(value: u64) -> SharedWord {
+        SharedWord(CachePadded::new(AtomicU64::new(value)))
+    }
+
+    #[inline]
+    pub(crate) fn load(&self, ordering: Ordering) -> u64 {
+        self.0.load(ordering)
+    }
+
+    /// The word, for one update.
+    #[inline]
+    pub(crate) fn update(&self) -> &AtomicU64 {
+        #[cfg(test)]
+        SHARED_WRITES.set(SHARED_WRITES.get() + 1);
+        &self.0
+    }
+}
 
 /// A [`DashMap`] with a fixed hasher and shard count. The defaults depend on randomness and on the processor count.
 ///

@@ -32,12 +32,10 @@
 
 use std::ops::Range;
 
-use crossbeam_utils::CachePadded;
-
 use crate::labels::LabelId;
 use crate::memory::{Pages, ZeroedArray, prefetch};
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
-use crate::sync::{AtomicU32, AtomicU64, Ordering, fence, yield_now};
+use crate::sync::{AtomicU32, AtomicU64, Ordering, SharedWord, fence, yield_now};
 use crate::transaction::{Kind, Status};
 
 mod guards;
@@ -87,7 +85,7 @@ const FLAG_PENDING: u32 = 1 << 16;
 const CHECKPOINTS_SHIFT: u32 = 17;
 
 pub(crate) struct Table {
-    open: CachePadded<AtomicU64>,
+    open: SharedWord,
     open_max: u64,
     words: ZeroedArray<[AtomicU64; WIDTH]>,
     fields: ZeroedArray<[AtomicU64; 4]>,
@@ -140,7 +138,7 @@ impl Table {
         let capacity = u64::from(open_max).max(survivors as u64);
         let entries = (2 * capacity).next_power_of_two().max(WIDTH as u64) as usize;
         Table {
-            open: CachePadded::new(AtomicU64::new(0)),
+            open: SharedWord::new(0),
             open_max: u64::from(open_max),
             words: ZeroedArray::new(entries / WIDTH, Pages::Small),
             fields: ZeroedArray::new(entries, Pages::Small),
@@ -219,7 +217,7 @@ impl Table {
             }
             freed += 1;
         }
-        self.open.fetch_sub(freed, Ordering::Relaxed);
+        self.open.update().fetch_sub(freed, Ordering::Relaxed);
     }
 
     /// Empties the table. No other thread may insert or decide meanwhile.
@@ -230,7 +228,7 @@ impl Table {
         for passed in self.passed.iter().filter(|passed| passed.load(Ordering::Relaxed) != 0) {
             passed.store(0, Ordering::Relaxed);
         }
-        self.open.store(0, Ordering::Relaxed);
+        self.open.update().store(0, Ordering::Relaxed);
     }
 
     /// The entry of a transaction and its state word, if it has entered.

@@ -147,6 +147,32 @@ fn tick_puts_no_skipped_pointer_in_progress() {
     });
 }
 
+/// The same for a tick on a third thread, whose jump the publisher takes after each drain.
+#[test]
+fn workers_tick_is_logged_before_its_pointers() {
+    model(2, &["began after the tick", "began before the tick"], || {
+        let (sequencer, mut harness) = harness(limits());
+        let ticker = thread::spawn({
+            let sequencer = sequencer.clone();
+            move || sequencer.tick(1)
+        });
+        let client = thread::spawn(move || begin_and_commit(&sequencer));
+        let publish = |harness: &mut Harness| {
+            let mut events = Vec::new();
+            harness.publisher.drain(usize::MAX, |_, event| events.push(event));
+            let ticks = harness.publisher.take_ticks();
+            ticks.into_iter().chain(events).try_for_each(|event| {
+                harness::try_apply(&mut harness.published, event).map(drop).map_err(|error| error.to_string())
+            })?;
+            only_in_progress(harness, &[FIRST, 1_000_000])
+        };
+        let early = publish(&mut harness);
+        let (tx, ()) = (client.join().unwrap(), ticker.join().unwrap());
+        early.and_then(|()| publish(&mut harness))?;
+        Ok(if tx.0 == FIRST { "began before the tick" } else { "began after the tick" })
+    });
+}
+
 #[test]
 fn injected_tick_on_another_thread_is_found() {
     model_fails(2, "phantom", || {
@@ -350,6 +376,65 @@ fn bulk_and_single_commit_have_one_winner() {
             ([true, true], false) => Ok("the bulk"),
             ([true, false], true) => Ok("the single commit"),
             both => Err(format!("not one winner: {both:?}")),
+        }
+    });
+}
+
+/// A thread's turn: two owners begin with one reservation, and commit with another. Returns the block and the outcomes.
+fn turn(sequencer: &Sequencer, owners: [u64; 2], ids: [u64; 2]) -> Result<(Begun, Vec<bool>), String> {
+    let begun = sequencer.begin_bulk(NOW, &BeginOptions::default(), &owners.map(|owner| (1, owner.into()))).unwrap();
+    let [a, b] = [0, 1].map(|offset| WritePointer(begun.first.0 + offset));
+    ensure(a > begun.snapshot.read_pointer, || format!("write pointer {a} is not above its read pointer"))?;
+    let found = [a, b].map(|tx| sequencer.view(tx).map(|open| open.owner));
+    ensure(found == owners.map(Some), || format!("the owners are {found:?}"))?;
+    Ok((begun, commit_in_bulk(sequencer, &[(a, &[ids[0]]), (b, &[ids[1]])])))
+}
+
+/// Never: two turns that share a pointer, mix up owners, lose a commit number, or both win an ID on one snapshot.
+#[test]
+fn turns_side_by_side_keep_the_laws() {
+    model(2, &["one after the other", "one winner"], || {
+        let (sequencer, mut harness) = harness(Limits { conflict_index_bytes: 256, ..limits() });
+        let other = thread::spawn({
+            let sequencer = sequencer.clone();
+            move || turn(&sequencer, [3, 4], [3, 1])
+        });
+        let mine = turn(&sequencer, [1, 2], [1, 2]);
+        harness.publish();
+        let theirs = other.join().unwrap();
+        let ((mine, my_wins), (theirs, their_wins)) = (mine?, theirs?);
+        harness.publish();
+        every_number_has_its_commit(&harness)?;
+        ensure(mine.first.0.abs_diff(theirs.first.0) == 2, || "the blocks overlap".to_owned())?;
+        match ([my_wins, their_wins].concat().iter().filter(|won| **won).count(), theirs.snapshot.csn.0) {
+            (3, 0) => Ok("one winner"),
+            (4, 2) => Ok("one after the other"),
+            other => Err(format!("commits and snapshot: {other:?}")),
+        }
+    });
+}
+
+/// Never: a thread that sleeps on news that it has not seen, and that nobody wakes.
+#[test]
+fn doorbell_loses_no_news() {
+    use loom::sync::atomic::{AtomicBool, Ordering::Relaxed};
+    model(3, &["seen", "stays awake", "woken"], || {
+        let shared = Arc::new((Doorbell::default(), AtomicBool::new(false)));
+        let other = thread::spawn({
+            let shared = shared.clone();
+            move || {
+                shared.1.store(true, Relaxed);
+                shared.0.ring()
+            }
+        });
+        let (bell, news) = &*shared;
+        bell.clear();
+        let (has_seen, sleeps) = (news.load(Relaxed), bell.may_sleep());
+        match (has_seen, sleeps, other.join().unwrap()) {
+            (true, ..) => Ok("seen"),
+            (_, false, _) => Ok("stays awake"),
+            (.., true) => Ok("woken"),
+            _ => Err("a lost wake-up".to_owned()),
         }
     });
 }

@@ -476,8 +476,17 @@ impl<S: Storage> Raft<S> {
 
     /// Whether no other member can be the leader at `now`. If so, requests read before `now` may be answered locally.
     pub fn holds_lease(&self, now: Duration) -> bool {
-        // A sole voter needs no lease.
-        self.core.raft.state == StateRole::Leader && (self.voters == [self.id] || self.lease.holds(now))
+        now < self.lease_until()
+    }
+
+    /// The time at which [`Raft::holds_lease`] stops being true, unless the lease is renewed or given up.
+    pub fn lease_until(&self) -> Duration {
+        match self.core.raft.state {
+            // A sole voter needs no lease.
+            StateRole::Leader if self.voters == [self.id] => Duration::MAX,
+            StateRole::Leader => self.lease.until(),
+            _ => Duration::ZERO,
+        }
     }
 
     /// Suspends the lease until a majority answers a new heartbeat. Call it when the clock may have been stopped.

@@ -236,8 +236,13 @@ impl<'a> CommitItems<'a> {
 
     /// Replaces the contents of `list` with the remaining items, and returns the number of their change IDs.
     pub fn list_into(&self, list: &mut CommitList) -> usize {
-        let (mut rest, mut ids, none) = (self.rest, 0, IdBytes::new(&[]));
         list.clear();
+        self.append_to(list)
+    }
+
+    /// As [`CommitItems::list_into`], but keeps the commits that the list has.
+    pub fn append_to(&self, list: &mut CommitList) -> usize {
+        let (mut rest, mut ids, none) = (self.rest, 0, IdBytes::new(&[]));
         for _ in 0..self.left {
             if let Some((tx, writes)) = take_plain_item(&mut rest) {
                 list.push_encoded(tx, writes, none, none);

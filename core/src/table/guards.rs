@@ -52,7 +52,7 @@ impl Table {
             if after > self.open_max {
                 return Err(Full::OpenTransactions);
             }
-            match self.open.compare_exchange_weak(open, after, Ordering::Relaxed, Ordering::Relaxed) {
+            match self.open.update().compare_exchange_weak(open, after, Ordering::Relaxed, Ordering::Relaxed) {
                 Ok(_) => return Ok(Reservation { table: self, left: u64::from(count) }),
                 Err(now) => open = now,
             }
@@ -61,7 +61,7 @@ impl Table {
 
     /// Reserves capacity for transactions that survived a restart, even if they exceed the current limit.
     pub(crate) fn reserve_recovered(&self, count: usize) -> Reservation<'_> {
-        self.open.fetch_add(count as u64, Ordering::Relaxed);
+        self.open.update().fetch_add(count as u64, Ordering::Relaxed);
         Reservation { table: self, left: count as u64 }
     }
 
@@ -131,7 +131,7 @@ impl Reservation<'_> {
 impl Drop for Reservation<'_> {
     fn drop(&mut self) {
         if self.left > 0 {
-            self.table.open.fetch_sub(self.left, Ordering::Relaxed);
+            self.table.open.update().fetch_sub(self.left, Ordering::Relaxed);
         }
     }
 }

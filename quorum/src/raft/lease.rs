@@ -112,9 +112,9 @@ impl Lease {
         }
     }
 
-    /// Whether no other member can be the leader at `now`.
-    pub fn holds(&self, now: Duration) -> bool {
-        !self.is_over && now < self.until
+    /// No other member can be the leader before this time.
+    pub fn until(&self) -> Duration {
+        if self.is_over { Duration::ZERO } else { self.until }
     }
 
     /// The last round that a majority has answered.
@@ -144,14 +144,14 @@ mod tests {
         let first = lease.send(ms(100), true);
         let second = lease.send(ms(200), true);
         lease.answered(2, second, &voters, 1);
-        assert!(!lease.holds(ms(201)));
+        assert!(ms(201) >= lease.until());
         lease.answered(3, first, &voters, 1);
-        assert!(lease.holds(ms(499)) && !lease.holds(ms(500)));
+        assert!(ms(499) < lease.until() && ms(500) >= lease.until());
         assert_eq!(lease.confirmed(), first);
         lease.answered(4, second, &voters, 1);
-        assert!(lease.holds(ms(599)) && !lease.holds(ms(600)));
+        assert!(ms(599) < lease.until() && ms(600) >= lease.until());
         lease.end();
-        assert!(!lease.holds(ms(300)));
+        assert!(ms(300) >= lease.until());
     }
 
     #[test]
@@ -161,7 +161,7 @@ mod tests {
         let round = lease.send(ms(100), false);
         lease.answered(2, round, &[1, 2, 3], 1);
         assert_eq!(lease.confirmed(), round);
-        assert!(!lease.holds(ms(101)));
+        assert!(ms(101) >= lease.until());
     }
 
     #[test]
@@ -170,7 +170,7 @@ mod tests {
         lease.begin();
         lease.send(ms(100), true);
         lease.count(&[1], 1);
-        assert!(lease.holds(ms(101)));
+        assert!(ms(101) < lease.until());
     }
 
     #[test]
