@@ -69,8 +69,35 @@ pub struct Times {
     /// Last raw reading of the wall clock.
     clock_us: u64,
     looked: Duration,
+    /// `read` at the last look.
+    read_at_look: Duration,
     slewing: bool,
     leapt: bool,
+}
+
+/// A reading of [`Times`] from which another thread tells the time, until the next reading replaces it.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Anchor {
+    now: Now,
+    /// The raw readings behind `now`.
+    read: Duration,
+    clock_us: u64,
+    is_slewing: bool,
+}
+
+impl Anchor {
+    /// The time now, and whether both clocks have run steadily since the anchor.
+    pub fn look(&self, clock: &dyn Clock) -> (Now, bool) {
+        let (read, clock_ms) = (clock.monotonic(), clock.wall_ms());
+        let passed = read.saturating_sub(self.read);
+        let is_steady = read >= self.read && clock_ms * 1_000 <= self.clock_us + passed.as_micros() as u64 + LEAP_US;
+        let Now { wall_ms, sequencer, monotonic } = self.now;
+        let wall_ms = if is_steady && !self.is_slewing { wall_ms.max(clock_ms) } else { wall_ms };
+        (
+            Now { wall_ms, sequencer: sequencer.plus_ms(passed.as_millis() as u64), monotonic: monotonic + passed },
+            is_steady,
+        )
+    }
 }
 
 impl Times {
@@ -85,6 +112,7 @@ impl Times {
             wall_us,
             clock_us: wall_us,
             looked: monotonic,
+            read_at_look: monotonic,
             slewing: false,
             leapt: false,
         }
@@ -108,11 +136,16 @@ impl Times {
         self.monotonic
     }
 
+    /// `now` must be the result of the last [`Times::look`].
+    pub(crate) fn anchor(&self, now: Now) -> Anchor {
+        Anchor { now, read: self.read_at_look, clock_us: self.clock_us, is_slewing: self.slewing }
+    }
+
     /// Reads the clocks.
     pub fn look(&mut self, clock: &impl Clock) -> Now {
         let monotonic = self.monotonic(clock);
         let passed = (monotonic - self.looked).as_micros() as u64;
-        self.looked = monotonic;
+        (self.looked, self.read_at_look) = (monotonic, self.read);
         let expected = self.wall_us + passed;
         let wall = clock.wall_ms() * 1_000;
         let unstepped = self.clock_us + passed;

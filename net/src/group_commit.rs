@@ -308,6 +308,21 @@ impl<S: Storage> GroupCommit<S> {
         self.recent.get(usize::try_from(place).ok()?)
     }
 
+    /// The snapshots that are kept, newest first.
+    pub(crate) fn recent_snapshots(&self) -> impl Iterator<Item = &Arc<Snapshot>> {
+        self.recent.iter().rev()
+    }
+
+    /// Tickets below this one have left the ring.
+    pub(crate) fn drained_to(&self) -> u64 {
+        self.publisher.drained_to().0
+    }
+
+    /// Whether this server decides, and accepts new work.
+    pub(crate) fn is_open(&self) -> bool {
+        !self.is_out_of_space() && !self.has_stopped && self.following.is_none()
+    }
+
     /// Records the rollback of a transaction that is already invalid. `None` unless it is an invalid SHORT transaction.
     pub(crate) fn abort_invalid(&mut self, tx: WritePointer) -> Option<Result<Ticket, Full>> {
         let details = self.published.invalid_transaction(tx)?;
@@ -328,15 +343,14 @@ impl<S: Storage> GroupCommit<S> {
     /// Advances the pointer counter to the clock before pointers are issued. The jump is logged ahead of any event that
     /// may name a pointer beyond it.
     pub(crate) fn tick(&mut self, now: Now) {
-        if self.is_out_of_space() || self.has_stopped || self.following.is_some() {
+        if !self.is_open() {
             // No new work is accepted; the remaining disk space is for ending open transactions.
             return;
         }
         self.pointer_requested_at = now.monotonic;
         // Events now in the ring name pointers before the jump; later events may name pointers after it.
-        if let Some(tick) = self.publisher.tick(now.wall_ms) {
-            self.queued.push_back((None, Decided::One(tick)));
-        }
+        self.core.tick(now.wall_ms);
+        self.queued.extend(self.publisher.take_ticks().into_iter().map(|tick| (None, Decided::One(tick))));
         self.ticked_to = self.publisher.next_pointer();
     }
 
@@ -359,12 +373,9 @@ impl<S: Storage> GroupCommit<S> {
         self.publisher.next_pointer() == self.ticked_to
     }
 
-    /// The pointer of an earlier checkpoint, if its transaction is still open.
+    /// See [`checkpoint_pointer`].
     pub(crate) fn checkpoint_pointer(&self, tx: WritePointer, number: u32) -> Result<WritePointer, CommitError> {
-        match self.published.open_transaction(tx) {
-            Some(_) => Ok(self.published.checkpoints(tx)[number as usize - 1]),
-            None => Err(CommitError::NotInProgress { tx, ended: self.published.status(tx) }),
-        }
+        checkpoint_pointer(&self.published, tx, number)
     }
 
     /// Renews the pointer window and expires transactions. Cheap; called in every turn.
@@ -669,6 +680,18 @@ impl<S: Storage> GroupCommit<S> {
                 return Ok(());
             }
         }
+    }
+}
+
+/// The pointer of an earlier checkpoint, if its transaction is still open.
+pub(crate) fn checkpoint_pointer(
+    published: &Published,
+    tx: WritePointer,
+    number: u32,
+) -> Result<WritePointer, CommitError> {
+    match published.open_transaction(tx) {
+        Some(_) => Ok(published.checkpoints(tx)[number as usize - 1]),
+        None => Err(CommitError::NotInProgress { tx, ended: published.status(tx) }),
     }
 }
 

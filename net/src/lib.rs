@@ -48,6 +48,7 @@ pub mod testing;
 mod tokens;
 mod transaction_info;
 mod transport;
+mod worker;
 
 #[cfg(feature = "admin")]
 pub use admin::{Admin, AdminThread};

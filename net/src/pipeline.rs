@@ -1,7 +1,7 @@
 //! The path of a request, step by step. Start reading the code here.
 //!
-//! One thread calls [`Pipeline::turn`] in a loop. It takes requests from their sockets to the disk and back; by default
-//! no other thread is involved. Clock, network and storage are traits, so the simulation runs this same code.
+//! One thread calls [`Pipeline::turn`] in a loop. It takes requests from their sockets to the disk and back. When it is
+//! short of time, it lends connections to workers (`pipeline/workers.rs`). Clock, network and storage are traits, so the simulation runs this same code.
 //!
 //! ```text
 //!   read ──▶ decode ──▶ decide ──▶ append ──▶ submit ┄┄▶ (disk) ┄┄▶ publish ──▶ reply
@@ -27,12 +27,14 @@ mod leadership;
 mod leadership;
 mod lifecycle;
 pub(crate) mod sessions;
-mod sliced;
+pub(crate) mod sliced;
+mod workers;
 
 use std::marker::PhantomData;
+use std::sync::Arc;
 use std::time::Duration;
 
-use rustc_hash::{FxHashMap, FxHashSet};
+use rustc_hash::FxHashSet;
 use seriatim_core::Sequencer;
 use seriatim_quorum::{Activity, ReplicatedLog};
 use seriatim_wal::Storage;
@@ -41,12 +43,13 @@ use seriatim_wire::{DecodeError, ErrorCode, ErrorReply, Frame, Op, Request, Role
 use crate::clock::{Clock, Now, Times};
 use crate::failure::Failure;
 use crate::monitoring::alarms::StallAlarm;
+use crate::monitoring::counts::Count;
 use crate::monitoring::log_limiter::LogLimiter;
 use crate::monitoring::rejections::Rejection;
 use crate::recovery::RecoveryReport;
-use crate::request_handler::{RequestHandler, Step};
+use crate::request_handler::{RequestHandler, Step, Turn};
 use crate::testing::Injector;
-use crate::transport::connection::{Connection, OUTPUT_BYTES_MAX, Phase, SLOW_READER_AFTER};
+use crate::transport::connection::{Connection, Connections, OUTPUT_BYTES_MAX, Phase, SLOW_READER_AFTER};
 use crate::transport::network::{ConnectionId, Network, NetworkEvent, ReadOutcome};
 use admission::Admission;
 use backpressure::BufferLimits;
@@ -55,6 +58,7 @@ use large::{LARGE_BYTES, LargeRequests, is_large};
 use leadership::ClusterState;
 use sessions::Sessions;
 use sliced::{NamedTransactions, SlicedQueue};
+use workers::Workers;
 
 /// Maximum time that a turn waits for events, and the interval of periodic maintenance.
 const TURN_MAX: Duration = Duration::from_millis(50);
@@ -97,6 +101,9 @@ pub type Started<N, C, S, B> = (Pipeline<N, C, S, B>, RecoveryReport);
 
 /// A server's event loop over a network, a clock and a storage. `B` is [`NoBugs`](crate::NoBugs) outside tests.
 pub struct Pipeline<N, C, S: Storage, B> {
+    /// `None` with one deciding thread. First, so that the workers stop before anything else is dropped.
+    workers: Option<Box<Workers>>,
+    worker_requests: Arc<Count>,
     network: N,
     clock: C,
     times: Times,
@@ -104,7 +111,7 @@ pub struct Pipeline<N, C, S: Storage, B> {
     started: Duration,
     limits: ServerLimits,
     handler: RequestHandler<S>,
-    connections: FxHashMap<ConnectionId, Box<Connection>>,
+    connections: Connections,
     events: Vec<NetworkEvent>,
     /// Connections with something to read, and with something to send.
     ready: Vec<ConnectionId>,
@@ -138,7 +145,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// # Errors
     /// If the log or the event loop failed. Nothing is answered after that: end the process.
     pub fn turn(&mut self) -> Result<(), Failure> {
-        if self.injector.is_some() { self.turn_with_bugs() } else { self.run_turn() }
+        let outcome = if self.injector.is_some() { self.turn_with_bugs() } else { self.run_turn() };
+        outcome.inspect_err(|_| self.recall())
     }
 
     fn run_turn(&mut self) -> Result<(), Failure> {
@@ -159,6 +167,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             self.decide_sliced();
             self.flush()?;
         }
+        self.lend();
         Ok(())
     }
 
@@ -188,11 +197,13 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             self.large.due_in(self.now.monotonic, self.buffers.has_large()),
             self.handler.group_commit.log.due_in(self.now.monotonic),
             self.sliced_due_in(),
+            self.workers_due_in(),
             (self.handler.group_commit.has_backlog || self.has_more_orphans).then_some(Duration::ZERO),
         ];
         let due = due.into_iter().flatten().fold(TURN_MAX, Duration::min);
         let is_idle = self.ready.is_empty() && !self.admission.has_readable() && !self.buffers.has_backlog();
         let timeout = if is_idle { due } else { Duration::ZERO };
+        let from = if self.workers.is_some() { self.times.monotonic(&self.clock) } else { self.now.monotonic };
         self.events.clear();
         self.network.poll(Some(timeout), &mut self.events).map_err(|error| Failure::Poll(error.to_string()))?;
         self.now = self.times.look(&self.clock);
@@ -205,12 +216,12 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 }
             }
         }
-        Ok(())
+        self.hear_workers(from)
     }
 
     fn open(&mut self, id: ConnectionId) {
         let mut connection = Box::new(Connection::new(id, self.now.monotonic));
-        if self.connections.len() >= self.limits.connections_max && !self.evict_unauthenticated() {
+        if self.connections_len() >= self.limits.connections_max && !self.evict_unauthenticated() {
             return self.reject_over_limit(&mut connection);
         }
         self.admission.register(&connection);
@@ -274,7 +285,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     /// Decides every complete frame, connection by connection, in the order sent.
     fn decide(&mut self) {
-        if !self.ready.is_empty() {
+        if !self.ready.is_empty() || self.lent() > 0 {
             self.handler.group_commit.tick(self.now);
         }
         self.has_scanned = false;
@@ -306,9 +317,11 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                     None => self.buffers.queue_read(&connection),
                 }
             }
+            self.consider_lending(&connection);
             self.touched.insert(id);
             self.connections.insert(id, connection);
         }
+        self.resume_workers();
         self.ready.append(&mut later);
         self.grant_reservations();
     }
@@ -392,7 +405,12 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// it.
     #[inline]
     fn admit_frame<'f>(&mut self, connection: &mut Connection, frame: &Frame<'f>) -> Option<Request<'f>> {
-        match (connection.phase, Request::decode(frame)) {
+        let decoded = Request::decode(frame);
+        if self.workers.is_some() && connection.phase == Phase::Open {
+            connection.plain_frames = if Turn::takes(frame.op) { connection.plain_frames.saturating_add(1) } else { 0 };
+            decoded.iter().for_each(|request| self.pause_workers_for(connection, request));
+        }
+        match (connection.phase, decoded) {
             // The peer most likely uses another protocol.
             (Phase::New, Err(error)) => {
                 self.not_hello(connection, frame, &format!("a connection starts with a hello: {error}"))
@@ -430,7 +448,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             Request::State => {
                 let mut state = self.handler.state(self.now);
                 state.uptime_ms = (self.now.monotonic - self.started).as_millis() as u64;
-                state.connections = self.connections.len() as u64 + 1;
+                state.connections = self.connections_len() as u64 + 1;
                 reply::state(&mut connection.output, id, &state);
             }
             request => self.handler.decide(connection, id, request, self.now),
@@ -457,7 +475,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         writes.is_pending &= !self.handler.group_commit.is_out_of_space();
         self.disk.report(writes, self.now.monotonic, &self.handler.counts);
         self.handler.maintain(self.now);
-        self.handler.counts.connections.set(self.connections.len() as u64);
+        self.handler.counts.connections.set(self.connections_len() as u64);
         self.update_cluster_metrics();
         if self.now.monotonic - self.checked_all_at < CHECK_ALL_EVERY {
             return;
@@ -488,6 +506,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     /// Appends the decided events to the open group, and starts its write if that is due.
     fn submit(&mut self) -> Result<(), Failure> {
+        self.await_for_workers();
         self.handler.group_commit.append()?;
         if self.handler.group_commit.submit(self.now)? {
             self.submitted_at = self.times.monotonic(&self.clock);
@@ -501,6 +520,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     fn publish(&mut self) -> Result<bool, Failure> {
         let is_published = self.handler.group_commit.publish(self.now)?;
         if is_published {
+            self.share_view();
             self.record_sync();
         }
         Ok(is_published)

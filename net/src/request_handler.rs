@@ -6,29 +6,36 @@
 //!
 //! A *refused* commit is a logged, final decision, such as a conflict. A *denied* request changes nothing and is not logged.
 //! The metrics count a commit that the sequencer denies among the refused ones.
+//!
+//! Workers have handlers too. They run the parts that need only a [`LogView`].
 
 mod admin;
-mod chained;
+mod begins;
 mod commits;
+mod held;
 mod injected_bugs;
 mod listing;
+mod log_view;
 mod orphans;
 mod sliced;
+mod turn;
 
+pub(crate) use held::Replies;
+pub(crate) use log_view::LogView;
 pub(crate) use sliced::Step;
+pub(crate) use turn::{Taken, Turn};
 
 use std::collections::VecDeque;
 use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::{
-    Advice, BeginError, Begun, Checkpointing, CommitError, CommitList, End, Full, InvalidCause, Owner, Scratch,
-    SnapshotId, Status, Ticket, WritePointer,
+    Advice, Checkpointing, CommitError, CommitList, End, Full, InvalidCause, Scratch, Status, Ticket, WritePointer,
 };
 use seriatim_wal::Storage;
 use seriatim_wire::{
-    Alarms, BatchRequest, BeginRequest, Block, Checkpoints, CommitItem, ErrorCode, ErrorReply, FLAG_CHAINED,
-    FLAG_DEFER_SYNC, Op, Pointers, Request, State, reply,
+    Alarms, BatchRequest, Checkpoints, CommitItem, ErrorCode, ErrorReply, FLAG_CHAINED, FLAG_DEFER_SYNC, Op, Pointers,
+    Request, State, reply,
 };
 
 use crate::clock::Now;
@@ -40,20 +47,20 @@ use crate::monitoring::large_sets::LargeSets;
 use crate::monitoring::log_limiter::LogLimiter;
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
-use chained::ChainedBegin;
+use begins::QueuedBegin;
 use commits::CommitAnswers;
 
-/// Commit latency from which a warning is logged: 1 s.
-const SLOW_COMMIT: Duration = Duration::from_secs(1);
+/// The event loop's handler.
+pub(crate) type RequestHandler<S> = Handler<GroupCommit<S>>;
 
 /// The stage between the connections and the group commit.
-pub(crate) struct RequestHandler<S: Storage> {
-    pub group_commit: GroupCommit<S>,
+pub(crate) struct Handler<L> {
+    pub group_commit: L,
     pub counts: Arc<Counts>,
     /// Begin requests answered in this turn.
     pub begins: u64,
     held: VecDeque<HeldReply>,
-    chained: VecDeque<(Ticket, ChainedBegin)>,
+    chained: VecDeque<(Ticket, QueuedBegin)>,
     /// Bytes of chained begins and of the change IDs in commits whose replies are held, and the limit for them.
     pub waiting_bytes: usize,
     waiting_bytes_max: usize,
@@ -127,9 +134,9 @@ impl LatestTicket {
     }
 }
 
-impl<S: Storage> RequestHandler<S> {
-    pub fn new(group_commit: GroupCommit<S>, counts: Arc<Counts>, waiting_bytes_max: usize) -> RequestHandler<S> {
-        RequestHandler {
+impl<L: LogView> Handler<L> {
+    pub fn new(group_commit: L, counts: Arc<Counts>, waiting_bytes_max: usize) -> Handler<L> {
+        Handler {
             group_commit,
             counts,
             begins: 0,
@@ -157,6 +164,72 @@ impl<S: Storage> RequestHandler<S> {
         (self.defers_sync, self.is_chained) = (flags & FLAG_DEFER_SYNC != 0, flags & FLAG_CHAINED != 0);
     }
 
+    /// The error for a transaction that is not open.
+    fn not_open<T>(&self, tx: WritePointer, latest: &mut LatestTicket) -> Answer<Result<T, CommitError>> {
+        match self.status_not_open(tx, latest) {
+            Answer::Lookup(tx) => Answer::Lookup(tx),
+            Answer::Known(ended) => Answer::Known(Err(CommitError::NotInProgress { tx, ended })),
+        }
+    }
+
+    /// The status of a transaction that is not open.
+    fn status_not_open(&self, tx: WritePointer, latest: &mut LatestTicket) -> Answer<Status> {
+        match self.group_commit.status(tx) {
+            // A reset that is not published yet has dropped it.
+            Status::Open | Status::Refused | Status::Deciding => {
+                self.wait_for_all(latest);
+                Answer::Lookup(tx)
+            }
+            ended => Answer::Known(ended),
+        }
+    }
+
+    /// Makes the reply wait until every decision so far is published.
+    fn wait_for_all(&self, latest: &mut LatestTicket) {
+        self.group_commit.last_ticket().into_iter().for_each(|ticket| latest.note(ticket));
+    }
+
+    fn can_commit(
+        &mut self,
+        item: &CommitItem<'_>,
+        now: Now,
+        latest: &mut LatestTicket,
+    ) -> Answer<Result<(), CommitError>> {
+        let (core, changes) = (self.group_commit.core(), item.change_set());
+        self.large_sets.note(core.limits(), now.monotonic, item.tx, changes.len());
+        let advice = core.can_commit(now.sequencer, item.tx, &changes, &mut self.scratch);
+        self.check_answer(item.tx, advice, latest)
+    }
+
+    fn check_answer(
+        &self,
+        tx: WritePointer,
+        advice: Advice,
+        latest: &mut LatestTicket,
+    ) -> Answer<Result<(), CommitError>> {
+        match advice {
+            Advice::Passes { .. } => Answer::Known(Ok(())),
+            Advice::Fails(error) => {
+                if matches!(error, CommitError::Conflict { .. }) {
+                    // The winner is published first, so that a retry starts from a snapshot that holds it.
+                    self.wait_for_all(latest);
+                }
+                Answer::Known(Err(error))
+            }
+            Advice::Refused { error, ticket } => {
+                latest.note(ticket);
+                Answer::Known(Err(error))
+            }
+            Advice::Ending { ticket } => {
+                latest.note(ticket);
+                Answer::Lookup(tx)
+            }
+            Advice::Unknown => self.not_open(tx, latest),
+        }
+    }
+}
+
+impl<S: Storage> RequestHandler<S> {
     /// Decides a request of an authenticated connection, and writes its reply or holds it.
     pub fn decide(&mut self, connection: &mut Connection, id: u64, request: Request<'_>, now: Now) {
         let changes = matches!(
@@ -275,123 +348,6 @@ impl<S: Storage> RequestHandler<S> {
         }
     }
 
-    fn begin(&self, connection: &Connection, request: &BeginRequest<'_>, now: Now) -> Result<Begun, BeginError> {
-        // The request was read before this point, so the snapshot that the begin loads is no older than the request.
-        self.group_commit.core().begin(now.sequencer, &request.options, request.count, self.owner(connection, request))
-    }
-
-    fn owner(&self, connection: &Connection, request: &BeginRequest<'_>) -> Owner {
-        let label = request.label.map_or(connection.label, |label| self.group_commit.core().label_id(label));
-        Owner { session: connection.session, label }
-    }
-
-    /// Replies at once. The snapshot is sent as a delta if the client's `base` is still kept.
-    fn answer_begin(
-        &mut self,
-        connection: &mut Connection,
-        id: u64,
-        base: Option<SnapshotId>,
-        begun: Result<Begun, BeginError>,
-    ) {
-        self.begins += 1;
-        match begun {
-            Ok(begun) => {
-                connection.has_begun = true;
-                self.unpublished.push(&begun, self.group_commit.released_to());
-                self.counts.begun.add(u64::from(begun.count));
-                let block = Block { first: begun.first, count: u64::from(begun.count) };
-                let base = base.and_then(|base| self.group_commit.recent(base));
-                reply::begin(&mut connection.output, id, block, &begun.snapshot, base.map(AsRef::as_ref));
-            }
-            Err(error) => {
-                self.counts.begins_refused.add(1);
-                reply::begin_refused(&mut connection.output, id, &error);
-            }
-        }
-    }
-
-    /// Denies a begin of more transactions than a request can hold.
-    pub fn deny_oversized_begin(&self, connection: &mut Connection, id: u64, asked: u64) {
-        let max = self.group_commit.core().limits().block_max.into();
-        self.counts.begins_refused.add(1);
-        reply::begin_refused(&mut connection.output, id, &BeginError::BlockSize { asked, max });
-    }
-
-    fn timestamps(&mut self, connection: &mut Connection, id: u64, count: u64) {
-        let max = u64::from(self.group_commit.core().limits().block_max);
-        let block = match u32::try_from(count) {
-            Ok(count) => self.group_commit.core().timestamps(count),
-            Err(_) => Err(BeginError::BlockSize { asked: count, max }),
-        };
-        let block = block.map(|(first, _)| Block { first, count });
-        self.counts.timestamps.add(block.as_ref().map_or(0, |block| block.count));
-        reply::timestamps(&mut connection.output, id, &block);
-    }
-
-    /// The error for a transaction that is not open.
-    fn not_open<T>(&self, tx: WritePointer, latest: &mut LatestTicket) -> Answer<Result<T, CommitError>> {
-        match self.status_not_open(tx, latest) {
-            Answer::Lookup(tx) => Answer::Lookup(tx),
-            Answer::Known(ended) => Answer::Known(Err(CommitError::NotInProgress { tx, ended })),
-        }
-    }
-
-    /// The status of a transaction that is not open.
-    fn status_not_open(&self, tx: WritePointer, latest: &mut LatestTicket) -> Answer<Status> {
-        match self.group_commit.status(tx) {
-            // A reset that is not published yet has dropped it.
-            Status::Open | Status::Refused | Status::Deciding => {
-                self.wait_for_all(latest);
-                Answer::Lookup(tx)
-            }
-            ended => Answer::Known(ended),
-        }
-    }
-
-    /// Makes the reply wait until every decision so far is published.
-    fn wait_for_all(&self, latest: &mut LatestTicket) {
-        self.group_commit.last_ticket().into_iter().for_each(|ticket| latest.note(ticket));
-    }
-
-    fn can_commit(
-        &mut self,
-        item: &CommitItem<'_>,
-        now: Now,
-        latest: &mut LatestTicket,
-    ) -> Answer<Result<(), CommitError>> {
-        let (core, changes) = (self.group_commit.core(), item.change_set());
-        self.large_sets.note(core.limits(), now.monotonic, item.tx, changes.len());
-        let advice = core.can_commit(now.sequencer, item.tx, &changes, &mut self.scratch);
-        self.check_answer(item.tx, advice, latest)
-    }
-
-    fn check_answer(
-        &self,
-        tx: WritePointer,
-        advice: Advice,
-        latest: &mut LatestTicket,
-    ) -> Answer<Result<(), CommitError>> {
-        match advice {
-            Advice::Passes { .. } => Answer::Known(Ok(())),
-            Advice::Fails(error) => {
-                if matches!(error, CommitError::Conflict { .. }) {
-                    // The winner is published first, so that a retry starts from a snapshot that holds it.
-                    self.wait_for_all(latest);
-                }
-                Answer::Known(Err(error))
-            }
-            Advice::Refused { error, ticket } => {
-                latest.note(ticket);
-                Answer::Known(Err(error))
-            }
-            Advice::Ending { ticket } => {
-                latest.note(ticket);
-                Answer::Lookup(tx)
-            }
-            Advice::Unknown => self.not_open(tx, latest),
-        }
-    }
-
     fn checkpoint(&mut self, connection: &mut Connection, id: u64, items: Checkpoints<'_>, now: Now) {
         let core = self.group_commit.core().clone();
         let mut latest = LatestTicket::default();
@@ -502,37 +458,6 @@ impl<S: Storage> RequestHandler<S> {
         }
     }
 
-    /// Writes a reply now, or holds it until its ticket is released.
-    fn answer(&mut self, connection: &mut Connection, latest: LatestTicket, reply: PendingReply) {
-        self.answer_with_cost(connection, latest, reply, (0, None));
-    }
-
-    /// Like [`Self::answer`], with the bytes of change IDs that must reach the disk first and, for a commit, the time
-    /// at which it was read.
-    fn answer_with_cost(
-        &mut self,
-        connection: &mut Connection,
-        latest: LatestTicket,
-        reply: PendingReply,
-        (bytes, received_at): (usize, Option<Duration>),
-    ) {
-        match latest.0.filter(|ticket| !self.group_commit.is_released(*ticket)) {
-            None => reply.write(&self.group_commit, &mut connection.output),
-            Some(ticket) => {
-                if !self.defers_sync {
-                    // A reply with an older ticket (another request ended the transaction) still waits behind the last
-                    // one.
-                    let last = self.held.back().map_or(ticket, |last| last.ticket.max(ticket));
-                    self.group_commit.request_sync_to(last);
-                    connection.awaited = connection.awaited.max(Some(ticket));
-                }
-                connection.waiting += 1;
-                self.waiting_bytes += bytes;
-                self.held.push_back(HeldReply { ticket, connection: connection.id, reply, bytes, received_at });
-            }
-        }
-    }
-
     /// Drops the held replies, chained begins, fences and images of the previous run.
     #[cfg(feature = "cluster")]
     pub fn begin_run(&mut self) {
@@ -544,86 +469,10 @@ impl<S: Storage> RequestHandler<S> {
         self.unpublished = Default::default();
     }
 
-    /// The ticket of the last held reply.
-    pub fn last_awaited(&self) -> Option<Ticket> {
-        self.held.back().map(|last| last.ticket)
-    }
-
-    /// Calls `deliver` for each reply whose ticket is released, with its connection and a function that encodes it.
+    /// As [`Handler::release_held`], and also the replies of fences.
     pub fn release(&mut self, now: Now, mut deliver: impl FnMut(ConnectionId, &mut dyn FnMut(&mut Vec<u8>))) {
-        while self.held.front().is_some_and(|first| self.group_commit.is_released(first.ticket)) {
-            let HeldReply { connection, reply, bytes, received_at, .. } =
-                self.held.pop_front().expect("the queue is not empty");
-            self.waiting_bytes -= bytes;
-            if let Some(at) = received_at {
-                let took = now.monotonic.saturating_sub(at);
-                self.counts.commit_time.note(took.as_micros() as u64);
-                self.note_slow_commit(took, now);
-            }
-            let mut reply = Some(reply);
-            deliver(connection, &mut |output| {
-                reply.take().into_iter().for_each(|reply| reply.write(&self.group_commit, output));
-            });
-        }
+        self.release_held(now, &mut deliver);
         self.release_fences(now, &mut deliver);
-    }
-
-    fn note_slow_commit(&mut self, took: Duration, now: Now) {
-        if took >= SLOW_COMMIT
-            && let Some(others) = self.slow_commits.happened(now.monotonic)
-        {
-            let ms = took.as_millis() as u64;
-            tracing::warn!(ms, others, "slow commit: check the sync times and other users of the disk");
-        }
-    }
-}
-
-impl PendingReply {
-    /// Adds the answers to the next slice of the same request.
-    fn extend(&mut self, next: PendingReply) {
-        match (self, next) {
-            (PendingReply::Commit(_, all), PendingReply::Commit(_, more)) => all.extend(more),
-            (PendingReply::Checks(_, all), PendingReply::Checks(_, more)) => all.extend(more),
-            (PendingReply::Statuses(.., all), PendingReply::Statuses(.., more)) => all.extend(more),
-            (PendingReply::Bools(.., all), PendingReply::Bools(.., more)) => all.extend(more),
-            _ => unreachable!("slices of one request have one kind of answer"),
-        }
-    }
-
-    fn write<S: Storage>(self, group_commit: &GroupCommit<S>, output: &mut Vec<u8>) {
-        match self {
-            PendingReply::Ready(bytes) => output.extend_from_slice(&bytes),
-            PendingReply::Commit(id, answers) => commits::write_reply(output, id, answers, group_commit),
-            PendingReply::Statuses(op, id, statuses) => {
-                let statuses = statuses.into_iter().map(|status| match status {
-                    Answer::Known(status) => status,
-                    Answer::Lookup(tx) => group_commit.published().status(tx),
-                });
-                reply::statuses(output, op, id, statuses);
-            }
-            PendingReply::Bools(op, id, bools) => reply::bools(output, op, id, bools),
-            PendingReply::Checks(id, checks) => {
-                reply::can_commit(output, id, checks.into_iter().map(|check| resolve(check, group_commit)));
-            }
-            PendingReply::Checkpoints(id, answers) => {
-                let answers = answers.into_iter().map(|answer| match answer {
-                    CheckpointAnswer::Now(answer) => resolve(answer, group_commit),
-                    CheckpointAnswer::Repeated(tx, number) => group_commit.checkpoint_pointer(tx, number),
-                });
-                reply::checkpoint(output, id, answers);
-            }
-            PendingReply::Batch(id, answer) => reply::batch(output, id, &answer.resolve(group_commit.published())),
-        }
-    }
-}
-
-fn resolve<T, S: Storage>(
-    answer: Answer<Result<T, CommitError>>,
-    group_commit: &GroupCommit<S>,
-) -> Result<T, CommitError> {
-    match answer {
-        Answer::Known(known) => known,
-        Answer::Lookup(tx) => Err(CommitError::NotInProgress { tx, ended: group_commit.published().status(tx) }),
     }
 }
 

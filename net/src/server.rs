@@ -11,7 +11,7 @@ use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, OpenError, Storage};
 
 use crate::clock::{Clock, SystemClock};
 use crate::failure::{Failure, StartError};
-use crate::monitoring::counts::Counts;
+use crate::monitoring::counts::{Count, Counts};
 use crate::monitoring::rejections::RejectionCounts;
 #[cfg(feature = "cluster")]
 use crate::options::ClusterStart;
@@ -30,6 +30,7 @@ use crate::transport::network::Network;
 use crate::transport::sockets::{InternalConnector, Sockets, Stop};
 #[cfg(feature = "tls")]
 use crate::transport::tls::Identity;
+use crate::worker::balance::Lending;
 
 /// How long the sync of lossy storage takes: 2 ms, like a disk's.
 const LOSSY_SYNC: Duration = Duration::from_millis(2);
@@ -38,6 +39,9 @@ const LOSSY_SYNC: Duration = Duration::from_millis(2);
 /// them only when the last write of the dead process has finished.
 const PREDECESSOR_GONE_AFTER: Duration = Duration::from_secs(1);
 const START_RETRY_EVERY: Duration = Duration::from_millis(20);
+
+/// Maximum number of deciding threads.
+const THREADS_MAX: usize = 64;
 
 /// Puts a wrapper around a storage.
 type Wrap<'a> = &'a dyn Fn(Box<dyn Storage>) -> Box<dyn Storage>;
@@ -176,7 +180,11 @@ pub struct Server {
     #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the admin port"))]
     internal: InternalAccess,
     store: seriatim_wire::SequencerId,
-    serve: Box<dyn FnOnce() -> Result<(), Failure> + Send>,
+    pipeline: Box<Pipeline<Box<dyn Network + Send>, SystemClock, Box<dyn Storage>, NoBugs>>,
+    /// Deciding threads, and their maximum.
+    threads: usize,
+    threads_max: usize,
+    lending: Lending,
 }
 
 impl Server {
@@ -275,13 +283,9 @@ impl Server {
         let (write_path, durable) = (pipeline.write_path(), pipeline.is_durable());
         let store = seriatim_wire::SequencerId(pipeline.sequencer_id().0);
         let (counts, core) = (pipeline.counts(), pipeline.core());
-        let asked = stop.clone();
-        let serve = Box::new(move || {
-            while !asked.is_asked() {
-                pipeline.turn()?;
-            }
-            pipeline.stop()
-        });
+        // The sockets of I/O threads cannot move to a worker.
+        let threads_max = if options.io_threads == 0 { THREADS_MAX } else { 1 };
+        let cores = std::thread::available_parallelism().map_or(1, usize::from);
         Ok(Server {
             address,
             stop,
@@ -294,7 +298,10 @@ impl Server {
             core,
             internal,
             store,
-            serve,
+            pipeline: Box::new(pipeline),
+            threads: default_threads(cores).min(threads_max),
+            threads_max,
+            lending: Lending::WhenBusy,
         })
     }
 
@@ -351,13 +358,49 @@ impl Server {
         self.stop.clone()
     }
 
+    /// Sets the number of deciding threads, including the one that calls [`Server::run`], to between 1 and 64. The others
+    /// work only while that one is short of time. The default is half of the cores, at most 8. With
+    /// [`ServerOptions::io_threads`], there is only one.
+    pub fn set_threads(&mut self, threads: usize) {
+        self.threads = threads.clamp(1, self.threads_max);
+    }
+
+    /// The number of deciding threads.
+    pub fn threads(&self) -> usize {
+        self.threads
+    }
+
+    /// The number of requests that the further deciding threads have decided.
+    pub fn worker_requests(&self) -> Arc<Count> {
+        self.pipeline.worker_requests()
+    }
+
+    /// Has the further deciding threads serve whatever the load: for tests.
+    #[doc(hidden)]
+    pub fn always_use_workers(&mut self) {
+        self.lending = Lending::Always;
+    }
+
     /// Serves on this thread until stopped. All decisions made by then are made durable and answered.
     ///
     /// # Errors
     /// If the log or the event loop failed. Acknowledged commits are safe; end the process.
     pub fn run(self) -> Result<(), Failure> {
-        (self.serve)()
+        let Server { mut pipeline, stop, threads, lending, .. } = self;
+        if let Err(error) = pipeline.start_workers(threads - 1, lending, stop.waker()) {
+            tracing::warn!("cannot start the workers, so one thread decides: {error}");
+        }
+        while !stop.is_asked() {
+            pipeline.turn()?;
+        }
+        pipeline.stop()
     }
+}
+
+/// Half of the cores, which leaves the rest to the network stack, the log's writes and the applications. Beyond eight
+/// threads, the event loop's share of each transaction is the limit.
+fn default_threads(cores: usize) -> usize {
+    (cores / 2).clamp(1, 8)
 }
 
 /// Binds the peer port before recovery if the directory may become a member's, because its addresses are recorded then.
@@ -429,6 +472,11 @@ fn may_be_a_dying_server(error: &StartError) -> bool {
 mod tests {
     use super::*;
     use crate::options::ClusterOptions;
+
+    #[test]
+    fn default_threads_are_half_the_cores_up_to_eight() {
+        assert_eq!([1, 2, 4, 16, 64].map(default_threads), [1, 1, 2, 8, 8]);
+    }
 
     #[test]
     fn in_memory_members_get_distinct_ids() {

@@ -14,7 +14,7 @@ use seriatim_wire::{
 
 /// Runs a case on a connection of its own beside a bystander.
 fn beside_a_bystander(connect: impl Fn(&Running) -> Raw, case: impl Fn(&mut Raw)) {
-    for server in Running::both_ways() {
+    for server in Running::every_way() {
         let mut bystander = server.connect();
         let (tx, _) = bystander.begin_as(&BeginOptions::default(), 1).unwrap();
         let mut raw = connect(&server);
@@ -226,7 +226,7 @@ fn connection_over_the_limit_gets_an_error() {
 
 #[test]
 fn non_reading_client_blocks_no_other_and_loses_no_reply() {
-    Running::both_ways().iter().for_each(send_without_reading);
+    Running::every_way().iter().for_each(send_without_reading);
 }
 
 fn send_without_reading(server: &Running) {

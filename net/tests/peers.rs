@@ -133,7 +133,7 @@ fn proxy(to: u16, fault: impl Fn(&mut Vec<u8>, usize) -> bool + Send + 'static) 
 }
 
 #[test]
-fn messages_arrive_whole_and_in_order_both_ways() {
+fn messages_arrive_whole_and_in_order_every_way() {
     let (mut one, mut two) = (Member::new(1), Member::new(2));
     // Host names work too.
     one.sockets.set_members(&[(2, format!("localhost:{}", two.port()))]);

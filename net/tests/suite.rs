@@ -24,3 +24,4 @@ mod slices;
 mod stalls;
 mod tokens;
 mod upgrade;
+mod workers;

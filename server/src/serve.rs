@@ -103,10 +103,17 @@ pub struct ServeArgs {
     /// Seconds after an invalid transaction's deadline during which its writes may still reach a store
     #[arg(long, value_name = "S", default_value_t = 300, value_parser = clap::value_parser!(u32).range(..=86_400))]
     write_delay_secs: u32,
+    /// Threads that decide requests. Those beyond the first work only while it is short of time. 0 means half of the
+    /// cores, at most 8
+    #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=64))]
+    threads: u8,
+    /// Use the further deciding threads whatever the load, so that a check reaches them
+    #[arg(long, hide = true)]
+    always_use_workers: bool,
     /// Microseconds to busy-poll for requests and syncs before sleeping; trades CPU time for lower latency
     #[arg(long, value_name = "US", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=100_000))]
     spin_us: u32,
-    /// Dedicated threads for sockets and TLS, for machines with spare cores; with 0 the event loop does this work
+    /// Threads for sockets and TLS alone, with one deciding thread; with 0 the deciding threads do this work
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=64))]
     io_threads: u8,
     /// Retention of transaction labels
@@ -176,6 +183,9 @@ impl ServeArgs {
         options.pipeline.write_delay_ms = u64::from(self.write_delay_secs) * 1000;
         options.spin = Duration::from_micros(self.spin_us.into());
         options.io_threads = self.io_threads.into();
+        if self.io_threads > 0 && self.threads > 1 {
+            self.given.warn_ignored(&["threads"], "with --io-threads, one thread decides");
+        }
         options.pipeline.limits.open_max = self.open_max;
         options.pipeline.limits.conflict_index_bytes = (self.conflict_index_mb as usize) << 20;
         // In-memory servers are for experiments and start often, so they skip huge pages.
@@ -283,7 +293,13 @@ pub fn run(args: &ServeArgs) -> Outcome {
     let connections_max = usize::try_from(raise_limit().saturating_sub(OTHER_FILES)).unwrap_or(usize::MAX);
     options.limits.connections_max = options.limits.connections_max.min(connections_max).max(1);
     let wrap = |storage| args.disk_faults.wrap(storage);
-    let server = Server::start_wrapped(options, &wrap).map_err(not_started)?;
+    let mut server = Server::start_wrapped(options, &wrap).map_err(not_started)?;
+    if args.threads > 0 {
+        server.set_threads(args.threads.into());
+    }
+    if args.always_use_workers {
+        server.always_use_workers();
+    }
     if let Some(directory) = directory.filter(|_| args.inject_bug.is_some()) {
         injected_bugs::write_mark(directory)?;
     }
@@ -425,6 +441,8 @@ struct Started {
     peers: Option<String>,
     durable: bool,
     storage: String,
+    /// Deciding threads.
+    threads: usize,
     new_store: bool,
     clean: bool,
     replayed_commits: u64,
@@ -447,6 +465,7 @@ impl Started {
             peers: server.member().map(|(_, address)| address.to_string()),
             durable: server.is_durable(),
             storage: server.write_path().to_owned(),
+            threads: server.threads(),
             new_store: report.new_store,
             clean: report.clean,
             replayed_commits: report.commits,
@@ -477,6 +496,9 @@ fn write_started(started: &Started, out: &mut dyn Write) -> io::Result<()> {
     }
     for note in &started.notes {
         writeln!(out, "note: {note}")?;
+    }
+    if started.threads > 1 {
+        writeln!(out, "up to {} threads decide requests", started.threads)?;
     }
     if let Some(bug) = &started.planted {
         writeln!(out, "INJECTED BUG: this server is broken on purpose ({bug})")?;

@@ -40,6 +40,7 @@ use crate::probes::{Probe, Probes};
 use crate::queue::Queue;
 use crate::trace::Trace;
 use crate::violation::{CheckResult, catch, violation};
+use crate::workers::Workers;
 use crate::world::{Outcome, Phase, RunOptions};
 use checker::Checker;
 use client_network::Connection;
@@ -86,6 +87,7 @@ enum Event {
 struct Cluster {
     knobs: Knobs,
     chain_one_in: Option<u32>,
+    workers: Workers,
     rng: fastrand::Rng,
     clock: SimClock,
     queue: Queue<Event>,
@@ -140,6 +142,7 @@ impl Cluster {
         let nodes = (0..options.nodes.max(REDUNDANT)).map(|node| Node::new(node, &mut rng, &knobs)).collect();
         Cluster {
             lifecycle: Lifecycle::draw(&mut rng, &knobs, options.nodes, clock.now_us()),
+            workers: Workers::draw(seed, options),
             chain_one_in: crate::chain::chain_one_in(seed),
             has_load: false,
             disturbed_to_us: 0,

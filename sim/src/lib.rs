@@ -69,6 +69,7 @@ mod store;
 mod trace;
 mod violation;
 mod worker;
+mod workers;
 mod world;
 
 pub use campaign::{Campaign, Tally};

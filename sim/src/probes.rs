@@ -179,11 +179,13 @@ OF_A_CLUSTER {
 pub struct Probes {
     counts: [u64; OF_A_SERVER.len() + OF_A_CLUSTER.len()],
     table: &'static [(Probe, &'static str)],
+    /// Requests that workers decided. [`Probe`] is exhaustive, and so has no variant for them.
+    pub(crate) worker_requests: u64,
 }
 
 impl Default for Probes {
     fn default() -> Probes {
-        Probes { counts: [0; OF_A_SERVER.len() + OF_A_CLUSTER.len()], table: OF_A_SERVER }
+        Probes { counts: [0; OF_A_SERVER.len() + OF_A_CLUSTER.len()], table: OF_A_SERVER, worker_requests: 0 }
     }
 }
 
@@ -216,16 +218,22 @@ impl Probes {
     pub fn join(&mut self, other: &Probes) {
         self.counts.iter_mut().zip(&other.counts).for_each(|(ours, theirs)| *ours += theirs);
         self.table = other.table;
+        self.worker_requests += other.worker_requests;
     }
 
     /// Descriptions of the states that were never reached.
     pub fn missed(&self) -> Vec<&'static str> {
-        self.table.iter().filter(|(probe, _)| self.count(*probe) == 0).map(|(_, text)| *text).collect()
+        self.all().filter(|(count, _)| *count == 0).map(|(_, text)| text).collect()
+    }
+
+    fn all(&self) -> impl Iterator<Item = (u64, &'static str)> {
+        let probes = self.table.iter().map(|(probe, text)| (self.count(*probe), *text));
+        probes.chain([(self.worker_requests, "a worker decided a request")])
     }
 }
 
 impl fmt::Display for Probes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        self.table.iter().try_for_each(|(probe, text)| writeln!(f, "{:>12}  {text}", self.count(*probe)))
+        self.all().try_for_each(|(count, text)| writeln!(f, "{count:>12}  {text}"))
     }
 }

@@ -56,9 +56,10 @@ impl World {
 
     fn started(
         &mut self,
-        pipeline: Pipeline<SimNetwork, SimClock, SimStorage, SimHooks>,
+        mut pipeline: Pipeline<SimNetwork, SimClock, SimStorage, SimHooks>,
         report: &RecoveryReport,
     ) -> CheckResult {
+        pipeline.add_workers(self.workers.count);
         self.incarnation += 1;
         self.stepped_us = self.now();
         self.knobs.options.accept_clock = false;
@@ -174,7 +175,9 @@ impl World {
         server.next_turn_us = u64::MAX;
         let was_written = lock(&self.disk).is_written();
         self.events += u64::from(was_written || server.pipeline.network().has_input());
+        self.workers.run(&mut server.pipeline, &mut self.probes);
         let result = server.pipeline.turn();
+        let is_worker_due = self.workers.run(&mut server.pipeline, &mut self.probes);
         let sent = server.pipeline.network().take_sent();
         let overdue = server.pipeline.network().overdue();
         let sent_after_failure = server.pipeline.network().sent_after_failure;
@@ -212,7 +215,11 @@ impl World {
             let bounds = self.bounds();
             bounds.iter().try_for_each(|bounds| self.check_bound(bounds))?;
         }
-        let rest_us = if has_input { 1 } else { u64::try_from(poll_timeout.as_micros()).unwrap_or(50_000).max(1) };
+        let rest_us = if has_input || is_worker_due {
+            1
+        } else {
+            u64::try_from(poll_timeout.as_micros()).unwrap_or(50_000).max(1)
+        };
         self.wake_server((rest_us, rest_us));
         Ok(())
     }

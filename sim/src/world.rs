@@ -23,6 +23,7 @@ use crate::server::Server;
 use crate::store::Store;
 use crate::trace::Trace;
 use crate::violation::{CheckResult, Violation, catch, ensure};
+use crate::workers::Workers;
 
 /// Options for one run.
 #[derive(Clone, Copy, Debug)]
@@ -81,6 +82,7 @@ pub(crate) enum Phase {
 pub(crate) struct World {
     pub knobs: Knobs,
     pub chain_one_in: Option<u32>,
+    pub workers: Workers,
     pub rng: fastrand::Rng,
     pub clock: SimClock,
     pub queue: Queue,
@@ -169,6 +171,7 @@ impl World {
         disk.may_grow = true;
         World {
             chain_one_in: crate::chain::chain_one_in(seed),
+            workers: Workers::draw(seed, options),
             clients: Vec::new(),
             rng,
             queue: Queue::default(),

@@ -264,6 +264,10 @@ impl Server {
         if let Some(bug) = setup.bug {
             arguments.extend(["--inject-bug".into(), bug.to_string()]);
         }
+        // The server reads its number of threads from there. A check's load would rarely reach the further ones.
+        if std::env::var_os("SERIATIM_THREADS").is_some() {
+            arguments.push("--always-use-workers".into());
+        }
         arguments.extend_from_slice(&setup.arguments);
         arguments.extend(flags.iter().map(ToString::to_string));
         let (output, log) = (open_log(&setup.log)?, open_log(&setup.log)?);

@@ -14,7 +14,7 @@ use prometheus_client::registry::{Registry, Unit};
 use seriatim_wire::{AlarmInfo, Alarms};
 
 use crate::clock::{Clock, SystemClock};
-use crate::monitoring::counts::{Counts, Histogram, REFUSALS};
+use crate::monitoring::counts::{Count, Counts, Histogram, REFUSALS};
 use crate::monitoring::rejections::{REASONS, RejectionCounts};
 use crate::server::Server;
 
@@ -30,12 +30,20 @@ pub(super) fn registry(server: &Server, revision: &str, dropped_log_lines: fn() 
     registry.register("server", "Version and storage of this server", Info::new(about.to_vec()));
     let started_s = SystemClock::default().wall_ms() / 1000;
     let (counts, rejections) = (server.counts(), server.internal().rejections);
-    registry.register_collector(Box::new(ServerMetrics { counts, rejections, dropped_log_lines, started_s }));
+    let worker_requests = server.worker_requests();
+    registry.register_collector(Box::new(ServerMetrics {
+        counts,
+        worker_requests,
+        rejections,
+        dropped_log_lines,
+        started_s,
+    }));
     registry
 }
 
 struct ServerMetrics {
     counts: Arc<Counts>,
+    worker_requests: Arc<Count>,
     rejections: RejectionCounts,
     dropped_log_lines: fn() -> u64,
     started_s: u64,
@@ -56,6 +64,7 @@ impl Collector for ServerMetrics {
             ("timestamps", "Timestamps issued since the start", counts.timestamps.get()),
             ("aborted_transactions", "Transactions that their clients aborted since the start", counts.aborted.get()),
             ("committed_transactions", "Durable commits, including those of earlier runs", counts.commits.get()),
+            ("worker_requests", "Requests decided by workers since the start", self.worker_requests.get()),
             ("log_images", "Images of the published state saved since the start", counts.images.get()),
             ("dropped_log_lines", "Log lines not written to stderr since the start", (self.dropped_log_lines)()),
         ] {
@@ -227,7 +236,13 @@ mod tests {
     fn term_is_exported_under_both_names() {
         let counts = Arc::new(Counts::default());
         counts.token.set(7);
-        let metrics = ServerMetrics { counts, rejections: Arc::default(), dropped_log_lines: || 0, started_s: 0 };
+        let metrics = ServerMetrics {
+            counts,
+            worker_requests: Arc::default(),
+            rejections: Arc::default(),
+            dropped_log_lines: || 0,
+            started_s: 0,
+        };
         let mut registry = Registry::with_prefix("seriatim");
         registry.register_collector(Box::new(metrics));
         let mut page = String::new();

@@ -32,7 +32,14 @@ impl<S: Storage> GroupCommit<S> {
                 }
             }
             let queued = &mut self.queued;
-            if self.publisher.drain_decided(DRAIN_EVENTS, |ticket, decided| enqueue(queued, ticket, decided)) == 0 {
+            self.publisher.drain_decided(DRAIN_EVENTS, |ticket, decided| enqueue(queued, ticket, decided));
+            // The drained events may name pointers beyond a worker's tick.
+            self.publisher
+                .take_ticks()
+                .into_iter()
+                .rev()
+                .for_each(|tick| queued.push_front((None, Decided::One(tick))));
+            if queued.is_empty() {
                 self.skip_unused_tickets();
                 return Ok(());
             }

@@ -1,14 +1,16 @@
-//! Server metrics. The pipeline's thread writes them and any thread reads them, without locks.
+//! Server metrics. The deciding threads write them and any thread reads them, without locks.
 //!
-//! All accesses are relaxed: there is one writer, and no reader infers one value from another.
+//! All accesses are relaxed: no reader infers one value from another. A worker counts in a copy of its own, and adds that
+//! to the server's once in a turn.
 
 use std::fmt;
+use std::iter::zip;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering::Relaxed};
 
 use seriatim_core::CommitError;
 
-/// A counter or gauge with a single writer.
+/// A counter, or a gauge with a single writer.
 #[derive(Default, Debug)]
 pub struct Count(AtomicU64);
 
@@ -25,9 +27,16 @@ impl Count {
         self.0.load(Relaxed)
     }
 
-    /// Not an atomic addition: only the single writer may call it.
     pub(crate) fn add(&self, more: u64) {
-        self.set(self.get().wrapping_add(more));
+        self.0.fetch_add(more, Relaxed);
+    }
+
+    /// Moves the value of a counter that no other thread writes.
+    pub(crate) fn move_to(&self, total: &Count) {
+        if let more @ 1.. = self.get() {
+            total.add(more);
+            self.set(0);
+        }
     }
 
     pub(crate) fn set(&self, value: u64) {
@@ -72,6 +81,11 @@ impl Histogram {
 
     pub(crate) fn note(&self, value: u64) {
         self.note_all(value, 1);
+    }
+
+    fn move_to(&self, total: &Histogram) {
+        zip(&self.buckets, &total.buckets).for_each(|(bucket, total)| bucket.move_to(total));
+        self.sum.move_to(&total.sum);
     }
 
     /// Records `count` samples of the same value.
@@ -214,6 +228,18 @@ impl Counts {
             ("batches", self.batches_bytes.get()),
             ("waiting_commits", self.waiting_commits_bytes.get()),
         ]
+    }
+
+    /// Moves a worker's counts of requests to the server's.
+    pub(crate) fn move_to(&self, total: &Counts) {
+        fn counters(counts: &Counts) -> impl Iterator<Item = &Count> {
+            [&counts.begun, &counts.begins_refused, &counts.timestamps, &counts.aborted]
+                .into_iter()
+                .chain(&counts.refused)
+        }
+        zip(counters(self), counters(total)).for_each(|(count, total)| count.move_to(total));
+        self.begin_time.move_to(&total.begin_time);
+        self.commit_time.move_to(&total.commit_time);
     }
 
     pub(crate) fn refuse(&self, error: &CommitError) {

@@ -214,12 +214,12 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 self.touched.insert(id);
             }
         }
-        let Admission { authenticator, version, .. } = &mut self.admission;
-        let has_changed = |authenticator: &&Authenticator| {
-            let newest = authenticator.version();
-            std::mem::replace(version, newest) != newest
-        };
-        let Some(authenticator) = authenticator.as_ref().filter(has_changed) else { return };
+        let newest = self.admission.authenticator.as_ref().map_or(self.admission.version, Authenticator::version);
+        if std::mem::replace(&mut self.admission.version, newest) == newest {
+            return;
+        }
+        self.recall();
+        let Some(authenticator) = &self.admission.authenticator else { return };
         let mut revoked = Vec::new();
         for connection in self.connections.values_mut().filter(|connection| connection.phase == Phase::Open) {
             match authenticator.admit_again(connection.credentials) {

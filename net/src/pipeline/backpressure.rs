@@ -20,11 +20,9 @@ use super::Pipeline;
 use super::large::LARGE_BYTES;
 use crate::clock::Clock;
 use crate::monitoring::rejections::Rejection;
-use crate::transport::connection::{Connection, Phase, TURN_BYTES};
+use crate::transport::connection::{Connection, Phase, SMALL_BYTES, TURN_BYTES};
 use crate::transport::network::{ConnectionId, Network};
 
-/// Bytes read from each ready connection in one turn: 64 KiB. A larger frame needs a reservation.
-const SMALL_BYTES: usize = 64 << 10;
 /// Connections with a backlog of input that are read in one turn.
 const BACKLOG_READS_PER_TURN: usize = 4;
 /// Minimum receive rate of a large frame while other connections wait for buffer space: 32 KiB per half second. A

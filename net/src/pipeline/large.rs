@@ -85,6 +85,11 @@ impl LargeRequests {
         }
     }
 
+    /// Workers serve only small requests.
+    pub(super) fn note_lent(&mut self, now: Duration) {
+        self.small_at = Some(now);
+    }
+
     /// The queued connections, once the next large request may start.
     pub(super) fn resume(&mut self, now: Duration, is_released: impl Fn(Ticket) -> bool) -> Vec<ConnectionId> {
         if let Some((from, ticket)) = self.under_way

@@ -272,6 +272,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     fn step_down(&mut self, cluster: &mut ClusterState) -> Result<(), Failure> {
         cluster.role = Role::Follower;
+        self.recall();
         self.answer_changes(cluster);
         let leader = self.address_of_leader();
         let shown = seriatim_core::text::escape(&leader);
@@ -341,6 +342,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 cluster.peers.set_members(&others);
             }
         }
+        // A message may hand leadership over, so the workers must know first that the lease is given up.
+        self.workers.iter().for_each(|workers| workers.set_lease(member.lease_until()));
         member.send(|to, message| cluster.peers.send(to, message));
         self.handler.group_commit.may_slice = cluster.peers.all_read_slices();
     }
@@ -366,6 +369,12 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 member.confirmed() < connection.round.unwrap_or_default()
             }
         }
+    }
+
+    /// Whether workers may answer requests for as long as the lease holds.
+    pub(super) fn may_share_lease(&self) -> bool {
+        let is_serving = |cluster: &ClusterState| matches!(cluster.role, Role::Leader(_)) && cluster.leaving.is_none();
+        self.cluster.as_deref().is_none_or(|cluster| is_serving(cluster) && !cluster.strict)
     }
 
     /// Parks a connection until the next Raft step.
@@ -530,6 +539,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// members in between.
     #[doc(hidden)]
     pub fn leave(&mut self) -> Result<bool, Failure> {
+        self.recall();
         let now = self.times.monotonic(&self.clock);
         let (leads, has_sliced, group_commit) = (self.leads(), self.has_sliced(), &mut self.handler.group_commit);
         let Some(cluster) = &mut self.cluster else { return Ok(true) };

@@ -29,7 +29,7 @@ use crate::transport::network::Network;
 /// How long a stopping pipeline keeps trying to send its last replies.
 const LAST_REPLIES: Duration = Duration::from_secs(1);
 /// Snapshots kept as bases for deltas.
-const SNAPSHOTS_MAX: usize = 1024;
+pub(super) const SNAPSHOTS_MAX: usize = 1024;
 
 impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// Recovers the state from the storage and makes this run's first group durable. Serving begins with the first
@@ -81,6 +81,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         let handler = RequestHandler::new(group_commit, Arc::new(counts), limits.waiting_bytes_max);
         let current_core = Current::new(handler.group_commit.core());
         let pipeline = Pipeline {
+            workers: None,
+            worker_requests: Arc::default(),
             current_core,
             cluster: None,
             network,
@@ -168,6 +170,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// # Errors
     /// If the log failed on the way.
     pub fn stop(&mut self) -> Result<(), Failure> {
+        self.recall();
+        self.workers = None;
         if self.injector.is_some() {
             self.inject_before_stop()?;
         }

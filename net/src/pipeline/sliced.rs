@@ -66,7 +66,7 @@ impl NamedTransactions {
 }
 
 /// Whether a request names a transaction for which `matches` holds.
-pub(super) fn names_any(request: &Request<'_>, mut matches: impl FnMut(WritePointer) -> bool) -> bool {
+pub(crate) fn names_any(request: &Request<'_>, mut matches: impl FnMut(WritePointer) -> bool) -> bool {
     match request {
         Request::Commit(items) | Request::CanCommit(items) => items.clone().any(|item| matches(item.tx)),
         Request::Checkpoint(items) => items.clone().any(|(tx, _)| matches(tx)),

@@ -22,6 +22,10 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         false
     }
 
+    pub(super) fn may_share_lease(&self) -> bool {
+        true
+    }
+
     pub(super) fn await_confirmation(&mut self, _: ConnectionId) {}
 
     pub(super) fn redirect_to_leader(&mut self, _: &mut Connection, _: u64, _: &Request<'_>) -> bool {

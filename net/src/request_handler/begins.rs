@@ -1,4 +1,4 @@
-//! Chained begins, which wait for the commits before them on their connection.
+//! Begins, timestamps, and chained begins, which wait for the commits before them on their connection.
 //!
 //! A client sends a commit and a chained begin together. The begin is decided once the commit is published, so its
 //! snapshot includes the commit, and the two replies normally leave in one write. Until then it has no pointer and nothing is
@@ -7,11 +7,11 @@
 //! In a cluster, the leader's lease is checked when the request is read, as for any begin. A later snapshot of the same
 //! run only includes more, and the end of the run drops the waiting begins.
 
-use seriatim_core::{BeginError, BeginOptions, Full, Owner, SnapshotId};
+use seriatim_core::{BeginError, BeginOptions, Begun, Full, Owner, Snapshot, SnapshotId};
 use seriatim_wal::Storage;
-use seriatim_wire::BeginRequest;
+use seriatim_wire::{BeginRequest, Block, reply};
 
-use super::RequestHandler;
+use super::{Handler, LogView, RequestHandler};
 use crate::clock::Now;
 use crate::transport::connection::{Connection, OUTPUT_BYTES_MAX, Phase};
 use crate::transport::network::ConnectionId;
@@ -19,60 +19,157 @@ use crate::transport::network::ConnectionId;
 /// Chained begins that one connection may have waiting. Further ones are refused as overloaded.
 const CHAINED_MAX: usize = 1024;
 
-/// The request of a chained begin.
-pub(crate) struct ChainedBegin {
+/// The request of a begin that is decided later.
+#[derive(Clone, Copy)]
+pub(crate) struct QueuedBegin {
     pub connection: ConnectionId,
-    id: u64,
-    options: BeginOptions,
-    count: u32,
-    base: Option<SnapshotId>,
-    owner: Owner,
+    pub(super) id: u64,
+    pub(super) options: BeginOptions,
+    pub(super) count: u32,
+    pub(super) base: Option<SnapshotId>,
+    pub(super) owner: Owner,
+}
+
+impl<L: LogView> Handler<L> {
+    pub(super) fn begin(
+        &self,
+        connection: &Connection,
+        request: &BeginRequest<'_>,
+        now: Now,
+    ) -> Result<Begun, BeginError> {
+        // The request was read before this point, so the snapshot that the begin loads is no older than the request.
+        self.group_commit.core().begin(now.sequencer, &request.options, request.count, self.owner(connection, request))
+    }
+
+    pub(super) fn owner(&self, connection: &Connection, request: &BeginRequest<'_>) -> Owner {
+        let label = request.label.map_or(connection.label, |label| self.group_commit.core().label_id(label));
+        Owner { session: connection.session, label }
+    }
+
+    /// Denies a begin of more transactions than a request can hold.
+    pub fn deny_oversized_begin(&self, connection: &mut Connection, id: u64, asked: u64) {
+        let max = self.group_commit.core().limits().block_max.into();
+        self.counts.begins_refused.add(1);
+        reply::begin_refused(&mut connection.output, id, &BeginError::BlockSize { asked, max });
+    }
+
+    pub(super) fn timestamps(&mut self, connection: &mut Connection, id: u64, count: u64) {
+        let max = u64::from(self.group_commit.core().limits().block_max);
+        let block = match u32::try_from(count) {
+            Ok(count) => self.group_commit.core().timestamps(count),
+            Err(_) => Err(BeginError::BlockSize { asked: count, max }),
+        };
+        let block = block.map(|(first, _)| Block { first, count });
+        self.counts.timestamps.add(block.as_ref().map_or(0, |block| block.count));
+        reply::timestamps(&mut connection.output, id, &block);
+    }
+
+    pub(super) fn queued(&self, connection: &Connection, id: u64, request: &BeginRequest<'_>) -> QueuedBegin {
+        let BeginRequest { options, count, base, .. } = *request;
+        QueuedBegin { connection: connection.id, id, options, count, base, owner: self.owner(connection, request) }
+    }
+
+    /// Replies at once.
+    pub(super) fn answer_begin(
+        &mut self,
+        connection: &mut Connection,
+        id: u64,
+        base: Option<SnapshotId>,
+        begun: Result<Begun, BeginError>,
+    ) {
+        match begun {
+            Ok(begun) => {
+                self.note_begun(&begun);
+                let block = Block { first: begun.first, count: u64::from(begun.count) };
+                self.write_begin(connection, id, block, &begun.snapshot, base);
+            }
+            Err(error) => {
+                self.begins += 1;
+                self.counts.begins_refused.add(1);
+                reply::begin_refused(&mut connection.output, id, &error);
+            }
+        }
+    }
+
+    pub(super) fn note_begun(&mut self, begun: &Begun) {
+        self.unpublished.push(begun, self.group_commit.released_to());
+        self.counts.begun.add(u64::from(begun.count));
+    }
+
+    /// The snapshot is sent as a delta if the client's `base` is still kept.
+    pub(super) fn write_begin(
+        &mut self,
+        connection: &mut Connection,
+        id: u64,
+        block: Block,
+        snapshot: &Snapshot,
+        base: Option<SnapshotId>,
+    ) {
+        self.begins += 1;
+        connection.has_begun = true;
+        self.group_commit
+            .with_base(base, snapshot, |base| reply::begin(&mut connection.output, id, block, snapshot, base));
+    }
+
+    /// Queues a chained begin, or returns it if its connection waits for nothing.
+    pub(super) fn defer(&mut self, connection: &mut Connection, begin: QueuedBegin) -> Option<QueuedBegin> {
+        let Some(ticket) = connection.awaited.filter(|ticket| !self.group_commit.is_released(*ticket)) else {
+            return Some(begin);
+        };
+        if connection.chained >= CHAINED_MAX || self.waiting_bytes > 2 * self.waiting_bytes_max {
+            self.answer_begin(connection, begin.id, None, Err(BeginError::Overloaded(Full::EventRing)));
+            return None;
+        }
+        connection.waiting += 1;
+        connection.chained += 1;
+        self.waiting_bytes += size_of::<QueuedBegin>();
+        self.chained.push_back((ticket, begin));
+        None
+    }
+
+    /// Removes the next begin whose ticket is released.
+    pub fn next_chained(&mut self) -> Option<QueuedBegin> {
+        let (_, begin) = self.chained.pop_front_if(|(ticket, _)| self.group_commit.is_released(*ticket))?;
+        self.waiting_bytes -= size_of::<QueuedBegin>();
+        Some(begin)
+    }
+}
+
+/// Why a connection gets no transaction from a chained begin that is due.
+pub(super) fn chained_refusal(connection: &Connection) -> Option<Full> {
+    // A closing connection could not end the transaction.
+    if connection.has_ended || connection.phase != Phase::Open {
+        return Some(Full::Window);
+    }
+    (connection.unsent() > OUTPUT_BYTES_MAX).then_some(Full::EventRing)
 }
 
 impl<S: Storage> RequestHandler<S> {
     /// Queues a chained begin, or decides it now if its connection waits for nothing.
     pub(super) fn chain(&mut self, connection: &mut Connection, id: u64, request: &BeginRequest<'_>, now: Now) {
-        let (BeginRequest { options, count, base, .. }, owner) = (*request, self.owner(connection, request));
-        let begin = ChainedBegin { connection: connection.id, id, options, count, base, owner };
-        let Some(ticket) = connection.awaited.filter(|ticket| !self.group_commit.is_released(*ticket)) else {
-            return self.decide_chained(connection, begin, now);
-        };
-        if connection.chained >= CHAINED_MAX || self.waiting_bytes > 2 * self.waiting_bytes_max {
-            return self.answer_begin(connection, id, None, Err(BeginError::Overloaded(Full::EventRing)));
+        if let Some(begin) = self.defer(connection, self.queued(connection, id, request)) {
+            self.decide_chained(connection, begin, now);
         }
-        connection.waiting += 1;
-        connection.chained += 1;
-        self.waiting_bytes += size_of::<ChainedBegin>();
-        self.chained.push_back((ticket, begin));
-    }
-
-    /// Removes the next begin whose ticket is released.
-    pub fn next_chained(&mut self) -> Option<ChainedBegin> {
-        let (_, begin) = self.chained.pop_front_if(|(ticket, _)| self.group_commit.is_released(*ticket))?;
-        self.waiting_bytes -= size_of::<ChainedBegin>();
-        Some(begin)
     }
 
     /// Decides a begin from [`Self::next_chained`], and writes its reply.
-    pub fn begin_chained(&mut self, connection: &mut Connection, begin: ChainedBegin, now: Now) {
+    pub fn begin_chained(&mut self, connection: &mut Connection, begin: QueuedBegin, now: Now) {
         connection.waiting -= 1;
         connection.chained -= 1;
         self.decide_chained(connection, begin, now);
     }
 
-    fn decide_chained(&mut self, connection: &mut Connection, begin: ChainedBegin, now: Now) {
+    fn decide_chained(&mut self, connection: &mut Connection, begin: QueuedBegin, now: Now) {
         if self.group_commit.is_out_of_space() {
             return self.deny_for_space(connection, begin.id);
         }
-        // A closing connection could not end the transaction, and a run that has logged its stop has no pointers.
-        let is_closing = connection.has_ended || connection.phase != Phase::Open;
-        let begun = if is_closing || self.group_commit.has_stopped() {
-            Err(BeginError::Overloaded(Full::Window))
-        } else if connection.unsent() > OUTPUT_BYTES_MAX {
-            Err(BeginError::Overloaded(Full::EventRing))
-        } else {
-            self.group_commit.tick(now);
-            self.group_commit.core().begin(now.sequencer, &begin.options, begin.count, begin.owner)
+        // A run that has logged its stop has no pointers.
+        let begun = match self.group_commit.has_stopped().then_some(Full::Window).or(chained_refusal(connection)) {
+            Some(full) => Err(BeginError::Overloaded(full)),
+            None => {
+                self.group_commit.tick(now);
+                self.group_commit.core().begin(now.sequencer, &begin.options, begin.count, begin.owner)
+            }
         };
         self.answer_begin(connection, begin.id, begin.base, begun);
     }

@@ -7,9 +7,9 @@ use seriatim_core::{
 use seriatim_wal::Storage;
 use seriatim_wire::{CommitItem, CommitItems, Pointers, reply};
 
-use super::{Answer, LatestTicket, PendingReply, RequestHandler, overloaded, resolve};
+use super::held::resolve;
+use super::{Answer, Handler, LatestTicket, LogView, PendingReply, RequestHandler, overloaded};
 use crate::clock::Now;
-use crate::group_commit::GroupCommit;
 use crate::transport::connection::Connection;
 
 /// A frame with at most 4 KiB of commits counts as small.
@@ -31,7 +31,7 @@ pub(super) fn submission<'c>(item: &CommitItem<'_>, changes: &'c ChangeSet) -> S
     }
 }
 
-impl<S: Storage> RequestHandler<S> {
+impl<L: LogView> Handler<L> {
     pub(super) fn commit(&mut self, connection: &mut Connection, id: u64, items: CommitItems<'_>, now: Now) {
         // Small frames get twice the limit, so large ones are denied first. The protocol reports this as a full ring.
         let limit =
@@ -99,7 +99,9 @@ impl<S: Storage> RequestHandler<S> {
             Decision::Unknown => self.not_open(tx, latest),
         }
     }
+}
 
+impl<S: Storage> RequestHandler<S> {
     pub(super) fn abort_items(
         &mut self,
         all: Pointers<'_>,
@@ -121,12 +123,7 @@ impl<S: Storage> RequestHandler<S> {
 }
 
 /// Encodes the reply to a frame of commits.
-pub(super) fn write_reply<S: Storage>(
-    output: &mut Vec<u8>,
-    id: u64,
-    answers: Vec<CommitAnswers>,
-    group_commit: &GroupCommit<S>,
-) {
+pub(super) fn write_reply(output: &mut Vec<u8>, id: u64, answers: Vec<CommitAnswers>, group_commit: &impl LogView) {
     let mut reply = reply::CommitWriter::new(output, id);
     for answers in answers {
         match answers {

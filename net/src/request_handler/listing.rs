@@ -26,9 +26,19 @@ impl UnpublishedBegins {
         self.0.push_back((begun.ticket, begun.first.0..begun.first.0 + u64::from(begun.count)));
     }
 
+    /// Adds a worker's begins. Between threads, the order of tickets may differ from that of pointers.
+    pub fn merge(&mut self, others: UnpublishedBegins, released_to: u64) {
+        if !others.0.is_empty() {
+            self.0.extend(others.0);
+            self.0.retain(|(ticket, _)| ticket.0 >= released_to);
+            self.0.make_contiguous().sort_by_key(|(_, block)| block.start);
+        }
+    }
+
     fn from(&self, from: WritePointer, released_to: u64) -> impl Iterator<Item = WritePointer> {
-        let first = self.0.partition_point(|(ticket, block)| ticket.0 < released_to || block.end <= from.0);
-        self.0.range(first..).flat_map(move |(_, block)| block.start.max(from.0)..block.end).map(WritePointer)
+        let blocks = self.0.range(self.0.partition_point(|(_, block)| block.end <= from.0)..);
+        let blocks = blocks.filter(move |(ticket, _)| ticket.0 >= released_to);
+        blocks.flat_map(move |(_, block)| block.start.max(from.0)..block.end).map(WritePointer)
     }
 }
 
@@ -53,8 +63,11 @@ impl<S: Storage> RequestHandler<S> {
     /// state and the unpublished begins.
     pub(super) fn open_after(&self, after: WritePointer) -> impl Iterator<Item = OpenView> {
         let (group_commit, from) = (&self.group_commit, WritePointer(after.0.saturating_add(1)));
-        let published = group_commit.published().open_pointers_from(from);
-        let all = published.chain(self.unpublished.from(from, group_commit.released_to()));
+        let mut published = group_commit.published().open_pointers_from(from).peekable();
+        let mut unpublished = self.unpublished.from(from, group_commit.released_to()).peekable();
+        let all = std::iter::from_fn(move || {
+            published.next_if(|tx| unpublished.peek().is_none_or(|other| tx < other)).or_else(|| unpublished.next())
+        });
         all.filter_map(|tx| group_commit.core().view(tx))
     }
 

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use rustc_hash::FxHashMap;
 use seriatim_core::{LabelId, Ticket};
 use seriatim_wire::{FrameBuffer, HELLO_BYTES_MAX};
 
@@ -12,10 +13,15 @@ use crate::transport::network::{ConnectionId, Network};
 pub const OUTPUT_BYTES_MAX: usize = 4 << 20;
 /// A connection whose output has been over its bound for this long is closed: 30 s.
 pub(crate) const SLOW_READER_AFTER: Duration = Duration::from_secs(30);
+/// Bytes read from each ready connection in one turn: 64 KiB. A larger frame needs a reservation.
+pub(crate) const SMALL_BYTES: usize = 64 << 10;
 /// Maximum bytes of a large frame read per turn: 256 KiB.
 pub(crate) const TURN_BYTES: usize = 256 << 10;
 /// An output buffer larger than this is freed once it is empty.
 const OUTPUT_BYTES_KEPT: usize = 256 << 10;
+
+/// The connections of one thread.
+pub(crate) type Connections = FxHashMap<ConnectionId, Box<Connection>>;
 
 /// The lifecycle phase of a connection.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -80,6 +86,10 @@ pub(crate) struct Connection {
     pub waits_for_buffer: bool,
     /// Its unsent bytes as last counted in the total of all connections.
     pub counted: usize,
+    /// Its consecutive frames, up to the latest, that a worker could have answered.
+    pub plain_frames: u32,
+    /// Its worker must give it back to the event loop.
+    pub must_return: bool,
 }
 
 impl Connection {
@@ -112,6 +122,8 @@ impl Connection {
             received_at_check: 0,
             waits_for_buffer: false,
             counted: 0,
+            plain_frames: 0,
+            must_return: false,
         }
     }
 
@@ -131,7 +143,7 @@ impl Connection {
     }
 
     /// Writes as much output as the network accepts. Returns false if the connection broke.
-    pub fn send(&mut self, network: &mut impl Network) -> bool {
+    pub fn send(&mut self, network: &mut (impl Network + ?Sized)) -> bool {
         if self.unsent() == 0 {
             return true;
         }

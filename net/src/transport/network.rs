@@ -9,6 +9,8 @@ use std::time::Duration;
 
 use seriatim_wire::FrameBuffer;
 
+use crate::transport::sockets::Detached;
+
 /// ID of a connection. A network never reuses one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct ConnectionId(pub u64);
@@ -57,6 +59,18 @@ pub trait Network {
     fn watch(&mut self, _fd: RawFd) -> io::Result<()> {
         Ok(())
     }
+
+    /// Takes a connection's socket out for another thread, and keeps its ID reserved. `None` if sockets cannot move.
+    #[doc(hidden)]
+    fn detach(&mut self, _id: ConnectionId) -> Option<Detached> {
+        None
+    }
+
+    /// Puts a detached socket in. After an error it raises no events, and must be closed.
+    #[doc(hidden)]
+    fn attach(&mut self, _socket: Detached) -> io::Result<()> {
+        Err(io::ErrorKind::Unsupported.into())
+    }
 }
 
 /// The implementation is chosen at startup. Dynamic dispatch costs only a few calls per turn.
@@ -79,5 +93,13 @@ impl Network for Box<dyn Network + Send> {
 
     fn watch(&mut self, fd: RawFd) -> io::Result<()> {
         (**self).watch(fd)
+    }
+
+    fn detach(&mut self, id: ConnectionId) -> Option<Detached> {
+        (**self).detach(id)
+    }
+
+    fn attach(&mut self, socket: Detached) -> io::Result<()> {
+        (**self).attach(socket)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
-use std::os::fd::RawFd;
+use std::os::fd::{AsFd, OwnedFd, RawFd};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -71,6 +71,9 @@ struct Connection {
     /// The client has closed its side. No further event will announce the end of the stream.
     peer_ended: bool,
 }
+
+/// A socket on its way between two instances of [`Sockets`].
+pub struct Detached(Connection);
 
 /// Asks a pipeline that runs over [`Sockets`] to stop. Cheap to clone, usable from any thread.
 #[derive(Clone)]
@@ -165,6 +168,11 @@ impl Sockets {
         Ok((sockets, Stop::new(waker)))
     }
 
+    /// A descriptor that is readable while a poll would find events.
+    pub(crate) fn readiness(&self) -> io::Result<OwnedFd> {
+        self.poll.registry().as_fd().try_clone_to_owned()
+    }
+
     /// Makes this instance number `index` of `count` whose connection IDs are disjoint.
     pub(crate) fn partition_ids(&mut self, index: usize, count: usize) {
         (self.opened, self.step) = (index as u64, count as u64);
@@ -177,9 +185,7 @@ impl Sockets {
 
     /// Releases a connection for another instance to [`adopt`](Sockets::adopt).
     pub(crate) fn hand_over(&mut self, id: ConnectionId) -> Option<Stream> {
-        self.connection(id)?;
-        let mut connection = self.connections[index(id)].take()?;
-        let _ = self.poll.registry().deregister(connection.stream.source());
+        let Detached(connection) = self.detach(id)?;
         self.free.push(index(id));
         Some(connection.stream)
     }
@@ -380,6 +386,22 @@ impl Network for Sockets {
 
     fn watch(&mut self, fd: RawFd) -> io::Result<()> {
         self.poll.registry().register(&mut SourceFd(&fd), LOG, Interest::READABLE)
+    }
+
+    fn detach(&mut self, id: ConnectionId) -> Option<Detached> {
+        self.connection(id)?;
+        let mut connection = self.connections[index(id)].take()?;
+        let _ = self.poll.registry().deregister(connection.stream.source());
+        Some(Detached(connection))
+    }
+
+    fn attach(&mut self, Detached(connection): Detached) -> io::Result<()> {
+        let index = index(connection.id);
+        if self.connections.len() <= index {
+            self.connections.resize_with(index + 1, || None);
+        }
+        let stream = &mut self.connections[index].insert(connection).stream;
+        self.poll.registry().register(stream.source(), Token(FIRST + index), Interest::READABLE | Interest::WRITABLE)
     }
 }
 

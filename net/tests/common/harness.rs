@@ -298,6 +298,13 @@ impl<P: BugHooks> Harness<P> {
         Ok(())
     }
 
+    /// Runs a turn of a worker, and returns whether it wakes the event loop.
+    pub fn turn_worker(&mut self, index: usize) -> bool {
+        let wakes = self.pipeline.turn_worker(index);
+        self.collect();
+        wakes
+    }
+
     /// Stops the server cleanly.
     pub fn stop(&mut self) {
         self.pipeline.stop().unwrap_or_else(|failure| panic!("{failure}"));

@@ -205,7 +205,18 @@ pub struct Running {
 
 impl Running {
     pub fn start(options: ServerOptions) -> Running {
-        let server = Server::start(options).expect("starts");
+        Running::of(Server::start(options).expect("starts"))
+    }
+
+    /// A server whose two workers get every connection that they can serve.
+    pub fn with_workers(options: ServerOptions) -> Running {
+        let mut server = Server::start(options).expect("starts");
+        server.set_threads(3);
+        server.always_use_workers();
+        Running::of(server)
+    }
+
+    pub fn of(server: Server) -> Running {
         let (address, stop) = (server.address(), server.stop_handle());
         let thread = std::thread::spawn(move || server.run());
         Running { address, stop, thread: Some(thread) }
@@ -215,11 +226,11 @@ impl Running {
         Running::start(ServerOptions { pipeline: small(), ..ServerOptions::new(StorageKind::Memory) })
     }
 
-    /// One server without I/O threads and one with them.
-    pub fn both_ways() -> [Running; 2] {
-        [0, 2].map(|io_threads| {
-            Running::start(ServerOptions { io_threads, pipeline: small(), ..ServerOptions::new(StorageKind::Memory) })
-        })
+    /// A server with one thread, one with I/O threads, and one with workers.
+    pub fn every_way() -> [Running; 3] {
+        let options =
+            |io_threads| ServerOptions { io_threads, pipeline: small(), ..ServerOptions::new(StorageKind::Memory) };
+        [Running::start(options(0)), Running::start(options(2)), Running::with_workers(options(0))]
     }
 
     pub fn connect(&self) -> Raw {

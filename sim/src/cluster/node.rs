@@ -153,6 +153,7 @@ impl Cluster {
         pipeline
             .meet(Box::new(peer_network.clone()), &options)
             .expect("the simulated network has no descriptor to register");
+        pipeline.add_workers(self.workers.count);
         let received_ago_us = now - member.received_us;
         member.id = pipeline.member_id().unwrap_or_default();
         member.incarnation += 1;
@@ -247,7 +248,9 @@ impl Cluster {
         }
         // Jobs end even while their results are held back; one that stayed due would cause a turn each µs.
         lock(&member.disk).complete_due();
+        self.workers.run(&mut server.pipeline, &mut self.probes);
         let is_over = if member.is_stopping { server.pipeline.leave() } else { server.pipeline.turn().map(|()| false) };
+        let is_worker_due = self.workers.run(&mut server.pipeline, &mut self.probes);
         // Messages leave at the time that the process has reached.
         member.clock.pause_after(0, 0);
         member.clock.process_time().advance_to(at);
@@ -263,7 +266,7 @@ impl Cluster {
         ensure(member.idle_turns < IDLE_TURNS_MAX, invariants::NO_BUSY_LOOP, || {
             format!("member {node} ran {IDLE_TURNS_MAX} idle turns without waiting")
         })?;
-        let rest_us = if has_input { 1 } else { member.clock.to_real(poll_timeout).max(1) };
+        let rest_us = if has_input || is_worker_due { 1 } else { member.clock.to_real(poll_timeout).max(1) };
         let is_over = match is_over {
             Ok(is_over) => is_over,
             Err(failure) => {

@@ -1,0 +1,278 @@
+//! A worker's turn: the begins and commits of all its connections, decided together.
+//!
+//! Up to 64 commits take one reservation, and so do up to 64 begin requests with equal options, whichever connections sent
+//! them. A commit that meets a conflict or a claimed bucket is decided alone, as are begins that cannot all succeed.
+//!
+//! Collecting them reorders nothing that a client can tell: a begin does not see the commits sent before it unless it is
+//! chained, and any other request first has the collected ones decided.
+
+use seriatim_core::{BeginError, BulkCommitted, ChangeId, CommitList, End, Kind, Owner, Status, WritePointer};
+use seriatim_wire::{Block, CommitItems, FLAG_CHAINED, Frame, Op, Pointers, Request, Role, reply};
+
+use super::begins::chained_refusal;
+use super::commits::CommitAnswers;
+use super::{Answer, Handler, LatestTicket, LogView, PendingReply, QueuedBegin};
+use crate::clock::Now;
+use crate::pipeline::sliced::names_any;
+use crate::transport::connection::{Connection, Connections};
+use crate::transport::network::ConnectionId;
+
+/// Commits, or begin requests, from which the collected ones are decided.
+const TURN_MAX: usize = 64;
+
+/// The requests that are collected and not decided yet.
+#[derive(Default)]
+pub(crate) struct Turn {
+    frames: Vec<CommitFrame>,
+    commits: CommitList,
+    /// Each with whether it is chained.
+    begins: Vec<(QueuedBegin, bool)>,
+    /// Working memory for the begins.
+    due: Vec<QueuedBegin>,
+    shares: Vec<(u32, Owner)>,
+    /// Snapshots are large. Begins are decided one by one, so that each reply counts against its connection's limit.
+    pub has_large_snapshots: bool,
+    /// See [`Slicing::large_ids`](crate::Slicing::large_ids).
+    pub large_ids: usize,
+}
+
+struct CommitFrame {
+    connection: ConnectionId,
+    id: u64,
+    flags: u8,
+    /// The index after its last commit in the list.
+    end: usize,
+    ids: usize,
+}
+
+/// What became of a frame that was offered to a turn.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Taken {
+    Yes,
+    /// Offer it again after [`Handler::decide_turn`].
+    Later,
+    /// Only the event loop can answer it.
+    No,
+}
+
+impl Turn {
+    /// The operations that workers answer.
+    pub fn takes(op: u8) -> bool {
+        const TAKEN: [Op; 7] =
+            [Op::Begin, Op::Commit, Op::CanCommit, Op::Abort, Op::Timestamps, Op::Snapshot, Op::Ping];
+        TAKEN.iter().any(|taken| *taken as u8 == op)
+    }
+
+    fn is_empty(&self) -> bool {
+        self.frames.is_empty() && self.begins.is_empty()
+    }
+
+    fn is_full(&self) -> bool {
+        let begins_max = if self.has_large_snapshots { 1 } else { TURN_MAX };
+        self.commits.len().max(self.frames.len()) >= TURN_MAX || self.begins.len() >= begins_max
+    }
+
+    /// Adds a frame of commits, unless one of them cannot go into a list.
+    fn add_commits(&mut self, connection: ConnectionId, frame: &Frame<'_>, items: &CommitItems<'_>) -> bool {
+        let start = self.commits.len();
+        let ids = items.append_to(&mut self.commits);
+        if self.commits.has_placeholder(start) {
+            self.commits.truncate(start);
+            return false;
+        }
+        self.frames.push(CommitFrame { connection, id: frame.id, flags: frame.flags, end: self.commits.len(), ids });
+        true
+    }
+}
+
+impl<L: LogView> Handler<L> {
+    /// Collects a frame, or decides it if it is neither a begin nor a plain commit.
+    pub fn offer(&mut self, turn: &mut Turn, connection: &mut Connection, frame: &Frame<'_>, now: Now) -> Taken {
+        if turn.is_full() {
+            return Taken::Later;
+        }
+        let is_small = frame.body.len() <= size_of::<ChangeId>() * turn.large_ids;
+        if !Turn::takes(frame.op) || !is_small || self.waiting_bytes > self.waiting_bytes_max {
+            return Taken::No;
+        }
+        let Some(request) = Request::decode(frame).ok().filter(|request| self.is_own(connection, request)) else {
+            return Taken::No;
+        };
+        self.set_flags(frame.flags);
+        match request {
+            Request::Begin(request) => {
+                turn.begins.push((self.queued(connection, frame.id, &request), frame.flags & FLAG_CHAINED != 0))
+            }
+            // A chained begin waits for the commits before it, not for those after it.
+            Request::Commit(_)
+                if turn.begins.iter().rev().any(|(begin, chained)| *chained && begin.connection == connection.id) =>
+            {
+                return Taken::Later;
+            }
+            Request::Commit(items) if turn.add_commits(connection.id, frame, &items) => {}
+            _ if !turn.is_empty() => return Taken::Later,
+            Request::Commit(items) if self.names_large_set(&items, turn.large_ids) => return Taken::No,
+            Request::Commit(items) => self.commit(connection, frame.id, items, now),
+            Request::CanCommit(items) => {
+                let mut latest = LatestTicket::default();
+                let checks = items.map(|item| self.can_commit(&item, now, &mut latest)).collect();
+                self.answer(connection, latest, PendingReply::Checks(frame.id, checks));
+            }
+            Request::Abort(all) => return self.abort_plain(connection, frame.id, all),
+            Request::Timestamps { count } => {
+                self.group_commit.core().tick(now.wall_ms);
+                self.timestamps(connection, frame.id, count);
+            }
+            Request::Snapshot { base } => {
+                let (log, output) = (&self.group_commit, &mut connection.output);
+                let newest = log.core().snapshot();
+                log.with_base(base, &newest, |base| reply::snapshot(output, frame.id, &newest, base));
+            }
+            Request::Ping(bytes) => reply::ping(&mut connection.output, frame.id, bytes),
+            _ => return Taken::No,
+        }
+        Taken::Yes
+    }
+
+    /// Whether the connection may certainly send this request. A pointer that is not in the table may be another
+    /// session's a moment later.
+    fn is_own(&self, connection: &Connection, request: &Request<'_>) -> bool {
+        let core = self.group_commit.core();
+        let is_doubtful = |tx| core.view(tx).is_none_or(|open| ![0, connection.session].contains(&open.owner));
+        connection.credentials.role == Role::Admin || !names_any(request, is_doubtful)
+    }
+
+    /// Whether a commit names a checked set that must be decided in slices.
+    fn names_large_set(&self, items: &CommitItems<'_>, large_ids: usize) -> bool {
+        let mut sets =
+            items.clone().filter_map(|item| self.group_commit.core().checked_changes(item.tx, item.checked?));
+        sets.any(|set| set.len() > large_ids)
+    }
+
+    /// Aborts open SHORT transactions. At any other, the event loop decides the frame again, which is idempotent.
+    fn abort_plain(&mut self, connection: &mut Connection, id: u64, all: Pointers<'_>) -> Taken {
+        let (mut latest, core) = (LatestTicket::default(), self.group_commit.core());
+        for tx in all.iter() {
+            let is_short = core.view(tx).is_some_and(|open| open.kind == Kind::Short);
+            let Some(End::Ended { ticket, .. }) = is_short.then(|| core.abort(tx)) else { return Taken::No };
+            self.counts.aborted.add(1);
+            latest.note(ticket);
+        }
+        let statuses = all.iter().map(|_| Answer::Known(Status::Aborted)).collect();
+        self.answer(connection, latest, PendingReply::Statuses(Op::Abort, id, statuses));
+        Taken::Yes
+    }
+
+    /// Decides the collected requests, and writes or holds their replies.
+    pub fn decide_turn(&mut self, turn: &mut Turn, connections: &mut Connections, now: Now) {
+        self.commit_turn(turn, connections, now);
+        for (begin, is_chained) in turn.begins.drain(..) {
+            let connection = connection_of(connections, begin.connection);
+            if !is_chained {
+                turn.due.push(begin);
+            } else if let Some(begin) = self.defer(connection, begin) {
+                self.admit_chained(&mut turn.due, connection, begin);
+            }
+        }
+        self.begin_turn(turn, connections, now);
+    }
+
+    /// Decides the chained begins whose commits are released, and passes their connections to `touch`.
+    pub fn begin_released(
+        &mut self,
+        turn: &mut Turn,
+        connections: &mut Connections,
+        now: Now,
+        mut touch: impl FnMut(ConnectionId),
+    ) {
+        while let Some(begin) = self.next_chained() {
+            let connection = connection_of(connections, begin.connection);
+            connection.waiting -= 1;
+            connection.chained -= 1;
+            touch(connection.id);
+            self.admit_chained(&mut turn.due, connection, begin);
+            if turn.has_large_snapshots || turn.due.len() == TURN_MAX {
+                self.begin_turn(turn, connections, now);
+            }
+        }
+        self.begin_turn(turn, connections, now);
+    }
+
+    fn admit_chained(&mut self, due: &mut Vec<QueuedBegin>, connection: &mut Connection, begin: QueuedBegin) {
+        match chained_refusal(connection) {
+            None => due.push(begin),
+            Some(full) => self.answer_begin(connection, begin.id, None, Err(BeginError::Overloaded(full))),
+        }
+    }
+
+    fn commit_turn(&mut self, turn: &mut Turn, connections: &mut Connections, now: Now) {
+        // The part of the last bulk that belongs to later frames.
+        let (mut done, mut rest) = (0, None::<BulkCommitted>);
+        for frame in turn.frames.drain(..) {
+            let (mut answers, mut latest) = (Vec::with_capacity(1), LatestTicket::default());
+            while done < frame.end {
+                let (core, scratch) = (self.group_commit.core(), &mut self.scratch);
+                let Some(bulk) = rest.or_else(|| core.commit_bulk(now.sequencer, &mut turn.commits, done, scratch))
+                else {
+                    let (tx, changes) = turn.commits.get(done).expect("a turn has no placeholders");
+                    self.large_sets.note(core.limits(), now.monotonic, tx, changes.len());
+                    let decision = core.commit(now.sequencer, tx, &changes, scratch);
+                    answers.push(CommitAnswers::One(self.commit_answer(tx, decision, &mut latest)));
+                    done += 1;
+                    continue;
+                };
+                let count = bulk.count.min(frame.end - done);
+                rest =
+                    bulk.numbers().nth(count).map(|first| BulkCommitted { first, count: bulk.count - count, ..bulk });
+                answers.push(CommitAnswers::Bulk(BulkCommitted { count, ..bulk }));
+                latest.note(bulk.ticket);
+                done += count;
+            }
+            self.set_flags(frame.flags);
+            let (reply, cost) = (PendingReply::Commit(frame.id, answers), size_of::<ChangeId>() * frame.ids);
+            self.answer_with_cost(
+                connection_of(connections, frame.connection),
+                latest,
+                reply,
+                (cost, Some(now.monotonic)),
+            );
+        }
+        turn.commits.clear();
+    }
+
+    fn begin_turn(&mut self, turn: &mut Turn, connections: &mut Connections, now: Now) {
+        let Turn { due, shares, .. } = turn;
+        if !due.is_empty() {
+            self.group_commit.core().tick(now.wall_ms);
+        }
+        for alike in due.chunk_by(|one, next| one.options == next.options) {
+            shares.clear();
+            shares.extend(alike.iter().map(|begin| (begin.count, begin.owner)));
+            let Ok(begun) = self.group_commit.core().begin_bulk(now.sequencer, &alike[0].options, shares) else {
+                for begin in alike {
+                    let begun = self.group_commit.core().begin(now.sequencer, &begin.options, begin.count, begin.owner);
+                    self.answer_begin(connection_of(connections, begin.connection), begin.id, begin.base, begun);
+                }
+                continue;
+            };
+            self.note_begun(&begun);
+            let mut first = begun.first;
+            for begin in alike {
+                let block = Block { first, count: begin.count.into() };
+                first = WritePointer(first.0 + block.count);
+                self.write_begin(
+                    connection_of(connections, begin.connection),
+                    begin.id,
+                    block,
+                    &begun.snapshot,
+                    begin.base,
+                );
+            }
+        }
+        due.clear();
+    }
+}
+
+fn connection_of(connections: &mut Connections, id: ConnectionId) -> &mut Connection {
+    connections.get_mut(&id).expect("a connection leaves together with its requests")
+}
