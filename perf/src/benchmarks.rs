@@ -9,6 +9,7 @@
 pub(crate) mod in_process;
 mod kv;
 mod memory;
+mod open_loop;
 mod recovery;
 mod replay;
 mod replies;
@@ -22,6 +23,7 @@ use std::time::Duration;
 use serde::Serialize;
 
 use crate::error::Error;
+use open_loop::HALF;
 pub use table::write_table;
 
 /// Parameters of a benchmark run.
@@ -177,11 +179,19 @@ pub fn benchmarks() -> Vec<Benchmark> {
         new("P10/quiet", "reply bytes of a begin, 100 000 invalid", "bytes", AtMost(1.0), replies::quiet).of(BYTES),
         new("P10/busy", "the same at 100 000 tx/s, 1 000 open", "bytes", AtMost(1.0), replies::busy).of(BYTES),
         new("P11", "share of TooOld at an age of 500 000 commits", "share", AtMost(1.0), in_process::too_old),
-        new("P12", "P1 on two threads, turns of 16, sum", "tx/s", AtLeast(0.8), in_process::two_threads).of(BOTH_CORES),
+        new("P12", "P1 on two threads, turns of 16, sum", "tx/s", AtLeast(1.6), in_process::two_threads::<16>)
+            .of(BOTH_CORES),
+        new("P12/64", "the same with turns of 64", "tx/s", AtLeast(1.6), in_process::two_threads::<64>).of(BOTH_CORES),
         new("P13", "p99 of a begin while a sync stalls", "us", AtMost(2.0), stall::stall).of(BOTH_CORES),
         new("P14", "P5 as atomic batches of 1 000 bytes", "tx/s", AtLeast(0.2), replay::recorded),
         new("P15", "p99 of a commit with 10 000 stale batches", "us", AtMost(1.5), replay::replay).of(LONG),
         new("P16", "transactions over fjall, against fjall alone", "tx/s", AtLeast(0.4), kv::kv),
+        new("P17/20k", "commit at 20 000 tx/s: p50", "us", AtMost(2.0), open_loop::median::<20_000>).of(OPEN),
+        new("P17/20k/tail", "the same: p99.9", "us", AtMost(2.0), open_loop::tail::<20_000>).of(OPEN),
+        new("P17/60k", "commit at 60 000 tx/s: p50", "us", AtMost(2.0), open_loop::median::<60_000>).of(OPEN),
+        new("P17/60k/tail", "the same: p99.9", "us", AtMost(2.0), open_loop::tail::<60_000>).of(OPEN),
+        new("P17/half", "commit at half of the full rate: p50", "us", AtMost(2.0), open_loop::median::<HALF>).of(OPEN),
+        new("P17/half/tail", "the same: p99.9", "us", AtMost(2.0), open_loop::tail::<HALF>).of(OPEN),
         new("P18", "durable commit + chained begin, 64 x 1", "tx/s", AtLeast(0.85), served::one_at_a_time),
     ]
 }
@@ -210,6 +220,8 @@ const ANY: Rounds = Rounds { times: 1, least: 1, most: u32::MAX };
 const TAIL: Rounds = Rounds { times: 1, least: 9, ..ANY };
 /// Benchmarks that need both cores suffer most from noisy neighbours.
 const BOTH_CORES: Rounds = Rounds { times: 2, least: 9, ..ANY };
+/// Six benchmarks of one kind, whose rounds are long.
+const OPEN: Rounds = Rounds { most: 9, ..ANY };
 /// Bytes hardly depend on the machine.
 const BYTES: Rounds = Rounds { most: 3, ..ANY };
 /// Each round takes ten seconds.
@@ -319,7 +331,7 @@ mod tests {
     #[test]
     fn name_selects_a_benchmark_and_its_variants() {
         let called = |name: &str| benchmarks().iter().filter(|benchmark| benchmark.is_called(name)).count();
-        assert_eq!([called("P1"), called("P1/one"), called("P10"), called("P"), called("P17")], [2, 1, 2, 0, 0]);
+        assert_eq!([called("P1"), called("P1/one"), called("P10"), called("P"), called("P17/20k")], [2, 1, 2, 0, 2]);
     }
 
     struct Slow;

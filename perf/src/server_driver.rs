@@ -29,7 +29,7 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 /// Events taken from the poll at once.
 const EVENTS: usize = 1024;
 /// Minimum timer interval of an open loop. Arrivals within it are sent together, delayed by at most this much.
-const POLL_INTERVAL: Duration = Duration::from_micros(50);
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_micros(50);
 /// The event of the timer.
 const TIMER: Token = Token(usize::MAX);
 

@@ -3,12 +3,15 @@
 //! Both are structured like the real ones: one thread and one poll, which reads all input of a socket and sends all
 //! replies in one write. A frame carries only its own length and that of the reply it wants.
 
-use std::collections::VecDeque;
-use std::hint::black_box;
+mod client;
+
+pub use client::echo;
+pub(crate) use client::echo_open;
+
 use std::io::{self, Read, Write};
 use std::net::SocketAddr;
 use std::thread::JoinHandle;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use mio::event::Source;
@@ -16,7 +19,6 @@ use mio::net::{TcpListener, TcpStream};
 use mio::{Events, Interest, Poll, Token, Waker};
 
 use super::sync_write::SyncFile;
-use crate::keys::Keys;
 
 /// Minimum frame size: the two lengths, 4 bytes each.
 pub const FRAME_BYTES_MIN: u32 = 8;
@@ -238,81 +240,4 @@ fn unless_blocked<T>(result: io::Result<T>) -> io::Result<Option<T>> {
         Err(error) if [io::ErrorKind::WouldBlock, io::ErrorKind::Interrupted].contains(&error.kind()) => Ok(None),
         Err(error) => Err(error),
     }
-}
-
-/// A frame in flight.
-struct Asked {
-    operations: u32,
-    step: usize,
-    sent_at: Instant,
-}
-
-/// Runs `load` against an echo server.
-///
-/// # Errors
-/// If a connection cannot be made, or breaks.
-pub fn echo(address: SocketAddr, load: &EchoLoad) -> io::Result<Echoed> {
-    let mut poll = Poll::new()?;
-    let mut events = Events::with_capacity(1024);
-    let mut ends = Vec::new();
-    for index in 0..load.connections.max(1) {
-        let stream = std::net::TcpStream::connect(address)?;
-        stream.set_nonblocking(true)?;
-        ends.push((End::new(TcpStream::from_std(stream), &poll, index)?, VecDeque::new()));
-    }
-    let latency_ns = Histogram::new_with_max(60_000_000_000, 3).expect("valid histogram bounds");
-    let mut echoed = Echoed { operations: 0, frames: 0, sent: 0, received: 0, elapsed: Duration::ZERO, latency_ns };
-    let (of, writes) = load.draw;
-    let mut keys = Keys::new(0, of, writes);
-    let started = Instant::now();
-    for (end, asked) in &mut ends {
-        ask(end, asked, load, 0, load.depth.max(1), started);
-        echoed.sent += end.write()?;
-    }
-    loop {
-        match poll.poll(&mut events, Some(Duration::from_millis(100))) {
-            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-            polled => polled?,
-        }
-        for event in &events {
-            let (end, asked) = &mut ends[event.token().0];
-            echoed.received += end.read()?;
-            let now = Instant::now();
-            // Operations that are due, by step.
-            let mut due = vec![0u32; load.steps.len()];
-            let mut answers = 0;
-            end.frames(|_, _| answers += 1);
-            for Asked { operations, step, sent_at } in asked.drain(..answers) {
-                echoed.frames += 1;
-                let ns = (now - sent_at).as_nanos() as u64;
-                echoed.latency_ns.record_n(ns.clamp(1, 60_000_000_000), u64::from(operations)).expect("within bounds");
-                let next = (step + 1) % load.steps.len();
-                echoed.operations += if next == 0 { u64::from(operations) } else { 0 };
-                due[next] += operations;
-            }
-            for (step, operations) in due.into_iter().enumerate() {
-                if writes > 0 && step + 1 == load.steps.len() {
-                    for _ in 0..operations {
-                        black_box(keys.next());
-                    }
-                }
-                ask(end, asked, load, step, operations, now);
-            }
-            echoed.sent += end.write()?;
-        }
-        echoed.elapsed = started.elapsed();
-        if echoed.elapsed >= load.time {
-            return Ok(echoed);
-        }
-    }
-}
-
-fn ask(end: &mut End, asked: &mut VecDeque<Asked>, load: &EchoLoad, step: usize, operations: u32, sent_at: Instant) {
-    if operations == 0 {
-        return;
-    }
-    let (sent, received) = load.steps[step];
-    let bytes = |each: f64| ((each * f64::from(operations)).round() as u32).max(FRAME_BYTES_MIN);
-    put_frame(&mut end.output, bytes(sent), bytes(received));
-    asked.push_back(Asked { operations, step, sent_at });
 }

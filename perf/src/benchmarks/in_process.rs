@@ -257,23 +257,22 @@ struct TwoThreads {
     harness: Harness,
     side: Duration,
     seed: u64,
+    /// Transactions of a turn.
+    turn: usize,
 }
 
-/// Transactions of a turn of P12.
-const SHORT_TURN: usize = 16;
-
 /// P12: two threads against one, on one sequencer.
-pub(super) fn two_threads(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
-    Ok(Box::new(TwoThreads { harness: Harness::usual(sizes)?, side: sizes.side, seed: sizes.seed }))
+pub(super) fn two_threads<const TURN: usize>(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
+    Ok(Box::new(TwoThreads { harness: Harness::usual(sizes)?, side: sizes.side, seed: sizes.seed, turn: TURN }))
 }
 
 impl TwoThreads {
     fn on(&mut self, threads: u64) -> Result<f64, Error> {
         self.seed += threads;
-        let (sequencer, side, seed) = (&self.harness.sequencer, self.side, self.seed);
+        let (sequencer, side, seed, turn) = (&self.harness.sequencer, self.side, self.seed, self.turn);
         rate_on(threads, |thread| {
             let mut driver = Driver::new(sequencer, seed_of(seed, 10 + thread), WRITES);
-            rate(side, SHORT_TURN, || driver.turn(SHORT_TURN))
+            rate(side, turn, || driver.turn(turn))
         })
     }
 }

@@ -31,7 +31,7 @@ const WAYS: [(Engine, SyncPath); 4] = [
 const PROBE_ROUNDS: u32 = 3;
 const PROBE_WRITES: u64 = 100;
 
-fn io(source: std::io::Error) -> Error {
+pub(super) fn io(source: std::io::Error) -> Error {
     Error::Io { what: "run a baseline", source }
 }
 
@@ -158,7 +158,7 @@ pub(super) fn one_commit(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
 }
 
 /// Finds the fastest write method as a server does, in three interleaved rounds.
-fn quickest(directory: &TempDir) -> Result<(SyncFile, String), Error> {
+pub(super) fn quickest(directory: &TempDir) -> Result<(SyncFile, String), Error> {
     let mut ways = Vec::new();
     for (engine, path) in WAYS {
         let file = directory.path().join(format!("baseline-{engine:?}-{path:?}"));
