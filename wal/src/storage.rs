@@ -12,6 +12,7 @@
 
 mod background;
 pub(crate) mod buffer;
+mod chooser;
 pub(crate) mod directory;
 pub(crate) mod disk;
 mod file_lock;

@@ -6,17 +6,18 @@ use std::io;
 use std::os::fd::BorrowedFd;
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use rustix::fs::{OFlags, fcntl_setfl};
 
 use crate::file_name::FileName;
 use crate::storage::background::{BackgroundThread, Done, RETRY};
+use crate::storage::chooser::Chooser;
 use crate::storage::directory::Directory;
 use crate::storage::file_lock::FileLock;
 use crate::storage::file_system::FileSystem;
 use crate::storage::log_thread::LogThread;
-use crate::storage::probe::{DeferredProbe, OpenWriter, faster_sync, open_flags};
+use crate::storage::probe::{DeferredProbe, OpenWriter, Probed, faster_sync, open_flags};
 use crate::storage::read_ahead::ReadAhead;
 use crate::storage::reserve::Reserve;
 use crate::storage::wake::Wake;
@@ -44,7 +45,8 @@ pub enum Engine {
 /// How a group is made durable.
 #[derive(Clone, Copy, PartialEq, Eq, Default, Debug)]
 pub enum SyncMode {
-    /// The faster method, measured for a few milliseconds at each opening; see also [`DiskStorage::growing`].
+    /// The faster method, measured for a few milliseconds at each opening, and then on the log's own writes; see also
+    /// [`DiskStorage::growing`].
     #[default]
     Probe,
     /// `O_DIRECT` with `RWF_DSYNC`; fails if the file system does not support direct I/O.
@@ -69,6 +71,9 @@ pub struct DiskStorage {
     /// Takes the place of `writer` while a write is tried again.
     retrying: Option<Writer>,
     probe: Option<DeferredProbe>,
+    /// With the time of its start. `None` unless a probe has found that several methods work.
+    chooser: Option<(Chooser, Instant)>,
+    written_from: Instant,
     reserve: Option<Reserve>,
     reserve_bytes_max: u64,
     background: Option<BackgroundThread>,
@@ -77,6 +82,7 @@ pub struct DiskStorage {
     wake: Option<Wake>,
     kind: Kind,
     is_growing: bool,
+    /// The method of the next write.
     sync: Sync,
     /// The engine, and how `sync` was chosen, as text for the operator.
     engine_name: String,
@@ -120,6 +126,8 @@ impl DiskStorage {
             writer: None,
             retrying: None,
             probe: None,
+            chooser: None,
+            written_from: Instant::now(),
             reserve: None,
             reserve_bytes_max: 0,
             background: None,
@@ -160,36 +168,68 @@ impl DiskStorage {
             Some(why) => (format!("a log thread{why}"), |sync, _, wake| Writer::thread(sync, wake)),
         };
         self.engine_name = name;
-        (self.sync, self.sync_reason) = match options.sync {
+        let probed = match options.sync {
             SyncMode::Probe if self.is_growing => {
                 self.probe = Some(DeferredProbe::new(open));
-                (Sync::Buffered, "not probed yet".into())
+                Probed::only(Sync::Buffered, "not probed yet")
             }
             SyncMode::Probe => faster_sync(self.directory.path(), open)?,
-            SyncMode::Direct => (Sync::Direct, "as configured".into()),
-            SyncMode::Buffered => (Sync::Buffered, "as configured".into()),
+            SyncMode::Direct => Probed::only(Sync::Direct, "as configured"),
+            SyncMode::Buffered => Probed::only(Sync::Buffered, "as configured"),
         };
-        open(self.sync, buffers, wake)
+        let writer = open(probed.sync, buffers, wake)?;
+        self.sync = probed.sync;
+        self.keep(probed, matches!(writer, Writer::Uring(_)));
+        Ok(writer)
     }
 
-    /// Switches to the sync method that a deferred probe has found. Called between two writes: all earlier ones are
-    /// synced, so a direct write never meets a dirty page. If anything fails, the log keeps its method.
+    fn keep(&mut self, probed: Probed, has_uring: bool) {
+        // A thread does its own syncs, and gains nothing from separating them.
+        let methods: &[_] = match has_uring {
+            true => &[Sync::Direct, Sync::DirectThenSync, Sync::Buffered],
+            false => &[Sync::Direct, Sync::Buffered],
+        };
+        self.chooser = probed.both_work.then(|| (Chooser::new(probed.sync, methods), Instant::now()));
+        self.sync_reason = probed.reason;
+    }
+
+    /// Switches to the sync method that a deferred probe has found. If anything fails, the log keeps its method.
     fn advance_probe(&mut self) {
         let Some(probed) = self.probe.as_mut().and_then(|probe| probe.on_write(self.directory.path())) else { return };
         self.probe = None;
-        let (writer, wake) = (self.writer.as_mut().expect(TOO_EARLY), self.wake.clone().expect(TOO_EARLY));
-        (self.sync, self.sync_reason) = probed
-            .and_then(|(sync, reason)| writer.set_sync(sync, wake).map(|()| (sync, reason)))
-            .unwrap_or_else(|error| (self.sync, format!("not probed: {error}")));
-        self.open.values().for_each(|file| self.apply_sync(file));
+        match probed.and_then(|probed| self.switch_to(probed.sync).map(|()| probed)) {
+            Ok(probed) => self.keep(probed, matches!(self.writer, Some(Writer::Uring(_)))),
+            Err(error) => self.sync_reason = format!("not probed: {error}"),
+        }
     }
 
-    /// Sets `O_DIRECT` on an open segment if a deferred probe may have chosen it.
-    fn apply_sync(&self, segment: &File) {
-        if self.is_growing && self.sync == Sync::Direct {
-            // A failure only costs speed: `RWF_DSYNC` makes a write durable without `O_DIRECT` too.
-            let _ = fcntl_setfl(segment, OFlags::DIRECT);
+    /// Times a write that has succeeded, and switches to the method for the next one.
+    fn advance_chooser(&mut self) {
+        let Some((chooser, started)) = &mut self.chooser else { return };
+        let now = Instant::now();
+        let next = chooser.on_write(now - self.written_from, now - *started);
+        if let Some((loser, median)) = chooser.replaced.take() {
+            self.sync_reason = format!("faster in use than {median:.0?} of {}", loser.name());
         }
+        if let Err(error) = self.switch_to(next) {
+            (self.chooser, self.sync_reason) = (None, format!("cannot change the method: {error}"));
+        }
+    }
+
+    /// Called between two writes: all earlier ones are synced, so a direct write never meets a dirty page.
+    fn switch_to(&mut self, sync: Sync) -> io::Result<()> {
+        if sync != self.sync {
+            self.writer.as_mut().expect(TOO_EARLY).set_sync(sync, self.wake.clone().expect(TOO_EARLY))?;
+            self.sync = sync;
+            self.open.values().for_each(|file| self.apply_sync(file));
+        }
+        Ok(())
+    }
+
+    /// Sets or clears `O_DIRECT` on an open segment.
+    fn apply_sync(&self, segment: &File) {
+        // A failure only costs speed: every method makes a write durable with or without `O_DIRECT`.
+        let _ = fcntl_setfl(segment, if self.sync.is_direct() { OFlags::DIRECT } else { OFlags::empty() });
     }
 
     fn reserve_bytes(&self, segment_bytes: u64) -> u64 {
@@ -284,21 +324,25 @@ impl Storage for DiskStorage {
     fn write_path(&self) -> String {
         match self.kind {
             _ if self.writer.is_none() => String::new(),
-            Kind::Lasting(_) => format!("{}, {} ({})", self.engine_name, self.sync.name(), self.sync_reason),
+            Kind::Lasting(_) => {
+                let sync = self.chooser.as_ref().map_or(self.sync, |(chooser, _)| chooser.chosen());
+                format!("{}, {} ({})", self.engine_name, sync.name(), self.sync_reason)
+            }
             Kind::Lossy(delay) => format!("lossy, reaches the file after {delay:?}"),
         }
     }
 
     fn write(&mut self, write: SegmentWrite) {
         self.advance_probe();
+        self.written_from = Instant::now();
         let file = self.open.get(&write.segment).expect("a segment that was made ready");
         self.writer.as_mut().expect(TOO_EARLY).write(Arc::clone(file), write);
     }
 
     fn written(&mut self, wait: Wait) -> Option<io::Result<Buffer>> {
         let written = self.retrying.as_mut().or(self.writer.as_mut()).expect(TOO_EARLY).written(wait)?;
-        if written.is_ok() {
-            self.retrying = None;
+        if written.is_ok() && self.retrying.take().is_none() {
+            self.advance_chooser();
         }
         Some(written)
     }
@@ -336,7 +380,7 @@ impl Storage for DiskStorage {
             Done::Other(finished) => Some(finished),
             Done::Prepared(segment, result) => {
                 let result = result.map(|file| {
-                    // The job may have started before the probe ended.
+                    // The job may have started before the method changed.
                     self.apply_sync(&file);
                     self.open.insert(segment, Arc::new(file));
                 });
@@ -378,6 +422,37 @@ mod tests {
         });
         // A file system in memory never reads a disk.
         assert_eq!(was_cold[1], was_cold[0]);
+    }
+
+    #[test]
+    fn methods_alternate_in_one_segment_and_lose_no_block() {
+        use Sync::{Buffered, Direct, DirectThenSync};
+        const ORDER: [Sync; 7] = [Direct, Buffered, DirectThenSync, Direct, DirectThenSync, Buffered, Direct];
+        for engine in [Engine::Uring, Engine::Thread] {
+            let directory = tempfile::tempdir().unwrap();
+            let mut storage = DiskStorage::new(directory.path(), DiskOptions { engine, sync: SyncMode::Buffered });
+            storage.lock().unwrap();
+            let mut buffer = storage.open_writer(1, 4096).unwrap().remove(0);
+            storage.start(Job::Prepare {
+                segment: 1,
+                bytes: 1 << 16,
+                source: Source::New,
+                is_urgent: true,
+                again: false,
+            });
+            storage.finished(Wait::Yes).unwrap();
+            let mut expected = Vec::new();
+            for (block, sync) in (1..).zip(ORDER) {
+                storage.switch_to(sync).unwrap();
+                let flags = rustix::fs::fcntl_getfl(&storage.open[&1]).unwrap();
+                assert_eq!(flags.contains(OFlags::DIRECT), sync.is_direct());
+                buffer.fill(block);
+                storage.write(SegmentWrite { segment: 1, offset: expected.len() as u64, buffer, range: 0..4096 });
+                buffer = storage.written(Wait::Yes).unwrap().unwrap();
+                expected.extend([block; 4096]);
+                assert!(storage.head(FileName::Segment(1), expected.len()).unwrap() == expected, "{engine:?} {block}");
+            }
+        }
     }
 
     #[test]

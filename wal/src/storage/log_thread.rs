@@ -41,7 +41,9 @@ impl LogThread {
             }
             match sync {
                 Sync::Direct => write_direct(file, write),
-                Sync::Buffered => write_buffered(file, write),
+                Sync::DirectThenSync | Sync::Buffered => repeat(write, sync.is_direct(), |transfer, bytes, offset| {
+                    write_then_sync(file, transfer, bytes, offset)
+                }),
             }
         })
     }
@@ -160,10 +162,6 @@ fn write_direct(file: &File, write: &SegmentWrite) -> io::Result<()> {
         }
         write_then_sync(file, transfer, bytes, offset)
     })
-}
-
-fn write_buffered(file: &File, write: &SegmentWrite) -> io::Result<()> {
-    repeat(write, false, |transfer, bytes, offset| write_then_sync(file, transfer, bytes, offset))
 }
 
 fn write_then_sync(file: &File, transfer: &mut Transfer, bytes: &[u8], offset: u64) -> Next {

@@ -36,11 +36,27 @@ const DEFERRED_ROUNDS: usize = 12;
 /// Opens a writer with the given sync method.
 pub(crate) type OpenWriter = fn(Sync, &[Buffer], Wake) -> io::Result<Writer>;
 
-/// Returns the faster sync method in `directory`, and a description of the measurement.
+/// The result of a probe.
+pub(crate) struct Probed {
+    pub sync: Sync,
+    /// A description of the measurement.
+    pub reason: String,
+    /// Direct and buffered writes both succeeded.
+    pub both_work: bool,
+}
+
+impl Probed {
+    /// A method without a proven alternative.
+    pub(crate) fn only(sync: Sync, reason: impl Into<String>) -> Probed {
+        Probed { sync, reason: reason.into(), both_work: false }
+    }
+}
+
+/// Finds the faster sync method in `directory`.
 ///
 /// # Errors
 /// If neither works.
-pub(crate) fn faster_sync(directory: &Path, open: OpenWriter) -> io::Result<(Sync, String)> {
+pub(crate) fn faster_sync(directory: &Path, open: OpenWriter) -> io::Result<Probed> {
     probe(directory, open, ROUNDS, &AtomicBool::new(false))
 }
 
@@ -50,7 +66,7 @@ pub(crate) struct DeferredProbe {
     writes: u64,
     /// Relaxed: guards no other memory.
     is_cancelled: Arc<AtomicBool>,
-    thread: Option<JoinHandle<io::Result<(Sync, String)>>>,
+    thread: Option<JoinHandle<io::Result<Probed>>>,
 }
 
 impl DeferredProbe {
@@ -59,7 +75,7 @@ impl DeferredProbe {
     }
 
     /// Counts a write of the log, and starts the probe when it is due. Returns its result once. Never waits for it.
-    pub(crate) fn on_write(&mut self, directory: &Path) -> Option<io::Result<(Sync, String)>> {
+    pub(crate) fn on_write(&mut self, directory: &Path) -> Option<io::Result<Probed>> {
         self.writes += 1;
         if self.writes == DEFERRED_UNTIL_WRITE {
             let (directory, open, is_cancelled) = (directory.to_owned(), self.open, Arc::clone(&self.is_cancelled));
@@ -82,13 +98,13 @@ impl Drop for DeferredProbe {
     }
 }
 
-fn probe(directory: &Path, open: OpenWriter, rounds: usize, is_cancelled: &AtomicBool) -> io::Result<(Sync, String)> {
+fn probe(directory: &Path, open: OpenWriter, rounds: usize, is_cancelled: &AtomicBool) -> io::Result<Probed> {
     let path = directory.join(format!("{NAME}{TEMPORARY_SUFFIX}"));
     if let Err(error) = make_probe_file(&path) {
         // If this fails, the next start removes the file.
         let _ = std::fs::remove_file(&path);
         if is_out_of_space(&error) {
-            return Ok((Sync::Buffered, DISK_FULL.into()));
+            return Ok(Probed::only(Sync::Buffered, DISK_FULL));
         }
         return Err(error);
     }
@@ -99,11 +115,7 @@ fn probe(directory: &Path, open: OpenWriter, rounds: usize, is_cancelled: &Atomi
     choice
 }
 
-fn race(
-    mut candidates: [io::Result<Candidate>; 2],
-    rounds: usize,
-    is_cancelled: &AtomicBool,
-) -> io::Result<(Sync, String)> {
+fn race(mut candidates: [io::Result<Candidate>; 2], rounds: usize, is_cancelled: &AtomicBool) -> io::Result<Probed> {
     for _ in 0..rounds {
         for candidate in &mut candidates {
             if let Ok(entrant) = candidate
@@ -115,15 +127,23 @@ fn race(
     }
     let [direct, buffered] = candidates.map(|candidate| candidate.map(Candidate::median));
     match (direct, buffered) {
-        (Ok(direct), Ok(buffered)) if direct <= buffered => {
-            Ok((Sync::Direct, format!("probed: {direct:.0?} against {buffered:.0?} buffered")))
+        (Ok(direct), Ok(buffered)) if direct <= buffered => Ok(Probed {
+            sync: Sync::Direct,
+            reason: format!("probed: {direct:.0?} against {buffered:.0?} buffered"),
+            both_work: true,
+        }),
+        (Ok(direct), Ok(buffered)) => Ok(Probed {
+            sync: Sync::Buffered,
+            reason: format!("probed: {buffered:.0?} against {direct:.0?} direct"),
+            both_work: true,
+        }),
+        (Ok(direct), Err(error)) => {
+            Ok(Probed::only(Sync::Direct, format!("probed: {direct:.0?}; buffered failed: {error}")))
         }
-        (Ok(direct), Ok(buffered)) => {
-            Ok((Sync::Buffered, format!("probed: {buffered:.0?} against {direct:.0?} direct")))
+        (Err(error), Ok(buffered)) => {
+            Ok(Probed::only(Sync::Buffered, format!("probed: {buffered:.0?}; direct failed: {error}")))
         }
-        (Ok(direct), Err(error)) => Ok((Sync::Direct, format!("probed: {direct:.0?}; buffered failed: {error}"))),
-        (Err(error), Ok(buffered)) => Ok((Sync::Buffered, format!("probed: {buffered:.0?}; direct failed: {error}"))),
-        (Err(_), Err(error)) if is_out_of_space(&error) => Ok((Sync::Buffered, DISK_FULL.into())),
+        (Err(_), Err(error)) if is_out_of_space(&error) => Ok(Probed::only(Sync::Buffered, DISK_FULL)),
         (Err(error), Err(_)) => Err(error),
     }
 }
@@ -168,10 +188,7 @@ impl Candidate {
 
 /// The additional `open` flags that a sync method needs.
 pub(crate) fn open_flags(sync: Sync) -> i32 {
-    match sync {
-        Sync::Direct => libc::O_DIRECT,
-        Sync::Buffered => 0,
-    }
+    if sync.is_direct() { libc::O_DIRECT } else { 0 }
 }
 
 /// Creates a zeroed and synced file, like a prepared segment.

@@ -14,6 +14,9 @@ use crate::storage::{Buffer, SegmentWrite, Wait};
 pub(crate) enum Sync {
     /// `O_DIRECT` and `RWF_DSYNC`: one request that is done when the bytes are on the medium.
     Direct,
+    /// `O_DIRECT`, then `fdatasync`. With io_uring, `RWF_DSYNC` needs a kernel worker that is bound to one processor, where
+    /// busy threads can keep it waiting for milliseconds. This method uses a thread that may run anywhere.
+    DirectThenSync,
     /// Into the page cache, then `fdatasync`.
     Buffered,
 }
@@ -22,8 +25,14 @@ impl Sync {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Sync::Direct => "O_DIRECT with RWF_DSYNC",
+            Sync::DirectThenSync => "O_DIRECT with fdatasync",
             Sync::Buffered => "buffered with fdatasync",
         }
+    }
+
+    /// Whether its files are open with `O_DIRECT`.
+    pub(crate) fn is_direct(self) -> bool {
+        self != Sync::Buffered
     }
 }
 
@@ -88,7 +97,7 @@ mod tests {
     use crate::field::BLOCK_BYTES;
     use crate::storage::probe::open_flags;
 
-    const SYNCS: [Sync; 2] = [Sync::Direct, Sync::Buffered];
+    const SYNCS: [Sync; 3] = [Sync::Direct, Sync::DirectThenSync, Sync::Buffered];
 
     fn zeros(path: &Path, blocks: usize) {
         std::fs::write(path, vec![0; blocks * BLOCK_BYTES]).unwrap();
