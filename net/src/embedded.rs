@@ -46,9 +46,11 @@ const MAINTENANCE_EVERY: Duration = Duration::from_millis(10);
 const SLEEP_MAX: Duration = Duration::from_secs(1);
 /// Maximum time that a call waits for a log segment that cannot be created.
 const SEGMENT_WAIT_MAX: Duration = Duration::from_secs(3);
-/// Spins before a waiting thread sleeps, if the log is in memory. They take about 2 µs, as does a group, whereas
-/// sleeping and waking takes 27 µs.
-const SPINS: u32 = 40;
+/// Spins before a waiting thread sleeps, if the log is in memory. They take about as long as sleeping and waking would,
+/// 27 µs. A group takes 2 to 10 µs.
+const SPINS: u32 = 400;
+/// Spins after which a waiting thread yields: the log writer may be waiting for this processor.
+const YIELD_EVERY: u32 = 40;
 
 /// A sequencer inside this process, with the guarantees of a server. Cheap to clone; dropping the last clone stops it
 /// cleanly.
@@ -485,7 +487,7 @@ impl Shared {
         let Some(ticket) = ticket else { return Ok(()) };
         // Acquire, paired with the release in `write_group_as`.
         let is_waiting = || self.released_to.load(Ordering::Acquire) <= ticket.0;
-        let (mut spins, mut stuck_since) = (0, None);
+        let (mut spins, mut stuck_since) = (0u32, None);
         while is_waiting() {
             if let Some(mut writer) = self.try_lock_writer() {
                 writer.check()?;
@@ -502,8 +504,7 @@ impl Shared {
                 }
             } else if spins < self.spins {
                 spins += 1;
-                // Yield before the last attempt: the log writer may be waiting for this processor.
-                if spins == self.spins { yield_now() } else { spin_loop() }
+                if spins.is_multiple_of(YIELD_EVERY) { yield_now() } else { spin_loop() }
             } else {
                 self.wait_queue.sleep(ticket, SLEEP_MAX, || is_waiting() && self.has_writer());
             }

@@ -263,7 +263,11 @@ struct TwoThreads {
 
 /// P12: two threads against one, on one sequencer.
 pub(super) fn two_threads<const TURN: usize>(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
-    Ok(Box::new(TwoThreads { harness: Harness::usual(sizes)?, side: sizes.side, seed: sizes.seed, turn: TURN }))
+    let harness = Harness::usual(sizes)?;
+    // Until the log in memory reuses its segments, the log writer spends half of its time in page faults.
+    let mut driver = Driver::new(&harness.sequencer, seed_of(sizes.seed, 9), WRITES);
+    rate(8 * sizes.side, TURN, || driver.turn(TURN))?;
+    Ok(Box::new(TwoThreads { harness, side: sizes.side, seed: sizes.seed, turn: TURN }))
 }
 
 impl TwoThreads {
