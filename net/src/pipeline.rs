@@ -28,6 +28,7 @@ mod leadership;
 mod lifecycle;
 pub(crate) mod sessions;
 pub(crate) mod sliced;
+mod waiting;
 mod workers;
 
 use std::marker::PhantomData;
@@ -35,6 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustc_hash::FxHashSet;
+use rustix::event::{PollFd, PollFlags, Timespec};
 use seriatim_core::Sequencer;
 use seriatim_quorum::{Activity, ReplicatedLog};
 use seriatim_wal::Storage;
@@ -58,6 +60,7 @@ use large::{LARGE_BYTES, LargeRequests, is_large};
 use leadership::ClusterState;
 use sessions::Sessions;
 use sliced::{NamedTransactions, SlicedQueue};
+use waiting::{NAP, Wait, Waiting};
 use workers::Workers;
 
 /// Maximum time that a turn waits for events, and the interval of periodic maintenance.
@@ -125,6 +128,7 @@ pub struct Pipeline<N, C, S: Storage, B> {
     checked_all_at: Duration,
     /// When the group in flight was handed to the disk.
     submitted_at: Duration,
+    waiting: Waiting,
     slow_syncs: LogLimiter,
     disk: StallAlarm,
     /// This turn has used its one scan of the open or invalid transactions.
@@ -202,8 +206,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         ];
         let due = due.into_iter().flatten().fold(TURN_MAX, Duration::min);
         let is_idle = self.ready.is_empty() && !self.admission.has_readable() && !self.buffers.has_backlog();
-        let timeout = if is_idle { due } else { Duration::ZERO };
-        let from = if self.workers.is_some() { self.times.monotonic(&self.clock) } else { self.now.monotonic };
+        let is_writing = self.handler.group_commit.log().is_in_flight();
+        let timeout = if is_idle && !due.is_zero() { self.prepare_sleep(due, is_writing) } else { Duration::ZERO };
         self.events.clear();
         self.network.poll(Some(timeout), &mut self.events).map_err(|error| Failure::Poll(error.to_string()))?;
         self.now = self.times.look(&self.clock);
@@ -216,7 +220,27 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 }
             }
         }
-        self.hear_workers(from)
+        self.waiting.woke(self.now.monotonic, !self.events.is_empty() || !is_idle || due.is_zero(), is_writing);
+        self.hear_workers()
+    }
+
+    /// Polls or naps if that pays, and returns how long the loop may then sleep.
+    fn prepare_sleep(&mut self, due: Duration, is_writing: bool) -> Duration {
+        if !self.waiting.may_nap {
+            return due;
+        }
+        match self.waiting.choose(self.times.monotonic(&self.clock), is_writing.then_some(self.submitted_at)) {
+            Wait::Sleep => return due,
+            // The kernel's thread that completes the sync may be waiting for this processor.
+            Wait::Poll => std::thread::yield_now(),
+            Wait::Nap => {
+                let Some(log) = self.handler.group_commit.log().wake_fd() else { return due };
+                let nap = Timespec { tv_sec: 0, tv_nsec: NAP.subsec_nanos().into() };
+                // However it ends, the turn looks for requests and for the sync.
+                let _ = rustix::event::poll(&mut [PollFd::new(&log, PollFlags::IN)], Some(&nap));
+            }
+        }
+        Duration::ZERO
     }
 
     fn open(&mut self, id: ConnectionId) {
@@ -534,6 +558,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             counts.group_records.note(u64::from(header.records));
             counts.group_bytes.note(u64::from(header.payload_bytes));
             let took = seen_at.saturating_sub(self.submitted_at);
+            self.waiting.synced(self.now.monotonic, took);
             self.handler.group_commit.tally.note_sync(took);
             counts.sync_time.note(took.as_micros() as u64);
             if took >= SLOW_SYNC

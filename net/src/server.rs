@@ -78,8 +78,8 @@ pub struct ServerOptions {
     pub pipeline: Options,
     /// Limits on connections and their buffers.
     pub limits: ServerLimits,
-    /// How long the server busy-polls for requests and sync completions before it sleeps. Trades processor time for the
-    /// wake-up latency, which is tens of µs on virtual machines. Default 0.
+    /// How long the server busy-polls before every sleep. Default 0: it polls by itself when that pays; see
+    /// [`Server::disable_busy_poll`].
     pub spin: Duration,
     /// Number of I/O threads for sockets and TLS. They save the pipeline's thread a quarter of its time under full
     /// load, and add two wake-ups to each request. Default 0: the pipeline's thread does the I/O.
@@ -286,6 +286,7 @@ impl Server {
         // The sockets of I/O threads cannot move to a worker.
         let threads_max = if options.io_threads == 0 { THREADS_MAX } else { 1 };
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
+        pipeline.adapt_waits(cores > 1);
         Ok(Server {
             address,
             stop,
@@ -363,6 +364,12 @@ impl Server {
     /// [`ServerOptions::io_threads`], there is only one.
     pub fn set_threads(&mut self, threads: usize) {
         self.threads = threads.clamp(1, self.threads_max);
+    }
+
+    /// Keeps the event loop from busy-polling for the end of a fast sync and for the next request of a quick client. By
+    /// default it does so while that pays, if there is more than one core.
+    pub fn disable_busy_poll(&mut self) {
+        self.pipeline.adapt_waits(false);
     }
 
     /// The number of deciding threads.

@@ -110,7 +110,10 @@ pub struct ServeArgs {
     /// Use the further deciding threads whatever the load, so that a check reaches them
     #[arg(long, hide = true)]
     always_use_workers: bool,
-    /// Microseconds to busy-poll for requests and syncs before sleeping; trades CPU time for lower latency
+    /// Do not busy-poll for fast syncs and quick clients; saves CPU time, and adds two wake-ups to each commit
+    #[arg(long)]
+    no_busy_poll: bool,
+    /// Microseconds to busy-poll before every sleep. Not needed: the server polls by itself when that pays
     #[arg(long, value_name = "US", default_value_t = 0, value_parser = clap::value_parser!(u32).range(..=100_000))]
     spin_us: u32,
     /// Threads for sockets and TLS alone, with one deciding thread; with 0 the deciding threads do this work
@@ -296,6 +299,9 @@ pub fn run(args: &ServeArgs) -> Outcome {
     let mut server = Server::start_wrapped(options, &wrap).map_err(not_started)?;
     if args.threads > 0 {
         server.set_threads(args.threads.into());
+    }
+    if args.no_busy_poll {
+        server.disable_busy_poll();
     }
     if args.always_use_workers {
         server.always_use_workers();

@@ -12,6 +12,7 @@ use seriatim_wire::{ErrorCode, ErrorReply};
 
 use super::{
     Admission, BufferLimits, Current, LargeRequests, Pipeline, ServerLimits, Sessions, SlicedQueue, Started, TURN_MAX,
+    Waiting,
 };
 use crate::append_guard::SHADOW_REPLAY;
 use crate::clock::Clock;
@@ -103,6 +104,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             maintained_at: now.monotonic,
             checked_all_at: now.monotonic,
             submitted_at: now.monotonic,
+            waiting: Waiting::default(),
             slow_syncs: LogLimiter::default(),
             disk: StallAlarm::of_disk(),
             has_scanned: false,
@@ -147,6 +149,11 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             Some(fd) => self.network.watch(fd.as_raw_fd()),
             None => Ok(()),
         }
+    }
+
+    /// Lets the loop choose how it waits, which takes a real clock.
+    pub(crate) fn adapt_waits(&mut self, may_poll: bool) {
+        (self.waiting.may_nap, self.waiting.may_poll) = (true, may_poll);
     }
 
     /// The metrics, which any thread may read.

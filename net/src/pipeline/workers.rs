@@ -22,7 +22,7 @@ use crate::failure::Failure;
 use crate::monitoring::counts::Count;
 use crate::transport::connection::{Connection, Phase};
 use crate::transport::network::{ConnectionId, Network};
-use crate::worker::balance::{Lending, LoadMeter};
+use crate::worker::balance::Lending;
 use crate::worker::link::{Link, Shared, Slot, View};
 use crate::worker::{Handover, Worker, thread};
 
@@ -35,7 +35,6 @@ pub(super) struct Workers {
     links: Vec<Arc<Link>>,
     threads: Vec<JoinHandle<()>>,
     lending: Lending,
-    meter: LoadMeter,
     /// Connections that are lent, or on their way back.
     lent: usize,
     /// A loan was made since the last recall.
@@ -137,7 +136,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         let bytes_max = self.limits.waiting_bytes_max / (4 * count.max(1));
         Box::new(Workers {
             shared: Arc::new(Shared::new(
-                self.view(0),
+                self.view(),
                 SNAPSHOTS_MAX,
                 waker,
                 (self.counts(), self.worker_requests()),
@@ -146,7 +145,6 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             links: Vec::new(),
             threads: Vec::new(),
             lending,
-            meter: LoadMeter::default(),
             lent: 0,
             has_lent: false,
             is_paused: false,
@@ -157,7 +155,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         })
     }
 
-    fn view(&self, load: u32) -> View {
+    fn view(&self) -> View {
         let group_commit = &self.handler.group_commit;
         View {
             released_to: group_commit.released_to(),
@@ -165,7 +163,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             anchor: self.times.anchor(self.now),
             excluded: group_commit.snapshot().excluded_len(),
             large_ids: group_commit.slicing.large_ids,
-            load,
+            load: self.waiting.meter.load,
         }
     }
 
@@ -181,15 +179,20 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         Some(if may_sleep { TURN_MAX_LENDING } else { Duration::ZERO })
     }
 
-    /// After a wait that began at `from`: takes the returned connections, and plans this turn's loans.
-    pub(super) fn hear_workers(&mut self, from: Duration) -> Result<(), Failure> {
+    /// After a wait: takes the returned connections, and plans this turn's loans.
+    pub(super) fn hear_workers(&mut self) -> Result<(), Failure> {
+        self.waiting.has_workers = self.lent() > 0;
+        if self.waiting.has_workers {
+            // Their events are work, though no request arrives here.
+            self.waiting.end_idle(self.now.monotonic);
+        }
+        let sample = self.waiting.sample(self.now.monotonic);
         let Some(workers) = &mut self.workers else { return Ok(()) };
         if workers.shared.has_failed.load(Ordering::Relaxed) {
             return Err(Failure::Poll("a worker has failed".to_owned()));
         }
-        workers.meter.note_idle(self.now.monotonic.saturating_sub(from));
         let always = (workers.lending == Lending::Always).then_some(0);
-        if let Some(load) = workers.meter.sample(self.now.monotonic).or(always) {
+        if let Some(load) = sample.or(always) {
             workers.plan(load, self.connections.len());
         }
         if workers.lent > 0 {
@@ -208,7 +211,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     /// Tells the workers the event loop's progress, and wakes those whose replies it may release.
     pub(super) fn share_view(&mut self) {
-        let Some(view) = self.busy_workers().map(|workers| self.view(workers.meter.load)) else { return };
+        let Some(view) = self.busy_workers().map(|_| self.view()) else { return };
         let Some(workers) = &mut self.workers else { return };
         workers.shared.set_view(view, self.handler.group_commit.recent_snapshots());
         if std::mem::replace(&mut workers.rung_to, view.released_to) != view.released_to {
