@@ -157,12 +157,25 @@ impl SnapshotBytes<'_> {
     /// # Errors
     /// As [`decode_snapshot`].
     pub fn decode(&self, base: Option<&Arc<Snapshot>>) -> Result<Arc<Snapshot>, DecodeError> {
+        self.decode_beside(base, None)
+    }
+
+    /// As [`SnapshotBytes::decode`], but shares the invalid set of `known` if that has the same version. Every request in
+    /// flight gets the same change of that set, which after a truncation is large.
+    ///
+    /// # Errors
+    /// As [`decode_snapshot`].
+    pub fn decode_beside(
+        &self,
+        base: Option<&Arc<Snapshot>>,
+        known: Option<&Snapshot>,
+    ) -> Result<Arc<Snapshot>, DecodeError> {
         match base {
             Some(base) if self.is_unchanged() => {
                 check_unchanged(self.0, Some(base))?;
                 Ok(Arc::clone(base))
             }
-            _ => decode_snapshot(self.0, base.map(Arc::as_ref)).map(Arc::new),
+            _ => decode_beside(self.0, base.map(Arc::as_ref), known).map(Arc::new),
         }
     }
 }
@@ -175,6 +188,10 @@ impl SnapshotBytes<'_> {
 /// [`DecodeError::WrongBase`] if the delta has another base, [`DecodeError::DigestMismatch`] if the result differs from
 /// the sender's snapshot, and other errors for malformed bytes.
 pub fn decode_snapshot(bytes: &[u8], base: Option<&Snapshot>) -> Result<Snapshot, DecodeError> {
+    decode_beside(bytes, base, None)
+}
+
+fn decode_beside(bytes: &[u8], base: Option<&Snapshot>, known: Option<&Snapshot>) -> Result<Snapshot, DecodeError> {
     let mut reader = Reader(bytes);
     match reader.u8()? {
         UNCHANGED => check_unchanged(bytes, base).cloned(),
@@ -184,11 +201,11 @@ pub fn decode_snapshot(bytes: &[u8], base: Option<&Snapshot>) -> Result<Snapshot
             let named = number.checked_sub(distance).filter(|named| *named < number);
             let named = named.ok_or(DecodeError::OutOfRange { what: "distance of a snapshot", value: distance })?;
             let base = base_named(number, named, base)?;
-            take_content(reader, SnapshotId { boot: base.id.boot, number }, base)
+            take_content(reader, SnapshotId { boot: base.id.boot, number }, base, known)
         }
         WHOLE => {
             let id = SnapshotId { boot: reader.u64()?, number: reader.varint()? };
-            take_content(reader, id, &Snapshot::default())
+            take_content(reader, id, &Snapshot::default(), known)
         }
         code => Err(DecodeError::UnknownNumber { what: "form of a snapshot", code: u64::from(code) }),
     }
@@ -207,7 +224,12 @@ fn check_unchanged<'b>(bytes: &[u8], base: Option<&'b Snapshot>) -> Result<&'b S
     base_named(number, number, base)
 }
 
-fn take_content(mut reader: Reader<'_>, id: SnapshotId, base: &Snapshot) -> Result<Snapshot, DecodeError> {
+fn take_content(
+    mut reader: Reader<'_>,
+    id: SnapshotId,
+    base: &Snapshot,
+    known: Option<&Snapshot>,
+) -> Result<Snapshot, DecodeError> {
     let flags = reader.u8()?;
     if flags & !(FLAG_DIGEST | FLAG_INVALID | FLAG_INTERVALS) != 0
         || flags & (FLAG_INVALID | FLAG_INTERVALS) == FLAG_INTERVALS
@@ -218,16 +240,25 @@ fn take_content(mut reader: Reader<'_>, id: SnapshotId, base: &Snapshot) -> Resu
     let csn = CommitNumber(reader.distance(base.csn.0)?);
     let origin = read_pointer.0 >> 8;
     let mut in_progress = base.in_progress.clone();
-    take_chunks(&mut reader, origin, &mut in_progress)?;
+    take_chunks(&mut reader, origin, |number, words| in_progress.put_chunk(number, words))?;
     let mut invalid = Arc::clone(&base.invalid);
     if flags & FLAG_INVALID != 0 {
-        let mut set =
-            InvalidSet { version: reader.distance(base.invalid.version)?, ..InvalidSet::clone(&base.invalid) };
-        take_chunks(&mut reader, origin, &mut set.pointers)?;
+        let version = reader.distance(base.invalid.version)?;
+        let known = known.filter(|known| known.id.boot == id.boot && known.invalid.version == version);
+        let mut set = if known.is_some() {
+            InvalidSet::default()
+        } else {
+            InvalidSet { version, ..InvalidSet::clone(&base.invalid) }
+        };
+        take_chunks(&mut reader, origin, |number, words| {
+            if known.is_none() {
+                set.pointers.put_chunk(number, words);
+            }
+        })?;
         if flags & FLAG_INTERVALS != 0 {
             set.intervals = take_intervals(&mut reader)?;
         }
-        invalid = Arc::new(set);
+        invalid = known.map_or_else(|| Arc::new(set), |known| Arc::clone(&known.invalid));
     }
     let snapshot = Snapshot { id, read_pointer, csn, in_progress, invalid };
     if flags & FLAG_DIGEST != 0 {
@@ -240,7 +271,7 @@ fn take_content(mut reader: Reader<'_>, id: SnapshotId, base: &Snapshot) -> Resu
     Ok(snapshot)
 }
 
-fn take_chunks(reader: &mut Reader<'_>, origin: u64, set: &mut PointerSet) -> Result<(), DecodeError> {
+fn take_chunks(reader: &mut Reader<'_>, origin: u64, mut put: impl FnMut(u64, ChunkWords)) -> Result<(), DecodeError> {
     let mut last: Option<u64> = None;
     loop {
         let header = reader.varint()?;
@@ -258,7 +289,7 @@ fn take_chunks(reader: &mut Reader<'_>, origin: u64, set: &mut PointerSet) -> Re
         };
         let number = number.filter(|number| *number <= CHUNK_NUMBER_MAX).ok_or(out_of_range)?;
         last = Some(number);
-        set.put_chunk(number, take_words(reader, header)?);
+        put(number, take_words(reader, header)?);
     }
 }
 

@@ -260,3 +260,19 @@ fn an_invalid_transaction_takes_few_bytes_on_the_wire() {
         assert_eq!((read.invalid.len(), read.digest()), (TRANSACTIONS, whole.digest()));
     }
 }
+
+#[test]
+fn known_invalid_set_of_the_same_version_is_shared() {
+    let snapshot = |boot, number, version, invalid: std::ops::Range<u64>| {
+        let invalid = InvalidSet { version, pointers: invalid.map(WritePointer).collect(), intervals: Vec::new() };
+        Arc::new(Snapshot { id: SnapshotId { boot, number }, invalid: Arc::new(invalid), ..Snapshot::default() })
+    };
+    let (base, new, mut bytes) = (snapshot(1, 1, 1, 1..900), snapshot(1, 70, 2, 600..900), Vec::new());
+    encode_snapshot(&mut bytes, &new, Some(&base));
+    for (known, is_shared) in
+        [(snapshot(1, 2, 2, 600..900), true), (snapshot(2, 2, 2, 5..6), false), (base.clone(), false)]
+    {
+        let decoded = SnapshotBytes(&bytes).decode_beside(Some(&base), Some(&known)).unwrap();
+        assert_eq!((&decoded.invalid, Arc::ptr_eq(&decoded.invalid, &known.invalid)), (&new.invalid, is_shared));
+    }
+}

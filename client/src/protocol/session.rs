@@ -573,7 +573,7 @@ fn decode_newest(
     request: &Pending,
     greatest: &mut CommitNumber,
 ) -> Result<Arc<Snapshot>, ProtocolError> {
-    let snapshot = bytes.decode(request.base.as_ref()).inspect_err(|_| *current = None)?;
+    let snapshot = bytes.decode_beside(request.base.as_ref(), current.as_deref()).inspect_err(|_| *current = None)?;
     let (csn, known) = (snapshot.csn, request.holds);
     if csn < known {
         return Err(ProtocolError::SnapshotWentBack { csn, known });

@@ -407,7 +407,7 @@ class Session:
 
     def read_snapshot(self, reply: Reader, base: Optional[Snapshot], csn_before: int) -> Snapshot:
         try:
-            snapshot = read_snapshot(reply, base)
+            snapshot = read_snapshot(reply, base, self._base)
         except Mismatch:
             self._base = None
             raise

@@ -132,7 +132,7 @@ class Snapshot:
             digest = ((digest << 23 | digest >> 41) & _64 ^ part) * _GOLDEN & _64
         return digest
 
-    def _changed(self, reader: Reader) -> None:
+    def _changed(self, reader: Reader, known: Optional[Snapshot]) -> None:
         """Applies the content of a reply, whose values are relative to the current ones."""
         flags = reader.u8()
         if flags & ~7 or flags & 6 == 4:
@@ -143,7 +143,13 @@ class Snapshot:
         self.in_progress = self.in_progress.changed(reader, near)
         if flags & 2:
             self._invalid_version += reader.zigzag()
-            self.invalid = self.invalid.changed(reader, near)
+            if known is not None and (known.boot, known._invalid_version) == (self.boot, self._invalid_version):
+                # Every request in flight gets the same change, which after a truncation is large.
+                while header := reader.varint():
+                    _bits(reader, header & 3)
+                self.invalid = known.invalid
+            else:
+                self.invalid = self.invalid.changed(reader, near)
         if flags & 4:
             end, intervals = 0, []
             for _ in range(reader.varint()):
@@ -155,8 +161,8 @@ class Snapshot:
             raise Mismatch("the digest of a snapshot does not match")
 
 
-def read_snapshot(reader: Reader, base: Optional[Snapshot]) -> Snapshot:
-    """The snapshot in a reply to a request that named `base`."""
+def read_snapshot(reader: Reader, base: Optional[Snapshot], known: Optional[Snapshot] = None) -> Snapshot:
+    """The snapshot in a reply to a request that named `base`. It shares the invalid set of `known`, if that is the same."""
     kind = reader.u8()
     if kind == 2:
         snapshot = Snapshot(reader.u64(), reader.varint())
@@ -170,5 +176,5 @@ def read_snapshot(reader: Reader, base: Optional[Snapshot]) -> Snapshot:
             return base
         snapshot = base._copy()
         snapshot.number = number
-    snapshot._changed(reader)
+    snapshot._changed(reader, known)
     return snapshot
