@@ -98,18 +98,22 @@ mutant "a bulk releases a bucket before its stores are seen" bulk_and_single_com
     'store(mark << 1, Ordering::Release);' 'store(mark << 1, Ordering::Relaxed);'
 mutant "a bulk passes over a claimed bucket" bulk_and_single_commit_have_one_winner conflict/bulk.rs \
     'if is_among(covered(at), id) {' 'if is_among(covered(at), id) || true {'
-mutant "a turn takes its pointers before its snapshot" turns_side_by_side_keep_the_laws sequencer/begins.rs \
+mutant "a turn takes its pointers before its snapshot" turns_side_by_side_begin_apart sequencer/begins.rs \
     'Ok((entry, self.pointers.take(slot, count)?))' \
     'let (_, block) = (entry, self.pointers.take(slot, count)?); Ok((self.current.load(&guard), block))'
-mutant "a turn takes its pointers in two steps" turns_side_by_side_keep_the_laws pointers.rs \
-    'self.next.update().fetch_add(u64::from(count), Ordering::Relaxed);' \
+mutant "a turn takes its pointers in two steps" turns_side_by_side_begin_apart pointers.rs \
+    'self.next.update().fetch_add(u64::from(count), Ordering::Release);' \
     'self.next().0; self.next.update().store(first + u64::from(count), Ordering::Relaxed);'
-mutant "a turn passes over another turn's bucket" turns_side_by_side_keep_the_laws conflict/bulk.rs \
+mutant "a turn passes over another turn's bucket" turns_side_by_side_have_one_winner conflict/bulk.rs \
     'if is_among(covered(at), id) {' 'if is_among(covered(at), id) || true {'
 mutant "a worker's tick jumps before it takes the lock" workers_tick_is_logged_before_its_pointers pointers.rs \
     'let mut ticks = self.ticks.lock().unwrap_or_else(PoisonError::into_inner);
             ticks.extend(self.tick(now_ms));' \
     'let tick = self.tick(now_ms); self.ticks.lock().unwrap().extend(tick);'
+mutant "a pointer is seen before its slot" a_taken_pointer_has_its_ticket pointers.rs \
+    'fetch_add(u64::from(count), Ordering::Release);' 'fetch_add(u64::from(count), Ordering::Relaxed);'
+mutant "a refused transaction is settled" settle_and_refusal_have_one_order sequencer.rs \
+    'Hold::Held(held) if held.was_refused() => None,' 'Hold::Held(held) if held.was_refused() && false => None,'
 mutant "a doorbell is rung before its news is seen" doorbell_loses_no_news doorbell.rs \
     'swap(RUNG, Ordering::Release)' 'swap(RUNG, Ordering::Relaxed)'
 mutant "a thread sleeps although its doorbell was rung" doorbell_loses_no_news doorbell.rs \

@@ -13,7 +13,7 @@
 //! | field | written by | read by | ordering |
 //! |---|---|---|---|
 //! | `ticks` | ticking threads; the publisher empties it | the publisher | its lock, which also covers the jump |
-//! | `next` | allocating and ticking threads | the same | Relaxed: read-modify-write on one counter suffices |
+//! | `next` | allocating and ticking threads | the same | Release/Acquire: a taken pointer has its slot |
 //! | `end` | the publisher | allocating threads | Relaxed: it only grows, so a stale value only refuses more |
 
 use std::sync::PoisonError;
@@ -49,8 +49,9 @@ impl Pointers {
     pub(crate) fn take<'r>(&self, slot: Reserved<'r>, count: u32) -> Result<Block<'r>, Full> {
         // Check first, so that any number of refused begins consumes no pointers.
         self.check_end(self.next.load(Ordering::Relaxed), count)?;
-        // Relaxed: the caller's snapshot load provides the ordering; see [`crate::pointers`].
-        let first = self.next.update().fetch_add(u64::from(count), Ordering::Relaxed);
+        // The caller's snapshot load orders the pointers; see [`crate::pointers`]. Release: a fence that sees this
+        // pointer taken also sees its slot.
+        let first = self.next.update().fetch_add(u64::from(count), Ordering::Release);
         // From here on the block reports itself when it is dropped.
         let block = Block { slot: Some(slot), first: WritePointer(first), count };
         self.check_end(first, count)?;
@@ -89,7 +90,7 @@ impl Pointers {
     }
 
     pub(crate) fn next(&self) -> WritePointer {
-        WritePointer(self.next.load(Ordering::Relaxed))
+        WritePointer(self.next.load(Ordering::Acquire))
     }
 
     pub(crate) fn end(&self) -> WritePointer {

@@ -596,8 +596,21 @@ impl Sequencer {
         self.end(tx, |_| Some(cause))
     }
 
+    /// Ends the doubt about a transaction: an open one becomes invalid. `None`, and nothing changes, if its commit was
+    /// refused: that is final, and its client may still roll back.
+    pub fn settle(&self, tx: WritePointer) -> Option<End> {
+        match self.table.hold(tx) {
+            Hold::Held(held) if held.was_refused() => None,
+            hold => Some(self.end_held(tx, hold, |_| Some(InvalidCause::Settled))),
+        }
+    }
+
     fn end(&self, tx: WritePointer, cause: impl FnOnce(&Held<'_>) -> Option<InvalidCause>) -> End {
-        let held = match self.table.hold(tx) {
+        self.end_held(tx, self.table.hold(tx), cause)
+    }
+
+    fn end_held(&self, tx: WritePointer, hold: Hold<'_>, cause: impl FnOnce(&Held<'_>) -> Option<InvalidCause>) -> End {
+        let held = match hold {
             Hold::Held(held) => held,
             Hold::Ended(ticket) => return End::Ending { ticket },
             Hold::Absent => return End::Unknown,

@@ -380,36 +380,88 @@ fn bulk_and_single_commit_have_one_winner() {
     });
 }
 
-/// A thread's turn: two owners begin with one reservation, and commit with another. Returns the block and the outcomes.
-fn turn(sequencer: &Sequencer, owners: [u64; 2], ids: [u64; 2]) -> Result<(Begun, Vec<bool>), String> {
+/// Begins for two owners with one reservation, and returns the first pointer.
+fn begin_turn(sequencer: &Sequencer, owners: [u64; 2]) -> Result<Begun, String> {
     let begun = sequencer.begin_bulk(NOW, &BeginOptions::default(), &owners.map(|owner| (1, owner.into()))).unwrap();
-    let [a, b] = [0, 1].map(|offset| WritePointer(begun.first.0 + offset));
-    ensure(a > begun.snapshot.read_pointer, || format!("write pointer {a} is not above its read pointer"))?;
-    let found = [a, b].map(|tx| sequencer.view(tx).map(|open| open.owner));
-    ensure(found == owners.map(Some), || format!("the owners are {found:?}"))?;
-    Ok((begun, commit_in_bulk(sequencer, &[(a, &[ids[0]]), (b, &[ids[1]])])))
+    ensure(begun.first > begun.snapshot.read_pointer, || format!("{} is not above its read pointer", begun.first))?;
+    Ok(begun)
 }
 
-/// Never: two turns that share a pointer, mix up owners, lose a commit number, or both win an ID on one snapshot.
+/// Never: two turns that share a pointer or mix up owners, or one whose snapshot is newer than its pointers.
 #[test]
-fn turns_side_by_side_keep_the_laws() {
-    model(2, &["one after the other", "one winner"], || {
-        let (sequencer, mut harness) = harness(Limits { conflict_index_bytes: 256, ..limits() });
+fn turns_side_by_side_begin_apart() {
+    model(2, &["began on the newer snapshot", "began on the older snapshot"], || {
+        let (sequencer, mut harness) = harness(limits());
         let other = thread::spawn({
             let sequencer = sequencer.clone();
-            move || turn(&sequencer, [3, 4], [3, 1])
+            move || begin_turn(&sequencer, [3, 4])
         });
-        let mine = turn(&sequencer, [1, 2], [1, 2]);
+        let (mine, _) = sequencer.timestamps(2).unwrap();
         harness.publish();
+        let theirs = other.join().unwrap()?;
+        ensure(mine.0.abs_diff(theirs.first.0) == 2, || "the blocks overlap".to_owned())?;
+        let owners = [0, 1].map(|offset| sequencer.view(WritePointer(theirs.first.0 + offset)).map(|open| open.owner));
+        ensure(owners == [Some(3), Some(4)], || format!("the owners are {owners:?}"))?;
+        Ok(if theirs.snapshot.read_pointer.0 == 0 {
+            "began on the older snapshot"
+        } else {
+            "began on the newer snapshot"
+        })
+    });
+}
+
+/// Never: two turns that both win an ID on one snapshot, or that lose a commit number.
+#[test]
+fn turns_side_by_side_have_one_winner() {
+    model(2, &["the first turn", "the second turn"], || {
+        let (sequencer, mut harness) = harness(Limits { conflict_index_bytes: 256, ..limits() });
+        let [a, c] = [begin_turn(&sequencer, [1, 2])?.first, begin_turn(&sequencer, [3, 4])?.first];
+        harness.publish();
+        let other = thread::spawn({
+            let sequencer = sequencer.clone();
+            move || commit_in_bulk(&sequencer, &[(c, &[3]), (WritePointer(c.0 + 1), &[1])])
+        });
+        let mine = commit_in_bulk(&sequencer, &[(a, &[1]), (WritePointer(a.0 + 1), &[2])]);
         let theirs = other.join().unwrap();
-        let ((mine, my_wins), (theirs, their_wins)) = (mine?, theirs?);
         harness.publish();
         every_number_has_its_commit(&harness)?;
-        ensure(mine.first.0.abs_diff(theirs.first.0) == 2, || "the blocks overlap".to_owned())?;
-        match ([my_wins, their_wins].concat().iter().filter(|won| **won).count(), theirs.snapshot.csn.0) {
-            (3, 0) => Ok("one winner"),
-            (4, 2) => Ok("one after the other"),
-            other => Err(format!("commits and snapshot: {other:?}")),
+        match (&mine[..], &theirs[..]) {
+            ([true, true], [true, false]) => Ok("the first turn"),
+            ([false, true], [true, true]) => Ok("the second turn"),
+            both => Err(format!("not one winner: {both:?}")),
+        }
+    });
+}
+
+/// Never: a fence that sees a pointer as taken, and then a next ticket that is not above that begin's.
+#[test]
+fn a_taken_pointer_has_its_ticket() {
+    model(2, &["not taken yet", "taken"], || {
+        let (sequencer, harness) = harness(limits());
+        let other = thread::spawn(move || sequencer.timestamps(1).unwrap());
+        thread::yield_now();
+        let (pointer, ticket) = (harness.publisher.next_pointer(), harness.publisher.next_ticket());
+        let (_, theirs) = other.join().unwrap();
+        ensure(pointer.0 == FIRST || ticket > theirs, || "a pointer without its ticket".to_owned())?;
+        Ok(if pointer.0 == FIRST { "not taken yet" } else { "taken" })
+    });
+}
+
+/// Never: a commit that is refused for a conflict, and a settle that invalidates its transaction.
+#[test]
+fn settle_and_refusal_have_one_order() {
+    model(2, &["refused", "settled"], || {
+        let (sequencer, _harness) = harness(limits());
+        let [winner, tx] = [(); 2].map(|()| begin(&sequencer).first);
+        assert!(matches!(commit(&sequencer, winner, &[1]), Decision::Committed { .. }));
+        let other = thread::spawn({
+            let sequencer = sequencer.clone();
+            move || commit(&sequencer, tx, &[1])
+        });
+        match (sequencer.settle(tx), other.join().unwrap()) {
+            (None, Decision::Refused { .. }) => Ok("refused"),
+            (Some(End::Ended { .. }), Decision::Ending { .. }) => Ok("settled"),
+            both => Err(format!("no serial order gives {both:?}")),
         }
     });
 }

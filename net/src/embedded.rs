@@ -337,7 +337,7 @@ impl Embedded {
     /// If the log failed or is full.
     pub fn settle(&self, tx: WritePointer) -> Result<Status, EmbeddedError<Full>> {
         let shared = self.inner.shared.check_process()?;
-        if shared.core.look(tx) == Some(Status::Refused) {
+        let Some(end) = shared.core.settle(tx) else {
             // The refusal is final and the client may still roll back. It may be newer than the group in flight, so
             // wait for every decision so far.
             let last = shared.lock_writer()?.group_commit.last_ticket();
@@ -345,8 +345,8 @@ impl Embedded {
             // An end that was decided meanwhile is not durable, and must not be reported.
             let status = shared.status(tx);
             return Ok(if status == Status::Deciding { Status::Refused } else { status });
-        }
-        match shared.core.invalidate(tx, InvalidCause::Settled) {
+        };
+        match end {
             End::Unknown => Ok(shared.status(tx)),
             end => shared.ended(tx, end),
         }

@@ -36,7 +36,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustc_hash::FxHashSet;
-use rustix::event::{PollFd, PollFlags, Timespec};
 use seriatim_core::Sequencer;
 use seriatim_quorum::{Activity, ReplicatedLog};
 use seriatim_wal::Storage;
@@ -185,6 +184,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         // Storage in memory completes at once.
         if self.handler.group_commit.in_flight.is_some() && self.publish()? {
             self.submit()?;
+            self.note_unannounced_write();
         }
         self.send_to_members();
         if self.reply() {
@@ -202,6 +202,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             self.handler.group_commit.log.due_in(self.now.monotonic),
             self.sliced_due_in(),
             self.workers_due_in(),
+            self.handler.images_due_in(),
             (self.handler.group_commit.has_backlog || self.has_more_orphans).then_some(Duration::ZERO),
         ];
         let due = due.into_iter().flatten().fold(TURN_MAX, Duration::min);
@@ -233,12 +234,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             Wait::Sleep => return due,
             // The kernel's thread that completes the sync may be waiting for this processor.
             Wait::Poll => std::thread::yield_now(),
-            Wait::Nap => {
-                let Some(log) = self.handler.group_commit.log().wake_fd() else { return due };
-                let nap = Timespec { tv_sec: 0, tv_nsec: NAP.subsec_nanos().into() };
-                // However it ends, the turn looks for requests and for the sync.
-                let _ = rustix::event::poll(&mut [PollFd::new(&log, PollFlags::IN)], Some(&nap));
-            }
+            Wait::Nap => std::thread::sleep(NAP),
         }
         Duration::ZERO
     }

@@ -13,6 +13,7 @@ mod admin;
 mod begins;
 mod commits;
 mod held;
+mod images;
 mod injected_bugs;
 mod listing;
 mod log_view;
@@ -77,7 +78,7 @@ pub(crate) struct Handler<L> {
     unpublished: listing::UnpublishedBegins,
     slow_commits: LogLimiter,
     hot_spot: HotSpot,
-    images: Vec<admin::HeldImage>,
+    images: Vec<images::HeldImage>,
     last_image: u64,
 }
 
@@ -397,14 +398,13 @@ impl<S: Storage> RequestHandler<S> {
     }
 
     fn settle(&self, tx: WritePointer, latest: &mut LatestTicket) -> Result<Answer<Status>, Full> {
-        if self.group_commit.core().look(tx) == Some(Status::Refused) {
-            // The refusal is final and the client may still roll back, so there is no doubt to settle.
-            self.wait_for_all(latest);
-            return Ok(Answer::Lookup(tx));
-        }
-        match self.group_commit.core().invalidate(tx, InvalidCause::Settled) {
-            End::Unknown => Ok(self.status_not_open(tx, latest)),
-            end => end_answer(end, tx, latest),
+        match self.group_commit.core().settle(tx) {
+            None => {
+                self.wait_for_all(latest);
+                Ok(Answer::Lookup(tx))
+            }
+            Some(End::Unknown) => Ok(self.status_not_open(tx, latest)),
+            Some(end) => end_answer(end, tx, latest),
         }
     }
 
@@ -469,10 +469,18 @@ impl<S: Storage> RequestHandler<S> {
         self.unpublished = Default::default();
     }
 
-    /// As [`Handler::release_held`], and also the replies of fences.
+    /// As [`Handler::release_held`], and also the replies of fences and images.
     pub fn release(&mut self, now: Now, mut deliver: impl FnMut(ConnectionId, &mut dyn FnMut(&mut Vec<u8>))) {
         self.release_held(now, &mut deliver);
         self.release_fences(now, &mut deliver);
+        self.release_images(now, &mut deliver);
+    }
+}
+
+fn resolve<T>(answer: Answer<Result<T, CommitError>>, group_commit: &impl LogView) -> Result<T, CommitError> {
+    match answer {
+        Answer::Known(known) => known,
+        Answer::Lookup(tx) => Err(CommitError::NotInProgress { tx, ended: group_commit.published().status(tx) }),
     }
 }
 

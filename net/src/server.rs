@@ -43,6 +43,8 @@ const START_RETRY_EVERY: Duration = Duration::from_millis(20);
 /// Maximum number of deciding threads.
 const THREADS_MAX: usize = 64;
 
+type ServerPipeline = Pipeline<Box<dyn Network + Send>, SystemClock, Box<dyn Storage>, NoBugs>;
+
 /// Puts a wrapper around a storage.
 type Wrap<'a> = &'a dyn Fn(Box<dyn Storage>) -> Box<dyn Storage>;
 
@@ -180,7 +182,7 @@ pub struct Server {
     #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the admin port"))]
     internal: InternalAccess,
     store: seriatim_wire::SequencerId,
-    pipeline: Box<Pipeline<Box<dyn Network + Send>, SystemClock, Box<dyn Storage>, NoBugs>>,
+    pipeline: Box<ServerPipeline>,
     /// Deciding threads, and their maximum.
     threads: usize,
     threads_max: usize,
@@ -286,7 +288,10 @@ impl Server {
         // The sockets of I/O threads cannot move to a worker.
         let threads_max = if options.io_threads == 0 { THREADS_MAX } else { 1 };
         let cores = std::thread::available_parallelism().map_or(1, usize::from);
-        pipeline.adapt_waits(cores > 1);
+        // I/O threads get their orders only when the loop sleeps.
+        if options.io_threads == 0 {
+            pipeline.adapt_waits(cores > 1);
+        }
         Ok(Server {
             address,
             stop,
@@ -327,7 +332,7 @@ impl Server {
         self.durable
     }
 
-    /// A description of the I/O method that writes the log.
+    /// A description of the I/O method that wrote the log at the start.
     pub fn write_path(&self) -> &str {
         &self.write_path
     }
@@ -369,7 +374,7 @@ impl Server {
     /// Keeps the event loop from busy-polling for the end of a fast sync and for the next request of a quick client. By
     /// default it does so while that pays, if there is more than one core.
     pub fn disable_busy_poll(&mut self) {
-        self.pipeline.adapt_waits(false);
+        self.pipeline.disable_busy_poll();
     }
 
     /// The number of deciding threads.

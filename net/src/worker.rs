@@ -28,8 +28,7 @@ use crate::clock::{Clock, Now};
 use crate::monitoring::counts::Counts;
 use crate::request_handler::{Handler, Replies, Taken, Turn};
 use crate::transport::connection::{Connection, Connections, SMALL_BYTES};
-use crate::transport::network::{ConnectionId, Network, ReadOutcome};
-use crate::transport::sockets::Detached;
+use crate::transport::network::{ConnectionId, Detached, Network, ReadOutcome};
 use link::{RemoteLog, Shared, View};
 
 /// A connection that has sent nothing for this long, or up to twice as long, returns to the event loop: 100 ms.

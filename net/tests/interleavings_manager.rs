@@ -10,7 +10,7 @@ use seriatim_core::{
     BeginOptions, Changes, CommitError, CommitNumber, InvalidCause, Kind, Status, Submission, WritePointer,
 };
 use seriatim_net::ConnectionId;
-use seriatim_wire::{Fenced, Op, Reply, Truncated, request};
+use seriatim_wire::{Fenced, ImageRequest, Op, Reply, Truncated, request};
 
 const MS: Duration = Duration::from_millis(1);
 
@@ -501,4 +501,25 @@ fn check_and_checkpoint_report_only_durable_refusals() {
     let client = harness.connect(7);
     assert_eq!(harness.status_by(client, Op::Status, late), expired);
     assert_eq!(harness.status_by(client, Op::Status, refused), Status::Refused);
+}
+
+#[test]
+fn large_image_arrives_later_and_its_reader_may_leave() {
+    let mut machine = Machine::new();
+    machine.options.limits.open_max = 1 << 16;
+    let mut server = machine.start();
+    let [reader, leaver, client] = [1, 2, 3].map(|session| server.connect(session));
+    server.send_begin(client, BeginOptions::default(), 1 << 15);
+    server.settle_down();
+    let first_page = |out: &mut Vec<u8>, id| request::image(out, id, ImageRequest { number: 0, offset: 0 });
+    server.send(leaver, first_page);
+    server.disconnect(leaver);
+    server.turn();
+    assert!(server.is_closed(leaver));
+    let image = server.send(reader, first_page);
+    while !server.has_reply(reader, image) {
+        server.turn();
+    }
+    let total = server.reply(reader, image, |reply| if let Reply::Image(page) = reply { page.total } else { 0 });
+    assert!(total > Some(1 << 18), "{total:?}");
 }

@@ -29,6 +29,9 @@ use crate::segment::{Origin, SegmentFlags};
 use crate::segments::{Place, Segments};
 use crate::storage::{Buffer, Content, Finished, Job, SegmentWrite, Storage, Wait, is_out_of_space};
 
+/// Writes an image file with this content.
+type ImageWriter = Box<dyn FnOnce(&mut dyn io::Write, &[u8]) -> io::Result<()> + Send>;
+
 /// Attempts of one [`Log::wait`] to write a group for which the disk has no space: about 3 s.
 const FULL_DISK_ATTEMPTS: u32 = 30;
 
@@ -277,6 +280,12 @@ impl<S: Storage> Log<S> {
         content: impl FnOnce(&mut dyn io::Write) -> io::Result<()>,
     ) -> io::Result<()> {
         self.image_header(self.durable).write(out, content)
+    }
+
+    /// As [`Log::write_image`] for the records that are durable now, to be called later or on another thread.
+    pub fn image_writer(&self) -> ImageWriter {
+        let header = self.image_header(self.durable);
+        Box::new(move |out, content| header.write(out, |out| out.write_all(content)))
     }
 
     fn image_header(&self, covers: Lsn) -> ImageHeader {

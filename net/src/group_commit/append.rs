@@ -16,6 +16,8 @@ impl<S: Storage> GroupCommit<S> {
         if self.log.open_len() == 0 {
             self.start_group();
         }
+        // Other threads may fill the ring as fast as it is drained.
+        let end = self.publisher.next_ticket();
         loop {
             while let Some((ticket, decided)) = self.queued.pop_front() {
                 match &decided {
@@ -32,7 +34,9 @@ impl<S: Storage> GroupCommit<S> {
                 }
             }
             let queued = &mut self.queued;
-            self.publisher.drain_decided(DRAIN_EVENTS, |ticket, decided| enqueue(queued, ticket, decided));
+            if self.publisher.drained_to() < end {
+                self.publisher.drain_decided(DRAIN_EVENTS, |ticket, decided| enqueue(queued, ticket, decided));
+            }
             // The drained events may name pointers beyond a worker's tick.
             self.publisher
                 .take_ticks()
@@ -101,7 +105,7 @@ impl<S: Storage> GroupCommit<S> {
         self.slices.is_in_open_group = false;
     }
 
-    /// Once the ring is empty, skips tickets that have no event, such as that of a begin that was refused late.
+    /// Once all drained events are appended, skips tickets that have no event, such as that of a begin that was refused late.
     fn skip_unused_tickets(&mut self) {
         self.appended_to = self.publisher.drained_to().0;
         if self.log.open_len() == 0 && !self.log.is_prepared() {

@@ -87,11 +87,17 @@ impl<S: Storage> GroupCommit<S> {
 
     /// The published state as a whole image file. Copies all of it.
     pub(crate) fn image_file(&self) -> Vec<u8> {
-        let mut file = Vec::new();
-        self.log()
-            .write_image(&mut file, |out| out.write_all(&self.published().save_image()))
-            .expect("writing to a Vec cannot fail");
-        file
+        self.image_builder()()
+    }
+
+    /// A function that returns [`Self::image_file`] as it is now. Only the call takes long.
+    pub(crate) fn image_builder(&self) -> Box<dyn FnOnce() -> Vec<u8> + Send> {
+        let (write, state) = (self.log().image_writer(), self.published().clone());
+        Box::new(move || {
+            let mut file = Vec::new();
+            write(&mut file, &state.save_image()).expect("writing to a Vec cannot fail");
+            file
+        })
     }
 
     /// Updates the gauges of the sequencer and its log, without scanning anything.

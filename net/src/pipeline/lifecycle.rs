@@ -156,6 +156,10 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         (self.waiting.may_nap, self.waiting.may_poll) = (true, may_poll);
     }
 
+    pub(crate) fn disable_busy_poll(&mut self) {
+        self.waiting.may_poll = false;
+    }
+
     /// The metrics, which any thread may read.
     pub fn counts(&self) -> Arc<Counts> {
         self.handler.counts.clone()

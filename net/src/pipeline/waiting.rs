@@ -25,6 +25,8 @@ const PREEMPTED: Duration = Duration::from_micros(500);
 const PAUSES: (Duration, Duration) = (Duration::from_millis(4), Duration::from_secs(1));
 /// Length of a nap.
 pub(super) const NAP: Duration = Duration::from_micros(50);
+/// Load from which the loop naps, in percent. It is low, because time in a run queue counts as idle.
+const NAP_LOAD_MIN: u32 = 25;
 /// A sync that is overdue by more than this waits for the disk, not for a processor.
 const NAPS_END: Duration = Duration::from_millis(5);
 
@@ -49,6 +51,8 @@ pub(super) struct Waiting {
     usual_sync: Duration,
     /// The end of the last turn that had work; `None` during such a turn.
     idle_since: Option<Duration>,
+    /// The last wait brought requests.
+    had_requests: bool,
     quick: u32,
     paused_until: Duration,
     pause: Duration,
@@ -59,7 +63,6 @@ pub(super) struct Waiting {
 impl Waiting {
     /// Chooses how to wait. `write` is the start of the write in flight.
     pub fn choose(&mut self, now: Duration, write: Option<Duration>) -> Wait {
-        let is_after_work = self.idle_since.is_none();
         let idle_since = *self.idle_since.get_or_insert(now);
         let (usual, writing) = (self.usual_sync, write.map(|from| now.saturating_sub(from)));
         let pays = match writing {
@@ -70,15 +73,20 @@ impl Waiting {
             pays && self.may_poll && !self.has_workers && self.meter.load < LOAD_MAX && now >= self.paused_until;
         self.polled_at = polls.then_some(now);
         let is_overdue = writing.is_some_and(|writing| (2 * usual..2 * usual + NAPS_END).contains(&writing));
-        match polls {
-            true => Wait::Poll,
-            false if is_overdue && is_after_work && self.may_nap => Wait::Nap,
-            false => Wait::Sleep,
+        if polls {
+            return Wait::Poll;
         }
+        if is_overdue && self.had_requests && self.may_nap && self.meter.load >= NAP_LOAD_MIN {
+            // Requests may be waiting, so a nap is not idle time.
+            self.idle_since = None;
+            return Wait::Nap;
+        }
+        Wait::Sleep
     }
 
     /// Notes the end of a wait. `is_writing`: a write was in flight.
     pub fn woke(&mut self, now: Duration, has_requests: bool, is_writing: bool) {
+        self.had_requests = has_requests;
         if self.polled_at.take().is_some_and(|at| now.saturating_sub(at) >= PREEMPTED) {
             let is_calm = now > self.paused_until + PAUSES.1;
             self.pause = if is_calm { PAUSES.0 } else { (2 * self.pause).clamp(PAUSES.0, PAUSES.1) };
@@ -173,11 +181,14 @@ mod tests {
     #[test]
     fn requests_make_naps_only_while_a_sync_is_overdue() {
         let mut waiting = with_syncs_of(500);
+        waiting.meter.load = NAP_LOAD_MIN;
         let after_request = |now| {
             waiting.woke(US(now), true, true);
             waiting.choose(US(now), Some(US(0)))
         };
         assert_eq!([999, 1_000, 5_999, 6_000].map(after_request), [Wait::Sleep, Wait::Nap, Wait::Nap, Wait::Sleep]);
+        waiting.woke(US(2_000), false, true);
+        assert_eq!(waiting.choose(US(2_000), Some(US(0))), Wait::Sleep, "without requests it sleeps anyway");
     }
 
     #[test]

@@ -40,6 +40,8 @@ pub(super) struct Workers {
     /// A loan was made since the last recall.
     has_lent: bool,
     is_paused: bool,
+    /// The group in flight may be durable already, without a signal.
+    is_write_unannounced: bool,
     /// The `released_to` for which the workers were last rung.
     rung_to: u64,
     /// The worker that was last lent to, how many more connections it gets, and those chosen in this turn.
@@ -148,6 +150,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             lent: 0,
             has_lent: false,
             is_paused: false,
+            is_write_unannounced: false,
             rung_to: 0,
             borrower: 0,
             quota: 0,
@@ -175,8 +178,16 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// How long the event loop may sleep as far as the workers are concerned. They wake it only if it could start a write.
     pub(super) fn workers_due_in(&self) -> Option<Duration> {
         let workers = self.busy_workers()?;
-        let may_sleep = self.handler.group_commit.in_flight.is_some() || workers.shared.bell.may_sleep();
+        let may_sleep = match self.handler.group_commit.in_flight {
+            Some(_) => !workers.is_write_unannounced,
+            None => workers.shared.bell.may_sleep(),
+        };
         Some(if may_sleep { TURN_MAX_LENDING } else { Duration::ZERO })
+    }
+
+    /// Storage in memory signals nothing, so the next turn must look for the end of a write that was just started.
+    pub(super) fn note_unannounced_write(&mut self) {
+        self.workers.iter_mut().for_each(|workers| workers.is_write_unannounced = true);
     }
 
     /// After a wait: takes the returned connections, and plans this turn's loans.
@@ -191,6 +202,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         if workers.shared.has_failed.load(Ordering::Relaxed) {
             return Err(Failure::Poll("a worker has failed".to_owned()));
         }
+        workers.is_write_unannounced = false;
         let always = (workers.lending == Lending::Always).then_some(0);
         if let Some(load) = sample.or(always) {
             workers.plan(load, self.connections.len());

@@ -1,10 +1,8 @@
-//! Admin operations (truncation, store registry, fences, image downloads) and the handler's periodic maintenance.
-
-use std::time::Duration;
+//! Admin operations (truncation, store registry, fences) and the handler's periodic maintenance.
 
 use seriatim_core::{Full, WritePointer};
 use seriatim_wal::Storage;
-use seriatim_wire::{IMAGE_PAGE_BYTES_MAX, ImagePage, ImageRequest, StoreReply, StoreRequest, Truncated, reply};
+use seriatim_wire::{StoreReply, StoreRequest, Truncated, reply};
 
 use super::{LatestTicket, PendingReply, RequestHandler, overloaded};
 use crate::clock::Now;
@@ -14,24 +12,11 @@ use crate::monitoring::alarms;
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
 
-/// At most 4 images are kept for download; a further request is refused as overloaded.
-const IMAGES_MAX: usize = 4;
-/// How long an image is kept without being read: 60 s.
-const IMAGE_IDLE_MAX: Duration = Duration::from_secs(60);
-
 /// A request that waits for a fence.
 pub(super) struct FenceWaiter {
     fence: FenceId,
     connection: ConnectionId,
     request: u64,
-}
-
-/// An image that is being read page by page.
-pub(super) struct HeldImage {
-    number: u64,
-    reader: ConnectionId,
-    file: Vec<u8>,
-    read_at: Duration,
 }
 
 impl<S: Storage> RequestHandler<S> {
@@ -108,33 +93,6 @@ impl<S: Storage> RequestHandler<S> {
         });
     }
 
-    pub(super) fn image(&mut self, connection: &mut Connection, id: u64, request: &ImageRequest, now: Now) {
-        let held = self.images.iter().position(|held| held.number == request.number && held.reader == connection.id);
-        let (at, offset) = match held {
-            Some(at) => (at, request.offset),
-            None => {
-                self.images.retain(|held| held.reader != connection.id);
-                if self.images.len() == IMAGES_MAX {
-                    return overloaded(connection, id, Full::Images);
-                }
-                self.last_image += 1;
-                let (number, reader, read_at) = (self.last_image, connection.id, now.monotonic);
-                self.images.push(HeldImage { number, reader, file: self.group_commit.image_file(), read_at });
-                (self.images.len() - 1, 0)
-            }
-        };
-        let held = &mut self.images[at];
-        held.read_at = now.monotonic;
-        let total = held.file.len();
-        let start = usize::try_from(offset).unwrap_or(total).min(total);
-        let end = (start + IMAGE_PAGE_BYTES_MAX).min(total);
-        let page = ImagePage { number: held.number, total: total as u64, bytes: &held.file[start..end] };
-        reply::image(&mut connection.output, id, page);
-        if end == total {
-            self.images.swap_remove(at);
-        }
-    }
-
     /// Samples metrics and alarms, and drops abandoned image downloads.
     pub fn maintain(&mut self, now: Now) {
         self.group_commit.count(&self.counts, now);
@@ -143,12 +101,12 @@ impl<S: Storage> RequestHandler<S> {
         let core = self.group_commit.core();
         self.hot_spot.sample(&self.counts, now, || core.hot_ids(now.wall_ms).into_iter().next());
         self.sliced.forget_ended(core);
-        self.images.retain(|held| now.monotonic.saturating_sub(held.read_at) < IMAGE_IDLE_MAX);
+        self.drop_idle_images(now);
     }
 
     /// Cancels the fences and the image download of a connection that sends no more requests.
     pub fn forget(&mut self, connection: &mut Connection) {
-        self.images.retain(|held| held.reader != connection.id);
+        self.cancel_image(connection);
         let group_commit = &mut self.group_commit;
         self.fences.retain(|waiter| {
             let is_cancelled = waiter.connection == connection.id;

@@ -7,8 +7,7 @@ use seriatim_core::{
 use seriatim_wal::Storage;
 use seriatim_wire::{CommitItem, CommitItems, Pointers, reply};
 
-use super::held::resolve;
-use super::{Answer, Handler, LatestTicket, LogView, PendingReply, RequestHandler, overloaded};
+use super::{Answer, Handler, LatestTicket, LogView, PendingReply, RequestHandler, overloaded, resolve};
 use crate::clock::Now;
 use crate::transport::connection::Connection;
 

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
-use seriatim_core::{CommitError, Ticket};
+use seriatim_core::Ticket;
 use seriatim_wire::reply;
 
 use super::commits::{self, CommitAnswers};
 use super::listing::UnpublishedBegins;
-use super::{Answer, CheckpointAnswer, Handler, HeldReply, LatestTicket, LogView, PendingReply, QueuedBegin};
+use super::{Answer, CheckpointAnswer, Handler, HeldReply, LatestTicket, LogView, PendingReply, QueuedBegin, resolve};
 use crate::clock::Now;
 use crate::group_commit::checkpoint_pointer;
 use crate::transport::connection::Connection;
@@ -186,15 +186,5 @@ impl PendingReply {
             }
             PendingReply::Batch(id, answer) => reply::batch(output, id, &answer.resolve(group_commit.published())),
         }
-    }
-}
-
-pub(super) fn resolve<T>(
-    answer: Answer<Result<T, CommitError>>,
-    group_commit: &impl LogView,
-) -> Result<T, CommitError> {
-    match answer {
-        Answer::Known(known) => known,
-        Answer::Lookup(tx) => Err(CommitError::NotInProgress { tx, ended: group_commit.published().status(tx) }),
     }
 }

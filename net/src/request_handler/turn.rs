@@ -149,12 +149,17 @@ impl<L: LogView> Handler<L> {
         sets.any(|set| set.len() > large_ids)
     }
 
-    /// Aborts open SHORT transactions. At any other, the event loop decides the frame again, which is idempotent.
+    /// Aborts open SHORT transactions. If another end comes in between, the event loop decides the frame again, which is
+    /// idempotent.
     fn abort_plain(&mut self, connection: &mut Connection, id: u64, all: Pointers<'_>) -> Taken {
         let (mut latest, core) = (LatestTicket::default(), self.group_commit.core());
+        let is_plain =
+            |tx| core.view(tx).is_some_and(|open| open.kind == Kind::Short && open.status != Status::Deciding);
+        if !all.iter().all(is_plain) {
+            return Taken::No;
+        }
         for tx in all.iter() {
-            let is_short = core.view(tx).is_some_and(|open| open.kind == Kind::Short);
-            let Some(End::Ended { ticket, .. }) = is_short.then(|| core.abort(tx)) else { return Taken::No };
+            let End::Ended { ticket, .. } = core.abort(tx) else { return Taken::No };
             self.counts.aborted.add(1);
             latest.note(ticket);
         }

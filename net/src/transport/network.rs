@@ -3,13 +3,12 @@
 //! The pipeline reaches sockets through this trait alone, so the simulation runs the same pipeline over a network that
 //! exists only in memory.
 
+use std::any::Any;
 use std::io;
 use std::os::fd::RawFd;
 use std::time::Duration;
 
 use seriatim_wire::FrameBuffer;
-
-use crate::transport::sockets::Detached;
 
 /// ID of a connection. A network never reuses one.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -36,6 +35,9 @@ pub enum ReadOutcome {
     /// The client closed its side, or the connection broke. Bytes read before that are valid.
     Closed,
 }
+
+/// A socket on its way between two networks of one kind.
+pub struct Detached(pub(crate) Box<dyn Any + Send>);
 
 /// A set of non-blocking byte-stream connections.
 pub trait Network {

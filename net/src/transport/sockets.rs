@@ -18,7 +18,7 @@ use rustix::net::sockopt;
 use seriatim_wire::FrameBuffer;
 
 use crate::failure::StartError;
-use crate::transport::network::{ConnectionId, Network, NetworkEvent, ReadOutcome};
+use crate::transport::network::{ConnectionId, Detached, Network, NetworkEvent, ReadOutcome};
 #[cfg(feature = "tls")]
 use crate::transport::tls::{Identity, TlsStream};
 
@@ -71,9 +71,6 @@ struct Connection {
     /// The client has closed its side. No further event will announce the end of the stream.
     peer_ended: bool,
 }
-
-/// A socket on its way between two instances of [`Sockets`].
-pub struct Detached(Connection);
 
 /// Asks a pipeline that runs over [`Sockets`] to stop. Cheap to clone, usable from any thread.
 #[derive(Clone)]
@@ -185,9 +182,17 @@ impl Sockets {
 
     /// Releases a connection for another instance to [`adopt`](Sockets::adopt).
     pub(crate) fn hand_over(&mut self, id: ConnectionId) -> Option<Stream> {
-        let Detached(connection) = self.detach(id)?;
+        let connection = self.take(id)?;
         self.free.push(index(id));
         Some(connection.stream)
+    }
+
+    /// Removes a connection, and keeps its index reserved.
+    fn take(&mut self, id: ConnectionId) -> Option<Connection> {
+        self.connection(id)?;
+        let mut connection = self.connections[index(id)].take()?;
+        let _ = self.poll.registry().deregister(connection.stream.source());
+        Some(connection)
     }
 
     /// Takes over a connection. Its first events report input that arrived earlier.
@@ -389,13 +394,11 @@ impl Network for Sockets {
     }
 
     fn detach(&mut self, id: ConnectionId) -> Option<Detached> {
-        self.connection(id)?;
-        let mut connection = self.connections[index(id)].take()?;
-        let _ = self.poll.registry().deregister(connection.stream.source());
-        Some(Detached(connection))
+        Some(Detached(Box::new(self.take(id)?)))
     }
 
-    fn attach(&mut self, Detached(connection): Detached) -> io::Result<()> {
+    fn attach(&mut self, Detached(socket): Detached) -> io::Result<()> {
+        let connection: Connection = *socket.downcast().map_err(|_| io::ErrorKind::InvalidInput)?;
         let index = index(connection.id);
         if self.connections.len() <= index {
             self.connections.resize_with(index + 1, || None);

@@ -18,7 +18,9 @@ const MISSES: u32 = 4;
 const FIRST_TRIAL: Duration = Duration::from_secs(1);
 /// The pause after a trial: at least this long, and this many times what the trial has cost.
 const ROUTINE_PAUSE: (Duration, u32) = (Duration::from_secs(5), 2_000);
-/// The same before a trial that slow writes call for.
+/// Writes between two routine trials, at least, which keeps those of the trials under a thousandth.
+const ROUTINE_WRITES: u32 = 10_000;
+/// The same as [`ROUTINE_PAUSE`] before a trial that slow writes call for.
 const SLOW_PAUSE: (Duration, u32) = (Duration::from_millis(100), 200);
 /// A stall during a trial postpones the next one by at most this long.
 const PAUSE_MAX: Duration = Duration::from_secs(600);
@@ -31,6 +33,7 @@ pub(crate) struct Chooser {
     /// The lowest median since the last trial.
     usual: Duration,
     routine_at: Duration,
+    routine_in_writes: u32,
     slow_at: Duration,
     trial: Option<Trial>,
     /// The last change: the method that lost, and its median.
@@ -57,6 +60,7 @@ impl Chooser {
             window: Vec::with_capacity(WINDOW),
             usual: Duration::MAX,
             routine_at: FIRST_TRIAL,
+            routine_in_writes: 0,
             slow_at: Duration::ZERO,
             trial: None,
             replaced: None,
@@ -78,13 +82,15 @@ impl Chooser {
 
     fn watch(&mut self, took: Duration, now: Duration) -> Option<Trial> {
         self.window.push(took);
+        self.routine_in_writes = self.routine_in_writes.saturating_sub(1);
         if self.window.len() < WINDOW {
             return None;
         }
         let median = *self.window.select_nth_unstable(WINDOW / 2).1;
         self.window.clear();
         self.usual = self.usual.min(median);
-        let is_due = now >= self.routine_at || (median > 2 * self.usual && now >= self.slow_at);
+        let is_routine = now >= self.routine_at && self.routine_in_writes == 0;
+        let is_due = is_routine || (median > 2 * self.usual && now >= self.slow_at);
         is_due.then(|| Trial { median, ..Trial::default() })
     }
 
@@ -95,7 +101,7 @@ impl Chooser {
             self.replaced = Some((self.chosen, trial.median));
             std::mem::swap(&mut self.chosen, &mut self.others[trial.other]);
             // The disk may just have recovered, so the loser gets its own trial at once.
-            (self.usual, self.routine_at) = (Duration::MAX, now);
+            (self.usual, self.routine_at, self.routine_in_writes) = (Duration::MAX, now, 0);
             return None;
         }
         if trial.misses < MISSES {
@@ -106,6 +112,7 @@ impl Chooser {
         }
         let after = |(least, times): (Duration, u32)| now + (times * trial.cost).clamp(least, PAUSE_MAX);
         (self.usual, self.routine_at, self.slow_at) = (trial.median, after(ROUTINE_PAUSE), after(SLOW_PAUSE));
+        self.routine_in_writes = ROUTINE_WRITES;
         None
     }
 }
@@ -114,7 +121,7 @@ impl Chooser {
 mod tests {
     use super::*;
 
-    const ALL: [Sync; 3] = [Sync::Direct, Sync::DirectThenSync, Sync::Buffered];
+    const ALL: [Sync; 3] = [Sync::Direct, Sync::DirectThenFlush, Sync::Buffered];
 
     /// A log that writes without a pause.
     struct Disk {
@@ -153,7 +160,7 @@ mod tests {
         let mut disk = Disk::new(Sync::Direct);
         disk.run(2_000, [110, 150, 200]);
         disk.run(100, [3_000, 150, 200]);
-        assert_eq!(disk.chooser.chosen(), Sync::DirectThenSync);
+        assert_eq!(disk.chooser.chosen(), Sync::DirectThenFlush);
         disk.run(30_000, [110, 150, 200]);
         assert_eq!(disk.chooser.chosen(), Sync::Direct);
     }
@@ -173,8 +180,8 @@ mod tests {
     fn trials_of_slow_methods_stay_out_of_the_p999() {
         for us in [[20, 1_000, 2_000], [110, 150, 200], [2_000, 2_100, 2_200]] {
             let [chosen, others @ ..] = Disk::new(Sync::Direct).run(120_000, us);
-            let lost: u64 = others.iter().zip(&us[1..]).map(|(writes, other)| writes * (other - us[0])).sum();
-            assert!(others[0] > 0 && 1_000 * lost < chosen * us[0], "{us:?}: {chosen} and {others:?}");
+            let tried: u64 = others.iter().sum();
+            assert!(others[0] > 0 && 1_000 * tried < chosen, "{us:?}: {chosen} and {others:?}");
         }
     }
 }

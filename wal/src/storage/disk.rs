@@ -186,7 +186,7 @@ impl DiskStorage {
     fn keep(&mut self, probed: Probed, has_uring: bool) {
         // A thread does its own syncs, and gains nothing from separating them.
         let methods: &[_] = match has_uring {
-            true => &[Sync::Direct, Sync::DirectThenSync, Sync::Buffered],
+            true => &[Sync::Direct, Sync::DirectThenFlush, Sync::Buffered],
             false => &[Sync::Direct, Sync::Buffered],
         };
         self.chooser = probed.both_work.then(|| (Chooser::new(probed.sync, methods), Instant::now()));
@@ -341,7 +341,9 @@ impl Storage for DiskStorage {
 
     fn written(&mut self, wait: Wait) -> Option<io::Result<Buffer>> {
         let written = self.retrying.as_mut().or(self.writer.as_mut()).expect(TOO_EARLY).written(wait)?;
-        if written.is_ok() && self.retrying.take().is_none() {
+        // An embedded log looks for the writes that nobody waits for only now and then.
+        let is_prompt = wait == Wait::Yes || !self.is_growing;
+        if written.is_ok() && self.retrying.take().is_none() && is_prompt {
             self.advance_chooser();
         }
         Some(written)
@@ -426,8 +428,8 @@ mod tests {
 
     #[test]
     fn methods_alternate_in_one_segment_and_lose_no_block() {
-        use Sync::{Buffered, Direct, DirectThenSync};
-        const ORDER: [Sync; 7] = [Direct, Buffered, DirectThenSync, Direct, DirectThenSync, Buffered, Direct];
+        use super::Sync::{Buffered, Direct, DirectThenFlush};
+        const ORDER: [Sync; 7] = [Direct, Buffered, DirectThenFlush, Direct, DirectThenFlush, Buffered, Direct];
         for engine in [Engine::Uring, Engine::Thread] {
             let directory = tempfile::tempdir().unwrap();
             let mut storage = DiskStorage::new(directory.path(), DiskOptions { engine, sync: SyncMode::Buffered });

@@ -41,7 +41,7 @@ impl LogThread {
             }
             match sync {
                 Sync::Direct => write_direct(file, write),
-                Sync::DirectThenSync | Sync::Buffered => repeat(write, sync.is_direct(), |transfer, bytes, offset| {
+                Sync::DirectThenFlush | Sync::Buffered => repeat(write, sync.is_direct(), |transfer, bytes, offset| {
                     write_then_sync(file, transfer, bytes, offset)
                 }),
             }

@@ -164,7 +164,7 @@ impl<R: Ring> Uring<R> {
         let written = flight.written.take()?;
         Some(match self.sync {
             Sync::Direct => flight.transfer.on_write(written),
-            Sync::DirectThenSync | Sync::Buffered => {
+            Sync::DirectThenFlush | Sync::Buffered => {
                 let synced = flight.synced.take().expect("the sync has completed");
                 flight.transfer.on_write_then_sync(written, synced)
             }
@@ -354,12 +354,12 @@ mod tests {
 
     #[test]
     fn only_transient_write_and_sync_errors_are_retried() {
-        for sync in [Sync::Direct, Sync::DirectThenSync, Sync::Buffered] {
+        for sync in [Sync::Direct, Sync::DirectThenFlush, Sync::Buffered] {
             for code in CODES {
                 let is_transient = [libc::EINTR, libc::EAGAIN].contains(&code);
                 let faults = match sync {
                     Sync::Direct => vec![Fault::Write(-code)],
-                    Sync::DirectThenSync | Sync::Buffered => vec![Fault::Write(-code), Fault::Sync(-code)],
+                    Sync::DirectThenFlush | Sync::Buffered => vec![Fault::Write(-code), Fault::Sync(-code)],
                 };
                 for fault in faults {
                     let expected = if is_transient { Ok(()) } else { Err(code) };
@@ -372,7 +372,7 @@ mod tests {
 
     #[test]
     fn short_write_of_any_length_is_resumed() {
-        for sync in [Sync::Direct, Sync::DirectThenSync, Sync::Buffered] {
+        for sync in [Sync::Direct, Sync::DirectThenFlush, Sync::Buffered] {
             for bytes in (0..=BYTES as i32).step_by(509).chain([1, 4095, 4096, 4097, BYTES as i32 - 1]) {
                 for times in [1, 2, 5] {
                     assert_eq!(write(sync, Fault::Write(bytes), times), Ok(()), "{sync:?} {bytes} bytes {times} times");
@@ -384,7 +384,7 @@ mod tests {
 
     #[test]
     fn failed_submission_is_retried_or_reported() {
-        for sync in [Sync::Direct, Sync::DirectThenSync, Sync::Buffered] {
+        for sync in [Sync::Direct, Sync::DirectThenFlush, Sync::Buffered] {
             for code in CODES {
                 let is_transient = [libc::EINTR, libc::EAGAIN, libc::EBUSY].contains(&code);
                 // The first attempt's error is seen at the second.

@@ -16,7 +16,7 @@ pub(crate) enum Sync {
     Direct,
     /// `O_DIRECT`, then `fdatasync`. With io_uring, `RWF_DSYNC` needs a kernel worker that is bound to one processor, where
     /// busy threads can keep it waiting for milliseconds. This method uses a thread that may run anywhere.
-    DirectThenSync,
+    DirectThenFlush,
     /// Into the page cache, then `fdatasync`.
     Buffered,
 }
@@ -25,7 +25,7 @@ impl Sync {
     pub(crate) fn name(self) -> &'static str {
         match self {
             Sync::Direct => "O_DIRECT with RWF_DSYNC",
-            Sync::DirectThenSync => "O_DIRECT with fdatasync",
+            Sync::DirectThenFlush => "O_DIRECT with fdatasync",
             Sync::Buffered => "buffered with fdatasync",
         }
     }
@@ -97,7 +97,7 @@ mod tests {
     use crate::field::BLOCK_BYTES;
     use crate::storage::probe::open_flags;
 
-    const SYNCS: [Sync; 3] = [Sync::Direct, Sync::DirectThenSync, Sync::Buffered];
+    const SYNCS: [Sync; 3] = [Sync::Direct, Sync::DirectThenFlush, Sync::Buffered];
 
     fn zeros(path: &Path, blocks: usize) {
         std::fs::write(path, vec![0; blocks * BLOCK_BYTES]).unwrap();
