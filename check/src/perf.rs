@@ -3,6 +3,8 @@
 //! Writes a temporary log next to the data directory, with the server's own log code. It syncs one small group at a
 //! time, which gives the latency that a single client would see.
 
+mod wake_up;
+
 use std::fmt;
 use std::fs;
 use std::os::unix::fs::MetadataExt;
@@ -19,6 +21,7 @@ use crate::error::{CheckError, doing};
 use crate::harness::report::print_report;
 use seriatim_console::open_files::{OTHER_FILES, raise_limit};
 use seriatim_console::output::{Outcome, OutputArgs};
+use wake_up::WakeUp;
 
 /// Limit for the p99 sync latency. Every commit waits for at least one sync.
 const SYNC_MAX: Duration = Duration::from_millis(25);
@@ -61,6 +64,8 @@ struct Report {
     sync_p99_us: u64,
     syncs: u64,
     findings: Vec<Finding>,
+    #[serde(flatten)]
+    wake_up: WakeUp,
 }
 
 #[derive(Debug, Serialize)]
@@ -90,7 +95,7 @@ fn probe_directory(data: &Path) -> PathBuf {
 
 fn check(args: &PerfArgs) -> Result<Report, CheckError> {
     let directory = &probe_directory(&args.data);
-    let mut findings = Vec::new();
+    let (mut findings, wake_up) = (Vec::new(), WakeUp::measure());
     let mut find = |what, passed, found, advice| findings.push(Finding { what, passed, found, advice });
 
     let kind = statfs(directory).map_err(|error| doing("read the file system type")(error.into()))?.f_type as u64;
@@ -115,7 +120,7 @@ fn check(args: &PerfArgs) -> Result<Report, CheckError> {
     if in_memory.is_some() || free < PROBE_BYTES {
         // In-memory file systems are small in containers. The probe could fail, and its times would be meaningless.
         let storage = "not tried".to_owned();
-        return Ok(Report { failed: true, storage, sync_p50_us: 0, sync_p99_us: 0, syncs: 0, findings });
+        return Ok(Report { failed: true, storage, sync_p50_us: 0, sync_p99_us: 0, syncs: 0, findings, wake_up });
     }
 
     let wall = SystemTime::now();
@@ -138,7 +143,7 @@ fn check(args: &PerfArgs) -> Result<Report, CheckError> {
         "use a dedicated disk, preferably with power loss protection: a commit waits for a sync",
     );
     let failed = findings.iter().any(|finding| !finding.passed);
-    Ok(Report { failed, storage, sync_p50_us, sync_p99_us, syncs: syncs.len(), findings })
+    Ok(Report { failed, storage, sync_p50_us, sync_p99_us, syncs: syncs.len(), findings, wake_up })
 }
 
 /// Writes one group at a time. Returns the write path and the latencies in µs.
@@ -179,6 +184,7 @@ impl fmt::Display for Report {
                 false => writeln!(f, "FAILED  {what:<12} {found}; {advice}")?,
             }
         }
+        writeln!(f, "note    {:<12} {}", "wake-ups", self.wake_up)?;
         writeln!(f, "log     {}", self.storage)?;
         f.write_str(if self.failed { "FAIL" } else { "PASS" })
     }

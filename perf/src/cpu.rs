@@ -3,6 +3,8 @@
 use std::fs;
 use std::time::Duration;
 
+use rustix::time::{ClockId, clock_gettime};
+
 /// `USER_HZ`, which is 100 on every current architecture.
 const TICKS_PER_S: f64 = 100.0;
 
@@ -10,6 +12,14 @@ const TICKS_PER_S: f64 = 100.0;
 pub(crate) fn of_this_thread() -> Option<Duration> {
     let stat = fs::read_to_string("/proc/thread-self/schedstat").ok()?;
     stat.split_ascii_whitespace().next()?.parse().ok().map(Duration::from_nanos)
+}
+
+/// The share of a processor that this process uses while the caller sleeps for `time`.
+pub(crate) fn share_while_asleep(time: Duration) -> f64 {
+    let used = || Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default();
+    let before = used();
+    std::thread::sleep(time);
+    used().saturating_sub(before).as_secs_f64() / time.as_secs_f64()
 }
 
 /// Processor time that a process has used so far, all its threads together, in steps of 10 ms. `None` if it is gone.

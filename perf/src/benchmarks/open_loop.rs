@@ -1,6 +1,7 @@
 //! P17: commit latency in an open loop, against an echo that writes and syncs all waiting requests together.
 //!
-//! Both sides get the same arrivals, bytes and two round trips. The latency is that of the second one.
+//! Both sides get the same arrivals, bytes and two round trips. The echo is timed on the first, which like a commit
+//! comes at any moment: its second ones come just after a sync, and none come during a stall.
 
 use std::time::Duration;
 
@@ -57,7 +58,10 @@ impl Pair for OpenLoop {
 
     fn product(&mut self) -> Result<f64, Error> {
         self.load.seed += 1;
-        let latency = self.server.drive(&self.load)?.commit_us.ok_or_else(|| Error::Refused("no commit".to_owned()))?;
+        let report = self.server.drive(&self.load)?;
+        // A server that refused requests would look fast.
+        let latency = report.commit_us.filter(|_| report.errors.is_empty());
+        let latency = latency.ok_or_else(|| Error::Refused("the server did not carry the load".to_owned()))?;
         Ok(if self.is_tail { latency.p999 } else { latency.p50 })
     }
 

@@ -10,6 +10,7 @@ use tempfile::TempDir;
 use super::{Pair, Sizes};
 use crate::baseline::echo::{EchoLoad, EchoServer, echo};
 use crate::baseline::sync_write::{BLOCK_BYTES, Engine, SyncFile, SyncPath};
+use crate::cpu;
 use crate::error::Error;
 use crate::load::{Kind, Load};
 use crate::local_server::LocalServer;
@@ -202,6 +203,8 @@ impl Pair for OneCommit {
     }
 
     fn note(&self) -> Option<String> {
-        self.note.clone()
+        // Right after the load, when the server is most inclined to poll.
+        let idle = 100.0 * cpu::share_while_asleep(3 * self.load.measured);
+        self.note.as_ref().map(|note| format!("{note}; idle, the server takes {idle:.2} % of a processor"))
     }
 }

@@ -45,7 +45,7 @@ pub fn echo(address: SocketAddr, load: &EchoLoad) -> io::Result<Echoed> {
 }
 
 /// Runs `load` with the arrivals and the warm-up of `open`, as the sequencer's load generator would. Records only the
-/// latency of each operation's last step, and waits for the last answers.
+/// latency of each operation's first step, and waits for the last answers.
 pub(crate) fn echo_open(address: SocketAddr, load: &EchoLoad, open: &Load) -> io::Result<Echoed> {
     let (mut run, timer) = (Run::connect(address, load)?, Timer::new()?);
     timer.register(run.poll.registry(), TIMER)?;
@@ -120,7 +120,7 @@ impl Run<'_> {
         for Asked { operations, step, sent_at } in asked.drain(..answers) {
             echoed.frames += 1;
             let next = (step + 1) % load.steps.len();
-            if self.measured_from.is_none_or(|from| next == 0 && sent_at >= from) {
+            if self.measured_from.is_none_or(|from| step == 0 && sent_at >= from) {
                 let ns = (now - sent_at).as_nanos() as u64;
                 echoed.latency_ns.record_n(ns.clamp(1, 60_000_000_000), u64::from(operations)).expect("within bounds");
             }
