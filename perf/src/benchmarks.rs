@@ -182,6 +182,7 @@ pub fn benchmarks() -> Vec<Benchmark> {
         new("P12", "P1 on two threads, turns of 16, sum", "tx/s", AtLeast(1.6), in_process::two_threads::<16>)
             .of(BOTH_CORES),
         new("P12/64", "the same with turns of 64", "tx/s", AtLeast(1.6), in_process::two_threads::<64>).of(BOTH_CORES),
+        new("P12/served", "P5 with two deciding threads", "tx/s", AtLeast(1.0), served::two_threads).of(BOTH_CORES),
         new("P13", "p99 of a begin while a sync stalls", "us", AtMost(2.0), stall::stall).of(BOTH_CORES),
         new("P14", "P5 as atomic batches of 1 000 bytes", "tx/s", AtLeast(0.2), replay::recorded),
         new("P15", "p99 of a commit with 10 000 stale batches", "us", AtMost(1.5), replay::replay).of(LONG),

@@ -31,6 +31,14 @@ impl LocalServer {
         Ok(LocalServer::run(server, directory))
     }
 
+    /// As [`LocalServer::start`], with this many deciding threads.
+    pub fn with_threads(threads: usize) -> Result<LocalServer, Error> {
+        let directory = scratch()?;
+        let mut server = Server::start(options(&directory))?;
+        server.set_threads(threads);
+        Ok(LocalServer::run(server, directory))
+    }
+
     /// Starts a server over custom storage. `storage` receives the path of a directory that does not exist yet.
     pub fn over<S, F>(storage: F) -> Result<LocalServer, Error>
     where

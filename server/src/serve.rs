@@ -103,7 +103,7 @@ pub struct ServeArgs {
     /// Seconds after an invalid transaction's deadline during which its writes may still reach a store
     #[arg(long, value_name = "S", default_value_t = 300, value_parser = clap::value_parser!(u32).range(..=86_400))]
     write_delay_secs: u32,
-    /// Threads that decide requests. Those beyond the first work only while it is short of time. 0 means half of the
+    /// Threads that decide requests, up to 64. Those beyond the first work only while it is short of time. 0 means half of the
     /// cores, at most 8
     #[arg(long, value_name = "N", default_value_t = 0, value_parser = clap::value_parser!(u8).range(..=64))]
     threads: u8,

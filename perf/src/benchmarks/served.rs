@@ -1,4 +1,4 @@
-//! The benchmarks over loopback with a log on disk: P4, P5, P6, P18.
+//! The benchmarks over loopback with a log on disk: P4, P5, P6, P12/served, P18.
 //!
 //! The load generator is that of `seriatim bench`. The echo baseline uses the same bytes, round trips and pipeline
 //! depth.
@@ -131,6 +131,33 @@ pub(super) fn chained(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
 pub(super) fn one_at_a_time(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
     let load = Load { connections: 64, depth: 1, ..load(sizes) };
     AgainstEcho::prepare(load, Exchange { chains: true, round_trips: 1, syncs: true })
+}
+
+/// P12/served: a server with two deciding threads against one with one.
+struct TwoThreads {
+    one: LocalServer,
+    two: LocalServer,
+    load: Load,
+}
+
+/// P12/served.
+pub(super) fn two_threads(sizes: &Sizes) -> Result<Box<dyn Pair>, Error> {
+    Ok(Box::new(TwoThreads {
+        one: LocalServer::with_threads(1)?,
+        two: LocalServer::with_threads(2)?,
+        load: load(sizes),
+    }))
+}
+
+impl Pair for TwoThreads {
+    fn baseline(&mut self) -> Result<f64, Error> {
+        self.load.seed += 1;
+        Ok(self.one.drive(&self.load)?.tx_per_s)
+    }
+
+    fn product(&mut self) -> Result<f64, Error> {
+        Ok(self.two.drive(&self.load)?.tx_per_s)
+    }
 }
 
 /// P6: one commit at a time against one synced write and one round trip.

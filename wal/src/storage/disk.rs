@@ -209,7 +209,7 @@ impl DiskStorage {
         let now = Instant::now();
         let next = chooser.on_write(now - self.written_from, now - *started);
         if let Some((loser, median)) = chooser.replaced.take() {
-            self.sync_reason = format!("faster in use than {median:.0?} of {}", loser.name());
+            self.sync_reason = format!("chosen in use, when {} took {median:.0?}", loser.name());
         }
         if let Err(error) = self.switch_to(next) {
             (self.chooser, self.sync_reason) = (None, format!("cannot change the method: {error}"));
