@@ -410,7 +410,7 @@ impl Server {
 }
 
 /// Half of the cores, which leaves the rest to the network stack, the log's writes and the applications. Beyond eight
-/// threads, the event loop's share of each transaction is the limit.
+/// threads, the event loop's share of each transaction limits clients that pipeline.
 fn default_threads(cores: usize) -> usize {
     (cores / 2).clamp(1, 8)
 }

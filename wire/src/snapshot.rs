@@ -32,12 +32,17 @@ const FORM_BITS: u32 = 2;
 /// Greatest number that a chunk can have: its pointers must fit 64 bits.
 const CHUNK_NUMBER_MAX: u64 = u64::MAX >> 8;
 
+/// A delta that removes fewer invalid transactions is short in any case.
+const REMOVED_MIN: u64 = 1 << 14;
+
 /// Appends a snapshot, as a delta if the receiver has a `base`.
 ///
-/// A base is ignored if it is from another run, is newer than `new`, or has number 0.
+/// A base is ignored if it is from another run, is newer than `new`, or has number 0. So is one that has lost so many invalid
+/// transactions that the whole snapshot is shorter.
 pub fn encode_snapshot(out: &mut Vec<u8>, new: &Snapshot, base: Option<&Snapshot>) {
     let fits = |base: &&Snapshot| base.id.boot == new.id.boot && (1..=new.id.number).contains(&base.id.number);
-    match base.filter(fits) {
+    let helps = |base: &&Snapshot| base.invalid.len() <= 2 * new.excluded_len() + REMOVED_MIN;
+    match base.filter(fits).filter(helps) {
         Some(base) if base.id == new.id => {
             out.push(UNCHANGED);
             put_varint(out, new.id.number);

@@ -276,3 +276,14 @@ fn known_invalid_set_of_the_same_version_is_shared() {
         assert_eq!((&decoded.invalid, Arc::ptr_eq(&decoded.invalid, &known.invalid)), (&new.invalid, is_shared));
     }
 }
+
+#[test]
+fn snapshot_after_a_large_truncation_is_sent_whole() {
+    let snapshot = |number, from: u64| {
+        let pointers = (from..100_000).map(WritePointer).collect();
+        let invalid = Arc::new(InvalidSet { version: number, pointers, intervals: Vec::new() });
+        Snapshot { id: SnapshotId { boot: 1, number }, invalid, ..Snapshot::default() }
+    };
+    let is_whole = |from| SnapshotBytes(&encoded(&snapshot(2, from), Some(&snapshot(1, 1)))).is_whole();
+    assert_eq!([50_000, 99_000].map(is_whole), [false, true]);
+}
