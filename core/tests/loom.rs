@@ -147,16 +147,15 @@ fn tick_puts_no_skipped_pointer_in_progress() {
     });
 }
 
-/// The same for a tick on a third thread, whose jump the publisher takes after each drain.
+/// The same for a tick on another thread, whose jump the publisher takes after each drain.
 #[test]
 fn workers_tick_is_logged_before_its_pointers() {
-    model(2, &["began after the tick", "began before the tick"], || {
+    model(3, &["began after the tick", "began before the tick"], || {
         let (sequencer, mut harness) = harness(limits());
         let ticker = thread::spawn({
             let sequencer = sequencer.clone();
             move || sequencer.tick(1)
         });
-        let client = thread::spawn(move || begin_and_commit(&sequencer));
         let publish = |harness: &mut Harness| {
             let mut events = Vec::new();
             harness.publisher.drain(usize::MAX, |_, event| events.push(event));
@@ -166,8 +165,9 @@ fn workers_tick_is_logged_before_its_pointers() {
             })?;
             only_in_progress(harness, &[FIRST, 1_000_000])
         };
+        let tx = begin_and_commit(&sequencer);
         let early = publish(&mut harness);
-        let (tx, ()) = (client.join().unwrap(), ticker.join().unwrap());
+        ticker.join().unwrap();
         early.and_then(|()| publish(&mut harness))?;
         Ok(if tx.0 == FIRST { "began before the tick" } else { "began after the tick" })
     });
@@ -438,10 +438,9 @@ fn turns_side_by_side_have_one_winner() {
 fn a_taken_pointer_has_its_ticket() {
     model(2, &["not taken yet", "taken"], || {
         let (sequencer, harness) = harness(limits());
-        let other = thread::spawn(move || sequencer.timestamps(1).unwrap());
-        thread::yield_now();
-        let (pointer, ticket) = (harness.publisher.next_pointer(), harness.publisher.next_ticket());
-        let (_, theirs) = other.join().unwrap();
+        let fence = thread::spawn(move || (harness.publisher.next_pointer(), harness.publisher.next_ticket(), harness));
+        let (_, theirs) = sequencer.timestamps(1).unwrap();
+        let (pointer, ticket, _harness) = fence.join().unwrap();
         ensure(pointer.0 == FIRST || ticket > theirs, || "a pointer without its ticket".to_owned())?;
         Ok(if pointer.0 == FIRST { "not taken yet" } else { "taken" })
     });
