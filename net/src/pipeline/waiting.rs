@@ -19,10 +19,13 @@ const REQUEST_POLL: Duration = Duration::from_micros(120);
 const QUICK_MAX: u32 = 7;
 /// Load from which the loop does not poll, in percent. It rarely sleeps then, and its clients need processors too.
 const LOAD_MAX: u32 = 80;
-/// A poll that takes this long has lost the processor to another thread.
+/// A poll that takes this long has lost the processor, and polling pauses.
 const PREEMPTED: Duration = Duration::from_micros(500);
-/// The pause of polling after that doubles from the first to the second value, and starts again after a calm second.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(4), Duration::from_secs(1));
+/// The shortest and the longest pause.
+const PAUSES: (Duration, Duration) = (Duration::from_millis(1), Duration::from_secs(1));
+/// After fewer polls since the last pause, the next one is four times as long: a thread wants this processor. After more,
+/// it is a quarter as long: a virtual machine's host interrupts now and then, whether the loop polls or not.
+const CALM_POLLS: u32 = 1_000;
 /// Length of a nap.
 pub(super) const NAP: Duration = Duration::from_micros(50);
 /// Load from which the loop naps, in percent. It is low, because time in a run queue counts as idle.
@@ -56,6 +59,8 @@ pub(super) struct Waiting {
     quick: u32,
     paused_until: Duration,
     pause: Duration,
+    /// Polls since the last pause.
+    polls: u32,
     /// When the last wait began, if it was a poll.
     polled_at: Option<Duration>,
 }
@@ -74,6 +79,7 @@ impl Waiting {
         self.polled_at = polls.then_some(now);
         let is_overdue = writing.is_some_and(|writing| (2 * usual..2 * usual + NAPS_END).contains(&writing));
         if polls {
+            self.polls = self.polls.saturating_add(1);
             return Wait::Poll;
         }
         if is_overdue && self.had_requests && self.may_nap && self.meter.load >= NAP_LOAD_MIN {
@@ -88,8 +94,8 @@ impl Waiting {
     pub fn woke(&mut self, now: Duration, has_requests: bool, is_writing: bool) {
         self.had_requests = has_requests;
         if self.polled_at.take().is_some_and(|at| now.saturating_sub(at) >= PREEMPTED) {
-            let is_calm = now > self.paused_until + PAUSES.1;
-            self.pause = if is_calm { PAUSES.0 } else { (2 * self.pause).clamp(PAUSES.0, PAUSES.1) };
+            let pause = if std::mem::take(&mut self.polls) < CALM_POLLS { 4 * self.pause } else { self.pause / 4 };
+            self.pause = pause.clamp(PAUSES.0, PAUSES.1);
             self.paused_until = now + self.pause;
         }
         if has_requests
@@ -175,7 +181,19 @@ mod tests {
             (now, polls) = (now + if is_poll { 3_000 } else { 200 }, polls + u32::from(is_poll));
             waiting.woke(US(now), true, true);
         }
-        assert_eq!(polls, 17);
+        assert_eq!(polls, 15);
+    }
+
+    #[test]
+    fn rare_interruptions_keep_the_pause_short() {
+        let (mut waiting, mut now) = (with_syncs_of(120), 0);
+        for poll in 1..=100 * CALM_POLLS {
+            assert_eq!(waiting.choose(US(now), Some(US(now))), Wait::Poll);
+            let is_interrupted = poll % (2 * CALM_POLLS) == 0;
+            now += if is_interrupted { 3_000 } else { 3 };
+            waiting.woke(US(now), false, true);
+            now += if is_interrupted { 1_000 } else { 0 };
+        }
     }
 
     #[test]
