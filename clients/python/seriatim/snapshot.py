@@ -132,7 +132,7 @@ class Snapshot:
             digest = ((digest << 23 | digest >> 41) & _64 ^ part) * _GOLDEN & _64
         return digest
 
-    def _changed(self, reader: Reader, known: Optional[Snapshot]) -> None:
+    def _changed(self, reader: Reader, known: Optional[Snapshot] = None) -> None:
         """Applies the content of a reply, whose values are relative to the current ones."""
         flags = reader.u8()
         if flags & ~7 or flags & 6 == 4:
