@@ -1,11 +1,15 @@
-//! Read-only access to an offline data directory, for `wal`, `image` and `backup`.
+//! Offline data directories: reads one, or creates one whole.
 
 use std::error::Error;
+use std::fs::{self, File};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
 use seriatim_console::output::OutputArgs;
-use seriatim_wal::{Inspection, OpenError};
+use seriatim_core::Published;
+use seriatim_net::{SavedState, StartError};
+use seriatim_wal::{DiskOptions, DiskStorage, FileName, Inspection, OpenError};
 
 #[derive(Args)]
 pub struct DirectoryArgs {
@@ -33,4 +37,62 @@ pub fn open_directory(directory: &Path) -> Result<Inspection, Box<dyn Error>> {
         }
         error => error.into(),
     })
+}
+
+/// Refuses a directory with content: a restore or an import never overwrites.
+pub fn check_empty(directory: &Path) -> Result<(), Box<dyn Error>> {
+    let named = |error: io::Error| format!("read {}: {error}", directory.display());
+    let entries = match fs::read_dir(directory) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+        entries => entries.map_err(named)?,
+    };
+    for entry in entries {
+        // A mount point contains `lost+found`.
+        let name = entry.map_err(named)?.file_name();
+        let name = name.to_string_lossy();
+        if name.starts_with("restore-") && name.ends_with(".part") {
+            let why =
+                format!("{} contains {name} from an interrupted restore: remove it and try again", directory.display());
+            return Err(why.into());
+        }
+        if name != "lost+found" && name != seriatim_wal::NETWORK_MARKER {
+            return Err(format!("{} is not empty: choose a new directory", directory.display()).into());
+        }
+    }
+    Ok(())
+}
+
+/// Has `write` fill a temporary directory, checks the state that a server would recover from it, and moves the files into
+/// place. The identity file goes last, so that a server refuses an incomplete directory.
+pub fn write_directory<T>(
+    to: &Path,
+    write: impl FnOnce(DiskStorage) -> Result<T, StartError>,
+    is_right: impl FnOnce(&Published) -> bool,
+) -> Result<T, Box<dyn Error>> {
+    let named = |error: io::Error| format!("write {}: {error}", to.display());
+    seriatim_wal::create_directory(to).map_err(named)?;
+    let part = tempfile::Builder::new().prefix("restore-").suffix(".part").tempdir_in(to).map_err(named)?;
+    // No other host knows this directory.
+    File::create(part.path().join(seriatim_wal::NETWORK_MARKER)).map_err(named)?;
+    let written = write(DiskStorage::new(part.path(), DiskOptions::default()))?;
+    let replayed = SavedState::replay(&Inspection::open(part.path())?.recover()?, |_| {})?.published;
+    if !is_right(&replayed) {
+        return Err("the new directory failed verification: report this as a bug".into());
+    }
+    let sync = || File::open(to).and_then(|directory| directory.sync_all());
+    let mut identity = None;
+    for entry in fs::read_dir(part.path()).map_err(named)? {
+        let path = entry.map_err(named)?.path();
+        match path.file_name().and_then(|name| FileName::parse(name.to_str()?)) {
+            Some(FileName::Identity) => identity = Some(path),
+            Some(name) => fs::rename(&path, to.join(name.to_string())).map_err(named)?,
+            None => {}
+        }
+    }
+    sync().map_err(named)?;
+    let identity = identity.ok_or("the new directory has no identity file: report this as a bug")?;
+    fs::rename(identity, to.join(FileName::Identity.to_string())).map_err(named)?;
+    part.close().map_err(named)?;
+    sync().map_err(named)?;
+    Ok(written)
 }

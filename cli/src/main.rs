@@ -23,6 +23,7 @@ mod invalid;
 mod replay;
 mod status;
 mod store;
+mod tephra;
 mod time_arg;
 mod token;
 mod top;
@@ -145,6 +146,12 @@ enum Command {
         after_help = "Examples:\n  seriatim backup create --data seriatim-data --to /backup/seriatim\n  seriatim backup restore /backup/seriatim --to restored --until now-2h --dry-run"
     )]
     Backup(backup::BackupCommand),
+    /// Import and write the snapshot files of Apache Tephra
+    #[command(
+        subcommand,
+        after_help = "Examples:\n  seriatim tephra import tx.snapshot/snapshot.1797628749706 --data seriatim-data\n  seriatim tephra snapshot --dir tx.snapshot"
+    )]
+    Tephra(tephra::TephraCommand),
     /// Run a fault-injection test, or check a machine or a recorded history
     #[command(
         subcommand,
@@ -193,6 +200,7 @@ fn run(Arguments { command }: Arguments) -> Outcome {
         Command::Wal(command) => wal::run(&command),
         Command::Config(command) => config::run(&command),
         Command::Backup(command) => backup::run(&command),
+        Command::Tephra(command) => tephra::run(&command),
         Command::Check(command) => seriatim_check::run(&command),
         Command::Completions(args) => completions::completions(&args, Arguments::command()),
         Command::Man(args) => completions::man(&args, Arguments::command()),

@@ -67,9 +67,8 @@ impl Pointers {
     /// Advances the counter to the first pointer of this millisecond, at most to the end of the window. Returns the
     /// exact jump, or `None` if the counter is there already.
     ///
-    /// Only the publisher may call this, and it must log the result before it drains more events. It cannot have seen
-    /// an event for a pointer of the new range earlier: that pointer would have been allocated before the jump, and so
-    /// be smaller.
+    /// The jump must be logged before any event of the new range. So the caller is either the publisher, which logs it
+    /// before it drains more events, or [`Pointers::tick_and_keep`].
     pub(crate) fn tick(&self, now_ms: u64) -> Option<Event> {
         let target = WritePointer::at_ms(now_ms).0.min(self.end.load(Ordering::Relaxed));
         let old = self.next.update().fetch_max(target, Ordering::Relaxed);

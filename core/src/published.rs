@@ -16,7 +16,7 @@ pub use batches::RecordedBatch;
 pub(crate) use in_progress::InProgress;
 pub use records::Effect;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use rustc_hash::{FxHashMap, FxHashSet};
@@ -127,6 +127,30 @@ impl Published {
             stores: Stores::default(),
             batches: Batches::default(),
         }
+    }
+
+    /// The state after another sequencer has stopped. It issued no pointer above `last`, and the writes under `invalid` are
+    /// not committed.
+    pub fn continuing(
+        last: WritePointer,
+        invalid: impl Iterator<Item = WritePointer>,
+        outcomes_max: usize,
+    ) -> Published {
+        let next = WritePointer(last.0 + 1);
+        let mut state = Published {
+            read_pointer: last,
+            window_end: next,
+            stopped_at: Some(next),
+            known_to: next.0,
+            named_to: next.0,
+            ..Published::new(outcomes_max)
+        };
+        // As LONG, so that no abort clears it: its checkpoints are not known as such.
+        let writes_until = SequencerTime(WRITES_WITHOUT_DEADLINE_MS);
+        let kept = InvalidTransaction { kind: Kind::Long, cause: InvalidCause::Asked, writes_until };
+        let ascending: BTreeSet<WritePointer> = invalid.collect();
+        ascending.into_iter().for_each(|tx| state.invalid.insert(tx, kept, Vec::new()));
+        state
     }
 
     /// Advances the state by one event that is durable.

@@ -116,6 +116,14 @@ pub enum StartError {
         /// The address.
         address: std::net::SocketAddr,
     },
+    /// The port for Tephra's clients, which cannot authenticate, is reachable from other machines.
+    #[error(
+        "{address} can be reached from other machines: pass --trust-network to let any host act as a Tephra client"
+    )]
+    TephraNotLoopback {
+        /// The address.
+        address: std::net::SocketAddr,
+    },
     /// The admin port, which does not authenticate readers, is reachable from other machines.
     #[error("{address} can be reached from other machines: pass --trust-network to let any host read the metrics")]
     AdminNotLoopback {

@@ -106,6 +106,8 @@ pub(crate) struct GroupCommit<S: Storage> {
     recent: VecDeque<Arc<Snapshot>>,
     snapshots_max: usize,
     window_requested: WritePointer,
+    /// Whether the pointer window grows while the sequencer is idle.
+    has_idle_window: bool,
     /// A client waits for the tickets below this one. Begins never raise it. Nor do expiries and ends with a deferred
     /// sync: only a fence may wait for those, and it then passes a few milliseconds later.
     awaited_to: u64,
@@ -169,6 +171,7 @@ impl<S: Storage> GroupCommit<S> {
             submitted_csn: csn,
             recent: VecDeque::from([snapshot]),
             snapshots_max,
+            has_idle_window: true,
             awaited_to: 0,
             is_sync_requested: false,
             opened_at: None,
@@ -428,11 +431,16 @@ impl<S: Storage> GroupCommit<S> {
         }
     }
 
+    /// Keeps the pointer window short while idle too, so that a crash puts the pointers less far ahead of the clock.
+    pub(crate) fn keep_window_short(&mut self) {
+        self.has_idle_window = false;
+    }
+
     fn renew_window(&mut self, now: Now) {
         if self.is_out_of_space() {
             return;
         }
-        let idle = now.monotonic.saturating_sub(self.pointer_requested_at) > IDLE_AFTER;
+        let idle = self.has_idle_window && now.monotonic.saturating_sub(self.pointer_requested_at) > IDLE_AFTER;
         let clock = WritePointer::at_ms(now.wall_ms);
         let reach = self.publisher.next_pointer().max(clock);
         let ahead_ms = match (reach.ms_since_epoch() - clock.ms_since_epoch() > COUNTER_AHEAD_MS_MAX, idle) {

@@ -18,6 +18,7 @@
 //! | `recovery`, `run` | rebuild the state from the log, and begin a run |
 //! | `append_guard`, `replay` | check records before they are written, and apply them afterwards |
 //! | `peers` | connections between cluster members |
+//! | `tephra` | the gateway for Apache Tephra's clients |
 //! | `tokens` | authentication and roles |
 //! | `admin`, `monitoring` | the HTTP admin port, metrics and alarms |
 //! | `clock`, `failure`, `slicing`, `transaction_info` | time, errors and small shared definitions |
@@ -43,6 +44,7 @@ mod request_handler;
 mod run;
 mod server;
 mod slicing;
+mod tephra;
 #[doc(hidden)]
 pub mod testing;
 mod tokens;
@@ -79,6 +81,7 @@ pub use server::PeerPort;
 pub use server::{Server, ServerOptions, StorageKind};
 #[doc(hidden)]
 pub use slicing::Slicing;
+pub use tephra::TephraOptions;
 pub use testing::{BatchBug, BugHooks, InjectedBug, NoBugs};
 pub use tokens::{Authenticator, TokenFault, Tokens, TokensError};
 pub use transport::connection::OUTPUT_BYTES_MAX;

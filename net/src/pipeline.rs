@@ -28,6 +28,7 @@ mod leadership;
 mod lifecycle;
 pub(crate) mod sessions;
 pub(crate) mod sliced;
+mod tephra;
 mod waiting;
 mod workers;
 
@@ -49,6 +50,7 @@ use crate::monitoring::log_limiter::LogLimiter;
 use crate::monitoring::rejections::Rejection;
 use crate::recovery::RecoveryReport;
 use crate::request_handler::{RequestHandler, Step, Turn};
+use crate::tephra::Gateway;
 use crate::testing::Injector;
 use crate::transport::connection::{Connection, Connections, OUTPUT_BYTES_MAX, Phase, SLOW_READER_AFTER};
 use crate::transport::network::{ConnectionId, Network, NetworkEvent, ReadOutcome};
@@ -136,6 +138,8 @@ pub struct Pipeline<N, C, S: Storage, B> {
     sliced: SlicedQueue,
     /// `None` on a standalone server.
     cluster: Option<Box<ClusterState>>,
+    /// `None` unless Tephra's clients are served.
+    tephra: Option<Box<Gateway>>,
     current_core: Current<Sequencer>,
     /// `None` except in tests of the checkers; see [`crate::testing`].
     injector: Option<Box<Injector>>,
@@ -241,10 +245,15 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     fn open(&mut self, id: ConnectionId) {
         let mut connection = Box::new(Connection::new(id, self.now.monotonic));
+        connection.is_tephra = self.tephra.is_some() && self.network.is_tephra(id);
         if self.connections_len() >= self.limits.connections_max && !self.evict_unauthenticated() {
             return self.reject_over_limit(&mut connection);
         }
-        self.admission.register(&connection);
+        match connection.is_tephra {
+            // That protocol has no hello.
+            true => connection.phase = Phase::Open,
+            false => self.admission.register(&connection),
+        }
         self.connections.insert(id, connection);
         self.mark_ready(id);
     }
@@ -316,7 +325,10 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         for id in ready {
             let Some(mut connection) = self.connections.remove(&id) else { continue };
             let had_scanned = self.has_scanned;
-            let pause = self.decide_frames(&mut connection);
+            let pause = match connection.is_tephra {
+                true => self.decide_tephra_frames(&mut connection),
+                false => self.decide_frames(&mut connection),
+            };
             let is_paused = pause.is_some();
             if !is_paused && !connection.has_ended {
                 self.buffers.reserve(&mut connection, self.limits.waiting_bytes_max);
@@ -330,7 +342,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             if connection.has_more && connection.may_read() {
                 match pause {
                     _ if connection.phase == Phase::New => self.admission.mark_readable(id),
-                    Some(Pause::Large) => {}
+                    Some(Pause::Large | Pause::Reply) => {}
                     Some(Pause::Confirmation) => self.await_confirmation(id),
                     Some(Pause::Scan) if had_scanned => self.ready.push(id),
                     Some(Pause::Scan | Pause::Queued) => later.push(id),
@@ -366,7 +378,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                     pause = Some(Pause::Scan);
                     break;
                 }
-                Ok(Some(frame)) if self.needs_confirmation(connection, &frame) => {
+                Ok(Some(frame)) if self.needs_confirmation(connection, frame.op) => {
                     pause = Some(Pause::Confirmation);
                     break;
                 }
@@ -495,6 +507,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         writes.is_pending &= !self.handler.group_commit.is_out_of_space();
         self.disk.report(writes, self.now.monotonic, &self.handler.counts);
         self.handler.maintain(self.now);
+        self.maintain_tephra();
         self.handler.counts.connections.set(self.connections_len() as u64);
         self.update_cluster_metrics();
         if self.now.monotonic - self.checked_all_at < CHECK_ALL_EVERY {
@@ -573,12 +586,15 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// accepts. Returns true if there were such begins.
     fn reply(&mut self) -> bool {
         let now = Now { monotonic: self.times.monotonic(&self.clock), ..self.now };
-        let (connections, touched) = (&mut self.connections, &mut self.touched);
+        let (connections, touched, ready) = (&mut self.connections, &mut self.touched, &mut self.ready);
         self.handler.release(now, |id, write| {
             if let Some(connection) = connections.get_mut(&id) {
                 connection.waiting -= 1;
                 write(&mut connection.output);
                 touched.insert(id);
+                if connection.is_tephra && connection.is_paused {
+                    ready.push(id);
+                }
             }
         });
         let mut has_begun = false;
@@ -650,6 +666,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.admission.unregister(connection);
         self.buffers.release(connection);
         self.handler.forget(connection);
+        self.tephra.iter_mut().for_each(|gateway| gateway.repeats.close(connection.id));
         if connection.session != 0 {
             let until = self.now.sequencer.plus_ms(self.limits.grace_ms);
             self.sessions.leave(connection.session, connection.has_begun, until);
@@ -673,6 +690,8 @@ enum Pause {
     Large,
     /// This member must first confirm that it is still the leader.
     Confirmation,
+    /// A Tephra client's previous call is not answered yet, or the gateway has deferred this one.
+    Reply,
 }
 
 /// Whether a request scans a page or all of the open or invalid transactions. Only admins may send those.

@@ -19,6 +19,7 @@ mod listing;
 mod log_view;
 mod orphans;
 mod sliced;
+mod tephra;
 mod turn;
 
 pub(crate) use held::Replies;
@@ -108,6 +109,7 @@ enum PendingReply {
     /// Checkpoint pointers, some of which were issued before.
     Checkpoints(u64, Vec<CheckpointAnswer>),
     Batch(u64, BatchAnswer),
+    Tephra(seriatim_tephra::Envelope, Box<tephra::TephraReply>),
 }
 
 enum CheckpointAnswer {

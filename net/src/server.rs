@@ -23,6 +23,7 @@ use crate::pipeline::current::Current;
 use crate::pipeline::{Pipeline, ServerLimits};
 use crate::recovery::RecoveryReport;
 use crate::recovery::memory_check;
+use crate::tephra::{TephraCounts, TephraOptions};
 use crate::testing::{InjectedBug, Injector, NoBugs};
 use crate::tokens::Authenticator;
 use crate::transport::io_threads::IoThreads;
@@ -171,6 +172,7 @@ pub(crate) struct InternalAccess {
 /// A server that has recovered and listens, and serves once it is run.
 pub struct Server {
     address: SocketAddr,
+    tephra_address: Option<SocketAddr>,
     stop: Stop,
     report: RecoveryReport,
     write_path: String,
@@ -198,13 +200,31 @@ impl Server {
         Server::start_wrapped(options, &|storage| storage)
     }
 
+    /// Like [`Server::start`], and also listens for the clients of Apache Tephra.
+    ///
+    /// # Errors
+    /// See [`StartError`].
+    pub fn start_with_tephra(options: ServerOptions, tephra: &TephraOptions) -> Result<Server, StartError> {
+        Server::start_with(options, Some(tephra), &|storage| storage)
+    }
+
     /// Like [`Server::start`], with a wrapper around the storage: for fault injection.
     #[doc(hidden)]
     pub fn start_wrapped(options: ServerOptions, wrap: Wrap<'_>) -> Result<Server, StartError> {
-        retry_while_in_use(|| Server::try_start(options.clone(), wrap))
+        Server::start_with(options, None, wrap)
     }
 
-    fn try_start(options: ServerOptions, wrap: Wrap<'_>) -> Result<Server, StartError> {
+    /// [`Server::start_with_tephra`] and [`Server::start_wrapped`] in one.
+    #[doc(hidden)]
+    pub fn start_with(
+        options: ServerOptions,
+        tephra: Option<&TephraOptions>,
+        wrap: Wrap<'_>,
+    ) -> Result<Server, StartError> {
+        retry_while_in_use(|| Server::try_start(options.clone(), tephra, wrap))
+    }
+
+    fn try_start(options: ServerOptions, tephra: Option<&TephraOptions>, wrap: Wrap<'_>) -> Result<Server, StartError> {
         let storage: Box<dyn Storage> = match options.storage.clone() {
             StorageKind::Disk(directory) => Box::new(DiskStorage::new(directory, DiskOptions::default())),
             // A random seed gives each its own sequencer ID and boot ID, by which clients and members tell servers
@@ -212,7 +232,7 @@ impl Server {
             StorageKind::Memory => Box::new(MemoryStorage::with_seed(u64::from_le_bytes(random()))),
             StorageKind::Lossy(directory) => Box::new(DiskStorage::lossy(directory, LOSSY_SYNC)),
         };
-        Server::assemble(wrap(storage), options)
+        Server::assemble(wrap(storage), options, tephra)
     }
 
     /// Like [`Server::start`], over the caller's storage. Ignores `options.storage` and `options.plant`.
@@ -220,12 +240,17 @@ impl Server {
     /// # Errors
     /// See [`StartError`].
     pub fn start_over(storage: Box<dyn Storage>, options: ServerOptions) -> Result<Server, StartError> {
-        Server::assemble(storage, ServerOptions { plant: InjectedBug::Nothing, ..options })
+        Server::assemble(storage, ServerOptions { plant: InjectedBug::Nothing, ..options }, None)
     }
 
     /// The storage is a trait object: a few calls per group do not justify compiling a pipeline for each kind.
-    fn assemble(storage: Box<dyn Storage>, options: ServerOptions) -> Result<Server, StartError> {
+    fn assemble(
+        storage: Box<dyn Storage>,
+        options: ServerOptions,
+        tephra: Option<&TephraOptions>,
+    ) -> Result<Server, StartError> {
         options.check()?;
+        tephra.map_or(Ok(()), |tephra| tephra.check(options.trust_network))?;
         memory_check::warn_of_growth(
             &options.pipeline.limits,
             memory_check::log_bytes(&storage, &options.pipeline.log),
@@ -235,6 +260,9 @@ impl Server {
         #[cfg(feature = "tls")]
         options.identity.iter().for_each(|identity| sockets.encrypt(identity.clone()));
         let address = sockets.local_addr().map_err(listen)?;
+        let mut listen_for_tephra =
+            |address| sockets.listen_for_tephra(address).map_err(|source| not_listening(address, source));
+        let tephra_address = tephra.map(|tephra| listen_for_tephra(tephra.listen)).transpose()?;
         let connector = sockets.connector(&stop);
         let (network, stop): (Box<dyn Network + Send>, Stop) = match options.io_threads {
             0 => {
@@ -262,6 +290,7 @@ impl Server {
         #[cfg(feature = "tls")]
         options.identity.iter().for_each(|identity| identity.count_failures_in(pipeline.rejections()));
         pipeline.watch_log().map_err(listen)?;
+        tephra.inspect(|tephra| pipeline.serve_tephra(tephra));
         #[cfg(feature = "cluster")]
         let member = match pipeline.member_id() {
             Some(id) => {
@@ -294,6 +323,7 @@ impl Server {
         }
         Ok(Server {
             address,
+            tephra_address,
             stop,
             report,
             write_path,
@@ -320,6 +350,16 @@ impl Server {
     /// Where clients connect.
     pub fn address(&self) -> SocketAddr {
         self.address
+    }
+
+    /// Where the clients of Apache Tephra connect, if they are served.
+    pub fn tephra_address(&self) -> Option<SocketAddr> {
+        self.tephra_address
+    }
+
+    #[cfg_attr(not(feature = "admin"), expect(dead_code, reason = "for the admin port"))]
+    pub(crate) fn tephra_counts(&self) -> Option<Arc<TephraCounts>> {
+        self.pipeline.tephra_counts()
     }
 
     /// The summary of recovery.
@@ -453,7 +493,6 @@ fn check_peers(options: &ServerOptions) -> Result<(), StartError> {
     }
 }
 
-#[cfg(feature = "cluster")]
 fn not_listening(address: SocketAddr, source: io::Error) -> StartError {
     StartError::Listen { address: address.to_string(), source }
 }

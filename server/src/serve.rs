@@ -7,6 +7,7 @@ mod membership;
 mod panics;
 pub mod reload;
 mod supervisor;
+mod tephra;
 mod warnings;
 
 use std::error::Error;
@@ -33,6 +34,7 @@ use reload::Reload;
 use seriatim_console::logs::LogFormat;
 use seriatim_console::open_files::{OTHER_FILES, raise_limit};
 use seriatim_console::output::{Outcome, OutputArgs, chain};
+use tephra::TephraArgs;
 use warnings::{DISK_ONLY, Given, MEMBER_ONLY};
 
 /// The end of the help of `serve`.
@@ -128,6 +130,8 @@ pub struct ServeArgs {
     #[command(flatten)]
     member: MemberArgs,
     #[command(flatten)]
+    tephra: TephraArgs,
+    #[command(flatten)]
     output: OutputArgs,
     /// Inject a bug, to show that a check detects it
     #[arg(long, alias = "plant", value_enum, hide = true)]
@@ -202,6 +206,7 @@ impl ServeArgs {
         self.member.describe(&mut options)?;
         self.inject_bug.inspect(|bug| bug.configure(&mut options));
         options.check()?;
+        self.tephra.check(&self.given, self.trust_network, self.tokens.is_some())?;
         self.admin()?.map_or(Ok(()), |admin| Admin::check(admin, self.trust_network))?;
         Ok(options)
     }
@@ -296,7 +301,7 @@ pub fn run(args: &ServeArgs) -> Outcome {
     let connections_max = usize::try_from(raise_limit().saturating_sub(OTHER_FILES)).unwrap_or(usize::MAX);
     options.limits.connections_max = options.limits.connections_max.min(connections_max).max(1);
     let wrap = |storage| args.disk_faults.wrap(storage);
-    let mut server = Server::start_wrapped(options, &wrap).map_err(not_started)?;
+    let mut server = Server::start_with(options, args.tephra.options()?.as_ref(), &wrap).map_err(not_started)?;
     if args.threads > 0 {
         server.set_threads(args.threads.into());
     }
@@ -355,7 +360,7 @@ fn print_started(output: OutputArgs, started: Started) -> io::Result<()> {
 fn not_started(error: StartError) -> Box<dyn Error> {
     match &error {
         StartError::Listen { address, source } if source.kind() == io::ErrorKind::AddrInUse => {
-            let flag = if address.starts_with("unix:") { "--unix" } else { "--listen, or --peers" };
+            let flag = if address.starts_with("unix:") { "--unix" } else { "--listen, --peers or --tephra" };
             format!("listen on {address}: address in use: stop the process that uses it, or choose another with {flag}")
                 .into()
         }
@@ -421,6 +426,9 @@ fn write_ports(file: &Path, server: &Server, admin: Option<SocketAddr>) -> io::R
     if let Some((_, peers)) = server.member() {
         ports["peers"] = peers.to_string().into();
     }
+    if let Some(tephra) = server.tephra_address() {
+        ports["tephra"] = tephra.to_string().into();
+    }
     if let Some(admin) = admin {
         ports["admin"] = admin.to_string().into();
     }
@@ -445,6 +453,9 @@ struct Started {
     member: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     peers: Option<String>,
+    /// Address for Tephra's clients.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    tephra: Option<String>,
     durable: bool,
     storage: String,
     /// Deciding threads.
@@ -469,6 +480,7 @@ impl Started {
             data: directory.map(Path::to_owned),
             member: server.member().map(|(id, _)| id),
             peers: server.member().map(|(_, address)| address.to_string()),
+            tephra: server.tephra_address().map(|address| address.to_string()),
             durable: server.is_durable(),
             storage: server.write_path().to_owned(),
             threads: server.threads(),
@@ -515,6 +527,9 @@ fn write_started(started: &Started, out: &mut dyn Write) -> io::Result<()> {
     }
     if let Some(path) = &started.unix {
         writeln!(out, "         and unix:{}", path.display())?;
+    }
+    if let Some(tephra) = &started.tephra {
+        writeln!(out, "listening for Tephra's clients on {tephra}")?;
     }
     if let Some(admin) = &started.admin {
         writeln!(out, "live page at http://{admin}/, metrics at /metrics")?;

@@ -126,11 +126,20 @@ impl AlarmInfo {
         next_step: "the server's log names the cause: check the disk (`dmesg`), permissions and the limit of open files",
     };
 
+    /// The invalid list that every start of a Tephra client carries has 500 000 entries or more.
+    pub const TEPHRA_INVALID_LIST: AlarmInfo = AlarmInfo {
+        bit: 10,
+        name: "tephra_invalid_list",
+        what: "500 000 or more transactions are invalid: from 2 million, Tephra's clients cannot start transactions",
+        next_step: "major-compact all transactional tables, then use `seriatim invalid truncate --before`",
+    };
+
     /// Every alarm, the most urgent first.
     pub fn all() -> impl Iterator<Item = AlarmInfo> {
         [AlarmInfo::DISK_FAILING, AlarmInfo::DISK_STALLED, AlarmInfo::REPLICATION_STALLED]
             .into_iter()
             .chain(Alarm::ALL.map(AlarmInfo::from))
+            .chain([AlarmInfo::TEPHRA_INVALID_LIST])
     }
 
     /// The name in metrics.

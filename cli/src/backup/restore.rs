@@ -2,7 +2,7 @@
 //! writes made after the restore point never become visible.
 
 use std::error::Error;
-use std::fs::{self, File};
+use std::fs;
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
@@ -11,11 +11,12 @@ use std::time::UNIX_EPOCH;
 
 use clap::Args;
 use serde::Serialize;
-use seriatim_core::WritePointer;
+use seriatim_core::{Published, WritePointer};
 use seriatim_net::{Clock, SavedState, SystemClock, Until};
-use seriatim_wal::{DiskOptions, DiskStorage, FileName, Inspection, LogRange, Lsn, OpenError};
+use seriatim_wal::{FileName, Inspection, LogRange, Lsn, OpenError};
 
 use super::{Part, open_archive, utc};
+use crate::directory::{check_empty, write_directory};
 use crate::format::SequencerIdKeys;
 use crate::time_arg::{TimeArg, TimeArgError};
 use seriatim_console::output::{Outcome, OutputArgs, chain, escape, parse_id};
@@ -113,7 +114,12 @@ pub fn run(args: &RestoreArgs) -> Outcome {
     };
     drop(inspection);
     let known = WritePointer::at_ms(known.ms_since_epoch() + age_ms(&args.archive, now_ms));
-    let excluded = if args.dry_run { None } else { Some(write_directory(&args.to, &state, known, now_ms)?) };
+    let excluded = if args.dry_run {
+        None
+    } else {
+        let is_right = |replayed: &Published| replayed.csn() == state.published.csn() && replayed.open_len() == 0;
+        Some(write_directory(&args.to, |storage| state.restore(storage, known, now_ms), is_right)?)
+    };
     let published = &state.published;
     let report = Report {
         sequencer: SequencerIdKeys::of(state.store),
@@ -253,66 +259,6 @@ fn age_ms(archive: &Path, now_ms: u64) -> u64 {
     let changed = fs::metadata(archive).and_then(|archive| archive.modified()).ok();
     let changed_ms = changed.and_then(|at| at.duration_since(UNIX_EPOCH).ok()).map(|at| at.as_millis() as u64);
     changed_ms.map_or(0, |changed_ms| now_ms.saturating_sub(changed_ms))
-}
-
-/// Refuses a directory with content: a restore never overwrites.
-fn check_empty(directory: &Path) -> Result<(), Box<dyn Error>> {
-    let named = |error: io::Error| format!("read {}: {error}", directory.display());
-    let entries = match fs::read_dir(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
-        entries => entries.map_err(named)?,
-    };
-    for entry in entries {
-        // A mount point contains `lost+found`.
-        let name = entry.map_err(named)?.file_name();
-        let name = name.to_string_lossy();
-        if name.starts_with("restore-") && name.ends_with(".part") {
-            let why =
-                format!("{} contains {name} from an interrupted restore: remove it and try again", directory.display());
-            return Err(why.into());
-        }
-        if name != "lost+found" && name != seriatim_wal::NETWORK_MARKER {
-            return Err(format!("{} is not empty: choose a new directory", directory.display()).into());
-        }
-    }
-    Ok(())
-}
-
-/// Writes to a temporary directory and moves the files into place. The identity file goes last, so that a server
-/// refuses an incomplete restore.
-fn write_directory(
-    to: &Path,
-    state: &SavedState,
-    known: WritePointer,
-    now_ms: u64,
-) -> Result<(WritePointer, WritePointer), Box<dyn Error>> {
-    let named = |error: io::Error| format!("write {}: {error}", to.display());
-    seriatim_wal::create_directory(to).map_err(named)?;
-    let part = tempfile::Builder::new().prefix("restore-").suffix(".part").tempdir_in(to).map_err(named)?;
-    // No other host knows this directory.
-    File::create(part.path().join(seriatim_wal::NETWORK_MARKER)).map_err(named)?;
-    let excluded = state.restore(DiskStorage::new(part.path(), DiskOptions::default()), known, now_ms)?;
-    // Verify the result by recovering it as a server would.
-    let replayed = SavedState::replay(&Inspection::open(part.path())?.recover()?, |_| {})?.published;
-    if replayed.csn() != state.published.csn() || replayed.open_len() > 0 {
-        return Err("the restored directory failed verification: report this as a bug".into());
-    }
-    let sync = || File::open(to).and_then(|directory| directory.sync_all());
-    let mut identity = None;
-    for entry in fs::read_dir(part.path()).map_err(named)? {
-        let path = entry.map_err(named)?.path();
-        match path.file_name().and_then(|name| FileName::parse(name.to_str()?)) {
-            Some(FileName::Identity) => identity = Some(path),
-            Some(name) => fs::rename(&path, to.join(name.to_string())).map_err(named)?,
-            None => {}
-        }
-    }
-    sync().map_err(named)?;
-    let identity = identity.ok_or("the restored directory has no identity file: report this as a bug")?;
-    fs::rename(identity, to.join(FileName::Identity.to_string())).map_err(named)?;
-    part.close().map_err(named)?;
-    sync().map_err(named)?;
-    Ok(excluded)
 }
 
 #[cfg(test)]

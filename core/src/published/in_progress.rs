@@ -67,12 +67,25 @@ impl Published {
 
     /// The pointers of [`Published::open_from`], which cost no copies.
     pub fn open_pointers_from(&self, from: WritePointer) -> impl Iterator<Item = WritePointer> {
+        self.tracked_from(from).filter(|tx| self.open.contains(*tx))
+    }
+
+    /// The issued pointers from this one on that have not ended, ascending. Unlike a snapshot's, they reach to the last
+    /// pointer that any event names.
+    pub fn pointers_in_progress(&self, from: WritePointer) -> impl Iterator<Item = WritePointer> {
+        let mut ended = self.in_progress.ended.clone();
+        ended.sort_unstable();
+        self.tracked_from(from).filter(move |pointer| ended.binary_search(&pointer.0).is_err())
+    }
+
+    /// As [`Published::pointers_in_progress`], including ended ones that are still buffered.
+    fn tracked_from(&self, from: WritePointer) -> impl Iterator<Item = WritePointer> {
         // No pointer from `known_to` on has ended: all are in progress that lie between the jumps.
         let passed = self.jumps.partition_point(|(_, new_start)| *new_start <= from.0);
         let starts = [self.known_to.max(from.0)].into_iter().chain(self.jumps.range(passed..).map(|jump| jump.1));
         let ends = self.jumps.range(passed..).map(|jump| jump.0).chain([self.named_to]);
         let newest = starts.zip(ends).flat_map(|(start, end)| start..end.min(self.named_to)).map(WritePointer);
-        self.in_progress.set.iter_from(from).chain(newest).filter(|tx| self.open.contains(*tx))
+        self.in_progress.set.iter_from(from).chain(newest)
     }
 
     pub(super) fn tick(&mut self, old_end: WritePointer, new_start: WritePointer) -> Result<Applied, ApplyError> {

@@ -11,12 +11,14 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::metrics::info::Info;
 use prometheus_client::registry::{Registry, Unit};
 
+use seriatim_tephra::Method;
 use seriatim_wire::{AlarmInfo, Alarms};
 
 use crate::clock::{Clock, SystemClock};
 use crate::monitoring::counts::{Count, Counts, Histogram, REFUSALS};
 use crate::monitoring::rejections::{REASONS, RejectionCounts};
 use crate::server::Server;
+use crate::tephra::TephraCounts;
 
 /// A registry of all metrics, with the prefix `seriatim`.
 pub(super) fn registry(server: &Server, revision: &str, dropped_log_lines: fn() -> u64) -> Registry {
@@ -34,6 +36,7 @@ pub(super) fn registry(server: &Server, revision: &str, dropped_log_lines: fn() 
     registry.register_collector(Box::new(ServerMetrics {
         counts,
         worker_requests,
+        tephra: server.tephra_counts(),
         rejections,
         dropped_log_lines,
         started_s,
@@ -41,9 +44,26 @@ pub(super) fn registry(server: &Server, revision: &str, dropped_log_lines: fn() 
     registry
 }
 
+fn tephra(out: &mut DescriptorEncoder<'_>, counts: &TephraCounts) -> fmt::Result {
+    let help = "Calls of Tephra's clients decided since the start, by method";
+    let mut calls = out.encode_descriptor("tephra_calls", help, None, MetricType::Counter)?;
+    for (method, count) in Method::ALL.iter().zip(&counts.calls) {
+        ConstCounter::new(count.get()).encode(calls.encode_family(&[("method", method.name())])?)?;
+    }
+    for (name, help, count) in [
+        ("tephra_repeated_commits", "Commits repeated on another connection since the start", &counts.repeated_commits),
+        ("tephra_lost_checks", "Commits refused since the start because their check was lost", &counts.lost_checks),
+        ("tephra_ignored_checks", "Change sets of LONG transactions ignored since the start", &counts.ignored_checks),
+    ] {
+        ConstCounter::new(count.get()).encode(out.encode_descriptor(name, help, None, MetricType::Counter)?)?;
+    }
+    Ok(())
+}
+
 struct ServerMetrics {
     counts: Arc<Counts>,
     worker_requests: Arc<Count>,
+    tephra: Option<Arc<TephraCounts>>,
     rejections: RejectionCounts,
     dropped_log_lines: fn() -> u64,
     started_s: u64,
@@ -138,6 +158,10 @@ impl Collector for ServerMetrics {
         ] {
             let gauge = ConstGauge::new(value);
             gauge.encode(out.encode_descriptor(name, help, Some(&Unit::Seconds), MetricType::Gauge)?)?;
+        }
+
+        if let Some(counts) = &self.tephra {
+            tephra(&mut out, counts)?;
         }
 
         let help = "Memory by component";

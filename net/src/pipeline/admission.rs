@@ -117,7 +117,9 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         let message = format!("{limit} connections are open, which is the limit");
         let reply = ErrorReply::new(ErrorCode::TooManyConnections, &message).with_numbers(limit, limit);
         self.admission.rejections.note(Rejection::Limit, self.now.monotonic, &message);
-        reply.encode(&mut connection.output, 0);
+        if !connection.is_tephra {
+            reply.encode(&mut connection.output, 0);
+        }
         connection.send(&mut self.network);
         self.close_socket(connection);
     }

@@ -98,7 +98,7 @@ impl BufferLimits {
 
     /// Reserves space for a large frame that has begun to arrive, or queues the connection until there is space.
     pub fn reserve(&mut self, connection: &mut Connection, bytes_max: usize) {
-        let wanted = connection.input.announced().unwrap_or_default();
+        let wanted = connection.announced().unwrap_or_default();
         let has_asked = connection.granted_bytes > 0 || connection.waits_for_buffer;
         if connection.phase != Phase::Open || wanted <= SMALL_BYTES || has_asked {
             return;
@@ -142,7 +142,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     pub(super) fn grant_reservations(&mut self) {
         while let Some(id) = self.buffers.queue.front().copied() {
             if let Some(connection) = self.connections.get_mut(&id).filter(|connection| connection.waits_for_buffer) {
-                let wanted = connection.input.announced().unwrap_or(HEADER_BYTES);
+                let wanted = connection.announced().unwrap_or(HEADER_BYTES);
                 if self.buffers.reserved > 0 && self.buffers.reserved + wanted > self.limits.waiting_bytes_max {
                     return;
                 }

@@ -20,8 +20,8 @@ use seriatim_quorum::raft::{
 };
 use seriatim_wal::Storage;
 use seriatim_wire::{
-    AlarmInfo, ErrorCode, ErrorReply, Frame, MemberInfo, MemberRole, Members, MembersChange, MembersRefusal, Op,
-    Request, reply,
+    AlarmInfo, ErrorCode, ErrorReply, MemberInfo, MemberRole, Members, MembersChange, MembersRefusal, Op, Request,
+    reply,
 };
 
 use super::Pipeline;
@@ -296,12 +296,16 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             if connection.phase == Phase::Open {
                 connection.waiting = 0;
                 connection.is_paused = false;
-                self.deny_with(&mut connection, 0, not_leader(leader));
+                match connection.is_tephra {
+                    true => self.end(&mut connection),
+                    false => self.deny_with(&mut connection, 0, not_leader(leader)),
+                }
                 self.touched.insert(id);
             }
             self.connections.insert(id, connection);
         }
         self.sessions = Default::default();
+        self.begin_tephra_run();
     }
 
     fn address_of_leader(&self) -> String {
@@ -349,14 +353,14 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     }
 
     /// Whether a request must wait until a majority confirms that this member is still the leader.
-    pub(super) fn needs_confirmation(&mut self, connection: &mut Connection, frame: &Frame<'_>) -> bool {
+    pub(super) fn needs_confirmation(&mut self, connection: &mut Connection, op: u8) -> bool {
         let Some(cluster) = &mut self.cluster else { return false };
-        if connection.phase != Phase::Open || !matches!(cluster.role, Role::Leader(_)) || needs_no_lease(frame) {
+        if connection.phase != Phase::Open || !matches!(cluster.role, Role::Leader(_)) || needs_no_lease(op) {
             return false;
         }
         let now = self.times.monotonic(&self.clock);
         let member = self.handler.group_commit.member_mut();
-        let is_sure = member.holds_lease(now) && (!cluster.strict || waits_for_members(frame));
+        let is_sure = member.holds_lease(now) && (!cluster.strict || waits_for_members(op));
         if is_sure {
             return false;
         }
@@ -371,10 +375,16 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         }
     }
 
+    /// Whether this server decides requests: it is standalone, or the leader and not stopping.
+    pub(super) fn is_serving(&self) -> bool {
+        self.cluster
+            .as_deref()
+            .is_none_or(|cluster| matches!(cluster.role, Role::Leader(_)) && cluster.leaving.is_none())
+    }
+
     /// Whether workers may answer requests for as long as the lease holds.
     pub(super) fn may_share_lease(&self) -> bool {
-        let is_serving = |cluster: &ClusterState| matches!(cluster.role, Role::Leader(_)) && cluster.leaving.is_none();
-        self.cluster.as_deref().is_none_or(|cluster| is_serving(cluster) && !cluster.strict)
+        self.is_serving() && self.cluster.as_deref().is_none_or(|cluster| !cluster.strict)
     }
 
     /// Parks a connection until the next Raft step.
@@ -386,9 +396,9 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     /// Redirects a request that needs the leader if this member is not serving as leader. Returns true if it did.
     pub(super) fn redirect_to_leader(&mut self, connection: &mut Connection, id: u64, request: &Request<'_>) -> bool {
-        let Some(cluster) = &self.cluster else { return false };
-        let leads = matches!(cluster.role, Role::Leader(_)) && cluster.leaving.is_none();
-        if leads || matches!(request, Request::Hello(_) | Request::Ping(_) | Request::State | Request::Members) {
+        if self.is_serving()
+            || matches!(request, Request::Hello(_) | Request::Ping(_) | Request::State | Request::Members)
+        {
             return false;
         }
         let leader = self.address_of_leader();
@@ -574,14 +584,14 @@ fn not_leader(leader: &str) -> ErrorReply<'_> {
 }
 
 /// Requests that every member answers.
-fn needs_no_lease(frame: &Frame<'_>) -> bool {
-    [Op::Ping, Op::State, Op::Members, Op::ChangeMembers].iter().any(|op| *op as u8 == frame.op)
+fn needs_no_lease(op: u8) -> bool {
+    [Op::Ping, Op::State, Op::Members, Op::ChangeMembers].iter().any(|known| *known as u8 == op)
 }
 
 /// Requests whose replies mostly wait for a majority anyway. The exception is a transaction unknown to this server,
 /// which another leader may have begun meanwhile.
-fn waits_for_members(frame: &Frame<'_>) -> bool {
-    [Op::Commit, Op::Abort, Op::Invalidate, Op::Settle].iter().any(|op| *op as u8 == frame.op)
+fn waits_for_members(op: u8) -> bool {
+    [Op::Commit, Op::Abort, Op::Invalidate, Op::Settle].iter().any(|known| *known as u8 == op)
 }
 
 fn is_done(change: &Change, members: &Membership) -> bool {

@@ -86,6 +86,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             worker_requests: Arc::default(),
             current_core,
             cluster: None,
+            tephra: None,
             network,
             clock,
             times,
@@ -197,7 +198,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.reply();
         let started = self.times.monotonic(&self.clock);
         let message = "the server is stopping; connect again";
-        for connection in self.connections.values_mut() {
+        for connection in self.connections.values_mut().filter(|connection| !connection.is_tephra) {
             ErrorReply::new(ErrorCode::ShuttingDown, message).encode(&mut connection.output, 0);
         }
         while self.times.monotonic(&self.clock) - started < LAST_REPLIES {

@@ -1,7 +1,7 @@
 //! Stubs that replace `leadership.rs` in builds without the feature `cluster`.
 
 use seriatim_wal::Storage;
-use seriatim_wire::{Frame, Members, MembersChange, MembersRefusal, Request, reply};
+use seriatim_wire::{Members, MembersChange, MembersRefusal, Request, reply};
 
 use super::Pipeline;
 use crate::clock::Clock;
@@ -18,8 +18,12 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     pub(super) fn send_to_members(&mut self) {}
 
-    pub(super) fn needs_confirmation(&mut self, _: &mut Connection, _: &Frame<'_>) -> bool {
+    pub(super) fn needs_confirmation(&mut self, _: &mut Connection, _: u8) -> bool {
         false
+    }
+
+    pub(super) fn is_serving(&self) -> bool {
+        true
     }
 
     pub(super) fn may_share_lease(&self) -> bool {

@@ -305,20 +305,28 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     /// Pauses the workers until [`Self::resume_workers`], if they could interfere with this request.
     pub(super) fn pause_workers_for(&mut self, connection: &Connection, request: &Request<'_>) {
-        let Some(workers) = self.workers.as_mut().filter(|workers| workers.lent > 0 && !workers.is_paused) else {
+        if self.workers.as_ref().is_none_or(|workers| workers.lent == 0 || workers.is_paused) {
             return;
-        };
+        }
         let is_absent = |tx| self.handler.group_commit.core().look(tx).is_none();
-        workers.is_paused = match (connection.credentials.role, request) {
+        let must_pause = match (connection.credentials.role, request) {
             (Role::Admin, request) => {
                 matches!(request, Request::List(_) | Request::TruncateBefore { .. } | Request::Reset { .. })
             }
             (_, Request::Status(_)) => false,
             (_, request) => names_any(request, is_absent),
         };
-        if !workers.is_paused {
-            return;
+        if must_pause {
+            self.pause_workers();
         }
+    }
+
+    /// Keeps the workers from deciding until [`Self::resume_workers`].
+    pub(super) fn pause_workers(&mut self) {
+        let Some(workers) = self.workers.as_mut().filter(|workers| workers.lent > 0 && !workers.is_paused) else {
+            return;
+        };
+        workers.is_paused = true;
         for link in &workers.links {
             let worker = &mut link.lock().worker;
             worker.is_paused = true;

@@ -164,39 +164,63 @@ impl SavedState {
         now_ms: u64,
     ) -> Result<(WritePointer, WritePointer), StartError> {
         let state = &self.published;
-        let options = LogOptions {
-            // Only a few records go here; the server creates larger segments.
-            segment_bytes: SEGMENT_BYTES_MIN,
-            segments_ahead: 1,
-            store: Some(seriatim_wal::SequencerId(self.store.0)),
-            created_ms: now_ms,
-            ..LogOptions::default()
-        };
-        let (mut log, recovered) = Log::open(storage, options)?;
-        drop(recovered);
         // Commit times do not go back, even if this machine's clock is behind.
-        let now =
-            Now { wall_ms: now_ms.max(self.written_ms), sequencer: state.time(), monotonic: std::time::Duration::ZERO };
-        let stamp = stamp(state.csn(), 0, now);
-        // No transaction has this pointer, so the record fails to replay.
-        write(&mut log, &[Event::Refused { tx: WritePointer(1) }], &stamp)?;
-        let image = state.save_image();
-        let covers = log.durable();
-        log.save_image(covers, Box::new(move |out| out.write_all(&image))).map_err(StartError::RestoreImage)?;
-        log.wait_for_image().map_err(StartError::RestoredImage)?;
-
+        let (mut log, stamp) = create_log(storage, state, Some(self.store), now_ms, now_ms.max(self.written_ms))?;
         let (first, end) = excluded(state, known, now_ms);
         let boot = log.random().max(1);
         let mut events = vec![Event::Start { boot, first, time: state.time() }, Event::Window { end }];
         events.extend(state.iter_open().map(|open| Event::Invalidated { tx: open.tx, cause: InvalidCause::Asked }));
         events.chunks(EVENTS_MAX).try_for_each(|events| write(&mut log, events, &stamp))?;
-        // So that damage to the last group would be noticed.
-        log.close_group(&stamp).map_err(StartError::FirstSubmit)?;
-        while log.is_in_flight() {
-            log.wait().map_err(Failure::from)?;
-        }
+        close_log(&mut log, &stamp)?;
         Ok((first, end))
     }
+
+    /// Creates a data directory with a state that no server has had, under a new sequencer ID, which it returns.
+    ///
+    /// # Errors
+    /// If a write fails. The directory is then unusable.
+    pub fn create(storage: impl Storage, state: &Published, now_ms: u64) -> Result<SequencerId, StartError> {
+        let (mut log, stamp) = create_log(storage, state, None, now_ms, now_ms)?;
+        close_log(&mut log, &stamp)?;
+        Ok(SequencerId(log.store().0))
+    }
+}
+
+/// Creates a log whose first image is `state`. Returns it with the stamp for further groups.
+fn create_log<S: Storage>(
+    storage: S,
+    state: &Published,
+    id: Option<SequencerId>,
+    created_ms: u64,
+    wall_ms: u64,
+) -> Result<(Log<S>, Stamp), StartError> {
+    let options = LogOptions {
+        // Only a few records go here; the server creates larger segments.
+        segment_bytes: SEGMENT_BYTES_MIN,
+        segments_ahead: 1,
+        store: id.map(|id| seriatim_wal::SequencerId(id.0)),
+        created_ms,
+        ..LogOptions::default()
+    };
+    let (mut log, recovered) = Log::open(storage, options)?;
+    drop(recovered);
+    let stamp = stamp(state.csn(), 0, Now { wall_ms, sequencer: state.time(), monotonic: std::time::Duration::ZERO });
+    // No transaction has this pointer, so the record fails to replay.
+    write(&mut log, &[Event::Refused { tx: WritePointer(1) }], &stamp)?;
+    let image = state.save_image();
+    let covers = log.durable();
+    log.save_image(covers, Box::new(move |out| out.write_all(&image))).map_err(StartError::RestoreImage)?;
+    log.wait_for_image().map_err(StartError::RestoredImage)?;
+    Ok((log, stamp))
+}
+
+/// Writes a closing group, so that damage to the last one would be noticed.
+fn close_log<S: Storage>(log: &mut Log<S>, stamp: &Stamp) -> Result<(), StartError> {
+    log.close_group(stamp).map_err(StartError::FirstSubmit)?;
+    while log.is_in_flight() {
+        log.wait().map_err(Failure::from)?;
+    }
+    Ok(())
 }
 
 /// The pointers that may have been handed out after a state.

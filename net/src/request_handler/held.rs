@@ -158,7 +158,7 @@ impl PendingReply {
             PendingReply::Commit(_, all) => all.iter().any(|one| matches!(one, CommitAnswers::One(Answer::Lookup(_)))),
             PendingReply::Statuses(.., all) => all.iter().any(|one| matches!(one, Answer::Lookup(_))),
             PendingReply::Checks(_, all) => all.iter().any(|one| matches!(one, Answer::Lookup(_))),
-            PendingReply::Checkpoints(..) | PendingReply::Batch(..) => true,
+            PendingReply::Checkpoints(..) | PendingReply::Batch(..) | PendingReply::Tephra(..) => true,
         }
     }
 
@@ -185,6 +185,7 @@ impl PendingReply {
                 reply::checkpoint(output, id, answers);
             }
             PendingReply::Batch(id, answer) => reply::batch(output, id, &answer.resolve(group_commit.published())),
+            PendingReply::Tephra(envelope, reply) => reply.write(envelope, group_commit.published(), output),
         }
     }
 }

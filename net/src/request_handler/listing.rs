@@ -63,12 +63,28 @@ impl<S: Storage> RequestHandler<S> {
     /// state and the unpublished begins.
     pub(super) fn open_after(&self, after: WritePointer) -> impl Iterator<Item = OpenView> {
         let (group_commit, from) = (&self.group_commit, WritePointer(after.0.saturating_add(1)));
-        let mut published = group_commit.published().open_pointers_from(from).peekable();
-        let mut unpublished = self.unpublished.from(from, group_commit.released_to()).peekable();
-        let all = std::iter::from_fn(move || {
-            published.next_if(|tx| unpublished.peek().is_none_or(|other| tx < other)).or_else(|| unpublished.next())
-        });
+        let all = self.with_unpublished(group_commit.published().open_pointers_from(from), from);
         all.filter_map(|tx| group_commit.core().view(tx))
+    }
+
+    /// The pointers from this one on that are in progress or belong to an unpublished begin, ascending.
+    pub(super) fn issued_from(&self, from: WritePointer) -> impl Iterator<Item = WritePointer> {
+        self.with_unpublished(self.group_commit.published().pointers_in_progress(from), from)
+    }
+
+    /// Merges the unpublished begins from a pointer on into ascending pointers.
+    fn with_unpublished(
+        &self,
+        published: impl Iterator<Item = WritePointer>,
+        from: WritePointer,
+    ) -> impl Iterator<Item = WritePointer> {
+        let mut published = published.peekable();
+        let mut unpublished = self.unpublished.from(from, self.group_commit.released_to()).peekable();
+        std::iter::from_fn(move || {
+            // A worker may log a later begin first, which puts an unpublished one among those in progress.
+            unpublished.next_if(|other| published.peek() == Some(other));
+            published.next_if(|tx| unpublished.peek().is_none_or(|other| tx < other)).or_else(|| unpublished.next())
+        })
     }
 
     fn list_invalid(&self, after: WritePointer, max: usize) -> Vec<TransactionInfo> {

@@ -39,6 +39,8 @@ pub(crate) enum Phase {
 pub(crate) struct Connection {
     pub id: ConnectionId,
     pub phase: Phase,
+    /// It speaks Apache Tephra's protocol.
+    pub is_tephra: bool,
     pub opened_at: Duration,
     /// Its authorization; valid after the hello.
     pub credentials: Credentials,
@@ -97,6 +99,7 @@ impl Connection {
         Connection {
             id,
             phase: Phase::New,
+            is_tephra: false,
             opened_at,
             credentials: Credentials::TRUSTED,
             session: 0,
@@ -125,6 +128,11 @@ impl Connection {
             plain_frames: 0,
             must_return: false,
         }
+    }
+
+    /// The size of the first frame of the input according to its header; `None` until that has arrived.
+    pub fn announced(&self) -> Option<usize> {
+        if self.is_tephra { seriatim_tephra::announced(self.input.bytes()) } else { self.input.announced() }
     }
 
     /// Bytes that wait to be sent.

@@ -58,7 +58,10 @@ enum Order {
 
 /// A message from an I/O thread to the pipeline.
 enum Arrival {
-    Opened(ConnectionId),
+    Opened {
+        id: ConnectionId,
+        is_tephra: bool,
+    },
     Bytes(ConnectionId, Vec<u8>),
     Sent(ConnectionId, usize),
     /// The client has closed its side.
@@ -121,6 +124,7 @@ struct IoThread {
 #[derive(Default)]
 struct Buffered {
     input: VecDeque<u8>,
+    is_tephra: bool,
     has_ended: bool,
     is_broken: bool,
     /// The read-ahead limit has been raised to [`AHEAD`].
@@ -205,8 +209,8 @@ impl Network for IoThreads {
         }
         for arrival in self.arrivals.take() {
             match arrival {
-                Arrival::Opened(id) => {
-                    self.connections.insert(id, Buffered::default());
+                Arrival::Opened { id, is_tephra } => {
+                    self.connections.insert(id, Buffered { is_tephra, ..Buffered::default() });
                     out.push(NetworkEvent::Opened(id));
                 }
                 Arrival::Bytes(id, bytes) => {
@@ -285,6 +289,10 @@ impl Network for IoThreads {
 
     fn watch(&mut self, fd: RawFd) -> io::Result<()> {
         self.poll.registry().register(&mut SourceFd(&fd), LOG, Interest::READABLE)
+    }
+
+    fn is_tephra(&self, id: ConnectionId) -> bool {
+        self.connections.get(&id).is_some_and(|connection| connection.is_tephra)
     }
 }
 
@@ -411,7 +419,7 @@ impl Worker {
         let state =
             SocketState { credit: AHEAD_OF_HELLO as isize, is_readable: true, unsent: Vec::new(), is_closing: false };
         self.states.insert(id, state);
-        self.out.push(Arrival::Opened(id));
+        self.out.push(Arrival::Opened { id, is_tephra: self.sockets.is_tephra(id) });
         busy.push(id);
     }
 

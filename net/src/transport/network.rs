@@ -62,6 +62,12 @@ pub trait Network {
         Ok(())
     }
 
+    /// Whether a connection came to the listener for Apache Tephra's clients.
+    #[doc(hidden)]
+    fn is_tephra(&self, _id: ConnectionId) -> bool {
+        false
+    }
+
     /// Takes a connection's socket out for another thread, and keeps its ID reserved. `None` if sockets cannot move.
     #[doc(hidden)]
     fn detach(&mut self, _id: ConnectionId) -> Option<Detached> {
@@ -95,6 +101,10 @@ impl Network for Box<dyn Network + Send> {
 
     fn watch(&mut self, fd: RawFd) -> io::Result<()> {
         (**self).watch(fd)
+    }
+
+    fn is_tephra(&self, id: ConnectionId) -> bool {
+        (**self).is_tephra(id)
     }
 
     fn detach(&mut self, id: ConnectionId) -> Option<Detached> {

@@ -26,6 +26,7 @@ const STOP: Token = Token(0);
 const LOG: Token = Token(1);
 const TCP: Token = Token(2);
 const UNIX: Token = Token(3);
+const TEPHRA: Token = Token(4);
 /// First mio token for connections.
 const FIRST: usize = 16;
 /// How soon a failed accept (out of descriptors) is tried again.
@@ -49,6 +50,7 @@ pub struct Sockets {
     /// `None` in an I/O thread that only adopts connections.
     tcp: Option<TcpListener>,
     unix: Option<(UnixListener, PathBuf)>,
+    tephra: Option<TcpListener>,
     /// The certificate for TCP connections, if they use TLS.
     #[cfg(feature = "tls")]
     identity: Option<Identity>,
@@ -143,6 +145,13 @@ impl Sockets {
         Ok((sockets, stop))
     }
 
+    /// Also listens for Apache Tephra's clients, and returns the bound address.
+    pub(crate) fn listen_for_tephra(&mut self, address: SocketAddr) -> io::Result<SocketAddr> {
+        let mut listener = TcpListener::bind(address)?;
+        self.poll.registry().register(&mut listener, TEPHRA, Interest::READABLE)?;
+        self.tephra.insert(listener).local_addr()
+    }
+
     /// For connections that are accepted elsewhere.
     pub(crate) fn without_listener() -> io::Result<(Sockets, Stop)> {
         let poll = Poll::new()?;
@@ -152,6 +161,7 @@ impl Sockets {
             events: Events::with_capacity(1024),
             tcp: None,
             unix: None,
+            tephra: None,
             #[cfg(feature = "tls")]
             identity: None,
             connections: Vec::new(),
@@ -239,6 +249,10 @@ impl Sockets {
                     Some(listener) => listener.accept().and_then(|(stream, _)| self.prepare(stream)),
                     None => return,
                 },
+                TEPHRA => match &self.tephra {
+                    Some(listener) => listener.accept().and_then(|(stream, _)| configure(stream)).map(Stream::Tephra),
+                    None => return,
+                },
                 _ => match &self.unix {
                     Some((listener, _)) => listener.accept().map(|(stream, _)| Stream::Unix(stream)),
                     None => return,
@@ -259,8 +273,7 @@ impl Sockets {
     }
 
     fn prepare(&self, stream: TcpStream) -> io::Result<Stream> {
-        stream.set_nodelay(true)?;
-        enable_keepalive(&stream)?;
+        let stream = configure(stream)?;
         #[cfg(feature = "tls")]
         if let Some(identity) = &self.identity {
             return identity.accept(stream).map(Box::new).map(Stream::Tls);
@@ -306,15 +319,14 @@ impl Network for Sockets {
             Err(error) => return Err(error),
         }
         if again.is_some() {
-            self.accept(TCP, out);
-            self.accept(UNIX, out);
+            [TCP, UNIX, TEPHRA].into_iter().for_each(|token| self.accept(token, out));
         }
         let events = std::mem::replace(&mut self.events, Events::with_capacity(0));
         for event in &events {
             match event.token() {
                 STOP => self.accept_internal(out),
                 LOG => {}
-                token @ (TCP | UNIX) => self.accept(token, out),
+                token @ (TCP | UNIX | TEPHRA) => self.accept(token, out),
                 Token(token) => {
                     let Some(Some(connection)) = self.connections.get_mut(token - FIRST) else { continue };
                     connection.peer_ended |= event.is_read_closed() || event.is_error();
@@ -393,6 +405,10 @@ impl Network for Sockets {
         self.poll.registry().register(&mut SourceFd(&fd), LOG, Interest::READABLE)
     }
 
+    fn is_tephra(&self, id: ConnectionId) -> bool {
+        matches!(self.connections.get(index(id)), Some(Some(Connection { stream: Stream::Tephra(_), .. })))
+    }
+
     fn detach(&mut self, id: ConnectionId) -> Option<Detached> {
         Some(Detached(Box::new(self.take(id)?)))
     }
@@ -445,6 +461,12 @@ fn is_of_one_connection(error: &io::Error) -> bool {
     matches!(error.kind(), ConnectionAborted | ConnectionReset | ConnectionRefused | Interrupted)
 }
 
+fn configure(stream: TcpStream) -> io::Result<TcpStream> {
+    stream.set_nodelay(true)?;
+    enable_keepalive(&stream)?;
+    Ok(stream)
+}
+
 /// Makes the kernel close the connection to a dead client after about a minute, whether idle or with output pending.
 fn enable_keepalive(stream: &TcpStream) -> io::Result<()> {
     sockopt::set_socket_keepalive(stream, true)?;
@@ -461,12 +483,14 @@ pub(crate) enum Stream {
     #[cfg(feature = "tls")]
     Tls(Box<TlsStream>),
     Unix(UnixStream),
+    /// From the listener for Apache Tephra's clients, which have no TLS.
+    Tephra(TcpStream),
 }
 
 impl Stream {
     /// Whether a short read means that the socket is drained. Not with TLS, which returns one record at a time.
     fn is_emptied_by_a_short_read(&self) -> bool {
-        matches!(self, Stream::Tcp(_) | Stream::Unix(_))
+        matches!(self, Stream::Tcp(_) | Stream::Unix(_) | Stream::Tephra(_))
     }
 
     /// Sends pending TLS records. The next write reports any error.
@@ -486,7 +510,7 @@ impl Stream {
 
     fn source(&mut self) -> &mut dyn Source {
         match self {
-            Stream::Tcp(stream) => stream,
+            Stream::Tcp(stream) | Stream::Tephra(stream) => stream,
             #[cfg(feature = "tls")]
             Stream::Tls(stream) => &mut stream.socket,
             Stream::Unix(stream) => stream,
@@ -495,7 +519,7 @@ impl Stream {
 
     fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
         match self {
-            Stream::Tcp(stream) => stream.read(into),
+            Stream::Tcp(stream) | Stream::Tephra(stream) => stream.read(into),
             #[cfg(feature = "tls")]
             Stream::Tls(stream) => stream.read(into),
             Stream::Unix(stream) => stream.read(into),
@@ -504,7 +528,7 @@ impl Stream {
 
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
-            Stream::Tcp(stream) => stream.write(bytes),
+            Stream::Tcp(stream) | Stream::Tephra(stream) => stream.write(bytes),
             #[cfg(feature = "tls")]
             Stream::Tls(stream) => stream.write(bytes),
             Stream::Unix(stream) => stream.write(bytes),

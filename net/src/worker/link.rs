@@ -9,8 +9,8 @@
 //! | `returned` | workers | the event loop | its lock; a wake-up always follows |
 //! | `Link::slot` | its worker for a turn; the event loop to lend, pause or recall | the same | its lock |
 //!
-//! The bells ([`Doorbell`]) spare wake-ups. No thread waits for another while it holds a lock, and `returned` is never
-//! held together with a slot by the event loop.
+//! The bells ([`Doorbell`]) spare wake-ups. A thread holds only a slot's turnstile while it waits for that slot, and the
+//! event loop never holds `returned` together with a slot.
 
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};

@@ -1,0 +1,148 @@
+//! The gateway for Apache Tephra's clients: its settings, and the state that their protocol needs beyond the sequencer's.
+//!
+//! `pipeline/tephra.rs` reads their frames, and `request_handler/tephra.rs` decides their calls, both on the event loop.
+//! The clients rely on five things that native clients do not:
+//!
+//! | the client | so the gateway |
+//! |---|---|
+//! | cannot exclude an interval of pointers | answers a start only once it is durable, so a crash loses none |
+//! | builds fences from the pointers in progress | lists those above the read pointer too (`tephra/lists.rs`) |
+//! | uses a pointer as the current time | lets starts wait until the clock has caught up after a crash |
+//! | repeats a commit blindly, and rolls back if it is not in progress | recognises the repeat (`tephra/repeats.rs`) |
+//! | sends its changes only with the check | keeps them, and refuses a commit that lost them (`tephra/checks.rs`) |
+
+pub(crate) mod checks;
+pub(crate) mod lists;
+pub(crate) mod repeats;
+
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use seriatim_core::{SHORT_TIMEOUT_MS_DEFAULT, Sequencer, WritePointer};
+use seriatim_tephra::Method;
+use seriatim_wire::{AlarmInfo, Alarms};
+
+use crate::clock::Now;
+use crate::failure::StartError;
+use crate::monitoring::counts::{Count, Counts};
+use crate::monitoring::log_limiter::LogLimiter;
+use crate::transport::network::ConnectionId;
+use checks::Checks;
+use lists::Lists;
+use repeats::Repeats;
+
+/// The longest that starts wait for the clock: 90 s. A crash puts the pointers up to 30 s ahead, and a restore 60 s. Beyond
+/// that the clock is wrong, and waiting would only add an outage.
+const CLOCK_WAIT_MAX: Duration = Duration::from_secs(90);
+/// Invalid pointers from which an alarm is raised: a quarter of what fits into a reply.
+const INVALID_ALARM: u64 = 500_000;
+
+/// Settings of the listener for Apache Tephra's clients.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct TephraOptions {
+    /// Where the clients connect; port 0 takes a free one. The protocol has neither authentication nor encryption.
+    pub listen: SocketAddr,
+    /// Timeout of a SHORT transaction that is started without one. Default 30 s.
+    pub timeout_ms: u64,
+    /// Allow `resetState` and the truncation of invalid transactions, which can make uncommitted writes visible.
+    pub allow_admin: bool,
+}
+
+impl TephraOptions {
+    /// A listener at this address that refuses the admin calls.
+    pub fn new(listen: SocketAddr) -> TephraOptions {
+        TephraOptions { listen, timeout_ms: SHORT_TIMEOUT_MS_DEFAULT, allow_admin: false }
+    }
+
+    /// Validates the settings without starting.
+    ///
+    /// # Errors
+    /// If the address is not loopback and the network is not trusted.
+    pub fn check(&self, trust_network: bool) -> Result<(), StartError> {
+        match self.listen.ip().is_loopback() || trust_network {
+            true => Ok(()),
+            false => Err(StartError::TephraNotLoopback { address: self.listen }),
+        }
+    }
+}
+
+/// The gateway's metrics.
+#[derive(Default)]
+pub(crate) struct TephraCounts {
+    /// Calls, in the order of [`Method::ALL`].
+    pub calls: [Count; Method::ALL.len()],
+    /// Commits that were repeated on another connection, after the transaction had ended.
+    pub repeated_commits: Count,
+    /// Commits refused because their checked changes were not known.
+    pub lost_checks: Count,
+    /// Change sets of LONG transactions, which are not checked.
+    pub ignored_checks: Count,
+}
+
+/// The gateway's state. None of it outlives a run.
+pub(crate) struct Gateway {
+    pub options: TephraOptions,
+    pub counts: Arc<TephraCounts>,
+    /// The first pointer of this run.
+    pub first_pointer: WritePointer,
+    /// When the clock reaches that pointer, in monotonic time.
+    pub starts_from: Duration,
+    /// Connections whose call is tried again at the next maintenance.
+    pub deferred: Vec<ConnectionId>,
+    pub checks: Checks,
+    pub lists: Lists,
+    pub repeats: Repeats,
+    pub ignored_checks: LogLimiter,
+    pub prunes: LogLimiter,
+}
+
+impl Gateway {
+    pub fn new(options: TephraOptions, counts: Arc<TephraCounts>) -> Gateway {
+        Gateway {
+            options,
+            counts,
+            first_pointer: WritePointer(0),
+            starts_from: Duration::ZERO,
+            deferred: Vec::new(),
+            checks: Checks::default(),
+            lists: Lists::default(),
+            repeats: Repeats::default(),
+            ignored_checks: LogLimiter::default(),
+            prunes: LogLimiter::default(),
+        }
+    }
+
+    /// Forgets the previous run. `first_pointer` is `None` on a follower.
+    pub fn begin_run(&mut self, first_pointer: Option<WritePointer>, now: Now) {
+        *self = Gateway::new(self.options.clone(), self.counts.clone());
+        let Some(first_pointer) = first_pointer else { return };
+        self.first_pointer = first_pointer;
+        let ahead = Duration::from_millis(first_pointer.ms_since_epoch().saturating_sub(now.wall_ms));
+        if ahead > CLOCK_WAIT_MAX {
+            tracing::warn!(
+                "write pointers are {} s ahead of the clock, so Phoenix may not see new tables: check this machine's clock",
+                ahead.as_secs()
+            );
+        } else if !ahead.is_zero() {
+            tracing::info!(
+                "Tephra's clients can start transactions in {ahead:?}, when the clock reaches the next pointer"
+            );
+            self.starts_from = now.monotonic + ahead;
+        }
+    }
+
+    /// Forgets the checks of ended transactions, and raises or clears the alarm.
+    pub fn maintain(&mut self, core: &Sequencer, counts: &Counts, now: Now) {
+        self.checks.sweep(now.monotonic, |tx| core.look(tx).is_some());
+        let (alarm, alarms) = (AlarmInfo::TEPHRA_INVALID_LIST, Alarms(counts.alarms.get()));
+        let is_long = counts.invalid.get() >= INVALID_ALARM;
+        match (alarms.contains(alarm), is_long) {
+            (false, true) => tracing::error!(alarm = alarm.name(), "{alarm}; {}", alarm.next_step()),
+            (true, false) => tracing::info!(alarm = alarm.name(), "cleared: {alarm}"),
+            _ => return,
+        }
+        counts.alarms.set(alarms.set(alarm, is_long).0);
+    }
+}
