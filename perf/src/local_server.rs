@@ -1,6 +1,6 @@
 //! A server on a thread of this process, for benchmarks.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::thread::JoinHandle;
 
 use seriatim_client::Address;
@@ -92,6 +92,11 @@ fn data(directory: &TempDir) -> PathBuf {
 
 /// A temporary directory in the working directory, since the system's temporary directory may be in memory.
 pub(crate) fn scratch() -> Result<TempDir, Error> {
-    let made = tempfile::Builder::new().prefix("seriatim-perf-").tempdir_in(".");
+    scratch_in(Path::new("."))
+}
+
+/// A temporary directory in `parent`.
+pub(crate) fn scratch_in(parent: &Path) -> Result<TempDir, Error> {
+    let made = tempfile::Builder::new().prefix("seriatim-perf-").tempdir_in(parent);
     made.map_err(|source| Error::Io { what: "make a directory for the log", source })
 }

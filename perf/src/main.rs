@@ -1,15 +1,17 @@
 //! `seriatim-perf`: runs the benchmarks, the scenarios and the comparisons with other systems.
 
 use std::io::{self, IsTerminal, Write};
+use std::path::PathBuf;
 use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
+use clap::builder::PossibleValuesParser;
 use clap::{Parser, Subcommand, ValueEnum};
 use serde::Serialize;
 use seriatim_core::text::escape;
 use seriatim_perf::Error;
 use seriatim_perf::benchmarks::{Benchmark, Outcome, Sizes, benchmarks, measure, write_table};
-use seriatim_perf::peers::{PeerSizes, Shape, System, compare_system, write_comparisons};
+use seriatim_perf::peers::{PeerSizes, Shape, System, compare_system, tephra, write_comparisons};
 use seriatim_perf::scenarios::{Measured, measure_scenarios};
 
 /// Exit code if a target is missed under `--strict`.
@@ -33,6 +35,8 @@ enum Command {
     /// Measure an embedded sequencer with idle, queued and old transactions open
     #[command(alias = "situations")]
     Scenarios(ScenariosArgs),
+    /// Run Tephra's Java client against Tephra and against `seriatim serve --tephra`
+    Tephra(TephraArgs),
 }
 
 #[derive(clap::Args)]
@@ -96,6 +100,34 @@ struct ScenariosArgs {
     common: CommonArgs,
 }
 
+#[derive(clap::Args)]
+struct TephraArgs {
+    /// Path of the seriatim program
+    #[arg(long, value_name = "FILE")]
+    seriatim: PathBuf,
+    /// Run only these scenarios
+    #[arg(long, value_name = "ID,...", value_delimiter = ',', value_parser = PossibleValuesParser::new(tephra::ids()))]
+    only: Vec<String>,
+    /// Rounds of each scenario
+    #[arg(long, value_name = "N", default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..=1000))]
+    rounds: u32,
+    /// Duration of each side of a round, in ms
+    #[arg(long, value_name = "MS", default_value_t = 2000, value_parser = clap::value_parser!(u64).range(1..=600_000))]
+    side_ms: u64,
+    /// Duration of the load beside the old transaction before each measurement, in ms
+    #[arg(long, value_name = "MS", default_value_t = 5000, value_parser = clap::value_parser!(u64).range(1..=600_000))]
+    old_ms: u64,
+    /// A directory on tmpfs, for the side whose syncs reach no disk. The other sides use the working directory
+    #[arg(long, value_name = "DIR", default_value = "/dev/shm")]
+    tmpfs: PathBuf,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t = Format::Table)]
+    output: Format,
+    /// Further flags for `seriatim serve`, such as --no-busy-poll
+    #[arg(last = true, value_name = "SERVER_FLAGS")]
+    server_flags: Vec<String>,
+}
+
 #[derive(Clone, Copy, PartialEq, Eq, ValueEnum)]
 enum PeerName {
     /// redis-server: INCR, and transactions in Lua
@@ -131,6 +163,7 @@ fn main() -> ExitCode {
         Command::Benchmarks(args) => run_benchmarks(&args),
         Command::Peers(args) => run_peers(&args),
         Command::Scenarios(args) => run_scenarios(&args),
+        Command::Tephra(args) => run_tephra(args),
     };
     match done {
         Ok(code) => code,
@@ -203,12 +236,34 @@ fn run_peers(args: &PeersArgs) -> io::Result<ExitCode> {
             }
         },
     );
+    print_comparison(compared, args.common.output, write_comparisons)
+}
+
+fn run_tephra(args: TephraArgs) -> io::Result<ExitCode> {
+    let mut options = tephra::Options::new(args.seriatim);
+    (options.only, options.rounds) = (args.only, args.rounds);
+    (options.side, options.old) = (Duration::from_millis(args.side_ms), Duration::from_millis(args.old_ms));
+    (options.tmpfs, options.server_flags) = (args.tmpfs, args.server_flags);
+    let compared = tephra::compare(&options, &mut |step| {
+        if io::stderr().is_terminal() {
+            let _ = write!(io::stderr(), "\r\x1b[K{step}");
+        }
+    });
+    print_comparison(compared, args.output, tephra::write_table)
+}
+
+/// Clears the progress line, and prints a comparison or the reason why it was skipped.
+fn print_comparison<R: Serialize>(
+    compared: Result<R, Error>,
+    format: Format,
+    write_table: fn(&R, &mut dyn Write) -> io::Result<()>,
+) -> io::Result<ExitCode> {
     if io::stderr().is_terminal() {
         let _ = write!(io::stderr(), "\r\x1b[K");
     }
     let mut out = io::stdout().lock();
-    match (compared, args.common.output) {
-        (Ok(report), Format::Table) => write_comparisons(&report, &mut out)?,
+    match (compared, format) {
+        (Ok(report), Format::Table) => write_table(&report, &mut out)?,
         (Ok(report), Format::Json) => {
             serde_json::to_writer_pretty(&mut out, &report)?;
             writeln!(out)?;

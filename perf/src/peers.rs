@@ -8,11 +8,13 @@
 
 mod child;
 mod etcd;
+mod generator;
 mod java;
 mod lua;
 mod maven;
 mod redis;
 mod tasks;
+pub mod tephra;
 
 use std::fmt;
 use std::io::{self, Write};

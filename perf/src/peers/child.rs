@@ -1,5 +1,6 @@
 //! Runs another system on a free port in a temporary directory. The child dies with this process.
 
+use std::ffi::OsStr;
 use std::fs::{self, File};
 use std::io;
 use std::net::{TcpListener, TcpStream};
@@ -21,10 +22,20 @@ const TRIES: u32 = 3;
 const STDERR: &str = "stderr";
 
 /// A command whose process is killed when the calling thread ends, even by a signal.
-pub fn command(program: &str) -> Command {
+pub fn command(program: impl AsRef<OsStr>) -> Command {
     let mut command = Command::new("setpriv");
-    command.args(["--pdeathsig", "KILL", "--", program]);
+    command.args(["--pdeathsig", "KILL", "--"]).arg(program);
     command
+}
+
+/// Runs a command to its end. If it fails, the error has its standard error.
+pub fn run(program: &'static str, command: &mut Command) -> Result<(), Error> {
+    let output = command.stdin(Stdio::null()).output().map_err(|error| failed(program, error))?;
+    if output.status.success() {
+        return Ok(());
+    }
+    let said = String::from_utf8_lossy(&output.stderr);
+    Err(failed(program, format!("it ended with {}: {}", output.status, said.trim())))
 }
 
 /// A program's failure.
@@ -68,15 +79,27 @@ impl Running {
         program: &'static str,
         arguments: impl Fn(&Path, [u16; PORTS]) -> Vec<String>,
     ) -> Result<Running, Error> {
+        Running::start_in(program, scratch, |directory, ports| {
+            let mut command = command(program);
+            command.args(arguments(directory, ports));
+            Ok(command)
+        })
+    }
+
+    /// As [`Running::start`], in a directory from `new_directory`. `prepare` may fill it, and returns the command.
+    pub fn start_in<const PORTS: usize>(
+        program: &'static str,
+        new_directory: impl Fn() -> Result<TempDir, Error>,
+        prepare: impl Fn(&Path, [u16; PORTS]) -> Result<Command, Error>,
+    ) -> Result<Running, Error> {
         let failed = |source| Error::Program { program, source };
         let mut tries = 1;
         loop {
-            let directory = scratch()?;
+            let directory = new_directory()?;
             let path = directory.path().canonicalize().map_err(failed)?;
             let ports = free_ports::<PORTS>().map_err(failed)?;
             let stderr = File::create(path.join(STDERR)).map_err(failed)?;
-            let mut command = command(program);
-            command.args(arguments(&path, ports));
+            let mut command = prepare(&path, ports)?;
             command.current_dir(&path).stdin(Stdio::null()).stdout(Stdio::null()).stderr(stderr);
             let process = Process(command.spawn().map_err(failed)?);
             let mut running = Running { process, port: ports[0], directory };
@@ -86,6 +109,10 @@ impl Running {
                 Err(source) => return Err(failed(source)),
             }
         }
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.process.0.id()
     }
 
     fn wait_until_it_listens(&mut self) -> io::Result<()> {

@@ -20,7 +20,9 @@ const SOURCES: &[(&str, &str)] = sources![
     "src/seriatim/peers/OmidLoad.java",
     "src/seriatim/peers/Round.java",
     "src/seriatim/peers/TephraLoad.java",
+    "src/seriatim/peers/TephraPreload.java",
     "src/seriatim/peers/TephraServer.java",
+    "src/seriatim/peers/TephraSnapshot.java",
 ];
 
 /// The version of the system that a profile of the POM builds against.

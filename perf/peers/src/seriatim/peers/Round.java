@@ -34,6 +34,11 @@ final class Round {
 
         /** Starts callers, which repeat transactions until the round is over. */
         void start(int connections, int depth, Round round);
+
+        /** Answers an input line that asks for something other than a round. */
+        default String answer(String[] words) throws Exception {
+            throw new IllegalArgumentException("unknown request " + words[0]);
+        }
     }
 
     private Round(long warmUpNs, long measuredNs, int writes, long keys) {
@@ -46,19 +51,17 @@ final class Round {
     /**
      * Runs a round for each input line, so that compiled code survives between rounds, and then
      * ends the process. A line holds connections, depth, warm-up in ns, duration in ns, keys per
-     * transaction and keys to draw from. The reply holds commits, p50 in ns and p99 in ns.
+     * transaction and keys to draw from. The reply has three lines: "from" and "until" at the two
+     * ends of the measured window, and then commits, p50 in ns and p99 in ns. A line that starts
+     * with a letter goes to {@link Client#answer}.
      */
     static void serve(Client client) {
         var input = new BufferedReader(new InputStreamReader(System.in, StandardCharsets.UTF_8));
         try {
             for (String line = input.readLine(); line != null; line = input.readLine()) {
-                long[] fields = Arrays.stream(line.split(" ")).mapToLong(Long::parseLong).toArray();
-                int connections = (int) fields[0];
-                int depth = (int) fields[1];
-                client.connect(connections, depth);
-                var round = new Round(fields[2], fields[3], (int) fields[4], fields[5]);
-                client.start(connections, depth, round);
-                System.out.println(round.result());
+                String[] words = line.split(" ");
+                boolean isRound = Character.isDigit(line.charAt(0));
+                System.out.println(isRound ? run(client, words) : client.answer(words));
             }
         } catch (Exception | LinkageError error) {
             error.printStackTrace();
@@ -66,6 +69,23 @@ final class Round {
             System.exit(1);
         }
         System.exit(0);
+    }
+
+    private static String run(Client client, String[] words) throws Exception {
+        long[] fields = Arrays.stream(words).mapToLong(Long::parseLong).toArray();
+        int connections = (int) fields[0];
+        int depth = (int) fields[1];
+        client.connect(connections, depth);
+        var round = new Round(fields[2], fields[3], (int) fields[4], fields[5]);
+        client.start(connections, depth, round);
+        printAt(round.from, "from");
+        printAt(round.until, "until");
+        return round.result();
+    }
+
+    private static void printAt(long time, String line) throws InterruptedException {
+        TimeUnit.NANOSECONDS.sleep(time - System.nanoTime());
+        System.out.println(line);
     }
 
     private String result() throws Exception {

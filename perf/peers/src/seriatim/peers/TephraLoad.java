@@ -23,10 +23,18 @@ public final class TephraLoad implements Round.Client {
 
     private final Configuration settings = new Configuration(false);
     private final List<TransactionSystemClient> clients = new ArrayList<>();
+    private final TephraPreload preload;
 
     private TephraLoad(String port) {
         settings.set(TxConstants.Service.CFG_DATA_TX_BIND_ADDRESS, "127.0.0.1");
         settings.set(TxConstants.Service.CFG_DATA_TX_BIND_PORT, port);
+        preload = new TephraPreload(newClient());
+    }
+
+    private TransactionSystemClient newClient() {
+        // Without a discovery service, the client takes the address from the settings.
+        var provider = new PooledClientProvider(settings, null);
+        return new TransactionServiceClient(settings, provider, "load");
     }
 
     /** Takes the server's port. */
@@ -41,9 +49,7 @@ public final class TephraLoad implements Round.Client {
     @Override
     public void connect(int connections, int depth) {
         while (clients.size() < threads(connections, depth)) {
-            // Without a discovery service, the client takes the address from the settings.
-            var provider = new PooledClientProvider(settings, null);
-            var client = new TransactionServiceClient(settings, provider, "load");
+            TransactionSystemClient client = newClient();
             client.abort(client.startShort());
             clients.add(client);
         }
@@ -55,6 +61,11 @@ public final class TephraLoad implements Round.Client {
             round.enter();
             new Thread(() -> repeat(client, round)).start();
         }
+    }
+
+    @Override
+    public String answer(String[] words) throws Exception {
+        return preload.answer(words);
     }
 
     private static void repeat(TransactionSystemClient client, Round round) {
