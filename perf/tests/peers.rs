@@ -91,3 +91,16 @@ fn invalid_shape_is_a_usage_error() {
     let (code, _, error) = run("redis", &["--shapes", "16"], None);
     assert!(code == 2 && error.contains("16x64"), "{code}: {error}");
 }
+
+#[test]
+fn tephra_comparison_refuses_a_mislabelled_directory() {
+    let programs = tempfile::tempdir().unwrap();
+    stand_in(programs.path(), "java", "echo openjdk 17");
+    stand_in(programs.path(), "mvn", "echo Maven 3");
+    // One directory cannot be both on disk and on tmpfs.
+    let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim-perf"));
+    command.args(["tephra", "--seriatim", "seriatim", "--tmpfs", "."]);
+    let output = command.env("PATH", programs.path()).current_dir(programs.path()).output().unwrap();
+    let error = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.code() == Some(1) && error.contains("on tmpfs"), "{error}");
+}
