@@ -22,6 +22,7 @@ mod replays;
 mod restarts;
 mod slices;
 mod stalls;
+mod tephra;
 mod tokens;
 mod upgrade;
 mod workers;

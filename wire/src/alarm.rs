@@ -131,7 +131,7 @@ impl AlarmInfo {
         bit: 10,
         name: "tephra_invalid_list",
         what: "500 000 or more transactions are invalid: from 2 million, Tephra's clients cannot start transactions",
-        next_step: "major-compact all transactional tables, then use `seriatim invalid truncate --before`",
+        next_step: "remove their versions from all tables, and only then use `seriatim invalid truncate --before`",
     };
 
     /// Every alarm, the most urgent first.

@@ -93,6 +93,7 @@ struct Pipe {
     is_blocked: bool,
     to_client: Vec<u8>,
     closed: bool,
+    is_tephra: bool,
 }
 
 impl Network for FakeNetwork {
@@ -128,6 +129,10 @@ impl Network for FakeNetwork {
         if let Some(pipe) = self.pipes.get_mut(&id) {
             pipe.closed = true;
         }
+    }
+
+    fn is_tephra(&self, id: ConnectionId) -> bool {
+        self.pipes[&id].is_tephra
     }
 }
 
@@ -358,6 +363,20 @@ impl<P: BugHooks> Harness<P> {
         id
     }
 
+    /// A connection to the listener for Tephra's clients.
+    pub fn open_tephra(&mut self) -> ConnectionId {
+        let id = self.open();
+        self.pipeline.network().pipes.get_mut(&id).expect("connected").is_tephra = true;
+        id
+    }
+
+    /// Takes the next reply of such a connection, without its frame.
+    pub fn take_thrift_message(&mut self, id: ConnectionId) -> Option<Vec<u8>> {
+        let received = &mut self.pipeline.network().pipes.get_mut(&id).expect("connected").to_client;
+        let bytes = u32::from_be_bytes(*received.first_chunk()?) as usize;
+        Some(received.drain(..4 + bytes).skip(4).collect())
+    }
+
     /// A connection that has said hello.
     pub fn connect(&mut self, session: u64) -> ConnectionId {
         let id = self.open();
@@ -450,7 +469,7 @@ impl<P: BugHooks> Harness<P> {
     }
 
     fn collect(&mut self) {
-        for (id, pipe) in &mut self.pipeline.network().pipes {
+        for (id, pipe) in self.pipeline.network().pipes.iter_mut().filter(|(_, pipe)| !pipe.is_tephra) {
             let mut frames = Frames::new(&pipe.to_client, seriatim_wire::BODY_BYTES_MAX);
             let mut from = 0;
             while let Some(frame) = frames.next().expect("frames") {

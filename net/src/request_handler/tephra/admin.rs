@@ -63,7 +63,7 @@ pub(super) fn prune(context: &mut Context<'_>) -> PendingReply {
     if let Some(others) = context.gateway.prunes.happened(context.now.monotonic) {
         tracing::warn!(
             others,
-            "pruneNow does nothing: compact all tables, then use `seriatim invalid truncate --before`"
+            "pruneNow does nothing: remove invalid versions from all tables, then use `seriatim invalid truncate`"
         );
     }
     context.ready(Reply::Done)
