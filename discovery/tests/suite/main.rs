@@ -1,0 +1,9 @@
+//! Tests against a real ZooKeeper. They are skipped where it is not installed.
+
+mod announcing;
+mod outages;
+mod relay;
+mod rivals;
+mod settings;
+mod support;
+mod zookeeper;
