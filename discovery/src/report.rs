@@ -69,7 +69,8 @@ impl Reporter {
                 %host,
                 %guard,
                 "another transaction server waits to become the leader: stop it. Until then a persistent node, the \
-                 guard, keeps it waiting, even while this server is down"
+                 guard, keeps it waiting, even while this server is down. To hand over to it, stop this sequencer and \
+                 delete the guard"
             );
         }
         if let Some(node) = findings.malformed
