@@ -38,7 +38,7 @@ fn the_announcement_outlasts_a_restart_of_zookeeper() {
     let leader = Member::leader(zk.settings_via(relay.address, "a.example"));
     relay.set(Mode::Refuse);
     server.restart();
-    zk.client = connect(server.address).unwrap();
+    zk.client = connect(server.address);
     leader.wait_until_announced(false);
 
     relay.set(Mode::Forward(server.address));

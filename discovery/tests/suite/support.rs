@@ -27,7 +27,12 @@ pub fn wait_until(what: &str, mut condition: impl FnMut() -> bool) {
     }
 }
 
-pub fn connect(address: SocketAddr) -> Result<Client, zk::Error> {
+pub fn connect(address: SocketAddr) -> Client {
+    try_connect(address, Duration::from_secs(15)).unwrap()
+}
+
+/// Makes one attempt, which fails after `patience` without an answer.
+pub fn try_connect(address: SocketAddr, patience: Duration) -> Result<Client, zk::Error> {
     struct Threads;
     impl spawns_core::Spawn for Threads {
         fn spawn(&self, task: spawns_core::Task) {
@@ -37,7 +42,7 @@ pub fn connect(address: SocketAddr) -> Result<Client, zk::Error> {
     let spawner = Threads;
     let _scope = spawns_core::enter(&spawner);
     let connector = Client::connector().with_session_timeout(Duration::from_secs(30)).with_fail_eagerly();
-    block_on(connector.connect(&address.to_string()))
+    block_on(connector.with_connection_timeout(patience).connect(&address.to_string()))
 }
 
 /// The data of an announcement.
@@ -61,7 +66,7 @@ impl Chroot {
     pub fn on(server: &ZooKeeper) -> Chroot {
         static NEXT: AtomicUsize = AtomicUsize::new(0);
         let path = format!("/test{}", NEXT.fetch_add(1, SeqCst));
-        Chroot { address: server.address, path, client: connect(server.address).unwrap() }
+        Chroot { address: server.address, path, client: connect(server.address) }
     }
 
     pub fn settings(&self, host: &str) -> Settings {

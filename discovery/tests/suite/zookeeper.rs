@@ -2,13 +2,14 @@
 
 use std::fs;
 use std::io::Write;
-use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::net::{SocketAddr, TcpListener};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::OnceLock;
+use std::time::Duration;
 
-use crate::support::{connect, wait_until};
+use crate::support::{try_connect, wait_until};
 
 const JAR: &str = "/usr/share/java/zookeeper.jar";
 
@@ -56,8 +57,8 @@ impl ZooKeeper {
     }
 
     fn wait_for_a_session(&self) {
-        wait_until("ZooKeeper listens", || TcpStream::connect(self.address).is_ok());
-        wait_until("ZooKeeper grants a session", || connect(self.address).is_ok());
+        // A starting ZooKeeper may accept a connection and never answer on it.
+        wait_until("ZooKeeper grants a session", || try_connect(self.address, Duration::from_millis(300)).is_ok());
     }
 }
 
