@@ -5,6 +5,8 @@ import static org.junit.Assert.assertEquals;
 import static org.junit.Assert.assertNull;
 import static org.junit.Assert.assertTrue;
 
+import com.google.common.primitives.Longs;
+
 import org.apache.hadoop.conf.Configuration;
 import org.apache.tephra.Transaction;
 import org.apache.tephra.TransactionManager;
@@ -90,43 +92,63 @@ public final class MigrationTest {
         assertEquals(rest.length, client.getInvalidSize());
     }
 
-    /** The way back: Tephra's manager recovers from the exported file alone. */
+    /** The way back: the export of a stopped server lists its open transactions as invalid. */
     @Test
-    public void tephraContinuesFromAnExportedSnapshot() throws Exception {
-        Server server = Server.start(harness);
-        TransactionSystemClient client = Clients.connect(server.tephraPort());
-        client.invalidate(client.checkpoint(client.startShort()).getTransactionId());
-        var open = store.begin(client).put("open", "late");
-        open.context().checkpoint();
-        client.startLong();
-        store.commit(client, "committed", "visible");
-        Transaction before = Clients.snapshot(client);
-        assertEquals(2, before.getInvalids().length);
-        assertEquals(3, before.getInProgress().length);
+    public void tephraContinuesFromAStoppedServer() throws Exception {
+        Path data = harness.newDirectory().resolve("data");
+        Server server = Server.start(harness, data);
+        Transaction before = populate(Clients.connect(server.tephraPort()));
+        server.kill();
+        Path directory = harness.newDirectory();
+        harness.run(Harness.seriatim("tephra", "snapshot", "--data", data, "--dir", directory));
 
+        var tephra = new InMemoryTxSystemClient(startTephra(directory));
+        Transaction after = Clients.snapshot(tephra);
+        LongStream hidden =
+                LongStream.concat(
+                        Arrays.stream(before.getInvalids()), Arrays.stream(before.getInProgress()));
+        assertArrayEquals(hidden.sorted().toArray(), after.getInvalids());
+        assertArrayEquals(new long[0], after.getInProgress());
+        assertTrue(after.getWritePointer() > before.getWritePointer());
+        assertEquals("visible", store.get("committed", after));
+        assertNull(store.get("open", after));
+    }
+
+    /** HBase's region servers read this export to decide which versions they may drop. */
+    @Test
+    public void tephraLoadsTheExportOfARunningServer() throws Exception {
+        Server server = Server.start(harness);
+        Transaction before = populate(Clients.connect(server.tephraPort()));
         Path directory = harness.newDirectory();
         String address = server.address();
         byte[] printed = harness.run(Harness.seriatim("tephra", "snapshot", "--addr", address));
         harness.run(Harness.seriatim("tephra", "snapshot", "--addr", address, "--dir", directory));
-        server.kill();
 
-        TransactionManager manager = startTephra(directory);
         TransactionSnapshot decoded = codecs.decode(new ByteArrayInputStream(printed));
-        TransactionSnapshot loaded = manager.getCurrentState();
-        assertEquals(List.copyOf(loaded.getInvalid()), List.copyOf(decoded.getInvalid()));
-        assertEquals(loaded.getInProgress().keySet(), decoded.getInProgress().keySet());
+        TransactionSnapshot loaded = startTephra(directory).getCurrentState();
+        long oldest = before.getFirstInProgress();
+        for (TransactionSnapshot export : List.of(decoded, loaded)) {
+            assertArrayEquals(before.getInvalids(), Longs.toArray(export.getInvalid()));
+            var open = export.getInProgress();
+            assertArrayEquals(before.getInProgress(), Longs.toArray(open.tailMap(oldest).keySet()));
+            // One artificial entry may come first. It keeps the versions that readers still need.
+            assertTrue(open.headMap(oldest).size() <= 1);
+            assertTrue(export.getVisibilityUpperBound() < oldest);
+        }
+    }
 
-        var tephra = new InMemoryTxSystemClient(manager);
-        Transaction after = Clients.snapshot(tephra);
-        assertArrayEquals(before.getInvalids(), after.getInvalids());
-        assertArrayEquals(before.getInProgress(), after.getInProgress());
-        assertTrue(after.getWritePointer() > before.getWritePointer());
-        assertEquals("visible", store.get("committed", after));
-        assertNull(store.get("open", after));
-
-        // Tephra ends the checkpoint with its transaction only if the snapshot links the two.
-        tephra.commitOrThrow(open.transaction());
-        assertEquals(1, Clients.snapshot(tephra).getInProgress().length);
+    /** Leaves invalid, open and committed transactions, and returns a snapshot of them. */
+    private Transaction populate(TransactionSystemClient client) throws Exception {
+        client.invalidate(client.checkpoint(client.startShort()).getTransactionId());
+        store.begin(client).put("open", "hidden").context().checkpoint();
+        client.startLong();
+        store.commit(client, "committed", "visible");
+        // Committed, not aborted: the export of a killed server has only durable decisions.
+        Transaction snapshot = client.startShort();
+        client.commitOrThrow(snapshot);
+        assertEquals(2, snapshot.getInvalids().length);
+        assertEquals(3, snapshot.getInProgress().length);
+        return snapshot;
     }
 
     private TransactionSystemClient serveImported(Path snapshot) throws Exception {
