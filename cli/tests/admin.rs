@@ -120,7 +120,7 @@ fn metrics_page_lists_exactly_the_exported_metrics() {
             (format!("seriatim_{}", cells[0].trim_end_matches('`')), cells[1].to_owned())
         })
         .collect();
-    let (_, told) = get(&Served::start(&[]), "/metrics");
+    let (_, told) = get(&Served::start(&["--tephra", "127.0.0.1:0"]), "/metrics");
     let mut told: Vec<(String, String)> = told
         .lines()
         .filter_map(|line| line.strip_prefix("# TYPE ")?.split_once(' '))

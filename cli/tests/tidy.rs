@@ -5,13 +5,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Each crate with its dependencies, those of its tests included. A crate may depend only on earlier ones.
-const CRATES: [(&str, &[&str]); 17] = [
+const CRATES: [(&str, &[&str]); 19] = [
     ("core", &[]),
     ("files", &[]),
     ("wal", &[]),
     ("quorum", &["wal"]),
     ("wire", &["core"]),
-    ("net", &["core", "files", "wal", "quorum", "wire"]),
+    ("tephra", &["core"]),
+    ("net", &["core", "files", "wal", "quorum", "wire", "tephra"]),
     ("client", &["core", "files", "wire"]),
     ("kv", &["core", "net", "client", "wire"]),
     ("perf", &["core", "wire", "wal", "net", "client", "kv"]),
@@ -20,9 +21,16 @@ const CRATES: [(&str, &[&str]); 17] = [
     ("benches", &["core", "wal", "wire", "net"]),
     ("compat", &["core", "wal", "quorum", "wire", "net", "client", "kv", "perf", "history", "sim"]),
     ("console", &["core", "files", "client"]),
-    ("server", &["core", "files", "wal", "quorum", "wire", "net", "client", "console"]),
+    ("discovery", &[]),
+    ("server", &["core", "files", "wal", "quorum", "wire", "net", "client", "console", "discovery"]),
     ("check", &["core", "wal", "wire", "net", "client", "kv", "perf", "history", "console"]),
-    ("cli", &["console", "server", "check", "core", "files", "wal", "quorum", "wire", "net", "client", "kv", "perf"]),
+    (
+        "cli",
+        &[
+            "console", "server", "check", "core", "files", "wal", "quorum", "wire", "tephra", "net", "client", "kv",
+            "perf",
+        ],
+    ),
 ];
 
 /// The only files with unsafe code. Each entry says why safe code is not enough.

@@ -85,7 +85,9 @@ pub fn start(level: &str, format: LogFormat) {
         |asked: &&str| asked.split(',').all(|part| part.contains('=') || part.parse::<LevelFilter>().is_ok());
     let filter = asked.as_deref().filter(is_clear).and_then(|asked| asked.parse::<Targets>().ok());
     let is_unread = asked.is_some() && filter.is_none();
-    let filter = filter.unwrap_or_else(|| level.parse().expect("a valid default level"));
+    // That library logs every failed attempt, without a rate limit. The announcer reports them instead.
+    let default = format!("{level},zookeeper_client=error");
+    let filter = filter.unwrap_or_else(|| default.parse().expect("a valid default level"));
     let is_terminal = io::stderr().is_terminal();
     let as_json = format == LogFormat::Json || (format == LogFormat::Auto && !is_terminal);
     AS_JSON.store(as_json, Ordering::Relaxed);

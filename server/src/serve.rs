@@ -22,6 +22,7 @@ use std::time::Duration;
 use clap::{Args, ValueEnum};
 use serde::Serialize;
 use seriatim_core::LabelRetention;
+use seriatim_discovery::Announcer;
 use seriatim_net::{Admin, AdminThread, Authenticator, Identity, Server, ServerOptions, StartError, Stop, StorageKind};
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
 use signal_hook::iterator::Signals;
@@ -321,8 +322,8 @@ pub fn run(args: &ServeArgs) -> Outcome {
         args.given.warn_ignored(&MEMBER_ONLY, "this is a standalone server; add --cluster-init or --join");
     }
     handle_signals(server.stop_handle(), reload)?;
-    let admin = match announce(args, &server, admin) {
-        Ok(admin) => admin,
+    let announced = match announce(args, &server, admin) {
+        Ok(announced) => announced,
         Err(error) => {
             // No client was served, but the log is open: shut it down cleanly.
             server.stop_handle().stop();
@@ -335,7 +336,7 @@ pub fn run(args: &ServeArgs) -> Outcome {
     supervisor::start(server.counts())?;
     args.inject_bug.inspect(|bug| bug.after_start());
     server.run()?;
-    drop(admin);
+    drop(announced);
     tracing::info!("stopped; everything acknowledged is {}", if directory.is_some() { "on disk" } else { "discarded" });
     Ok(ExitCode::SUCCESS)
 }
@@ -408,8 +409,13 @@ fn handle_signals(stop: Stop, reload: Reload) -> io::Result<()> {
     Ok(())
 }
 
-/// Starts the admin port and writes the ports file.
-fn announce(args: &ServeArgs, server: &Server, admin: Option<Admin>) -> Result<Option<AdminThread>, Box<dyn Error>> {
+/// Starts the announcement in ZooKeeper and the admin port, and writes the ports file.
+fn announce(
+    args: &ServeArgs,
+    server: &Server,
+    admin: Option<Admin>,
+) -> Result<(Option<Announcer>, Option<AdminThread>), Box<dyn Error>> {
+    let announcer = args.tephra.announce(server)?;
     let address = admin.as_ref().map(Admin::address);
     let admin = admin.map(|admin| admin.with_dropped_log_lines(seriatim_console::logs::dropped_lines));
     let admin = admin.map(|admin| admin.serve(server, crate::REVISION)).transpose()?;
@@ -417,7 +423,7 @@ fn announce(args: &ServeArgs, server: &Server, admin: Option<Admin>) -> Result<O
         write_ports(file, server, address)
             .map_err(|error| format!("write the ports file {}: {error}", file.display()))?;
     }
-    Ok(admin)
+    Ok((announcer, admin))
 }
 
 /// Writes the ports file atomically.

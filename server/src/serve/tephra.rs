@@ -1,15 +1,20 @@
-//! The settings of the listener for Apache Tephra's clients.
+//! The settings of the listener for Apache Tephra's clients, and its announcement in ZooKeeper.
 
 use std::error::Error;
+use std::net::SocketAddr;
 
 use clap::Args;
-use seriatim_net::TephraOptions;
+use seriatim_discovery::{Announcer, Settings};
+use seriatim_net::{Server, TephraOptions};
+use seriatim_wire::SequencerId;
 
 use super::listen_address::ListenAddress;
 use super::warnings::Given;
 
 /// Settings that need `--tephra`.
-const TEPHRA_ONLY: [&str; 2] = ["tephra-timeout-secs", "tephra-admin"];
+const TEPHRA_ONLY: [&str; 3] = ["tephra-timeout-secs", "tephra-admin", "tephra-zookeeper"];
+/// Settings that need `--tephra-zookeeper` as well.
+const ZOOKEEPER_ONLY: [&str; 2] = ["tephra-host", "tephra-service"];
 
 #[derive(Args)]
 #[command(next_help_heading = "Tephra")]
@@ -23,6 +28,15 @@ pub struct TephraArgs {
     /// Let Tephra's clients reset the state and truncate the invalid list
     #[arg(long)]
     tephra_admin: bool,
+    /// Announce this server to Tephra's clients in this ZooKeeper, while it leads. The list may end with a /chroot
+    #[arg(long, value_name = "ADDR,ADDR")]
+    tephra_zookeeper: Option<String>,
+    /// Host name to announce. Default: the IP address of --tephra
+    #[arg(long, value_name = "HOST")]
+    tephra_host: Option<String>,
+    /// Service name to announce, the clients' data.tx.discovery.service.name
+    #[arg(long, value_name = "NAME", default_value = "transaction")]
+    tephra_service: String,
 }
 
 impl TephraArgs {
@@ -38,13 +52,40 @@ impl TephraArgs {
     /// Checks the settings without starting anything.
     pub fn check(&self, given: &Given, trust_network: bool, has_tokens: bool) -> Result<(), Box<dyn Error>> {
         let Some(options) = self.options()? else {
-            given.warn_ignored(&TEPHRA_ONLY, "there is no --tephra");
+            given.warn_ignored(&[TEPHRA_ONLY.as_slice(), &ZOOKEEPER_ONLY].concat(), "there is no --tephra");
             return Ok(());
         };
         options.check(trust_network)?;
         if has_tokens {
             tracing::warn!("--tokens does not protect {}: Tephra's clients cannot send a token", options.listen);
         }
+        if self.tephra_zookeeper.is_some() && self.tephra_host.is_none() && options.listen.ip().is_unspecified() {
+            return Err(
+                format!("clients cannot connect to {}: name this machine with --tephra-host", options.listen).into()
+            );
+        }
+        // The port and the ID are not known yet.
+        match self.announcement(SocketAddr::new(options.listen.ip(), 1), SequencerId(0)) {
+            Some(settings) => settings.check()?,
+            None => given.warn_ignored(&ZOOKEEPER_ONLY, "there is no --tephra-zookeeper"),
+        }
         Ok(())
+    }
+
+    /// Announces the server while it leads, until the result is dropped.
+    pub fn announce(&self, server: &Server) -> Result<Option<Announcer>, seriatim_discovery::Error> {
+        let (settings, counts) =
+            (server.tephra_address().and_then(|at| self.announcement(at, server.store())), server.counts());
+        settings.map(|settings| Announcer::start(settings, move || counts.leads.get() == 1)).transpose()
+    }
+
+    fn announcement(&self, address: SocketAddr, sequencer: SequencerId) -> Option<Settings> {
+        Some(Settings {
+            quorum: self.tephra_zookeeper.clone()?,
+            service: self.tephra_service.clone(),
+            host: self.tephra_host.clone().unwrap_or_else(|| address.ip().to_string()),
+            port: address.port(),
+            sequencer: format!("{:032x}", sequencer.0),
+        })
     }
 }
