@@ -24,15 +24,16 @@ from typing import Iterator, NamedTuple, Optional
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
 OTHERS = ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "wire/PROTOCOL.md", "wal/FORMAT.md", "history/FORMAT.md",
-          "benches/README.md", "clients/python/README.md", "packaging/README.md")  # fmt: skip
+          "tephra/PROTOCOL.md", "benches/README.md", "clients/python/README.md", "packaging/README.md")  # fmt: skip
 # Files with user-facing errors. Each message needs an entry in `failures.md`.
 MESSAGES = """net/src/failure.rs net/src/tokens.rs net/src/transport/tls.rs wal/src/error.rs wal/src/options.rs client/src/error.rs
     client/src/context/failure.rs client/src/context/executor.rs client/src/config/tls.rs
     core/src/transaction.rs core/src/stores.rs core/src/limits.rs
     kv/src/error.rs kv/src/store.rs wire/src/members.rs quorum/src/raft/bootstrap.rs quorum/src/raft/persistent_state.rs
-    quorum/src/two_phase.rs kv/src/coordinator.rs wal/src/archive.rs cli/src/time_arg.rs""".split()
+    quorum/src/two_phase.rs kv/src/coordinator.rs wal/src/archive.rs cli/src/time_arg.rs
+    tephra/src/snapshot.rs discovery/src/error.rs""".split()
 SETTINGS = "packaging/seriatim.toml"
-LOGGING = ("cli/src", "console/src", "server/src", "net/src", "wal/src", "quorum/src")
+LOGGING = ("cli/src", "console/src", "server/src", "net/src", "wal/src", "quorum/src", "discovery/src")
 ADDRESS = "127.0.0.1:7600"  # the address in the pages, so that their examples run unchanged
 COMMAND_TIMEOUT = 120  # seconds
 

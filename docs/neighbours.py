@@ -18,6 +18,7 @@ NEIGHBOURS = {
     "ARCHITECTURE.md": "Architecture",
     "CONTRIBUTING.md": "Contributing",
     "wire/PROTOCOL.md": "Wire protocol",
+    "tephra/PROTOCOL.md": "Tephra's protocol",
     "wal/FORMAT.md": "Log format",
     "history/FORMAT.md": "History format",
     "benches/README.md": "Microbenchmarks",

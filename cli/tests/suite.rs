@@ -18,5 +18,6 @@ mod outcomes;
 mod pictures;
 mod process;
 mod records;
+mod tephra;
 mod tidy;
 mod wal;

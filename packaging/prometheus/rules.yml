@@ -180,6 +180,15 @@ groups:
           description: >-
             Replace the files of tls-cert and tls-key, then run `systemctl reload seriatim`. Open connections are kept.
 
+      - alert: SeriatimTephraInvalidList
+        expr: seriatim_alarm{name="tephra_invalid_list"} == 1
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} sends 500 000 or more invalid transactions with every start"
+          description: >-
+            From 2 million, Tephra's clients cannot start transactions. Remove the invalid versions from all tables, and only
+            then use `seriatim invalid truncate --before`.
+
       - alert: SeriatimNotDurable
         expr: seriatim_server_info unless seriatim_server_info{durable="true"}
         for: 5m

@@ -88,6 +88,15 @@ tests:
         eval_time: 1m
         exp_samples: [{labels: '{alertname="SeriatimDiskFailing"}', value: 1}]
 
+  - name: a long invalid list for Tephra's clients
+    interval: 15s
+    input_series:
+      - {series: 'seriatim_alarm{instance="a", name="tephra_invalid_list"}', values: 0 1x8}
+    promql_expr_test:
+      - expr: count by (alertname) (ALERTS{alertstate="firing"})
+        eval_time: 1m
+        exp_samples: [{labels: '{alertname="SeriatimTephraInvalidList"}', value: 1}]
+
   - name: a disk that hangs, a leader that waits for it, and a disk that stalls once
     interval: 15s
     input_series:
