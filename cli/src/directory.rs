@@ -9,6 +9,7 @@ use clap::Args;
 use seriatim_console::output::OutputArgs;
 use seriatim_core::Published;
 use seriatim_net::{SavedState, StartError};
+use seriatim_server::serve::tephra::RESTORED_MARK;
 use seriatim_wal::{DiskOptions, DiskStorage, FileName, Inspection, OpenError};
 
 #[derive(Args)]
@@ -47,7 +48,7 @@ pub fn check_empty(directory: &Path) -> Result<(), Box<dyn Error>> {
         entries => entries.map_err(named)?,
     };
     for entry in entries {
-        // A mount point contains `lost+found`.
+        // A mount point contains `lost+found`, and a failed restore leaves its mark.
         let name = entry.map_err(named)?.file_name();
         let name = name.to_string_lossy();
         if name.starts_with("restore-") && name.ends_with(".part") {
@@ -55,7 +56,7 @@ pub fn check_empty(directory: &Path) -> Result<(), Box<dyn Error>> {
                 format!("{} contains {name} from an interrupted restore: remove it and try again", directory.display());
             return Err(why.into());
         }
-        if name != "lost+found" && name != seriatim_wal::NETWORK_MARKER {
+        if name != "lost+found" && name != seriatim_wal::NETWORK_MARKER && name != RESTORED_MARK {
             return Err(format!("{} is not empty: choose a new directory", directory.display()).into());
         }
     }

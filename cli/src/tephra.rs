@@ -10,11 +10,12 @@ use std::process::ExitCode;
 use clap::{Args, Subcommand};
 use serde::Serialize;
 use seriatim_net::{Clock, START_AHEAD_MS_MAX, SavedState, SystemClock};
+use seriatim_server::serve::tephra::check_not_restored;
 use seriatim_tephra::SnapshotFile;
 
 use crate::directory::{check_empty, open_directory, write_directory};
-use crate::format::SequencerIdKeys;
-use seriatim_console::output::{Outcome, OutputArgs, escape};
+use crate::format::{SequencerIdKeys, utc};
+use seriatim_console::output::{Outcome, OutputArgs, escape, print_note};
 use seriatim_console::target::TargetArgs;
 
 /// The largest snapshot file that is read: 4 GiB.
@@ -177,15 +178,18 @@ fn of_server(target: &TargetArgs) -> Result<SnapshotFile, Box<dyn Error>> {
 
 fn of_directory(directory: &Path) -> Result<SnapshotFile, Box<dyn Error>> {
     let recovered = open_directory(directory)?.recover()?;
-    let state = SavedState::replay(&recovered, |_| {})?.published;
-    // Otherwise a member may lack decisions that the cluster has made.
-    if SavedState::is_of_member(&recovered)? && !state.stopped_cleanly() {
-        return Err(
-            "this member's log does not end with a clean stop: stop the clients, then the leader, and use its directory"
-                .into(),
-        );
+    check_not_restored(directory)?;
+    let SavedState { published, written_ms, .. } = SavedState::replay(&recovered, |_| {})?;
+    if SavedState::is_of_member(&recovered)? {
+        // Otherwise it may lack decisions that the cluster has made.
+        if !published.stopped_cleanly() {
+            let next = "stop the clients, then the leader, and use its directory";
+            return Err(format!("this member's log does not end with a clean stop: {next}").into());
+        }
+        let stopped = utc(written_ms);
+        print_note(&format!("this member led until {stopped}: the snapshot is wrong if clients used its successor"));
     }
-    let mut file = SnapshotFile::of(&state, SystemClock::default().wall_ms());
+    let mut file = SnapshotFile::of(&published, SystemClock::default().wall_ms());
     file.invalidate_in_progress();
     Ok(file)
 }

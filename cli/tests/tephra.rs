@@ -58,12 +58,16 @@ fn import_hides_uncommitted_versions_and_export_returns_them() {
     let directory = served.kill();
     fs::create_dir(directory.path().join("out")).unwrap();
     let back = ["tephra", "snapshot", "--data", "data", "--dir", "out"];
-    let output = until("the lock is free", || Some(run(directory.path(), &back)).filter(|output| output.status.success()));
+    let output =
+        until("the lock is free", || Some(run(directory.path(), &back)).filter(|output| output.status.success()));
     let path = directory.path().join(String::from_utf8(output.stdout).unwrap().trim());
     let file = SnapshotFile::decode(&fs::read(&path).unwrap()).unwrap();
     assert!(path.ends_with(format!("snapshot.{}", file.time_ms)));
     assert_eq!(fs::read_dir(directory.path().join("out")).unwrap().count(), 1);
-    assert_eq!((file.invalid, file.in_progress), (vec![pointer(3), pointer(5), pointer(7), open.write_pointer()], vec![]));
+    assert_eq!(
+        (file.invalid, file.in_progress),
+        (vec![pointer(3), pointer(5), pointer(7), open.write_pointer()], vec![])
+    );
     assert!(file.read_pointer == last && file.write_pointer >= last);
 }
 
@@ -101,4 +105,18 @@ fn unsafe_or_malformed_settings_are_refused() {
         let said = refusal(run(directory.path(), &serve.collect::<Vec<_>>()));
         assert!(said.contains(expected), "{said}");
     }
+}
+
+#[test]
+fn restored_directory_is_refused_until_its_mark_is_deleted() {
+    let served = Served::start(&[]);
+    let directory = tempfile::tempdir().unwrap();
+    let run = |line: &str| run(directory.path(), &line.split(' ').collect::<Vec<_>>());
+    assert!(run(&format!("backup create --data {} --to archive", served.data().display())).status.success());
+    assert!(run("backup restore archive --to data").status.success());
+    for line in ["serve --data data --listen 127.0.0.1:0 --tephra 127.0.0.1:0", "tephra snapshot --data data"] {
+        assert!(refusal(run(line)).contains("then delete data/restored"));
+    }
+    fs::remove_file(directory.path().join("data/restored")).unwrap();
+    Served::start_in(directory, &["--tephra", "127.0.0.1:0"]).connect().ping().unwrap();
 }

@@ -66,7 +66,7 @@ pub use image::ImageError;
 pub use invalid::{InvalidTransaction, StillWriting, WRITES_WITHOUT_DEADLINE_MS};
 pub use labels::{LABEL_BYTES_MAX, LABELS_MAX, LabelId, LabelRetention};
 pub use limits::{Limits, LimitsError};
-pub use outcomes::OUTCOMES_MAX_DEFAULT;
+pub use outcomes::{OUTCOMES_MAX_DEFAULT, Outcomes};
 pub use pointer::{CommitNumber, POINTERS_PER_MS, SequencerTime, WritePointer};
 pub use pointer_page::{ChunkWords, chunk_start};
 pub use pointer_set::PointerSet;

@@ -373,6 +373,11 @@ impl Published {
         self.open.for_some_due(now, count, name);
     }
 
+    /// The outcomes that are kept. A clone is cheap.
+    pub fn outcomes(&self) -> &Outcomes {
+        &self.outcomes
+    }
+
     /// Number of outcomes kept.
     pub fn outcomes_len(&self) -> usize {
         self.outcomes.len()

@@ -19,7 +19,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seriatim_core::{SHORT_TIMEOUT_MS_DEFAULT, Sequencer, WritePointer};
+use seriatim_core::{Outcomes, SHORT_TIMEOUT_MS_DEFAULT, Sequencer, WritePointer};
 use seriatim_tephra::Method;
 use seriatim_wire::{AlarmInfo, Alarms};
 
@@ -114,11 +114,11 @@ impl Gateway {
         }
     }
 
-    /// Forgets the previous run. `first_pointer` is `None` on a follower.
-    pub fn begin_run(&mut self, first_pointer: Option<WritePointer>, now: Now) {
+    /// Forgets the previous run. `run` has the first pointer and the outcomes so far, and is `None` on a follower.
+    pub fn begin_run(&mut self, run: Option<(WritePointer, &Outcomes)>, now: Now) {
         *self = Gateway::new(self.options.clone(), self.counts.clone());
-        let Some(first_pointer) = first_pointer else { return };
-        self.first_pointer = first_pointer;
+        let Some((first_pointer, outcomes)) = run else { return };
+        (self.first_pointer, self.repeats) = (first_pointer, Repeats::inheriting(outcomes));
         let ahead = Duration::from_millis(first_pointer.ms_since_epoch().saturating_sub(now.wall_ms));
         if ahead > CLOCK_WAIT_MAX {
             tracing::warn!(

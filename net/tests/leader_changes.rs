@@ -85,3 +85,14 @@ fn step_down_before_the_last_slice_keeps_the_index() {
     assert!(matches!(cluster.commit(loser, &change_set(&["large 0"])), Err(CommitError::Conflict { .. })));
     assert_eq!(cluster.commit(untouched, &change_set(&["c"])), Ok(CommitNumber(2)));
 }
+
+#[test]
+fn step_down_closes_a_connection_that_was_already_ending() {
+    let mut cluster = Cluster::of_three();
+    let (tx, client) = (cluster.begin(), cluster.leader().connect(1));
+    cluster.links.lock().unwrap().cut_off = Some(cluster.id(0));
+    cluster.leader().send_commit(client, tx, &["a"]);
+    cluster.leader().disconnect(client);
+    cluster.pass_ms(3_000);
+    assert!(!cluster.members[0].leads() && cluster.members[0].is_closed(client));
+}

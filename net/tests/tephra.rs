@@ -85,7 +85,7 @@ impl Harness {
                 None => self.clock_only(std::time::Duration::from_millis(2)),
             }
         }
-        panic!("no reply");
+        panic!("no reply on {client:?}; closed: {}", self.is_closed(client));
     }
 
     fn call(&mut self, client: ConnectionId, method: &str, arguments: &[Value]) -> Answer {

@@ -7,7 +7,7 @@ mod membership;
 mod panics;
 pub mod reload;
 mod supervisor;
-mod tephra;
+pub mod tephra;
 mod warnings;
 
 use std::error::Error;
@@ -288,6 +288,8 @@ pub fn run(args: &ServeArgs) -> Outcome {
     if let Some(directory) = directory {
         injected_bugs::check_mark(directory, args.inject_bug.is_some())?;
     }
+    let tephra = args.tephra.options()?;
+    directory.filter(|_| tephra.is_some()).map_or(Ok(()), tephra::check_not_restored)?;
     let joining = args.member.join(&mut options, directory)?;
     let listen = |address| Admin::listen(address, args.trust_network);
     let admin = args.admin()?.map(listen).transpose().map_err(|error| {
@@ -302,7 +304,7 @@ pub fn run(args: &ServeArgs) -> Outcome {
     let connections_max = usize::try_from(raise_limit().saturating_sub(OTHER_FILES)).unwrap_or(usize::MAX);
     options.limits.connections_max = options.limits.connections_max.min(connections_max).max(1);
     let wrap = |storage| args.disk_faults.wrap(storage);
-    let mut server = Server::start_with(options, args.tephra.options()?.as_ref(), &wrap).map_err(not_started)?;
+    let mut server = Server::start_with(options, tephra.as_ref(), &wrap).map_err(not_started)?;
     if args.threads > 0 {
         server.set_threads(args.threads.into());
     }

@@ -17,6 +17,8 @@ const PROTOCOL_ERROR: i32 = 7;
 
 /// The visibility level of a new transaction.
 const SNAPSHOT: i32 = 1;
+/// More than the bytes of a transaction without the elements of its lists.
+const OTHER_FIELDS_BYTES: usize = 128;
 /// The longest unknown method name that an exception repeats.
 const NAME_BYTES_MAX: usize = 128;
 
@@ -57,6 +59,9 @@ impl Transaction<'_> {
     }
 
     fn write(&self, fields: &mut Fields<'_>) {
+        // Otherwise the fields after a long list would make the buffer double, and copy it.
+        let lists = [self.invalid, self.in_progress[0], self.in_progress[1], self.checkpoints];
+        fields.reserve(lists.iter().map(|list| list.0.len()).sum::<usize>() + OTHER_FIELDS_BYTES);
         fields.i64(1, self.id.0.cast_signed());
         fields.i64(2, self.read_pointer.0.cast_signed());
         fields.i64_list(3, &[self.invalid.0]);

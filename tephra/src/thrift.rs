@@ -160,6 +160,10 @@ impl Fields<'_> {
         out.push(STOP);
     }
 
+    pub fn reserve(&mut self, bytes: usize) {
+        self.0.reserve(bytes);
+    }
+
     fn field(&mut self, id: u8, kind: u8, value: &[u8]) {
         self.0.extend_from_slice(&[kind, 0, id]);
         self.0.extend_from_slice(value);

@@ -13,6 +13,7 @@ use clap::Args;
 use serde::Serialize;
 use seriatim_core::{Published, WritePointer};
 use seriatim_net::{Clock, SavedState, SystemClock, Until};
+use seriatim_server::serve::tephra::RESTORED_MARK;
 use seriatim_wal::{FileName, Inspection, LogRange, Lsn, OpenError};
 
 use super::{Part, open_archive, utc};
@@ -117,6 +118,7 @@ pub fn run(args: &RestoreArgs) -> Outcome {
     let excluded = if args.dry_run {
         None
     } else {
+        mark_restored(&args.to).map_err(|error| format!("write {}: {error}", args.to.display()))?;
         let is_right = |replayed: &Published| replayed.csn() == state.published.csn() && replayed.open_len() == 0;
         Some(write_directory(&args.to, |storage| state.restore(storage, known, now_ms), is_right)?)
     };
@@ -133,6 +135,14 @@ pub fn run(args: &RestoreArgs) -> Outcome {
     };
     args.output.print_with_ids(&report, &["excluded"], |report, out| text(report, args, out))?;
     Ok(ExitCode::SUCCESS)
+}
+
+/// Comes before the log, whose directory sync covers it.
+fn mark_restored(directory: &Path) -> io::Result<()> {
+    seriatim_wal::create_directory(directory)?;
+    seriatim_wal::create_private_file(&directory.join(RESTORED_MARK))?.write_all(
+        b"This directory was restored from a backup. `seriatim serve --tephra` refuses it while this file exists.\n",
+    )
 }
 
 fn text(report: &Report, args: &RestoreArgs, out: &mut dyn Write) -> io::Result<()> {

@@ -65,6 +65,11 @@ impl BufferLimits {
         queue.push_back(connection.id);
     }
 
+    /// Memory held by the unread replies of all connections.
+    pub fn unsent(&self) -> usize {
+        self.unsent
+    }
+
     /// Whether more of a large request can be read.
     pub fn has_large(&self) -> bool {
         !self.large_backlog.is_empty()

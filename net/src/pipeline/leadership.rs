@@ -293,15 +293,14 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         connections.sort_unstable();
         for id in connections {
             let Some(mut connection) = self.connections.remove(&id) else { continue };
-            if connection.phase == Phase::Open {
-                connection.waiting = 0;
-                connection.is_paused = false;
-                match connection.is_tephra {
-                    true => self.end(&mut connection),
-                    false => self.deny_with(&mut connection, 0, not_leader(leader)),
-                }
-                self.touched.insert(id);
+            // Its held replies are gone, also if it was already closing.
+            (connection.waiting, connection.is_paused) = (0, false);
+            match connection.phase {
+                Phase::Open if connection.is_tephra => self.end(&mut connection),
+                Phase::Open => self.deny_with(&mut connection, 0, not_leader(leader)),
+                Phase::New | Phase::Ending => {}
             }
+            self.touched.insert(id);
             self.connections.insert(id, connection);
         }
         self.sessions = Default::default();

@@ -30,7 +30,8 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     pub(super) fn begin_tephra_run(&mut self) {
         let group_commit = &self.handler.group_commit;
         if let Some(gateway) = &mut self.tephra {
-            gateway.begin_run(group_commit.following.is_none().then(|| group_commit.next_pointer()), self.now);
+            let run = (group_commit.next_pointer(), group_commit.published().outcomes());
+            gateway.begin_run(group_commit.following.is_none().then_some(run), self.now);
         }
     }
 
@@ -99,7 +100,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             self.pause_workers();
         }
         let gateway = self.tephra.as_deref_mut().expect("only the gateway has such connections");
-        if !self.handler.decide_tephra(gateway, connection, (envelope, call), self.now) {
+        if !self.handler.decide_tephra(gateway, connection, (envelope, call), self.buffers.unsent(), self.now) {
             gateway.deferred.push(connection.id);
             return Some(Pause::Reply);
         }
@@ -121,7 +122,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 /// The native request that needs the same proof of leadership.
 fn native_op(call: &Call<'_>) -> Op {
     match call {
-        // Their replies wait for a majority, or are an error.
+        // Their replies mostly wait for a majority anyway.
         Call::Start(_) | Call::Commit(_) | Call::Abort(_) | Call::Invalidate(_) => Op::Commit,
         _ => Op::CanCommit,
     }

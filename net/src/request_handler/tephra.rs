@@ -11,7 +11,7 @@ use seriatim_core::{
     Advice, BeginError, BeginOptions, ChangeSet, Changes, Checkpointing, CommitError, Decision, Full, Kind, Owner,
     Status, Submission, WritePointer,
 };
-use seriatim_tephra::{Call, Envelope, Keys, Reply, Start, Transaction};
+use seriatim_tephra::{Call, Envelope, Keys, REPLY_BYTES_MAX, Reply, Start, Transaction};
 use seriatim_wal::Storage;
 
 use super::{Answer, LatestTicket, PendingReply, RequestHandler};
@@ -19,11 +19,13 @@ use crate::clock::Now;
 use crate::tephra::Gateway;
 use crate::tephra::checks::key_named;
 use crate::tephra::lists::OwnedTransaction;
-use crate::transport::connection::Connection;
+use crate::transport::connection::{Connection, SMALL_BYTES};
 use replies::write_refusal;
 
 /// The longest that a call waits for the clock on its connection: 10 s, a third of a client's timeout.
 const CLOCK_WAIT_MAX: Duration = Duration::from_secs(10);
+/// Bytes of lists that fit into a reply beside its other fields.
+const LISTS_BYTES_MAX: usize = REPLY_BYTES_MAX - 256;
 /// A digest under which no change set is kept, so that a commit with it ends as `NeedChanges`.
 const NO_DIGEST: u64 = 0;
 
@@ -47,6 +49,9 @@ struct Context<'a> {
     envelope: Envelope,
     now: Now,
     latest: LatestTicket,
+    unsent: usize,
+    /// Bytes of the lists in its reply.
+    reply_bytes: usize,
 }
 
 impl Context<'_> {
@@ -87,26 +92,22 @@ impl Context<'_> {
 
 impl<S: Storage> RequestHandler<S> {
     /// Decides a call, and writes its reply or holds it. Returns false if the call has to be passed in again later.
+    /// `unsent` is the size of all replies that wait for their clients.
     pub fn decide_tephra(
         &mut self,
         gateway: &mut Gateway,
         connection: &mut Connection,
         (envelope, call): (Envelope, Call<'_>),
+        unsent: usize,
         now: Now,
     ) -> bool {
-        let mut context = Context { gateway, envelope, now, latest: LatestTicket::default() };
+        let mut context = Context { gateway, envelope, now, latest: LatestTicket::default(), unsent, reply_bytes: 0 };
         let reply = match self.decide_call(&mut context, connection, call) {
             Ok(reply) => reply,
             Err(Undecided::Failed(why)) => context.ready(Reply::Failed(&why)),
             Err(Undecided::Deferred) => return false,
         };
-        let cost = match call {
-            Call::Commit(_) => (0, Some(now.monotonic)),
-            Call::Checkpoint(Transaction { invalid, in_progress: [in_progress, _], .. }) => {
-                (size_of::<WritePointer>() * (invalid.iter().len() + in_progress.iter().len()), None)
-            }
-            _ => (0, None),
-        };
+        let cost = (context.reply_bytes, matches!(call, Call::Commit(_)).then_some(now.monotonic));
         self.set_flags(0);
         self.answer_with_cost(connection, context.latest, reply, cost);
         true
@@ -118,8 +119,13 @@ impl<S: Storage> RequestHandler<S> {
         connection: &Connection,
         call: Call<'_>,
     ) -> Result<PendingReply, Undecided> {
-        let is_query = matches!(call, Call::Status | Call::Snapshot | Call::InvalidSize | Call::Prune);
-        if !is_query && self.group_commit.is_out_of_space() {
+        let changes = match call {
+            Call::Status | Call::Snapshot | Call::InvalidSize | Call::Prune => false,
+            // A client that cannot learn of its commit rolls it back.
+            Call::Commit(tx) => self.group_commit.core().look(tx) == Some(Status::Open),
+            _ => true,
+        };
+        if changes && self.group_commit.is_out_of_space() {
             return Err(Full::Disk.into());
         }
         Ok(match call {
@@ -147,11 +153,33 @@ impl<S: Storage> RequestHandler<S> {
         })
     }
 
+    /// Admits a call whose reply lists this many pointers. Replies are released in bursts, and each is a copy.
+    fn admit_lists(&self, context: &mut Context<'_>, pointers: u64) -> Result<(), Undecided> {
+        let bytes = size_of::<WritePointer>() * pointers as usize;
+        if bytes > LISTS_BYTES_MAX {
+            let next = "truncate invalid transactions, or end open ones";
+            return Err(Undecided::Failed(format!(
+                "Tephra's clients cannot read a list of {pointers} pointers: {next}"
+            )));
+        }
+        // Those that were deferred go first.
+        let must_wait =
+            self.waiting_bytes + context.unsent > self.waiting_bytes_max || !context.gateway.deferred.is_empty();
+        if bytes > SMALL_BYTES && must_wait {
+            return Err(Undecided::Deferred);
+        }
+        context.reply_bytes = bytes;
+        Ok(())
+    }
+
     fn tephra_start(&mut self, context: &mut Context<'_>, start: Start<'_>) -> Result<PendingReply, Undecided> {
         let Some(client) = start.client else {
             return Ok(context.ready(Reply::IllegalArgument("the client ID must not be null")));
         };
         context.wait_for_clock()?;
+        let snapshot = self.group_commit.snapshot();
+        let in_progress = snapshot.in_progress.len().max(self.group_commit.core().open_len());
+        self.admit_lists(context, snapshot.invalid.pointers.len() + in_progress)?;
         let timeout_ms = start.timeout_s.map(|seconds| u64::try_from(seconds).unwrap_or(0) * 1000);
         let timeout_ms = timeout_ms.or((start.kind == Kind::Short).then_some(context.gateway.options.timeout_ms));
         // A transaction moves between the connections of a pool, so it must outlive each.
@@ -251,9 +279,7 @@ impl<S: Storage> RequestHandler<S> {
         transaction: &Transaction<'_>,
     ) -> Result<PendingReply, Undecided> {
         context.wait_for_clock()?;
-        if self.waiting_bytes > self.waiting_bytes_max {
-            return Err(Full::EventRing.into());
-        }
+        self.admit_lists(context, (transaction.invalid.iter().len() + transaction.in_progress[0].iter().len()) as u64)?;
         let (core, tx) = (self.group_commit.core(), transaction.id);
         let number = core.view(tx).map_or(0, |open| open.checkpoints) + 1;
         Ok(match core.checkpoint(context.now.sequencer, tx, number) {

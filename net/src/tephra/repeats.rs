@@ -7,7 +7,7 @@
 use std::collections::VecDeque;
 
 use rustc_hash::FxHashMap;
-use seriatim_core::WritePointer;
+use seriatim_core::{Outcomes, Status, WritePointer};
 
 use crate::transport::network::ConnectionId;
 
@@ -21,6 +21,8 @@ pub(crate) struct Repeats {
     open: FxHashMap<ConnectionId, Commits>,
     /// The last successful commit of each closed connection, oldest first.
     closed: VecDeque<WritePointer>,
+    /// The outcomes at the start of this run. The connections that may have lost them are not known.
+    inherited: Option<Outcomes>,
 }
 
 #[derive(Default)]
@@ -32,6 +34,10 @@ struct Commits {
 }
 
 impl Repeats {
+    pub fn inheriting(outcomes: &Outcomes) -> Repeats {
+        Repeats { inherited: Some(outcomes.clone()), ..Repeats::default() }
+    }
+
     /// Notes a commit that is being answered. Returns true if this connection has had an answer for it before.
     pub fn note(&mut self, connection: ConnectionId, tx: WritePointer, has_committed: bool) -> bool {
         let commits = self.open.entry(connection).or_default();
@@ -47,10 +53,12 @@ impl Repeats {
         false
     }
 
-    /// Whether a connection's last commit was of this transaction. A busy sequencer forgets an outcome sooner than a client
-    /// times out.
+    /// Whether this transaction committed, and the reply may have been lost. A busy sequencer forgets an outcome sooner than
+    /// a client times out.
     pub fn has_committed(&self, tx: WritePointer) -> bool {
-        self.closed.contains(&tx) || self.open.values().any(|commits| commits.committed == Some(tx))
+        self.closed.contains(&tx)
+            || self.open.values().any(|commits| commits.committed == Some(tx))
+            || matches!(self.inherited.as_ref().and_then(|outcomes| outcomes.get(tx)), Some(Status::Committed(_)))
     }
 
     pub fn close(&mut self, connection: ConnectionId) {

@@ -54,6 +54,53 @@ fn repeated_commit_succeeds_after_its_outcome_is_forgotten() {
 }
 
 #[test]
+fn commit_of_an_earlier_run_is_known_however_busy_this_one_is() {
+    let mut machine = Machine::new();
+    machine.options.outcomes_max = 16;
+    let (mut server, client) = gateway(&machine);
+    let lost = server.committed(client, &[]);
+    drop(server);
+    let (mut server, client) = gateway(&machine);
+    (0..64).for_each(|_| _ = server.committed(client, &[]));
+    assert_eq!(server.commit_or_throw(client, lost), Answer::Void);
+}
+
+#[test]
+fn full_disk_refuses_new_work_but_confirms_a_commit() {
+    let machine = Machine::new();
+    let (mut server, client) = gateway(&machine);
+    let (lost, open) = (server.committed(client, &[]), server.checked(client, &[]));
+    machine.disk.set_capacity_bytes(machine.disk.used_bytes());
+    let refusal = (0..10_000).find_map(|_| match server.call(client, "startLong", &[]) {
+        Answer::Returned(long) => server.commit_or_throw(client, id(&long)).ne(&Answer::Void).then_some(()),
+        _ => Some(()),
+    });
+    assert!(refusal.is_some());
+    let again = server.open_tephra();
+    assert!(server.commit_or_throw(again, open).failed().contains("the disk is full"));
+    assert_eq!(server.commit_or_throw(again, lost), Answer::Void);
+}
+
+#[test]
+fn burst_of_large_starts_waits_for_buffer_space() {
+    let mut machine = Machine::new();
+    (machine.options.limits.open_max, machine.limits.waiting_bytes_max) = (1 << 15, 200_000);
+    let (mut server, _) = gateway(&machine);
+    let native = server.connect(1);
+    server.send_begin(native, Default::default(), 10_000);
+    let clients = [(); 20].map(|()| server.open_tephra());
+    for client in clients {
+        server.block(client, true);
+        server.send_call(client, "startShort", &[]);
+    }
+    server.pass(Duration::from_millis(500));
+    assert_eq!(server.pipeline.counts().begun.get(), 10_003, "each reply has 80 kB");
+    clients.into_iter().for_each(|client| server.block(client, false));
+    let listed = clients.map(|client| server.await_answer(client).value().numbers(IN_PROGRESS).len());
+    assert!(listed.into_iter().eq(10_000..10_020), "{listed:?}");
+}
+
+#[test]
 fn crash_keeps_commits_and_refuses_lost_checks() {
     let machine = Machine::new();
     let (mut server, client) = gateway(&machine);

@@ -259,3 +259,18 @@ fn long_invalid_list_is_sent_whole_and_raises_an_alarm() {
     server.pass(Duration::from_millis(200));
     assert!(!is_raised(&server));
 }
+
+#[test]
+fn truncation_keeps_a_checkpoint_that_it_does_not_cover() {
+    let (mut server, client) = gateway(&Machine::new());
+    let started = server.start_short(client);
+    server.pass(Duration::from_millis(5));
+    let (tx, checkpoint) = (id(&started), server.call(client, "checkpoint", &[started]).value().number(WRITE_POINTER));
+    server.call(client, "invalidateTx", &[Value::I64(tx)]);
+    let set = |all: &[i64]| Value::Set(all.iter().copied().map(Value::I64).collect());
+    assert_eq!(server.call(client, "truncateInvalidTx", &[set(&[tx])]), boolean(false));
+    assert_eq!(server.call(client, "truncateInvalidTxBefore", &[Value::I64(checkpoint / 1_000_000)]), boolean(false));
+    assert_eq!(server.start_short(client).numbers(INVALID), [tx, checkpoint]);
+    assert_eq!(server.call(client, "truncateInvalidTx", &[set(&[checkpoint, tx])]), boolean(true));
+    assert_eq!(server.start_short(client).numbers(INVALID), [0; 0]);
+}

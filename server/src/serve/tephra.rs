@@ -2,6 +2,7 @@
 
 use std::error::Error;
 use std::net::SocketAddr;
+use std::path::Path;
 
 use clap::Args;
 use seriatim_discovery::{Announcer, Settings};
@@ -16,9 +17,28 @@ const TEPHRA_ONLY: [&str; 3] = ["tephra-timeout-secs", "tephra-admin", "tephra-z
 /// Settings that need `--tephra-zookeeper` as well.
 const ZOOKEEPER_ONLY: [&str; 2] = ["tephra-host", "tephra-service"];
 
+/// The file that `seriatim backup restore` leaves in a data directory.
+pub const RESTORED_MARK: &str = "restored";
+
+/// Refuses a restored directory. It hides later writes by a range of pointers, which Tephra's clients cannot be told.
+///
+/// # Errors
+/// Until the operator has removed [`RESTORED_MARK`].
+pub fn check_not_restored(directory: &Path) -> Result<(), String> {
+    let mark = directory.join(RESTORED_MARK);
+    if !mark.exists() {
+        return Ok(());
+    }
+    Err(format!(
+        "this directory was restored from a backup, so Tephra's clients would see every later write, committed or not: restore \
+         their tables to the same point, then delete {}",
+        mark.display()
+    ))
+}
+
 #[derive(Args)]
 #[command(next_help_heading = "Tephra")]
-pub struct TephraArgs {
+pub(super) struct TephraArgs {
     /// Also serve Apache Tephra's clients at this address, by convention at port 15165. Their protocol has no tokens and no TLS
     #[arg(long, value_name = "ADDR")]
     tephra: Option<ListenAddress>,

@@ -10,7 +10,7 @@ impl SnapshotFile {
     /// The snapshot of a published state, taken at `time_ms` since the Unix epoch.
     ///
     /// The intervals that a crash left unaccounted are left out: they are too long to list, and no Tephra client was given
-    /// a pointer in them.
+    /// a pointer in them. The interval of a restore is left out too, so its writes must be gone from the tables.
     pub fn of(state: &Published, time_ms: u64) -> SnapshotFile {
         let entry = |pointer, deadline: SequencerTime, settled: WritePointer, kind| InProgress {
             pointer,

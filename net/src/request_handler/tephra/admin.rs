@@ -1,5 +1,6 @@
 //! The calls of Tephra's admin tools.
 
+use rustc_hash::FxHashSet;
 use seriatim_core::{Full, WritePointer};
 use seriatim_tephra::{Pointers, Reply, SnapshotFile};
 use seriatim_wal::Storage;
@@ -24,8 +25,12 @@ impl<S: Storage> RequestHandler<S> {
         all: Pointers<'_>,
     ) -> Result<PendingReply, Undecided> {
         require_admin(context)?;
-        let mut has_changed = false;
+        let (mut has_changed, named) = (false, all.iter().collect::<FxHashSet<_>>());
         for tx in all.iter() {
+            // Tephra forgets single pointers, and the sequencer whole transactions. So all of them must be named.
+            if !self.group_commit.published().checkpoints(tx).iter().all(|pointer| named.contains(pointer)) {
+                continue;
+            }
             has_changed |= match self.truncate(tx, &mut context.latest) {
                 // The set is larger than the ring. The next attempt skips those that are forgotten by then.
                 Err(Full::EventRing) => return Err(Undecided::Deferred),
@@ -42,8 +47,12 @@ impl<S: Storage> RequestHandler<S> {
     ) -> Result<PendingReply, Undecided> {
         require_admin(context)?;
         let bound = WritePointer::at_ms(time_ms.try_into().unwrap_or(0));
+        let published = self.group_commit.published();
+        // A checkpoint at or above the bound must stay invalid, and so keeps its transaction and the later ones.
+        let below = published.invalid_after(WritePointer(0)).map(|(tx, _)| tx).take_while(|tx| *tx < bound);
+        let bound = below.filter(|tx| published.checkpoints(*tx).last() >= Some(&bound)).min().unwrap_or(bound);
         // Intervals do not count, since the clients do not see them.
-        let has_changed = self.group_commit.published().invalid().pointers.first().is_some_and(|first| first < bound);
+        let has_changed = published.invalid().pointers.first().is_some_and(|first| first < bound);
         Ok(match self.group_commit.truncate_before(bound)? {
             Ok((_, ticket)) => {
                 context.latest.note(ticket);
