@@ -1,0 +1,156 @@
+package seriatim.phoenix;
+
+import static org.junit.Assert.assertEquals;
+
+import org.apache.hadoop.conf.Configuration;
+import org.apache.hadoop.fs.FileStatus;
+import org.apache.hadoop.fs.FsShell;
+import org.apache.hadoop.fs.Path;
+import org.apache.hadoop.hbase.Cell;
+import org.apache.hadoop.hbase.CellUtil;
+import org.apache.hadoop.hbase.HBaseTestingUtility;
+import org.apache.hadoop.hbase.TableName;
+import org.apache.hadoop.hbase.client.Admin;
+import org.apache.hadoop.hbase.client.Result;
+import org.apache.hadoop.hbase.client.ResultScanner;
+import org.apache.hadoop.hbase.client.Scan;
+import org.apache.hadoop.hbase.client.Table;
+import org.apache.hadoop.hbase.client.TableDescriptor;
+import org.apache.hadoop.hbase.client.TableDescriptorBuilder;
+import org.apache.hadoop.hbase.util.Bytes;
+import org.apache.phoenix.query.QueryConstants;
+
+import java.io.IOException;
+import java.sql.DriverManager;
+import java.sql.SQLException;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Properties;
+
+/** ZooKeeper, HDFS, an HBase master and one region server with Phoenix, all in this JVM. */
+final class Cluster {
+    /** The directory in HDFS from which the region server reads transaction snapshots. */
+    static final String SNAPSHOTS = "/tephra/snapshots";
+
+    private final HBaseTestingUtility hbase = new HBaseTestingUtility();
+
+    Cluster() throws Exception {
+        Configuration settings = hbase.getConfiguration();
+        settings.set("phoenix.transactions.enabled", "true");
+        settings.set("data.tx.snapshot.dir", SNAPSHOTS);
+        // The region server looks for a snapshot every 15 s at most, and ignores one that is older
+        // than two intervals.
+        settings.set("data.tx.snapshot.interval", "14");
+        settings.set(
+                "hbase.regionserver.wal.codec",
+                "org.apache.hadoop.hbase.regionserver.wal.IndexedWALEditCodec");
+        for (String role : new String[] {"master", "regionserver"}) {
+            settings.set("hbase." + role + ".ipc.address", "127.0.0.1");
+            settings.set("hbase." + role + ".info.port", "-1");
+        }
+        hbase.startMiniCluster();
+        hdfs("-mkdir", "-p", SNAPSHOTS);
+    }
+
+    String zooKeeper() {
+        return "localhost:" + hbase.getZkCluster().getClientPort();
+    }
+
+    String fileSystem() {
+        return hbase.getConfiguration().get("fs.defaultFS");
+    }
+
+    /**
+     * Opens a session. Phoenix keeps one metadata cache and one pool of Thrift connections for each
+     * user name, so different names behave like different application processes.
+     */
+    Session session(String application) throws SQLException {
+        Properties settings = new Properties();
+        settings.setProperty("phoenix.transactions.enabled", "true");
+        String url = "jdbc:phoenix:" + zooKeeper() + ":/hbase:" + application;
+        return new Session(DriverManager.getConnection(url, settings));
+    }
+
+    /** Runs {@code hdfs dfs} with these arguments. */
+    void hdfs(String... arguments) throws Exception {
+        FsShell shell = new FsShell(new Configuration(hbase.getConfiguration()));
+        assertEquals("hdfs dfs " + String.join(" ", arguments), 0, shell.run(arguments));
+    }
+
+    /** Returns the path of the newest transaction snapshot in a directory of HDFS. */
+    String newestSnapshot(String directory) throws IOException {
+        FileStatus[] sorted =
+                hbase.getTestFileSystem().globStatus(new Path(directory, "snapshot.*"));
+        return sorted[sorted.length - 1].getPath().toString();
+    }
+
+    /** Flushes the table and runs a major compaction. Returns when both are done. */
+    void flushAndCompact(String table) throws IOException {
+        hbase.flush(TableName.valueOf(table));
+        hbase.compact(TableName.valueOf(table), true);
+    }
+
+    /** Runs a major compaction, for which the table has one more coprocessor. */
+    void compactWith(String table, Class<?> coprocessor) throws IOException {
+        Admin admin = hbase.getAdmin();
+        TableDescriptor original = admin.getDescriptor(TableName.valueOf(table));
+        admin.modifyTable(
+                TableDescriptorBuilder.newBuilder(original)
+                        .setCoprocessor(coprocessor.getName())
+                        .build());
+        flushAndCompact(table);
+        admin.modifyTable(original);
+    }
+
+    /** Returns every stored version as "key=value", visible or not: by key, and newest first. */
+    List<String> versions(String table) throws IOException {
+        List<String> versions = new ArrayList<>();
+        try (Table raw = hbase.getConnection().getTable(TableName.valueOf(table));
+                ResultScanner rows = raw.getScanner(new Scan().readAllVersions())) {
+            for (Result row : rows) {
+                for (Cell cell : row.rawCells()) {
+                    // Phoenix adds a marker column to each row.
+                    if (!CellUtil.matchingQualifier(
+                            cell, QueryConstants.ENCODED_EMPTY_COLUMN_BYTES)) {
+                        versions.add(
+                                Bytes.toString(row.getRow())
+                                        + "="
+                                        + Bytes.toString(CellUtil.cloneValue(cell)));
+                    }
+                }
+            }
+        }
+        return versions;
+    }
+
+    /** Writes the node by which clients find the transaction manager, as an operator would. */
+    void announce() throws Exception {
+        org.apache.zookeeper.ZooKeeper zk =
+                hbase.getZooKeeperWatcher().getRecoverableZooKeeper().getZooKeeper();
+        String node =
+                "{\"service\":\"transaction\",\"hostname\":\"localhost\",\"port\":"
+                        + Manager.PORT
+                        + ",\"payload\":[]}";
+        for (String path :
+                new String[] {
+                    "/discoverable",
+                    "/discoverable/transaction",
+                    "/discoverable/transaction/seriatim"
+                }) {
+            if (zk.exists(path, false) == null) {
+                zk.create(
+                        path,
+                        Bytes.toBytes(path.endsWith("seriatim") ? node : ""),
+                        org.apache.zookeeper.ZooDefs.Ids.OPEN_ACL_UNSAFE,
+                        org.apache.zookeeper.CreateMode.PERSISTENT);
+            }
+        }
+    }
+
+    /** Deletes the node that {@link #announce} wrote. */
+    void withdraw() throws Exception {
+        hbase.getZooKeeperWatcher()
+                .getRecoverableZooKeeper()
+                .delete("/discoverable/transaction/seriatim", -1);
+    }
+}
