@@ -77,13 +77,6 @@ final class Cluster {
         assertEquals("hdfs dfs " + String.join(" ", arguments), 0, shell.run(arguments));
     }
 
-    /** Returns the path of the newest transaction snapshot in a directory of HDFS. */
-    String newestSnapshot(String directory) throws IOException {
-        FileStatus[] sorted =
-                hbase.getTestFileSystem().globStatus(new Path(directory, "snapshot.*"));
-        return sorted[sorted.length - 1].getPath().toString();
-    }
-
     /** Flushes the table and runs a major compaction. Returns when both are done. */
     void flushAndCompact(String table) throws IOException {
         hbase.flush(TableName.valueOf(table));

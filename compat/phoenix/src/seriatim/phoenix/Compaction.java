@@ -8,6 +8,8 @@ import org.apache.tephra.coprocessor.TransactionStateCacheSupplier;
 import org.apache.tephra.hbase.coprocessor.TransactionProcessor;
 import org.apache.tephra.persist.TransactionVisibilityState;
 
+import org.apache.tephra.util.TxUtils;
+
 import java.sql.SQLException;
 import java.util.Arrays;
 import java.util.List;
@@ -75,15 +77,17 @@ final class Compaction {
         try (Session writer = cluster.session("one");
                 Session reader = cluster.session("two")) {
             writer.create("HISTORY");
-            for (String value : Arrays.asList("obsolete", "seen")) {
-                writer.write("HISTORY", "a", value);
-                writer.commit();
-            }
+            writer.write("HISTORY", "a", "obsolete");
+            writer.commit();
+            writer.write("HISTORY", "a", "seen");
+            long seen = writer.writePointer();
+            writer.commit();
             writer.write("HISTORY", "a", "newest");
             reader.expect("HISTORY", "a=seen");
             writer.commit();
 
-            loadSnapshot(manager);
+            // The bound lags by a second. Until it has arrived, a flush would drop nothing anyway.
+            Poll.until("the snapshot lets versions go", () -> TxUtils.createDummyTransaction(loadSnapshot(manager)).getVisibilityUpperBound() >= seen);
             cluster.flushAndCompact("HISTORY");
             reader.expect("HISTORY", "a=seen");
             assertEquals(Arrays.asList("a=newest", "a=seen"), cluster.versions("HISTORY"));
@@ -91,8 +95,8 @@ final class Compaction {
         }
     }
 
-    /** Returns when the region server has read a snapshot that was taken after this call. */
-    private static void loadSnapshot(Manager manager) throws Exception {
+    /** Publishes a current snapshot, and returns it once the region server has read it. */
+    private static TransactionVisibilityState loadSnapshot(Manager manager) throws Exception {
         long now = System.currentTimeMillis();
         manager.publishSnapshot();
         // The region server runs in this JVM, and its cache is a singleton.
@@ -103,5 +107,6 @@ final class Compaction {
                     TransactionVisibilityState state = cache.getLatestState();
                     return state != null && state.getTimestamp() >= now;
                 });
+        return cache.getLatestState();
     }
 }

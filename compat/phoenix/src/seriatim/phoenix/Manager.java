@@ -20,6 +20,9 @@ abstract class Manager {
     /** Tephra's usual port. It is free, because run.sh gives the run its own network namespace. */
     static final int PORT = 15165;
 
+    /** The timeout of a transaction. Scenarios hold some open while they wait for HBase. */
+    static final int TIMEOUT_SECONDS = 300;
+
     private Process process;
 
     /** Starts the process on the state that it left, and returns when it accepts connections. */

@@ -34,10 +34,9 @@ final class Migration {
                 seriatim,
                 new Tephra(cluster, directory),
                 () -> {
-                    cluster.hdfs("-mkdir", "-p", directory);
-                    seriatim.putSnapshot(directory);
                     seriatim.stop();
-                });
+seriatim.exportTo(directory);
+});
     }
 
     private static void replace(

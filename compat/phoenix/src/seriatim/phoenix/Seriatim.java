@@ -7,11 +7,13 @@ import com.fasterxml.jackson.databind.ObjectMapper;
 import java.io.File;
 import java.lang.ProcessBuilder.Redirect;
 import java.nio.file.Files;
+import java.util.ArrayList;
 import java.util.Arrays;
+import java.util.Collections;
+import java.util.List;
 
 /** {@code seriatim serve --tephra}, and the commands that an operator runs beside it. */
 final class Seriatim extends Manager {
-    private static final String BINARY = System.getenv("SERIATIM_BIN");
     private static final String LOG = "seriatim.log";
     private static final File PORTS = new File("ports.json");
 
@@ -26,25 +28,10 @@ final class Seriatim extends Manager {
     @Override
     void start() throws Exception {
         Files.deleteIfExists(PORTS.toPath());
-        launch(
-                Arrays.asList(
-                        BINARY,
-                        "serve",
-                        "--data",
-                        data,
-                        "--storage",
-                        "lossy",
-                        "--conflict-index-mb",
-                        "8",
-                        "--listen",
-                        "127.0.0.1:0",
-                        "--admin",
-                        "off",
-                        "--ports-file",
-                        PORTS.getPath(),
-                        "--tephra",
-                        "127.0.0.1:" + PORT),
-                LOG);
+        launch(seriatim("serve --data " + data + " --storage lossy --conflict-index-mb 8"
+                + " --listen 127.0.0.1:0 --admin off --ports-file " + PORTS
+                + " --snapshot-age-secs 0 --tephra-timeout-secs " + TIMEOUT_SECONDS
+                + " --tephra 127.0.0.1:" + PORT), LOG);
         cluster.announce();
     }
 
@@ -58,15 +45,20 @@ final class Seriatim extends Manager {
 
     @Override
     void publishSnapshot() throws Exception {
-        putSnapshot(Cluster.SNAPSHOTS);
-    }
-
-    /** Puts a current snapshot into a directory of HDFS. */
-    void putSnapshot(String directory) throws Exception {
         Poll.until("the ports file exists", PORTS::exists);
         String address = new ObjectMapper().readTree(PORTS).get("client").asText();
+        putSnapshot("--addr " + address, Cluster.SNAPSHOTS);
+    }
+
+    /** Puts the state of the stopped server into a new directory of HDFS, for Tephra to start from. */
+    void exportTo(String directory) throws Exception {
+        cluster.hdfs("-mkdir", "-p", directory);
+        putSnapshot("--data " + data, directory);
+    }
+
+    private void putSnapshot(String source, String directory) throws Exception {
         File local = new File("snapshot");
-        run(Redirect.to(local), BINARY, "tephra", "snapshot", "--addr", address);
+        run("tephra snapshot " + source, Redirect.to(local));
         // -put appends a suffix to the name while it copies. A region server that lists
         // "snapshot.<ms>._COPYING_" stops reading snapshots until it is restarted.
         String temporary = directory + "/.in-progress";
@@ -74,16 +66,23 @@ final class Seriatim extends Manager {
         cluster.hdfs("-mv", temporary, directory + "/snapshot." + System.currentTimeMillis());
     }
 
-    /** Makes the data directory from the newest snapshot in a directory of HDFS. */
+    /** Makes the data directory from the directory in HDFS of a stopped Tephra. */
     void importFrom(String directory) throws Exception {
-        String local = data + ".snapshot";
-        cluster.hdfs("-get", cluster.newestSnapshot(directory), local);
-        run(Redirect.appendTo(new File(LOG)), BINARY, "tephra", "import", local, "--data", data);
+        File copy = new File(data + "-source");
+        cluster.hdfs("-get", directory, copy.getPath());
+        File newest = Collections.max(Arrays.asList(copy.listFiles((parent, name) -> name.startsWith("snapshot."))));
+        run("tephra import " + newest + " --data " + data, Redirect.appendTo(new File(LOG)));
     }
 
-    private static void run(Redirect output, String... command) throws Exception {
-        ProcessBuilder builder = new ProcessBuilder(command).redirectOutput(output);
+    private static void run(String arguments, Redirect output) throws Exception {
+        ProcessBuilder builder = new ProcessBuilder(seriatim(arguments)).redirectOutput(output);
         int status = builder.redirectError(Redirect.appendTo(new File(LOG))).start().waitFor();
-        assertEquals("exit code of " + String.join(" ", command), 0, status);
+        assertEquals("exit code of seriatim " + arguments, 0, status);
+    }
+
+    private static List<String> seriatim(String arguments) {
+        List<String> command = new ArrayList<>(Arrays.asList(arguments.split(" ")));
+        command.add(0, System.getenv("SERIATIM_BIN"));
+        return command;
     }
 }

@@ -41,6 +41,7 @@ public final class Tephra extends Manager {
         settings.set("fs.defaultFS", arguments[1]);
         settings.set("data.tx.snapshot.dir", arguments[2]);
         settings.set("data.tx.snapshot.interval", "5");
+        settings.setInt("data.tx.timeout", TIMEOUT_SECONDS);
         settings.set("data.tx.bind.address", "localhost");
         settings.setInt("data.tx.bind.port", PORT);
         // After a kill, the next process leads only when this session has expired.
