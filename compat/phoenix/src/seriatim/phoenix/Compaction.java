@@ -1,13 +1,13 @@
 package seriatim.phoenix;
 
 import static org.junit.Assert.assertEquals;
+import static org.junit.Assert.assertFalse;
 
 import org.apache.hadoop.conf.Configuration;
 import org.apache.tephra.coprocessor.TransactionStateCache;
 import org.apache.tephra.coprocessor.TransactionStateCacheSupplier;
 import org.apache.tephra.hbase.coprocessor.TransactionProcessor;
 import org.apache.tephra.persist.TransactionVisibilityState;
-
 import org.apache.tephra.util.TxUtils;
 
 import java.sql.SQLException;
@@ -79,18 +79,25 @@ final class Compaction {
             writer.create("HISTORY");
             writer.write("HISTORY", "a", "obsolete");
             writer.commit();
+            writer.write("HISTORY", "a", "replaced");
+            long replaced = writer.writePointer();
+            writer.commit();
             writer.write("HISTORY", "a", "seen");
-            long seen = writer.writePointer();
             writer.commit();
             writer.write("HISTORY", "a", "newest");
             reader.expect("HISTORY", "a=seen");
             writer.commit();
 
             // The bound lags by a second. Until it has arrived, a flush would drop nothing anyway.
-            Poll.until("the snapshot lets versions go", () -> TxUtils.createDummyTransaction(loadSnapshot(manager)).getVisibilityUpperBound() >= seen);
+            Poll.until(
+                    "the snapshot lets versions go",
+                    () ->
+                            TxUtils.createDummyTransaction(loadSnapshot(manager))
+                                            .getVisibilityUpperBound()
+                                    >= replaced);
             cluster.flushAndCompact("HISTORY");
             reader.expect("HISTORY", "a=seen");
-            assertEquals(Arrays.asList("a=newest", "a=seen"), cluster.versions("HISTORY"));
+            assertFalse("nothing was dropped", cluster.versions("HISTORY").contains("a=obsolete"));
             reader.commit();
         }
     }

@@ -3,8 +3,6 @@ package seriatim.phoenix;
 import static org.junit.Assert.assertEquals;
 import static org.junit.Assert.assertTrue;
 
-import org.apache.phoenix.exception.SQLExceptionCode;
-
 import java.sql.SQLException;
 import java.util.ArrayList;
 import java.util.Arrays;
@@ -89,16 +87,10 @@ final class Indexes {
         try (Session session = cluster.session("two")) {
             for (int row = 0; !done.get(); row++) {
                 session.write("BUSY", name + row, "v" + row);
-                try {
-                    session.commit();
+                // Phoenix reports the fence as a conflict if the other writer saw the index first.
+                if (session.tryCommit()) {
                     rows.add(name + row + "=v" + row);
                     commits.release();
-                } catch (SQLException error) {
-                    // The other writer may have seen the index first.
-                    if (error.getErrorCode()
-                            != SQLExceptionCode.TRANSACTION_CONFLICT_EXCEPTION.getErrorCode()) {
-                        throw error;
-                    }
                 }
             }
         }

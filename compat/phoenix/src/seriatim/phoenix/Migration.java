@@ -35,8 +35,8 @@ final class Migration {
                 new Tephra(cluster, directory),
                 () -> {
                     seriatim.stop();
-seriatim.exportTo(directory);
-});
+                    seriatim.exportTo(directory);
+                });
     }
 
     private static void replace(

@@ -1,6 +1,7 @@
 package seriatim.phoenix;
 
 import static org.junit.Assert.assertEquals;
+import static org.junit.Assert.assertFalse;
 import static org.junit.Assert.assertTrue;
 
 import java.util.Arrays;
@@ -9,45 +10,40 @@ import java.util.Arrays;
 final class Restart {
     private Restart() {}
 
-    /** Commits stay, uncommitted rows stay hidden, and a new table is visible at once. */
+    /**
+     * Commits and conflicts stay, uncommitted rows stay hidden, and a new table is visible at once.
+     */
     static void afterKill(Cluster cluster, Manager manager) throws Exception {
-        // Applications of their own: each stale connection in a pool would delay the first call.
-        try (Session writer = cluster.session("restart-writer");
-                Session open = cluster.session("restart-reader")) {
+        // New applications, because each stale connection in a pool delays the first call.
+        try (Session writer = cluster.session("restart-one");
+                Session reader = cluster.session("restart-two");
+                Session open = cluster.session("restart-two");
+                Session loser = cluster.session("restart-two")) {
             writer.create("BEFORE_KILL");
-            open.write("BEFORE_KILL", "open", "1");
-            writer.write("BEFORE_KILL", "committed", "1");
+            open.write("BEFORE_KILL", "b", "open");
+            loser.write("BEFORE_KILL", "a", "loser");
+            writer.write("BEFORE_KILL", "a", "committed");
             writer.commit();
 
             manager.kill();
             manager.start();
 
             // Phoenix dates tables by the write pointer, so it must not run ahead of the clock.
-            writer.expect("BEFORE_KILL", "committed=1");
+            writer.expect("BEFORE_KILL", "a=committed");
             long ahead = writer.writePointer() / 1_000_000 - System.currentTimeMillis();
             assertTrue("the write pointer is " + ahead + " ms ahead of the clock", ahead <= 0);
             writer.create("AFTER_KILL");
-            writer.write("AFTER_KILL", "a", "1");
+            writer.write("AFTER_KILL", "a", "new");
             writer.commit();
-            try (Session reader = cluster.session("restart-reader")) {
-                reader.expectCommitted("AFTER_KILL", "a=1");
-                reader.expectCommitted("BEFORE_KILL", "committed=1");
-            }
-            assertEquals(Arrays.asList("committed=1", "open=1"), cluster.versions("BEFORE_KILL"));
+            reader.expectCommitted("AFTER_KILL", "a=new");
 
-            // Either outcome is correct, if the rows agree with the answer.
-            boolean committed = true;
-            try {
-                open.commit();
-            } catch (java.sql.SQLException refused) {
-                committed = false;
-            }
-            if (committed) {
-                writer.expectCommitted("BEFORE_KILL", "committed=1", "open=1");
-            } else {
-                writer.expectCommitted("BEFORE_KILL", "committed=1");
-            }
-            System.err.println("OPEN COMMITTED " + committed);
+            reader.expectCommitted("BEFORE_KILL", "a=committed");
+            assertEquals(
+                    Arrays.asList("a=committed", "a=loser", "b=open"),
+                    cluster.versions("BEFORE_KILL"));
+            assertFalse("the conflict was forgotten", loser.tryCommit());
+            open.commit();
+            reader.expectCommitted("BEFORE_KILL", "a=committed", "b=open");
         }
     }
 }

@@ -28,10 +28,18 @@ final class Seriatim extends Manager {
     @Override
     void start() throws Exception {
         Files.deleteIfExists(PORTS.toPath());
-        launch(seriatim("serve --data " + data + " --storage lossy --conflict-index-mb 8"
-                + " --listen 127.0.0.1:0 --admin off --ports-file " + PORTS
-                + " --snapshot-age-secs 0 --tephra-timeout-secs " + TIMEOUT_SECONDS
-                + " --tephra 127.0.0.1:" + PORT), LOG);
+        launch(
+                seriatim(
+                        "serve --data "
+                                + data
+                                + " --storage lossy --conflict-index-mb 8"
+                                + " --listen 127.0.0.1:0 --admin off --ports-file "
+                                + PORTS
+                                + " --snapshot-age-secs 0 --tephra-timeout-secs "
+                                + TIMEOUT_SECONDS
+                                + " --tephra 127.0.0.1:"
+                                + PORT),
+                LOG);
         cluster.announce();
     }
 
@@ -50,7 +58,9 @@ final class Seriatim extends Manager {
         putSnapshot("--addr " + address, Cluster.SNAPSHOTS);
     }
 
-    /** Puts the state of the stopped server into a new directory of HDFS, for Tephra to start from. */
+    /**
+     * Puts the state of the stopped server into a new directory of HDFS, for Tephra to start from.
+     */
     void exportTo(String directory) throws Exception {
         cluster.hdfs("-mkdir", "-p", directory);
         putSnapshot("--data " + data, directory);
@@ -70,7 +80,10 @@ final class Seriatim extends Manager {
     void importFrom(String directory) throws Exception {
         File copy = new File(data + "-source");
         cluster.hdfs("-get", directory, copy.getPath());
-        File newest = Collections.max(Arrays.asList(copy.listFiles((parent, name) -> name.startsWith("snapshot."))));
+        File newest =
+                Collections.max(
+                        Arrays.asList(
+                                copy.listFiles((parent, name) -> name.startsWith("snapshot."))));
         run("tephra import " + newest + " --data " + data, Redirect.appendTo(new File(LOG)));
     }
 

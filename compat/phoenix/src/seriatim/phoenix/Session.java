@@ -2,6 +2,7 @@ package seriatim.phoenix;
 
 import static org.junit.Assert.assertEquals;
 
+import org.apache.phoenix.exception.SQLExceptionCode;
 import org.apache.phoenix.jdbc.PhoenixConnection;
 
 import java.sql.Connection;
@@ -80,6 +81,20 @@ final class Session implements AutoCloseable {
 
     void commit() throws SQLException {
         connection.commit();
+    }
+
+    /** Commits. Returns false for a conflict, and throws for any other error. */
+    boolean tryCommit() throws SQLException {
+        try {
+            commit();
+            return true;
+        } catch (SQLException error) {
+            if (error.getErrorCode()
+                    != SQLExceptionCode.TRANSACTION_CONFLICT_EXCEPTION.getErrorCode()) {
+                throw error;
+            }
+            return false;
+        }
     }
 
     void rollback() throws SQLException {

@@ -1,9 +1,8 @@
 package seriatim.phoenix;
 
 import static org.junit.Assert.assertEquals;
+import static org.junit.Assert.assertFalse;
 import static org.junit.Assert.assertTrue;
-
-import org.apache.phoenix.exception.SQLExceptionCode;
 
 import java.sql.SQLException;
 import java.util.Arrays;
@@ -24,9 +23,7 @@ final class Transactions {
             second.write("SEATS", "a", "second");
             second.write("SEATS", "b", "second");
             first.commit();
-            assertEquals(
-                    SQLExceptionCode.TRANSACTION_CONFLICT_EXCEPTION.getErrorCode(),
-                    refusal(second).getErrorCode());
+            assertFalse("both sessions have committed", second.tryCommit());
             second.expectCommitted("SEATS", "a=first");
             assertEquals(Arrays.asList("a=first", "a=free"), cluster.versions("SEATS"));
 
@@ -95,15 +92,5 @@ final class Transactions {
         // in progress hides them.
         reader.expectCommitted("COPIES");
         reader.expectCommitted("COPIES");
-    }
-
-    /** Returns the error of a commit that has to fail. */
-    static SQLException refusal(Session session) {
-        try {
-            session.commit();
-        } catch (SQLException refused) {
-            return refused;
-        }
-        throw new AssertionError("the commit was not refused");
     }
 }
