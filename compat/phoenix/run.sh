@@ -7,10 +7,10 @@
 # Needs Java 8 in JAVA_HOME, Maven with a JDK 11 or later on the PATH, unshare, ip and 3 GB of memory.
 # Logs and data stay in target/phoenix/run until the next run.
 set -euo pipefail
-cd "$(dirname "$0")"
-root=$(cd ../.. && pwd)
+root=$(cd "$(dirname "$0")/../.." && pwd)
 out=$root/target/phoenix
-binary=$(cd "$OLDPWD" && realpath -m "${SERIATIM_BIN:-$root/target/debug/seriatim}")
+binary=$(realpath -m "${SERIATIM_BIN:-$root/target/debug/seriatim}")
+cd "$root/compat/phoenix"
 
 fail() {
     echo "$1" >&2

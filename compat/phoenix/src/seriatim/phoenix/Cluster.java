@@ -113,35 +113,4 @@ final class Cluster {
         }
         return versions;
     }
-
-    /** Writes the node by which clients find the transaction manager, as an operator would. */
-    void announce() throws Exception {
-        org.apache.zookeeper.ZooKeeper zk =
-                hbase.getZooKeeperWatcher().getRecoverableZooKeeper().getZooKeeper();
-        String node =
-                "{\"service\":\"transaction\",\"hostname\":\"localhost\",\"port\":"
-                        + Manager.PORT
-                        + ",\"payload\":[]}";
-        for (String path :
-                new String[] {
-                    "/discoverable",
-                    "/discoverable/transaction",
-                    "/discoverable/transaction/seriatim"
-                }) {
-            if (zk.exists(path, false) == null) {
-                zk.create(
-                        path,
-                        Bytes.toBytes(path.endsWith("seriatim") ? node : ""),
-                        org.apache.zookeeper.ZooDefs.Ids.OPEN_ACL_UNSAFE,
-                        org.apache.zookeeper.CreateMode.PERSISTENT);
-            }
-        }
-    }
-
-    /** Deletes the node that {@link #announce} wrote. */
-    void withdraw() throws Exception {
-        hbase.getZooKeeperWatcher()
-                .getRecoverableZooKeeper()
-                .delete("/discoverable/transaction/seriatim", -1);
-    }
 }

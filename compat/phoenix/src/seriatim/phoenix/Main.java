@@ -42,18 +42,9 @@ public final class Main {
         scenarios.put("flush-drops-invalid", () -> Compaction.flush(cluster, manager));
         scenarios.put("compaction-drops-invalid", () -> Compaction.major(cluster, manager));
         if (!control) {
-            scenarios.put(
-                    "migration",
-                    () -> {
-                        manager.stop();
-                        Migration.fromTephra(cluster);
-                    });
-            scenarios.put(
-                    "migration-back",
-                    () -> {
-                        manager.stop();
-                        Migration.toTephra(cluster);
-                    });
+            // Last, because they stop the manager of the other scenarios.
+            scenarios.put("migration", () -> Migration.fromTephra(cluster, manager));
+            scenarios.put("migration-back", () -> Migration.toTephra(cluster, manager));
         }
         if (!scenarios.keySet().containsAll(names)) {
             RESULTS.println("unknown scenario: choose from " + scenarios.keySet());

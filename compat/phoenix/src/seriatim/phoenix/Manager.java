@@ -32,7 +32,7 @@ abstract class Manager {
     abstract void publishSnapshot() throws Exception;
 
     /** Sends SIGTERM, and waits for the end. Does nothing if the process is not running. */
-    void stop() throws Exception {
+    final void stop() throws Exception {
         if (process != null) {
             process.destroy();
             assertTrue("the manager ignores SIGTERM", process.waitFor(60, TimeUnit.SECONDS));
@@ -42,10 +42,6 @@ abstract class Manager {
     /** Sends SIGKILL, and waits for the end. */
     final void kill() throws InterruptedException {
         process.destroyForcibly().waitFor();
-    }
-
-    final boolean isRunning() {
-        return process != null && process.isAlive();
     }
 
     /** Invalidates a session's transaction, as its timeout would. Its rows stay in HBase. */

@@ -9,7 +9,8 @@ final class Migration {
     private Migration() {}
 
     /** From Tephra to Seriatim, by the snapshot that Tephra writes when it stops. */
-    static void fromTephra(Cluster cluster) throws Exception {
+    static void fromTephra(Cluster cluster, Manager running) throws Exception {
+        running.stop();
         String directory = "/tephra/before";
         Tephra tephra = new Tephra(cluster, directory);
         Seriatim seriatim = new Seriatim(cluster, "imported");
@@ -25,7 +26,8 @@ final class Migration {
     }
 
     /** From Seriatim back to Tephra, which starts from an exported snapshot. */
-    static void toTephra(Cluster cluster) throws Exception {
+    static void toTephra(Cluster cluster, Manager running) throws Exception {
+        running.stop();
         String directory = "/tephra/after";
         Seriatim seriatim = new Seriatim(cluster, "exported");
         replace(

@@ -28,27 +28,16 @@ final class Seriatim extends Manager {
     @Override
     void start() throws Exception {
         Files.deleteIfExists(PORTS.toPath());
+        String serve =
+                "serve --data %s --storage lossy --conflict-index-mb 8 --snapshot-age-secs 0"
+                        + " --listen 127.0.0.1:0 --admin off --ports-file %s"
+                        + " --tephra 127.0.0.1:%s --tephra-timeout-secs %s"
+                        + " --tephra-zookeeper %s --tephra-host localhost";
         launch(
                 seriatim(
-                        "serve --data "
-                                + data
-                                + " --storage lossy --conflict-index-mb 8"
-                                + " --listen 127.0.0.1:0 --admin off --ports-file "
-                                + PORTS
-                                + " --snapshot-age-secs 0 --tephra-timeout-secs "
-                                + TIMEOUT_SECONDS
-                                + " --tephra 127.0.0.1:"
-                                + PORT),
+                        String.format(
+                                serve, data, PORTS, PORT, TIMEOUT_SECONDS, cluster.zooKeeper())),
                 LOG);
-        cluster.announce();
-    }
-
-    @Override
-    void stop() throws Exception {
-        if (isRunning()) {
-            cluster.withdraw();
-        }
-        super.stop();
     }
 
     @Override
@@ -58,9 +47,7 @@ final class Seriatim extends Manager {
         putSnapshot("--addr " + address, Cluster.SNAPSHOTS);
     }
 
-    /**
-     * Puts the state of the stopped server into a new directory of HDFS, for Tephra to start from.
-     */
+    /** Puts the stopped server's state into a new directory of HDFS, for Tephra. */
     void exportTo(String directory) throws Exception {
         cluster.hdfs("-mkdir", "-p", directory);
         putSnapshot("--data " + data, directory);
