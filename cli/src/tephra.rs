@@ -43,7 +43,7 @@ pub struct ImportArgs {
 
 #[derive(Args)]
 pub struct SnapshotArgs {
-    /// Write `snapshot.<ms>` into this directory, atomically, and print its path. Default: the bytes go to standard output
+    /// Write `snapshot.<ms>` atomically into this directory, which is created if missing, and print its path. Default: the bytes go to standard output
     #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
     /// Read the data directory of a stopped server, to return to Tephra. Open transactions become invalid
@@ -83,7 +83,8 @@ pub fn run(command: &TephraCommand) -> Outcome {
 }
 
 fn import(args: &ImportArgs) -> Outcome {
-    let named = |error: &dyn Error| format!("read {}: {error}", args.file.display());
+    let next = "give the newest file snapshot.<ms> of Tephra's snapshot directory, whole and uncompressed";
+    let named = |error: &dyn Error| format!("read {}: {error}: {next}", args.file.display());
     let bytes = File::open(&args.file).and_then(|file| seriatim_files::read_at_most(file, FILE_BYTES_MAX));
     let file = SnapshotFile::decode(&bytes.map_err(|error| named(&error))?).map_err(|error| named(&error))?;
     let now_ms = SystemClock::default().wall_ms();
@@ -116,7 +117,7 @@ fn import(args: &ImportArgs) -> Outcome {
         writeln!(out, "created sequencer ID {sequencer}, which continues after pointer {last_pointer}")?;
         writeln!(out, "{invalid} pointers are invalid, of which {were_in_progress} were in progress")?;
         writeln!(out, "next:  make sure that no Tephra server starts again")?;
-        writeln!(out, "       seriatim serve --data {} --tephra 127.0.0.1:15165", args.data.display())
+        writeln!(out, "       seriatim serve --data {} --tephra ADDR --tephra-zookeeper ADDR", args.data.display())
     })?;
     Ok(ExitCode::SUCCESS)
 }
@@ -125,10 +126,12 @@ fn import(args: &ImportArgs) -> Outcome {
 fn check_is_last(snapshot: &Path, time_ms: i64) -> Result<(), Box<dyn Error>> {
     let directory = snapshot.parent().filter(|parent| !parent.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let named = |error: io::Error| format!("read {}: {error}", directory.display());
+    let mut has_logs = false;
     for entry in fs::read_dir(directory).map_err(named)? {
         let path = entry.map_err(named)?.path();
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let time_of = |prefix| name.strip_prefix(prefix).and_then(|time| time.parse::<i64>().ok());
+        let time_of = |prefix| name.strip_prefix(prefix).and_then(|rest| rest.split('.').next()?.parse::<i64>().ok());
+        has_logs |= time_of("txlog.").is_some();
         let shown = escape(&path.to_string_lossy()).to_string();
         if time_of("snapshot.").is_some_and(|other| other > time_ms)
             && Some(&*name) != snapshot.file_name().and_then(|own| own.to_str())
@@ -139,6 +142,9 @@ fn check_is_last(snapshot: &Path, time_ms: i64) -> Result<(), Box<dyn Error>> {
             let next = "start Tephra and stop it cleanly, so that it writes a last snapshot";
             return Err(format!("{shown} may hold transactions that the snapshot lacks: {next}").into());
         }
+    }
+    if !has_logs {
+        print_note("no txlog file lies beside the snapshot, so make sure yourself that it is Tephra's last");
     }
     Ok(())
 }
@@ -195,6 +201,7 @@ fn of_directory(directory: &Path) -> Result<SnapshotFile, Box<dyn Error>> {
 }
 
 fn write_atomically(directory: &Path, path: &Path, bytes: &[u8]) -> io::Result<()> {
+    fs::create_dir_all(directory)?;
     // Region servers stop reading snapshots for good if any other name starts with `snapshot.`. They run as another user.
     let mut part = tempfile::Builder::new()
         .prefix(".in-progress.snapshot.")

@@ -56,7 +56,6 @@ fn import_hides_uncommitted_versions_and_export_returns_them() {
     assert_eq!(in_progress, [WritePointer(1), open.write_pointer()]);
 
     let directory = served.kill();
-    fs::create_dir(directory.path().join("out")).unwrap();
     let back = ["tephra", "snapshot", "--data", "data", "--dir", "out"];
     let output =
         until("the lock is free", || Some(run(directory.path(), &back)).filter(|output| output.status.success()));
@@ -78,6 +77,7 @@ fn import_refuses_what_would_expose_uncommitted_writes() {
     for (content, beside, expected) in [
         (&whole[..], format!("txlog.{TIME_MS}"), "stop it cleanly"),
         (&whole, format!("snapshot.{}", TIME_MS + 1), "is a newer snapshot"),
+        (&whole, format!("txlog.{TIME_MS}.gz"), "stop it cleanly"),
         (&whole, "data/file".to_owned(), "is not empty"),
         (&whole[..whole.len() - 1], format!("txlog.{}", TIME_MS - 1), "cut off"),
         (b"PK\x03\x04", "other".to_owned(), "not a Tephra snapshot"),

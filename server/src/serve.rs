@@ -320,6 +320,12 @@ pub fn run(args: &ServeArgs) -> Outcome {
     if let Some(directory) = directory {
         warnings::check_directory(directory);
     }
+    if tephra.is_some() && directory.is_some() && server.report().new_store && joining.is_none() {
+        tracing::warn!(
+            "this data directory is new: if Tephra has served these tables, stop now and run `seriatim tephra import`, or its \
+             uncommitted writes become visible"
+        );
+    }
     if server.member().is_none() {
         args.given.warn_ignored(&MEMBER_ONLY, "this is a standalone server; add --cluster-init or --join");
     }

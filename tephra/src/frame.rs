@@ -7,7 +7,7 @@ const LENGTH_BYTES: usize = 4;
 
 /// A frame length over the limit. The peer most likely speaks another protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a Thrift frame of {bytes} bytes is over the limit of {max}: is this a Tephra client?")]
+#[error("a Thrift frame of {bytes} bytes is over the limit of {max}: only Tephra's clients can use this port")]
 pub struct FrameError {
     /// The length in the header.
     pub bytes: u32,
