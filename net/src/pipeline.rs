@@ -590,11 +590,12 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.handler.release(now, |id, write| {
             if let Some(connection) = connections.get_mut(&id) {
                 connection.waiting -= 1;
+                if let Some(gateway) = self.tephra.as_deref_mut().filter(|_| connection.is_tephra) {
+                    gateway.buffers.lend(connection);
+                    ready.extend(connection.is_paused.then_some(id));
+                }
                 write(&mut connection.output);
                 touched.insert(id);
-                if connection.is_tephra && connection.is_paused {
-                    ready.push(id);
-                }
             }
         });
         let mut has_begun = false;
@@ -617,6 +618,9 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             let alive = !connection.is_broken && connection.send(&mut self.network);
             if connection.unsent() < unsent {
                 connection.took_at = self.now.monotonic;
+            }
+            if let Some(gateway) = self.tephra.as_deref_mut().filter(|_| connection.is_tephra) {
+                gateway.buffers.reclaim(connection);
             }
             self.buffers.count_unsent(connection);
             if !alive || connection.is_done() {

@@ -11,6 +11,7 @@
 //! | repeats a commit blindly, and rolls back if it is not in progress | recognises the repeat (`tephra/repeats.rs`) |
 //! | sends its changes only with the check | keeps them, and refuses a commit that lost them (`tephra/checks.rs`) |
 
+mod buffers;
 pub(crate) mod checks;
 pub(crate) mod lists;
 pub(crate) mod repeats;
@@ -28,6 +29,7 @@ use crate::failure::StartError;
 use crate::monitoring::counts::{Count, Counts};
 use crate::monitoring::log_limiter::LogLimiter;
 use crate::transport::network::ConnectionId;
+use buffers::SpareBuffers;
 use checks::Checks;
 use lists::Lists;
 use repeats::Repeats;
@@ -91,6 +93,7 @@ pub(crate) struct Gateway {
     pub starts_from: Duration,
     /// Connections whose call is tried again at the next maintenance.
     pub deferred: Vec<ConnectionId>,
+    pub buffers: SpareBuffers,
     pub checks: Checks,
     pub lists: Lists,
     pub repeats: Repeats,
@@ -106,6 +109,7 @@ impl Gateway {
             first_pointer: WritePointer(0),
             starts_from: Duration::ZERO,
             deferred: Vec::new(),
+            buffers: SpareBuffers::default(),
             checks: Checks::default(),
             lists: Lists::default(),
             repeats: Repeats::default(),

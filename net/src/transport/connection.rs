@@ -162,7 +162,8 @@ impl Connection {
         if self.unsent() == 0 {
             self.sent = 0;
             self.output.clear();
-            if self.output.capacity() > OUTPUT_BYTES_KEPT {
+            // The gateway reuses its large buffers.
+            if self.output.capacity() > OUTPUT_BYTES_KEPT && !self.is_tephra {
                 self.output = Vec::new();
             }
         } else if self.sent > OUTPUT_BYTES_KEPT {
