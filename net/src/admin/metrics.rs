@@ -265,6 +265,7 @@ mod tests {
             worker_requests: Arc::default(),
             rejections: Arc::default(),
             dropped_log_lines: || 0,
+            tephra: None,
             started_s: 0,
         };
         let mut registry = Registry::with_prefix("seriatim");
