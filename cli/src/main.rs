@@ -60,7 +60,7 @@ struct Arguments {
 enum Command {
     /// Run a server
     #[command(after_help = serve::EXAMPLES)]
-    Serve(serve::ServeArgs),
+    Serve(Box<serve::ServeArgs>),
     /// Show the status of a server
     #[command(
         after_help = "Examples:\n  seriatim status\n  seriatim status --addr db.example:7600 --tls-ca ca.pem -o json"

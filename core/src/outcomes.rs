@@ -93,6 +93,11 @@ impl Outcomes {
         Some(if word == ABORTED { Status::Aborted } else { Status::Committed(CommitNumber(word)) })
     }
 
+    /// Whether no outcome is kept.
+    pub fn is_empty(&self) -> bool {
+        self.len() == 0
+    }
+
     /// Number of outcomes kept.
     pub fn len(&self) -> usize {
         self.chunks.len() * self.chunk + self.newest_len

@@ -20,11 +20,14 @@ pub fn announced(input: &[u8]) -> Option<usize> {
     input.first_chunk().map(|length| LENGTH_BYTES + u32::from_be_bytes(*length) as usize)
 }
 
+/// A message, and the input after its frame.
+type Split<'a> = (&'a [u8], &'a [u8]);
+
 /// The message of the first frame and the input after it; `None` until the frame is complete.
 ///
 /// # Errors
 /// If the message is longer than `max` bytes.
-pub fn next_frame(input: &[u8], max: u32) -> Result<Option<(&[u8], &[u8])>, FrameError> {
+pub fn next_frame(input: &[u8], max: u32) -> Result<Option<Split<'_>>, FrameError> {
     let Some((length, rest)) = input.split_first_chunk() else { return Ok(None) };
     match u32::from_be_bytes(*length) {
         bytes if bytes > max => Err(FrameError { bytes, max }),
