@@ -19,6 +19,13 @@ impl ChangeId {
     pub fn of(key: &[u8]) -> ChangeId {
         ChangeId(xxhash_rust::xxh3::xxh3_64(key))
     }
+
+    /// The change ID that stands for the [adds](ChangeSet::add) to this key: the hash of its 8 little-endian bytes and `+`.
+    pub fn adds(self) -> ChangeId {
+        let mut bytes = [b'+'; 9];
+        bytes[..8].copy_from_slice(&self.0.to_le_bytes());
+        ChangeId::of(&bytes)
+    }
 }
 
 /// A list of change IDs; up to eight need no allocation.
@@ -45,6 +52,19 @@ impl ChangeSet {
     /// A change set of written keys alone, which is what snapshot isolation needs.
     pub fn of_writes<'k>(keys: impl IntoIterator<Item = &'k [u8]>) -> ChangeSet {
         ChangeSet { writes: keys.into_iter().map(ChangeId::of).collect(), ..ChangeSet::default() }
+    }
+
+    /// Reports an add to a counter. Adds do not conflict with each other. They conflict with every write of the key, provided
+    /// that its writer calls [`ChangeSet::check_adds`].
+    pub fn add(&mut self, key: ChangeId) {
+        self.reads.push(key);
+        self.marks.push(key.adds());
+    }
+
+    /// Makes the commit conflict with concurrent adds to a counter. Call it for a write of the counter, for an add to one that
+    /// the transaction has read, and for a serializable read.
+    pub fn check_adds(&mut self, key: ChangeId) {
+        self.reads.push(key.adds());
     }
 
     /// Number of IDs in all lists, duplicates counted.

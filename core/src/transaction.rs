@@ -53,6 +53,15 @@ pub struct BeginOptions {
     pub detached: bool,
 }
 
+impl BeginOptions {
+    /// The longest that a begin with these options waits in the queue of a hot key: 5 s, or half of its timeout. Clients count
+    /// that timeout from before the begin.
+    pub fn queue_wait_ms(&self) -> u64 {
+        const WAIT_MS_MAX: u64 = 5_000;
+        self.timeout_ms.filter(|ms| *ms > 0).map_or(WAIT_MS_MAX, |ms| WAIT_MS_MAX.min(ms / 2))
+    }
+}
+
 /// Why a transaction became invalid.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]
 #[repr(u8)]

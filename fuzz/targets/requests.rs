@@ -7,7 +7,7 @@
 use libfuzzer_sys::fuzz_target;
 use seriatim_core::{Changes, Submission};
 use seriatim_fuzz::{begin_with, check_written, within};
-use seriatim_wire::{Frame, FrameBuffer, Frames, Op, Request, request, samples};
+use seriatim_wire::{Frame, FrameBuffer, Frames, Op, Queue, Request, request, samples};
 
 /// Maximum body size in this target.
 const BODY_MAX: u32 = 1 << 20;
@@ -38,7 +38,10 @@ fn written(frame: &Frame<'_>) -> Vec<u8> {
     let op = Op::from_u8(frame.op).expect("it was read");
     match Request::decode(frame).expect("it was read") {
         Request::Hello(hello) => hello.encode(out, id),
-        Request::Begin(begin) => request::begin(out, id, &begin),
+        Request::Begin(begin) => match Queue::of(frame) {
+            Some(queue) => request::queued_begin(out, id, queue, &begin),
+            None => request::begin(out, id, &begin),
+        },
         Request::Commit(items) => {
             let items: Vec<_> = items.map(|item| (item, item.change_set())).collect();
             let submissions = items.iter().map(|(item, changes)| {

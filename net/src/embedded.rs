@@ -11,6 +11,7 @@ pub(crate) mod admin;
 mod commits;
 mod large;
 mod log_writer;
+mod queues;
 pub(crate) mod statistics;
 mod wait_queue;
 
@@ -30,6 +31,7 @@ use seriatim_quorum::Activity;
 use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, Storage};
 
 use self::log_writer::{LogWriter, LogWriterGuard};
+use self::queues::SharedQueues;
 use self::wait_queue::WaitQueue;
 use crate::append_guard::SHADOW_REPLAY;
 use crate::clock::SystemClock;
@@ -89,6 +91,7 @@ struct Shared {
     /// Spins before a waiting thread sleeps; 0 if the log writer waits for a disk.
     spins: u32,
     wait_queue: WaitQueue,
+    queues: SharedQueues,
     /// Tells the maintenance thread to exit.
     stopping: Mutex<bool>,
     /// Wakes the maintenance thread, only for its exit. If it woke after every group it would become the log writer,
@@ -143,6 +146,7 @@ impl Embedded {
             large_commit: Mutex::default(),
             spins,
             wait_queue: WaitQueue::default(),
+            queues: SharedQueues::default(),
             stopping: Mutex::default(),
             stop_signal: Condvar::new(),
             batch_bug: options.batch_plant,
@@ -479,6 +483,7 @@ impl Shared {
         if let Err(error) = &stepped {
             *failure = Some(error.clone());
         }
+        self.advance_queues(writer);
         stepped
     }
 
@@ -558,9 +563,10 @@ impl Shared {
             let completed = self.released_to.load(Ordering::Relaxed);
             let is_pending = self.is_writing.load(Ordering::Relaxed);
             disk.sample(Activity { completed, is_pending }, self.started.0.elapsed());
+            let writer = self.try_lock_writer();
             // An earlier failure was reported when it happened.
-            if let Some(mut writer) = self.try_lock_writer()
-                && writer.check().is_ok()
+            if let Some(mut writer) =
+                writer.filter(|writer| writer.check().inspect_err(|_| self.queues.clear()).is_ok())
             {
                 // Relaxed: a thread that misses this hint takes a pointer a few milliseconds behind the clock.
                 self.is_idle.store(writer.group_commit.is_idle(), Ordering::Relaxed);

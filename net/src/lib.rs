@@ -18,6 +18,7 @@
 //! | `recovery`, `run` | rebuild the state from the log, and begin a run |
 //! | `append_guard`, `replay` | check records before they are written, and apply them afterwards |
 //! | `peers` | connections between cluster members |
+//! | `queues` | begins that wait for the transaction before them on a hot key |
 //! | `tephra` | the gateway for Apache Tephra's clients |
 //! | `tokens` | authentication and roles |
 //! | `admin`, `monitoring` | the HTTP admin port, metrics and alarms |
@@ -38,6 +39,7 @@ mod monitoring;
 mod options;
 mod peers;
 mod pipeline;
+mod queues;
 mod recovery;
 mod replay;
 mod request_handler;

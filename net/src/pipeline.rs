@@ -26,6 +26,7 @@ mod leadership;
 #[path = "pipeline/standalone.rs"]
 mod leadership;
 mod lifecycle;
+mod queues;
 pub(crate) mod sessions;
 pub(crate) mod sliced;
 mod tephra;
@@ -40,7 +41,7 @@ use rustc_hash::FxHashSet;
 use seriatim_core::Sequencer;
 use seriatim_quorum::{Activity, ReplicatedLog};
 use seriatim_wal::Storage;
-use seriatim_wire::{DecodeError, ErrorCode, ErrorReply, Frame, Op, Request, Role, reply};
+use seriatim_wire::{DecodeError, ErrorCode, ErrorReply, FLAG_QUEUED, Frame, Op, Request, Role, reply};
 
 use crate::clock::{Clock, Now, Times};
 use crate::failure::Failure;
@@ -439,7 +440,11 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     fn admit_frame<'f>(&mut self, connection: &mut Connection, frame: &Frame<'f>) -> Option<Request<'f>> {
         let decoded = Request::decode(frame);
         if self.workers.is_some() && connection.phase == Phase::Open {
-            connection.plain_frames = if Turn::takes(frame.op) { connection.plain_frames.saturating_add(1) } else { 0 };
+            connection.plain_frames = if Turn::takes(frame.op) && frame.flags & FLAG_QUEUED == 0 {
+                connection.plain_frames.saturating_add(1)
+            } else {
+                0
+            };
             decoded.iter().for_each(|request| self.pause_workers_for(connection, request));
         }
         match (connection.phase, decoded) {
@@ -463,7 +468,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
 
     fn decide_frame(&mut self, connection: &mut Connection, frame: &Frame<'_>) {
         let Some(request) = self.admit_frame(connection, frame) else { return };
-        self.handler.set_flags(frame.flags);
+        self.handler.set_frame(frame);
         match self.injector {
             None => self.dispatch(connection, frame.id, request),
             Some(_) => self.dispatch_with_bugs(connection, frame.id, request),
@@ -582,7 +587,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         }
     }
 
-    /// Encodes the released replies, decides the begins chained to them, then sends as much as each affected connection
+    /// Encodes the released replies, decides the begins that waited for them, then sends as much as each affected connection
     /// accepts. Returns true if there were such begins.
     fn reply(&mut self) -> bool {
         let now = Now { monotonic: self.times.monotonic(&self.clock), ..self.now };
@@ -598,7 +603,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
                 touched.insert(id);
             }
         });
-        let mut has_begun = false;
+        let mut has_begun = self.advance_queues();
         while let Some(begin) = self.handler.next_chained() {
             if let Some(connection) = self.connections.get_mut(&begin.connection) {
                 self.touched.insert(begin.connection);

@@ -36,8 +36,8 @@ use seriatim_core::{
 };
 use seriatim_wal::Storage;
 use seriatim_wire::{
-    Alarms, BatchRequest, Checkpoints, CommitItem, ErrorCode, ErrorReply, FLAG_CHAINED, FLAG_DEFER_SYNC, Op, Pointers,
-    Request, State, reply,
+    Alarms, BatchRequest, Checkpoints, CommitItem, ErrorCode, ErrorReply, FLAG_CHAINED, FLAG_DEFER_SYNC, Frame, Op,
+    Pointers, Queue, Request, State, reply,
 };
 
 use crate::clock::Now;
@@ -47,9 +47,10 @@ use crate::monitoring::counts::Counts;
 use crate::monitoring::hot_spot::HotSpot;
 use crate::monitoring::large_sets::LargeSets;
 use crate::monitoring::log_limiter::LogLimiter;
+use crate::queues::{QueueCounts, Queues};
 use crate::transport::connection::Connection;
 use crate::transport::network::ConnectionId;
-use begins::QueuedBegin;
+use begins::WaitingBegin;
 use commits::CommitAnswers;
 
 /// The event loop's handler.
@@ -62,7 +63,7 @@ pub(crate) struct Handler<L> {
     /// Begin requests answered in this turn.
     pub begins: u64,
     held: VecDeque<HeldReply>,
-    chained: VecDeque<(Ticket, QueuedBegin)>,
+    chained: VecDeque<(Ticket, WaitingBegin)>,
     /// Bytes of chained begins and of the change IDs in commits whose replies are held, and the limit for them.
     pub waiting_bytes: usize,
     waiting_bytes_max: usize,
@@ -73,6 +74,10 @@ pub(crate) struct Handler<L> {
     defers_sync: bool,
     /// The next request has `FLAG_CHAINED`.
     is_chained: bool,
+    /// The queue that the next request names.
+    queue: Option<Queue>,
+    pub queues: Queues<WaitingBegin>,
+    pub queue_counts: Arc<QueueCounts>,
     fences: Vec<admin::FenceWaiter>,
     large_sets: LargeSets,
     sliced: sliced::Sliced,
@@ -151,6 +156,9 @@ impl<L: LogView> Handler<L> {
             commits: CommitList::default(),
             defers_sync: false,
             is_chained: false,
+            queue: None,
+            queues: Queues::default(),
+            queue_counts: Arc::default(),
             fences: Vec::new(),
             large_sets: LargeSets::default(),
             sliced: Default::default(),
@@ -165,6 +173,12 @@ impl<L: LogView> Handler<L> {
     /// Takes the flags of the frame that is decided next.
     pub fn set_flags(&mut self, flags: u8) {
         (self.defers_sync, self.is_chained) = (flags & FLAG_DEFER_SYNC != 0, flags & FLAG_CHAINED != 0);
+    }
+
+    /// As [`Self::set_flags`], for a frame that may be a queued begin.
+    pub fn set_frame(&mut self, frame: &Frame<'_>) {
+        self.set_flags(frame.flags);
+        self.queue = Queue::of(frame);
     }
 
     /// The error for a transaction that is not open.
@@ -255,6 +269,9 @@ impl<S: Storage> RequestHandler<S> {
         match request {
             Request::Hello(_) => unreachable!("the pipeline answers hellos"),
             Request::Begin(request) if self.is_chained => self.chain(connection, id, &request, now),
+            Request::Begin(request) if let Some(queue) = self.queue => {
+                self.enqueue(connection, id, &request, queue, now)
+            }
             Request::Begin(request) => {
                 let begun = self.begin(connection, &request, now);
                 self.answer_begin(connection, id, request.base, begun);
@@ -460,11 +477,13 @@ impl<S: Storage> RequestHandler<S> {
         }
     }
 
-    /// Drops the held replies, chained begins, fences and images of the previous run.
+    /// Drops the held replies, waiting begins, fences and images of the previous run.
     #[cfg(feature = "cluster")]
     pub fn begin_run(&mut self) {
         self.held.clear();
         self.chained.clear();
+        self.queues = Queues::default();
+        self.queue_counts.waiting.set(0);
         self.waiting_bytes = 0;
         self.fences.clear();
         self.images.clear();

@@ -362,6 +362,11 @@ impl Server {
         self.pipeline.tephra_counts()
     }
 
+    #[cfg(feature = "admin")]
+    pub(crate) fn queue_counts(&self) -> Arc<crate::queues::QueueCounts> {
+        self.pipeline.queue_counts()
+    }
+
     /// The summary of recovery.
     pub fn report(&self) -> &RecoveryReport {
         &self.report

@@ -17,6 +17,9 @@ pub const FLAG_DEFER_SYNC: u8 = 1;
 /// Request flag of a begin: it is decided once the commits before it on its connection are durable, and sees them.
 /// Requires [`Features::CHAINED_BEGIN`](crate::Features::CHAINED_BEGIN).
 pub const FLAG_CHAINED: u8 = 2;
+/// Request flag of a begin: its body starts with a [`Queue`](crate::Queue), in which it waits. Requires
+/// [`Features::QUEUED_BEGIN`](crate::Features::QUEUED_BEGIN).
+pub const FLAG_QUEUED: u8 = 4;
 
 /// A request's operation. A reply carries the same code with the highest bit set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]

@@ -141,8 +141,10 @@ pub struct Features(pub u64);
 impl Features {
     /// A begin may have [`FLAG_CHAINED`](crate::FLAG_CHAINED).
     pub const CHAINED_BEGIN: Features = Features(1);
+    /// A begin may have [`FLAG_QUEUED`](crate::FLAG_QUEUED).
+    pub const QUEUED_BEGIN: Features = Features(2);
     /// All that this crate knows.
-    pub const ALL: Features = Features::CHAINED_BEGIN;
+    pub const ALL: Features = Features(Features::CHAINED_BEGIN.0 | Features::QUEUED_BEGIN.0);
 
     /// Whether all of `others` are supported.
     pub fn contains(self, others: Features) -> bool {

@@ -48,7 +48,7 @@ pub use constants::{BLOCK_MAX_DEFAULT, BODY_BYTES_MAX, HEADER_BYTES, HELLO_BYTES
 pub use deprecated::*;
 pub use error::{DecodeError, ErrorCode};
 pub use error_reply::ErrorReply;
-pub use frame::{FLAG_CHAINED, FLAG_DEFER_SYNC, FLAG_MORE, Frame, FrameWriter, Frames, Op};
+pub use frame::{FLAG_CHAINED, FLAG_DEFER_SYNC, FLAG_MORE, FLAG_QUEUED, Frame, FrameWriter, Frames, Op};
 pub use frame_buffer::FrameBuffer;
 pub use hello::{Features, Hello, HelloLimits, HelloReply, SequencerId};
 pub use items::{
@@ -60,7 +60,7 @@ pub use members::{
 };
 pub use outcome::{Bools, Outcomes, Results, Statuses};
 pub use reply::{Block, Reply};
-pub use request::{BeginRequest, Request};
+pub use request::{BeginRequest, Queue, Request};
 pub use role::Role;
 pub use seriatim_core::{CleanBound, StoreRefusal};
 pub use snapshot::{SnapshotBytes, decode_snapshot, encode_snapshot};

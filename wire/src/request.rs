@@ -1,12 +1,12 @@
 //! Encoding and decoding of requests. Each function appends one complete frame.
 
-use seriatim_core::{BeginOptions, ChangeSet, Kind, SnapshotId, Submission, WritePointer};
+use seriatim_core::{BeginOptions, ChangeId, ChangeSet, Kind, SnapshotId, Submission, WritePointer};
 
 use crate::admin::ImageRequest;
 use crate::batches::BatchRequest;
 use crate::bytes::{Reader, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
-use crate::frame::{FLAG_CHAINED, FLAG_DEFER_SYNC, Frame, FrameWriter, Op};
+use crate::frame::{FLAG_CHAINED, FLAG_DEFER_SYNC, FLAG_QUEUED, Frame, FrameWriter, Op};
 use crate::hello::{Hello, SequencerId};
 use crate::items::{Checkpoints, CommitItems, Pointers, put_checkpoint_item, put_commit_item};
 use crate::members::MembersChange;
@@ -24,6 +24,26 @@ pub struct BeginRequest<'a> {
     pub base: Option<SnapshotId>,
     /// A label that overrides the session's. Truncated to 64 bytes.
     pub label: Option<&'a str>,
+}
+
+/// The queue in which a begin waits until the transaction before it has ended.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub struct Queue {
+    /// The hot change ID.
+    pub id: ChangeId,
+    /// The time after which the transaction begins regardless.
+    pub wait_ms: u32,
+}
+
+impl Queue {
+    /// The queue of a frame that [`Request::decode`] has accepted, if it names one.
+    pub fn of(frame: &Frame<'_>) -> Option<Queue> {
+        if frame.flags & FLAG_QUEUED == 0 { None } else { Queue::take(&mut Reader(frame.body)).ok() }
+    }
+
+    fn take(reader: &mut Reader<'_>) -> Result<Queue, DecodeError> {
+        Ok(Queue { id: ChangeId(reader.u64()?), wait_ms: reader.varint_u32("time to wait")? })
+    }
 }
 
 /// A decoded request. Its items are borrowed from the frame.
@@ -101,7 +121,11 @@ impl<'a> Request<'a> {
     /// If the operation is unknown or the body is invalid. No item is returned then.
     pub fn decode(frame: &Frame<'a>) -> Result<Request<'a>, DecodeError> {
         let op = Op::from_u8(frame.op).ok_or(DecodeError::UnknownOp(frame.op))?;
-        let known = if op == Op::Begin { FLAG_DEFER_SYNC | FLAG_CHAINED } else { FLAG_DEFER_SYNC };
+        let known = match op {
+            Op::Begin if frame.flags & FLAG_QUEUED != 0 => FLAG_DEFER_SYNC | FLAG_QUEUED,
+            Op::Begin => FLAG_DEFER_SYNC | FLAG_CHAINED,
+            _ => FLAG_DEFER_SYNC,
+        };
         if frame.flags & !known != 0 {
             return Err(DecodeError::UnknownFlags { what: "request", flags: u32::from(frame.flags) });
         }
@@ -119,7 +143,12 @@ impl<'a> Request<'a> {
             Op::Truncate => return Pointers::decode(body).map(Request::Truncate),
             Op::List => return ListRequest::decode(body).map(Request::List),
             Op::Ping => return Ok(Request::Ping(body)),
-            Op::Begin => Request::Begin(take_begin(&mut reader)?),
+            Op::Begin => {
+                if frame.flags & FLAG_QUEUED != 0 {
+                    Queue::take(&mut reader)?;
+                }
+                Request::Begin(take_begin(&mut reader)?)
+            }
             Op::Snapshot => Request::Snapshot { base: take_base(&mut reader)? },
             Op::Timestamps => Request::Timestamps { count: reader.varint()? },
             Op::State => Request::State,
@@ -157,6 +186,14 @@ pub fn begin(out: &mut Vec<u8>, id: u64, request: &BeginRequest<'_>) {
 /// As [`begin`], with [`FLAG_CHAINED`] set.
 pub fn chained_begin(out: &mut Vec<u8>, id: u64, request: &BeginRequest<'_>) {
     put_begin(FrameWriter::request(out, Op::Begin, id).with_flags(FLAG_CHAINED), request);
+}
+
+/// As [`begin`], with [`FLAG_QUEUED`] set.
+pub fn queued_begin(out: &mut Vec<u8>, id: u64, queue: Queue, request: &BeginRequest<'_>) {
+    let mut frame = FrameWriter::request(out, Op::Begin, id).with_flags(FLAG_QUEUED);
+    put_u64(frame.body(), queue.id.0);
+    put_varint(frame.body(), queue.wait_ms.into());
+    put_begin(frame, request);
 }
 
 fn put_begin(mut frame: FrameWriter<'_>, request: &BeginRequest<'_>) {

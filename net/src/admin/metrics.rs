@@ -17,6 +17,7 @@ use seriatim_wire::{AlarmInfo, Alarms};
 use crate::clock::{Clock, SystemClock};
 use crate::monitoring::counts::{Count, Counts, Histogram, REFUSALS};
 use crate::monitoring::rejections::{REASONS, RejectionCounts};
+use crate::queues::QueueCounts;
 use crate::server::Server;
 use crate::tephra::TephraCounts;
 
@@ -36,6 +37,7 @@ pub(super) fn registry(server: &Server, revision: &str, dropped_log_lines: fn() 
     registry.register_collector(Box::new(ServerMetrics {
         counts,
         worker_requests,
+        queues: server.queue_counts(),
         tephra: server.tephra_counts(),
         rejections,
         dropped_log_lines,
@@ -63,6 +65,7 @@ fn tephra(out: &mut DescriptorEncoder<'_>, counts: &TephraCounts) -> fmt::Result
 struct ServerMetrics {
     counts: Arc<Counts>,
     worker_requests: Arc<Count>,
+    queues: Arc<QueueCounts>,
     tephra: Option<Arc<TephraCounts>>,
     rejections: RejectionCounts,
     dropped_log_lines: fn() -> u64,
@@ -85,6 +88,12 @@ impl Collector for ServerMetrics {
             ("aborted_transactions", "Transactions that their clients aborted since the start", counts.aborted.get()),
             ("committed_transactions", "Durable commits, including those of earlier runs", counts.commits.get()),
             ("worker_requests", "Requests decided by workers since the start", self.worker_requests.get()),
+            ("queued_begins", "Begins that waited in the queue of a hot key since the start", self.queues.waited.get()),
+            (
+                "expired_queue_leases",
+                "Queues that went on without their open transaction since the start",
+                self.queues.expired_leases.get(),
+            ),
             ("log_images", "Images of the published state saved since the start", counts.images.get()),
             ("dropped_log_lines", "Log lines not written to stderr since the start", (self.dropped_log_lines)()),
         ] {
@@ -118,6 +127,7 @@ impl Collector for ServerMetrics {
                 "Atomic batches that could not be applied and need an operator",
                 counts.batches_aside.get(),
             ),
+            ("waiting_begins", "Begins in the queues of hot keys", self.queues.waiting.get()),
             ("known_outcomes", "Ended transactions whose outcome is known", counts.outcomes.get()),
             ("connections", "Open client connections", counts.connections.get()),
             ("log_segments", "Log segments in use", counts.log_segments.get()),

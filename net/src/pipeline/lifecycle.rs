@@ -166,6 +166,11 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         self.handler.counts.clone()
     }
 
+    #[cfg(feature = "admin")]
+    pub(crate) fn queue_counts(&self) -> Arc<crate::queues::QueueCounts> {
+        self.handler.queue_counts.clone()
+    }
+
     /// The decided state, which any thread may read.
     pub(crate) fn core(&self) -> Current<Sequencer> {
         self.current_core.clone()

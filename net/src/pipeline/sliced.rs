@@ -208,7 +208,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         let step = if is_long {
             self.handler.step_sliced(connection, &frame, self.now, self.large.is_alone(self.now.monotonic))
         } else {
-            self.handler.set_flags(frame.flags);
+            self.handler.set_frame(&frame);
             self.handler.decide(
                 connection,
                 frame.id,

@@ -7,9 +7,11 @@
 //! In a cluster, the leader's lease is checked when the request is read, as for any begin. A later snapshot of the same
 //! run only includes more, and the end of the run drops the waiting begins.
 
-use seriatim_core::{BeginError, BeginOptions, Begun, Full, Owner, Snapshot, SnapshotId};
+use std::time::Duration;
+
+use seriatim_core::{BeginError, BeginOptions, Begun, Full, Owner, Snapshot, SnapshotId, WritePointer};
 use seriatim_wal::Storage;
-use seriatim_wire::{BeginRequest, Block, reply};
+use seriatim_wire::{BeginRequest, Block, Queue, reply};
 
 use super::{Handler, LogView, RequestHandler};
 use crate::clock::Now;
@@ -21,7 +23,7 @@ const CHAINED_MAX: usize = 1024;
 
 /// The request of a begin that is decided later.
 #[derive(Clone, Copy)]
-pub(crate) struct QueuedBegin {
+pub(crate) struct WaitingBegin {
     pub connection: ConnectionId,
     pub(super) id: u64,
     pub(super) options: BeginOptions,
@@ -64,9 +66,9 @@ impl<L: LogView> Handler<L> {
         reply::timestamps(&mut connection.output, id, &block);
     }
 
-    pub(super) fn queued(&self, connection: &Connection, id: u64, request: &BeginRequest<'_>) -> QueuedBegin {
+    pub(super) fn waiting_begin(&self, connection: &Connection, id: u64, request: &BeginRequest<'_>) -> WaitingBegin {
         let BeginRequest { options, count, base, .. } = *request;
-        QueuedBegin { connection: connection.id, id, options, count, base, owner: self.owner(connection, request) }
+        WaitingBegin { connection: connection.id, id, options, count, base, owner: self.owner(connection, request) }
     }
 
     /// Replies at once.
@@ -112,7 +114,7 @@ impl<L: LogView> Handler<L> {
     }
 
     /// Queues a chained begin, or returns it if its connection waits for nothing.
-    pub(super) fn defer(&mut self, connection: &mut Connection, begin: QueuedBegin) -> Option<QueuedBegin> {
+    pub(super) fn defer(&mut self, connection: &mut Connection, begin: WaitingBegin) -> Option<WaitingBegin> {
         let Some(ticket) = connection.awaited.filter(|ticket| !self.group_commit.is_released(*ticket)) else {
             return Some(begin);
         };
@@ -122,15 +124,15 @@ impl<L: LogView> Handler<L> {
         }
         connection.waiting += 1;
         connection.chained += 1;
-        self.waiting_bytes += size_of::<QueuedBegin>();
+        self.waiting_bytes += size_of::<WaitingBegin>();
         self.chained.push_back((ticket, begin));
         None
     }
 
     /// Removes the next begin whose ticket is released.
-    pub fn next_chained(&mut self) -> Option<QueuedBegin> {
+    pub fn next_chained(&mut self) -> Option<WaitingBegin> {
         let (_, begin) = self.chained.pop_front_if(|(ticket, _)| self.group_commit.is_released(*ticket))?;
-        self.waiting_bytes -= size_of::<QueuedBegin>();
+        self.waiting_bytes -= size_of::<WaitingBegin>();
         Some(begin)
     }
 }
@@ -147,21 +149,44 @@ pub(super) fn chained_refusal(connection: &Connection) -> Option<Full> {
 impl<S: Storage> RequestHandler<S> {
     /// Queues a chained begin, or decides it now if its connection waits for nothing.
     pub(super) fn chain(&mut self, connection: &mut Connection, id: u64, request: &BeginRequest<'_>, now: Now) {
-        if let Some(begin) = self.defer(connection, self.queued(connection, id, request)) {
-            self.decide_chained(connection, begin, now);
+        if let Some(begin) = self.defer(connection, self.waiting_begin(connection, id, request)) {
+            self.decide_waiting(connection, begin, now);
         }
     }
 
     /// Decides a begin from [`Self::next_chained`], and writes its reply.
-    pub fn begin_chained(&mut self, connection: &mut Connection, begin: QueuedBegin, now: Now) {
+    pub fn begin_chained(&mut self, connection: &mut Connection, begin: WaitingBegin, now: Now) {
         connection.waiting -= 1;
         connection.chained -= 1;
-        self.decide_chained(connection, begin, now);
+        self.decide_waiting(connection, begin, now);
     }
 
-    fn decide_chained(&mut self, connection: &mut Connection, begin: QueuedBegin, now: Now) {
+    /// Puts a begin into the queue of a hot change ID, or decides it now if no transaction is before it.
+    pub(super) fn enqueue(
+        &mut self,
+        connection: &mut Connection,
+        id: u64,
+        request: &BeginRequest<'_>,
+        queue: Queue,
+        now: Now,
+    ) {
+        let (mut queues, begin) = (std::mem::take(&mut self.queues), self.waiting_begin(connection, id, request));
+        let times = (now.monotonic, Duration::from_millis(queue.wait_ms.into()));
+        let waits = queues.join(queue.id, begin, times, |begin| self.decide_waiting(connection, begin, now));
+        connection.waiting += usize::from(waits);
+        self.queues = queues;
+    }
+
+    /// Decides a begin that may have waited, and writes its reply. Returns its first transaction.
+    pub fn decide_waiting(
+        &mut self,
+        connection: &mut Connection,
+        begin: WaitingBegin,
+        now: Now,
+    ) -> Option<WritePointer> {
         if self.group_commit.is_out_of_space() {
-            return self.deny_for_space(connection, begin.id);
+            self.deny_for_space(connection, begin.id);
+            return None;
         }
         // A run that has logged its stop has no pointers.
         let begun = match self.group_commit.has_stopped().then_some(Full::Window).or(chained_refusal(connection)) {
@@ -171,6 +196,8 @@ impl<S: Storage> RequestHandler<S> {
                 self.group_commit.core().begin(now.sequencer, &begin.options, begin.count, begin.owner)
             }
         };
+        let first = begun.as_ref().ok().map(|begun| begun.first);
         self.answer_begin(connection, begin.id, begin.base, begun);
+        first
     }
 }

@@ -7,7 +7,7 @@ use seriatim_wire::reply;
 
 use super::commits::{self, CommitAnswers};
 use super::listing::UnpublishedBegins;
-use super::{Answer, CheckpointAnswer, Handler, HeldReply, LatestTicket, LogView, PendingReply, QueuedBegin, resolve};
+use super::{Answer, CheckpointAnswer, Handler, HeldReply, LatestTicket, LogView, PendingReply, WaitingBegin, resolve};
 use crate::clock::Now;
 use crate::group_commit::checkpoint_pointer;
 use crate::transport::connection::Connection;
@@ -19,7 +19,7 @@ const SLOW_COMMIT: Duration = Duration::from_secs(1);
 /// What a handler owes to connections that move to another thread.
 pub(crate) struct Replies {
     held: Vec<HeldReply>,
-    chained: Vec<(Ticket, QueuedBegin)>,
+    chained: Vec<(Ticket, WaitingBegin)>,
     /// From a worker, all its unpublished begins: the search for orphans must find those of the connections.
     unpublished: UnpublishedBegins,
 }
@@ -135,7 +135,7 @@ impl<L: LogView> Handler<L> {
 
 impl Replies {
     fn bytes(&self) -> usize {
-        self.held.iter().map(|held| held.bytes).sum::<usize>() + self.chained.len() * size_of::<QueuedBegin>()
+        self.held.iter().map(|held| held.bytes).sum::<usize>() + self.chained.len() * size_of::<WaitingBegin>()
     }
 }
 

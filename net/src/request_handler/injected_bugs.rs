@@ -74,7 +74,7 @@ impl<S: Storage> RequestHandler<S> {
                 self.report_statuses(connection, Op::Status, id, all, on)
             }
             (request, _) if self.group_commit.is_out_of_space() => self.decide(connection, id, request, now),
-            (Request::Begin(request), _) if !self.is_chained => {
+            (Request::Begin(request), _) if !self.is_chained && self.queue.is_none() => {
                 self.begin_with_bugs(connection, id, request, now, bugs)
             }
             (Request::Settle(all), _) if on.settle_looks => self.report_statuses(connection, Op::Settle, id, all, on),

@@ -7,11 +7,11 @@
 //! chained, and any other request first has the collected ones decided.
 
 use seriatim_core::{BeginError, BulkCommitted, ChangeId, CommitList, End, Kind, Owner, Status, WritePointer};
-use seriatim_wire::{Block, CommitItems, FLAG_CHAINED, Frame, Op, Pointers, Request, Role, reply};
+use seriatim_wire::{Block, CommitItems, FLAG_CHAINED, FLAG_QUEUED, Frame, Op, Pointers, Request, Role, reply};
 
 use super::begins::chained_refusal;
 use super::commits::CommitAnswers;
-use super::{Answer, Handler, LatestTicket, LogView, PendingReply, QueuedBegin};
+use super::{Answer, Handler, LatestTicket, LogView, PendingReply, WaitingBegin};
 use crate::clock::Now;
 use crate::pipeline::sliced::names_any;
 use crate::transport::connection::{Connection, Connections};
@@ -26,9 +26,9 @@ pub(crate) struct Turn {
     frames: Vec<CommitFrame>,
     commits: CommitList,
     /// Each with whether it is chained.
-    begins: Vec<(QueuedBegin, bool)>,
+    begins: Vec<(WaitingBegin, bool)>,
     /// Working memory for the begins.
-    due: Vec<QueuedBegin>,
+    due: Vec<WaitingBegin>,
     shares: Vec<(u32, Owner)>,
     /// Snapshots are large. Begins are decided one by one, so that each reply counts against its connection's limit.
     pub has_large_snapshots: bool,
@@ -92,7 +92,11 @@ impl<L: LogView> Handler<L> {
             return Taken::Later;
         }
         let is_small = frame.body.len() <= size_of::<ChangeId>() * turn.large_ids;
-        if !Turn::takes(frame.op) || !is_small || self.waiting_bytes > self.waiting_bytes_max {
+        if !Turn::takes(frame.op)
+            || frame.flags & FLAG_QUEUED != 0
+            || !is_small
+            || self.waiting_bytes > self.waiting_bytes_max
+        {
             return Taken::No;
         }
         let Some(request) = Request::decode(frame).ok().filter(|request| self.is_own(connection, request)) else {
@@ -101,7 +105,7 @@ impl<L: LogView> Handler<L> {
         self.set_flags(frame.flags);
         match request {
             Request::Begin(request) => {
-                turn.begins.push((self.queued(connection, frame.id, &request), frame.flags & FLAG_CHAINED != 0))
+                turn.begins.push((self.waiting_begin(connection, frame.id, &request), frame.flags & FLAG_CHAINED != 0))
             }
             // A chained begin waits for the commits before it, not for those after it.
             Request::Commit(_)
@@ -203,7 +207,7 @@ impl<L: LogView> Handler<L> {
         self.begin_turn(turn, connections, now);
     }
 
-    fn admit_chained(&mut self, due: &mut Vec<QueuedBegin>, connection: &mut Connection, begin: QueuedBegin) {
+    fn admit_chained(&mut self, due: &mut Vec<WaitingBegin>, connection: &mut Connection, begin: WaitingBegin) {
         match chained_refusal(connection) {
             None => due.push(begin),
             Some(full) => self.answer_begin(connection, begin.id, None, Err(BeginError::Overloaded(full))),

@@ -1,0 +1,87 @@
+//! [Queues](crate::queues) for the callers of an embedded sequencer.
+//!
+//! A waiter sleeps on a channel. The log writer begins its transaction and sends it, after each group and at each
+//! maintenance. It takes the queues' lock under its own; no thread takes them in the other order.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::mpsc::{self, SyncSender};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use seriatim_core::{BeginError, BeginOptions, Begun, ChangeId, LabelId, Owner, WritePointer};
+
+use super::log_writer::LogWriter;
+use super::{Embedded, EmbeddedError, Shared};
+use crate::queues::{QueueCounts, Queues};
+
+#[derive(Default)]
+pub(super) struct SharedQueues {
+    queues: Mutex<Queues<Waiter>>,
+    /// There may be a queue. Relaxed: it is set before the holder begins, and so before any writer publishes its end.
+    is_used: AtomicBool,
+    counts: QueueCounts,
+}
+
+struct Waiter {
+    options: BeginOptions,
+    owner: Owner,
+    begun: SyncSender<Begun>,
+}
+
+impl SharedQueues {
+    fn lock(&self) -> MutexGuard<'_, Queues<Waiter>> {
+        self.queues.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Wakes all waiters without a transaction.
+    pub fn clear(&self) {
+        *self.lock() = Queues::default();
+    }
+}
+
+impl Embedded {
+    /// Begins a transaction once the one queued before it for this change ID has ended, on a snapshot that includes it. It
+    /// waits at most 250 ms for each open predecessor, and [`BeginOptions::queue_wait_ms`] in all. The commit is checked as
+    /// always.
+    ///
+    /// # Errors
+    /// See [`BeginError`].
+    pub fn begin_queued(
+        &self,
+        options: &BeginOptions,
+        label: Option<&str>,
+        id: ChangeId,
+    ) -> Result<Begun, EmbeddedError<BeginError>> {
+        let shared = self.inner.shared.check_process()?;
+        let owner = Owner { session: 0, label: label.map_or(LabelId::NONE, |label| shared.core.label_id(label)) };
+        let (begun, received) = mpsc::sync_channel(1);
+        let times = (shared.started.0.elapsed(), Duration::from_millis(options.queue_wait_ms()));
+        shared.tick_if_idle();
+        let mut queues = shared.queues.lock();
+        shared.queues.is_used.store(true, Ordering::Relaxed);
+        queues.join(id, Waiter { options: *options, owner, begun }, times, |waiter| shared.begin_waiter(waiter));
+        drop(queues);
+        // An ordinary begin reports what went wrong.
+        received.recv().or_else(|_| self.begin_for(options, 1, owner))
+    }
+}
+
+impl Shared {
+    #[inline]
+    pub(super) fn advance_queues(&self, writer: &LogWriter) {
+        if self.queues.is_used.load(Ordering::Relaxed) {
+            let (mut queues, status) = (self.queues.lock(), |tx| writer.group_commit.status(tx));
+            queues.advance(self.started.0.elapsed(), &self.queues.counts, status, |waiter| self.begin_waiter(waiter));
+            self.queues.is_used.store(!queues.is_empty(), Ordering::Relaxed);
+        }
+    }
+
+    fn begin_waiter(&self, waiter: Waiter) -> Option<WritePointer> {
+        if self.is_out_of_space.load(Ordering::Relaxed) {
+            return None;
+        }
+        let begun = self.core.begin(self.now(), &waiter.options, 1, waiter.owner).ok()?;
+        let tx = begun.first;
+        waiter.begun.send(begun).ok().map(|()| tx)
+    }
+}

@@ -1,0 +1,31 @@
+//! Begins the transactions whose turn in a [queue](crate::queues) has come.
+
+use seriatim_wal::Storage;
+
+use super::Pipeline;
+use crate::clock::Clock;
+use crate::transport::network::Network;
+
+impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
+    /// Returns true if a transaction began.
+    pub(super) fn advance_queues(&mut self) -> bool {
+        if self.handler.queues.is_empty() {
+            return false;
+        }
+        let (mut queues, counts) = (std::mem::take(&mut self.handler.queues), self.handler.queue_counts.clone());
+        let (handler, mut has_begun) = (std::cell::RefCell::new(&mut self.handler), false);
+        queues.advance(
+            self.now.monotonic,
+            &counts,
+            |tx| handler.borrow().group_commit.status(tx),
+            |begin| {
+                let connection = self.connections.get_mut(&begin.connection)?;
+                connection.waiting -= 1;
+                self.touched.insert(begin.connection);
+                handler.borrow_mut().decide_waiting(connection, begin, self.now).inspect(|_| has_begun = true)
+            },
+        );
+        self.handler.queues = queues;
+        has_begun
+    }
+}
