@@ -4,7 +4,9 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use seriatim_core::{BeginOptions, ChangeSet, Changes, CommitNumber, HotId, Status, Submission, WritePointer};
+use seriatim_core::{
+    BeginOptions, ChangeId, ChangeSet, Changes, CommitNumber, HotId, Status, Submission, WritePointer,
+};
 use seriatim_wire::{
     Block, Fenced, HelloReply, ImageRequest, ListRequest, Members, MembersChange, Op, SequencerId, State, Truncated,
 };
@@ -85,6 +87,37 @@ impl Client {
     /// As [`Client::begin`].
     pub fn begin_as(&self, options: BeginOptions, label: &str) -> Result<Tx, Error> {
         self.begin_by(options, Some(&label.into()))
+    }
+
+    /// Begins a transaction once the one queued before it for this change ID has ended, on a snapshot that includes it. Use it
+    /// for a key that many transactions change, instead of losing conflicts over it. `None` takes the client's label.
+    ///
+    /// It waits at most 250 ms for each open predecessor, and in all at most [`BeginOptions::queue_wait_ms`] and half of
+    /// [`ClientOptions::request_timeout`]. The commit is checked as always. Without [`Client::has_queues`] it does not wait.
+    ///
+    /// # Errors
+    /// As [`Client::begin`].
+    pub fn begin_queued(&self, options: BeginOptions, label: Option<&str>, id: ChangeId) -> Result<Tx, Error> {
+        self.begin_queued_instead_of(None, options, label, id)
+    }
+
+    /// As [`Client::begin_queued`], and aborts a transaction that has written nothing, in the same round trip.
+    #[doc(hidden)]
+    pub fn begin_queued_instead_of(
+        &self,
+        unused: Option<WritePointer>,
+        options: BeginOptions,
+        label: Option<&str>,
+        id: ChangeId,
+    ) -> Result<Tx, Error> {
+        let label = label.map(Arc::from);
+        let reply = self.ask(Call::QueuedBegin(options, label.as_ref(), self.link().queue(id, &options), unused))?;
+        Tx::from_reply(reply, &self.connection, options, label.as_ref())
+    }
+
+    /// Whether the server has queues for hot keys.
+    pub fn has_queues(&self) -> bool {
+        self.link().has_queues()
     }
 
     fn begin_by(&self, options: BeginOptions, label: Option<&Arc<str>>) -> Result<Tx, Error> {

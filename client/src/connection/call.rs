@@ -7,7 +7,7 @@ use seriatim_core::{
 };
 use seriatim_wire::{
     BatchReply, BatchRequest, Block, Fenced, ImageRequest, ListRequest, Members, MembersChange, MembersRefusal, Op,
-    SequencerId, State, StoreReply, StoreRequest, TransactionInfo, Truncated,
+    Queue, SequencerId, State, StoreReply, StoreRequest, TransactionInfo, Truncated,
 };
 
 use crate::error::{Cause, Error, ServerError};
@@ -21,6 +21,8 @@ pub(crate) enum Call<'c> {
     /// A begin that waits for the commits before it. It is a plain one if a reconnect has led to a server without that
     /// feature, so the caller checks the snapshot.
     ChainedBegin(BeginOptions, Option<&'c Arc<str>>),
+    /// A begin in a queue; a plain one if the server has none. It also aborts the given transaction, without a reply.
+    QueuedBegin(BeginOptions, Option<&'c Arc<str>>, Queue, Option<WritePointer>),
     Commit(WritePointer, Submission<'c>),
     CanCommit(WritePointer, &'c ChangeSet),
     Checkpoint(WritePointer, u32),
@@ -48,6 +50,13 @@ impl Call<'_> {
             Call::Begin(options, label) => session.begin_as(options, label, 1),
             Call::ChainedBegin(options, label) => {
                 session.begin_chained(options, label, 1).unwrap_or_else(|| session.begin_as(options, label, 1))
+            }
+            Call::QueuedBegin(options, label, queue, unused) => {
+                // A write of its own would delay the commit that the queue waits for.
+                if let Some(tx) = unused {
+                    session.abort_patiently(tx);
+                }
+                session.begin_queued(options, label, queue).unwrap_or_else(|| session.begin_as(options, label, 1))
             }
             Call::Commit(tx, submission) => session.commit(tx, submission)?,
             Call::CanCommit(tx, changes) => session.can_commit(tx, changes)?,

@@ -22,7 +22,8 @@ use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashMap;
-use seriatim_wire::{ErrorCode, Features, HelloReply};
+use seriatim_core::{BeginOptions, ChangeId};
+use seriatim_wire::{ErrorCode, Features, HelloReply, Queue};
 
 use crate::config::address::{Address, Addresses};
 use crate::config::options::ClientOptions;
@@ -241,6 +242,17 @@ impl Link {
     /// True if the server of the latest handshake accepts chained begins.
     pub fn has_chained_begins(&self) -> bool {
         self.lock().session.features().contains(Features::CHAINED_BEGIN)
+    }
+
+    /// True if the server of the latest handshake accepts queued begins.
+    pub fn has_queues(&self) -> bool {
+        self.lock().session.features().contains(Features::QUEUED_BEGIN)
+    }
+
+    /// The queue for a begin with these options, which ends well before the call times out.
+    pub fn queue(&self, id: ChangeId, options: &BeginOptions) -> Queue {
+        let wait_ms = u128::from(options.queue_wait_ms()).min(self.options.request_timeout.as_millis() / 2);
+        Queue { id, wait_ms: wait_ms as u32 }
     }
 
     pub fn in_flight(&self) -> usize {

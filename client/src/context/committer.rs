@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use seriatim_core::{ChangeId, CommitError, CommitNumber, Kind, Status, TransactionView, WritePointer};
 
 use crate::context::failure::{Conflict, ConflictKey, ContextError, Failure, Step, TransactionState};
+use crate::context::hot_key::HotKey;
 use crate::context::keyed_changes::KeyedChanges;
 use crate::context::participant::{Participant, Rollback};
 use crate::context::participants::Participants;
@@ -39,6 +40,7 @@ pub(super) struct Committer {
     pub settle_for: Duration,
     /// The state of the last transaction that committed or may have committed.
     pub irrevocable: Option<TransactionState>,
+    pub hot_key: HotKey,
 }
 
 pub(super) struct Active {
@@ -69,7 +71,7 @@ impl Drop for Open {
 
 impl Committer {
     /// Runs the commit until its outcome is known or settling times out.
-    pub(super) fn decide(&self, active: &Active, failures: &mut Vec<Failure>) -> Decision {
+    pub(super) fn decide(&mut self, active: &Active, failures: &mut Vec<Failure>) -> Decision {
         let Active { open: Open { tx, .. }, view, options, .. } = active;
         let (tx, checkpoints) = (*tx, view.checkpoints().len() as u32);
         let mut keyed = KeyedChanges::new(options.isolation).with_key_bytes_max(options.key_bytes_max);
@@ -97,7 +99,10 @@ impl Committer {
             false => self.service.commit(tx, &changes, checkpoints),
         };
         match answer {
-            Ok(csn) => Decision::Committed { csn, settled: false },
+            Ok(csn) => {
+                self.hot_key.committed(&changes);
+                Decision::Committed { csn, settled: false }
+            }
             Err(refusal) => match refusal.outcome() {
                 // An earlier attempt of this commit succeeded, and its reply was lost.
                 Outcome::Committed(csn) => Decision::Committed { csn, settled: true },

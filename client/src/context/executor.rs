@@ -4,7 +4,10 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use seriatim_core::ChangeId;
+
 use crate::context::failure::{ContextError, TransactionState};
+use crate::context::hot_key::HotKey;
 use crate::context::participant::{BoxError, Participant};
 use crate::context::retry::{Retries, RetryPolicy};
 use crate::context::service::TransactionService;
@@ -18,6 +21,9 @@ use crate::util::panic::caught;
 /// The closure may run several times, so it should have no side effects. It must leave starting and finishing to the
 /// executor. If it fails or ends the transaction itself, the attempt fails, and the policy decides about a retry. By
 /// default [`Retries`] retries only conflicts. If the closure panics, the transaction is aborted and the panic resumes.
+///
+/// After a conflict, the next attempt waits in the [key's queue](crate::Client::begin_queued) instead of pausing. So does every
+/// first attempt while the transactions keep changing that key.
 pub struct TransactionExecutor {
     service: Arc<dyn TransactionService>,
     participants: Vec<Arc<dyn Participant>>,
@@ -25,6 +31,7 @@ pub struct TransactionExecutor {
     retries: Box<dyn RetryPolicy>,
     clock: Arc<dyn Clock>,
     settle_for: Duration,
+    hot_key: HotKey,
 }
 
 /// The result of a committed transaction.
@@ -63,6 +70,7 @@ impl TransactionExecutor {
             retries: Box::new(Retries::default()),
             clock: Arc::new(SystemClock),
             settle_for: SETTLE_FOR_DEFAULT,
+            hot_key: HotKey::default(),
         }
     }
 
@@ -101,21 +109,29 @@ impl TransactionExecutor {
         &mut self,
         mut closure: impl FnMut(&mut TransactionContext) -> Result<T, BoxError>,
     ) -> Result<Executed<T>, ExecuteError> {
-        let mut attempts = 0;
+        let (mut attempts, mut queue) = (0, self.hot_key.expected());
         loop {
             attempts += 1;
             let context = TransactionContext::new(Arc::clone(&self.service), self.participants.iter().cloned());
             let mut context = context.with_clock(Arc::clone(&self.clock)).with_settle_for(self.settle_for);
-            let last = match self.attempt(&mut context, &mut closure) {
+            *context.hot_key() = self.hot_key;
+            let result = self.attempt(&mut context, queue, &mut closure);
+            self.hot_key = *context.hot_key();
+            let last = match result {
                 Ok((value, committed)) => return Ok(Executed { value, committed, attempts }),
                 Err(error) => error,
             };
             // The closure may have finished a transaction itself, and failed in another one.
             let may_again = last.ended_without_commit() && context.irrevocable().is_none();
             let pause = may_again.then(|| self.retries.pause(&last, attempts)).flatten();
+            let lost = last.conflict().map(|conflict| conflict.change_id).filter(|_| self.service.has_queues());
+            lost.inspect(|id| self.hot_key.lost(*id));
+            // A queued attempt loses only to transactions outside the queue, and a pause still helps against those.
+            let joins_queue = queue.is_none() && lost.is_some();
+            queue = lost;
             match pause {
                 None => return Err(ExecuteError { attempts, last }),
-                Some(pause) if pause.is_zero() => {}
+                Some(pause) if pause.is_zero() || joins_queue => {}
                 Some(pause) => self.clock.sleep(pause),
             }
         }
@@ -124,9 +140,10 @@ impl TransactionExecutor {
     fn attempt<T>(
         &self,
         context: &mut TransactionContext,
+        queue: Option<ChangeId>,
         closure: &mut impl FnMut(&mut TransactionContext) -> Result<T, BoxError>,
     ) -> Result<(T, Committed), ContextError> {
-        context.start(self.options.clone())?;
+        context.start_in(queue, self.options.clone())?;
         match caught(|| closure(context)) {
             Ok(Ok(_)) if context.current().is_none() => Err(context.ended_by_closure()),
             Ok(Ok(value)) => context.finish().map(|committed| (value, committed)),

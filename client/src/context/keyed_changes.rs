@@ -90,6 +90,27 @@ impl KeyedChanges {
         }
     }
 
+    /// Reports an add to a counter. It conflicts with concurrent writes of the key, but not with other adds. Every writer of a
+    /// counter must call [`check_adds`](KeyedChanges::check_adds). A LONG transaction reports nothing, and so must not add.
+    pub fn add(&mut self, key: &[u8]) {
+        if self.admit(key) && self.admit(&[]) {
+            let id = ChangeId::of(key);
+            self.ids.add(id);
+            self.remember(id, key, Access::Written);
+        }
+    }
+
+    /// Makes the commit conflict with concurrent adds to a counter. Call it beside [`write`](KeyedChanges::write), beside an
+    /// [`add`](KeyedChanges::add) to a counter that the transaction has read, and beside a serializable
+    /// [`read`](KeyedChanges::read).
+    pub fn check_adds(&mut self, key: &[u8]) {
+        if self.admit(key) {
+            let id = ChangeId::of(key);
+            self.ids.check_adds(id);
+            self.remember(id.adds(), key, Access::Read);
+        }
+    }
+
     /// Reports a read of a key, or of the range behind a [mark](KeyedChanges::mark). Ignored unless the transaction is
     /// serializable.
     pub fn read(&mut self, key: &[u8]) {

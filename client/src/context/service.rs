@@ -3,10 +3,11 @@
 use std::sync::Arc;
 
 use seriatim_core::{
-    BeginOptions, ChangeSet, Changes, CommitNumber, Status, Submission, TransactionView, WritePointer,
+    BeginOptions, ChangeId, ChangeSet, Changes, CommitNumber, Status, Submission, TransactionView, WritePointer,
 };
 
 use crate::blocking::client::Client;
+use crate::blocking::tx::Tx;
 use crate::connection::background::Ending;
 use crate::error::Error;
 
@@ -21,6 +22,20 @@ pub trait TransactionService: Send + Sync {
     /// # Errors
     /// If the begin failed or its reply was lost. In the second case the sequencer ends the transaction itself.
     fn begin(&self, options: BeginOptions, label: Option<&str>) -> Result<TransactionView, Error>;
+
+    /// Whether [`begin_queued`](TransactionService::begin_queued) waits. Default false.
+    fn has_queues(&self) -> bool {
+        false
+    }
+
+    /// As [`Client::begin_queued`]. The default does not wait.
+    ///
+    /// # Errors
+    /// As [`begin`](TransactionService::begin).
+    fn begin_queued(&self, options: BeginOptions, label: Option<&str>, id: ChangeId) -> Result<TransactionView, Error> {
+        let _ = id;
+        self.begin(options, label)
+    }
 
     /// Checks whether these changes could commit now. Reserves nothing.
     ///
@@ -76,13 +91,18 @@ pub trait TransactionService: Send + Sync {
 
 impl TransactionService for Client {
     fn begin(&self, options: BeginOptions, label: Option<&str>) -> Result<TransactionView, Error> {
-        let tx = match label {
-            None => Client::begin(self, options),
-            Some(label) => Client::begin_as(self, options, label),
-        }?;
-        let snapshot = Arc::clone(tx.snapshot());
-        // The caller now tracks the writes, and ends the transaction by its pointer.
-        Ok(TransactionView::new(tx.leave_open(), snapshot))
+        match label {
+            None => Client::begin(self, options).map(into_view),
+            Some(label) => Client::begin_as(self, options, label).map(into_view),
+        }
+    }
+
+    fn has_queues(&self) -> bool {
+        Client::has_queues(self)
+    }
+
+    fn begin_queued(&self, options: BeginOptions, label: Option<&str>, id: ChangeId) -> Result<TransactionView, Error> {
+        Client::begin_queued(self, options, label, id).map(into_view)
     }
 
     fn can_commit(&self, tx: WritePointer, changes: &ChangeSet) -> Result<(), Error> {
@@ -117,4 +137,10 @@ impl TransactionService for Client {
         let ending = if may_have_written { Ending::Invalidate } else { Ending::Abort };
         self.link().background().push(tx, ending);
     }
+}
+
+/// The caller then tracks the writes, and ends the transaction by its pointer.
+fn into_view(tx: Tx) -> TransactionView {
+    let snapshot = Arc::clone(tx.snapshot());
+    TransactionView::new(tx.leave_open(), snapshot)
 }

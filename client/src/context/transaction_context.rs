@@ -14,10 +14,11 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use seriatim_core::{CommitNumber, TransactionView, Visibility, WritePointer};
+use seriatim_core::{ChangeId, CommitNumber, TransactionView, Visibility, WritePointer};
 
 use crate::context::committer::{Active, Committer, Decision, Open, error};
 use crate::context::failure::{ContextError, Failure, Step, TransactionState};
+use crate::context::hot_key::HotKey;
 use crate::context::participant::{BoxError, Participant};
 use crate::context::service::TransactionService;
 use crate::context::start_options::StartOptions;
@@ -60,6 +61,7 @@ impl TransactionContext {
             clock: Arc::new(SystemClock),
             settle_for: SETTLE_FOR_DEFAULT,
             irrevocable: None,
+            hot_key: HotKey::default(),
         };
         TransactionContext { committer, active: None }
     }
@@ -116,9 +118,29 @@ impl TransactionContext {
     /// [`Failure::Active`] if a transaction is active; it is not affected. If a participant fails, the transaction is
     /// aborted without a rollback, because nothing is written yet.
     pub fn start(&mut self, options: StartOptions) -> Result<&TransactionView, ContextError> {
+        self.start_in(None, options)
+    }
+
+    /// As [`start`](TransactionContext::start), in the queue of a hot key: see [`Client::begin_queued`](crate::Client::begin_queued).
+    ///
+    /// # Errors
+    /// As [`start`](TransactionContext::start).
+    pub fn start_queued(&mut self, options: StartOptions, id: ChangeId) -> Result<&TransactionView, ContextError> {
+        self.start_in(Some(id), options)
+    }
+
+    pub(crate) fn start_in(
+        &mut self,
+        queue: Option<ChangeId>,
+        options: StartOptions,
+    ) -> Result<&TransactionView, ContextError> {
         self.refuse_if_active()?;
         let deadline = options.deadline(self.committer.clock.now());
-        let begun = self.committer.service.begin(options.begin(), options.label.as_deref());
+        let (service, label) = (&self.committer.service, options.label.as_deref());
+        let begun = match queue {
+            None => service.begin(options.begin(), label),
+            Some(id) => service.begin_queued(options.begin(), label, id),
+        };
         let view = begun
             .map_err(|source| {
                 error(None, TransactionState::None, vec![Failure::Sequencer { step: Step::Begin, source }])
@@ -241,6 +263,10 @@ impl TransactionContext {
     /// The state of the last transaction that committed or may have committed. Its work must not be repeated.
     pub(crate) fn irrevocable(&self) -> Option<TransactionState> {
         self.committer.irrevocable
+    }
+
+    pub(crate) fn hot_key(&mut self) -> &mut HotKey {
+        &mut self.committer.hot_key
     }
 
     /// The error for a closure of a [`TransactionExecutor`](crate::TransactionExecutor) that ended its transaction

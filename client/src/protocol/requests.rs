@@ -5,7 +5,8 @@ use std::sync::Arc;
 use rustc_hash::FxHashMap;
 use seriatim_core::{BeginOptions, CommitNumber, Snapshot, SnapshotId, Submission, WritePointer};
 use seriatim_wire::{
-    BODY_BYTES_MAX, BeginRequest, HelloLimits, Op, commit_item_bytes, put_checkpoint_item, put_commit_item, request,
+    BODY_BYTES_MAX, BeginRequest, HelloLimits, Op, Queue, commit_item_bytes, put_checkpoint_item, put_commit_item,
+    request,
 };
 
 /// The maximum number of timestamps in a request that merges several calls.
@@ -65,13 +66,22 @@ impl Open {
     }
 }
 
-/// A begin request that still accepts calls with the same options, label and chaining.
+/// What a begin waits for.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum After {
+    Nothing,
+    /// The earlier commits of its connection.
+    Commits,
+    Queue(Queue),
+}
+
+/// A begin request that still accepts calls with the same options and label, which wait for the same.
 #[derive(Debug)]
 struct OpenBegin {
     id: u64,
     options: BeginOptions,
     label: Option<Arc<str>>,
-    is_chained: bool,
+    after: After,
     count: u32,
 }
 
@@ -120,14 +130,14 @@ impl Requests {
         &mut self,
         options: BeginOptions,
         label: Option<&Arc<str>>,
-        is_chained: bool,
+        after: After,
         count: u32,
         limits: &HelloLimits,
         current: Option<&Arc<Snapshot>>,
     ) -> AnswerPlace {
-        let is_same =
-            |open: &OpenBegin| open.options == options && open.label.as_ref() == label && open.is_chained == is_chained;
-        if let Some(at) = self.begins.iter().position(is_same) {
+        let is_same = |open: &OpenBegin| open.options == options && open.label.as_ref() == label && open.after == after;
+        // Each queued begin has its own turn.
+        if let Some(at) = self.begins.iter().position(is_same).filter(|_| !matches!(after, After::Queue(_))) {
             let open = &mut self.begins[at];
             if open.count.checked_add(count).is_some_and(|total| total <= limits.block) {
                 let place = AnswerPlace { request: open.id, index: open.count };
@@ -135,14 +145,14 @@ impl Requests {
                 return place;
             }
             let open = self.begins.swap_remove(at);
-            if is_chained {
+            if after == After::Commits {
                 // It has to follow its commits.
                 self.close_items();
             }
             self.close_begin(&open, current);
         }
         let id = self.register(Op::Begin, 0);
-        self.begins.push(OpenBegin { id, options, label: label.cloned(), is_chained, count });
+        self.begins.push(OpenBegin { id, options, label: label.cloned(), after, count });
         AnswerPlace { request: id, index: 0 }
     }
 
@@ -251,9 +261,10 @@ impl Requests {
             let base = self.name_base(id, 1, current);
             request::snapshot(&mut self.out, id, base);
         }
-        while let Some(open) = self.begins.pop() {
-            self.close_begin(&open, current);
-        }
+        // In the order of the calls, which is their order in a queue.
+        let mut begins = std::mem::take(&mut self.begins);
+        begins.drain(..).for_each(|open| self.close_begin(&open, current));
+        self.begins = begins;
         self.closed.clear();
         into.clear();
         std::mem::swap(into, &mut self.out);
@@ -289,12 +300,15 @@ impl Requests {
     }
 
     fn close_begin(&mut self, open: &OpenBegin, current: Option<&Arc<Snapshot>>) {
-        let OpenBegin { id, options, ref label, is_chained, count } = *open;
+        let OpenBegin { id, options, ref label, after, count } = *open;
         let base = self.name_base(id, u64::from(count), current);
         self.expect_above(id);
-        let label = label.as_deref();
-        let write = if is_chained { request::chained_begin } else { request::begin };
-        write(&mut self.out, id, &BeginRequest { options, count, base, label });
+        let begin = BeginRequest { options, count, base, label: label.as_deref() };
+        match after {
+            After::Nothing => request::begin(&mut self.out, id, &begin),
+            After::Commits => request::chained_begin(&mut self.out, id, &begin),
+            After::Queue(queue) => request::queued_begin(&mut self.out, id, queue, &begin),
+        }
         self.closed.push(id);
     }
 

@@ -16,11 +16,11 @@ use seriatim_core::{
 use seriatim_wire::{
     BLOCK_MAX_DEFAULT, BODY_BYTES_MAX, BatchReply, BatchRequest, Block, Bools, DecodeError, ErrorReply, FLAG_MORE,
     Features, Fenced, FrameBuffer, Hello, HelloLimits, HelloReply, ImagePage, ImageRequest, ListRequest, Listing,
-    Members, MembersChange, MembersRefusal, Op, Outcomes, Reply, Results, SequencerId, SnapshotBytes, State, Statuses,
-    StoreReply, StoreRequest, Truncated, commit_item_bytes, request,
+    Members, MembersChange, MembersRefusal, Op, Outcomes, Queue, Reply, Results, SequencerId, SnapshotBytes, State,
+    Statuses, StoreReply, StoreRequest, Truncated, commit_item_bytes, request,
 };
 
-use crate::protocol::requests::{AnswerPlace, Pending, Requests};
+use crate::protocol::requests::{After, AnswerPlace, Pending, Requests};
 
 /// The maximum size of a multi-frame reply: 1 GiB, a snapshot with a few hundred million exclusions.
 const REPLY_BYTES_MAX: usize = 1 << 30;
@@ -241,7 +241,7 @@ impl Session {
 
     /// As [`Session::begin`], with a label of their own instead of the session's.
     pub fn begin_as(&mut self, options: BeginOptions, label: Option<&Arc<str>>, count: u32) -> AnswerPlace {
-        self.requests.begin(options, label, false, count, &self.limits, self.current.as_ref())
+        self.requests.begin(options, label, After::Nothing, count, &self.limits, self.current.as_ref())
     }
 
     /// As [`Session::begin_as`], but the server decides the begin once this session's earlier commits are durable, so
@@ -255,7 +255,22 @@ impl Session {
         count: u32,
     ) -> Option<AnswerPlace> {
         let is_supported = self.features.contains(Features::CHAINED_BEGIN);
-        is_supported.then(|| self.requests.begin(options, label, true, count, &self.limits, self.current.as_ref()))
+        is_supported
+            .then(|| self.requests.begin(options, label, After::Commits, count, &self.limits, self.current.as_ref()))
+    }
+
+    /// Begins one transaction once the one before it in `queue` has ended, on a snapshot that includes it.
+    ///
+    /// `None`, and nothing is sent, unless the server has [`Features::QUEUED_BEGIN`].
+    pub fn begin_queued(
+        &mut self,
+        options: BeginOptions,
+        label: Option<&Arc<str>>,
+        queue: Queue,
+    ) -> Option<AnswerPlace> {
+        let is_supported = self.features.contains(Features::QUEUED_BEGIN);
+        is_supported
+            .then(|| self.requests.begin(options, label, After::Queue(queue), 1, &self.limits, self.current.as_ref()))
     }
 
     /// Checks whether these changes could commit. The server keeps the set for a commit by digest.

@@ -1,9 +1,11 @@
 //! The async client: the calls of the blocking client as futures, on the same connection.
 
 use std::io;
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Status, Submission, WritePointer};
+use rustc_hash::FxHashMap;
+use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, Status, Submission, WritePointer};
 use seriatim_wire::{Block, HelloReply, Op};
 
 use crate::blocking::client::Client;
@@ -13,6 +15,7 @@ use crate::blocking::tx::Tx;
 use crate::config::address::Addresses;
 use crate::config::options::ClientOptions;
 use crate::connection::call::{Call, Done};
+use crate::context::hot_key::HotKey;
 use crate::context::retry::Retries;
 use crate::error::{Error, Outcome};
 use crate::tasks::async_caller::AsyncCaller;
@@ -47,6 +50,8 @@ use crate::tasks::async_tx::AsyncTx;
 #[derive(Clone, Debug)]
 pub struct AsyncClient {
     client: Client,
+    /// For each type of closure that [`AsyncClient::run`] has seen lose a conflict.
+    hot_keys: Arc<Mutex<FxHashMap<&'static str, HotKey>>>,
 }
 
 impl AsyncClient {
@@ -72,7 +77,7 @@ impl AsyncClient {
     pub fn sharing(client: Client) -> Result<AsyncClient, Error> {
         let started = client.connection().serve_tasks();
         started.map_err(|error| Error::Connect { addresses: client.link().addresses(), cause: error.into() })?;
-        Ok(AsyncClient { client })
+        Ok(AsyncClient { client, hot_keys: Arc::default() })
     }
 
     /// The blocking client on the same connection. It also has the admin operations.
@@ -105,6 +110,21 @@ impl AsyncClient {
         Tx::from_reply(reply, self.client.connection(), options, Some(&label)).map(AsyncTx::new)
     }
 
+    /// As [`Client::begin_queued`].
+    ///
+    /// # Errors
+    /// As [`Client::begin`].
+    pub async fn begin_queued(
+        &self,
+        options: BeginOptions,
+        label: Option<&str>,
+        id: ChangeId,
+    ) -> Result<AsyncTx, Error> {
+        let (label, queue) = (label.map(Arc::from), self.client.link().queue(id, &options));
+        let reply = self.ask(Call::QueuedBegin(options, label.as_ref(), queue, None)).await?;
+        Tx::from_reply(reply, self.client.connection(), options, label.as_ref()).map(AsyncTx::new)
+    }
+
     /// Runs a closure in a transaction and commits the change set that it returns with its value. Conflicts and
     /// transient errors are retried at most 20 times, with pauses of 5 to 500 ms. See [`AsyncClient::run_with`].
     ///
@@ -127,6 +147,9 @@ impl AsyncClient {
     /// = mine.clone(); async move { … } }`. It may run several times, so it should return its results and have no side
     /// effects.
     ///
+    /// After a conflict, the next attempt waits in the [key's queue](Client::begin_queued) instead of pausing. So does every
+    /// first attempt while the transactions of this closure keep changing that key.
+    ///
     /// # Errors
     /// The closure's error, without a retry. An error of begin or commit that is permanent or outlasts the retries. If
     /// [`Error::outcome`] is unknown, the transaction is not retried.
@@ -136,23 +159,41 @@ impl AsyncClient {
         Fut: Future<Output = Result<(T, ChangeSet), E>>,
         E: From<Error>,
     {
+        let site = std::any::type_name::<F>();
+        let hot_keys = || self.hot_keys.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut queue = hot_keys().get(site).and_then(|hot_key| hot_key.expected());
         for failures in 1.. {
-            let error = match self.begin(options).await {
+            let begun = match queue {
+                None => self.begin(options).await,
+                Some(id) => self.begin_queued(options, None, id).await,
+            };
+            let error = match begun {
                 Ok(tx) => {
                     let (value, changes) = closure(tx.clone()).await?;
                     match tx.commit(&changes).await {
-                        Ok(_) => return Ok(value),
-                        // An earlier copy of this commit succeeded.
-                        Err(error) if matches!(error.outcome(), Outcome::Committed(_)) => return Ok(value),
-                        Err(error) => error,
+                        // An earlier copy of this commit may have succeeded.
+                        Err(error) if !matches!(error.outcome(), Outcome::Committed(_)) => error,
+                        _ => {
+                            hot_keys().entry(site).and_modify(|hot_key| hot_key.committed(&changes));
+                            return Ok(value);
+                        }
                     }
                 }
                 Err(error) => error,
             };
+            let lost = match error {
+                Error::Commit(CommitError::Conflict { change_id, .. }) if self.client.has_queues() => {
+                    Some(ChangeId(change_id))
+                }
+                _ => None,
+            };
+            lost.inspect(|id| hot_keys().entry(site).or_default().lost(*id));
             match retries.pause_after((&error).into(), failures) {
+                Some(_) if queue.is_none() && lost.is_some() => {}
                 Some(pause) => tokio::time::sleep(pause).await,
                 None => return Err(error.into()),
             }
+            queue = lost;
         }
         unreachable!("retries are bounded")
     }
