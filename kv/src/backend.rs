@@ -1,6 +1,7 @@
 //! The state that a database, its clones and its views share. Dropping the last of them closes it.
 
 use crate::coordinator::Coordinator;
+use crate::hot_keys::HotKeys;
 use crate::recorded::StoreBackoff;
 use crate::shards::Shards;
 
@@ -8,4 +9,5 @@ pub(crate) struct Backend {
     pub store: Shards,
     pub coordinator: Box<dyn Coordinator>,
     pub backoff: StoreBackoff,
+    pub hot_keys: HotKeys,
 }

@@ -4,17 +4,22 @@
 //!
 //! 1. Read the bounds, then take a snapshot. It lists every invalid transaction up to the clean bound, and no client
 //!    can still write under a pointer up to that bound.
-//! 2. Remove versions. Remove a tombstone only after the removal of the versions below it is durable.
+//! 2. Remove versions. Remove a tombstone only after the removal of the versions below it is durable, and an add only
+//!    after its fold is.
 //! 3. Flush, then report to the sequencer. Snapshots stop excluding what every registered store has cleaned, so a
 //!    version that came back after a power failure would look committed.
 //!
 //! A pass may be interrupted, repeated, or run by several clients at once: it removes nothing that a reader needs, and
 //! removals are idempotent.
 
+use std::time::{Duration, Instant};
+
 use seriatim_core::{BeginOptions, CleanBound, Snapshot, StoreName, WritePointer};
 
 use crate::coordinator::Coordinator;
+use crate::counter::rows::key_row;
 use crate::error::Error;
+use crate::read::{Lifetime, Reader};
 use crate::row::Table;
 use crate::store::{DynStore, PageLimits, RowVersion, StoreError, Version};
 
@@ -34,7 +39,7 @@ pub struct Cleaned {
     pub rows: u64,
     /// Versions of invalid transactions that were removed.
     pub invalid: u64,
-    /// Obsolete versions that were removed, including tombstones.
+    /// Obsolete versions that were removed, including tombstones and folded adds.
     pub outdated: u64,
 }
 
@@ -53,7 +58,8 @@ pub(crate) fn clean(
     let bounds = coordinator.clean_bound().map_err(Error::Transport)?;
     let snapshot = coordinator.snapshot().map_err(Error::Transport)?;
 
-    let mut pass = Pass { store, snapshot: &snapshot, expiring, cleaned: Cleaned { bounds, ..Cleaned::default() } };
+    let mut pass =
+        Pass { store, snapshot: &snapshot, expiring, cleaned: Cleaned { bounds, ..Cleaned::default() }, folded: None };
     let mut next = Some(Vec::new());
     while let Some(start) = next {
         next = pass.clean_page(&start)?;
@@ -68,17 +74,30 @@ struct Pass<'a> {
     snapshot: &'a Snapshot,
     expiring: &'a [Table],
     cleaned: Cleaned,
+    /// The row of the last counter that was folded, and the pointer up to which its adds are obsolete.
+    folded: Option<(Vec<u8>, WritePointer)>,
 }
 
 impl Pass<'_> {
     /// Cleans one page of rows from `start`. Returns the start of the next page.
-    fn clean_page(&mut self, start: &[u8]) -> Result<Option<Vec<u8>>, StoreError> {
+    fn clean_page(&mut self, start: &[u8]) -> Result<Option<Vec<u8>>, Error> {
         let CleanBound { clean, visible } = self.cleaned.bounds;
         let at_most = clean.max(visible);
         let page = self.store.scan(start, &END, at_most, PAGE)?;
-        let (mut removals, mut tombstones) = (Vec::new(), Vec::new());
+        let (mut removals, mut tombstones, mut adds, mut has_folded) = (Vec::new(), Vec::new(), Vec::new(), false);
         for row in page.rows {
             self.cleaned.rows += 1;
+            if let (Some(counter), [add]) = (key_row(&row.row), &row.versions.newest[..])
+                && add.pointer <= visible
+                && self.snapshot.is_visible(add.pointer)
+            {
+                has_folded |= self.fold(counter)?;
+                if self.folded.as_ref().is_some_and(|(_, up_to)| add.pointer <= *up_to) {
+                    self.cleaned.outdated += 1;
+                    adds.push((row.row, add.pointer));
+                }
+                continue;
+            }
             let (mut versions, mut is_covered) = (row.versions, false);
             let table = self.expiring.iter().find(|table| table.holds(&row.row));
             let oldest_unexpired = table.map_or(WritePointer(0), |table| table.oldest_unexpired(visible));
@@ -101,11 +120,26 @@ impl Pass<'_> {
             }
         }
         self.remove(&mut removals)?;
-        if !tombstones.is_empty() {
+        if !tombstones.is_empty() || has_folded {
             self.store.flush()?;
+        }
+        tombstones.append(&mut adds);
+        if !tombstones.is_empty() {
             self.remove(&mut tombstones)?;
         }
         Ok(page.next)
+    }
+
+    /// Folds the counter with this row, and returns true, unless that was just done.
+    fn fold(&mut self, counter: Vec<u8>) -> Result<bool, Error> {
+        if self.folded.as_ref().is_some_and(|(last, _)| *last == counter) {
+            return Ok(false);
+        }
+        let lifetime = Lifetime { taken: Instant::now(), age_max: Duration::MAX };
+        let up_to = Reader { store: self.store, snapshot: self.snapshot, lifetime }
+            .fold(&counter, self.cleaned.bounds.visible)?;
+        self.folded = Some((counter, up_to));
+        Ok(true)
     }
 
     fn remove(&self, versions: &mut Vec<(Vec<u8>, WritePointer)>) -> Result<(), StoreError> {

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use seriatim_core::text::with_causes;
 use seriatim_core::{
-    BatchPart, BeginError, BeginOptions, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot, Status, StoreName,
-    StoreRefusal, WritePointer,
+    BatchPart, BeginError, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot, Status,
+    StoreName, StoreRefusal, WritePointer,
 };
 
 use seriatim_wire::BatchInfo;
@@ -40,6 +40,28 @@ pub trait Coordinator: Send + Sync + 'static {
     fn begin_labeled(&self, options: BeginOptions, label: &str) -> Result<Begun, BeginFailure> {
         let _ = label;
         self.begin(options)
+    }
+
+    /// Whether [`Coordinator::begin_queued`] waits. Default false, and then a database never calls it.
+    fn has_queues(&self) -> bool {
+        false
+    }
+
+    /// Begins a transaction once the one queued before it for this change ID has ended, on a snapshot that includes it. First
+    /// aborts `unused`, which has written nothing. The default does not wait.
+    ///
+    /// # Errors
+    /// As [`Coordinator::begin`].
+    fn begin_queued(
+        &self,
+        options: BeginOptions,
+        label: Option<&str>,
+        id: ChangeId,
+        unused: Option<WritePointer>,
+    ) -> Result<Begun, BeginFailure> {
+        let _ = id;
+        unused.map(|tx| self.abort(tx)).transpose()?;
+        label.map_or_else(|| self.begin(options), |label| self.begin_labeled(options, label))
     }
 
     /// Decides a transaction in one step. `Ok` only when the commit is durable.
@@ -221,6 +243,20 @@ impl<C: Coordinator> Coordinator for Arc<C> {
 
     fn begin_labeled(&self, options: BeginOptions, label: &str) -> Result<Begun, BeginFailure> {
         (**self).begin_labeled(options, label)
+    }
+
+    fn has_queues(&self) -> bool {
+        (**self).has_queues()
+    }
+
+    fn begin_queued(
+        &self,
+        options: BeginOptions,
+        label: Option<&str>,
+        id: ChangeId,
+        unused: Option<WritePointer>,
+    ) -> Result<Begun, BeginFailure> {
+        (**self).begin_queued(options, label, id, unused)
     }
 
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {

@@ -1,15 +1,17 @@
 //! A database: a store and a sequencer, and transactions over both.
 
+use std::panic::Location;
 #[cfg(all(feature = "fjall", feature = "embedded"))]
 use std::path::Path;
 #[cfg(feature = "embedded")]
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::thread;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use seriatim_core::{BeginOptions, CommitNumber, SHORT_TIMEOUT_MS_DEFAULT, StoreName, WritePointer};
+use seriatim_core::{BeginOptions, ChangeId, CommitError, CommitNumber, StoreName, WritePointer};
 
+use crate::attempt::Beginning;
 use crate::backend::Backend;
 #[cfg(all(feature = "fjall", feature = "embedded"))]
 use crate::box_error::BoxError;
@@ -17,13 +19,14 @@ use crate::clean::{Cleaned, clean};
 use crate::coordinator::Coordinator;
 use crate::error::Error;
 use crate::finish::{Open, finish};
+use crate::hot_keys::HotKeys;
 use crate::options::RunOptions;
 use crate::read::Lifetime;
 use crate::recorded::{Replayed, StoreBackoff, record, replay};
 use crate::row::Table;
 use crate::shards::Shards;
 use crate::store::{AnyStore, DynStore};
-use crate::tx::Tx;
+use crate::tx::{Touched, Tx};
 use crate::view::View;
 
 /// Tables in a store, with transactions that a sequencer orders. Clones share both.
@@ -71,10 +74,8 @@ impl Db {
     }
 
     fn over<C: Coordinator>(store: Shards, coordinator: C) -> Db {
-        Db {
-            backend: Arc::new(Backend { store, coordinator: Box::new(coordinator), backoff: StoreBackoff::default() }),
-            label: None,
-        }
+        let (backoff, hot_keys) = (StoreBackoff::default(), HotKeys::default());
+        Db { backend: Arc::new(Backend { store, coordinator: Box::new(coordinator), backoff, hot_keys }), label: None }
     }
 
     /// Opens an embedded database: a fjall store in `store` and a durable sequencer in `log`, below `directory`.
@@ -122,14 +123,19 @@ impl Db {
 
     /// Runs a transaction: the closure reads at a snapshot and buffers writes, which are then committed together.
     ///
-    /// After a conflict or a transient failure, the closure runs again on a new snapshot after a short random pause. So
-    /// it should have no effects outside `tx`. If it fails or panics, the transaction is aborted and writes nothing.
+    /// After a conflict or a transient failure, the closure runs again on a new snapshot. So it should have no effects
+    /// outside `tx`. If it fails or panics, the transaction is aborted and writes nothing.
     /// `Ok` means that the commit is durable and visible to every later snapshot.
+    ///
+    /// After a conflict over a key, the next attempt waits in that key's queue at the sequencer; other retries follow a short
+    /// random pause. For the next second, every transaction of the same `run` call in the program joins the queue at once, if
+    /// reading that key is the first thing that it does.
     ///
     /// # Errors
     /// The closure's error, or the reason why the commit failed. The transaction may have committed only if
     /// [`Error::outcome`] is [`Unknown`](crate::Outcome::Unknown). [`Error::abort`] shows how to pass an error of your
     /// own through.
+    #[track_caller]
     pub fn run<T>(&self, closure: impl FnMut(&mut Tx<'_>) -> Result<T, Error>) -> Result<T, Error> {
         self.run_with(RunOptions::default(), closure).map(|done| done.value)
     }
@@ -138,21 +144,39 @@ impl Db {
     ///
     /// # Errors
     /// As for [`Db::run`].
+    #[track_caller]
     pub fn run_with<T>(
         &self,
         options: RunOptions,
         mut closure: impl FnMut(&mut Tx<'_>) -> Result<T, Error>,
     ) -> Result<Done<T>, Error> {
-        let mut attempts = 0;
+        let (backend, site) = (&*self.backend, Location::caller());
+        let begin =
+            BeginOptions { timeout_ms: options.timeout_ms, deferred: options.recorded, ..BeginOptions::default() };
+        let beginning = Beginning { backend, options: begin, label: self.label.as_deref(), site };
+        let (mut attempts, mut queue) = (0, None);
         loop {
             attempts += 1;
-            match self.attempt(&options, &mut closure) {
+            let mut was_queued = queue.is_some();
+            let result = beginning.attempt(queue).map_err(Error::from).and_then(|attempt| {
+                let mut tx = Tx::new(self.store(), &attempt, options.isolation);
+                let (value, touched) = (closure(&mut tx)?, tx.into_touched());
+                was_queued |= attempt.has_moved();
+                self.commit(attempt.into_open()?, value, touched, &options)
+            });
+            let error = match result {
                 Ok(done) => return Ok(Done { attempts, ..done }),
                 Err(error) if !error.is_retryable() => return Err(error),
-                Err(error) if attempts >= options.retry.attempts_max => {
-                    return Err(Error::RetriesExhausted { attempts, last: Box::new(error) });
-                }
-                Err(error) => thread::sleep(options.retry.pause(attempts).max(error.retry_after().unwrap_or_default())),
+                Err(error) => error,
+            };
+            queue = contended_id(&error).filter(|_| backend.coordinator.has_queues());
+            queue.inspect(|id| backend.hot_keys.lost(site, *id));
+            if attempts >= options.retry.attempts_max {
+                return Err(Error::RetriesExhausted { attempts, last: Box::new(error) });
+            }
+            // A queued attempt loses only to transactions outside the queue, and a pause still helps against those.
+            if queue.is_none() || was_queued {
+                thread::sleep(options.retry.pause(attempts).max(error.retry_after().unwrap_or_default()));
             }
         }
     }
@@ -169,7 +193,7 @@ impl Db {
     }
 
     /// Collects garbage in one pass: versions of invalid transactions that can no longer write, and old versions and
-    /// tombstones that no reader needs. The pass reads every version once, while transactions and views continue. It
+    /// tombstones that no reader needs. It also folds the [adds](Tx::add) that all readers see into one version. The pass reads every version once, while transactions and views continue. It
     /// registers the store as `name` and reports its progress. The sequencer then forgets an invalid transaction only
     /// when every registered store has cleaned it.
     ///
@@ -208,31 +232,21 @@ impl Db {
         &self.backend.store
     }
 
-    fn attempt<T>(
-        &self,
-        options: &RunOptions,
-        closure: &mut impl FnMut(&mut Tx<'_>) -> Result<T, Error>,
-    ) -> Result<Done<T>, Error> {
-        let timeout = Duration::from_millis(options.timeout_ms.unwrap_or(SHORT_TIMEOUT_MS_DEFAULT));
-        // Taken before the begin is sent, so that the client times out no later than the sequencer.
-        let taken = Instant::now();
-        let begin =
-            BeginOptions { timeout_ms: options.timeout_ms, deferred: options.recorded, ..BeginOptions::default() };
-        let begun = match &self.label {
-            None => self.backend.coordinator.begin(begin)?,
-            Some(label) => self.backend.coordinator.begin_labeled(begin, label)?,
-        };
-        // From here on an error or a panic ends the transaction.
-        let open = Open::new(&*self.backend.coordinator, begun.tx, taken, timeout);
-        // Versions are kept while the transaction is open, and in any case for the maximum snapshot age.
-        let lifetime = Lifetime { taken, age_max: timeout.max(self.backend.coordinator.snapshot_age_max()) };
-        let mut tx = Tx::new(self.store(), &begun.snapshot, lifetime, begun.tx, options.isolation);
-        let value = closure(&mut tx)?;
-        let touched = tx.into_touched();
+    fn commit<T>(&self, open: Open<'_>, value: T, touched: Touched, options: &RunOptions) -> Result<Done<T>, Error> {
+        let tx = open.tx();
         let end = match options.recorded && !touched.writes.is_empty() {
             true => record(open, &self.backend.store, touched, options)?,
             false => finish(open, &self.backend.store, touched, &options.retry)?,
         };
-        Ok(Done { value, tx: begun.tx, csn: end.csn, attempts: 1, settled: end.settled, pending: end.pending })
+        Ok(Done { value, tx, csn: end.csn, attempts: 1, settled: end.settled, pending: end.pending })
+    }
+}
+
+/// The change ID of the key that another transaction took first.
+fn contended_id(error: &Error) -> Option<ChangeId> {
+    match error {
+        Error::Conflict { table, key, .. } => Table::new(table).change_id(key).ok(),
+        Error::Refused(CommitError::Held { change_id, .. }) => Some(ChangeId(*change_id)),
+        _ => None,
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use seriatim_client::{Error, TransactionService};
 use seriatim_core::{
-    BeginOptions, ChangeSet, Changes, CommitError, CommitNumber, Full, Status, Submission, TransactionView,
+    BeginOptions, ChangeId, ChangeSet, Changes, CommitError, CommitNumber, Full, Status, Submission, TransactionView,
     WritePointer,
 };
 use seriatim_net::{Embedded, EmbeddedError};
@@ -49,6 +49,17 @@ impl TransactionService for EmbeddedService {
         };
         let begun = begun.map_err(|error| convert(error, Error::Begin))?;
         Ok(TransactionView::new(begun.first, begun.snapshot))
+    }
+
+    fn has_queues(&self) -> bool {
+        true
+    }
+
+    fn begin_queued(&self, options: BeginOptions, label: Option<&str>, id: ChangeId) -> Result<TransactionView, Error> {
+        let begun = self.sequencer.begin_queued(&options, label.or(self.label.as_deref()), id);
+        begun
+            .map(|begun| TransactionView::new(begun.first, begun.snapshot))
+            .map_err(|error| convert(error, Error::Begin))
     }
 
     fn can_commit(&self, tx: WritePointer, changes: &ChangeSet) -> Result<(), Error> {

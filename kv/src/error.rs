@@ -152,6 +152,32 @@ pub enum Error {
         /// The limit.
         max: usize,
     },
+    /// The table was not opened [with adds](crate::Table::with_adds).
+    #[error("table {} does not allow adds: open it with Table::with_adds, in every client", quote(table))]
+    NoAdds {
+        /// Name of the table.
+        table: String,
+    },
+    /// The table has both adds and a time to live. A sum has no age.
+    #[error("table {} cannot have both adds and a time to live: use a key for each period instead", quote(table))]
+    AddsWithTimeToLive {
+        /// Name of the table.
+        table: String,
+    },
+    /// A value in a table with adds is not a number.
+    #[error(
+        "a counter is a big-endian i64, but the value of key {} in table {} has {len} bytes",
+        quote(key),
+        quote(table)
+    )]
+    NotACounter {
+        /// Name of the table.
+        table: String,
+        /// The key.
+        key: Vec<u8>,
+        /// Length of the value.
+        len: usize,
+    },
     /// A transaction buffers too much.
     #[error("the transaction's writes take {bytes} bytes, over the limit of {max}")]
     TransactionTooLarge {

@@ -9,6 +9,7 @@
 //! 4. If any version may remain or arrive later, invalidate instead of aborting.
 //! 5. Without a reply, settle. Never guess the outcome.
 
+use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
 use std::{process, thread};
@@ -16,6 +17,7 @@ use std::{process, thread};
 use seriatim_core::{CHANGE_IDS_MAX, ChangeId, ChangeSet, CommitError, CommitNumber, Status, WritePointer};
 
 use crate::coordinator::{CommitFailure, Coordinator, TransportError};
+use crate::counter::rows::key_row;
 use crate::error::Error;
 use crate::predicate::Predicate;
 use crate::read::Buffer;
@@ -181,11 +183,18 @@ pub(crate) fn finish(mut open: Open<'_>, store: &Shards, touched: Touched, polic
 
 /// The change set for the conflict check.
 pub(crate) fn changes_of(writes: &Buffer, marks: BTreeSet<ChangeId>, reads: &Reads) -> Result<ChangeSet, Error> {
-    let changes = ChangeSet {
-        writes: writes.keys().map(|row| row::change_id(row)).collect(),
+    let mut changes = ChangeSet {
         reads: reads.rows.iter().map(|row| row::change_id(row)).chain(reads.ranges.keys().copied()).collect(),
         marks: marks.into_iter().collect(),
+        ..ChangeSet::default()
     };
+    for row in writes.keys() {
+        match key_row(row) {
+            Some(counter) => changes.add(row::change_id(&counter)),
+            None => changes.writes.push(row::change_id(row)),
+        }
+    }
+    reads.adds.iter().for_each(|row| changes.check_adds(row::change_id(row)));
     match changes.len() {
         len if len > CHANGE_IDS_MAX => {
             Err(CommitError::ChangeSetTooLarge { len: len as u64, max: CHANGE_IDS_MAX as u64 }.into())
@@ -255,8 +264,10 @@ pub(crate) fn settle(open: &mut Open<'_>, policy: &RetryPolicy) -> Result<Status
 /// Converts a refusal, and maps a conflict's change ID back to its key or range.
 pub(crate) fn refused(refusal: CommitError, writes: &Buffer, reads: &Reads) -> Error {
     let CommitError::Conflict { tx, change_id, csn, winner, ref label } = refusal else { return refusal.into() };
-    let row = writes.keys().chain(&reads.rows).find(|row| row::change_id(row).0 == change_id);
-    if let Some(Ok((table, key))) = row.map(|row| row::split(row)) {
+    let mut rows = writes.keys().chain(&reads.rows).map(|row| key_row(row).map_or(Cow::from(row), Cow::from));
+    let row = rows.find(|row| row::change_id(row).0 == change_id);
+    let row = row.or_else(|| reads.adds.iter().find(|row| row::change_id(row).adds().0 == change_id).map(Cow::from));
+    if let Some(Ok((table, key))) = row.map(|row| row::split(&row)) {
         return Error::Conflict { tx, table, key, csn, winner, label: label.clone() };
     }
     match reads.ranges.get(&ChangeId(change_id)) {

@@ -46,15 +46,18 @@
 //!   whole store once.
 #![forbid(unsafe_code)]
 
+mod attempt;
 mod backend;
 mod box_error;
 mod clean;
 mod coordinator;
+mod counter;
 mod db;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod embedded_service;
 mod error;
 mod finish;
+mod hot_keys;
 mod key_range;
 mod options;
 mod predicate;
@@ -63,6 +66,7 @@ mod recorded;
 mod retry;
 mod row;
 mod shards;
+mod stock;
 pub mod store;
 #[doc(hidden)]
 pub mod testing;
@@ -83,6 +87,7 @@ pub use read::{Entry, Scan};
 pub use recorded::Replayed;
 pub use retry::RetryPolicy;
 pub use row::{KEY_BYTES_MAX, TABLE_BYTES_MAX, Table};
+pub use stock::Stock;
 #[cfg(feature = "fjall")]
 pub use store::fjall::FjallStore;
 pub use store::memory::MemoryStore;

@@ -6,6 +6,7 @@ use std::vec;
 
 use seriatim_core::{Snapshot, WritePointer};
 
+use crate::counter::scan::CounterScan;
 use crate::error::Error;
 use crate::row::{self, Table};
 use crate::store::{DynStore, PageLimits, Row, Version, Versions};
@@ -61,31 +62,45 @@ pub(crate) struct Reader<'a> {
 }
 
 impl Reader<'_> {
-    /// The newest visible version of a row of this table, a tombstone counted as none.
-    pub fn newest(&self, table: &Table, row: &[u8]) -> Result<Option<(WritePointer, Vec<u8>)>, Error> {
+    /// The entry of a key: a transaction's own, else the snapshot's.
+    pub fn entry(&self, table: &Table, key: &[u8], row: &[u8], own: &Buffer) -> Result<Option<Entry>, Error> {
+        if table.has_adds()? {
+            return self.counter(key, row, own);
+        }
+        let entry = |value, version| Entry { key: key.to_vec(), value, version };
+        if let Some(own) = own.get(row) {
+            return Ok(own.clone().map(|value| entry(value, None)));
+        }
         let versions = self.store.versions(row, self.snapshot.read_pointer, VERSIONS_FIRST)?;
         self.lifetime.check()?;
-        self.choose(row, versions, self.oldest_unexpired(table))
+        let found = self.choose(row, versions, self.oldest_unexpired(table))?;
+        Ok(found.and_then(|Version { pointer, value }| Some(entry(value?, Some(pointer)))))
+    }
+
+    /// The newest visible version of a row up to a pointer.
+    pub fn newest_version(&self, row: &[u8], at_most: WritePointer) -> Result<Option<Version>, Error> {
+        let versions = self.store.versions(row, at_most, VERSIONS_FIRST)?;
+        self.lifetime.check()?;
+        self.choose(row, versions, WritePointer(0))
     }
 
     fn oldest_unexpired(&self, table: &Table) -> WritePointer {
         table.oldest_unexpired(self.snapshot.settled())
     }
 
-    /// The newest visible value in `versions`, reading older versions from the store if needed. `None` if it has
+    /// The newest visible version in `versions`, reading older versions from the store if needed. `None` if it has
     /// expired.
     fn choose(
         &self,
         row: &[u8],
         mut versions: Versions,
         oldest_unexpired: WritePointer,
-    ) -> Result<Option<(WritePointer, Vec<u8>)>, Error> {
+    ) -> Result<Option<Version>, Error> {
         loop {
             let oldest = versions.newest.last().map(|version| version.pointer);
             let visible = |version: &Version| self.snapshot.is_visible(version.pointer);
             if let Some(version) = versions.newest.into_iter().find(visible) {
-                let value = version.value.filter(|_| version.pointer >= oldest_unexpired);
-                return Ok(value.map(|value| (version.pointer, value)));
+                return Ok((version.pointer >= oldest_unexpired).then_some(version));
             }
             match oldest {
                 Some(oldest) if versions.more && oldest > oldest_unexpired => {
@@ -99,7 +114,42 @@ impl Reader<'_> {
 }
 
 /// The entries of a range of keys, ascending, read page by page. After an error it ends.
-pub struct Scan<'a> {
+pub struct Scan<'a>(Option<Entries<'a>>);
+
+enum Entries<'a> {
+    Plain(RowScan<'a>),
+    Counters(Box<CounterScan<'a>>),
+}
+
+impl<'a> Scan<'a> {
+    /// The rows from `start` up to, but not including, `end`, all of which are this table's.
+    pub(crate) fn new(
+        reader: Reader<'a>,
+        table: &Table,
+        own: &'a Buffer,
+        rows: (Vec<u8>, Vec<u8>),
+    ) -> Result<Scan<'a>, Error> {
+        Ok(Scan(Some(match table.has_adds()? {
+            false => Entries::Plain(RowScan::new(reader, table, own, rows)),
+            true => Entries::Counters(Box::new(CounterScan::new(reader, table, own, rows))),
+        })))
+    }
+}
+
+impl Iterator for Scan<'_> {
+    type Item = Result<Entry, Error>;
+
+    fn next(&mut self) -> Option<Result<Entry, Error>> {
+        let result = match self.0.as_mut()? {
+            Entries::Plain(scan) => scan.advance(),
+            Entries::Counters(scan) => scan.advance(),
+        };
+        result.inspect_err(|_| self.0 = None).transpose()
+    }
+}
+
+/// The newest visible versions of a range of rows.
+pub(crate) struct RowScan<'a> {
     reader: Reader<'a>,
     oldest_unexpired: WritePointer,
     rows: vec::IntoIter<Row>,
@@ -110,22 +160,15 @@ pub struct Scan<'a> {
     ahead: Option<Row>,
 }
 
-static NO_WRITES: Buffer = BTreeMap::new();
+pub(crate) static NO_WRITES: Buffer = BTreeMap::new();
 
-impl<'a> Scan<'a> {
-    /// The rows from `start` up to, but not including, `end`, all of which are this table's.
-    pub(crate) fn new(
-        reader: Reader<'a>,
-        table: &Table,
-        own: Option<&'a Buffer>,
-        (start, end): (Vec<u8>, Vec<u8>),
-    ) -> Scan<'a> {
-        let own = own.unwrap_or(&NO_WRITES);
+impl<'a> RowScan<'a> {
+    pub fn new(reader: Reader<'a>, table: &Table, own: &'a Buffer, (start, end): (Vec<u8>, Vec<u8>)) -> RowScan<'a> {
         // An empty range of a BTreeMap must not run backwards.
         let own = if start < end { own.range(start.clone()..end.clone()) } else { NO_WRITES.range(Vec::new()..) };
         let next = (start < end).then_some(start);
         let (oldest_unexpired, rows) = (reader.oldest_unexpired(table), Vec::new().into_iter());
-        Scan { reader, oldest_unexpired, rows, next, end, own: own.peekable(), ahead: None }
+        RowScan { reader, oldest_unexpired, rows, next, end, own: own.peekable(), ahead: None }
     }
 
     /// The next row of the store, without consuming it.
@@ -163,7 +206,8 @@ impl<'a> Scan<'a> {
                     return Ok(Some(Entry { key, value: value.clone(), version: None }));
                 }
             } else if let Some(Row { row, versions }) = self.ahead.take()
-                && let Some((version, value)) = self.reader.choose(&row, versions, self.oldest_unexpired)?
+                && let Some(Version { pointer: version, value: Some(value) }) =
+                    self.reader.choose(&row, versions, self.oldest_unexpired)?
             {
                 let (_, key) = row::split(&row)?;
                 return Ok(Some(Entry { key, value, version: Some(version) }));
@@ -172,16 +216,11 @@ impl<'a> Scan<'a> {
     }
 }
 
-impl Iterator for Scan<'_> {
+impl Iterator for RowScan<'_> {
     type Item = Result<Entry, Error>;
 
     fn next(&mut self) -> Option<Result<Entry, Error>> {
-        let result = self.advance();
-        if result.is_err() {
-            (self.next, self.ahead, self.rows) = (None, None, Vec::new().into_iter());
-            self.own = NO_WRITES.range(Vec::new()..).peekable();
-        }
-        result.transpose()
+        self.advance().transpose()
     }
 }
 

@@ -30,7 +30,7 @@ const AFTER: [u8; 2] = [0x00, 0x02];
 /// The terminator of a prefix predicate. No row ends with it.
 const PREFIX: [u8; 2] = [0x00, 0x03];
 
-const _: () = assert!(2 * (TABLE_BYTES_MAX + KEY_BYTES_MAX) + 4 + 8 < 1 << 16); // a row and its version fit a fjall key
+const _: () = assert!(2 * (TABLE_BYTES_MAX + KEY_BYTES_MAX) + 4 + 9 + 8 < 1 << 16); // an add and its version fit a fjall key
 
 /// A named table. Cheap to clone; it holds no connection and may be used with every [`Db`](crate::Db).
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -38,6 +38,7 @@ pub struct Table {
     name: Arc<str>,
     prefix: Arc<[u8]>,
     time_to_live: Option<Duration>,
+    has_adds: bool,
 }
 
 impl Table {
@@ -54,7 +55,7 @@ impl Table {
         let mut prefix = Vec::with_capacity(name.len() + 2);
         escape(name.as_bytes(), &mut prefix);
         prefix.extend_from_slice(&END);
-        Table { name: name.into(), prefix: prefix.into(), time_to_live: None }
+        Table { name: name.into(), prefix: prefix.into(), time_to_live: None, has_adds: false }
     }
 
     /// Makes values expire `time` after the begin of the transaction that wrote them. All users of the table must set
@@ -65,6 +66,23 @@ impl Table {
     /// [`Db::clean_with`](crate::Db::clean_with) removes them.
     pub fn with_time_to_live(self, time: Duration) -> Table {
         Table { time_to_live: Some(time), ..self }
+    }
+
+    /// Makes the table's values counters, to which transactions can [add](crate::Tx::add) without conflicts. A counter is a
+    /// big-endian `i64`. All users of the table must open it this way: the others would not see the adds.
+    ///
+    /// A read then takes two calls to the store instead of one. A deleted counter keeps an empty row. The table cannot have a
+    /// time to live.
+    pub fn with_adds(self) -> Table {
+        Table { has_adds: true, ..self }
+    }
+
+    /// Whether the values are counters.
+    pub(crate) fn has_adds(&self) -> Result<bool, Error> {
+        match self.has_adds && self.time_to_live.is_some() {
+            true => Err(Error::AddsWithTimeToLive { table: self.name.to_string() }),
+            false => Ok(self.has_adds),
+        }
     }
 
     /// The oldest unexpired version for a snapshot with this settled pointer.
@@ -145,6 +163,16 @@ impl Table {
 /// The change ID of an encoded row or predicate.
 pub(crate) fn change_id(row: &[u8]) -> ChangeId {
     ChangeId::of(row)
+}
+
+/// The position of the byte that ends the table's name in a row, after its zero.
+pub(crate) fn table_end(row: &[u8]) -> Option<usize> {
+    row.windows(2).position(|pair| pair[0] == 0 && pair != ZERO).map(|zero| zero + 1)
+}
+
+/// The bound that sorts right behind a key's row.
+pub(crate) fn after(row: &[u8]) -> Vec<u8> {
+    [&row[..row.len() - END.len()], &AFTER].concat()
 }
 
 /// Table name and key of a row.

@@ -2,14 +2,18 @@
 
 use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 
 use seriatim_core::{ChangeId, Isolation, Snapshot, WritePointer};
 
+use crate::attempt::{Source, Started};
+use crate::counter;
+use crate::counter::rows::{self, Kind};
 use crate::error::Error;
 use crate::key_range::KeyRange;
 use crate::predicate::{Predicate, mark};
-use crate::read::{Buffer, Entry, Lifetime, Reader, Scan};
-use crate::row::Table;
+use crate::read::{Buffer, Entry, Reader, Scan};
+use crate::row::{self, Table};
 use crate::store::DynStore;
 
 /// The longest value: 16 MiB.
@@ -25,8 +29,8 @@ type Overwritten = Option<Option<Vec<u8>>>;
 ///
 /// Nothing it writes reaches the store before the closure has returned.
 pub struct Tx<'a> {
-    reader: Reader<'a>,
-    pointer: WritePointer,
+    store: &'a dyn DynStore,
+    source: &'a dyn Source,
     isolation: Isolation,
     writes: Buffer,
     writes_bytes: usize,
@@ -48,11 +52,15 @@ pub struct Checkpoint {
     number: u64,
 }
 
-/// The read set of a serializable transaction.
+/// The read set of a serializable transaction, and the counters that any transaction depends on.
 #[derive(Default)]
 pub(crate) struct Reads {
     pub rows: BTreeSet<Vec<u8>>,
     pub ranges: BTreeMap<ChangeId, Predicate>,
+    /// The rows of the counters whose concurrent adds are a conflict.
+    pub adds: BTreeSet<Vec<u8>>,
+    /// The ranges of counters that were read.
+    counters: BTreeSet<(Vec<u8>, Vec<u8>)>,
     bytes: usize,
 }
 
@@ -64,16 +72,10 @@ pub(crate) struct Touched {
 }
 
 impl<'a> Tx<'a> {
-    pub(crate) fn new(
-        store: &'a dyn DynStore,
-        snapshot: &'a Snapshot,
-        lifetime: Lifetime,
-        pointer: WritePointer,
-        isolation: Isolation,
-    ) -> Tx<'a> {
+    pub(crate) fn new(store: &'a dyn DynStore, source: &'a dyn Source, isolation: Isolation) -> Tx<'a> {
         Tx {
-            reader: Reader { store, snapshot, lifetime },
-            pointer,
+            store,
+            source,
             isolation,
             writes: Buffer::new(),
             writes_bytes: 0,
@@ -88,12 +90,12 @@ impl<'a> Tx<'a> {
 
     /// The transaction's ID, and the version of its writes.
     pub fn write_pointer(&self) -> WritePointer {
-        self.pointer
+        self.source.started().tx
     }
 
     /// The snapshot that this transaction reads.
     pub fn snapshot(&self) -> &Snapshot {
-        self.reader.snapshot
+        &self.source.started().snapshot
     }
 
     /// The value of a key: this transaction's own, else the snapshot's.
@@ -109,15 +111,27 @@ impl<'a> Tx<'a> {
     /// # Errors
     /// As for [`Tx::get`].
     pub fn entry(&self, table: &Table, key: &[u8]) -> Result<Option<Entry>, Error> {
-        let entry = |value, version| Entry { key: key.to_vec(), value, version };
         let row = table.row(key)?;
-        if let Some(own) = self.writes.get(&row) {
-            return Ok(own.clone().map(|value| entry(value, None)));
+        if !self.writes.contains_key(&row) {
+            let (mut reads, is_serializable) = (self.reads.borrow_mut(), self.isolation == Isolation::Serializable);
+            if is_serializable {
+                reads.note_row(&row)?;
+            }
+            match table.has_adds()? {
+                true if is_serializable => reads.check_adds(&row)?,
+                true => reads.note_counters(row.clone()..row::after(&row))?,
+                false => {}
+            }
         }
-        if self.isolation == Isolation::Serializable {
-            self.reads.borrow_mut().note_row(&row)?;
-        }
-        Ok(self.reader.newest(table, &row)?.map(|(version, value)| entry(value, Some(version))))
+        self.reader(self.source.started_for(&row)).entry(table, key, &row, &self.writes)
+    }
+
+    /// The value of a counter, with this transaction's own adds; 0 if the key is absent.
+    ///
+    /// # Errors
+    /// As for [`Tx::get`], and if the value is not a number.
+    pub fn counter(&self, table: &Table, key: &[u8]) -> Result<i64, Error> {
+        counter::number(&table.row(key)?, self.entry(table, key)?)
     }
 
     /// The entries of a range of keys, ascending, this transaction's own writes among them. Take `..` for the table.
@@ -132,18 +146,55 @@ impl<'a> Tx<'a> {
         if self.isolation == Isolation::Serializable && rows.0 < rows.1 {
             self.reads.borrow_mut().note_range(Predicate::covering(table, &range))?;
         }
-        Ok(Scan::new(self.reader, table, Some(&self.writes), rows))
+        if table.has_adds()? && rows.0 < rows.1 {
+            self.reads.borrow_mut().note_counters(rows.0.clone()..rows.1.clone())?;
+        }
+        Scan::new(self.reader(self.source.started()), table, &self.writes, rows)
     }
 
     /// Writes a value.
     ///
     /// # Errors
-    /// If the key, the value or the transaction exceeds its size limit. The write then has no effect.
+    /// If the key, the value or the transaction exceeds its size limit, or the table has adds and the value does not have 8
+    /// bytes. The write then has no effect.
     pub fn put(&mut self, table: &Table, key: &[u8], value: &[u8]) -> Result<(), Error> {
         if value.len() > VALUE_BYTES_MAX {
             return Err(Error::ValueTooLong { len: value.len(), max: VALUE_BYTES_MAX });
         }
+        if table.has_adds()? && value.len() != size_of::<i64>() {
+            return Err(Error::NotACounter { table: table.name().to_owned(), key: key.to_vec(), len: value.len() });
+        }
         self.write(table, key, Some(value.to_vec()))
+    }
+
+    /// Adds to a counter in a table [with adds](Table::with_adds). An absent counter starts at 0, and sums wrap around.
+    ///
+    /// Adds do not conflict with each other, but with every put and delete of the key. If the transaction also reads the
+    /// counter, before or afterwards, it conflicts with other adds as well, so a limit that it has checked holds.
+    ///
+    /// ```
+    /// # fn main() -> Result<(), seriatim_kv::Error> {
+    /// let db = seriatim_kv::Db::in_memory()?;
+    /// let views = db.table("views").with_adds();
+    /// db.run(|tx| tx.add(&views, b"home", 3))?;
+    /// assert_eq!(db.snapshot()?.counter(&views, b"home")?, 3);
+    /// # Ok(())
+    /// # }
+    /// ```
+    ///
+    /// # Errors
+    /// If the table has no adds, or the key or the transaction exceeds its size limit. The add then has no effect.
+    pub fn add(&mut self, table: &Table, key: &[u8], amount: i64) -> Result<(), Error> {
+        if !table.has_adds()? {
+            return Err(Error::NoAdds { table: table.name().to_owned() });
+        }
+        let mut row = table.row(key)?;
+        // After the transaction's own put or delete, the add goes into that.
+        if !self.writes.contains_key(&row) {
+            row = rows::of(&row, self.write_pointer(), Kind::Add);
+        }
+        let before = counter::decode(&row, self.writes.get(&row).and_then(Option::as_deref))?.unwrap_or(0);
+        self.buffer(table, key, row, Some(before.wrapping_add(amount).to_be_bytes().to_vec()))
     }
 
     /// Deletes a key, whether it is there or not.
@@ -151,7 +202,7 @@ impl<'a> Tx<'a> {
     /// # Errors
     /// If the key or the transaction exceeds its size limit. The deletion then has no effect.
     pub fn delete(&mut self, table: &Table, key: &[u8]) -> Result<(), Error> {
-        self.write(table, key, None)
+        self.write(table, key, table.has_adds()?.then(Vec::new))
     }
 
     /// Replaces the value with the result of `update`, or deletes the key for `None`. Returns the previous value.
@@ -176,7 +227,7 @@ impl<'a> Tx<'a> {
     /// count towards the size limit.
     pub fn checkpoint(&mut self) -> Checkpoint {
         self.last_checkpoint += 1;
-        let checkpoint = Checkpoint { tx: self.pointer, number: self.last_checkpoint };
+        let checkpoint = Checkpoint { tx: self.write_pointer(), number: self.last_checkpoint };
         self.checkpoints.push((checkpoint, self.undo.len()));
         checkpoint
     }
@@ -204,7 +255,14 @@ impl<'a> Tx<'a> {
 
     fn write(&mut self, table: &Table, key: &[u8], value: Option<Vec<u8>>) -> Result<(), Error> {
         let row = table.row(key)?;
-        let row_bytes_max = self.reader.store.row_bytes_max();
+        if table.has_adds()? {
+            self.reads.get_mut().check_adds(&row)?;
+        }
+        self.buffer(table, key, row, value)
+    }
+
+    fn buffer(&mut self, table: &Table, key: &[u8], row: Vec<u8>, value: Option<Vec<u8>>) -> Result<(), Error> {
+        let row_bytes_max = self.store.row_bytes_max();
         if row.len() > row_bytes_max {
             let max = row_bytes_max.saturating_sub(row.len() - key.len());
             return Err(Error::KeyTooLong { table: table.name().to_owned(), len: key.len(), max });
@@ -230,7 +288,17 @@ impl<'a> Tx<'a> {
     }
 
     pub(crate) fn into_touched(self) -> Touched {
-        Touched { writes: self.writes, marks: self.marks, reads: self.reads.into_inner() }
+        let mut reads = self.reads.into_inner();
+        if !reads.counters.is_empty() {
+            let added = self.writes.keys().filter_map(|row| rows::key_row(row)).collect::<BTreeSet<_>>();
+            let read = reads.counters.iter().flat_map(|(start, end)| added.range(start.clone()..end.clone()));
+            reads.adds.extend(read.cloned());
+        }
+        Touched { writes: self.writes, marks: self.marks, reads }
+    }
+
+    fn reader(&self, started: &'a Started) -> Reader<'a> {
+        Reader { store: self.store, snapshot: &started.snapshot, lifetime: started.lifetime }
     }
 }
 
@@ -244,6 +312,23 @@ impl Reads {
         if !self.rows.contains(row) {
             self.reserve(row.len())?;
             self.rows.insert(row.to_vec());
+        }
+        Ok(())
+    }
+
+    fn check_adds(&mut self, row: &[u8]) -> Result<(), Error> {
+        if !self.adds.contains(row) {
+            self.reserve(row.len())?;
+            self.adds.insert(row.to_vec());
+        }
+        Ok(())
+    }
+
+    fn note_counters(&mut self, rows: Range<Vec<u8>>) -> Result<(), Error> {
+        let rows = (rows.start, rows.end);
+        if !self.counters.contains(&rows) {
+            self.reserve(rows.0.len() + rows.1.len())?;
+            self.counters.insert(rows);
         }
         Ok(())
     }

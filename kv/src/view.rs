@@ -5,9 +5,10 @@ use std::sync::Arc;
 use seriatim_core::Snapshot;
 
 use crate::backend::Backend;
+use crate::counter;
 use crate::error::Error;
 use crate::key_range::KeyRange;
-use crate::read::{Entry, Lifetime, Reader, Scan};
+use crate::read::{Entry, Lifetime, NO_WRITES, Reader, Scan};
 use crate::row::Table;
 
 /// A read-only view of exactly the commits before it was taken. It never conflicts, and needs no commit or abort.
@@ -41,8 +42,15 @@ impl View {
     /// # Errors
     /// As for [`View::get`].
     pub fn entry(&self, table: &Table, key: &[u8]) -> Result<Option<Entry>, Error> {
-        let found = self.reader().newest(table, &table.row(key)?)?;
-        Ok(found.map(|(version, value)| Entry { key: key.to_vec(), value, version: Some(version) }))
+        self.reader().entry(table, key, &table.row(key)?, &NO_WRITES)
+    }
+
+    /// The value of a counter; 0 if the key is absent.
+    ///
+    /// # Errors
+    /// As for [`View::get`], and if the value is not a number.
+    pub fn counter(&self, table: &Table, key: &[u8]) -> Result<i64, Error> {
+        counter::number(&table.row(key)?, self.entry(table, key)?)
     }
 
     /// The entries of a range of keys, ascending. Take `..` for the whole table.
@@ -50,7 +58,7 @@ impl View {
     /// # Errors
     /// If a bound is too long. The iterator reports an expired view and store failures.
     pub fn scan(&self, table: &Table, range: impl KeyRange) -> Result<Scan<'_>, Error> {
-        Ok(Scan::new(self.reader(), table, None, table.rows(&range)?))
+        Scan::new(self.reader(), table, &NO_WRITES, table.rows(&range)?)
     }
 
     fn reader(&self) -> Reader<'_> {

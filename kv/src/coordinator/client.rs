@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use seriatim_client::{Client, Error};
 use seriatim_core::{
-    BATCH_LEASE_MS_MAX, BatchPart, BeginOptions, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot, Status,
-    StoreName, WritePointer,
+    BATCH_LEASE_MS_MAX, BatchPart, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot,
+    Status, StoreName, WritePointer,
 };
 use seriatim_wire::{BatchInfo, RecordRequest};
 
@@ -19,6 +19,20 @@ impl Coordinator for Client {
 
     fn begin_labeled(&self, options: BeginOptions, label: &str) -> Result<Begun, BeginFailure> {
         begun(self.begin_as(options, label))
+    }
+
+    fn has_queues(&self) -> bool {
+        Client::has_queues(self)
+    }
+
+    fn begin_queued(
+        &self,
+        options: BeginOptions,
+        label: Option<&str>,
+        id: ChangeId,
+        unused: Option<WritePointer>,
+    ) -> Result<Begun, BeginFailure> {
+        begun(self.begin_queued_instead_of(unused, options, label, id))
     }
 
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::{
-    BATCH_LEASE_MS_MAX, BatchPart, BeginOptions, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot, Status,
-    StoreName, WritePointer,
+    BATCH_LEASE_MS_MAX, BatchPart, BeginOptions, ChangeId, ChangeSet, CleanBound, CommitError, CommitNumber, Snapshot,
+    Status, StoreName, WritePointer,
 };
 use seriatim_net::{Embedded, EmbeddedError, StoreReportError};
 use seriatim_wire::{BatchInfo, BatchReply, BatchRequest, RecordRequest};
@@ -19,6 +19,21 @@ impl Coordinator for Embedded {
 
     fn begin_labeled(&self, options: BeginOptions, label: &str) -> Result<Begun, BeginFailure> {
         begun(self.begin_as(&options, label))
+    }
+
+    fn has_queues(&self) -> bool {
+        true
+    }
+
+    fn begin_queued(
+        &self,
+        options: BeginOptions,
+        label: Option<&str>,
+        id: ChangeId,
+        unused: Option<WritePointer>,
+    ) -> Result<Begun, BeginFailure> {
+        unused.inspect(|tx| self.abandon(*tx, false));
+        begun(Embedded::begin_queued(self, &options, label, id))
     }
 
     fn commit(&self, tx: WritePointer, changes: ChangeSet) -> Result<CommitNumber, CommitFailure> {

@@ -1,0 +1,123 @@
+//! The begin of one attempt at a transaction, and its move into a queue.
+//!
+//! Which key a closure wants shows only at its first read. If that key is hot, and the closure has not used its transaction
+//! yet, the transaction is aborted and another begins in the key's queue. The closure does not notice.
+
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::time::{Duration, Instant};
+
+use seriatim_core::{BeginOptions, ChangeId, SHORT_TIMEOUT_MS_DEFAULT, Snapshot, WritePointer};
+
+use crate::backend::Backend;
+use crate::coordinator::BeginFailure;
+use crate::error::Error;
+use crate::finish::Open;
+use crate::hot_keys::CallSite;
+use crate::read::Lifetime;
+use crate::row;
+
+/// What a transaction reads from and writes under.
+pub(crate) struct Started {
+    pub tx: WritePointer,
+    pub snapshot: Arc<Snapshot>,
+    pub lifetime: Lifetime,
+}
+
+/// The source of a [`Tx`](crate::Tx)'s transaction.
+pub(crate) trait Source: Sync {
+    /// The transaction, which no longer changes after this call.
+    fn started(&self) -> &Started;
+
+    /// As [`Source::started`], for a read of this row.
+    fn started_for(&self, row: &[u8]) -> &Started;
+}
+
+/// How the attempts of one run begin.
+#[derive(Clone, Copy)]
+pub(crate) struct Beginning<'a> {
+    pub backend: &'a Backend,
+    pub options: BeginOptions,
+    pub label: Option<&'a str>,
+    pub site: CallSite,
+}
+
+pub(crate) struct Attempt<'a> {
+    beginning: Beginning<'a>,
+    first: Started,
+    queued: OnceLock<Started>,
+    /// Relaxed: only the closure's thread uses it.
+    is_fixed: AtomicBool,
+    /// The guard of the current transaction, or why there is none.
+    open: Mutex<Result<Open<'a>, BeginFailure>>,
+}
+
+impl<'a> Beginning<'a> {
+    pub fn attempt(self, queue: Option<ChangeId>) -> Result<Attempt<'a>, BeginFailure> {
+        let (first, open) = self.begin(queue, None)?;
+        Ok(Attempt {
+            beginning: self,
+            first,
+            queued: OnceLock::new(),
+            is_fixed: queue.is_some().into(),
+            open: Mutex::new(Ok(open)),
+        })
+    }
+
+    fn begin(self, queue: Option<ChangeId>, unused: Option<WritePointer>) -> Result<(Started, Open<'a>), BeginFailure> {
+        let (coordinator, options) = (&*self.backend.coordinator, self.options);
+        let timeout = Duration::from_millis(options.timeout_ms.unwrap_or(SHORT_TIMEOUT_MS_DEFAULT));
+        // Taken before the begin is sent, so that the client times out no later than the sequencer.
+        let taken = Instant::now();
+        let begun = match (queue, self.label) {
+            (Some(id), label) => coordinator.begin_queued(options, label, id, unused)?,
+            (None, None) => coordinator.begin(options)?,
+            (None, Some(label)) => coordinator.begin_labeled(options, label)?,
+        };
+        // From here on an error or a panic ends the transaction.
+        let open = Open::new(coordinator, begun.tx, taken, timeout);
+        // Versions are kept while the transaction is open, and in any case for the maximum snapshot age.
+        let lifetime = Lifetime { taken, age_max: timeout.max(coordinator.snapshot_age_max()) };
+        Ok((Started { tx: begun.tx, snapshot: begun.snapshot, lifetime }, open))
+    }
+}
+
+impl<'a> Attempt<'a> {
+    /// Whether it moved into a queue.
+    pub fn has_moved(&self) -> bool {
+        self.queued.get().is_some()
+    }
+
+    /// The transaction to finish.
+    pub fn into_open(self) -> Result<Open<'a>, Error> {
+        Ok(self.open.into_inner().unwrap_or_else(PoisonError::into_inner)?)
+    }
+
+    fn move_to_queue(&self, id: ChangeId) {
+        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        let Some(first) = open.as_mut().ok().filter(|first| first.check_process().is_ok()) else { return };
+        // After a failure the closure goes on with the first snapshot, and the attempt fails when it returns.
+        *open = self.beginning.begin(Some(id), Some(self.first.tx)).map(|(started, next)| {
+            first.set_ended();
+            self.queued.get_or_init(|| started);
+            next
+        });
+    }
+}
+
+impl Source for Attempt<'_> {
+    fn started(&self) -> &Started {
+        self.is_fixed.store(true, Ordering::Relaxed);
+        self.queued.get().unwrap_or(&self.first)
+    }
+
+    fn started_for(&self, row: &[u8]) -> &Started {
+        let Beginning { backend, site, .. } = self.beginning;
+        if !self.is_fixed.load(Ordering::Relaxed)
+            && let Some(id) = backend.hot_keys.find(site, || row::change_id(row))
+        {
+            self.move_to_queue(id);
+        }
+        self.started()
+    }
+}

@@ -1,0 +1,155 @@
+//! Counters: keys of a table [with adds](crate::Table::with_adds), which concurrent transactions change without conflicts.
+//!
+//! A counter has its *plain* versions, in the key's row, and one row for each add (`counter/rows.rs`). Its value is the newest
+//! visible plain version plus the visible adds above that version's pointer.
+//!
+//! - **Order.** An add and a plain write conflict ([`ChangeSet::add`](seriatim_core::ChangeSet::add)), so of two that commit, one
+//!   saw the other and has the greater pointer. Adds among themselves commute.
+//! - **Folds.** A cleaner writes the sum up to a settled add as a plain version under that add's pointer, flushes, and only then
+//!   removes the adds (`counter/fold.rs`). That changes no reader's value.
+//! - **Reads** take the adds first and the plain version last. An add that a fold has removed is then part of that version.
+//! - **Totals.** Folds lag by the snapshot age, so readers leave running totals between the adds (`counter/total.rs`).
+//! - **Deletion** writes an empty value. Any cleaner removes a tombstone, which would uncover the adds below it.
+
+pub(crate) mod fold;
+pub(crate) mod rows;
+pub(crate) mod scan;
+mod total;
+
+use seriatim_core::WritePointer;
+
+use crate::error::Error;
+use crate::read::{Buffer, Entry, Reader};
+use crate::row;
+use crate::store::{PageLimits, Row, StoreError};
+use rows::Kind;
+use total::Total;
+
+/// Rows in the first page of a read, which nearly always reaches a total, and in each further page.
+const ROWS_FIRST: usize = 48;
+const ROWS_MORE: usize = 1024;
+
+/// A counter's value, and the greatest pointer that changed it.
+#[derive(Clone, Copy)]
+struct Sum {
+    value: i64,
+    version: WritePointer,
+}
+
+/// The visible adds of a counter down to a floor or a total.
+#[derive(Default)]
+struct Adds {
+    all: Vec<(WritePointer, i64)>,
+    total: Option<Total>,
+}
+
+/// Decodes a plain value. `None` stands for a deleted counter.
+pub(crate) fn decode(row: &[u8], value: Option<&[u8]>) -> Result<Option<i64>, Error> {
+    let Some(value) = value.filter(|value| !value.is_empty()) else { return Ok(None) };
+    value.try_into().map(|bytes| Some(i64::from_be_bytes(bytes))).or_else(|_| {
+        let (table, key) = row::split(row)?;
+        Err(Error::NotACounter { table, key, len: value.len() })
+    })
+}
+
+/// The number in an entry of a counter's row; 0 without one.
+pub(crate) fn number(row: &[u8], entry: Option<Entry>) -> Result<i64, Error> {
+    Ok(decode(row, entry.as_ref().map(|entry| &entry.value[..]))?.unwrap_or(0))
+}
+
+pub(crate) fn amount(value: Option<&[u8]>) -> Result<i64, StoreError> {
+    let bytes = value.unwrap_or_default();
+    bytes.try_into().map(i64::from_be_bytes).map_err(|_| StoreError::Corrupt { what: "add", bytes: bytes.to_vec() })
+}
+
+impl Reader<'_> {
+    /// The entry of a counter, with a transaction's own write or add.
+    pub fn counter(&self, key: &[u8], row: &[u8], own: &Buffer) -> Result<Option<Entry>, Error> {
+        let entry = |value: i64, version| Entry { key: key.to_vec(), value: value.to_be_bytes().to_vec(), version };
+        if let Some(written) = own.get(row) {
+            return Ok(decode(row, written.as_deref())?.map(|value| entry(value, None)));
+        }
+        let stored = self.sum(row)?;
+        Ok(match own.range(rows::all_of(row)).next() {
+            Some((_, add)) => {
+                Some(entry(stored.map_or(0, |sum| sum.value).wrapping_add(amount(add.as_deref())?), None))
+            }
+            None => stored.map(|sum| entry(sum.value, Some(sum.version))),
+        })
+    }
+
+    fn sum(&self, row: &[u8]) -> Result<Option<Sum>, Error> {
+        let mut adds = self.adds(row, None)?;
+        loop {
+            let (base, value) = self.plain(row, self.snapshot.read_pointer)?;
+            let start = match adds.total.filter(|total| total.pointer >= base) {
+                Some(total) if total.is_based_on(base, self.snapshot) => {
+                    Some(Sum { value: total.value, version: total.pointer })
+                }
+                Some(_) => {
+                    adds = self.adds(row, Some(base))?;
+                    continue;
+                }
+                None => decode(row, value.as_deref())?.map(|value| Sum { value, version: base }),
+            };
+            adds.all.retain(|(pointer, _)| *pointer > base);
+            let sum = adds.all.iter().fold(start, |sum, &(pointer, amount)| {
+                let Sum { value, version } = sum.unwrap_or(Sum { value: 0, version: pointer });
+                Some(Sum { value: value.wrapping_add(amount), version: version.max(pointer) })
+            });
+            if let Some(total) = sum.and_then(|sum| Total::of(self.snapshot, base, sum.value, &adds.all)) {
+                // Only a cache: a reader need not have the right to write.
+                let _ = self
+                    .store
+                    .put_all(total.pointer, &[(&rows::of(row, total.pointer, Kind::Total), Some(&total.encode()))]);
+            }
+            return Ok(sum);
+        }
+    }
+
+    /// The newest visible plain version up to a pointer. The pointer is 0 if there is none.
+    fn plain(&self, row: &[u8], at_most: WritePointer) -> Result<(WritePointer, Option<Vec<u8>>), Error> {
+        Ok(self
+            .newest_version(row, at_most)?
+            .map_or((WritePointer(0), None), |version| (version.pointer, version.value)))
+    }
+
+    /// Reads from the newest add downwards: to `floor`, or without one to the first total that this snapshot includes.
+    fn adds(&self, row: &[u8], floor: Option<WritePointer>) -> Result<Adds, Error> {
+        let (mut adds, uses_totals, mut floor) = (Adds::default(), floor.is_none(), floor);
+        let (mut start, mut limit) = (rows::of(row, self.snapshot.read_pointer, Kind::Total), ROWS_FIRST);
+        loop {
+            let end = floor.map_or_else(|| rows::all_of(row).end, |floor| rows::of(row, floor, Kind::Total));
+            if start >= end {
+                return Ok(adds);
+            }
+            let page =
+                self.store.scan(&start, &end, self.snapshot.read_pointer, PageLimits { rows: limit, versions: 1 })?;
+            for Row { row: found, versions } in &page.rows {
+                let Some(version) = versions.newest.first().filter(|version| self.snapshot.is_visible(version.pointer))
+                else {
+                    continue;
+                };
+                let value = version.value.as_deref();
+                if rows::kind(found) == Kind::Add {
+                    adds.all.push((version.pointer, amount(value)?));
+                } else if let Some(total) = Total::decode(version.pointer, value, self.snapshot).filter(|_| uses_totals)
+                {
+                    for pointer in total.ended_since(self.snapshot) {
+                        let late = self.store.versions(&rows::of(row, pointer, Kind::Add), pointer, 1)?.newest.pop();
+                        adds.all.extend(
+                            late.map(|late| amount(late.value.as_deref())).transpose()?.map(|late| (pointer, late)),
+                        );
+                    }
+                    return Ok(Adds { total: Some(total), ..adds });
+                }
+            }
+            let Some(next) = page.next else { return Ok(adds) };
+            (start, limit) = (next, ROWS_MORE);
+            if floor.is_none() {
+                // Many adds may lie below the plain version, until a cleaner comes.
+                floor = Some(self.plain(row, self.snapshot.read_pointer)?.0);
+            }
+        }
+    }
+}
