@@ -18,6 +18,7 @@ mod interleavings_stores;
 #[cfg(feature = "cluster")]
 mod leader_changes;
 mod peers;
+mod queues;
 mod replays;
 mod restarts;
 mod slices;

@@ -3,6 +3,8 @@
 mod cleaning;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod contexts;
+mod counter_model;
+mod counters;
 #[cfg(all(feature = "fjall", feature = "embedded"))]
 mod directories;
 mod endings;
@@ -10,6 +12,8 @@ mod isolation;
 #[cfg(all(feature = "client", feature = "embedded"))]
 mod messages;
 mod model;
+#[cfg(all(feature = "client", feature = "embedded"))]
+mod queues;
 #[cfg(feature = "embedded")]
 mod recorded;
 #[cfg(all(feature = "client", feature = "embedded"))]

@@ -68,8 +68,9 @@ impl Embedded {
 
 impl Shared {
     #[inline]
-    pub(super) fn advance_queues(&self, writer: &LogWriter) {
+    pub(super) fn advance_queues(&self, writer: &mut LogWriter) {
         if self.queues.is_used.load(Ordering::Relaxed) {
+            writer.group_commit.tick(writer.times.look(&writer.clock));
             let (mut queues, status) = (self.queues.lock(), |tx| writer.group_commit.status(tx));
             queues.advance(self.started.0.elapsed(), &self.queues.counts, status, |waiter| self.begin_waiter(waiter));
             self.queues.is_used.store(!queues.is_empty(), Ordering::Relaxed);

@@ -11,13 +11,14 @@ use super::{assert_refused, put};
 use crate::support::postgres::Server;
 use crate::support::redis::{RedisServer, command};
 use crate::support::{Case, SHORTEN_BY, wait_until};
-use crate::{cleaning, endings, isolation, model, stress};
+use crate::{cleaning, counters, endings, isolation, model, stress};
 
 /// Each case meets a fault before its store calls with these numbers.
 const FAULT_BEFORE: [usize; 8] = [1, 2, 3, 5, 8, 16, 64, 256];
 
 fn cases<S: Store>() -> Vec<Case<S>> {
-    [cleaning::cases(), endings::cases(), isolation::cases(), model::cases(), stress::cases()].concat()
+    [cleaning::cases(), counters::cases(), endings::cases(), isolation::cases(), model::cases(), stress::cases()]
+        .concat()
 }
 
 /// The long cases run at a tenth of their length here, unless `KV_TESTS_FULL_LENGTH` is set.

@@ -74,6 +74,11 @@ impl Sequencer {
         self.state().transactions.len()
     }
 
+    /// Makes the next pointers this much later.
+    pub fn pass_ms(&self, ms: u64) {
+        self.state().last_pointer += WritePointer::at_ms(ms).0;
+    }
+
     /// Registers a reader without a transaction.
     pub fn add_reader(&self, snapshot: &Snapshot) {
         self.state().readers.push(snapshot.settled());

@@ -1,0 +1,163 @@
+//! Counters against a list of commits, under random interleavings.
+//!
+//! All runs on one thread. Before any call to the store, and inside any transaction, other random work may run to its end:
+//! a fold between two pages of a reader, a cleaner inside a cleaner, a burst of adds beside a straggler.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering::Relaxed};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
+
+use seriatim_kv::core::{CommitNumber, Snapshot};
+use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
+use seriatim_kv::{Db, Entry, Error, MemoryStore, StoreError, StoreName, Table};
+
+use crate::support::{Sequencer, once};
+
+const DEPTH_MAX: usize = 3;
+
+#[derive(Clone, Copy)]
+enum Change {
+    Add(i64),
+    Put(i64),
+    Delete,
+}
+
+struct World {
+    db: Db,
+    table: Table,
+    sequencer: Arc<Sequencer>,
+    rng: Mutex<fastrand::Rng>,
+    commits: Mutex<BTreeMap<CommitNumber, (u8, Change)>>,
+    depth: AtomicUsize,
+    /// The next put reaches the store and then fails, and so does its rollback.
+    is_failing: AtomicBool,
+    reads: AtomicUsize,
+}
+
+#[derive(Default)]
+struct Scheduler(OnceLock<Weak<World>>);
+
+impl Interceptor for Scheduler {
+    fn intercept<T>(&self, call: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+        let world = self.0.get().and_then(Weak::upgrade).expect("the world outlives its calls");
+        if world.is_failing.load(Relaxed) {
+            if matches!(call, StoreCall::Put(_)) {
+                forward()?;
+            }
+            return Err(StoreError::Doubtful { action: "answer", source: "injected".into() });
+        }
+        world.interrupt(6);
+        forward()
+    }
+}
+
+impl World {
+    fn below(&self, end: u8) -> u8 {
+        self.rng.lock().unwrap().u8(..end)
+    }
+
+    /// Runs other work, once in `odds` times.
+    fn interrupt(&self, odds: u8) {
+        if self.depth.fetch_add(1, Relaxed) < DEPTH_MAX && self.below(odds) == 0 {
+            (0..=self.below(2)).for_each(|_| self.step());
+        }
+        self.depth.fetch_sub(1, Relaxed);
+    }
+
+    fn step(&self) {
+        let (key, amount) = (self.below(2), i64::from(self.below(100)) - 30);
+        match self.below(24) {
+            0..6 => self.change(key, Change::Add(amount)),
+            6 => self.change(key, Change::Put(amount)),
+            7 => self.change(key, Change::Delete),
+            8..11 => self.without_interruption(|| (0..40).for_each(|_| self.change(key, Change::Add(1)))),
+            11 => self.without_interruption(|| {
+                self.is_failing.store(true, Relaxed);
+                assert!(self.db.run_with(once(), |tx| tx.add(&self.table, &[key], 1_000_000)).is_err());
+                self.is_failing.store(false, Relaxed);
+            }),
+            12..14 => self.sequencer.pass_ms(200),
+            14..17 => _ = self.db.clean(&StoreName::new("store").unwrap()).unwrap(),
+            _ => self.read(key),
+        }
+    }
+
+    fn without_interruption(&self, work: impl FnOnce()) {
+        self.depth.fetch_add(DEPTH_MAX, Relaxed);
+        work();
+        self.depth.fetch_sub(DEPTH_MAX, Relaxed);
+    }
+
+    fn change(&self, key: u8, change: Change) {
+        let done = self.db.run_with(once(), |tx| {
+            (0..3).for_each(|_| self.interrupt(2));
+            match change {
+                Change::Add(amount) => tx.add(&self.table, &[key], amount),
+                Change::Put(value) => tx.put(&self.table, &[key], &value.to_be_bytes()),
+                Change::Delete => tx.delete(&self.table, &[key]),
+            }
+        });
+        match done {
+            Ok(done) => _ = self.commits.lock().unwrap().insert(done.csn.unwrap(), (key, change)),
+            Err(Error::RetriesExhausted { last, .. }) if matches!(*last, Error::Conflict { .. }) => {}
+            Err(error) => panic!("{error}"),
+        }
+    }
+
+    fn read(&self, key: u8) {
+        let view = self.db.snapshot().unwrap();
+        self.sequencer.add_reader(view.snapshot());
+        self.interrupt(3);
+        let number = |entry: Entry| (entry.key[0], i64::from_be_bytes(entry.value.try_into().unwrap()));
+        let mut expected = self.expected(view.snapshot());
+        if self.below(3) == 0 {
+            let found: BTreeMap<_, _> =
+                view.scan(&self.table, ..).unwrap().map(|entry| number(entry.unwrap())).collect();
+            assert_eq!(found, expected);
+        } else {
+            assert_eq!(view.entry(&self.table, &[key]).unwrap().map(number), expected.remove_entry(&key));
+        }
+        self.sequencer.remove_reader(view.snapshot());
+        self.reads.fetch_add(1, Relaxed);
+    }
+
+    fn expected(&self, snapshot: &Snapshot) -> BTreeMap<u8, i64> {
+        let mut values = BTreeMap::new();
+        for (_, &(key, change)) in self.commits.lock().unwrap().range(..=snapshot.csn) {
+            match change {
+                Change::Add(amount) => *values.entry(key).or_default() += amount,
+                Change::Put(value) => _ = values.insert(key, value),
+                Change::Delete => _ = values.remove(&key),
+            }
+        }
+        values
+    }
+}
+
+/// `KV_COUNTER_SEEDS` sets the number of seeds.
+#[test]
+fn every_read_equals_the_commits_in_its_snapshot() {
+    let seeds = std::env::var("KV_COUNTER_SEEDS").map_or(40, |seeds| seeds.parse().unwrap());
+    let reads = (0..seeds).map(|seed| {
+        println!("seed {seed}");
+        let store = Arc::new(Intercepted::<_, Scheduler>::new(MemoryStore::new(), Scheduler::default()));
+        let sequencer = Arc::new(Sequencer::default());
+        let world = Arc::new(World {
+            db: Db::new(store.clone(), sequencer.clone()),
+            table: Table::new("t").with_adds(),
+            sequencer,
+            rng: Mutex::new(fastrand::Rng::with_seed(seed)),
+            commits: Mutex::default(),
+            depth: AtomicUsize::new(0),
+            is_failing: AtomicBool::new(false),
+            reads: AtomicUsize::new(0),
+        });
+        store.0.set(Arc::downgrade(&world)).unwrap();
+        while world.sequencer.begun() < 400 {
+            world.step();
+        }
+        (0..2).for_each(|key| world.read(key));
+        world.reads.load(Relaxed)
+    });
+    assert!(reads.sum::<usize>() as u64 > 10 * seeds);
+}

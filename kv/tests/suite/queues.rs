@@ -1,0 +1,173 @@
+//! Callers that change one key take turns, with every client and both sequencers.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering};
+use std::thread;
+
+use seriatim_client::{
+    AsyncClient, AsyncTx, BoxError, KeyedChanges, Participant, Rollback, TransactionExecutor, TransactionService,
+};
+use seriatim_kv::core::{BeginOptions, ChangeSet, Status, TransactionView};
+use seriatim_kv::{Coordinator, Db, EmbeddedService, Error, MemoryStore, RunOptions, StoreName, Table, Tx};
+
+use crate::support::serving::{Serving, embedded};
+use crate::support::{once, wait_until};
+
+const CALLERS: u32 = 16;
+const ROUNDS: u32 = 100;
+
+/// Each caller may lose a few times before it knows the key, and once a second afterwards.
+fn assert_few(attempts: u32) {
+    assert!((CALLERS * ROUNDS..CALLERS * ROUNDS * 6 / 5).contains(&attempts), "{attempts}");
+}
+
+fn in_threads(caller: impl Fn() -> u32 + Sync) -> u32 {
+    thread::scope(|scope| {
+        let callers: Vec<_> = (0..CALLERS).map(|_| scope.spawn(&caller)).collect();
+        callers.into_iter().map(|caller| caller.join().unwrap()).sum()
+    })
+}
+
+fn increment(tx: &mut Tx<'_>, key: &[u8]) -> Result<(), Error> {
+    let table = Table::new("t");
+    let count = tx.get(&table, key)?.map_or(0, |value| u32::from_be_bytes(value.try_into().unwrap()));
+    // Without a queue, the others would read the same value now.
+    thread::yield_now();
+    tx.put(&table, key, &(count + 1).to_be_bytes())
+}
+
+fn updates_take_turns(coordinator: impl Coordinator, recorded: bool) {
+    let db = Db::sharded([(StoreName::new("a").unwrap(), MemoryStore::new())], coordinator);
+    let options = RunOptions { recorded, ..RunOptions::default() };
+    assert_few(in_threads(|| {
+        (0..ROUNDS).map(|_| db.run_with(options, |tx| increment(tx, b"n")).unwrap().attempts).sum()
+    }));
+    let count = db.snapshot().unwrap().get(&Table::new("t"), b"n").unwrap();
+    assert_eq!(count, Some((CALLERS * ROUNDS).to_be_bytes().to_vec()));
+}
+
+#[test]
+fn database_updates_take_turns() {
+    for recorded in [false, true] {
+        let (server, sequencer) = (Serving::start(), embedded());
+        updates_take_turns(sequencer.clone(), recorded);
+        updates_take_turns(server.client(), recorded);
+        let client = server.client();
+        wait_until("the unused transactions are aborted", || client.state().unwrap().open == 0);
+        assert_eq!((client.state().unwrap().invalid, sequencer.snapshot().invalid.len()), (0, 0));
+    }
+}
+
+#[test]
+fn adds_never_conflict_also_as_batches() {
+    let server = Serving::start();
+    let shards = ["a", "b"].map(|name| (StoreName::new(name).unwrap(), MemoryStore::new()));
+    let (db, table) = (Db::sharded(shards, server.client()), Table::new("t").with_adds());
+    let add = |round| db.run_with(RunOptions { recorded: round % 2 == 0, ..once() }, |tx| tx.add(&table, b"n", 1));
+    let commits = in_threads(|| (0..ROUNDS).map(|round| add(round).unwrap().attempts).sum());
+    assert_eq!(db.snapshot().unwrap().counter(&table, b"n").unwrap(), i64::from(commits));
+}
+
+/// Makes `n` hot for one call site, then runs `work` there. Returns whether its transaction was replaced.
+fn is_replaced(work: fn(&mut Tx<'_>) -> Result<(), Error>) -> bool {
+    let server = Serving::start();
+    let (db, admin) = (Db::new(MemoryStore::new(), server.client()), server.client());
+    let run = |work: &dyn Fn(&mut Tx<'_>) -> Result<(), Error>| db.run_with(once(), work);
+    run(&|tx| increment(tx, b"n").and_then(|()| db.run(|other| increment(other, b"n")))).unwrap_err();
+    let ended_before = admin.state().unwrap().outcomes;
+    run(&work).unwrap();
+    let state = admin.state().unwrap();
+    assert_eq!(state.open, 0);
+    state.outcomes == ended_before + 2
+}
+
+#[test]
+fn only_an_unused_transaction_moves_into_a_queue() {
+    assert!(is_replaced(|tx| increment(tx, b"n")));
+    assert!(!is_replaced(|tx| increment(tx, b"cold").and_then(|()| increment(tx, b"n"))));
+    assert!(!is_replaced(|tx| {
+        let pointer = tx.write_pointer();
+        increment(tx, b"n").inspect(|()| assert_eq!(tx.write_pointer(), pointer))
+    }));
+}
+
+/// Writes one key, or adds to it, and stores nothing.
+struct OneKey(fn(&mut KeyedChanges));
+
+impl Participant for OneKey {
+    fn name(&self) -> std::borrow::Cow<'_, str> {
+        "one key".into()
+    }
+
+    fn start(&self, _: &TransactionView) -> Result<(), BoxError> {
+        Ok(())
+    }
+
+    fn update(&self, _: &TransactionView) -> Result<(), BoxError> {
+        Ok(())
+    }
+
+    fn changes(&self, changes: &mut KeyedChanges) -> Result<(), BoxError> {
+        thread::yield_now();
+        self.0(changes);
+        Ok(())
+    }
+
+    fn flush(&self) -> Result<(), BoxError> {
+        Ok(())
+    }
+
+    fn rollback(&self) -> Result<Rollback, BoxError> {
+        Ok(Rollback::Clean)
+    }
+}
+
+#[test]
+fn executors_take_turns_and_their_adds_need_none() {
+    let server = Serving::start();
+    let services: [Arc<dyn TransactionService>; 2] =
+        [Arc::new(server.client()), Arc::new(EmbeddedService::new(embedded()))];
+    for service in services {
+        let attempts = |report| {
+            in_threads(|| {
+                let mut executor =
+                    TransactionExecutor::new(service.clone(), [Arc::new(OneKey(report)) as Arc<dyn Participant>]);
+                (0..ROUNDS).map(|_| executor.execute(|_| Ok(())).unwrap().attempts).sum()
+            })
+        };
+        assert_few(attempts(|changes| changes.write(b"n")));
+        assert_eq!(attempts(|changes| changes.add(b"n")), CALLERS * ROUNDS);
+    }
+}
+
+#[test]
+fn tasks_take_turns() {
+    let (server, attempts) = (Serving::start(), Arc::new(AtomicU32::new(0)));
+    let client = AsyncClient::sharing(server.client()).unwrap();
+    let caller = || {
+        let (client, attempts) = (client.clone(), attempts.clone());
+        async move {
+            for _ in 0..ROUNDS {
+                let write = |_: AsyncTx| {
+                    attempts.fetch_add(1, Ordering::Relaxed);
+                    async { Ok::<_, seriatim_client::Error>(((), ChangeSet::of_writes([b"n".as_slice()]))) }
+                };
+                client.run(write).await.unwrap();
+            }
+        }
+    };
+    tokio::runtime::Builder::new_current_thread().enable_time().build().unwrap().block_on(async {
+        for task in (0..CALLERS).map(|_| tokio::spawn(caller())).collect::<Vec<_>>() {
+            task.await.unwrap();
+        }
+    });
+    assert_few(attempts.load(Ordering::Relaxed));
+}
+
+#[test]
+fn embedded_queue_passes_a_holder_that_never_ends() {
+    let (sequencer, id) = (embedded(), seriatim_kv::core::ChangeId::of(b"n"));
+    let [dead, next] = [(); 2].map(|()| sequencer.begin_queued(&BeginOptions::default(), None, id).unwrap().first);
+    assert_eq!(sequencer.status(dead), Status::Open);
+    assert!(next.ms_since_epoch() >= dead.ms_since_epoch() + 200);
+}
