@@ -17,12 +17,13 @@ from .aio_link import Link, open_link
 from .base import BaseClient, log
 from .chain import BaseChain
 from .errors import Interrupted, Late, Lost, SeriatimError, Unavailable, WrongType
+from .hot_keys import Attempts, HotKeys, bind
 from .interrupts import from_handler, reraise_interrupt
 from .messages import Batch, Begin, CleanBound, HotId, ServerState, Status, begin_options
-from .session import Ask, Pause, Session, Steps, jitter, pauses
+from .session import Ask, Pause, Session, Steps, pauses
 from .snapshot import Snapshot
 from .tls import Tls
-from .transaction import Changes
+from .transaction import Changes, Key
 from .wire import Reader
 
 if TYPE_CHECKING:
@@ -124,25 +125,32 @@ class Chain(BaseChain):
 
     async def run(self, function: Callable[[Transaction], Awaitable[T]], *, retries: int = 10) -> T:
         """As `Client.run`, in the chain's next transaction."""
-        return await _retry(self.transaction, function, retries)
+        return await _retry(self.transaction, function, retries, self._client._hot_keys)
 
 
-async def _retry(new: Callable[[], Transaction], function: Callable[[Transaction], Awaitable[T]], retries: int) -> T:
+async def _retry(
+    new: Callable[[], Transaction], function: Callable[[Transaction], Awaitable[T]], retries: int, hot_keys: HotKeys
+) -> T:
     arguments.function(function)
     arguments.retries(retries)
-    for attempt, pause in enumerate(pauses()):
+    attempts = Attempts(hot_keys, function)
+    for attempt, longest in enumerate(pauses()):
         tx = new()
+        attempts.prepare(tx)
         try:
             async with tx:
                 pending = function(tx)
                 if not inspect.isawaitable(pending):
                     raise WrongType("the asyncio client needs an async function")
                 result = await pending
+            attempts.succeeded(tx)
             return result
         except SeriatimError as error:
+            pause = attempts.failed(tx, longest)
             if attempt >= retries or not tx._may_retry(error):
                 raise
-        await asyncio.sleep(jitter(pause))
+        if pause:
+            await asyncio.sleep(pause)
     raise AssertionError("unreachable: pauses() is infinite")
 
 
@@ -245,9 +253,10 @@ class Client(BaseClient[_Loops]):
         long: bool = False,
         deferred: bool = False,
         detached: bool = False,
+        queue: Union[Key, int, None] = None,
     ) -> Transaction:
         """A transaction for an `async with` block; the options are those of the blocking client."""
-        return Transaction(self, begin_options(label, timeout, long, deferred, detached))
+        return Transaction(self, begin_options(label, timeout, long, deferred, detached, queue))
 
     async def run(
         self,
@@ -259,16 +268,20 @@ class Client(BaseClient[_Loops]):
         long: bool = False,
         deferred: bool = False,
         detached: bool = False,
+        queue: Union[Key, int, None] = None,
     ) -> T:
         """Runs `function` in a transaction, commits, and returns its result. Retries at most `retries` times on
         conflicts.
 
+        After a conflict, the next attempt waits in the key's queue instead of pausing. So does every first attempt while
+        the transactions of this function keep changing that key. With `queue`, all attempts wait in that one.
+
         The other arguments are those of `transaction`. Side effects of `function` may happen several times.
         """
         new = functools.partial(
-            self.transaction, label=label, timeout=timeout, long=long, deferred=deferred, detached=detached
+            self.transaction, label=label, timeout=timeout, long=long, deferred=deferred, detached=detached, queue=queue
         )
-        return await _retry(new, function, retries)
+        return await _retry(new, function, retries, self._hot_keys)
 
     def chain(self, *, label: Optional[str] = None, timeout: Optional[float] = None, deferred: bool = False) -> Chain:
         """A chain of back-to-back transactions with these options, for an `async with` block. Each takes one round trip."""
@@ -283,6 +296,7 @@ class Client(BaseClient[_Loops]):
         long: bool = False,
         deferred: bool = False,
         detached: bool = False,
+        queue: Union[Key, int, None] = None,
     ) -> Callable[[Callable[Concatenate[Transaction, P], Awaitable[T]]], Callable[P, Coroutine[Any, Any, T]]]:
         """A decorator that calls the function through `run`, and supplies the transaction as its first argument."""
 
@@ -290,13 +304,14 @@ class Client(BaseClient[_Loops]):
             @functools.wraps(function)
             async def call(*args: P.args, **named: P.kwargs) -> T:
                 return await self.run(
-                    lambda tx: function(tx, *args, **named),
+                    bind(function, args, named),
                     retries=retries,
                     label=label,
                     timeout=timeout,
                     long=long,
                     deferred=deferred,
                     detached=detached,
+                    queue=queue,
                 )
 
             return call

@@ -231,7 +231,8 @@ class Link(asyncio.BufferedProtocol):
             self._abandoned[request_id] = ask.late
         self._deadlines[caller] = now + seconds
         self._set_timer(now + seconds, now)
-        self._send(frame(ask.op, request_id, ask.body) + ask.chained_frame(self.features, self._ids, self._abandoned), now)
+        data = ask.own_frame(self.features, request_id, seconds)
+        self._send(data + ask.chained_frame(self.features, self._ids, self._abandoned), now)
         answered = False
         try:
             reply = await caller

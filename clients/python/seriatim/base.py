@@ -16,6 +16,7 @@ from typing import Any, Generic, Optional, TypeVar, Union
 from . import arguments
 from .errors import Lost, SeriatimError, ServerError, Unavailable, Untrusted, WrongType
 from .fork import process
+from .hot_keys import HotKeys
 from .route import Route
 from .session import Session
 from .tls import Tls, context
@@ -53,6 +54,7 @@ class BaseClient(Generic[C]):
         self._tls, self._tls_argument = context(tls), tls
         self._missing: set[str] = set()
         self._closed = False
+        self._hot_keys: HotKeys = {}
         session = Session(arguments.label(label), arguments.store_id(store), arguments.token(token))
         self._first_session = session
         # The entries of ancestors stay untouched, so that a child runs none of their finalizers.

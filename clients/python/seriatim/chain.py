@@ -120,10 +120,13 @@ class BaseChain:
         else:
             spare.discard()
 
-    def _begin(self, session: Session) -> Steps[tuple[int, Snapshot]]:
+    def _begin(self, session: Session, options: Begin) -> Steps[tuple[int, Snapshot]]:
         spare = self._pop()
+        if spare is not None and options.queue is not None:
+            spare.discard()  # It has begun outside the queue.
+            spare = None
         begun = None if spare is None else spare.use()
-        return begun or (yield from session.begin(self._options))
+        return begun or (yield from session.begin(options))
 
     def _close(self) -> Steps[None]:
         self._open = False

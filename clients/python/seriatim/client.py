@@ -14,13 +14,14 @@ from . import arguments
 from .base import BaseClient, log
 from .chain import BaseChain
 from .errors import Late, Lost, SeriatimError, Unavailable, WrongType
+from .hot_keys import Attempts, HotKeys, bind
 from .interrupts import from_handler, reraise_interrupt
 from .link import Link
 from .messages import Batch, Begin, CleanBound, HotId, ServerState, Status, begin_options
-from .session import Ask, Pause, Session, Steps, jitter, pauses
+from .session import Ask, Pause, Session, Steps, pauses
 from .snapshot import Snapshot
 from .tls import Tls
-from .transaction import Changes
+from .transaction import Changes, Key
 from .wire import Reader
 
 if TYPE_CHECKING:
@@ -133,22 +134,27 @@ class Chain(BaseChain):
 
     def run(self, function: Callable[[Transaction], T], *, retries: int = 10) -> T:
         """As `Client.run`, in the chain's next transaction."""
-        return _retry(self.transaction, function, retries)
+        return _retry(self.transaction, function, retries, self._client._hot_keys)
 
 
-def _retry(new: Callable[[], Transaction], function: Callable[[Transaction], T], retries: int) -> T:
+def _retry(new: Callable[[], Transaction], function: Callable[[Transaction], T], retries: int, hot_keys: HotKeys) -> T:
     arguments.function(function)
     arguments.retries(retries)
-    for attempt, pause in enumerate(pauses()):
+    attempts = Attempts(hot_keys, function)
+    for attempt, longest in enumerate(pauses()):
         tx = new()
+        attempts.prepare(tx)
         try:
             with tx:
                 result = _not_async(function(tx))
+            attempts.succeeded(tx)
             return result
         except SeriatimError as error:
+            pause = attempts.failed(tx, longest)
             if attempt >= retries or not tx._may_retry(error):
                 raise
-        time.sleep(jitter(pause))
+        if pause:
+            time.sleep(pause)
     raise AssertionError("unreachable: pauses() is infinite")
 
 
@@ -200,13 +206,18 @@ class Client(BaseClient[_Connection]):
         long: bool = False,
         deferred: bool = False,
         detached: bool = False,
+        queue: Union[Key, int, None] = None,
     ) -> Transaction:
         """A transaction for a `with` block, in which it begins. `timeout`: seconds until the server ends it.
 
         `deferred` promises that nothing is written to any store before the commit. A `long` one takes part in no conflict
         detection. A `detached` one outlives this client.
+
+        `queue` is a hot key, or its change ID. The transaction then begins once the one queued before it has ended, on a
+        snapshot that includes it. It waits at most 5 s, half its `timeout`, and half the client's `timeout` and
+        `reply_timeout`. The commit is checked as always. If the server has no queues, it begins at once.
         """
-        return Transaction(self, begin_options(label, timeout, long, deferred, detached))
+        return Transaction(self, begin_options(label, timeout, long, deferred, detached, queue))
 
     def run(
         self,
@@ -218,16 +229,20 @@ class Client(BaseClient[_Connection]):
         long: bool = False,
         deferred: bool = False,
         detached: bool = False,
+        queue: Union[Key, int, None] = None,
     ) -> T:
         """Runs `function` in a transaction, commits, and returns its result. Retries at most `retries` times on
         conflicts.
 
+        After a conflict, the next attempt waits in the key's queue instead of pausing. So does every first attempt while
+        the transactions of this function keep changing that key. With `queue`, all attempts wait in that one.
+
         The other arguments are those of `transaction`. Side effects of `function` may happen several times.
         """
         new = functools.partial(
-            self.transaction, label=label, timeout=timeout, long=long, deferred=deferred, detached=detached
+            self.transaction, label=label, timeout=timeout, long=long, deferred=deferred, detached=detached, queue=queue
         )
-        return _retry(new, function, retries)
+        return _retry(new, function, retries, self._hot_keys)
 
     def chain(self, *, label: Optional[str] = None, timeout: Optional[float] = None, deferred: bool = False) -> Chain:
         """A chain of back-to-back transactions with these options, for a `with` block. Each takes one round trip."""
@@ -242,6 +257,7 @@ class Client(BaseClient[_Connection]):
         long: bool = False,
         deferred: bool = False,
         detached: bool = False,
+        queue: Union[Key, int, None] = None,
     ) -> Callable[[Callable[Concatenate[Transaction, P], T]], Callable[P, T]]:
         """A decorator that calls the function through `run`, and supplies the transaction as its first argument."""
 
@@ -249,13 +265,14 @@ class Client(BaseClient[_Connection]):
             @functools.wraps(function)
             def call(*args: P.args, **named: P.kwargs) -> T:
                 return self.run(
-                    lambda tx: function(tx, *args, **named),
+                    bind(function, args, named),
                     retries=retries,
                     label=label,
                     timeout=timeout,
                     long=long,
                     deferred=deferred,
                     detached=detached,
+                    queue=queue,
                 )
 
             return call

@@ -15,6 +15,8 @@ An I/O thread would be safe from signals too, but costs two thread switches for 
 
 from __future__ import annotations
 
+import _thread
+import contextlib
 import itertools
 import math
 import os
@@ -38,6 +40,7 @@ from .wire import ERROR, Frame, Frames, Reader, frame
 _READ_BYTES = 1 << 16
 _WAIT_SECONDS_MAX = 0.05
 _SECTION_SECONDS_MAX = 1.0
+_WATCH_SECONDS = 0.02
 _SEND, _RECEIVE = range(2)
 
 
@@ -139,9 +142,8 @@ class Link:
                 raise Lost(self.lost, sent=False)
             if self._session.cleanups and ask.op is not Op.HELLO:
                 self._queue.extend(self._session.cleanup_frames(self._ids, self._cleanups))
-            self._queue.append(
-                frame(ask.op, request_id, ask.body) + ask.chained_frame(self.features, self._ids, self._abandoned)
-            )
+            data = ask.own_frame(self.features, request_id, until - call.active_at)
+            self._queue.append(data + ask.chained_frame(self.features, self._ids, self._abandoned))
             reply = self._wait(call, until)
             self._leave(request_id, call)
         except BaseException:
@@ -150,10 +152,30 @@ class Link:
             self._leave(request_id, call)
             if call.reply is not None:
                 self._follow_up(call.reply)
+            if ask.queued is not None and self.lost is None:
+                self._start_watch(request_id)
             raise
         if reply.op == ERROR:
             raise read_error(Reader(reply.body))
         return Reader(reply.body)
+
+    def _start_watch(self, request_id: int) -> None:
+        try:
+            _thread.start_new_thread(self._watch, (request_id,))  # `threading` takes locks that an interrupt could leave held.
+        except RuntimeError as error:  # Without a thread, later calls clean up.
+            reraise_interrupt(error)
+
+    def _watch(self, request_id: int) -> None:
+        """Aborts the transaction of an abandoned queued begin, which holds up its queue, even if no other call follows.
+
+        Each ping receives the replies that have arrived, and carries the cleanups for earlier ones.
+        """
+        until, waiting = time.monotonic() + self._reply_timeout, True
+        with contextlib.suppress(SeriatimError):
+            while waiting:
+                waiting = request_id in self._abandoned
+                time.sleep(_WATCH_SECONDS)
+                self.ask(Ask(Op.PING, b""), until)
 
     def _expect_reply(self, call: _Call, idle: bool) -> None:
         """Starts the timeouts of the connection, unless they still run for an earlier request."""

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Mapping, Sequence
 from enum import IntEnum
 from typing import NamedTuple, Optional, Union
@@ -11,6 +12,7 @@ from .errors import Outcome, ProtocolError
 from .interrupts import reraise_interrupt
 from .snapshot import Snapshot
 from .wire import Reader, text, u64, varint
+from .xxh3 import change_id
 
 
 class Op(IntEnum):
@@ -67,6 +69,8 @@ def read_welcome(reader: Reader) -> Welcome:
 
 CHAINED_BEGIN = 1
 """The feature bit of a server that accepts chained begins."""
+QUEUED_BEGIN = 2
+"""The feature bit of a server that accepts queued begins."""
 
 
 def read_features(reader: Reader) -> int:
@@ -143,19 +147,40 @@ class Begin(NamedTuple):
     """Seconds until the transaction expires. None: the server's default. 0: never, for LONG transactions only."""
     label: Optional[str] = None
     """The label that conflicts report, instead of the client's."""
+    queue: Optional[int] = None
+    """The change ID in whose queue the begin waits."""
 
 
 _DEFAULT = Begin()
 
 
-def begin_options(label: Optional[str], timeout: Optional[float], long: bool, deferred: bool, detached: bool) -> Begin:
+def begin_options(
+    label: Optional[str],
+    timeout: Optional[float],
+    long: bool,
+    deferred: bool,
+    detached: bool,
+    queue: Union[bytes, str, int, None] = None,
+) -> Begin:
     """Checks the arguments of a transaction."""
-    if label is None and timeout is None and long is deferred is detached is False:
+    if label is None and timeout is None and queue is None and long is deferred is detached is False:
         return _DEFAULT
     if timeout is not None:
         arguments.milliseconds("timeout", timeout)
     flags = arguments.flag("long", long), arguments.flag("deferred", deferred), arguments.flag("detached", detached)
-    return Begin(*flags, timeout, None if label is None else arguments.label(label))
+    if queue is not None:
+        queue = arguments.unsigned("queue", queue) if isinstance(queue, int) else change_id(queue)
+    return Begin(*flags, timeout, None if label is None else arguments.label(label), queue)
+
+
+_QUEUE_SECONDS_MAX = 5.0
+
+
+def queue(options: Begin, request_seconds: float) -> bytes:
+    """The start of a queued begin. Its wait ends well before the request or the transaction would time out."""
+    assert options.queue is not None
+    seconds = min(_QUEUE_SECONDS_MAX, request_seconds / 2, float(options.timeout or math.inf) / 2)
+    return u64(options.queue) + varint(max(int(seconds * 1000), 0))
 
 
 def begin(options: Begin, base: Optional[Snapshot], count: int = 1) -> bytes:

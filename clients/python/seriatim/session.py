@@ -35,7 +35,7 @@ from .fork import process
 from .interrupts import reraise_interrupt
 from .messages import Batch, Begin, CleanBound, HotId, Op, ServerState, State, Status, Welcome
 from .snapshot import Mismatch, Snapshot, read_snapshot
-from .wire import CHAINED, Reader, frame, text, u64, varint
+from .wire import CHAINED, QUEUED, Reader, frame, text, u64, varint
 
 T = TypeVar("T")
 
@@ -52,6 +52,14 @@ class Ask(NamedTuple):
     """Makes a cleanup request from a reply that arrives after the caller has given up."""
     then: Optional["Ask"] = None
     """A chained begin for the same write, if the server accepts one. Its reply goes to its `late`."""
+    queued: Optional[Begin] = None
+    """The options of a begin that waits in a queue, if the server has queues."""
+
+    def own_frame(self, features: int, request_id: int, seconds: float) -> bytes:
+        """The frame of this request, whose caller waits `seconds` for the reply."""
+        if self.queued is None or not features & messages.QUEUED_BEGIN:
+            return frame(self.op, request_id, self.body)
+        return frame(self.op, request_id, messages.queue(self.queued, seconds) + self.body, QUEUED)
 
     def chained_frame(
         self, features: int, ids: Iterator[int], abandoned: dict[int, Callable[[Reader], Optional[Ask]]]
@@ -110,6 +118,8 @@ class Session:
         self._pointer = 0
         self._csn = 0
         self.server: Optional[Welcome] = None
+        self.features = 0
+        """Those of the latest connection."""
         self.reached_server = False
         self.process = process()
         self.cleanups: deque[Ask] = deque(maxlen=_CLEANUPS_MAX)
@@ -162,7 +172,8 @@ class Session:
         if server.version != messages.VERSION:
             raise ProtocolError(f"the server chose version {server.version}")
         self.server, self._store, self.reached_server = server, server.store, True
-        return messages.read_features(reply)
+        features = self.features = messages.read_features(reply)
+        return features
 
     def known(self) -> tuple[Optional[Snapshot], int, int]:
         """The newest snapshot, pointer and commit number, against which the reply to a request made now is read."""
@@ -170,9 +181,10 @@ class Session:
 
     def begin(self, options: Begin) -> Steps[tuple[int, Snapshot]]:
         """The write pointer of a new transaction, and its snapshot."""
+        queued = None if options.queue is None else options
         for base in (self._base, None):
             pointer_before, csn_before = self._pointer, self._csn
-            reply = yield from self._request_pointers(Ask(Op.BEGIN, messages.begin(options, base), abort_late))
+            reply = yield from self._request_pointers(Ask(Op.BEGIN, messages.begin(options, base), abort_late, queued=queued))
             pointer = self.read_pointers(reply, 1, pointer_before)
             try:
                 return pointer, self.read_snapshot(reply, base, csn_before)

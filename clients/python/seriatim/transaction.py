@@ -17,7 +17,7 @@ from .messages import Begin, Op, State, Status
 from .session import Ask, Session, Steps
 from .snapshot import Snapshot
 from .wire import u64
-from .xxh3 import change_id
+from .xxh3 import adds_id, change_id
 
 Key = Union[bytes, str]
 
@@ -40,6 +40,10 @@ class Changes:
         self._writes: dict[int, Key] = {}
         self._reads: dict[int, Key] = {}
         self._marks: dict[int, Key] = {}
+        self._adds: dict[int, Key] = {}
+        self._checked_adds: dict[int, Key] = {}
+        self._lost: Optional[int] = None
+        """The change ID of the conflict that refused its commit."""
         self._rollbacks: list[Callable[[], Any]] = []
         self.csn: Optional[int] = None
         """The commit number, once it is committed."""
@@ -93,6 +97,22 @@ class Changes:
         """
         self._change(self._marks, key)
 
+    def add(self, key: Key) -> None:
+        """Declares an add to a counter. It conflicts with writes of the key, but not with other adds.
+
+        If the transaction also declares a `read` or a `write` of the key, it conflicts with other adds too.
+        """
+        if self._options.long:
+            raise CommitRefused("a LONG transaction cannot add to a counter, because it has no conflict detection")
+        self._change(self._adds, key)
+
+    def check_adds(self, key: Key) -> None:
+        """Makes the commit fail if another transaction commits an add to the counter meanwhile.
+
+        Call it beside every `write` or `read` of a counter. Without it, a write can lose such an add.
+        """
+        self._change(self._checked_adds, key)
+
     def on_rollback(self, function: Callable[[], Any]) -> None:
         """Registers an undo function. Without a commit they run in reverse order, and together must undo all
         writes.
@@ -109,6 +129,24 @@ class Changes:
             raise RuntimeError("the commit may have been sent: the transaction takes no more changes")
         changes[change_id(key)] = key
 
+    def _reads_and_marks(self) -> tuple[dict[int, Key], dict[int, Key]]:
+        """The declared reads and marks, with those that stand for adds."""
+        if not self._adds and not self._checked_adds:
+            return self._reads, self._marks
+        reads, marks = {**self._adds, **self._reads}, dict(self._marks)
+        for counter, key in self._adds.items():
+            adds = adds_id(counter)
+            marks[adds] = key
+            if counter in self._reads or counter in self._writes:
+                reads[adds] = key
+        reads.update((adds_id(counter), key) for counter, key in self._checked_adds.items())
+        return reads, marks
+
+    def _contends_for(self, change: int) -> bool:
+        """Whether two such transactions conflict over this change ID. Plain adds must not wait for each other."""
+        reads, marks = self._reads_and_marks()
+        return change in self._writes or change in marks and change in reads
+
     def _check_process(self) -> None:
         if self._pointer is not None:
             self._session.check_process()
@@ -122,13 +160,14 @@ class Changes:
         if self._pointer is not None:
             raise RuntimeError("a transaction begins only once")
         self._session = session
-        steps = session.begin(self._options) if self._chain is None else self._chain._begin(session)
+        steps = session.begin(self._options) if self._chain is None else self._chain._begin(session, self._options)
         self._pointer, self._snapshot = yield from steps
 
     def _commit(self) -> Steps[int]:
         # An interrupted record is repeated: a plain commit in its place would drop the writes.
         parts = self._parts if self._in_doubt else None
-        if self._chain is None or parts is not None:
+        # After a queued transaction the next one probably queues too, and could not use a spare.
+        if self._chain is None or parts is not None or self._options.queue is not None:
             return self._decide(parts)
         return self._commit_and_begin(self._chain)
 
@@ -156,7 +195,8 @@ class Changes:
         repeated = self._in_doubt
         if repeated and parts != self._parts:
             raise RuntimeError("the commit may have been sent: it cannot be repeated with other writes")
-        changes = list(self._writes), list(self._reads), list(self._marks)
+        reads, marks = self._reads_and_marks()
+        changes = list(self._writes), list(reads), list(marks)
         self._parts = parts
         self._in_doubt = True
         try:
@@ -175,7 +215,8 @@ class Changes:
             self._refused = not isinstance(error, (CommitRefused, Unavailable))
             self._in_doubt = False
             if isinstance(error, Conflict):
-                error.key = self._writes.get(error.change_id, self._reads.get(error.change_id))
+                error.key = self._writes.get(error.change_id, reads.get(error.change_id, marks.get(error.change_id)))
+                self._lost = error.change_id
             raise
         self._committed = True
         self._ended = True

@@ -11,6 +11,7 @@ _HEADER = Struct("<IBBHQ")
 BODY_BYTES_MAX = 16 << 20
 ERROR = 0xFF
 CHAINED = 2
+QUEUED = 4
 _MORE = 1
 _u16, _u32, _u64 = Struct("<H"), Struct("<I"), Struct("<Q")
 

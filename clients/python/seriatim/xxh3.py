@@ -154,3 +154,8 @@ except ImportError:
 def change_id(key: Union[bytes, bytearray, memoryview, str]) -> int:
     """The 64-bit hash that represents a key in a change set. A str is hashed as UTF-8."""
     return _fastest(key.encode() if type(key) is str and key.isascii() else arguments.key(key))
+
+
+def adds_id(change: int) -> int:
+    """The change ID that stands for the adds to the counter with this change ID."""
+    return _fastest(change.to_bytes(8, "little") + b"+")

@@ -1,0 +1,298 @@
+"""Queued begins against a real server, and how `run` chooses a queue."""
+
+import asyncio
+import functools
+import socket
+import time
+import unittest
+from concurrent.futures import ThreadPoolExecutor
+from typing import Any, Callable, Optional
+from unittest import mock
+
+import seriatim
+from seriatim import aio, hot_keys, link, messages, session
+from seriatim.messages import Op
+from seriatim.wire import QUEUED, Reader
+from seriatim.xxh3 import adds_id, change_id
+
+from .server import Server
+from .test_server import Versions, add
+
+K = change_id("k")
+CALLERS, COMMITS_EACH = 16, 20
+
+
+class WithQueues(unittest.TestCase):
+    def setUp(self) -> None:
+        self.server = Server("--dev")
+        self.addCleanup(self.server.close)
+        self.other = self.connect(label="other")
+        self.client = self.connect()
+        self.begins: list[Optional[tuple[int, int]]] = []
+        """The change ID and the waiting time of each queued begin, and None for a plain one. Those of `other` are left out."""
+        own_frame = session.Ask.own_frame
+
+        def record(ask: session.Ask, *arguments: Any) -> bytes:
+            data = own_frame(ask, *arguments)
+            if ask.op is Op.BEGIN and not data.endswith(b"other"):
+                body = Reader(data[16:])
+                self.begins.append((body.u64(), body.varint()) if data[5] == QUEUED else None)
+            return data
+
+        self.patch(session.Ask, "own_frame", record)
+
+    def patch(self, *arguments: Any, **options: Any) -> Any:
+        patch = mock.patch.object(*arguments, **options)
+        self.addCleanup(patch.stop)
+        return patch.start()
+
+    def connect(self, **options: Any) -> seriatim.Client:
+        client = seriatim.connect(self.server.address, **options)
+        self.addCleanup(client.close)
+        return client
+
+    def queues(self) -> list[Optional[int]]:
+        """The queues of the begins since the last call."""
+        begins, self.begins = self.begins, []
+        return [begin and begin[0] for begin in begins]
+
+    def ended(self, count: int) -> tuple[int, int]:
+        """Waits until `count` transactions have ended, and returns how many are open and invalid."""
+        until = time.monotonic() + 10
+        while (numbers := self.other.state().numbers)["outcomes"] < count:
+            self.assertLess(time.monotonic(), until, numbers)
+        return numbers["open"], numbers["invalid"]
+
+
+class Begins(WithQueues):
+    def test_begin_waits_for_an_open_predecessor(self) -> None:
+        start = time.monotonic()
+        with self.client.transaction(queue="k"), self.client.transaction(queue=K):
+            self.assertGreater(time.monotonic() - start, 0.2)
+        self.assertEqual(self.queues(), [K, K])
+
+    def test_tasks_begin_in_order_and_see_each_other(self) -> None:
+        store = Versions()
+
+        async def turn(client: aio.Client) -> int:
+            async with client.transaction(queue="sum") as tx:
+                add(store, tx)
+                return store.get(tx, "sum")
+
+        async def main() -> list[int]:
+            async with aio.connect(self.server.address) as client:
+                return await asyncio.gather(*(turn(client) for _ in range(4)))
+
+        self.assertEqual(asyncio.run(main()), [1, 2, 3, 4])
+
+    def test_wait_is_at_most_half_of_each_timeout(self) -> None:
+        patient = {"timeout": 60, "reply_timeout": 60}
+
+        async def begin(client_options: Any, options: Any) -> None:
+            async with aio.connect(self.server.address, **client_options) as client, client.transaction(queue="k", **options):
+                pass
+
+        for client_options, options, wait_ms in (
+            (patient, {}, 5000),
+            (patient, {"long": True, "timeout": 0}, 5000),
+            (patient, {"timeout": 8}, 4000),
+            ({"timeout": 6, "reply_timeout": 60}, {}, 3000),
+            ({}, {}, 2500),
+        ):
+            with self.connect(**client_options).transaction(queue="k", **options):
+                pass
+            asyncio.run(begin(client_options, options))
+            for _, sent in self.begins[-2:]:
+                self.assertIn(sent, range(wait_ms - 400, wait_ms + 1))
+
+    def test_server_without_queues_gets_a_plain_begin(self) -> None:
+        self.patch(messages, "read_features", return_value=messages.CHAINED_BEGIN)
+        with self.connect().transaction(queue="k") as tx:
+            tx.write("k")
+        self.assertEqual((self.queues(), tx.csn), ([None], 1))
+
+    def test_wrong_queue_is_refused(self) -> None:
+        for queue in (-1, 2**64):
+            self.assertRaises(seriatim.InvalidArgument, self.client.transaction, queue=queue)
+        for queue in (True, 1.0, ["k"]):
+            self.assertRaises(seriatim.WrongType, self.client.transaction, queue=queue)
+
+
+class AbandonedWaits(WithQueues):
+    def test_interrupted_wait_is_aborted_without_a_later_call(self) -> None:
+        ready, errors = link._ready, [KeyboardInterrupt]
+
+        def interrupt(*arguments: Any, **events: bool) -> bool:
+            if errors:
+                raise errors.pop()
+            return ready(*arguments, **events)
+
+        with self.other.transaction(queue="k"), mock.patch.object(link, "_ready", interrupt):
+            self.assertRaises(KeyboardInterrupt, self.client.transaction(queue="k").__enter__)
+        self.assertEqual(self.ended(2), (0, 0))
+
+    def test_late_reply_is_aborted_without_a_later_call(self) -> None:
+        client = self.connect()
+        client._timeout = 0.05
+        self.patch(messages, "queue", return_value=messages.queue(messages.Begin(queue=K), 10))  # As if the server were slow.
+        with self.other.transaction(queue="k"):
+            self.assertRaises(TimeoutError, client.transaction(queue="k").__enter__)
+        self.assertEqual(self.ended(2), (0, 0))
+
+    def test_cancelled_wait_is_aborted_without_a_later_call(self) -> None:
+        async def main() -> None:
+            async with aio.connect(self.server.address) as client:
+                async with client.transaction(queue="k"):
+                    waiter = asyncio.ensure_future(client.transaction(queue="k").__aenter__())
+                    await asyncio.sleep(0)  # It sends its begin.
+                    waiter.cancel()
+                self.assertEqual(await asyncio.to_thread(self.ended, 2), (0, 0))
+
+        asyncio.run(main())
+
+    def test_lost_connection_joins_the_queue_again(self) -> None:
+        ready, doomed = link._ready, [self.client._local()[1].link._socket]
+
+        def disconnect(*arguments: Any, **events: bool) -> bool:
+            if doomed:
+                doomed.pop().shutdown(socket.SHUT_RDWR)
+            return ready(*arguments, **events)
+
+        self.other.transaction(queue="k", label="other").__enter__()
+        with mock.patch.object(link, "_ready", disconnect), self.client.transaction(queue="k"):
+            pass
+        self.assertEqual((self.queues(), self.ended(1)), ([K, K], (1, 0)))  # Only the predecessor is open.
+
+    def test_task_joins_again_after_a_lost_connection(self) -> None:
+        async def main() -> None:
+            async with aio.connect(self.server.address) as client:
+                self.other.transaction(queue="k", label="other").__enter__()
+                waiter = asyncio.ensure_future(client.transaction(queue="k").__aenter__())
+                await asyncio.sleep(0)  # It sends its begin.
+                await client.ping()
+                client._link.disconnect()
+                await (await waiter).commit()
+
+        asyncio.run(main())
+        self.assertEqual((self.queues(), self.ended(1)), ([K, K], (1, 0)))
+
+
+class Runs(WithQueues):
+    def setUp(self) -> None:
+        super().setUp()
+        self.losses = 0
+        self.jitter = self.patch(hot_keys, "jitter", return_value=0.0)
+
+    def change(self, tx: Any, calls: str = "write", key: str = "k") -> None:
+        """Makes these calls for the key. The next `losses` attempts lose to a transaction that does the same."""
+        if self.losses:
+            self.losses -= 1
+            self.other.run(lambda other: [getattr(other, call)(key) for call in calls.split()], label="other")
+        for call in calls.split():
+            getattr(tx, call)(key)
+
+    def make_hot(self, run: Callable[[], object], queue: int = K) -> None:
+        self.losses = 1
+        for _ in range(3):
+            run()
+        self.assertEqual(self.queues(), [None, queue, None, queue])
+
+    def test_only_a_queued_attempt_pauses_after_a_conflict(self) -> None:
+        self.losses = 2
+        self.client.run(self.change)
+        self.assertEqual((self.queues(), self.jitter.call_args_list), ([None, K, K], [mock.call(0.004)]))
+
+    def test_given_queue_is_used_for_every_attempt(self) -> None:
+        self.losses = 1
+        self.client.transactional(queue=7)(self.change)()
+        self.assertEqual((self.queues(), self.jitter.call_count), ([7, 7], 1))
+
+    def test_every_attempt_pauses_without_queues(self) -> None:
+        self.patch(messages, "read_features", return_value=0)
+        self.losses = 2
+        self.connect().run(self.change)
+        self.assertEqual((self.queues(), self.jitter.call_count), ([None] * 3, 2))
+
+    def test_function_queues_while_it_changes_the_key(self) -> None:
+        def run(key: str = "k") -> None:
+            self.client.run(lambda tx: self.change(tx, key=key))
+
+        self.make_hot(run)
+        self.client.run(lambda tx: self.change(tx))
+        for key in "kjkk":
+            run(key)
+        self.assertEqual(self.queues(), [None, K, K, None, None])
+
+    def test_adds_queue_only_if_they_read_the_counter(self) -> None:
+        self.make_hot(lambda: self.client.run(functools.partial(self.change, calls="read add")), adds_id(K))
+        for _ in range(2):
+            self.client.run(functools.partial(self.change, calls="add"))
+        self.assertEqual(self.queues(), [adds_id(K), None])
+
+    def test_decorated_functions_have_their_own_hot_keys(self) -> None:
+        first = self.client.transactional()(lambda tx: self.change(tx))
+        second = self.client.transactional()(lambda tx: tx.write("j"))
+        self.make_hot(first)
+        second()
+        first()
+        self.assertEqual(self.queues(), [None, K])
+
+    def test_conflict_of_another_transaction_names_no_queue(self) -> None:
+        def nested(tx: Any) -> None:
+            with self.other.transaction(label="other") as inner:
+                self.change(inner)
+
+        self.losses = 1
+        self.client.run(nested)
+        self.assertEqual(self.queues(), [None, None])
+
+    def test_chain_queues_and_leaves_nothing_open(self) -> None:
+        self.losses = 1
+        with self.client.chain() as chain:
+            for _ in range(4):
+                chain.run(self.change)
+        self.assertEqual(self.queues(), [None, K, None, K, K])
+        self.assertEqual(self.ended(8), (0, 0))  # Five commits, the loser, and two spares.
+
+    def test_memory_for_hot_keys_is_bounded(self) -> None:
+        self.patch(hot_keys, "_FUNCTIONS_MAX", 2)
+        for function in (self.change, lambda tx: self.change(tx), lambda tx: self.change(tx, "write")):
+            self.losses = 1
+            self.client.run(function)
+            self.assertIn(len(self.client._hot_keys), (1, 2))
+
+
+class Contention(WithQueues):
+    def assert_few_attempts(self, store: Versions) -> None:
+        commits, attempts = CALLERS * COMMITS_EACH, len(self.begins)
+        self.assertEqual(self.other.run(lambda tx: store.get(tx, "sum")), commits)
+        self.assertLess(attempts, 1.25 * commits)
+
+    def test_threads_need_about_one_attempt_for_each_commit(self) -> None:
+        store = Versions()
+
+        def increment(tx: seriatim.Transaction) -> None:
+            add(store, tx)
+            self.client.ping()  # As a round trip to a store, it lets the other threads run.
+
+        with ThreadPoolExecutor(CALLERS) as pool:
+            list(pool.map(self.client.run, [increment] * CALLERS * COMMITS_EACH))
+        self.assert_few_attempts(store)
+
+    def test_tasks_need_about_one_attempt_for_each_commit(self) -> None:
+        store, client = Versions(), aio.connect(self.server.address)
+
+        @client.transactional()
+        async def increment(tx: aio.Transaction) -> None:
+            add(store, tx)
+
+        async def work() -> None:
+            for _ in range(COMMITS_EACH):
+                await increment()
+
+        async def main() -> None:
+            async with client:
+                await asyncio.gather(*(work() for _ in range(CALLERS)))
+
+        asyncio.run(main())
+        self.assert_few_attempts(store)
