@@ -178,6 +178,11 @@ mod tests {
     }
 
     #[test]
+    fn id_of_adds_is_that_of_the_protocol() {
+        assert_eq!(ChangeId::of(b"a").adds(), ChangeId(0xfd15_8021_ad6f_d4b7));
+    }
+
+    #[test]
     fn a_change_id_is_xxh3_64_of_the_key() {
         // Reference values of XXH3_64bits with seed 0.
         assert_eq!(ChangeId::of(b""), ChangeId(0x2d06_8005_38d3_94c2));

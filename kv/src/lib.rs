@@ -114,6 +114,8 @@ mod pages {
     struct Rust;
     #[doc = include_str!("../../docs/batches.md")]
     struct Batches;
+    #[doc = include_str!("../../docs/hot-keys.md")]
+    struct HotKeys;
     #[doc = include_str!("../../docs/migrating.md")]
     struct Migrating;
 }

@@ -9,7 +9,7 @@ from seriatim import errors, messages
 from seriatim.messages import Begin, HotId, Op, State, Status
 from seriatim.snapshot import Mismatch, Snapshot, read_snapshot
 from seriatim.wire import Frames, Reader, frame, text, u64, varint
-from seriatim.xxh3 import change_id
+from seriatim.xxh3 import adds_id, change_id
 
 PAGE = (Path(__file__).parents[3] / "wire/PROTOCOL.md").read_text()
 EXAMPLES = {
@@ -133,8 +133,9 @@ class Page(unittest.TestCase):
         content += varint(1 << 2 | 1) + bytes((998 - 768, 0))  # In progress: its chunk is that of the read pointer.
         content += varint(2) + varint((1 + 5) << 2 | 1) + bytes((5, 0))  # Invalid: three chunks before.
         content += b"\x01" + varint(10) + varint(10)
-        snapshot._changed(Reader(content + u64(int(hashes[2], 16))))
+        snapshot._changed(Reader(content + u64(int(hashes[3], 16))))
         self.assertEqual([f"{change_id(key):016x}" for key in ("a", "")], hashes[:2])
+        self.assertEqual(f"{adds_id(change_id('a')):016x}", hashes[2])
         self.assertEqual([at for at in (5, 9, 10, 19, 20, 998, 1000, 1001) if snapshot.is_visible(at)], [9, 20, 1000])
 
 
