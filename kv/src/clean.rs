@@ -58,8 +58,8 @@ pub(crate) fn clean(
     let bounds = coordinator.clean_bound().map_err(Error::Transport)?;
     let snapshot = coordinator.snapshot().map_err(Error::Transport)?;
 
-    let mut pass =
-        Pass { store, snapshot: &snapshot, expiring, cleaned: Cleaned { bounds, ..Cleaned::default() }, folded: None };
+    let cleaned = Cleaned { bounds, ..Cleaned::default() };
+    let mut pass = Pass { store, snapshot: &snapshot, expiring, cleaned, folded: None, must_flush: false };
     let mut next = Some(Vec::new());
     while let Some(start) = next {
         next = pass.clean_page(&start)?;
@@ -76,6 +76,8 @@ struct Pass<'a> {
     cleaned: Cleaned,
     /// The row of the last counter that was folded, and the pointer up to which its adds are obsolete.
     folded: Option<(Vec<u8>, WritePointer)>,
+    /// A version to remove lies below what may be another pass's fold. Unlike a commit, that need not be durable yet.
+    must_flush: bool,
 }
 
 impl Pass<'_> {
@@ -98,14 +100,19 @@ impl Pass<'_> {
                 }
                 continue;
             }
-            let (mut versions, mut is_covered) = (row.versions, false);
+            let (mut versions, mut is_covered, mut may_be_folded) = (row.versions, false, false);
             let table = self.expiring.iter().find(|table| table.holds(&row.row));
             let oldest_unexpired = table.map_or(WritePointer(0), |table| table.oldest_unexpired(visible));
             loop {
                 for version in &versions.newest {
                     match self.classify(version, oldest_unexpired, &mut is_covered) {
-                        Verdict::Keep => {}
-                        Verdict::Remove => removals.push((row.row.clone(), version.pointer)),
+                        Verdict::Keep => {
+                            may_be_folded = version.value.as_ref().is_some_and(|value| value.len() == size_of::<i64>())
+                        }
+                        Verdict::Remove => {
+                            self.must_flush |= is_covered && may_be_folded;
+                            removals.push((row.row.clone(), version.pointer));
+                        }
                         Verdict::RemoveLast => tombstones.push((row.row.clone(), version.pointer)),
                     }
                 }
@@ -142,7 +149,10 @@ impl Pass<'_> {
         Ok(true)
     }
 
-    fn remove(&self, versions: &mut Vec<(Vec<u8>, WritePointer)>) -> Result<(), StoreError> {
+    fn remove(&mut self, versions: &mut Vec<(Vec<u8>, WritePointer)>) -> Result<(), StoreError> {
+        if std::mem::take(&mut self.must_flush) {
+            self.store.flush()?;
+        }
         let all: Vec<RowVersion<'_>> = versions.iter().map(|(row, version)| (&row[..], *version)).collect();
         self.store.remove_all(&all)?;
         versions.clear();

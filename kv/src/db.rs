@@ -193,9 +193,9 @@ impl Db {
     }
 
     /// Collects garbage in one pass: versions of invalid transactions that can no longer write, and old versions and
-    /// tombstones that no reader needs. It also folds the [adds](Tx::add) that all readers see into one version. The pass reads every version once, while transactions and views continue. It
-    /// registers the store as `name` and reports its progress. The sequencer then forgets an invalid transaction only
-    /// when every registered store has cleaned it.
+    /// tombstones that no reader needs. It also folds the [adds](Tx::add) that all readers see into one version. The pass
+    /// reads every version once, while transactions and views continue. It registers the store as `name` and reports its
+    /// progress. The sequencer then forgets an invalid transaction only when every registered store has cleaned it.
     ///
     /// All clients must use the same name for a store. If the sequencer has other stores, clean a new store once right
     /// away: until it is registered, the sequencer does not wait for it. The report relies on

@@ -77,11 +77,19 @@ impl Reader<'_> {
         Ok(found.and_then(|Version { pointer, value }| Some(entry(value?, Some(pointer)))))
     }
 
-    /// The newest visible version of a row up to a pointer.
+    /// The newest visible version of a row up to a pointer. It comes from one call to the store, since a fold may put a version
+    /// above the place where a second call would go on, and remove the one below.
     pub fn newest_version(&self, row: &[u8], at_most: WritePointer) -> Result<Option<Version>, Error> {
-        let versions = self.store.versions(row, at_most, VERSIONS_FIRST)?;
-        self.lifetime.check()?;
-        self.choose(row, versions, WritePointer(0))
+        let mut limit = VERSIONS_FIRST;
+        loop {
+            let versions = self.store.versions(row, at_most, limit)?;
+            self.lifetime.check()?;
+            let has_visible = versions.newest.iter().any(|version| self.snapshot.is_visible(version.pointer));
+            if has_visible || !versions.more || versions.newest.len() < limit {
+                return self.choose(row, versions, WritePointer(0));
+            }
+            limit = VERSIONS_MORE.max(2 * limit);
+        }
     }
 
     fn oldest_unexpired(&self, table: &Table) -> WritePointer {

@@ -1,10 +1,12 @@
-//! Distributes rows over one or more stores by their hash.
+//! Distributes rows over one or more stores by their hash. The adds of a counter lie with its row, so that a fold stays
+//! within one store.
 
 use std::cmp::Ordering;
 use std::convert::Infallible;
 
 use seriatim_core::{ChangeId, StoreName, WritePointer};
 
+use crate::counter::rows::{all_of, key_row};
 use crate::store::{AnyStore, DynStore, Page, PageLimits, RowVersion, StoreError, Versions, Write};
 
 /// The placeholder name of an unnamed store.
@@ -52,7 +54,7 @@ impl Shards {
     fn place(&self, row: &[u8]) -> usize {
         match self.0.len() {
             1 => 0,
-            count => (ChangeId::of(row).0 % count as u64) as usize,
+            count => (ChangeId::of(key_row(row).as_deref().unwrap_or(row)).0 % count as u64) as usize,
         }
     }
 
@@ -106,6 +108,9 @@ impl DynStore for Shards {
     fn scan(&self, start: &[u8], end: &[u8], at_most: WritePointer, limits: PageLimits) -> Result<Page, StoreError> {
         if let [(_, store)] = &self.0[..] {
             return store.0.scan(start, end, at_most, limits);
+        }
+        if let Some(counter) = key_row(start).filter(|counter| end <= &all_of(counter).end[..]) {
+            return self.of(&counter).1.scan(start, end, at_most, limits);
         }
         let (mut page, mut next) = (Page::default(), None);
         for (_, store) in &self.0 {

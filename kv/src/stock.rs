@@ -40,7 +40,7 @@ impl Stock {
         Stock { table: table.clone(), key: key.to_vec(), shares }
     }
 
-    /// Spreads `amount` over the shares. This never makes the transaction conflict.
+    /// Spreads `amount` over the shares. This reads nothing, so a concurrent take does not make it lose.
     ///
     /// # Errors
     /// As for [`Tx::add`].

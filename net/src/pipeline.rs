@@ -208,6 +208,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             self.sliced_due_in(),
             self.workers_due_in(),
             self.handler.images_due_in(),
+            self.handler.queues.due_in(self.now.monotonic),
             (self.handler.group_commit.has_backlog || self.has_more_orphans).then_some(Duration::ZERO),
         ];
         let due = due.into_iter().flatten().fold(TURN_MAX, Duration::min);

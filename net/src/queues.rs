@@ -58,6 +58,14 @@ impl<W> Queues<W> {
         self.all.is_empty()
     }
 
+    /// The time until a waiter may begin without any publication.
+    pub fn due_in(&self, now: Duration) -> Option<Duration> {
+        let waited_for = self.all.values().filter(|queue| !queue.waiters.is_empty());
+        // A lease that is over waits for the disk.
+        let times = waited_for.flat_map(|queue| [queue.lease_until, queue.first_overdue_at]);
+        times.filter(|at| *at > now).min().map(|at| at - now)
+    }
+
     /// Queues a waiter for at most `wait` and returns true, or passes it to `begin` now. That returns its transaction, if
     /// one began.
     pub fn join(
@@ -125,5 +133,19 @@ impl<W> Queues<W> {
             true
         });
         counts.waiting.set(self.waiters as u64);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn timer_is_the_next_end_of_a_lease_or_a_wait() {
+        let (mut queues, ms) = (Queues::default(), Duration::from_millis);
+        queues.join(ChangeId(1), (), (ms(0), ms(10)), |()| Some(WritePointer(1)));
+        assert_eq!(queues.due_in(ms(0)), None);
+        queues.join(ChangeId(1), (), (ms(0), ms(400)), |()| None);
+        assert_eq!([ms(50), ms(300)].map(|now| queues.due_in(now)), [Some(ms(200)), Some(ms(100))]);
     }
 }

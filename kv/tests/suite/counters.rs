@@ -1,13 +1,13 @@
 //! Counters on every store: conflicts, folds and totals. `counter_model.rs` interleaves them at random.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use seriatim_kv::testing::{Intercepted, Interceptor, StoreCall};
 use seriatim_kv::{Db, Error, Isolation, MemoryStore, RunOptions, Stock, Store, StoreError, StoreName, Table, Tx};
 
-use crate::support::{Harness, Op, Sequencer, once};
+use crate::support::{Harness, Op, Sequencer, hooked, once};
 
 crate::on_every_store!(
     only_adds_pass_each_other,
@@ -228,4 +228,58 @@ fn stock_sells_every_piece_and_none_twice() {
     }
     assert_eq!((sold, db.run(|tx| stock.count(tx)).unwrap()), (21, 0));
     assert!(!db.run(|tx| stock.take(tx, 1)).unwrap());
+}
+
+#[test]
+fn counter_is_read_and_cleaned_within_its_shard() {
+    let (shards, sequencer) = ([(); 3].map(|()| Arc::new(hooked(MemoryStore::new()))), Arc::new(Sequencer::default()));
+    let names = ["a", "b", "c"].map(|name| StoreName::new(name).unwrap());
+    let db = Db::sharded(names.into_iter().zip(shards.iter().cloned()), sequencer.clone());
+    (0..20).for_each(|_| add(&db, b"n", 1));
+    let (used, unused): (Vec<_>, Vec<_>) = shards.iter().partition(|shard| !shard.take_ops().is_empty());
+    assert_eq!(used.len(), 1);
+    assert_eq!(clean(&Db::new(used[0].clone(), sequencer)).unwrap().outdated, 20);
+    unused.iter().for_each(|shard| shard.fail_reads(true));
+    assert_eq!(now(&db), 20);
+}
+
+#[test]
+fn old_value_stays_until_the_fold_above_it_is_durable() {
+    let harness = Harness::new(MemoryStore::new());
+    harness.db.run(|tx| put(tx, 5)).unwrap();
+    add(&harness.db, b"n", 1);
+    for _ in 0..2 {
+        harness.store.fail_from(Op::Flush, 1, false);
+        assert!(clean(&harness.db).is_err());
+        assert_eq!((now(&harness.db), harness.versions()), (6, 3));
+    }
+}
+
+/// Cleans twice before the third call to the store.
+#[derive(Default)]
+struct CleansMidway(Mutex<Option<Db>>, AtomicUsize);
+
+impl Interceptor for CleansMidway {
+    fn intercept<T>(&self, _: StoreCall, forward: impl FnOnce() -> Result<T, StoreError>) -> Result<T, StoreError> {
+        if let Some(db) = self.0.lock().unwrap().as_ref().filter(|_| self.1.fetch_add(1, Ordering::Relaxed) == 2) {
+            (0..2).for_each(|_| _ = clean(db).unwrap());
+        }
+        forward()
+    }
+}
+
+#[test]
+fn fold_between_two_pages_of_versions_loses_nothing() {
+    let Harness { db, store, sequencer } = Harness::new(MemoryStore::new());
+    db.run(|tx| put(tx, 100)).unwrap();
+    for _ in 0..4 {
+        store.leave_versions_from(2);
+        assert!(db.run_with(once(), |tx| put(tx, 0).and_then(|()| tx.put(&Table::new("u"), b"", b""))).is_err());
+        store.unhook();
+    }
+    add(&db, b"n", 1);
+    let midway = Arc::new(Intercepted::<_, CleansMidway>::new(store, CleansMidway::default()));
+    *midway.0.lock().unwrap() = Some(db);
+    assert_eq!(now(&Db::new(midway.clone(), sequencer)), 101);
+    assert_eq!(midway.1.load(Ordering::Relaxed), 3);
 }

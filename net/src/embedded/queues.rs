@@ -8,7 +8,7 @@ use std::sync::mpsc::{self, SyncSender};
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-use seriatim_core::{BeginError, BeginOptions, Begun, ChangeId, LabelId, Owner, WritePointer};
+use seriatim_core::{BeginError, BeginOptions, Begun, ChangeId, LabelId, Owner, Status, WritePointer};
 
 use super::log_writer::LogWriter;
 use super::{Embedded, EmbeddedError, Shared};
@@ -61,8 +61,14 @@ impl Embedded {
         shared.queues.is_used.store(true, Ordering::Relaxed);
         queues.join(id, Waiter { options: *options, owner, begun }, times, |waiter| shared.begin_waiter(waiter));
         drop(queues);
+        let begun = received.recv_timeout(times.1).or_else(|_| {
+            // The log writer may be waiting for a stalled disk.
+            let (now, counts) = (shared.started.0.elapsed(), &shared.queues.counts);
+            shared.queues.lock().advance(now, counts, |_| Status::Deciding, |waiter| shared.begin_waiter(waiter));
+            received.recv()
+        });
         // An ordinary begin reports what went wrong.
-        received.recv().or_else(|_| self.begin_for(options, 1, owner))
+        begun.or_else(|_| self.begin_for(options, 1, owner))
     }
 }
 
