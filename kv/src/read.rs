@@ -124,6 +124,7 @@ impl Reader<'_> {
 /// The entries of a range of keys, ascending, read page by page. After an error it ends.
 pub struct Scan<'a>(Option<Entries<'a>>);
 
+#[expect(clippy::large_enum_variant, reason = "the common scan takes no allocation")]
 enum Entries<'a> {
     Plain(RowScan<'a>),
     Counters(Box<CounterScan<'a>>),

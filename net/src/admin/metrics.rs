@@ -276,6 +276,7 @@ mod tests {
             rejections: Arc::default(),
             dropped_log_lines: || 0,
             tephra: None,
+            queues: Arc::default(),
             started_s: 0,
         };
         let mut registry = Registry::with_prefix("seriatim");
