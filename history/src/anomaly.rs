@@ -15,7 +15,7 @@ pub enum Kind {
     /// A transaction's own numbers contradict each other: its write pointer is not above its read pointer, or its
     /// commit number not above its snapshot's.
     BadNumbers,
-    /// A version was read that no row has written.
+    /// A version was read that no row has written, or a counter's value that is not the sum in the snapshot.
     UnwrittenRead,
     /// A version of a transaction that did not commit was read (G1a).
     AbortedRead,
@@ -26,6 +26,7 @@ pub enum Kind {
     /// A read returned an older version than the newest in its snapshot (G-SIb).
     StaleRead,
     /// Two concurrent transactions both committed a write to the same key, which violates first-committer-wins.
+    /// For a counter, only an add without a read may miss another add.
     BothCommitted,
     /// Of two versions of a key the one committed later has the smaller write pointer.
     PointerOrder,

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use rustc_hash::{FxHashMap, FxHashSet};
 
+use crate::counter_row::{CounterRow, CounterUse};
 use crate::row::{Interval, Isolation, Outcome, Row, SnapshotPoint};
 
 /// Limit for each of these in one history: transactions, distinct keys, reads and written keys.
@@ -20,6 +21,7 @@ pub struct History {
     reads: Vec<Access>,
     writes: Vec<Write>,
     overwrites: Vec<Replaced>,
+    counters: Vec<Counted>,
     keys: Vec<Arc<str>>,
     numbers: FxHashMap<Arc<str>, u32>,
     by_pointer: FxHashMap<u64, u32>,
@@ -59,6 +61,12 @@ pub enum RowError {
     /// A key in `overwrites` is neither written nor deleted by the row.
     #[error("key {key:?} is in `overwrites` but not in `writes` or `deletes`")]
     OverwriteWithoutWrite {
+        /// The key.
+        key: String,
+    },
+    /// A key has more than one entry in `counters`.
+    #[error("key {key:?} is in `counters` more than once")]
+    RepeatedCounter {
         /// The key.
         key: String,
     },
@@ -103,6 +111,16 @@ pub(crate) struct Replaced {
     pub pointer: u64,
 }
 
+/// A [`CounterUse`] of the transaction `by`.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Counted {
+    pub by: u32,
+    pub key: u32,
+    pub read: Option<i64>,
+    pub set: Option<i64>,
+    pub add: Option<i64>,
+}
+
 /// All writes of one transaction to one key.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Write {
@@ -133,8 +151,20 @@ impl History {
     /// # Errors
     /// If the row contradicts itself or exceeds [`COUNT_MAX`]. The history is then unchanged.
     pub fn push(&mut self, row: Row) -> Result<(), RowError> {
-        self.validate(&row)?;
+        self.push_with_counters(row.into())
+    }
+
+    /// Like [`History::push`], for a transaction that may have used counters.
+    ///
+    /// # Errors
+    /// As for [`History::push`].
+    pub fn push_with_counters(&mut self, CounterRow { row, counters }: CounterRow) -> Result<(), RowError> {
+        self.validate(&row, &counters)?;
         let number = self.transactions.len() as u32;
+        for CounterUse { key, read, set, add } in counters {
+            let key = self.number(key);
+            self.counters.push(Counted { by: number, key, read, set, add });
+        }
         let reads = self.reads.len() as u32;
         for read in row.reads {
             let key = self.number(read.key);
@@ -171,9 +201,14 @@ impl History {
         Ok(())
     }
 
-    fn validate(&self, row: &Row) -> Result<(), RowError> {
-        if row.tx.is_none() && !(row.writes.is_empty() && row.deletes.is_empty()) {
+    fn validate(&self, row: &Row, counters: &[CounterUse]) -> Result<(), RowError> {
+        let changes_counter = counters.iter().any(|used| used.set.or(used.add).is_some());
+        if row.tx.is_none() && (changes_counter || !row.writes.is_empty() || !row.deletes.is_empty()) {
             return Err(RowError::WriterWithoutPointer);
+        }
+        let mut seen = FxHashSet::default();
+        if let Some(used) = counters.iter().find(|used| !seen.insert(&used.key)) {
+            return Err(RowError::RepeatedCounter { key: used.key.clone() });
         }
         if let (Some(csn), true) = (row.csn, row.outcome != Outcome::Committed) {
             return Err(RowError::NumberWithoutCommit { csn });
@@ -202,7 +237,7 @@ impl History {
         }
         let counts = [
             ("transactions", self.transactions.len() + 1),
-            ("keys", self.keys.len() + row.reads.len() + row.writes.len() + row.deletes.len()),
+            ("keys", self.keys.len() + counters.len() + row.reads.len() + row.writes.len() + row.deletes.len()),
             ("reads", self.reads.len() + row.reads.len()),
             ("written keys", self.writes.len() + row.writes.len() + row.deletes.len()),
         ];
@@ -262,6 +297,10 @@ impl History {
     pub(crate) fn read_range(&self, number: u32) -> Range<usize> {
         let reads = &self.transaction(number).reads;
         reads.start as usize..reads.end as usize
+    }
+
+    pub(crate) fn counters(&self) -> &[Counted] {
+        &self.counters
     }
 
     pub(crate) fn overwrites(&self) -> &[Replaced] {

@@ -8,6 +8,7 @@
 //!                                  ├──▶ reads       each version read was written and committed
 //!                                  ├──▶ snapshots   each read matches its snapshot; first committer wins
 //!                                  ├──▶ real_time   numbers agree with the order of replies and requests
+//!                                  ├──▶ counters    adds pass only each other; each read is its snapshot's sum
 //!                                  └──▶ cycles      the dependency graph has no forbidden cycle
 //!                                            └──▶ Report
 //! ```
@@ -41,6 +42,8 @@
 #![forbid(unsafe_code)]
 
 mod anomaly;
+mod counter_row;
+mod counters;
 mod cycles;
 mod findings;
 mod graph;
@@ -55,6 +58,7 @@ mod snapshots;
 mod versions;
 
 pub use anomaly::{Anomaly, Kind, Member};
+pub use counter_row::{CounterRow, CounterUse};
 pub use history::{COUNT_MAX, History, RowError};
 pub use reader::{LINE_BYTES_MAX, ReadError};
 pub use report::{Order, Report};

@@ -52,6 +52,20 @@ pub(crate) fn optional<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Opt
     Ok(Option::<Number>::deserialize(deserializer)?.map(|number| number.0))
 }
 
+pub(crate) fn signed<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<i64>, D::Error> {
+    #[derive(serde::Deserialize)]
+    #[serde(untagged, expecting = "expected a signed 64-bit number, or its digits as a string")]
+    enum Signed {
+        Number(i64),
+        Text(String),
+    }
+    let number = |signed| match signed {
+        Signed::Number(number) => Ok(number),
+        Signed::Text(text) => text.parse().map_err(D::Error::custom),
+    };
+    Option::deserialize(deserializer)?.map(number).transpose()
+}
+
 #[cfg(test)]
 mod tests {
     use crate::Row;

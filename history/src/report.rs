@@ -10,7 +10,7 @@ use crate::findings::Findings;
 use crate::history::History;
 use crate::row::Outcome;
 use crate::versions::Versions;
-use crate::{cycles, reads, real_time, snapshots};
+use crate::{counters, cycles, reads, real_time, snapshots};
 
 /// The result of a check. The field names are stable JSON keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -67,6 +67,7 @@ impl History {
         let mut findings = Findings::new(self, kept_max);
         reads::check(self, &versions, &mut findings);
         snapshots::check(self, &versions, &mut findings);
+        counters::check(self, &mut findings);
         real_time::check(self, &mut findings);
         let write_skews_allowed = cycles::check(self, &versions, &mut findings);
         let (counts, anomalies) = findings.into_parts();
@@ -75,14 +76,15 @@ impl History {
         let number_of = |outcome| self.transactions().filter(|(_, tx)| tx.outcome == outcome).count() as u64;
         let unknown_read =
             self.transactions().filter(|(number, tx)| tx.outcome == Outcome::Unknown && versions.is_committed(*number));
+        let counters = self.counters().iter();
         Report {
             failed: !counts.is_empty(),
             transactions: self.len() as u64,
             committed: number_of(Outcome::Committed),
             unknown: number_of(Outcome::Unknown),
             unknown_read: unknown_read.count() as u64,
-            reads: self.reads().len() as u64,
-            writes: self.writes().len() as u64,
+            reads: (self.reads().len() + counters.clone().filter(|used| used.read.is_some()).count()) as u64,
+            writes: (self.writes().len() + counters.filter(|used| used.set.or(used.add).is_some()).count()) as u64,
             keys: self.keys() as u64,
             order: if versions.is_numbered() { Order::CommitNumbers } else { Order::WritePointers },
             on_snapshots: self.transactions().filter(|(_, tx)| tx.snapshot.csn.is_some()).count() as u64,
