@@ -438,6 +438,12 @@ impl Server {
         self.lending = Lending::Always;
     }
 
+    /// Injects a bug: the queue of a hot key is never passed on.
+    #[doc(hidden)]
+    pub fn inject_lease_outlives_holder(&mut self) {
+        self.pipeline.inject_lease_outlives_holder();
+    }
+
     /// Serves on this thread until stopped. All decisions made by then are made durable and answered.
     ///
     /// # Errors

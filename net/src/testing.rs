@@ -106,6 +106,8 @@ bugs! {
     history_forgotten,
     /// Conflict checks miss the commits that only an image covers, and refuse no transaction as too old.
     image_without_floor,
+    /// The queue of a hot key is never passed on, so each waiter begins only after its whole waiting time.
+    lease_outlives_holder,
     /// A stop waits forever, as on a hung disk.
     stop_hangs,
     /// An elected member serves before its start mark is committed.
@@ -226,6 +228,11 @@ impl Injector {
             InjectedBug::StopHangs => bugs.on.stop_hangs = true,
         }
         Some(Injector::new(bugs, |bugs| bugs))
+    }
+
+    /// An injector whose bugs are switched on later.
+    pub fn without_bugs() -> Box<Injector> {
+        Injector::new(Bugs::of::<NoBugs>(None), |bugs| bugs)
     }
 
     /// Reads the hooks again: a test may switch them while the pipeline runs.

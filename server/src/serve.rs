@@ -342,7 +342,7 @@ pub fn run(args: &ServeArgs) -> Outcome {
     print_started(args.output, Started::of(&server, args, directory, admin_address))?;
     joining.map_or(Ok(()), |joining| joining.start(&server))?;
     supervisor::start(server.counts())?;
-    args.inject_bug.inspect(|bug| bug.after_start());
+    args.inject_bug.inspect(|bug| bug.after_start(&mut server));
     server.run()?;
     drop(announced);
     tracing::info!("stopped; everything acknowledged is {}", if directory.is_some() { "on disk" } else { "discarded" });

@@ -1,6 +1,6 @@
 //! The four places where bugs enter a pipeline: its start, a turn, a request and its stop; see [`crate::testing`].
 
-use seriatim_core::SequencerTime;
+use seriatim_core::{SequencerTime, Status};
 use seriatim_wal::Storage;
 use seriatim_wire::{Hello, Request};
 
@@ -74,8 +74,34 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             self.submit_with_bugs(on)?;
         }
         self.send_to_members();
-        self.reply();
+        match on.lease_outlives_holder {
+            true => self.reply_with_stuck_queues(),
+            false => _ = self.reply(),
+        }
         Ok(())
+    }
+
+    /// Advances the queues as if every holder's commit still waited for the disk, and hides them from the real step.
+    fn reply_with_stuck_queues(&mut self) {
+        let (mut queues, counts) = (std::mem::take(&mut self.handler.queues), self.handler.queue_counts.clone());
+        queues.advance(
+            self.now.monotonic,
+            &counts,
+            |_| Status::Deciding,
+            |begin| {
+                let connection = self.connections.get_mut(&begin.connection)?;
+                connection.waiting -= 1;
+                self.touched.insert(begin.connection);
+                self.handler.decide_waiting(connection, begin, self.now)
+            },
+        );
+        self.reply();
+        self.handler.queues = queues;
+    }
+
+    /// Switches on [`crate::BugHooks::lease_outlives_holder`], for which [`crate::InjectedBug`] has no variant.
+    pub(crate) fn inject_lease_outlives_holder(&mut self) {
+        self.injector.get_or_insert_with(Injector::without_bugs).bugs.on.lease_outlives_holder = true;
     }
 
     fn submit_with_bugs(&mut self, on: &BugFlags) -> Result<(), Failure> {

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use clap::ValueEnum;
 use clap::builder::PossibleValue;
-use seriatim_net::{BatchBug, InjectedBug, ServerOptions};
+use seriatim_net::{BatchBug, InjectedBug, Server, ServerOptions};
 use seriatim_quorum::raft::RaftBug;
 
 /// The file that marks a data directory written by a server with an injected bug.
@@ -26,6 +26,7 @@ const BUGS: &[Bug] = &[
     Bug("half-batch", Site::Batches(BatchBug::HalfBatch)),
     Bug("replay-older", Site::Batches(BatchBug::ReplayOlder)),
     Bug("late-applier", Site::Batches(BatchBug::LateApplier)),
+    Bug("lease-outlives-holder", Site::Queues),
     Bug("panic-in-a-thread", Site::Thread),
 ];
 
@@ -38,6 +39,8 @@ enum Site {
     Pipeline(InjectedBug),
     Raft(RaftBug),
     Batches(BatchBug),
+    /// The queues of hot keys.
+    Queues,
     /// An extra thread that panics.
     Thread,
 }
@@ -63,14 +66,16 @@ impl Bug {
             Site::Pipeline(bug) => options.plant = bug,
             Site::Raft(bug) => options.pipeline.cluster.as_mut().expect("cluster settings are set").plant = Some(bug),
             Site::Batches(bug) => options.pipeline.batch_plant = Some(bug),
-            Site::Thread => {}
+            Site::Queues | Site::Thread => {}
         }
     }
 
     /// Triggers the bug if it needs a running server.
-    pub fn after_start(self) {
-        if matches!(self.1, Site::Thread) {
-            std::thread::spawn(|| panic!("injected bug"));
+    pub fn after_start(self, server: &mut Server) {
+        match self.1 {
+            Site::Queues => server.inject_lease_outlives_holder(),
+            Site::Thread => _ = std::thread::spawn(|| panic!("injected bug")),
+            Site::Pipeline(_) | Site::Raft(_) | Site::Batches(_) => {}
         }
     }
 }
