@@ -66,6 +66,10 @@ impl<W> Queues<W> {
         times.filter(|at| *at > now).min().map(|at| at - now)
     }
 
+    pub fn waiters(&self) -> impl Iterator<Item = &W> {
+        self.all.values().flat_map(|queue| &queue.waiters).map(|(_, waiter)| waiter)
+    }
+
     /// Queues a waiter for at most `wait` and returns true, or passes it to `begin` now. That returns its transaction, if
     /// one began.
     pub fn join(

@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use crate::cluster;
 use crate::frame_fuzz;
+use crate::hot_keys::HotKeyBug;
 use crate::probes::Probes;
 use crate::violation::Violation;
 use crate::world::{Outcome, RunOptions, run};
@@ -64,12 +65,24 @@ impl Tally {
 impl Campaign {
     /// Runs the seeds. No higher seed starts after one has failed.
     pub fn run(&self) -> Tally {
+        self.run_all(None)
+    }
+
+    /// Like [`Campaign::run`], with an injected bug of queues or adds.
+    pub fn run_with(&self, bug: HotKeyBug) -> Tally {
+        self.run_all(Some(bug))
+    }
+
+    fn run_all(&self, bug: Option<HotKeyBug>) -> Tally {
         let next = AtomicU64::new(self.first_seed);
         let end = AtomicU64::new(self.first_seed.saturating_add(self.seeds));
         let tally = Mutex::new(Tally::default());
         std::thread::scope(|scope| {
             for _ in 0..self.threads.max(1) {
-                scope.spawn(|| self.take_seeds(&next, &end, &tally));
+                scope.spawn(|| {
+                    HotKeyBug::inject(bug);
+                    self.take_seeds(&next, &end, &tally)
+                });
             }
         });
         tally.into_inner().unwrap_or_else(PoisonError::into_inner)

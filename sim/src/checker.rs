@@ -1,5 +1,6 @@
 //! The online checker: compares replies, snapshots and reads with the reference model as they occur.
 
+mod counter;
 mod maintenance;
 
 use std::sync::Arc;
@@ -244,6 +245,7 @@ impl World {
             format!("{tx} was begun on a snapshot with read pointer {}", snapshot.read_pointer)
         })?;
         self.check_pointer(tx, 1, context)?;
+        self.queues.check_snapshot(tx, snapshot)?;
         let id = ("snapshot", snapshot.id.number);
         self.note("begun", &[("tx", tx.0), id, ("read", snapshot.read_pointer.0), ("csn", snapshot.csn.0)]);
         let disk = lock(&self.disk);
@@ -531,7 +533,8 @@ impl World {
     /// Checks all keys in the newest snapshot, after all work has ended.
     pub fn check_final(&mut self, snapshot: &Snapshot) -> CheckResult {
         let mut sum = 0;
-        for key in 0..crate::store::KEYS {
+        self.check_sum(snapshot, self.store.sum(&self.store.visible_adds(snapshot), snapshot))?;
+        for key in 0..crate::store::PLAIN {
             let found = self.store.read(key, snapshot);
             self.check_read(key, snapshot, found)?;
             if crate::store::ACCOUNTS.contains(&key) {

@@ -292,7 +292,10 @@ impl World {
         let Some(call) = worker_state.call() else { return };
         let slot = match call {
             Call::Begin(count) => {
-                Ok(session.begin_as(worker_state.options(), worker_state.label().map(Arc::from).as_ref(), count))
+                let (options, label) = (worker_state.options(), worker_state.label().map(Arc::from));
+                let queue = worker_state.job.as_ref().and_then(|job| job.queue);
+                let queued = queue.and_then(|queue| session.begin_queued(options, label.as_ref(), queue));
+                Ok(queued.unwrap_or_else(|| session.begin_as(options, label.as_ref(), count)))
             }
             Call::Snapshot => Ok(session.snapshot()),
             Call::Timestamps(count) => Ok(session.timestamps(count)),

@@ -87,6 +87,8 @@ enum Event {
 struct Cluster {
     knobs: Knobs,
     chain_one_in: Option<u32>,
+    /// Some begins wait in queues, and some commits add to a counter.
+    has_hot_keys: bool,
     workers: Workers,
     rng: fastrand::Rng,
     clock: SimClock,
@@ -144,6 +146,7 @@ impl Cluster {
             lifecycle: Lifecycle::draw(&mut rng, &knobs, options.nodes, clock.now_us()),
             workers: Workers::draw(seed, options),
             chain_one_in: crate::chain::chain_one_in(seed),
+            has_hot_keys: crate::hot_keys::has_hot_keys(seed, options),
             has_load: false,
             disturbed_to_us: 0,
             clients: Vec::new(),

@@ -10,6 +10,8 @@ use seriatim_core::{Begun, Snapshot, WritePointer};
 use seriatim_net::{BatchBug, BugHooks, Slicing};
 use seriatim_quorum::raft::RaftBug;
 
+use crate::hot_keys::HotKeyBug;
+
 /// Declares each bug as `Variant, "command-line-name", options: "description"`. The options, in this order:
 ///
 /// - `hook`: the method of [`BugHooks`] that returns true while the bug is injected.
@@ -216,6 +218,10 @@ pub(crate) enum SimHooks {}
 
 impl BugHooks for SimHooks {
     declared_hooks!();
+
+    fn lease_outlives_holder() -> bool {
+        HotKeyBug::LeaseOutlivesHolder.is_injected()
+    }
 
     fn extra_pointers() -> u32 {
         u32::from(is_injected(Bug::KeptBlock))

@@ -3,14 +3,15 @@
 use std::sync::Arc;
 
 use seriatim_core::{BeginOptions, ChangeId, ChangeSet, Kind, Snapshot, WritePointer};
-use seriatim_wire::{ListKind, StoreRequest};
+use seriatim_wire::{ListKind, Queue, StoreRequest};
 
 use crate::client::Call;
+use crate::hot_keys::{HotKeyBug, draw_queue};
 use crate::knobs::{JobKind, Knobs, pick};
 use crate::recorder::Observed;
 use crate::reference::{Reference, Write};
 use crate::store::{ACCOUNTS, BATCHED, BULK, COUNTERS, KEYS, Key, LATE, PAIRS, REGISTERS, SKEWS, SPARE, STORES};
-use crate::store::{change_id, range_id};
+use crate::store::{ADDS, PLAIN, Version, change_id, range_id};
 
 /// Number of extra change IDs in a wide change set.
 const WIDE_IDS: u64 = 450;
@@ -20,6 +21,8 @@ const WIDE_IDS: u64 = 450;
 pub(crate) struct Job {
     pub kind: JobKind,
     pub options: BeginOptions,
+    /// The queue in which its begin waits.
+    pub queue: Option<Queue>,
     pub is_serializable: bool,
     pub in_two_steps: bool,
     /// Commit as an atomic batch.
@@ -61,6 +64,8 @@ pub(crate) struct Job {
     pub observed: Observed,
     pub reads: Vec<Key>,
     pub values: Vec<i64>,
+    /// The adds that a read of the counter found in its first step.
+    pub adds: Vec<Version>,
     pub writes: Vec<(Key, i64)>,
     pub written: Vec<Write>,
     pub changes: ChangeSet,
@@ -137,6 +142,8 @@ impl Job {
             JobKind::Skew => job.reads = some_pair(rng, SKEWS),
             JobKind::Late => job.reads = vec![rng.usize(LATE)],
             JobKind::Batch => job.reads = some_pair(rng, BATCHED),
+            JobKind::Add | JobKind::Set if rng.u8(..4) > 0 => {}
+            JobKind::Add | JobKind::Set | JobKind::Sum => job.reads = vec![ADDS, PLAIN],
             JobKind::Bulk | JobKind::Dump | JobKind::Reset | JobKind::Apply => {}
             JobKind::Clean => {
                 let (name, keys) = STORES[rng.usize(..STORES.len())].clone();
@@ -179,6 +186,11 @@ impl Job {
             3 => Ending::Abandon,
             _ => Ending::Commit,
         };
+        if knobs.has_queues && job.first_call() == Call::Begin(1) && rng.u8(..3) == 0 {
+            // A queue is only advice, so any job may wait in the counter's, which makes it long.
+            let key = job.reads.last().copied().filter(|_| rng.bool()).unwrap_or(PLAIN);
+            job.queue = Some(draw_queue(rng, key));
+        }
         job
     }
 
@@ -196,6 +208,7 @@ impl Job {
         Job {
             kind,
             options: BeginOptions::default(),
+            queue: None,
             is_serializable: false,
             in_two_steps: false,
             is_batch: false,
@@ -224,6 +237,7 @@ impl Job {
             observed: Observed::default(),
             reads: Vec::new(),
             values: Vec::new(),
+            adds: Vec::new(),
             writes: Vec::new(),
             written: Vec::new(),
             changes: ChangeSet::default(),
@@ -278,7 +292,10 @@ impl Job {
                 let value = if values[mine] > 0 && values[1 - mine] > 0 { 0 } else { 1 };
                 vec![(self.reads[mine], value)]
             }
+            JobKind::Add => vec![(ADDS, rng.i64(-1 << 20..1 << 20))],
+            JobKind::Set => vec![(PLAIN, rng.i64(0..1 << 40))],
             JobKind::Read
+            | JobKind::Sum
             | JobKind::Timestamps
             | JobKind::Query
             | JobKind::Fence
@@ -297,6 +314,9 @@ impl Job {
         if self.options.kind == Kind::Long {
             return;
         }
+        if matches!(self.kind, JobKind::Add | JobKind::Set | JobKind::Sum) {
+            return self.gather_counter_changes();
+        }
         self.changes.writes = self.written.iter().map(|write| change_id(write.key)).collect();
         if self.is_serializable {
             self.changes.reads = self.reads.iter().map(|key| change_id(*key)).collect();
@@ -310,6 +330,20 @@ impl Job {
             // Unique change IDs, to fill groups, segments and buckets.
             let first = self.tx.map_or(0, |tx| tx.0 << 9);
             self.changes.marks.extend((0..WIDE_IDS).map(|index| ChangeId::of(&(first + index).to_le_bytes())));
+        }
+    }
+
+    fn gather_counter_changes(&mut self) {
+        let id = change_id(PLAIN);
+        match self.kind {
+            JobKind::Add if HotKeyBug::AddOverlooksWrite.is_injected() => self.changes.marks.push(id.adds()),
+            JobKind::Add => self.changes.add(id),
+            JobKind::Set => self.changes.writes.push(id),
+            _ if self.is_serializable => self.changes.reads.push(id),
+            _ => return,
+        }
+        if self.kind == JobKind::Set || !self.reads.is_empty() {
+            self.changes.check_adds(id);
         }
     }
 }

@@ -27,6 +27,8 @@ pub(crate) struct Knobs {
     /// Relative weights of the faults and of the jobs.
     pub faults: Vec<(Fault, u32)>,
     pub jobs: Vec<(JobKind, u32)>,
+    /// Some begins wait in queues.
+    pub has_queues: bool,
     /// One change set in this many is padded with extra change IDs.
     pub wide_one_in: u8,
     /// Timeouts that transactions request, in ms.
@@ -117,6 +119,12 @@ pub(crate) enum JobKind {
     Dump,
     /// Drops all open and invalid transactions. Their versions are removed, and all workers start over.
     Reset,
+    /// Adds to the counter with adds, usually without reading it.
+    Add,
+    /// Writes that counter.
+    Set,
+    /// Only reads that counter.
+    Sum,
 }
 
 impl JobKind {
@@ -131,6 +139,7 @@ impl JobKind {
             JobKind::Late => "late",
             JobKind::Bulk => "bulk",
             JobKind::Batch => "batch",
+            JobKind::Add | JobKind::Set | JobKind::Sum => "counter",
             _ => "maintenance",
         }
     }
@@ -191,6 +200,7 @@ impl Knobs {
             fault_us: (1_000, 16_000 << rng.u32(..6)),
             faults: draw_faults(rng),
             jobs: draw_jobs(rng),
+            has_queues: false,
             wide_one_in: [3, 24, 200][rng.usize(..3)],
             timeout_ms: (20, 100 << rng.u32(..6)),
             call_us: rng.u64(50_000..5_000_000),
@@ -198,6 +208,15 @@ impl Knobs {
             late_writes: [0, 6, 40][rng.usize(..3)],
             collect_us: (5_000, 200_000),
         }
+    }
+
+    /// Adds queued begins, and the jobs of the counter with adds.
+    pub fn add_hot_keys(&mut self, rng: &mut fastrand::Rng) {
+        self.has_queues = true;
+        self.jobs.push((JobKind::Add, 15 << rng.u32(..3)));
+        self.jobs.extend(weigh(rng, [(JobKind::Set, 4), (JobKind::Sum, 6)]));
+        // Folds wait for the visibility bound, which lags by this age.
+        self.options.snapshot_age_ms = self.options.snapshot_age_ms.min(100 << rng.u32(..5));
     }
 }
 

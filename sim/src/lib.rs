@@ -21,10 +21,13 @@
 //! decodes each log write independently as it becomes durable and rejects illegal events. The online checker
 //! (`checker.rs`) compares every reply, snapshot, read and bound with that model. At the end, `recorder.rs` passes the
 //! clients' observations to `seriatim-history`, which does not see the log. In addition, `reply_monitor.rs` verifies on
-//! every connection that begins do not wait for the disk. Only a chained begin does, and `chain.rs` verifies that it sees
+//! every connection that begins do not wait for the disk. Only queued and chained begins do, and `chain.rs` verifies that a chained one sees
 //! the commit that it was sent with.
 //!
-//! **The simulation tests itself.** It must find each bug in [`BUGS`], and a long campaign must reach the rare state
+//! **Hot keys** (`hot_keys.rs`). In some runs, begins wait in queues, which `queue_checker.rs` checks after each turn, and
+//! transactions add to a counter, which the store folds (`store/counter.rs`, `checker/counter.rs`).
+//!
+//! **The simulation tests itself.** It must find each bug in [`BUGS`] and [`HOT_KEY_BUGS`], and a long campaign must reach the rare state
 //! of each [`Probe`]; otherwise the binary fails. A hash of the trace verifies determinism.
 //!
 //! **Frame fuzzing** is a separate kind of run that uses the same network and invariants (`frame_fuzz.rs`).
@@ -53,6 +56,7 @@ mod deprecated;
 mod disk;
 mod faults;
 mod frame_fuzz;
+mod hot_keys;
 mod injected_bugs;
 mod invariants;
 mod job;
@@ -61,6 +65,7 @@ mod log_reader;
 mod network;
 mod probes;
 mod queue;
+mod queue_checker;
 mod recorder;
 mod reference;
 mod reply_monitor;
@@ -75,6 +80,7 @@ mod world;
 pub use campaign::{Campaign, Tally};
 #[doc(hidden)]
 pub use deprecated::*;
+pub use hot_keys::{HOT_KEY_BUGS, HotKeyBug};
 pub use injected_bugs::{BUGS, Bug, CLUSTER_BUGS, bugs_of_cluster};
 pub use probes::{Probe, Probes};
 pub use violation::Violation;

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 
 use clap::Parser;
 use clap::builder::PossibleValuesParser;
-use seriatim_sim::{BUGS, Bug, CLUSTER_BUGS, Campaign, Outcome, RunOptions, Tally, bugs_of_cluster};
+use seriatim_sim::{BUGS, Bug, CLUSTER_BUGS, Campaign, HOT_KEY_BUGS, Outcome, RunOptions, Tally, bugs_of_cluster};
 
 /// Fuzzed frames in one run. Each run starts with an empty server.
 const FRAMES_OF_A_RUN: u64 = 100_000;
@@ -61,7 +61,8 @@ struct Arguments {
 }
 
 fn bug_names() -> PossibleValuesParser {
-    PossibleValuesParser::new(BUGS.iter().chain(CLUSTER_BUGS).map(|(name, _, _)| *name).chain(["all"]))
+    let names = BUGS.iter().chain(CLUSTER_BUGS).map(|(name, _, _)| *name);
+    PossibleValuesParser::new(names.chain(HOT_KEY_BUGS.iter().map(|(name, _, _)| *name)).chain(["all"]))
 }
 
 /// The first error in writing to standard output, other than a closed pipe.
@@ -119,13 +120,21 @@ fn run(arguments: &Arguments) -> ExitCode {
                 Some(_) => bugs_of_cluster().collect(),
                 None => BUGS.iter().collect(),
             };
-            if asked != "all" && bugs.iter().all(|(name, _, _)| asked != *name) {
+            let is_wanted = |name| asked == "all" || asked == name;
+            let mut caught = Vec::new();
+            for (name, bug, what) in bugs.into_iter().filter(|(name, _, _)| is_wanted(*name)) {
+                caught.push(report_bug(arguments, name, what, &campaign(arguments, Some(*bug)).run()));
+            }
+            for (name, bug, what) in HOT_KEY_BUGS {
+                if is_wanted(*name) && (arguments.nodes.is_none() || bug.also_breaks_cluster()) {
+                    caught.push(report_bug(arguments, name, what, &campaign(arguments, None).run_with(*bug)));
+                }
+            }
+            if caught.is_empty() {
                 let advice = if arguments.nodes.is_some() { "remove" } else { "add" };
                 let _ = writeln!(io::stderr(), "warning: no seed was run: {advice} --nodes to inject {asked}");
             }
-            let wanted = bugs.into_iter().filter(|(name, _, _)| asked == "all" || asked == *name);
-            let missed = wanted.filter(|(name, bug, what)| !run_with_bug(arguments, name, *bug, what)).count();
-            if missed == 0 { ExitCode::SUCCESS } else { ExitCode::from(1) }
+            if !caught.contains(&false) { ExitCode::SUCCESS } else { ExitCode::from(1) }
         }
     }
 }
@@ -195,9 +204,8 @@ fn run_fuzzer(arguments: &Arguments) -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Runs seeds with an injected bug. Returns true if the bug was caught.
-fn run_with_bug(arguments: &Arguments, name: &str, bug: Bug, what: &str) -> bool {
-    let tally = campaign(arguments, Some(bug)).run();
+/// Reports the seeds that ran with an injected bug. Returns true if the bug was caught.
+fn report_bug(arguments: &Arguments, name: &str, what: &str, tally: &Tally) -> bool {
     let Some(Outcome { seed, violation: Some(violation), .. }) = &tally.failure else {
         outln!("{name:<22} NOT CAUGHT within {} seeds ({what})", tally.runs);
         return false;

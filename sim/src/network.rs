@@ -11,6 +11,7 @@ use seriatim_wire::FrameBuffer;
 
 use crate::clock::SimClock;
 use crate::disk::{Disk, lock};
+use crate::queue_checker::QueueTraffic;
 use crate::reply_monitor::{PendingRequest, ReplyMonitor, TrafficCounts};
 
 /// The [`Network`] of one server process.
@@ -31,6 +32,8 @@ pub(crate) struct SimNetwork {
     turn: u64,
     /// Probe counts since the simulation last took them.
     pub seen: TrafficCounts,
+    /// The traffic of queued begins since the simulation last took it, by connection.
+    queue_traffic: Vec<(u64, QueueTraffic)>,
     /// Arrivals at times that the process has not reached yet, in order.
     later: VecDeque<(u64, u64, Arrival)>,
 }
@@ -76,6 +79,7 @@ impl SimNetwork {
             waits: false,
             turn: 0,
             seen: TrafficCounts::default(),
+            queue_traffic: Vec::new(),
             later: VecDeque::new(),
         }
     }
@@ -171,6 +175,17 @@ impl SimNetwork {
         sent
     }
 
+    pub fn take_queue_traffic(&mut self) -> Vec<(u64, QueueTraffic)> {
+        std::mem::take(&mut self.queue_traffic)
+    }
+
+    /// Exempts a begin that waits in a queue from [`Self::overdue`].
+    pub fn excuse(&mut self, connection: u64, request: u64) {
+        if let Some(socket) = self.sockets.get_mut(&ConnectionId(connection)) {
+            socket.monitor.excuse(request);
+        }
+    }
+
     /// True if there is input for the next turn.
     pub fn has_input(&self) -> bool {
         !self.events.is_empty() || !self.later.is_empty()
@@ -208,6 +223,7 @@ impl Network for SimNetwork {
         }
         into.extend(&socket.inbox[..count]);
         socket.monitor.on_read(&socket.inbox[..count], self.turn, scans, connections, &mut self.seen);
+        self.queue_traffic.extend(socket.monitor.queue_traffic.drain(..).map(|traffic| (id.0, traffic)));
         socket.inbox.drain(..count);
         match (socket.inbox.is_empty(), socket.has_ended) {
             (false, _) => ReadOutcome::More,
@@ -217,12 +233,17 @@ impl Network for SimNetwork {
     }
 
     fn write(&mut self, id: ConnectionId, bytes: &[u8]) -> io::Result<usize> {
-        let Some(socket) = self.sockets.get_mut(&id).filter(|socket| !socket.is_closed && !socket.has_ended) else {
+        let Some(socket) = self.sockets.get_mut(&id).filter(|socket| !socket.is_closed) else {
             return Err(io::ErrorKind::BrokenPipe.into());
         };
-        self.sent_after_failure |= lock(&self.disk).has_failed;
-        let count = bytes.len().min(socket.send_capacity);
+        let count = if socket.has_ended { 0 } else { bytes.len().min(socket.send_capacity) };
+        // A transaction holds its queue's lease even if the reply to its begin is lost.
         socket.monitor.on_write(bytes, count, &mut self.seen);
+        self.queue_traffic.extend(socket.monitor.queue_traffic.drain(..).map(|traffic| (id.0, traffic)));
+        if socket.has_ended {
+            return Err(io::ErrorKind::BrokenPipe.into());
+        }
+        self.sent_after_failure |= lock(&self.disk).has_failed;
         socket.send_capacity -= count;
         socket.was_full |= count < bytes.len();
         if count > 0 {
@@ -235,6 +256,7 @@ impl Network for SimNetwork {
     fn close(&mut self, id: ConnectionId) {
         if let Some(socket) = self.sockets.get_mut(&id) {
             socket.is_closed = true;
+            self.queue_traffic.push((id.0, QueueTraffic::Ended));
             self.written.push(id);
         }
     }

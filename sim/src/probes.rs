@@ -174,6 +174,25 @@ OF_A_CLUSTER {
     ManyCommits: "there were more than 200 commits",
 } }
 
+/// A rare state of queues or adds. [`Probe`] is exhaustive, and so has no variants for them.
+#[derive(Clone, Copy)]
+pub(crate) enum HotProbe {
+    FollowedCommit,
+    LeaseExpired,
+    WaitedOut,
+    AddsPassed,
+    Folded,
+}
+
+/// In the order of [`HotProbe`], each with whether clusters reach it. Their clients have no store.
+const HOT: [(&str, bool); 5] = [
+    ("a queued begin waited for its predecessor's commit", true),
+    ("a queued begin waited for a lease to expire", true),
+    ("a queued begin reached its waiting time", true),
+    ("concurrent adds to a counter committed", true),
+    ("adds to a counter were folded", false),
+];
+
 /// The number of times each rare state was reached.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Probes {
@@ -181,11 +200,17 @@ pub struct Probes {
     table: &'static [(Probe, &'static str)],
     /// Requests that workers decided. [`Probe`] is exhaustive, and so has no variant for them.
     pub(crate) worker_requests: u64,
+    hot: [u64; HOT.len()],
 }
 
 impl Default for Probes {
     fn default() -> Probes {
-        Probes { counts: [0; OF_A_SERVER.len() + OF_A_CLUSTER.len()], table: OF_A_SERVER, worker_requests: 0 }
+        Probes {
+            counts: [0; OF_A_SERVER.len() + OF_A_CLUSTER.len()],
+            table: OF_A_SERVER,
+            worker_requests: 0,
+            hot: [0; HOT.len()],
+        }
     }
 }
 
@@ -204,6 +229,10 @@ impl Probes {
         self.counts[probe as usize] += u64::from(condition);
     }
 
+    pub(crate) fn hit_hot(&mut self, probe: HotProbe, condition: bool) {
+        self.hot[probe as usize] += u64::from(condition);
+    }
+
     /// Counts several occurrences.
     pub(crate) fn add(&mut self, probe: Probe, times: u64) {
         self.counts[probe as usize] += times;
@@ -217,6 +246,7 @@ impl Probes {
     /// Adds another run's counts.
     pub fn join(&mut self, other: &Probes) {
         self.counts.iter_mut().zip(&other.counts).for_each(|(ours, theirs)| *ours += theirs);
+        self.hot.iter_mut().zip(&other.hot).for_each(|(ours, theirs)| *ours += theirs);
         self.table = other.table;
         self.worker_requests += other.worker_requests;
     }
@@ -228,7 +258,10 @@ impl Probes {
 
     fn all(&self) -> impl Iterator<Item = (u64, &'static str)> {
         let probes = self.table.iter().map(|(probe, text)| (self.count(*probe), *text));
-        probes.chain([(self.worker_requests, "a worker decided a request")])
+        let hot = self.hot.into_iter().zip(HOT).filter(|(_, (_, in_cluster))| *in_cluster || self.table == OF_A_SERVER);
+        probes
+            .chain([(self.worker_requests, "a worker decided a request")])
+            .chain(hot.map(|(count, (text, _))| (count, text)))
     }
 }
 

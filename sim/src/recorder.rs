@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 
 use rustc_hash::FxHashMap;
 use seriatim_core::{Snapshot, WritePointer};
-use seriatim_history::{History, Interval, Isolation, Outcome, Read, Row, SnapshotPoint};
+use seriatim_history::{CounterRow, CounterUse, History, Interval, Isolation, Outcome, Read, Row, SnapshotPoint};
 
 use crate::invariants;
 use crate::reference::Reference;
-use crate::store::Key;
+use crate::store::{ADDS, Key, PLAIN};
 use crate::violation::{CheckResult, violation};
 
 /// The observations of all clients. Times are in µs.
@@ -33,6 +33,8 @@ pub(crate) struct Observed {
     pub snapshot: (WritePointer, u64),
     /// Keys, and the pointers of the versions that were read.
     pub reads: Vec<(Key, Option<WritePointer>)>,
+    /// The value of the counter with adds, if it was read.
+    pub sum: Option<i64>,
     /// Time of the first commit request.
     pub requested_us: Option<u64>,
     pub answered_us: Option<u64>,
@@ -84,6 +86,12 @@ impl Recorder {
         }
     }
 
+    pub fn read_counter(&mut self, tx: WritePointer, sum: i64) {
+        if let Some(observed) = self.observed.get_mut(&tx) {
+            observed.sum = Some(sum);
+        }
+    }
+
     /// Records a commit request. Retries keep the time of the first.
     pub fn commit_requested(&mut self, tx: WritePointer, at_us: u64) {
         if let Some(observed) = self.observed.get_mut(&tx) {
@@ -111,12 +119,19 @@ impl Recorder {
         let mut history = History::new();
         let transactions = self.observed.iter().map(|(tx, observed)| {
             let submitted = reference.transactions.get(tx).and_then(|known| known.submitted.as_ref());
-            let writes = submitted.iter().flat_map(|submitted| &submitted.writes).map(|write| write.key.to_string());
-            Row { tx: Some(tx.0), writes: writes.collect(), ..observed.row(&self.owners) }
+            let written = submitted.map_or(&[][..], |submitted| &submitted.writes);
+            let value = |key| written.iter().find(|write| write.key == key).map(|write| write.version.value);
+            let (read, set, add) = (observed.sum, value(PLAIN), value(ADDS));
+            let counter = read.or(set).or(add).map(|_| CounterUse { key: PLAIN.to_string(), read, set, add });
+            let writes = written.iter().filter(|write| write.key < PLAIN).map(|write| write.key.to_string());
+            let row = Row { tx: Some(tx.0), writes: writes.collect(), ..observed.row(&self.owners) };
+            CounterRow { row, counters: Vec::from_iter(counter) }
         });
-        let readers = self.readers.iter().map(|observed| observed.row(&self.owners));
+        let readers = self.readers.iter().map(|observed| observed.row(&self.owners).into());
         for row in transactions.chain(readers) {
-            history.push(row).map_or_else(|error| violation(invariants::HISTORY, error.to_string()), Ok)?;
+            history
+                .push_with_counters(row)
+                .map_or_else(|error| violation(invariants::HISTORY, error.to_string()), Ok)?;
         }
         let report = history.check(1);
         let found: Vec<String> = report.anomalies.iter().map(ToString::to_string).collect();

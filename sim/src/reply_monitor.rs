@@ -1,10 +1,12 @@
 //! Decodes the traffic of one connection to match replies with requests and to count rare states.
 //!
 //! It checks that a begin, like any other query, is answered in the turn that reads it, whatever the disk does. A
-//! chained begin is exempt.
+//! chained begin is exempt, and so is a queued one once it waits in its queue.
 
 use seriatim_core::event::take_varint;
-use seriatim_wire::{BODY_BYTES_MAX, FLAG_CHAINED, FrameBuffer, Op, Reply, Request, SnapshotBytes};
+use seriatim_wire::{BODY_BYTES_MAX, FLAG_CHAINED, FrameBuffer, Op, Queue, Reply, Request, SnapshotBytes};
+
+use crate::queue_checker::QueueTraffic;
 
 /// Turns after which an immediate reply is overdue, unless its request is queued behind a scan.
 const OVERDUE_TURNS: u64 = 2;
@@ -23,6 +25,10 @@ pub(crate) struct ReplyMonitor {
     ahead: usize,
     /// Unanswered requests, in order.
     pending: Vec<PendingRequest>,
+    /// The IDs of the unanswered queued begins.
+    queued: Vec<u64>,
+    /// Their traffic, until the network takes it.
+    pub queue_traffic: Vec<QueueTraffic>,
 }
 
 /// An unanswered query or scan.
@@ -57,6 +63,8 @@ impl ReplyMonitor {
             replies: FrameBuffer::new(BODY_BYTES_MAX),
             ahead: 0,
             pending: Vec::new(),
+            queued: Vec::new(),
+            queue_traffic: Vec::new(),
         }
     }
 
@@ -74,7 +82,13 @@ impl ReplyMonitor {
                 continue;
             }
             let has_base = match Request::decode(&frame) {
-                Ok(Request::Begin(begin)) => begin.base.is_some(),
+                Ok(Request::Begin(begin)) => {
+                    if let Some(queue) = Queue::of(&frame) {
+                        self.queued.push(frame.id);
+                        self.queue_traffic.push(QueueTraffic::Read(frame.id, queue));
+                    }
+                    begin.base.is_some()
+                }
                 Ok(Request::Snapshot { base }) => base.is_some(),
                 _ => false,
             };
@@ -94,12 +108,24 @@ impl ReplyMonitor {
         self.replies.extend(&offered[self.ahead..]);
         self.ahead = offered.len() - taken;
         while let Ok(Some(frame)) = self.replies.next_frame() {
+            if frame.id == 0 {
+                self.queue_traffic.push(QueueTraffic::Ended);
+            } else if self.queued.extract_if(.., |id| *id == frame.id).count() > 0 {
+                let tx =
+                    if let Ok(Reply::Begin(Ok((block, _)))) = Reply::decode(&frame) { Some(block.first) } else { None };
+                self.queue_traffic.push(QueueTraffic::Answered(frame.id, tx));
+            }
             let Some(index) = self.pending.iter().position(|pending| pending.id == frame.id) else { continue };
             let pending = self.pending.remove(index);
             if let Ok(Reply::Begin(Ok((_, bytes))) | Reply::Snapshot(bytes)) = Reply::decode(&frame) {
                 seen.snapshot(&bytes, pending.has_base);
             }
         }
+    }
+
+    /// Lets a request wait.
+    pub fn excuse(&mut self, id: u64) {
+        self.pending.retain(|pending| pending.id != id);
     }
 
     /// A request that should have been answered by `turn`. A scan may wait only for other scans; requests behind it are

@@ -60,6 +60,7 @@ impl World {
         report: &RecoveryReport,
     ) -> CheckResult {
         pipeline.add_workers(self.workers.count);
+        self.queues.end_run();
         self.incarnation += 1;
         self.stepped_us = self.now();
         self.knobs.options.accept_clock = false;
@@ -178,6 +179,7 @@ impl World {
         self.workers.run(&mut server.pipeline, &mut self.probes);
         let result = server.pipeline.turn();
         let is_worker_due = self.workers.run(&mut server.pipeline, &mut self.probes);
+        let queues_checked = self.queues.check_turn(&mut server.pipeline, &mut self.probes);
         let sent = server.pipeline.network().take_sent();
         let overdue = server.pipeline.network().overdue();
         let sent_after_failure = server.pipeline.network().sent_after_failure;
@@ -199,6 +201,7 @@ impl World {
             return self.server_gone();
         }
         ensure(!has_failed, invariants::FAILED, || "the server keeps running after a failed write".to_owned())?;
+        queues_checked?;
         if let Some((connection, PendingRequest { id, op, .. })) = overdue {
             return violation(
                 invariants::BEGIN,

@@ -4,6 +4,8 @@
 //! visible in their snapshot, and remove their versions on rollback. Garbage collection relies only on the published
 //! visibility bound.
 
+mod counter;
+
 use std::ops::Range;
 
 use seriatim_core::{ChangeId, Snapshot, WritePointer};
@@ -27,8 +29,11 @@ pub(crate) const BULK: Range<Key> = 28..32;
 pub(crate) const SKEWS: Range<Key> = 32..36;
 /// Pairs that are written together, mostly by atomic batches.
 pub(crate) const BATCHED: Range<Key> = 36..40;
+/// The counter with adds: its plain versions, and its adds, each of which is a version that holds the amount.
+pub(crate) const PLAIN: Key = 40;
+pub(crate) const ADDS: Key = 41;
 /// Total number of keys.
-pub(crate) const KEYS: usize = 40;
+pub(crate) const KEYS: usize = 42;
 
 /// The parts of a batch: writes to even keys and writes to odd keys.
 pub(crate) const PARTS: [&str; 2] = ["even", "odd"];
@@ -72,11 +77,13 @@ pub(crate) struct Store {
     versions: Vec<Vec<Version>>,
     /// Number of versions removed by garbage collection.
     pub collected: u64,
+    /// The adds up to this pointer are part of a plain version.
+    folded: WritePointer,
 }
 
 impl Store {
     pub fn new() -> Store {
-        Store { versions: vec![Vec::new(); KEYS], collected: 0 }
+        Store { versions: vec![Vec::new(); KEYS], collected: 0, folded: WritePointer(0) }
     }
 
     /// The newest version visible in the snapshot.
@@ -118,9 +125,9 @@ impl Store {
     }
 
     /// Removes all but the newest of each key's committed versions up to `bound`. Readers at or above the bound read
-    /// that version or a newer one.
+    /// that version or a newer one. Adds do not supersede each other, so only a fold removes them.
     pub fn collect(&mut self, bound: WritePointer, snapshot: &Snapshot) {
-        for versions in &mut self.versions {
+        for versions in &mut self.versions[..ADDS] {
             let newest = versions.iter().rev().find(|v| v.pointer <= bound && snapshot.is_visible(v.pointer));
             let Some(newest) = newest.map(|version| version.pointer) else { continue };
             let before = versions.len();

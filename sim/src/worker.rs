@@ -19,7 +19,7 @@ use crate::knobs::JobKind;
 use crate::probes::Probe;
 use crate::queue::Event;
 use crate::reference::{Submitted, TxState, Write};
-use crate::store::{ACCOUNTS, DEPOSIT, Version, first_value};
+use crate::store::{ACCOUNTS, ADDS, DEPOSIT, PLAIN, Version, first_value};
 use crate::violation::{CheckResult, ensure};
 use crate::world::{Phase, World};
 
@@ -250,6 +250,16 @@ impl World {
             }
             None => self.now() < job.reads_to_us,
         };
+        if key == ADDS {
+            self.job(client, worker).adds = self.store.visible_adds(&snapshot);
+            return Ok(());
+        }
+        if key == PLAIN {
+            let Some(tx) = tx.filter(|_| is_held) else { return Ok(()) };
+            let sum = self.store.sum(&job.adds, &snapshot);
+            self.recorder.read_counter(tx, sum);
+            return self.check_sum(&snapshot, sum);
+        }
         let found = self.store.read(key, &snapshot);
         if !is_held {
             if tx.is_none() {

@@ -5,6 +5,7 @@
 use seriatim_net::{Clock, Pipeline};
 use seriatim_wal::Storage;
 
+use crate::hot_keys::HotKeyBug;
 use crate::injected_bugs::SimHooks;
 use crate::network::SimNetwork;
 use crate::probes::Probes;
@@ -20,7 +21,8 @@ impl Workers {
     /// Half of the runs have none. Nor have those with an injected bug, which workers would bypass.
     pub fn draw(seed: u64, options: &RunOptions) -> Workers {
         let mut rng = fastrand::Rng::with_seed(!seed);
-        let count = if options.plant.is_none() && rng.bool() { rng.usize(1..=3) } else { 0 };
+        let count =
+            if options.plant.is_none() && !HotKeyBug::any_is_injected() && rng.bool() { rng.usize(1..=3) } else { 0 };
         Workers { count, rng }
     }
 

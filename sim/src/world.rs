@@ -11,12 +11,14 @@ use crate::client_network::Connection;
 use crate::clock::SimClock;
 use crate::disk::{Disk, DiskWrite, lock};
 use crate::faults::Damage;
+use crate::hot_keys::has_hot_keys;
 use crate::injected_bugs::{Bug, is_injected};
 use crate::invariants;
 use crate::knobs::Knobs;
 use crate::log_reader::WrittenGroup;
-use crate::probes::{Probe, Probes};
+use crate::probes::{HotProbe, Probe, Probes};
 use crate::queue::{Event, Queue};
+use crate::queue_checker::QueueChecker;
 use crate::recorder::Recorder;
 use crate::reference::{Reference, Write};
 use crate::server::Server;
@@ -99,6 +101,7 @@ pub(crate) struct World {
     pub store: Store,
     pub reference: Reference,
     pub recorder: Recorder,
+    pub queues: QueueChecker,
     /// A write that may or may not have survived. The log of the next server run decides.
     pub in_doubt: Option<DiskWrite>,
     pub was_in_doubt: bool,
@@ -140,7 +143,7 @@ const LIVENESS_US: u64 = 120_000_000;
 pub fn run(seed: u64, options: &RunOptions) -> Outcome {
     crate::injected_bugs::inject(options.plant);
     let mut world = World::new(seed, options);
-    let checked = catch(|| world.simulate(options.events));
+    let checked = catch(|| world.simulate(options.events)).map_err(|found| world.with_history(found));
     let seen = lock(&world.disk).seen;
     world.probes.add(Probe::CachedOnly, seen.cached_only);
     world.probes.add(Probe::CacheLost, seen.cache_lost);
@@ -163,6 +166,9 @@ impl World {
     fn new(seed: u64, options: &RunOptions) -> World {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut knobs = Knobs::draw(&mut rng);
+        if has_hot_keys(seed, options) {
+            knobs.add_hot_keys(&mut rng);
+        }
         knobs.behavior.same_boot = is_injected(Bug::SameBoot);
         knobs.options.batch_plant = options.plant.and_then(Bug::in_batches);
         knobs.options.log.cuts_damage = is_injected(Bug::CutMiddle);
@@ -185,6 +191,7 @@ impl World {
             store: Store::new(),
             reference: Reference::new(),
             recorder: Recorder::default(),
+            queues: QueueChecker::default(),
             in_doubt: None,
             was_in_doubt: false,
             issued: FxHashSet::default(),
@@ -251,6 +258,16 @@ impl World {
         let skews = self.recorder.check(&self.reference)?;
         self.probes.add(Probe::SkewAllowed, skews);
         Ok(())
+    }
+
+    /// Adds the verdict of the history checker to a violation of the counter, since it names the transactions involved.
+    fn with_history(&self, mut found: Violation) -> Violation {
+        if found.law == invariants::COUNTER
+            && let Err(anomalies) = self.recorder.check(&self.reference)
+        {
+            found.text += &format!("; the history so far has {}", anomalies.text);
+        }
+        found
     }
 
     fn step(&mut self) -> CheckResult {
@@ -372,6 +389,8 @@ impl World {
         self.queue.push(at, Event::Collect);
         let Some(bounds) = self.bounds() else { return Ok(()) };
         self.check_bound(&bounds)?;
+        let has_folded = self.store.fold(bounds.visible, &bounds.snapshot);
+        self.probes.hit_hot(HotProbe::Folded, has_folded);
         let before = self.store.collected;
         self.store.collect(bounds.visible, &bounds.snapshot);
         self.probes.hit_if(self.store.collected > before, Probe::GarbageCollected);

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use rustc_hash::{FxHashMap, FxHashSet};
-use seriatim_core::{Sequencer, Snapshot, WritePointer};
+use seriatim_core::{Sequencer, Snapshot, Status, WritePointer};
 use seriatim_wal::Storage;
 use seriatim_wire::{ErrorCode, ErrorReply};
 
@@ -25,7 +25,7 @@ use crate::options::Options;
 use crate::recovery::{Ready, recover};
 use crate::request_handler::RequestHandler;
 use crate::testing::{BugHooks, Injector};
-use crate::transport::network::Network;
+use crate::transport::network::{ConnectionId, Network};
 
 /// How long a stopping pipeline keeps trying to send its last replies.
 const LAST_REPLIES: Duration = Duration::from_secs(1);
@@ -180,6 +180,18 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     /// for every reader, so each key needs only the newest of them that the snapshot includes.
     pub fn visibility_bound(&mut self) -> (WritePointer, Arc<Snapshot>) {
         (self.handler.group_commit.visibility_bound(self.now), self.handler.group_commit.snapshot().clone())
+    }
+
+    /// The time of the last turn, and the connection and request ID of each begin that waits in a queue. For simulations.
+    #[doc(hidden)]
+    pub fn inspect_queues(&self) -> (Duration, Vec<(ConnectionId, u64)>) {
+        (self.now.monotonic, self.handler.queues.waiters().map(|begin| (begin.connection, begin.id)).collect())
+    }
+
+    /// The status that a client would get now, and the published one. For simulations.
+    #[doc(hidden)]
+    pub fn inspect_status(&self, tx: WritePointer) -> (Status, Status) {
+        (self.handler.group_commit.status(tx), self.handler.group_commit.published.status(tx))
     }
 
     /// Stops cleanly: makes all decisions durable, sends their replies, accounts for every pointer and closes the log.

@@ -25,7 +25,7 @@ const CHAINED_MAX: usize = 1024;
 #[derive(Clone, Copy)]
 pub(crate) struct WaitingBegin {
     pub connection: ConnectionId,
-    pub(super) id: u64,
+    pub id: u64,
     pub(super) options: BeginOptions,
     pub(super) count: u32,
     pub(super) base: Option<SnapshotId>,

@@ -4,14 +4,15 @@ use std::collections::BTreeMap;
 
 use rustc_hash::{FxHashMap, FxHashSet};
 use seriatim_core::event::{Event, IdBytes, PointerContext};
-use seriatim_core::{Published, SliceAssembler, SliceRecord, Snapshot, Status, WritePointer};
+use seriatim_core::{ChangeId, Published, SliceAssembler, SliceRecord, Snapshot, Status, WritePointer};
 use seriatim_net::MemberId;
 use seriatim_wal::Group;
 use xxhash_rust::xxh3::xxh3_64;
 
 use super::knobs::SEQUENCER_ID;
 use crate::invariants;
-use crate::probes::{Probe, Probes};
+use crate::probes::{HotProbe, Probe, Probes};
+use crate::store::{PLAIN, change_id};
 use crate::violation::{CheckResult, ensure, violation};
 
 /// Number of recent transactions that every snapshot is checked against.
@@ -172,9 +173,17 @@ impl Checker {
                 ensure(known.reported != Reported::Failed, invariants::OUTCOME, || {
                     format!("{tx} commits after it was reported as failed")
                 })?;
+                let (counter, snapshot) = (change_id(PLAIN), known.snapshot);
                 for id in stored.iter() {
-                    let last = self.writers.insert(id.0, csn).unwrap_or_default();
-                    let snapshot = known.snapshot;
+                    let mut last = self.writers.insert(id.0, csn).unwrap_or_default();
+                    let last_of = |id: ChangeId| self.writers.get(&id.0).copied().unwrap_or_default();
+                    // Adds pass each other, and conflict with the writes of their counter.
+                    if id == counter.adds() {
+                        probes.hit_hot(HotProbe::AddsPassed, last > snapshot);
+                        last = last_of(counter);
+                    } else if id == counter {
+                        last = last.max(last_of(counter.adds()));
+                    }
                     ensure(last <= snapshot || last == csn, invariants::FIRST_COMMITTER, || {
                         format!("{tx} has a snapshot up to {snapshot} and commits over commit {last}")
                     })?;

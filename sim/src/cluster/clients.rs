@@ -6,7 +6,9 @@
 use std::sync::Arc;
 
 use seriatim_client::{Answer, ProtocolError, Session};
-use seriatim_core::{BeginError, BeginOptions, ChangeSet, CommitError, CommitNumber, Snapshot, Status, WritePointer};
+use seriatim_core::{
+    BeginError, BeginOptions, ChangeId, ChangeSet, CommitError, CommitNumber, Snapshot, Status, WritePointer,
+};
 use seriatim_wire::{ErrorCode, Hello, MembersRefusal};
 
 use super::checker::Reported;
@@ -14,9 +16,11 @@ use super::node::Node;
 use super::operator::AdminOperation;
 use super::{Cluster, Event};
 use crate::chain::ChainCheck;
+use crate::hot_keys::draw_queue;
 use crate::invariants;
 use crate::network::Arrival;
 use crate::probes::Probe;
+use crate::store::{PLAIN, change_id};
 use crate::violation::{CheckResult, violation};
 use crate::world::Phase;
 
@@ -333,6 +337,10 @@ impl Cluster {
         let reported = call.tx().map_or(Reported::Nothing, |tx| self.checker.reported(tx.0));
         *context = CallContext { csn: self.checker.acked_csn, pointer: self.checker.issued_pointer, reported };
         let answer = match call {
+            Call::Begin if self.has_hot_keys && !is_over && self.rng.bool() => {
+                let queued = session.begin_queued(options, None, draw_queue(&mut self.rng, PLAIN));
+                queued.unwrap_or_else(|| session.begin(options, 1))
+            }
             Call::Begin => session.begin(options, 1),
             Call::Commit(tx) => {
                 let own = me.tx.as_mut().expect("a committing client has a transaction");
@@ -508,10 +516,9 @@ impl Cluster {
             (Call::Begin, CallResult::Begun(Ok((tx, snapshot)))) => {
                 self.checker.check_pointers(tx, 1, context.pointer)?;
                 self.checker.check_snapshot(&snapshot, context.csn)?;
+                self.nodes[node as usize].queues.check_snapshot(tx, &snapshot)?;
                 self.checker.txs.entry(tx.0).or_default().is_issued = true;
-                let count = self.rng.usize(1..=3);
-                let keys: Vec<[u8; 1]> = (0..count).map(|_| [self.rng.u8(..self.knobs.keys)]).collect();
-                let changes = ChangeSet::of_writes(keys.iter().map(|key| &key[..]));
+                let changes = self.draw_changes();
                 self.clients[client].tx = Some(Transaction { tx, changes, commit_sent_to: None });
             }
             (Call::Begin, CallResult::Begun(Err(_))) => self.probes.hit(Probe::BeginRefused),
@@ -575,6 +582,22 @@ impl Cluster {
         }
         self.idle(client);
         Ok(())
+    }
+
+    fn draw_changes(&mut self) -> ChangeSet {
+        let (mut changes, counter) = (ChangeSet::default(), change_id(PLAIN));
+        match self.has_hot_keys.then(|| self.rng.u8(..8)) {
+            Some(0..3) => changes.add(counter),
+            Some(3) => {
+                changes.writes.push(counter);
+                changes.check_adds(counter);
+            }
+            _ => {
+                let count = self.rng.usize(1..=3);
+                changes.writes = (0..count).map(|_| ChangeId::of(&[self.rng.u8(..self.knobs.keys)])).collect();
+            }
+        }
+        changes
     }
 
     /// Checks a failed commit. Returns whether the transaction is still open.

@@ -19,6 +19,7 @@ use crate::injected_bugs::SimHooks;
 use crate::invariants;
 use crate::network::{Sent, SimNetwork};
 use crate::probes::Probe;
+use crate::queue_checker::QueueChecker;
 use crate::violation::{CheckResult, ensure, violation};
 
 /// Entries between state comparisons, before and after index `LATER`.
@@ -37,6 +38,7 @@ pub(super) struct Node {
     pub stalls: Stalls,
     pub clock: MemberClock,
     pub server: Option<Server>,
+    pub queues: QueueChecker,
     /// Number of server starts.
     pub incarnation: u64,
     /// The member ID, or 0 while there is none.
@@ -82,6 +84,7 @@ impl Node {
             clock,
             stalls: Stalls::default(),
             server: None,
+            queues: QueueChecker::default(),
             incarnation: 0,
             id: 0,
             start_as: if index == 0 { ClusterStart::Founder } else { ClusterStart::Joiner },
@@ -156,6 +159,7 @@ impl Cluster {
         pipeline.add_workers(self.workers.count);
         let received_ago_us = now - member.received_us;
         member.id = pipeline.member_id().unwrap_or_default();
+        member.queues.end_run();
         member.incarnation += 1;
         member.server = Some(Server { pipeline, peer_network });
         (member.seen, member.leads, member.is_stopping, member.pauses_after) = (0, None, false, None);
@@ -251,6 +255,12 @@ impl Cluster {
         self.workers.run(&mut server.pipeline, &mut self.probes);
         let is_over = if member.is_stopping { server.pipeline.leave() } else { server.pipeline.turn().map(|()| false) };
         let is_worker_due = self.workers.run(&mut server.pipeline, &mut self.probes);
+        // The queues end with the term in which their member leads.
+        let leads = server.pipeline.inspect_member().and_then(|(_, _, serving_term)| serving_term);
+        if leads != member.leads {
+            member.queues.end_run();
+        }
+        let queues_checked = member.queues.check_turn(&mut server.pipeline, &mut self.probes);
         // Messages leave at the time that the process has reached.
         member.clock.pause_after(0, 0);
         member.clock.process_time().advance_to(at);
@@ -282,6 +292,7 @@ impl Cluster {
         ensure(!has_failed, invariants::FAILS_WITH_DISK, || {
             format!("member {node} keeps running after a failed write")
         })?;
+        queues_checked?;
         self.check_node(node)?;
         self.take_sent(sent, left_us);
         self.send_to_peers(node, messages, left_us);

@@ -93,7 +93,7 @@ impl World {
                     format!("{tx} committed with a wrong number of checkpoints")
                 })?;
                 let next = self.worker(client, worker).next.take();
-                self.committed(client, worker, tx, csn);
+                self.committed(client, worker, tx, csn)?;
                 if let Some(next) = next {
                     self.take_up(client, worker, next);
                 }
@@ -108,7 +108,7 @@ impl World {
             (Call::Lease, CallResult::Leased(lines)) => self.leased(client, worker, &lines)?,
             (Call::Applied(tx, _), CallResult::Status(status)) => self.applied(client, worker, tx, status),
             (Call::Retry(_), CallResult::Status(_)) => self.call_now(client, worker, Call::Lease),
-            (Call::Settle(tx), CallResult::Status(status)) => self.settled(client, worker, tx, status),
+            (Call::Settle(tx), CallResult::Status(status)) => self.settled(client, worker, tx, status)?,
             (Call::Abort(tx), CallResult::Status(status)) => self.aborted(client, worker, tx, status)?,
             (Call::Invalidate(_) | Call::Truncate(_) | Call::TruncateBefore(_) | Call::Image | Call::Reset, _) => {
                 self.idle(client, worker)
@@ -162,8 +162,9 @@ impl World {
         }
     }
 
-    fn committed(&mut self, client: usize, worker: usize, tx: WritePointer, csn: CommitNumber) {
+    fn committed(&mut self, client: usize, worker: usize, tx: WritePointer, csn: CommitNumber) -> CheckResult {
         self.recorder.ended(tx, Some(csn.0), self.clock.now_us());
+        self.check_counter_commit(client, worker, csn.0)?;
         let job = self.job(client, worker);
         // Appliers have already written an atomic batch.
         let is_deferred = job.options.deferred && !job.is_batch;
@@ -179,6 +180,7 @@ impl World {
         }
         self.note("committed", &[("client", client as u64), ("tx", tx.0)]);
         self.idle(client, worker);
+        Ok(())
     }
 
     fn commit_refused(
@@ -230,7 +232,7 @@ impl World {
             Status::Committed(csn) => {
                 ensure(in_doubt, invariants::OUTCOME, || format!("{tx} had committed before its commit request"))?;
                 self.probes.hit(Probe::RepeatedCommitted);
-                self.committed(client, worker, tx, csn);
+                self.committed(client, worker, tx, csn)?;
             }
             Status::Refused | Status::Aborted | Status::Invalid(_) => {
                 self.probes.hit(if in_doubt { Probe::RepeatedRefused } else { Probe::LateCommitRefused });
@@ -244,13 +246,13 @@ impl World {
         Ok(())
     }
 
-    fn settled(&mut self, client: usize, worker: usize, tx: WritePointer, status: Status) {
+    fn settled(&mut self, client: usize, worker: usize, tx: WritePointer, status: Status) -> CheckResult {
         match status {
             // Only the transaction's owner may roll it back.
             _ if self.job(client, worker).kind == JobKind::Query => self.idle(client, worker),
             Status::Committed(csn) => {
                 self.probes.hit(Probe::SettledCommitted);
-                self.committed(client, worker, tx, csn);
+                self.committed(client, worker, tx, csn)?;
             }
             Status::Refused | Status::Aborted | Status::Invalid(_) => {
                 self.probes.hit(Probe::SettledOpen);
@@ -259,6 +261,7 @@ impl World {
             Status::Recorded => self.recorded(client, worker, tx),
             _ => self.idle(client, worker),
         }
+        Ok(())
     }
 
     fn aborted(&mut self, client: usize, worker: usize, tx: WritePointer, status: Status) -> CheckResult {

@@ -1,0 +1,43 @@
+//! Checks of the counter with adds. They go by commit numbers, whereas the store goes by pointers.
+
+use seriatim_core::Snapshot;
+
+use crate::invariants;
+use crate::job::Job;
+use crate::knobs::JobKind;
+use crate::probes::HotProbe;
+use crate::store::{ADDS, PLAIN};
+use crate::violation::{CheckResult, ensure};
+use crate::world::World;
+
+impl World {
+    /// A read must return the newest plain write in its snapshot plus the adds that committed after it.
+    pub fn check_sum(&self, snapshot: &Snapshot, found: i64) -> CheckResult {
+        let csn = snapshot.csn.0;
+        let held = |key: usize| self.reference.history[key].iter().filter(move |write| write.csn <= csn);
+        let base = held(PLAIN).next_back();
+        let adds = held(ADDS).filter(|add| base.is_none_or(|base| add.csn > base.csn));
+        let expected: i64 = adds.chain(base).map(|write| write.version.value).sum();
+        ensure(found == expected, invariants::COUNTER, || {
+            format!("the counter at commit {csn} reads {found} instead of {expected}")
+        })
+    }
+
+    /// Of the changes between a job's snapshot and its commit, only a blind add may have missed any, and only adds.
+    pub fn check_counter_commit(&mut self, client: usize, worker: usize, csn: u64) -> CheckResult {
+        let Some(Job { kind: kind @ (JobKind::Add | JobKind::Set), snapshot: Some(snapshot), reads, .. }) =
+            &self.clients[client].workers[worker].job
+        else {
+            return Ok(());
+        };
+        let begun = snapshot.csn.0;
+        let missed =
+            |key: usize| self.reference.history[key].iter().rfind(|write| begun < write.csn && write.csn < csn);
+        let is_blind = *kind == JobKind::Add && reads.is_empty();
+        self.probes.hit_hot(HotProbe::AddsPassed, is_blind && missed(ADDS).is_some());
+        let rival = missed(PLAIN).or(missed(ADDS).filter(|_| !is_blind));
+        ensure(rival.is_none(), invariants::COUNTER, || {
+            format!("commit {csn} ({kind:?}) began on {begun} and changed the counter over {rival:?}")
+        })
+    }
+}

@@ -1,0 +1,62 @@
+//! The runs that use queues and adds, and the bugs that only they can find.
+
+use std::cell::Cell;
+
+use seriatim_wire::Queue;
+
+use crate::store::{Key, change_id};
+use crate::world::RunOptions;
+
+/// A bug of queues or adds that the simulation can inject; see [`Campaign::run_with`](crate::Campaign::run_with).
+/// [`Bug`](crate::Bug) is exhaustive, and so has no variants for them.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[non_exhaustive]
+pub enum HotKeyBug {
+    /// An add does not conflict with a plain write that committed before it.
+    AddOverlooksWrite,
+    /// A fold leaves out one of the adds that it removes.
+    FoldDropsAdd,
+    /// A queue is not passed on when its holder ends or dies.
+    LeaseOutlivesHolder,
+}
+
+/// The bugs of queues and adds, each with its command-line name and description.
+pub const HOT_KEY_BUGS: &[(&str, HotKeyBug, &str)] = &[
+    ("add-overlooks-write", HotKeyBug::AddOverlooksWrite, "an add commits over a concurrent write of its counter"),
+    ("fold-drops-add", HotKeyBug::FoldDropsAdd, "a fold leaves out one of the adds that it removes"),
+    ("lease-outlives-holder", HotKeyBug::LeaseOutlivesHolder, "a queue is not passed on when its holder ends or dies"),
+];
+
+thread_local! {
+    static INJECTED: Cell<Option<HotKeyBug>> = const { Cell::new(None) };
+}
+
+impl HotKeyBug {
+    /// Whether cluster runs must find it too. Their clients have no store.
+    pub fn also_breaks_cluster(self) -> bool {
+        self == HotKeyBug::LeaseOutlivesHolder
+    }
+
+    /// Selects the bug for all runs on this thread.
+    pub(crate) fn inject(bug: Option<HotKeyBug>) {
+        INJECTED.set(bug);
+    }
+
+    pub(crate) fn is_injected(self) -> bool {
+        INJECTED.get() == Some(self)
+    }
+
+    pub(crate) fn any_is_injected() -> bool {
+        INJECTED.get().is_some()
+    }
+}
+
+/// Two runs in five have hot keys. Those with another injected bug have none: it would only take longer to find.
+pub(crate) fn has_hot_keys(seed: u64, options: &RunOptions) -> bool {
+    HotKeyBug::any_is_injected() || (options.plant.is_none() && matches!(seed % 5, 2 | 4))
+}
+
+/// The queue of a key. The waiting time is often short, so that some waiters do not get their turn.
+pub(crate) fn draw_queue(rng: &mut fastrand::Rng, key: Key) -> Queue {
+    Queue { id: change_id(key), wait_ms: if rng.u8(..4) == 0 { rng.u32(..300) } else { rng.u32(300..=5_000) } }
+}
