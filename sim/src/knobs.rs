@@ -216,7 +216,7 @@ impl Knobs {
         self.jobs.push((JobKind::Add, 15 << rng.u32(..3)));
         self.jobs.extend(weigh(rng, [(JobKind::Set, 4), (JobKind::Sum, 6)]));
         // Folds wait for the visibility bound, which lags by this age.
-        self.options.snapshot_age_ms = self.options.snapshot_age_ms.min(100 << rng.u32(..5));
+        self.options.snapshot_age_ms = self.options.snapshot_age_ms.min(50 << rng.u32(..4));
     }
 }
 

@@ -11,7 +11,7 @@ use seriatim_core::{Snapshot, WritePointer};
 use seriatim_history::{CounterRow, CounterUse, History, Interval, Isolation, Outcome, Read, Row, SnapshotPoint};
 
 use crate::invariants;
-use crate::reference::Reference;
+use crate::reference::{Reference, Write};
 use crate::store::{ADDS, Key, PLAIN};
 use crate::violation::{CheckResult, violation};
 
@@ -69,6 +69,13 @@ impl Observed {
             ..Row::default()
         }
     }
+
+    fn with_counter(&self, row: Row, written: &[Write]) -> CounterRow {
+        let value = |key| written.iter().find(|write| write.key == key).map(|write| write.version.value);
+        let (read, set, add) = (self.sum, value(PLAIN), value(ADDS));
+        let counter = read.or(set).or(add).map(|_| CounterUse { key: PLAIN.to_string(), read, set, add });
+        CounterRow { row, counters: Vec::from_iter(counter) }
+    }
 }
 
 impl Recorder {
@@ -120,14 +127,11 @@ impl Recorder {
         let transactions = self.observed.iter().map(|(tx, observed)| {
             let submitted = reference.transactions.get(tx).and_then(|known| known.submitted.as_ref());
             let written = submitted.map_or(&[][..], |submitted| &submitted.writes);
-            let value = |key| written.iter().find(|write| write.key == key).map(|write| write.version.value);
-            let (read, set, add) = (observed.sum, value(PLAIN), value(ADDS));
-            let counter = read.or(set).or(add).map(|_| CounterUse { key: PLAIN.to_string(), read, set, add });
             let writes = written.iter().filter(|write| write.key < PLAIN).map(|write| write.key.to_string());
             let row = Row { tx: Some(tx.0), writes: writes.collect(), ..observed.row(&self.owners) };
-            CounterRow { row, counters: Vec::from_iter(counter) }
+            observed.with_counter(row, written)
         });
-        let readers = self.readers.iter().map(|observed| observed.row(&self.owners).into());
+        let readers = self.readers.iter().map(|observed| observed.with_counter(observed.row(&self.owners), &[]));
         for row in transactions.chain(readers) {
             history
                 .push_with_counters(row)
@@ -146,7 +150,7 @@ mod tests {
     use seriatim_core::ChangeSet;
 
     use super::*;
-    use crate::reference::{Submitted, Write};
+    use crate::reference::Submitted;
     use crate::store::Version;
 
     /// Two transactions read the first version of key 3 and overwrite it, one after the other.

@@ -18,6 +18,7 @@ use crate::job::{Ending, Job, Stage};
 use crate::knobs::JobKind;
 use crate::probes::Probe;
 use crate::queue::Event;
+use crate::recorder::Observed;
 use crate::reference::{Submitted, TxState, Write};
 use crate::store::{ACCOUNTS, ADDS, DEPOSIT, PLAIN, Version, first_value};
 use crate::violation::{CheckResult, ensure};
@@ -278,7 +279,7 @@ impl World {
         Ok(())
     }
 
-    /// Checks the sum after all accounts were read in one snapshot.
+    /// Checks the sum after all accounts were read in one snapshot, and reads the counter with adds.
     fn finish_reading(&mut self, client: usize, worker: usize) -> CheckResult {
         let job = self.job(client, worker);
         let sum: i64 = job.values.iter().sum();
@@ -287,10 +288,14 @@ impl World {
         ensure(sum == expected && count == ACCOUNTS.len(), invariants::READ, || {
             format!("{count} accounts sum up to {sum}")
         })?;
-        let observed = std::mem::take(&mut self.job(client, worker).observed);
-        self.recorder.reader(observed);
+        let job = self.job(client, worker);
+        let (observed, reads_to_us) = (std::mem::take(&mut job.observed), job.reads_to_us);
+        let snapshot = job.snapshot.clone().expect("a reader has a snapshot");
+        let counter =
+            (self.now() < reads_to_us).then(|| self.store.sum(&self.store.visible_adds(&snapshot), &snapshot));
+        self.recorder.reader(Observed { sum: counter, ..observed });
+        counter.map_or(Ok(()), |counter| self.check_sum(&snapshot, counter))?;
         if is_final {
-            let snapshot = self.job(client, worker).snapshot.clone().expect("a reader has a snapshot");
             // A dead client's commit may have arrived meanwhile. The final read is then repeated.
             if snapshot.csn.0 == self.reference.csn() {
                 self.check_final(&snapshot)?;

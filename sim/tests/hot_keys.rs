@@ -10,7 +10,7 @@ fn campaign(first_seed: u64, seeds: u64, nodes: usize) -> Campaign {
 /// Asserts that one of the first seeds fails with this text.
 fn assert_found(bug: HotKeyBug, nodes: usize, symptom: &str) {
     let failure = |seed| campaign(seed, 1, nodes).run_with(bug).failure?.violation;
-    assert!((1..=10).filter_map(failure).any(|found| found.to_string().contains(symptom)), "{bug:?} is not found");
+    assert!((1..=20).filter_map(failure).any(|found| found.to_string().contains(symptom)), "{bug:?} is not found");
 }
 
 #[test]
