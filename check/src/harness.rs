@@ -5,6 +5,7 @@
 pub mod args;
 pub mod calls;
 pub mod child_process;
+pub mod coordinator;
 pub mod network;
 pub mod process_stats;
 pub mod raw_connection;

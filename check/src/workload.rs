@@ -3,6 +3,7 @@
 //! Each worker runs one transaction at a time and adds up the effects of those that commit. At the end, the tables must
 //! match these sums.
 
+pub mod hot;
 mod rows;
 mod smallbank;
 mod tpcc;
@@ -11,7 +12,7 @@ mod ycsb;
 use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::AddAssign;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -29,6 +30,7 @@ use seriatim_kv::{
 use seriatim_net::{Embedded, Options};
 
 use crate::harness::args::SeedArgs;
+use crate::harness::coordinator::Wrapper;
 use crate::harness::report::EXAMPLES_MAX;
 use seriatim_console::output::{EXIT_FAILED, Outcome, OutputArgs, chain};
 use seriatim_console::target::ServerArgs;
@@ -51,6 +53,16 @@ pub enum WorkloadCommand {
 /// Arguments shared by all workloads.
 #[derive(Clone, Debug, Args)]
 pub struct RunArgs {
+    /// Number of threads, each running one transaction at a time
+    #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=1024))]
+    threads: u16,
+    #[command(flatten)]
+    setup: SetupArgs,
+}
+
+// The store, the sequencer and the kind of transaction.
+#[derive(Clone, Debug, Args)]
+struct SetupArgs {
     /// Embedded store for the rows
     #[arg(long, value_enum, default_value_t, conflicts_with = "url")]
     store: StoreKind,
@@ -69,9 +81,6 @@ pub struct RunArgs {
     /// Empty or new directory for the data; it is kept. Default: a temporary directory
     #[arg(long)]
     dir: Option<PathBuf>,
-    /// Number of threads, each running one transaction at a time
-    #[arg(long, value_name = "N", default_value_t = 8, value_parser = clap::value_parser!(u16).range(1..=1024))]
-    threads: u16,
     /// Seconds to measure
     #[arg(long, value_name = "S", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=86_400))]
     secs: u32,
@@ -157,64 +166,75 @@ pub fn run(command: &WorkloadCommand) -> Outcome {
 }
 
 fn run_workload<W: Workload>(name: &'static str, args: &RunArgs, workload: &W) -> Outcome {
-    let seed = args.seed.choose();
-    let temporary = tempfile::tempdir()?;
-    let db = open(args, args.dir.as_deref().unwrap_or(temporary.path()))?;
-    for table in workload.tables() {
-        if db.snapshot()?.scan(table, ..)?.next().transpose()?.is_some() {
-            return Err(format!("the table {:?} is not empty; use an empty store", table.name()).into());
-        }
-    }
+    let (setup, seed, temporary) = (&args.setup, args.setup.seed.choose(), tempfile::tempdir()?);
+    let db = open(setup, temporary.path(), &Wrapper::default(), &workload.tables())?;
     workload.fill(&db)?;
-    let isolation = if args.serializable { Isolation::Serializable } else { Isolation::Snapshot };
-    let options = RunOptions { isolation, recorded: args.recorded, ..RunOptions::default() };
-    let (is_over, all) = (AtomicBool::new(false), Mutex::new(Totals::new()));
-    let began = Instant::now();
-    thread::scope(|scope| {
-        for worker in 0..u64::from(args.threads) {
-            let (db, is_over, all) = (db.clone(), &is_over, &all);
-            scope.spawn(move || {
-                let mut random = fastrand::Rng::with_seed(seed.wrapping_add(worker));
-                let mut totals = Totals::new();
-                while !is_over.load(Ordering::Relaxed) {
-                    let asked = Instant::now();
-                    match workload.step(&db, options, &mut random) {
-                        Ok(step) => totals.note(step, asked.elapsed()),
-                        Err(error) => totals.give_up(error),
-                    }
-                }
-                all.lock().expect("the lock is not poisoned").add(totals);
-            });
-        }
-        thread::sleep(Duration::from_secs(args.secs.into()));
-        is_over.store(true, Ordering::Relaxed);
-    });
-    let (took, totals) = (began.elapsed(), all.into_inner().expect("the lock is not poisoned"));
-    if let Some(error) = totals.doubt {
-        return Err(format!("cannot verify the tables, because a commit is in doubt: {}", chain(&error)).into());
-    }
-    if let (0, Some(error)) = (totals.ns.len(), &totals.failed) {
-        return Err(format!("no transaction committed: {}", chain(error)).into());
-    }
-    apply_remaining(&db, totals.pending)?;
-    let us = |ns: u64| ns as f64 / 1_000.0;
+    let (tx_per_s, totals) =
+        measure(&db, setup, args.threads, seed, |_, options, random| workload.step(&db, options, random))?;
     let mut report = Report {
         workload: name,
-        tx_per_s: totals.ns.len() as f64 / took.as_secs_f64(),
+        tx_per_s,
         transactions: totals.ns.len(),
         retried: totals.retried,
         given_up: totals.given_up,
-        p50_us: us(totals.ns.value_at_quantile(0.5)),
-        p99_us: us(totals.ns.value_at_quantile(0.99)),
-        max_us: us(totals.ns.max()),
+        p50_us: microseconds(totals.ns.value_at_quantile(0.5)),
+        p99_us: microseconds(totals.ns.value_at_quantile(0.99)),
+        max_us: microseconds(totals.ns.max()),
         differences: 0,
         examples: workload.differences(&db, totals.changes)?,
         seed,
     };
     report.differences = report.examples.len() as u64;
     report.examples.truncate(EXAMPLES_MAX);
-    args.output.print(&report, |report, out| writeln!(out, "{report}"))?;
+    setup.output.print(&report, |report, out| writeln!(out, "{report}"))?;
     Ok(if report.differences == 0 { ExitCode::SUCCESS } else { ExitCode::from(EXIT_FAILED) })
+}
+
+fn microseconds(ns: u64) -> f64 {
+    ns as f64 / 1_000.0
+}
+
+/// Repeats `step` on numbered threads. Returns the commits per second and the totals, once all commits are visible.
+fn measure<C: Default + Send + AddAssign>(
+    db: &Db,
+    args: &SetupArgs,
+    threads: u16,
+    seed: u64,
+    step: impl Fn(u16, RunOptions, &mut fastrand::Rng) -> Result<Step<C>, Error> + Sync,
+) -> Result<(f64, Totals<C>), Box<dyn std::error::Error>> {
+    let isolation = if args.serializable { Isolation::Serializable } else { Isolation::Snapshot };
+    let options = RunOptions { isolation, recorded: args.recorded, ..RunOptions::default() };
+    let (is_over, all) = (AtomicBool::new(false), Mutex::new(Totals::new()));
+    let began = Instant::now();
+    thread::scope(|scope| {
+        for worker in 0..threads {
+            let (step, is_over, all) = (&step, &is_over, &all);
+            scope.spawn(move || {
+                let mut random = fastrand::Rng::with_seed(seed.wrapping_add(worker.into()));
+                let (mut totals, started) = (Totals::new(), Instant::now());
+                while !is_over.load(Ordering::Relaxed) {
+                    let asked = Instant::now();
+                    match step(worker, options, &mut random) {
+                        Ok(step) => totals.note(step, asked.elapsed()),
+                        Err(error) => totals.give_up(error),
+                    }
+                }
+                totals.mean_waits_us.push(microseconds(started.elapsed().as_nanos() as u64 / totals.ns.len().max(1)));
+                all.lock().expect("the lock is not poisoned").add(totals);
+            });
+        }
+        thread::sleep(Duration::from_secs(args.secs.into()));
+        is_over.store(true, Ordering::Relaxed);
+    });
+    let (took, mut totals) = (began.elapsed(), all.into_inner().expect("the lock is not poisoned"));
+    if let Some(error) = totals.doubt {
+        return Err(format!("cannot verify the tables, because a commit is in doubt: {}", chain(&error)).into());
+    }
+    if let (0, Some(error)) = (totals.ns.len(), &totals.failed) {
+        return Err(format!("no transaction committed: {}", chain(error)).into());
+    }
+    apply_remaining(db, std::mem::take(&mut totals.pending))?;
+    Ok((totals.ns.len() as f64 / took.as_secs_f64(), totals))
 }
 
 /// Waits until the `pending` batches are applied, by this or another process, so that the tables can be verified.
@@ -243,6 +263,8 @@ struct Totals<C> {
     failed: Option<Error>,
     doubt: Option<Error>,
     ns: Histogram<u64>,
+    /// Each worker's time per commit. It includes failed transactions, so that a starved worker stands out.
+    mean_waits_us: Vec<f64>,
     retried: u64,
     given_up: u64,
 }
@@ -251,7 +273,16 @@ impl<C: Default + AddAssign> Totals<C> {
     fn new() -> Totals<C> {
         // Up to an hour, at three digits.
         let ns = Histogram::new_with_max(3_600_000_000_000, 3).expect("valid histogram bounds");
-        Totals { changes: C::default(), ns, retried: 0, given_up: 0, pending: Vec::new(), failed: None, doubt: None }
+        Totals {
+            changes: C::default(),
+            ns,
+            mean_waits_us: Vec::new(),
+            retried: 0,
+            given_up: 0,
+            pending: Vec::new(),
+            failed: None,
+            doubt: None,
+        }
     }
 
     fn note(&mut self, step: Step<C>, took: Duration) {
@@ -270,6 +301,7 @@ impl<C: Default + AddAssign> Totals<C> {
     fn add(&mut self, other: Totals<C>) {
         self.changes += other.changes;
         self.ns.add(other.ns).expect("the same bounds");
+        self.mean_waits_us.extend(other.mean_waits_us);
         self.retried += other.retried;
         self.given_up += other.given_up;
         self.pending.extend(other.pending);
@@ -278,7 +310,23 @@ impl<C: Default + AddAssign> Totals<C> {
     }
 }
 
-fn open(args: &RunArgs, directory: &std::path::Path) -> Result<Db, Box<dyn std::error::Error>> {
+/// Opens the database, in which `tables` must be empty.
+fn open(
+    args: &SetupArgs,
+    temporary: &Path,
+    wrapper: &Wrapper,
+    tables: &[&Table],
+) -> Result<Db, Box<dyn std::error::Error>> {
+    let db = open_stores(args, args.dir.as_deref().unwrap_or(temporary), wrapper)?;
+    for table in tables {
+        if db.snapshot()?.scan(table, ..)?.next().transpose()?.is_some() {
+            return Err(format!("the table {:?} is not empty; use an empty store", table.name()).into());
+        }
+    }
+    Ok(db)
+}
+
+fn open_stores(args: &SetupArgs, directory: &Path, wrapper: &Wrapper) -> Result<Db, Box<dyn std::error::Error>> {
     let name = |number: usize| StoreName::new(&format!("store-{number}")).expect("a short name");
     if !args.url.is_empty() {
         if args.url.iter().collect::<BTreeSet<_>>().len() < args.url.len() {
@@ -288,26 +336,28 @@ fn open(args: &RunArgs, directory: &std::path::Path) -> Result<Db, Box<dyn std::
             Ok::<_, StoreError>((name(number), AnyStore::connect(address, Durability::Process)?))
         };
         let stores = args.url.iter().enumerate().map(connect).collect::<Result<Vec<_>, _>>()?;
-        return over(stores, args, Some(directory));
+        return over(stores, args, wrapper, Some(directory));
     }
     match args.store {
-        StoreKind::Memory => over([(name(0), MemoryStore::new())], args, None),
+        StoreKind::Memory => over([(name(0), MemoryStore::new())], args, wrapper, None),
         StoreKind::Fjall => {
             let store = FjallStore::open(directory.join("store"), Durability::Sync)?;
-            over([(name(0), store)], args, Some(directory))
+            over([(name(0), store)], args, wrapper, Some(directory))
         }
     }
 }
 
 fn over<S: Into<AnyStore>>(
     stores: impl IntoIterator<Item = (StoreName, S)>,
-    args: &RunArgs,
-    log: Option<&std::path::Path>,
+    args: &SetupArgs,
+    wrapper: &Wrapper,
+    log: Option<&Path>,
 ) -> Result<Db, Box<dyn std::error::Error>> {
     let stores: Vec<(StoreName, AnyStore)> = stores.into_iter().map(|(name, store)| (name, store.into())).collect();
     if let Some(address) = &args.addr {
         let server = ServerArgs::new(address, args.token_file.clone(), args.tls_ca.clone());
-        return Ok(Db::sharded(stores, Client::connect(address.as_str(), server.options(REQUEST_TIMEOUT)?)?));
+        let client = Client::connect(address.as_str(), server.options(REQUEST_TIMEOUT)?)?;
+        return Ok(Db::sharded(stores, wrapper.around(client)));
     }
     // A new sequencer knows none of the earlier transactions, so their rows would be invisible.
     for (_, store) in &stores {
@@ -320,7 +370,7 @@ fn over<S: Into<AnyStore>>(
         Some(directory) => Embedded::open(directory.join("log"), &options)?,
         None => Embedded::in_memory(&options)?,
     };
-    Ok(Db::sharded(stores, sequencer))
+    Ok(Db::sharded(stores, wrapper.around(sequencer)))
 }
 
 impl fmt::Display for Report {

@@ -33,6 +33,7 @@ pub enum BenchCommand {
     Tso(TsoArgs),
     #[command(flatten)]
     Workload(WorkloadCommand),
+    Hot(workload::hot::HotArgs),
     Sweep(sweep::SweepArgs),
     Report(report::ReportArgs),
 }
@@ -52,6 +53,7 @@ pub fn run(command: &BenchCommand) -> Outcome {
             over_network(&Load { block: args.block, ..load_of(Kind::Tso, &args.load) }, &args.load, false)
         }
         BenchCommand::Workload(command) => workload::run(command),
+        BenchCommand::Hot(args) => workload::hot::run(args),
         BenchCommand::Sweep(args) => sweep::run(args),
         BenchCommand::Report(args) => report::run(args),
     }
