@@ -9,6 +9,7 @@ pub mod coordinator;
 pub mod network;
 pub mod process_stats;
 pub mod raw_connection;
+pub mod redis;
 pub mod report;
 pub mod run_directory;
 pub mod server;

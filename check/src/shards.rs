@@ -16,9 +16,9 @@ mod late;
 
 use std::collections::HashMap;
 use std::fmt;
-use std::fs::{self, File};
+use std::fs::File;
 use std::io::{BufRead, BufReader, Write};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::process::ExitCode;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -27,22 +27,21 @@ use std::time::{Duration, Instant};
 use serde::Serialize;
 use seriatim_client::ClientOptions;
 use seriatim_core::WritePointer;
-use seriatim_kv::{AnyStore, Db, Durability, Error, RedisStore, RunOptions, StoreError, StoreName, Tx};
+use seriatim_kv::{AnyStore, Db, Durability, Error, RedisStore, RunOptions, StoreName, Tx};
 
 use self::coupons::Coupons;
 use self::late::LateStore;
 use crate::bank::accounts::{ACCOUNTS_MIN, Bank, OPENING_BALANCE, TransferId};
 use crate::error::{CheckError, doing};
-use crate::harness::child_process::{ChildProcess, Restrictions};
+use crate::harness::child_process::ChildProcess;
+use crate::harness::redis::Redis;
 use crate::harness::report::{Violations, write_counts};
 use crate::harness::server::{connect, open_log};
 use crate::harness::threads::SetOnDrop;
 use crate::harness::{self, Harness, HarnessArgs, Requirements};
 use seriatim_console::output::Outcome;
 
-/// Name of both the program and its Debian package.
-const REDIS: &str = "redis-server";
-/// Timeout for a store to start, and for all batches to be applied.
+/// Timeout for all batches to be applied.
 const TIMEOUT: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(20);
 /// Interval between garbage collection passes.
@@ -123,62 +122,10 @@ pub fn run(args: &ShardsArgs) -> Outcome {
     harness::run("shards", &args.harness, requirements, |harness, violations| check(args, harness, violations))
 }
 
-/// One Redis server, across restarts.
-struct Shard {
-    directory: PathBuf,
-    process: Option<ChildProcess>,
-}
-
-impl Shard {
-    fn start(directory: PathBuf) -> Result<Shard, CheckError> {
-        fs::create_dir(&directory).map_err(doing("create a directory for a store"))?;
-        let mut shard = Shard { directory, process: None };
-        shard.restart()?;
-        Ok(shard)
-    }
-
-    /// Kills it, if it runs, and starts it again on the same data.
-    fn restart(&mut self) -> Result<(), CheckError> {
-        self.process = None;
-        let (output, errors) = (self.log()?, self.log()?);
-        let directory = self.directory.to_string_lossy();
-        // Sync the append-only file before each reply, and take no RDB snapshots.
-        let settings =
-            ["--port", "0", "--unixsocket", "socket", "--dir", &directory, "--save", "", "--appendonly", "yes"];
-        let settings = settings.into_iter().chain(["--appendfsync", "always"]);
-        let restrictions = Restrictions { program: Some(REDIS), ..Restrictions::default() };
-        let started =
-            ChildProcess::start_restricted(restrictions, settings, |command| command.stdout(output).stderr(errors));
-        self.process = Some(started.map_err(doing("start redis-server"))?);
-        let give_up = Instant::now() + TIMEOUT;
-        while self.store().is_err() {
-            if Instant::now() >= give_up {
-                return Err(CheckError::Inconclusive(
-                    "a Redis server does not answer: is the package redis-server installed?",
-                ));
-            }
-            thread::sleep(PAUSE);
-        }
-        Ok(())
-    }
-
-    fn log(&self) -> Result<File, CheckError> {
-        open_log(&self.directory.join("log"))
-    }
-
-    fn address(&self) -> String {
-        format!("redis+unix://{}", self.directory.join("socket").display())
-    }
-
-    fn store(&self) -> Result<RedisStore, StoreError> {
-        RedisStore::connect(&self.address(), Durability::Sync)
-    }
-}
-
 /// The processes that the check kills.
 struct Processes<'s> {
     harness: &'s Harness,
-    shards: Vec<Shard>,
+    shards: Vec<Redis>,
     applier: Option<ChildProcess>,
     clients: Vec<ChildProcess>,
     /// Clients that were ever started.
@@ -226,7 +173,7 @@ impl Processes<'_> {
 }
 
 fn check(args: &ShardsArgs, harness: &Harness, violations: &mut Violations) -> Result<Results, CheckError> {
-    let shards = (0..args.shards).map(|number| Shard::start(harness.directory.join(format!("shard-{number}"))));
+    let shards = (0..args.shards).map(|number| Redis::start(harness.directory.join(format!("shard-{number}"))));
     let mut processes = Processes {
         harness,
         shards: shards.collect::<Result<_, _>>()?,
