@@ -7,6 +7,7 @@ pub mod calls;
 pub mod child_process;
 pub mod coordinator;
 pub mod network;
+pub mod postgres;
 pub mod process_stats;
 pub mod raw_connection;
 pub mod redis;
@@ -26,7 +27,7 @@ use std::time::{Duration, Instant};
 
 use serde::Serialize;
 
-use self::args::CommonArgs;
+use self::args::{CommonArgs, InjectedBug};
 use self::report::{Violations, print_report, write_counts};
 use self::run_directory::RunDirectory;
 use self::server::StorageKind;
@@ -76,6 +77,7 @@ pub struct Harness {
     /// A directory for the check's files.
     pub directory: PathBuf,
     pub seed: u64,
+    pub bug: Option<InjectedBug>,
     pub interrupted: Arc<AtomicBool>,
 }
 
@@ -119,7 +121,7 @@ fn run_with_servers<F>(
     };
     let mut violations = Violations::default();
     let result = Servers::start(directory.path(), &setup).and_then(|servers| {
-        let harness = Harness { servers, directory: directory.path().into(), seed, interrupted };
+        let harness = Harness { servers, directory: directory.path().into(), seed, bug: setup.bug, interrupted };
         check(&harness, &mut violations)
     });
     let failed = violations.count() > 0;

@@ -12,6 +12,7 @@ mod config;
 mod guarded;
 mod history;
 mod hostile;
+mod hot;
 mod kills;
 mod manage;
 mod outcomes;

@@ -38,7 +38,7 @@ impl SeedArgs {
     }
 }
 
-/// Bugs that a server can be started with.
+/// Bugs that a server, or the client of a check, can be started with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum InjectedBug {
     /// Commits are not checked for conflicts
@@ -63,6 +63,18 @@ pub enum InjectedBug {
     ReplayOlder,
     /// Stores remove versions that supersede a batch while an applier may still write it. For `check shards`
     LateApplier,
+    /// An add is not checked against plain writes of its counter. For `check hot`
+    AddOverlooksWrite,
+    /// A cleaner leaves an add out of its fold. For `check hot`
+    FoldDropsAdd,
+    /// The queue of a hot key is never passed on to its next transaction. For `check hot`
+    LeaseOutlivesHolder,
+}
+
+impl InjectedBug {
+    pub fn is_in_server(self) -> bool {
+        !matches!(self, InjectedBug::AddOverlooksWrite | InjectedBug::FoldDropsAdd)
+    }
 }
 
 impl fmt::Display for InjectedBug {

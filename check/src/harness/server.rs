@@ -2,7 +2,8 @@
 
 use std::fmt;
 use std::fs::{self, File, OpenOptions};
-use std::io;
+use std::io::{self, Write};
+use std::net::TcpStream;
 use std::path::{Path, PathBuf};
 use std::process::ExitStatus;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -94,6 +95,7 @@ impl ServerSetup {
 struct Ports {
     client: String,
     peers: Option<String>,
+    admin: Option<String>,
 }
 
 /// A server process. Any thread may kill it, but only the thread that created it may restart it.
@@ -111,7 +113,7 @@ impl Server {
     pub fn start(setup: ServerSetup) -> Result<Server, CheckError> {
         let mut server = Server {
             process: Mutex::default(),
-            ports: Ports { client: setup.listen.clone(), peers: setup.peers.clone() },
+            ports: Ports { client: setup.listen.clone(), peers: setup.peers.clone(), admin: None },
             setup,
             kill_requested: AtomicBool::new(false),
         };
@@ -181,6 +183,19 @@ impl Server {
     /// The server's standard output and standard error.
     pub fn output(&self) -> Result<String, CheckError> {
         fs::read_to_string(&self.setup.log).map_err(doing("read the server's log"))
+    }
+
+    /// The value of a metric without labels. The server must have been started with `--admin`.
+    pub fn metric(&self, name: &str) -> Result<u64, CheckError> {
+        let address = self.read_ports_file()?.and_then(|ports| ports.admin).ok_or(CheckError::ServerGone)?;
+        let page = TcpStream::connect(&address).and_then(|mut stream| {
+            stream.set_read_timeout(Some(CONNECT_TIMEOUT))?;
+            stream.write_all(format!("GET /metrics HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())?;
+            io::read_to_string(stream)
+        });
+        let page = page.map_err(doing("read the server's metrics"))?;
+        let value = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok());
+        value.ok_or(CheckError::Inconclusive("the server lacks a metric"))
     }
 
     /// True if the process has ended.
@@ -260,8 +275,10 @@ impl Server {
         arguments.extend(["--ports-file".into(), path(&setup.ports_file)]);
         arguments.extend(["--storage".into(), setup.storage.to_string()]);
         // The default admin port, one above the client port, may be in use.
-        arguments.extend(["--admin".into(), "off".into()]);
-        if let Some(bug) = setup.bug {
+        if !setup.arguments.iter().any(|argument| argument == "--admin") {
+            arguments.extend(["--admin".into(), "off".into()]);
+        }
+        if let Some(bug) = setup.bug.filter(|bug| bug.is_in_server()) {
             arguments.extend(["--inject-bug".into(), bug.to_string()]);
         }
         // The server reads its number of threads from there. A check's load would rarely reach the further ones.

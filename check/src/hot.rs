@@ -1,0 +1,116 @@
+//! `seriatim check hot`: verifies counters and the queues of hot keys.
+//!
+//! 1. **Counters** (`counters`). Callers transfer between a few counters by adds, while others write them, cleaners fold them,
+//!    and the server and the store are killed. Each value that anyone has read must equal a serial replay of the commits in
+//!    its snapshot (`ledger`), and the history must have no anomaly (`history`).
+//! 2. **Queue** (`queue`). Callers update one key, while the first in its queue hangs or dies. The queue must move on.
+//!
+//! All clients are threads of this process. The store is killed only if it is a process of its own.
+
+mod bugs;
+mod counters;
+mod history;
+mod ledger;
+mod queue;
+
+use std::fmt;
+use std::sync::Arc;
+
+use serde::Serialize;
+use seriatim_kv::{Durability, FjallStore, MemoryStore, Store, StoreError};
+
+use crate::error::CheckError;
+use crate::harness::postgres::Postgres;
+use crate::harness::redis::Redis;
+use crate::harness::report::Violations;
+use crate::harness::{self, Harness, HarnessArgs, Requirements};
+use seriatim_console::output::Outcome;
+
+/// Server flags that allow early folds, and serve the metrics.
+const SERVER_FLAGS: &[&str] = &["--snapshot-age-secs", "1", "--admin", "127.0.0.1:0"];
+
+/// Arguments of the check.
+#[derive(Clone, Debug, clap::Args)]
+pub struct HotArgs {
+    /// Store for the counters
+    #[arg(long, value_enum, default_value_t)]
+    store: StoreKind,
+    /// Number of threads that add to the counters
+    #[arg(long, value_name = "N", default_value_t = 64, value_parser = clap::value_parser!(u16).range(1..=128))]
+    callers: u16,
+    /// Seconds of adds; longer if there are too few folds or plain writes by then
+    #[arg(long, value_name = "SECS", default_value_t = 20, value_parser = clap::value_parser!(u64).range(1..=600))]
+    secs: u64,
+    /// Seconds between server kills. No fold is possible for the first 2 s after a start
+    #[arg(long, value_name = "SECS", default_value_t = 4, value_parser = clap::value_parser!(u64).range(1..=600))]
+    kill_every: u64,
+    #[command(flatten)]
+    harness: HarnessArgs,
+}
+
+#[derive(Clone, Copy, Debug, Default, clap::ValueEnum)]
+enum StoreKind {
+    /// In memory
+    #[default]
+    Memory,
+    /// An LSM tree on disk, in this process
+    Fjall,
+    /// A Redis server that the check starts; needs redis-server
+    Redis,
+    /// A PostgreSQL server that the check starts; needs initdb and postgres
+    Postgres,
+}
+
+/// Kills a store's process and starts it again.
+type Restart<'a> = &'a mut dyn FnMut() -> Result<(), CheckError>;
+
+/// Results of the run. Field names are stable JSON keys.
+#[derive(Serialize)]
+struct Results {
+    #[serde(flatten)]
+    counters: counters::Results,
+    #[serde(flatten)]
+    queue: queue::Results,
+}
+
+/// Runs the check and prints its report.
+pub fn run(args: &HotArgs) -> Outcome {
+    let requirements = Requirements { arguments: SERVER_FLAGS, ..Requirements::SERVER };
+    harness::run("hot", &args.harness, requirements, |harness, violations| {
+        let directory = harness.directory.join("store");
+        match args.store {
+            StoreKind::Memory => check(args, harness, Ok(MemoryStore::new()), None, violations),
+            // It lives as long as the check, so it need not sync.
+            StoreKind::Fjall => {
+                check(args, harness, FjallStore::open(directory, Durability::Process), None, violations)
+            }
+            StoreKind::Redis => {
+                let mut server = Redis::start(directory)?;
+                check(args, harness, server.store(), Some(&mut || server.restart()), violations)
+            }
+            StoreKind::Postgres => {
+                let mut server = Postgres::start(harness.directory.join("postgres.log"))?;
+                check(args, harness, server.store(), Some(&mut || server.restart()), violations)
+            }
+        }
+    })
+}
+
+fn check<S: Store>(
+    args: &HotArgs,
+    harness: &Harness,
+    store: Result<S, StoreError>,
+    restart_store: Option<Restart<'_>>,
+    violations: &mut Violations,
+) -> Result<Results, CheckError> {
+    let store =
+        Arc::new(store.map_err(|error| CheckError::Database { doing: "open the store", source: error.into() })?);
+    let counters = counters::check(args, harness, &store, restart_store, violations)?;
+    Ok(Results { counters, queue: queue::check(harness, store, violations)? })
+}
+
+impl fmt::Display for Results {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}{}", self.counters, self.queue)
+    }
+}

@@ -1,0 +1,52 @@
+//! `seriatim bench hot` accounts for every attempt. `seriatim check hot` passes on a correct server, and finds its bugs.
+
+use std::process::{Command, Output};
+
+use serde_json::Value;
+
+fn run(arguments: &str) -> (i32, Value) {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_seriatim"));
+    let Output { status, stdout, stderr } = command.args(arguments.split(' ')).args(["-o", "json"]).output().unwrap();
+    let (out, err) = (String::from_utf8_lossy(&stdout), String::from_utf8_lossy(&stderr));
+    println!("{arguments}: {status}\n{err}{out}");
+    (status.code().unwrap(), serde_json::from_str(&out).unwrap_or_default())
+}
+
+#[test]
+fn bench_counts_every_attempt_and_verifies_the_sum() {
+    for (op, may_conflict) in [("add", false), ("update --keys 4", false), ("update --no-queue", true), ("take", true)]
+    {
+        let (code, report) = run(&format!("bench hot --callers 4 --secs 1 --op {op}"));
+        let [commits, conflicts, attempts, sum] =
+            ["commits", "conflicts", "attempts", "sum"].map(|name| report[name].as_u64().unwrap());
+        assert_eq!((code, sum, attempts), (0, commits, commits + conflicts));
+        assert!(may_conflict || conflicts == 0);
+        assert_eq!(report["caller_waits_us"].as_array().unwrap().len(), 4);
+    }
+}
+
+#[test]
+fn check_passes_with_folds_kills_and_stuck_holders() {
+    let (code, report) = run("check hot --secs 2 --kill-every 1 --callers 16");
+    assert_eq!((code, &report["failed"]), (0, &false.into()));
+    for name in ["adds", "writes", "readings", "folds", "servers_killed", "updates", "expired_leases"] {
+        assert!(report[name].as_u64() > Some(0), "{name}");
+    }
+}
+
+#[test]
+fn check_detects_wrong_counters() {
+    for bug in ["add-overlooks-write", "fold-drops-add"] {
+        let (code, report) = run(&format!("check hot --secs 2 --callers 16 --inject-bug {bug}"));
+        assert_eq!((code, &report["failed"]), (3, &true.into()));
+        assert!(report["examples"][0].as_str().unwrap().starts_with("the history has anomalies"));
+        assert!(report["contradictions"].as_u64() > Some(1), "the replay finds it too");
+    }
+}
+
+#[test]
+fn check_detects_a_queue_that_stands_still() {
+    let (code, report) = run("check hot --secs 1 --callers 16 --inject-bug lease-outlives-holder");
+    assert_eq!((code, &report["contradictions"]), (3, &1.into()));
+    assert!(report["examples"][0].as_str().unwrap().ends_with("behind a holder that hung"));
+}
