@@ -15,6 +15,11 @@ use seriatim_kv::{TABLE_BYTES_MAX, Table};
 use crate::args::CommonArgs;
 use seriatim_console::output::{Outcome, quoted};
 
+/// The server cannot tell which remedy applies: it does not see what a transaction does with a key.
+const REMEDIES: &str = "\
+if transactions only add to a key: use adds (Tx::add), which do not conflict with each other
+if they must read it: use the key's queue; `run` does so by itself, but an older client or your own retry loop does not";
+
 #[derive(Args)]
 pub struct ConflictsArgs {
     /// Candidate key, shown beside its change ID if that is in the list; may be repeated
@@ -90,5 +95,5 @@ fn text(report: &Report, out: &mut dyn Write) -> io::Result<()> {
             "a change ID is the XXH3-64 of a key: pass candidate keys with --key, and for seriatim-kv their --table"
         )?;
     }
-    Ok(())
+    writeln!(out, "{REMEDIES}")
 }

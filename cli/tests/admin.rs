@@ -100,6 +100,8 @@ fn hot_change_ids_are_listed_and_matched_to_keys() {
     };
     assert_eq!(told, serde_json::json!({ "change_ids": [row(purse, 2), row(ChangeId::of(b"k"), 1)] }));
     assert_eq!(served.json(&["tx", "conflicts"]), (0, told));
+    let text = String::from_utf8(served.ask(&["tx", "conflicts"]).1.stdout).unwrap();
+    assert!(text.contains("use adds") && text.contains("use the key's queue"), "{text}");
 
     let keys = |arguments: &[&str]| {
         let (_, told) = served.json(&[&["tx", "conflicts", "--key", "k", "--key", "anna"], arguments].concat());

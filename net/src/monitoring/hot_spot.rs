@@ -45,7 +45,8 @@ impl HotSpot {
             percent,
             change_id = format_args!("{id:#018x}"),
             winner = winner.as_deref().unwrap_or("-"),
-            "high conflict rate: `seriatim tx conflicts` lists the change IDs"
+            "high conflict rate: `seriatim tx conflicts` lists the change IDs; use adds for a key that is only added to, \
+             and otherwise `run` of a current client, which queues"
         );
         true
     }

@@ -420,6 +420,15 @@ async function showConflicts() {
   showList(byId("conflicts"), change_ids, CONFLICTS, "No recent conflicts.");
 }
 
+/** `/status` does not have these two metrics. */
+async function showQueues() {
+  const page = await (await fetch("/metrics", { cache: "no-store", signal: AbortSignal.timeout(ANSWER_MAX_MS) })).text();
+  for (const [id, name] of [["waiting-begins", "seriatim_waiting_begins"], ["queued-begins", "seriatim_queued_begins_total"]]) {
+    const value = page.match(new RegExp(`^${name} (\\d+)$`, "m"))?.[1];
+    setText(byId(id), value ? Number(value).toLocaleString("en") : "–");
+  }
+}
+
 function showStatus(status) {
   showFacts(status);
   showAlarms(status.alarms);
@@ -436,7 +445,7 @@ async function poll() {
     const status = await ask("/status").catch(() => null);
     if (status) {
       showStatus(status);
-      await Promise.allSettled([showTransactions(status.cluster), showConflicts()]);
+      await Promise.allSettled([showTransactions(status.cluster), showConflicts(), showQueues()]);
       document.body.classList.remove("waiting");
     } else {
       showMoment({});

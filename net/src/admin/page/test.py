@@ -49,6 +49,11 @@ def check_charts_move(browser: Browser) -> None:
     wait_for("every chart drawn anew", lambda: all(now != then for now, then in zip(browser.run(drawn), before)))
 
 
+def check_queues(browser: Browser) -> None:
+    shown = 'return [...document.querySelectorAll("#waiting-begins, #queued-begins")].map((value) => value.textContent)'
+    wait_for("both numbers of the queues", lambda: [text[0].isdigit() for text in browser.run(shown)] == [True, True])
+
+
 def check_abort(browser: Browser, client: Optional[seriatim.Client], token: str) -> None:
     """Begins a transaction and invalidates it in the page. Without a client, invalidates the oldest one."""
     if client is None:
@@ -155,6 +160,7 @@ def main() -> int:
         browser.call("POST", "/url", {"url": arguments.url})
         checks: dict[str, Callable[[], None]] = {
             "charts move under load": lambda: check_charts_move(browser),
+            "the queues are counted": lambda: check_queues(browser),
             "the button invalidates a transaction": lambda: check_abort(browser, client, arguments.token),
             "the layout does not shift": lambda: check_nothing_jumps(browser),
             "a phone does not scroll sideways": lambda: check_narrow(browser),
