@@ -16,7 +16,7 @@ mod harness;
 mod held;
 mod history;
 mod hostile;
-mod hot;
+pub mod hot;
 mod idle;
 mod kills;
 mod once;
@@ -92,11 +92,6 @@ pub enum CheckCommand {
     /// Starts its own Redis servers, sequencer and clients. Exits with 0 if every acknowledged transfer was applied
     /// completely and exactly once, and with 3 otherwise.
     Shards(shards::ShardsArgs),
-    /// Add to shared counters while the server is killed, and verify every sum and the queue of a hot key
-    ///
-    /// Starts its own server and store. Exits with 0 if every read equals the commits in its snapshot, and a queue moves
-    /// on when its first transaction hangs or dies, and with 3 otherwise.
-    Hot(hot::HotArgs),
     /// The standard workloads, each a subcommand
     #[command(flatten)]
     Workload(WorkloadCommand),
@@ -138,7 +133,6 @@ pub fn run(command: &CheckCommand) -> Outcome {
         CheckCommand::Idle(args) => idle::run(args),
         CheckCommand::Hostile(args) => hostile::run(args),
         CheckCommand::Shards(args) => shards::run(args),
-        CheckCommand::Hot(args) => hot::run(args),
         CheckCommand::ShardsClient(args) => shards::run_client(args),
         CheckCommand::Workload(command) => workload::run(command),
         CheckCommand::History(args) => history::run(args),
@@ -160,7 +154,7 @@ mod tests {
     fn checks_accept_inject_bug_and_its_alias() {
         let command = CheckCommand::augment_subcommands(Command::new("check"));
         for check in
-            ["anomalies", "bank", "cluster", "failover", "held", "hot", "kills", "once", "pointers", "shards", "storm"]
+            ["anomalies", "bank", "cluster", "failover", "held", "kills", "once", "pointers", "shards", "storm"]
         {
             for flag in ["--inject-bug", "--plant"] {
                 let parsed = command.clone().try_get_matches_from(["check", check, flag, "lost-update"]).unwrap();

@@ -9,6 +9,7 @@ mod args;
 mod backup;
 mod batch;
 mod bench;
+mod check;
 mod cluster;
 mod completions;
 mod config;
@@ -157,7 +158,7 @@ enum Command {
         subcommand,
         after_help = "Examples:\n  seriatim check perf --data seriatim-data\n  seriatim check bank --kill-every 3\n  seriatim check history h.jsonl"
     )]
-    Check(seriatim_check::CheckCommand),
+    Check(check::Check),
     /// Print a shell completion script
     Completions(completions::CompletionsArgs),
     /// Write the manual pages
@@ -201,7 +202,7 @@ fn run(Arguments { command }: Arguments) -> Outcome {
         Command::Config(command) => config::run(&command),
         Command::Backup(command) => backup::run(&command),
         Command::Tephra(command) => tephra::run(&command),
-        Command::Check(command) => seriatim_check::run(&command),
+        Command::Check(command) => check::run(&command),
         Command::Completions(args) => completions::completions(&args, Arguments::command()),
         Command::Man(args) => completions::man(&args, Arguments::command()),
         Command::Parse(args) => completions::parse(&args, Arguments::command()),

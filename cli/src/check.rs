@@ -1,0 +1,23 @@
+//! `seriatim check`. Further checks go here, since `seriatim_check::CheckCommand` is public and exhaustive.
+
+use clap::Subcommand;
+use seriatim_check::{CheckCommand, hot};
+use seriatim_console::output::Outcome;
+
+#[derive(Subcommand)]
+pub enum Check {
+    #[command(flatten)]
+    Library(CheckCommand),
+    /// Add to shared counters while the server is killed, and verify every sum and the queue of a hot key
+    ///
+    /// Starts its own server and store. Exits with 0 if every read equals the commits in its snapshot, and a queue moves
+    /// on when its first transaction hangs or dies, and with 3 otherwise.
+    Hot(hot::HotArgs),
+}
+
+pub fn run(command: &Check) -> Outcome {
+    match command {
+        Check::Library(command) => seriatim_check::run(command),
+        Check::Hot(args) => hot::run(args),
+    }
+}
