@@ -236,7 +236,7 @@ fn counter_is_read_and_cleaned_within_its_shard() {
     let names = ["a", "b", "c"].map(|name| StoreName::new(name).unwrap());
     let db = Db::sharded(names.into_iter().zip(shards.iter().cloned()), sequencer.clone());
     (0..20).for_each(|_| add(&db, b"n", 1));
-    let (used, unused): (Vec<_>, Vec<_>) = shards.iter().partition(|shard| !shard.take_ops().is_empty());
+    let (used, unused): (Vec<_>, Vec<_>) = shards.iter().partition(|shard| shard.take_ops().contains(&Op::Put));
     assert_eq!(used.len(), 1);
     assert_eq!(clean(&Db::new(used[0].clone(), sequencer)).unwrap().outdated, 20);
     unused.iter().for_each(|shard| shard.fail_reads(true));
