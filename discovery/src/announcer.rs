@@ -41,8 +41,7 @@ impl Announcer {
             Err(RecvTimeoutError::Disconnected) => {}
             Err(RecvTimeoutError::Timeout) => tracing::warn!(
                 quorum = %settings.quorum,
-                "ZooKeeper has not answered yet, so this server starts unannounced: check that ZooKeeper runs and is \
-                 reachable"
+                "ZooKeeper has not answered yet, so this server starts unannounced: check that it is reachable"
             ),
         }
         Ok(announcer)
