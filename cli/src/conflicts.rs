@@ -17,8 +17,9 @@ use seriatim_console::output::{Outcome, quoted};
 
 /// The server cannot tell which remedy applies: it does not see what a transaction does with a key.
 const REMEDIES: &str = "\
-if transactions only add to a key: use adds (Tx::add), which do not conflict with each other
-if they must read it: use the key's queue; `run` does so by itself, but an older client or your own retry loop does not";
+if transactions only add to a key: use adds, which do not conflict with each other
+if they must read it: use the key's queue; `run` does so by itself, but an older client or your own retry loop does not
+a queue waits 250 ms for each transaction: shorten those that take longer";
 
 #[derive(Args)]
 pub struct ConflictsArgs {
@@ -49,6 +50,9 @@ struct Row {
     label: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     key: Option<String>,
+    /// The change ID is that of the key's adds, so the losers have read or written the counter.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    adds: bool,
 }
 
 fn table(name: &str) -> Result<Table, String> {
@@ -70,7 +74,8 @@ pub fn run(args: &ConflictsArgs) -> Outcome {
         conflicts: hot.conflicts,
         overestimate: hot.overestimate,
         label: hot.label.as_deref().map(str::to_owned),
-        key: known.iter().find(|(id, _)| *id == hot.id).map(|(_, key)| (*key).clone()),
+        key: known.iter().find(|(id, _)| *id == hot.id || id.adds() == hot.id).map(|(_, key)| (*key).clone()),
+        adds: known.iter().any(|(id, _)| id.adds() == hot.id),
     };
     let rows = args.common.target.connect()?.hot_ids()?.into_iter().map(row).enumerate();
     let shown = rows.filter(|(place, row)| *place < args.max || row.key.is_some()).map(|(_, row)| row);
@@ -87,7 +92,8 @@ fn text(report: &Report, out: &mut dyn Write) -> io::Result<()> {
     for row in &report.change_ids {
         let winner = row.label.as_ref().map_or("-".to_owned(), |label| quoted(label));
         let key = row.key.as_ref().map_or(String::new(), |key| format!("  key {}", quoted(key)));
-        writeln!(out, "{:<18} {:>10} {:>12}  {winner}{key}", row.change_id, row.conflicts, row.overestimate)?;
+        let adds = if row.adds { ", a counter that the losers read or wrote" } else { "" };
+        writeln!(out, "{:<18} {:>10} {:>12}  {winner}{key}{adds}", row.change_id, row.conflicts, row.overestimate)?;
     }
     if report.change_ids.iter().all(|row| row.key.is_none()) {
         writeln!(

@@ -326,3 +326,17 @@ fn leader_and_follower_report_a_hang_that_blocks_commits() {
     let expected = [(&first, "replication_stalled", "replication hangs"), (&second, "disk_stalled", "the disk hangs")];
     expect_stall(&first, &hang, &expected);
 }
+
+#[test]
+fn conflict_with_an_add_is_matched_with_its_key() {
+    let served = Served::start(&[]);
+    let (client, id) = (served.connect(), ChangeId::of(b"n"));
+    let [adder, reader] = [(); 2].map(|()| client.begin(BeginOptions::default()).unwrap());
+    let mut changes = ChangeSet::default();
+    changes.add(id);
+    adder.commit(&changes).unwrap();
+    changes.check_adds(id);
+    reader.commit(&changes).unwrap_err();
+    let row = &served.json(&["tx", "conflicts", "--key", "n"]).1["change_ids"][0];
+    assert_eq!((row["key"].as_str(), row["adds"].as_bool()), (Some("n"), Some(true)));
+}

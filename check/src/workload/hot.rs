@@ -137,6 +137,9 @@ impl Keys {
 
 /// Runs the benchmark and prints its report.
 pub fn run(args: &HotArgs) -> Outcome {
+    if args.shares.is_some() && args.op != Op::Take {
+        return Err("--shares needs --op take".into());
+    }
     let (keys, seed, temporary) = (Keys::new(args), args.setup.seed.choose(), tempfile::tempdir()?);
     let wrapper = Wrapper { hides_queues: args.no_queue, ..Wrapper::default() };
     let db = open(&args.setup, temporary.path(), &wrapper, &[&keys.table])?;
