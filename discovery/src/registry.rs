@@ -29,7 +29,7 @@ impl Registry {
         session.children(&self.directory).await
     }
 
-    /// Finds a node that sends clients to another sequencer. One with this server's address does not, whoever wrote it.
+    /// Finds a node that sends clients to another sequencer. One with this server's address does not, regardless of its writer.
     pub fn rival(&self, nodes: &[Node]) -> Option<Rival> {
         nodes.iter().filter(|node| !node.path.starts_with(&self.prefix)).find_map(|node| {
             let (host, port) = address(node)?;

@@ -1,7 +1,8 @@
 //! [Queues](crate::queues) for the callers of an embedded sequencer.
 //!
 //! A waiter sleeps on a channel. The log writer begins its transaction and sends it, after each group and at each
-//! maintenance. It takes the queues' lock under its own; no thread takes them in the other order.
+//! maintenance. It takes the queues' lock under its own; no thread takes them in the other order. A waiter whose time is up
+//! begins the overdue transactions itself, since the writer may be waiting for the disk.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::mpsc::{self, SyncSender};

@@ -200,10 +200,10 @@ fn other_protocols_are_closed_and_bad_arguments_answered() {
     let mut hello = Vec::new();
     Hello::new(1).encode(&mut hello, 1);
     for bytes in [b"GET / HTTP/1.1\r\n\r\n".as_slice(), &hello, &[0; 4], &[0xff; 4]] {
-        let stranger = server.open_tephra();
-        server.send(stranger, |out, _| out.extend(bytes));
+        let sender = server.open_tephra();
+        server.send(sender, |out, _| out.extend(bytes));
         server.settle_down();
-        assert!(server.is_closed(stranger) && server.answer(stranger).is_none(), "{bytes:?}");
+        assert!(server.is_closed(sender) && server.answer(sender).is_none(), "{bytes:?}");
     }
     assert_eq!(server.call(client, "commitOrThrow", &[]).failed(), "the call lacks its transaction ID");
     server.committed(client, &["k"]);
