@@ -25,6 +25,7 @@ from .errors import (
     WrongType,
 )
 from .messages import Batch, Cause, CleanBound, HotId, ServerState, State, Status
+from .participant import Participant
 from .snapshot import Snapshot
 from .xxh3 import change_id
 
@@ -45,6 +46,7 @@ __all__ = [
     "NotInProgress",
     "Outcome",
     "Overloaded",
+    "Participant",
     "ProtocolError",
     "SeriatimError",
     "ServerError",

@@ -60,7 +60,17 @@ class Transaction(Changes):
 
     async def commit(self, timeout: Optional[float] = None) -> int:
         """Commits now and returns the commit number. A refused transaction can still be rolled back and aborted."""
-        return await self._client._run(self._commit(), timeout)
+        if not self._participants:
+            return await self._client._run(self._commit(), timeout)
+        await self._flush()
+        csn = await self._client._run(self._commit(), timeout)
+        await self._announce_commit()
+        return csn
+
+    async def checkpoint(self, timeout: Optional[float] = None) -> int:
+        """Flushes the participants, and returns a new `write_pointer`. The writes under the earlier ones stay its own."""
+        await self._flush()
+        return await self._client._run(self._checkpoint(), timeout)
 
     async def record(self, writes: Mapping[str, bytes], timeout: Optional[float] = None) -> None:
         """Commits as an atomic batch. `writes` maps store names to writes that are not applied yet.
@@ -71,6 +81,7 @@ class Transaction(Changes):
         writes. If this process stops or dies first, an applier gets the batch from `client.lease_batches`. Begin
         the transaction with `deferred=True`.
         """
+        await self._flush()
         await self._client._run(self._record(writes), timeout)
 
     async def abort(self, timeout: Optional[float] = None) -> Status:
@@ -81,16 +92,28 @@ class Transaction(Changes):
         """Ends the transaction and keeps its writes invisible. Returns False if it had already ended."""
         return await self._client._run(self._invalidate(), timeout)
 
+    async def _flush(self) -> None:
+        for result in self._flushes():
+            await _awaited(result)
+
+    async def _announce_commit(self) -> None:
+        for function in self._commit_listeners():
+            try:
+                await _awaited(function())
+            except Exception as error:
+                if from_handler(error):
+                    raise
+                log.exception("a participant failed after transaction %s had committed", self._pointer)
+
     async def _roll_back(self) -> None:
         try:
             if not await self._client._run(self._may_roll_back()):
+                await self._announce_commit()
                 return
             undone = bool(self._rollbacks)
             for function in reversed(self._rollbacks):
                 try:
-                    result = function()
-                    if inspect.isawaitable(result):
-                        await result
+                    await _awaited(function())
                 except Exception as error:
                     if from_handler(error):
                         raise
@@ -100,6 +123,11 @@ class Transaction(Changes):
         finally:
             self._abandon()
             self._client._send_cleanups()
+
+
+async def _awaited(result: object) -> None:
+    if inspect.isawaitable(result):
+        await result
 
 
 class Chain(BaseChain):

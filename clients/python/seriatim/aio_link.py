@@ -176,7 +176,7 @@ class Link(asyncio.BufferedProtocol):
         caller = self._callers.get(reply.id)
         if caller is not None and not caller.done():
             caller.set_result(reply)
-        else:
+        elif caller is None or caller.cancelled() or caller.exception() is not None:  # Else the reply is a repetition.
             self._follow_up(reply)
         if reply.op == ERROR:
             error = read_error(Reader(reply.body))

@@ -61,7 +61,17 @@ class Transaction(Changes):
 
     def commit(self, timeout: Optional[float] = None) -> int:
         """Commits now and returns the commit number. A refused transaction can still be rolled back and aborted."""
-        return self._client._run(self._commit(), timeout)
+        if not self._participants:
+            return self._client._run(self._commit(), timeout)
+        self._flush()
+        csn = self._client._run(self._commit(), timeout)
+        self._announce_commit()
+        return csn
+
+    def checkpoint(self, timeout: Optional[float] = None) -> int:
+        """Flushes the participants, and returns a new `write_pointer`. The writes under the earlier ones stay its own."""
+        self._flush()
+        return self._client._run(self._checkpoint(), timeout)
 
     def record(self, writes: Mapping[str, bytes], timeout: Optional[float] = None) -> None:
         """Commits as an atomic batch. `writes` maps store names to writes that are not applied yet.
@@ -72,6 +82,7 @@ class Transaction(Changes):
         writes. If this process stops or dies first, an applier gets the batch from `client.lease_batches`. Begin
         the transaction with `deferred=True`.
         """
+        self._flush()
         self._client._run(self._record(writes), timeout)
 
     def abort(self, timeout: Optional[float] = None) -> Status:
@@ -82,9 +93,23 @@ class Transaction(Changes):
         """Ends the transaction and keeps its writes invisible. Returns False if it had already ended."""
         return self._client._run(self._invalidate(), timeout)
 
+    def _flush(self) -> None:
+        for result in self._flushes():
+            _not_async(result)
+
+    def _announce_commit(self) -> None:
+        for function in self._commit_listeners():
+            try:
+                _not_async(function())
+            except Exception as error:
+                if from_handler(error):
+                    raise
+                log.exception("a participant failed after transaction %s had committed", self._pointer)
+
     def _roll_back(self) -> None:
         try:
             if not self._client._run(self._may_roll_back()):
+                self._announce_commit()
                 return
             undone = bool(self._rollbacks)
             for function in reversed(self._rollbacks):

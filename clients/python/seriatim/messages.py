@@ -29,6 +29,7 @@ class Op(IntEnum):
     TIMESTAMPS = 9
     STATE = 10
     PING = 13
+    CHECKPOINT = 15
     REGISTER_STORE = 20
     REMOVE_STORE = 21
     CLEAN_BOUND = 22
@@ -169,6 +170,8 @@ def begin_options(
         arguments.milliseconds("timeout", timeout)
     flags = arguments.flag("long", long), arguments.flag("deferred", deferred), arguments.flag("detached", detached)
     if queue is not None:
+        if isinstance(queue, bool):
+            raise errors.WrongType("queue must be a key or a change ID, not a bool")
         queue = arguments.unsigned("queue", queue) if isinstance(queue, int) else change_id(queue)
     return Begin(*flags, timeout, None if label is None else arguments.label(label), queue)
 
@@ -237,9 +240,14 @@ def read_refusal(reader: Reader) -> Optional[errors.SeriatimError]:
     raise ProtocolError(f"unknown refusal code {kind}")
 
 
-def commit(pointer: int, writes: Sequence[int], reads: Sequence[int] = (), marks: Sequence[int] = ()) -> bytes:
+def commit(
+    pointer: int, writes: Sequence[int], reads: Sequence[int] = (), marks: Sequence[int] = (), checkpoints: int = 0
+) -> bytes:
     """The item of one transaction. The three lists are change ids."""
-    body = u64(pointer) + bytes((1 * bool(reads) | 2 * bool(marks),)) + varint(len(writes))
+    body = u64(pointer) + bytes((1 * bool(reads) | 2 * bool(marks) | 4 * bool(checkpoints),))
+    if checkpoints:
+        body += varint(checkpoints)
+    body += varint(len(writes))
     for optional in (reads, marks):
         if optional:
             body += varint(len(optional))
@@ -272,7 +280,20 @@ def read_outcome(reader: Reader) -> Union[int, errors.SeriatimError]:
         return errors.NotInProgress(read_status(reader))
     if kind == 6:
         return errors.CommitRefused("a LONG transaction cannot have a change set")
+    if kind == 9:
+        counts = f"the server has {reader.varint()} checkpoints and the client {reader.varint()}"
+        return errors.CommitRefused(f"{counts}: repeat the checkpoint that failed")
+    if kind == 10:
+        return errors.CommitRefused(f"a transaction has at most {reader.varint()} checkpoints")
     raise ProtocolError(f"unexpected commit outcome {kind}")
+
+
+def read_checkpoint(reader: Reader) -> Union[int, errors.SeriatimError]:
+    """The new write pointer, or the error."""
+    if reader.peek() != 0:
+        return read_outcome(reader)
+    reader.u8()
+    return reader.u64()
 
 
 def record(parts: Mapping[str, bytes], item: bytes) -> bytes:
@@ -286,7 +307,7 @@ def read_recorded(reader: Reader) -> Union[int, errors.SeriatimError]:
     if reader.peek() != 0:
         return read_outcome(reader)
     reader.u8()
-    reader.u64()  # The version of its writes: that of the transaction, which has no checkpoints here.
+    reader.u64()  # The version of its writes: the transaction's latest write pointer.
     return reader.varint()
 
 

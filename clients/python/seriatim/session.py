@@ -217,6 +217,18 @@ class Session:
         reply.end()
         return range(first, first + count)
 
+    def checkpoint(self, pointer: int, number: int) -> Steps[int]:
+        """The transaction's additional write pointer. A repeated number returns the same one."""
+        for pause in pauses():
+            outcome = messages.read_checkpoint((yield from self.ask(Op.CHECKPOINT, u64(pointer) + varint(number))))
+            if isinstance(outcome, int):
+                self._pointer = max(self._pointer, outcome)
+                return outcome
+            if not isinstance(outcome, Overloaded):
+                raise outcome
+            yield from _pause(pause, outcome)
+        raise AssertionError("unreachable: pauses() is infinite")
+
     def commit(
         self,
         pointer: int,
@@ -225,11 +237,11 @@ class Session:
         marks: Sequence[int] = (),
         in_doubt: bool = False,
         then: Optional[Ask] = None,
+        checkpoints: int = 0,
     ) -> Steps[int]:
         """The commit number. `in_doubt`: an earlier, interrupted call may have sent the commit. `then`: see `Ask`."""
-        csn = yield from self._decide(
-            pointer, Op.COMMIT, messages.commit(pointer, writes, reads, marks), messages.read_outcome, in_doubt, then
-        )
+        body = messages.commit(pointer, writes, reads, marks, checkpoints)
+        csn = yield from self._decide(pointer, Op.COMMIT, body, messages.read_outcome, in_doubt, then)
         self._csn = max(self._csn, csn)
         return csn
 
@@ -241,11 +253,12 @@ class Session:
         reads: Sequence[int],
         marks: Sequence[int],
         in_doubt: bool = False,
+        checkpoints: int = 0,
     ) -> Steps[int]:
         """Returns once the transaction is recorded with its writes, or committed already."""
         if not 0 < len(parts) <= 64:
             raise CommitRefused(f"a batch must write to 1 to 64 stores, not {len(parts)}")
-        body = messages.record(parts, messages.commit(pointer, writes, reads, marks))
+        body = messages.record(parts, messages.commit(pointer, writes, reads, marks, checkpoints))
         return (yield from self._decide(pointer, Op.RECORD, body, messages.read_recorded, in_doubt))
 
     def _decide(

@@ -6,7 +6,8 @@ exception at any point therefore leaves `outcome` right or unknown, and nothing 
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+import functools
+from collections.abc import Iterator, Mapping
 from typing import Any, Callable, NoReturn, Optional, Union
 
 from . import arguments
@@ -14,6 +15,7 @@ from .chain import BaseChain
 from .errors import CommitRefused, Conflict, NotInProgress, Outcome, SeriatimError, Unavailable, UnknownOutcome, WrongType
 from .interrupts import from_handler, reraise_interrupt
 from .messages import Begin, Op, State, Status
+from .participant import Participant, check_participant
 from .session import Ask, Session, Steps
 from .snapshot import Snapshot
 from .wire import u64
@@ -30,6 +32,7 @@ class Changes:
         self._options = options
         self._chain: Optional[BaseChain] = None
         self._pointer: Optional[int] = None
+        self._checkpoints: list[int] = []
         self._snapshot: Optional[Snapshot] = None
         self._pointer_was_read = False
         self._ended = False
@@ -45,6 +48,7 @@ class Changes:
         self._lost: Optional[int] = None
         """The change ID of the conflict that refused its commit."""
         self._rollbacks: list[Callable[[], Any]] = []
+        self._participants: list[Participant] = []
         self.csn: Optional[int] = None
         """The commit number, once it is committed."""
 
@@ -68,7 +72,13 @@ class Changes:
         if not self._ended and not self._options.long and not self._pointer_was_read:
             self._check_process()  # The parent would not know of the writes, and its abort would make them visible.
         self._pointer_was_read = True
-        return self._begun()
+        return self._checkpoints[-1] if self._checkpoints else self._begun()
+
+    @property
+    def write_pointers(self) -> tuple[int, ...]:
+        """All its versions, oldest first: one more for each checkpoint. The first names it in `status` and `settle`."""
+        latest = self.write_pointer
+        return (self._begun(), *self._checkpoints) if self._checkpoints else (latest,)
 
     @property
     def snapshot(self) -> Snapshot:
@@ -81,7 +91,7 @@ class Changes:
         """Whether a version is visible in the transaction's snapshot, or is its own."""
         if type(version) is not int:
             version = arguments.integer("version", version)
-        return version == self._begun() or self.snapshot.is_visible(version)
+        return version == self._begun() or version in self._checkpoints or self.snapshot.is_visible(version)
 
     def write(self, key: Key) -> None:
         """Declares a write to a key. Of two overlapping transactions that write the same key, only one commits."""
@@ -121,13 +131,47 @@ class Changes:
         arguments.function(function)
         self._rollbacks.append(function)
 
+    def enlist(self, participant: Participant) -> None:
+        """Makes a store take part: it is flushed before each checkpoint and the commit, and rolled back without a commit."""
+        self._check_changeable()
+        check_participant(participant)
+        if not any(participant is enlisted for enlisted in self._participants):
+            self._rollbacks.append(functools.partial(participant.rollback, self))
+            self._participants.append(participant)
+
+    def _flushes(self) -> Iterator[Any]:
+        """Calls each participant's `flush`, and yields its result for the asyncio client to await."""
+        if self._participants and not (self._ended or self._in_doubt):
+            self._check_process()
+            # After a failed flush, the end of the block must not commit, even if the caller has caught the error.
+            refused, self._refused = self._refused, True
+            for participant in self._participants:
+                yield participant.flush(self)
+            self._refused = refused
+
+    def _commit_listeners(self) -> list[Callable[[], Any]]:
+        """The participants' `committed` methods, at most once, and only after a commit."""
+        if not self._participants or self.csn is None or self._parts is not None:
+            return []
+        participants, self._participants = self._participants, []
+        return [functools.partial(each.committed, self) for each in participants if hasattr(each, "committed")]
+
+    def _checkpoint(self) -> Steps[int]:
+        self._check_changeable()
+        self._pointer_was_read = True
+        self._checkpoints.append((yield from self._session.checkpoint(self._begun(), len(self._checkpoints) + 1)))
+        return self._checkpoints[-1]
+
     def _change(self, changes: dict[int, Key], key: Key) -> None:
+        self._check_changeable()
+        changes[change_id(key)] = key
+
+    def _check_changeable(self) -> None:
         if self._ended:
             raise RuntimeError("the transaction has ended: it takes no more changes")
         self._check_process()
         if self._in_doubt:
             raise RuntimeError("the commit may have been sent: the transaction takes no more changes")
-        changes[change_id(key)] = key
 
     def _reads_and_marks(self) -> tuple[dict[int, Key], dict[int, Key]]:
         """The declared reads and marks, with those that stand for adds."""
@@ -201,9 +245,9 @@ class Changes:
         self._in_doubt = True
         try:
             if parts is None:
-                self.csn = yield from self._session.commit(pointer, *changes, repeated, then)
+                self.csn = yield from self._session.commit(pointer, *changes, repeated, then, len(self._checkpoints))
             else:
-                yield from self._session.record(parts, pointer, *changes, repeated)
+                yield from self._session.record(parts, pointer, *changes, repeated, len(self._checkpoints))
         except SeriatimError as error:
             reraise_interrupt(error)
             if isinstance(error, UnknownOutcome):
