@@ -1,0 +1,340 @@
+"""The Python client's adapter for the conformance suite: see clients/suite/ADAPTER.md.
+
+Each step is a coroutine, so that one text serves both clients. With the blocking client it never suspends, and runs in a thread
+of its own, or in the main thread if a signal must be able to stop it.
+"""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import inspect
+import itertools
+import json
+import logging
+import os
+import queue
+import signal
+import sys
+import threading
+from collections.abc import Coroutine
+from concurrent.futures import Future, ThreadPoolExecutor
+from typing import Any, Callable, Optional, Union
+
+import seriatim
+from seriatim import aio
+
+Json = dict[str, Any]
+
+KINDS: list[tuple[type[BaseException], str]] = [
+    (seriatim.Conflict, "conflict"),
+    (seriatim.TooOld, "too-old"),
+    (seriatim.Held, "held"),
+    (seriatim.Expired, "expired"),
+    (seriatim.NotInProgress, "not-in-progress"),
+    (seriatim.BeginRefused, "begin-refused"),
+    (seriatim.CommitRefused, "commit-refused"),
+    (seriatim.StoreRefused, "store-refused"),
+    (seriatim.Unavailable, "unavailable"),
+    (seriatim.UnknownOutcome, "unknown-outcome"),
+    (seriatim.Untrusted, "untrusted"),
+    (seriatim.WentBack, "went-back"),
+    (seriatim.ProtocolError, "protocol"),
+    (seriatim.InvalidArgument, "invalid-argument"),
+    (asyncio.CancelledError, "cancelled"),
+    (KeyboardInterrupt, "cancelled"),
+]
+
+
+class Failed(Exception):
+    """The driver told a function or a participant to fail."""
+
+
+def describe(error: BaseException, outcome: Optional[seriatim.Outcome]) -> Json:
+    kind = (
+        "failed" if isinstance(error, Failed) else next((name for type_, name in KINDS if isinstance(error, type_)), "other")
+    )
+    described: Json = {"kind": kind, "message": str(error) or repr(error), "retryable": getattr(error, "retryable", False)}
+    if outcome is not None:
+        described["outcome"] = outcome.value.replace(" ", "-")
+    if isinstance(error, seriatim.Conflict):
+        key = f"hex:{error.key.hex()}" if isinstance(error.key, bytes) else error.key
+        described.update(key=key, winner=str(error.winner), label=error.label, csn=str(error.csn))
+    elif isinstance(error, seriatim.NotInProgress):
+        described["status"] = error.status.state.name.lower()
+    elif isinstance(error, seriatim.UnknownOutcome):
+        described["pointer"] = str(error.pointer)
+    elif isinstance(error, seriatim.ServerError):
+        described.update(kind={10: "wrong-store", 12: "unauthorized"}.get(error.code, "server"), code=error.code)
+    return described
+
+
+def key_of(text: str) -> Union[str, bytes]:
+    return bytes.fromhex(text[4:]) if text.startswith("hex:") else text
+
+
+def seconds(step: Json, field: str) -> Optional[float]:
+    return step[field] / 1000 if field in step else None
+
+
+def status_of(status: seriatim.Status) -> Json:
+    return {"status": status.state.name.lower(), **({} if status.csn is None else {"csn": str(status.csn)})}
+
+
+async def done(result: Any) -> Any:
+    return await result if inspect.isawaitable(result) else result
+
+
+async def enter(block: Any) -> Any:
+    return await block.__aenter__() if hasattr(block, "__aenter__") else block.__enter__()
+
+
+async def leave(block: Any, error: Optional[BaseException]) -> None:
+    exit_ = block.__aexit__ if hasattr(block, "__aexit__") else block.__exit__
+    await done(exit_(None if error is None else type(error), error, None))
+
+
+def finish(coroutine: Coroutine[Any, Any, None]) -> None:
+    with contextlib.suppress(StopIteration):
+        coroutine.send(None)
+        raise AssertionError("a step of the blocking client was suspended")
+
+
+class Store:
+    """A participant that leaves everything to the driver."""
+
+    def __init__(self, adapter: Adapter, name: str) -> None:
+        self._adapter, self._name = adapter, name
+
+    def _call(self, method: str, tx: Any) -> object:
+        return self._adapter.call(tx, method=method, participant=self._name)
+
+    def flush(self, tx: Any) -> object:
+        return self._call("flush", tx)
+
+    def rollback(self, tx: Any) -> object:
+        return self._call("rollback", tx)
+
+    def committed(self, tx: Any) -> object:
+        return self._call("committed", tx)
+
+
+class Adapter:
+    def __init__(self) -> None:
+        self._named: dict[str, Any] = {}
+        self._output = threading.Lock()
+        self._numbers = itertools.count(1)
+        self._calls: dict[int, Future[None]] = {}
+        self._stops: dict[int, Callable[[], object]] = {}
+        self._outcomes: dict[int, seriatim.Outcome] = {}
+        self._threads = ThreadPoolExecutor(256)
+        self._for_main_thread: queue.SimpleQueue[Json] = queue.SimpleQueue()
+        self._loop = asyncio.new_event_loop()
+
+    def serve(self) -> None:
+        signal.signal(signal.SIGINT, signal.default_int_handler)
+        for target in (self._loop.run_forever, self._read):
+            threading.Thread(target=target, daemon=True).start()
+        while True:
+            step = self._for_main_thread.get()
+            self._stops[step["id"]] = lambda: signal.pthread_kill(threading.main_thread().ident or 0, signal.SIGINT)
+            finish(self._execute(step))
+
+    def _read(self) -> None:
+        for line in sys.stdin.buffer:
+            step = json.loads(line)
+            if "answer" in step:
+                call = self._calls.pop(step["answer"])
+                call.set_exception(Failed(step["fail"])) if "fail" in step else call.set_result(None)
+            elif self._is_async(step):
+                asyncio.run_coroutine_threadsafe(self._execute_as_task(step), self._loop)
+            elif step.get("stoppable"):
+                self._for_main_thread.put(step)
+            else:
+                self._threads.submit(finish, self._execute(step))
+        os._exit(0)
+
+    def _is_async(self, step: Json) -> bool:
+        subjects = [self._named.get(step.get(field, "")) for field in ("client", "chain", "tx")]
+        return step.get("async") or any(isinstance(each, (aio.Client, aio.Chain, aio.Transaction)) for each in subjects)
+
+    def _write(self, message: Json) -> None:
+        with self._output:
+            print(json.dumps(message), flush=True)
+
+    def call(self, about: Any, **fields: object) -> object:
+        """Waits for the driver's answer, or returns an awaitable if the transaction `about` is asyncio's."""
+        number = next(self._numbers)
+        answer = self._calls[number] = Future()
+        self._write({"call": number, "pointer": str(about.write_pointers[0]), **fields})
+        return asyncio.wrap_future(answer) if isinstance(about, aio.Transaction) else answer.result()
+
+    async def _execute_as_task(self, step: Json) -> None:
+        task = asyncio.current_task()
+        assert task is not None
+        if step.get("stoppable"):
+            self._stops[step["id"]] = lambda: self._loop.call_soon_threadsafe(task.cancel)
+        await self._execute(step)
+
+    async def _execute(self, step: Json) -> None:
+        try:
+            result = {"ok": await getattr(self, f"do_{step['op']}")(step) or {}}
+        except BaseException as error:
+            result = {"error": describe(error, self._outcomes.pop(step["id"], None))}
+        self._write({"id": step["id"], **result})
+
+    async def do_connect(self, step: Json) -> None:
+        connect: Any = aio.connect if step.get("async") else seriatim.connect
+        client = connect(
+            step["addresses"],
+            label=step.get("label", ""),
+            timeout=seconds(step, "timeout_ms"),
+            reply_timeout=seconds(step, "reply_timeout_ms") or 5.0,
+            token=step.get("token"),
+            tls=step.get("ca_file"),
+        )
+        self._named[step["client"]] = await done(client)
+
+    async def do_close(self, step: Json) -> None:
+        await done(self._named[step["client"]].close())
+
+    async def do_begin(self, step: Json) -> Json:
+        if "chain" in step:
+            tx = self._named[step["chain"]].transaction()
+        else:
+            tx = self._named[step["client"]].transaction(
+                timeout=seconds(step, "lifetime_ms"),
+                queue=key_of(step["queue"]) if "queue" in step else None,
+                **{option: step[option] for option in ("label", "long", "deferred", "detached") if option in step},
+            )
+        self._named[step["tx"]] = await enter(tx)
+        self._enlist(tx, step)
+        return {"pointer": str(tx.write_pointer)}
+
+    def _enlist(self, tx: Any, step: Json) -> None:
+        for name in step.get("participants", ()):
+            tx.enlist(Store(self, name))
+
+    async def do_change(self, step: Json) -> None:
+        tx = self._named[step["tx"]]
+        methods = {"writes": tx.write, "reads": tx.read, "marks": tx.mark, "adds": tx.add, "check_adds": tx.check_adds}
+        for field, declare in methods.items():
+            for key in step.get(field, ()):
+                declare(key_of(key))
+
+    async def do_visible(self, step: Json) -> Json:
+        return {"visible": [self._named[step["tx"]].is_visible(int(version)) for version in step["versions"]]}
+
+    async def do_checkpoint(self, step: Json) -> Json:
+        return {"pointer": str(await done(self._named[step["tx"]].checkpoint()))}
+
+    async def _last(self, step: Json, action: Callable[[Any], Any]) -> Any:
+        """The last statement of a `with` block."""
+        tx = self._named.pop(step["tx"])
+        try:
+            result = await done(action(tx))
+        except BaseException as error:
+            await leave(tx, error)
+            self._outcomes[step["id"]] = tx.outcome
+            raise
+        await leave(tx, None)
+        return result
+
+    async def do_commit(self, step: Json) -> Json:
+        return {"csn": str(await self._last(step, lambda tx: tx.commit(seconds(step, "timeout_ms"))))}
+
+    async def do_record(self, step: Json) -> None:
+        await self._last(step, lambda tx: tx.record({store: text.encode() for store, text in step["parts"].items()}))
+
+    async def do_abort(self, step: Json) -> None:
+        await self._last(step, lambda tx: tx.abort())
+
+    async def do_invalidate(self, step: Json) -> None:
+        await self._last(step, lambda tx: tx.invalidate())
+
+    async def do_end(self, step: Json) -> None:
+        ended = self._named.pop(step["tx"])
+        if not isinstance(ended, seriatim.Snapshot):
+            await leave(ended, Failed("only an exception leaves a block without a commit"))
+
+    async def do_run(self, step: Json) -> None:
+        attempts: dict[str, Any] = {}
+
+        def attempt(tx: Any) -> object:
+            name = f"run-{step['id']}-{len(attempts)}"
+            attempts[name] = self._named[name] = tx
+            self._enlist(tx, step)
+            return self.call(tx, method="attempt", step=step["id"], tx=name)
+
+        options = {option: step[option] for option in ("retries", "label") if option in step}
+        try:
+            await done(self._named[step["client"]].run(attempt, **options))
+        except BaseException as error:
+            self._outcomes[step["id"]] = getattr(error, "outcome", seriatim.Outcome.NOT_COMMITTED)
+            raise
+        finally:
+            for name in attempts:
+                del self._named[name]
+
+    async def do_chain(self, step: Json) -> None:
+        self._named[step["chain"]] = await enter(self._named[step["client"]].chain(deferred=True))
+
+    async def do_end_chain(self, step: Json) -> None:
+        await leave(self._named.pop(step["chain"]), None)
+
+    async def do_snapshot(self, step: Json) -> None:
+        self._named[step["tx"]] = await done(self._named[step["client"]].snapshot())
+
+    async def do_status(self, step: Json) -> Json:
+        client = self._named[step["client"]]
+        return status_of(await done(client.status(int(step["pointer"]), timeout=seconds(step, "timeout_ms"))))
+
+    async def do_settle(self, step: Json) -> Json:
+        client = self._named[step["client"]]
+        return status_of(await done(client.settle(int(step["pointer"]), timeout=seconds(step, "timeout_ms"))))
+
+    async def do_timestamps(self, step: Json) -> Json:
+        return {"first": str((await done(self._named[step["client"]].timestamps(step["count"])))[0])}
+
+    async def do_lease_batches(self, step: Json) -> Json:
+        def described(batch: seriatim.Batch) -> Json:
+            parts = {store: writes.decode() for store, writes in batch.parts.values()}
+            return {"pointer": str(batch.pointer), "version": str(batch.version), "parts": parts}
+
+        return {"batches": list(map(described, await done(self._named[step["client"]].lease_batches(step["stores"]))))}
+
+    async def do_batch_applied(self, step: Json) -> Json:
+        return status_of(await done(self._named[step["client"]].batch_applied(int(step["pointer"]))))
+
+    async def do_register_store(self, step: Json) -> Json:
+        return {"new": await done(self._named[step["client"]].register_store(step["store"]))}
+
+    async def do_clean_bound(self, step: Json) -> Json:
+        bound = await done(self._named[step["client"]].clean_bound())
+        return {"clean": str(bound.clean), "visibility": str(bound.visibility)}
+
+    async def do_store_cleaned(self, step: Json) -> None:
+        await done(self._named[step["client"]].store_cleaned(step["store"], int(step["bound"])))
+
+    async def do_stop(self, step: Json) -> None:
+        self._stops.pop(step["step"])()
+
+    async def do_fork(self, step: Json) -> Json:
+        reading, writing = os.pipe()
+        child = os.fork()
+        if child == 0:
+            try:
+                with self._named[step["client"]] as client, client.transaction() as tx:
+                    tx.write(step["key"])
+                os.write(writing, json.dumps({"pointer": str(tx.write_pointer), "csn": str(tx.csn)}).encode())
+            finally:
+                os._exit(0)
+        os.close(writing)
+        os.waitpid(child, 0)
+        with os.fdopen(reading) as result:
+            return dict(json.load(result))
+
+
+if __name__ == "__main__":
+    logging.disable(logging.ERROR)  # The driver makes participants fail on purpose.
+    Adapter().serve()

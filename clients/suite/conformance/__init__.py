@@ -1,0 +1,1 @@
+"""The driver of the clients' conformance suite: see README.md."""

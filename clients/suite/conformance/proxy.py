@@ -1,0 +1,160 @@
+"""A proxy between a client and its server that loses, holds, repeats and replaces single frames."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import struct
+from typing import Callable, NamedTuple, Optional
+
+from seriatim.wire import ERROR, text, varint
+
+from .servers import Server, own_host
+
+_HEADER = struct.Struct("<IBBHQ")
+REPLY = 0x80
+"""Added to a request's op for that of its reply."""
+
+
+class Frame(NamedTuple):
+    op: int
+    flags: int
+    id: int
+    body: bytes
+
+    def encode(self) -> bytes:
+        return _HEADER.pack(len(self.body), self.op, self.flags, 0, self.id) + self.body
+
+
+class Connection:
+    """One connection of the client, and the proxy's own to the server."""
+
+    def __init__(self, client: asyncio.StreamWriter, server: asyncio.StreamWriter) -> None:
+        self._client, self._server = client, server
+
+    def send(self, frame: Frame) -> None:
+        """A request goes to the server, and a reply to the client."""
+        writer = self._client if frame.op >= REPLY else self._server
+        if not writer.is_closing():
+            writer.write(frame.encode())
+
+    def close(self) -> None:
+        self._client.close()
+        self._server.close()
+
+
+Action = Callable[[Connection, Frame], object]
+
+
+def cut(connection: Connection, frame: Frame) -> None:
+    connection.close()
+
+
+def hold(connection: Connection, frame: Frame) -> None:
+    """Keeps the frame until `Trap.release`, if that is ever called. Other frames pass it."""
+
+
+def repeat(connection: Connection, frame: Frame) -> None:
+    connection.send(frame)
+    connection.send(frame)
+
+
+def replace(change: Callable[[bytes], bytes]) -> Action:
+    return lambda connection, frame: connection.send(frame._replace(body=change(frame.body)))
+
+
+def answer(body: bytes) -> Action:
+    """Answers a request in the server's place."""
+    return lambda connection, frame: connection.send(Frame(frame.op + REPLY, 0, frame.id, body))
+
+
+def refuse(code: int, closes: bool = False, asked: int = 0) -> Action:
+    """Answers with an error frame, in place of the server or of its reply."""
+
+    def action(connection: Connection, frame: Frame) -> None:
+        body = code.to_bytes(2, "little") + bytes((closes,)) + varint(asked) + varint(0) + text("")
+        connection.send(Frame(ERROR, 0, frame.id, body))
+        if closes:
+            connection.close()
+
+    return action
+
+
+class Trap:
+    def __init__(self, op: int, action: Action, times: int) -> None:
+        self.op, self.action, self.times = op, action, times
+        self.caught: list[tuple[Connection, Frame]] = []
+        self._sprung = asyncio.Event()
+
+    def spring(self, connection: Connection, frame: Frame) -> None:
+        self.caught.append((connection, frame))
+        self.action(connection, frame)
+        self._sprung.set()
+
+    async def first(self) -> Frame:
+        await self._sprung.wait()
+        return self.caught[0][1]
+
+    def release(self) -> None:
+        self.times = 0
+        for connection, frame in self.caught:
+            connection.send(frame)
+
+
+class Proxy:
+    def __init__(self, server: Server) -> None:
+        self.server = server
+        self.address = ""
+        self.down = False
+        """Whether new connections are closed at once."""
+        self.connections: list[Connection] = []
+        self.frames: list[Frame] = []
+        """All that arrived, from both sides."""
+        self._traps: list[Trap] = []
+        self._listener: Optional[asyncio.AbstractServer] = None
+
+    async def start(self) -> Proxy:
+        listener = self._listener = await asyncio.start_server(self._serve, own_host(), 0)
+        self.address = "{}:{}".format(*listener.sockets[0].getsockname())
+        return self
+
+    def trap(self, op: int, action: Action, times: int = 1) -> Trap:
+        """Applies `action` to the next frames with this op, instead of forwarding them. Earlier traps come first."""
+        self._traps.append(Trap(op, action, times))
+        return self._traps[-1]
+
+    def seen(self, op: int) -> list[Frame]:
+        return [frame for frame in self.frames if frame.op == op]
+
+    def disconnect(self) -> None:
+        for connection in self.connections:
+            connection.close()
+
+    def go_down(self, connection: Connection, frame: Frame) -> None:
+        """An action: the frame is lost, and the server is out of reach from now on."""
+        self.down = True
+        self.disconnect()
+
+    async def kill(self) -> None:
+        self.down = True
+        self.disconnect()
+        if self._listener is not None:
+            self._listener.close()
+
+    async def _serve(self, requests: asyncio.StreamReader, client: asyncio.StreamWriter) -> None:
+        with contextlib.closing(client), contextlib.suppress(OSError, asyncio.CancelledError):
+            if not self.down:
+                host, port = self.server.address.split(":")
+                replies, server = await asyncio.open_connection(host, int(port))
+                connection = Connection(client, server)
+                self.connections.append(connection)
+                await asyncio.gather(self._forward(requests, connection), self._forward(replies, connection))
+
+    async def _forward(self, reader: asyncio.StreamReader, connection: Connection) -> None:
+        with contextlib.closing(connection), contextlib.suppress(OSError, asyncio.IncompleteReadError):
+            while True:
+                size, op, flags, _, request = _HEADER.unpack(await reader.readexactly(_HEADER.size))
+                frame = Frame(op, flags, request, await reader.readexactly(size))
+                self.frames.append(frame)
+                trap = next((trap for trap in self._traps if trap.op == op and len(trap.caught) < trap.times), None)
+                trap.spring(connection, frame) if trap else connection.send(frame)

@@ -1,0 +1,107 @@
+"""What a scenario is, what it gets to work with, and how it states what it expects."""
+
+from __future__ import annotations
+
+import contextlib
+import itertools
+from collections.abc import Awaitable, Coroutine
+from pathlib import Path
+from typing import Any, Callable, NamedTuple, Optional, Union
+
+from .adapter import LANGUAGES, Adapter, AdapterExited, Failure, Json, StepError
+from .handles import Client
+from .proxy import Proxy
+from .servers import Cluster, Server
+
+
+class Stage:
+    """One run of a scenario with one client. Everything that it starts ends with it."""
+
+    def __init__(self, adapter: Adapter, futures: bool, directory: Path) -> None:
+        self.adapter, self.directory = adapter, directory
+        self._futures = futures
+        self._numbers = itertools.count()
+        self._clients: list[Client] = []
+        self._started: list[Union[Server, Cluster, Proxy]] = []
+
+    async def server(self, *options: str, host: Optional[str] = None) -> Server:
+        server = Server(self.directory / f"server-{next(self._numbers)}", *options, host=host)
+        self._started.append(server)
+        return await server.start()
+
+    async def cluster(self) -> Cluster:
+        cluster = Cluster(self.directory)
+        self._started.append(cluster)
+        return await cluster.start()
+
+    async def connect(self, *addresses: str, **options: object) -> Client:
+        self._clients.append(await Client.connect(self.adapter, addresses, **{"async": self._futures, **options}))
+        return self._clients[-1]
+
+    async def direct(self, **options: object) -> tuple[Server, Client]:
+        server = await self.server()
+        return server, await self.connect(server.address, **options)
+
+    async def proxied(self, **options: object) -> tuple[Server, Proxy, Client]:
+        proxy = Proxy(await self.server())
+        self._started.append(proxy)
+        await proxy.start()
+        return proxy.server, proxy, await self.connect(proxy.address, **options)
+
+    async def close_clients(self) -> None:
+        for client in self._clients:
+            with contextlib.suppress(StepError, AdapterExited):  # The scenario may have closed it.
+                await client.step("close")
+
+    async def stop_servers(self) -> None:
+        for started in reversed(self._started):
+            await started.kill()
+
+
+Function = Callable[[Stage], Coroutine[Any, Any, None]]
+
+
+class Scenario(NamedTuple):
+    name: str
+    function: Function
+    languages: tuple[str, ...]
+    """Those that have what it tests."""
+    futures: Optional[bool]
+    """The API that it needs, where a language has two. With None it runs on both."""
+    alone: bool
+    """It needs an adapter process of its own."""
+
+
+SCENARIOS: list[Scenario] = []
+
+
+def scenario(
+    languages: tuple[str, ...] = LANGUAGES, futures: Optional[bool] = None, alone: bool = False
+) -> Callable[[Function], Function]:
+    def register(function: Function) -> Function:
+        SCENARIOS.append(Scenario(function.__name__.replace("_", " "), function, languages, futures, alone))
+        return function
+
+    return register
+
+
+def expect(condition: object, what: str) -> None:
+    if not condition:
+        raise Failure(f"expected: {what}")
+
+
+def equal(found: object, expected: object, what: str) -> None:
+    if found != expected:
+        raise Failure(f"{what}: expected {expected!r}, found {found!r}")
+
+
+async def fails(step: Awaitable[object], *kinds: str, **fields: object) -> Json:
+    """The step's error, which must be of one of these kinds and have these fields."""
+    try:
+        result = await step
+    except StepError as error:
+        if error.kind not in kinds or any(error.fields.get(name) != value for name, value in fields.items()):
+            raise Failure(f"expected {' or '.join(kinds)} with {fields}, but {error}") from None
+        expect(error.fields["message"], "the error has a message")
+        return error.fields
+    raise Failure(f"expected {' or '.join(kinds)}, but the step returned {result!r}")

@@ -1,0 +1,61 @@
+"""Ways to a server: Unix sockets, TLS and tokens."""
+
+from __future__ import annotations
+
+import asyncio
+import ssl
+
+from ..adapter import ROOT
+from ..scenario import Stage, equal, expect, fails, scenario
+from ..servers import Server, command
+
+CERTIFICATES = ROOT / "cli/tests/certificates"
+CERTIFICATE = CERTIFICATES / "first.pem"
+"""For localhost and 127.0.0.1."""
+
+
+def _tls() -> list[str]:
+    return ["--tls-cert", str(CERTIFICATE), "--tls-key", str(CERTIFICATES / "key.pem")]
+
+
+async def _with_tokens(stage: Stage) -> tuple[Server, str]:
+    made = await command("token", "new", "--name", "suite")
+    assert made is not None
+    (stage.directory / "tokens").write_text(made["line"] + "\n")
+    return await stage.server("--tokens", str(stage.directory / "tokens"), *_tls(), host="127.0.0.1"), made["token"]
+
+
+@scenario()
+async def unix_socket(stage: Stage) -> None:
+    path = str(stage.directory / "socket")
+    server = await stage.server("--unix", path)
+    tx = await (await stage.connect(path)).committed("a")
+    equal(await server.status(tx.pointer), "committed", "on the server")
+
+
+@scenario()
+async def tls_and_tokens(stage: Stage) -> None:
+    server, token = await _with_tokens(stage)
+    der = stage.directory / "ca.der"
+    der.write_bytes(ssl.PEM_cert_to_DER_cert(CERTIFICATE.read_text()))
+    for host, file, given in (("127.0.0.1", CERTIFICATE, token), ("localhost", der, f" {token}\r\n")):
+        client = await stage.connect(server.address.replace("127.0.0.1", host), ca_file=str(file), token=given)
+        await asyncio.gather(*(client.committed(f"key-{number}") for number in range(16)))
+        await client.committed(*(f"key-{number}" for number in range(5000)))  # Several TLS records.
+    equal(await (await client.begin()).commit(), 35, "the last commit number")
+
+
+@scenario()
+async def wrong_tokens(stage: Stage) -> None:
+    server, token = await _with_tokens(stage)
+    await fails(stage.connect(server.address, ca_file=str(CERTIFICATE)), "unauthorized", retryable=False)
+    wrong = token[:-1] + ("a" if token[-1] != "a" else "b")
+    error = await fails(stage.connect(server.address, ca_file=str(CERTIFICATE), token=wrong), "unauthorized")
+    expect(wrong[-20:] not in str(error), "the error does not show the token")
+
+
+@scenario()
+async def untrusted_certificates(stage: Stage) -> None:
+    server, other_host = await stage.server(*_tls(), host="127.0.0.1"), await stage.server(*_tls())
+    await fails(stage.connect(server.address, ca_file=str(CERTIFICATES / "second.pem")), "untrusted", retryable=False)
+    await fails(stage.connect(other_host.address, ca_file=str(CERTIFICATE)), "untrusted", retryable=False)

@@ -1,0 +1,182 @@
+"""Lost and repeated frames, and commits in doubt."""
+
+from __future__ import annotations
+
+import asyncio
+from typing import Optional
+
+from seriatim.messages import Op
+from seriatim.wire import Reader, u64
+
+from ..adapter import StepError
+from ..handles import Stores, Transaction
+from ..proxy import REPLY, Action, answer, cut, hold, refuse, repeat, replace
+from ..scenario import Stage, equal, expect, fails, scenario
+
+OVERLOADED, SHUTTING_DOWN, NOT_LEADER, UNAUTHORIZED = 7, 9, 11, 12
+EVENT_RING = 3
+ALWAYS = 1 << 30
+DEADLINE_MS = 1500
+"""For calls that must time out, and that must have been sent by then even on a busy machine."""
+
+
+@scenario()
+async def lost_commits(stage: Stage) -> None:
+    _, proxy, client = await stage.proxied()
+    faults = [(Op.COMMIT, cut), (Op.COMMIT + REPLY, cut), (Op.COMMIT + REPLY, refuse(SHUTTING_DOWN, closes=True))]
+    for number, (op, action) in enumerate(faults, 1):
+        stores = Stores(client, "a")
+        tx = await client.writing("k", participants=stores.names)
+        trap = proxy.trap(op, action, times=2)
+        equal(await tx.commit(), number, "the commit number")
+        equal((len(trap.caught), stores.calls), (2, ["flush a", "committed a"]), "lost frames, and calls")
+    hellos = [frame.body for frame in proxy.seen(Op.HELLO)]
+    equal(len({hello[8:16] for hello in hellos}), 1, "sessions")
+    expect(all(hello[16] == 1 for hello in hellos[1:]), "a reconnecting client names its sequencer")
+
+
+@scenario()
+async def lost_reply_to_a_conflict(stage: Stage) -> None:
+    server, proxy, client = await stage.proxied()
+    stores = Stores(client, "a")
+    tx = await client.writing("k", participants=stores.names)
+    await client.committed("k")
+    proxy.trap(Op.COMMIT + REPLY, cut)
+    await fails(tx.commit(), "not-in-progress", "conflict", retryable=True, outcome="not-committed")
+    equal(stores.calls[-1:], ["rollback a"], "the last call")
+    await server.reaches(tx.pointer, "aborted")
+
+
+@scenario()
+async def lost_replies_to_other_requests(stage: Stage) -> None:
+    server, proxy, client = await stage.proxied()
+    begin, checkpoint, record = (proxy.trap(op + REPLY, cut) for op in (Op.BEGIN, Op.CHECKPOINT, Op.RECORD))
+    tx = await client.writing("a")
+    expect(tx.pointer > Reader((await begin.first()).body[1:]).u64(), "a second transaction is begun")
+    equal(await tx.checkpoint(), Reader((await checkpoint.first()).body[1:]).u64(), "the repeated checkpoint's pointer")
+    await tx.commit()
+    tx = await client.writing("b", deferred=True)
+    await tx.step("record", parts={"bern": "b=1"})
+    equal((len(record.caught), await server.status(tx.pointer)), (1, "recorded"), "lost replies, and the batch")
+
+
+@scenario()
+async def repeated_replies(stage: Stage) -> None:
+    server, proxy, client = await stage.proxied()
+    for op in (Op.BEGIN, Op.COMMIT, Op.STATUS):
+        proxy.trap(op + REPLY, repeat, ALWAYS)
+    for number in range(1, 6):
+        tx = await client.writing("a")
+        equal(await client.status(tx.pointer), "open", "a transaction whose begin was answered twice")
+        equal(await tx.commit(), number, "the commit number")
+    equal(await server.number("csn"), 5, "commits")
+
+
+@scenario()
+async def reply_that_never_comes(stage: Stage) -> None:
+    _, proxy, client = await stage.proxied(reply_timeout_ms=DEADLINE_MS, timeout_ms=30_000)
+    tx = await client.writing("a")
+    proxy.trap(Op.COMMIT + REPLY, hold)
+    equal(await tx.commit(), 1, "the commit number")
+    expect(len(proxy.connections) > 1, "the connection is replaced")
+
+
+@scenario()
+async def overload_is_retried(stage: Stage) -> None:
+    _, proxy, client = await stage.proxied()
+    traps = [proxy.trap(Op.BEGIN, answer(bytes((4, EVENT_RING))), 2), proxy.trap(Op.COMMIT, answer(bytes((7, EVENT_RING))), 2)]
+    traps += [proxy.trap(op, refuse(OVERLOADED, asked=EVENT_RING), 2) for op in (Op.BEGIN, Op.COMMIT)]
+    equal(await (await client.writing("a")).commit(), 1, "the commit number")
+    equal([len(trap.caught) for trap in traps], [2] * 4, "refusals")
+
+
+@scenario()
+async def doubt_settled_as_committed(stage: Stage) -> None:
+    _, proxy, client = await stage.proxied(timeout_ms=2 * DEADLINE_MS)
+    stores = Stores(client, "a")
+    tx = await client.writing("k", participants=stores.names)
+    proxy.trap(Op.COMMIT + REPLY, proxy.go_down)
+    doubt = {"pointer": str(tx.pointer), "outcome": "unknown", "retryable": False}
+    await fails(tx.commit(timeout_ms=DEADLINE_MS), "unknown-outcome", **doubt)
+    proxy.down = False
+    equal(await client.step("settle", pointer=str(tx.pointer)), {"status": "committed", "csn": "1"}, "settled")
+    equal(stores.calls, ["flush a"], "calls while the outcome was unknown")
+
+
+@scenario()
+async def doubt_settled_as_not_committed(stage: Stage) -> None:
+    server, proxy, client = await stage.proxied(timeout_ms=2 * DEADLINE_MS)
+    tx = await client.writing("k")
+    trap = proxy.trap(Op.COMMIT, proxy.go_down)
+    await fails(tx.commit(timeout_ms=DEADLINE_MS), "unknown-outcome", pointer=str(tx.pointer), outcome="unknown")
+    proxy.down = False
+    equal(await client.settle(tx.pointer), "invalid", "settled")
+    await server.ask(Op.COMMIT, (await trap.first()).body)
+    equal(await server.status(tx.pointer), "invalid", "after the lost commit has arrived")
+
+
+@scenario()
+async def refusals_do_not_end_a_doubt(stage: Stage) -> None:
+    """The first commit succeeds. No answer to the second may make the client say that it did not."""
+
+    async def attempt(action: Action) -> None:
+        _, proxy, client = await stage.proxied(timeout_ms=2 * DEADLINE_MS)
+        stores = Stores(client, "a")
+        tx = await client.writing("k", participants=stores.names)
+        proxy.trap(Op.COMMIT, lambda connection, frame: connection.send(frame))
+        proxy.trap(Op.COMMIT + REPLY, cut)
+        proxy.trap(Op.COMMIT, action, ALWAYS)
+        try:
+            equal(await tx.commit(timeout_ms=DEADLINE_MS), 1, "the commit number")
+        except StepError as error:
+            expect(error.fields["outcome"] != "not-committed" and not error.fields["retryable"], f"no retry after: {error}")
+        expect("rollback a" not in stores.calls, "a committed transaction is not rolled back")
+
+    await asyncio.gather(
+        *map(attempt, (answer(bytes((7, EVENT_RING))), refuse(UNAUTHORIZED), refuse(NOT_LEADER, closes=True)))
+    )
+
+
+@scenario()
+async def forgotten_outcome(stage: Stage) -> None:
+    _, proxy, client = await stage.proxied()
+    stores = Stores(client, "a")
+    tx = await client.writing("k", participants=stores.names)
+    proxy.trap(Op.COMMIT + REPLY, cut)
+    proxy.trap(Op.COMMIT + REPLY, replace(lambda _: b"\4" + u64(tx.pointer) + b"\6"), ALWAYS)
+    proxy.trap(Op.SETTLE, answer(b"\6"), ALWAYS)
+    await fails(tx.commit(), "unknown-outcome", "not-in-progress", outcome="unknown", retryable=False)
+    equal(stores.calls, ["flush a"], "calls")
+
+
+@scenario()
+async def run_stops_at_a_doubt(stage: Stage) -> None:
+    server, proxy, client = await stage.proxied(timeout_ms=2 * DEADLINE_MS)
+    stores, attempts = Stores(client, "a"), []
+
+    async def write(tx: Transaction) -> Optional[str]:
+        attempts.append(tx.pointer)
+        await tx.change(writes=["k"])
+        return None
+
+    proxy.trap(Op.COMMIT + REPLY, proxy.go_down)
+    error = await fails(client.run(write, participants=stores.names), "unknown-outcome", outcome="unknown")
+    equal((attempts, stores.calls), ([int(error["pointer"])], ["flush a"]), "attempts and calls")
+    equal(await server.status(attempts[0]), "committed", "on the server")
+
+
+@scenario()
+async def close_during_a_commit(stage: Stage) -> None:
+    _, proxy, client = await stage.proxied()
+    stores = Stores(client, "a")
+    tx = await client.writing("k", participants=stores.names)
+    trap = proxy.trap(Op.COMMIT + REPLY, hold, ALWAYS)
+    commit = asyncio.ensure_future(tx.commit(timeout_ms=DEADLINE_MS))
+    await trap.first()
+    await client.step("close")
+    try:
+        equal(await commit, 1, "the commit number")
+    except StepError as error:
+        expect(error.fields["outcome"] != "not-committed", f"a commit that succeeded is not denied: {error}")
+    expect("rollback a" not in stores.calls, "a committed transaction is not rolled back")
+    await fails(client.begin(), "unavailable")

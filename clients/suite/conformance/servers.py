@@ -1,0 +1,185 @@
+"""Real servers and clusters, and a plain connection that reads their own record."""
+
+from __future__ import annotations
+
+import asyncio
+import contextlib
+import itertools
+import json
+import os
+import secrets
+import signal
+import subprocess
+from collections.abc import Awaitable
+from pathlib import Path
+from typing import Callable, Optional
+
+from seriatim import messages
+from seriatim.messages import Op
+from seriatim.wire import Frames, Reader, frame, u64
+
+from .adapter import ROOT, Failure, Json
+
+BINARY = os.environ.get("SERIATIM_BIN", str(ROOT / "target/debug/seriatim"))
+_MEMBERS = 26
+_HOSTS = itertools.count(secrets.randbelow(1 << 22) + (1 << 16))
+
+
+def own_host() -> str:
+    """A loopback address that nothing else uses, so that no other socket takes the port of a killed server."""
+    high, low = divmod(next(_HOSTS), 254)
+    return f"127.{high >> 8}.{high & 255}.{low + 1}"
+
+
+async def until(what: str, condition: Callable[[], Awaitable[object]], seconds: float = 30) -> None:
+    """Polls for a state of another process."""
+    deadline, pause = asyncio.get_running_loop().time() + seconds, 0.005
+    while not await condition():
+        if asyncio.get_running_loop().time() > deadline:
+            raise Failure(f"waited {seconds} s until {what}")
+        await asyncio.sleep(pause)
+        pause = min(pause * 2, 0.2)
+
+
+async def command(*arguments: str) -> Optional[Json]:
+    """The result of a `seriatim` command, or None if it fails."""
+    process = await asyncio.create_subprocess_exec(
+        BINARY, *arguments, "-o", "json", stdout=subprocess.PIPE, stderr=subprocess.DEVNULL
+    )
+    output, _ = await process.communicate()
+    return dict(json.loads(output)) if process.returncode == 0 else None
+
+
+class Server:
+    """`seriatim serve`. After a kill it starts again at the same addresses."""
+
+    def __init__(self, directory: Path, *options: str, host: Optional[str] = None) -> None:
+        directory.mkdir()
+        self.directory, self.options = directory, options
+        self.data = directory / "data"
+        self.address = self.peers = f"{host or own_host()}:0"
+        self._process: Optional[asyncio.subprocess.Process] = None
+
+    async def start(self, *more: str) -> Server:
+        ports, output = self.directory / "ports", self.directory / "output"
+        ports.unlink(missing_ok=True)
+        arguments = ["--data", str(self.data), "--listen", self.address, "--admin", "off", "--ports-file", str(ports)]
+        arguments += ["--conflict-index-mb", "4", "--open-max", "16384", "--no-busy-poll", *self.options, *more]
+        with output.open("ab") as file:
+            process = self._process = await asyncio.create_subprocess_exec(
+                BINARY, "serve", *arguments, stdout=file, stderr=file
+            )
+
+        async def listening() -> bool:
+            if process.returncode is not None:
+                raise Failure(f"the server did not start: {output.read_text()[-2000:]}")
+            return ports.exists()
+
+        await until("the server listens", listening)
+        chosen = json.loads(ports.read_text())
+        self.address, self.peers = chosen["client"], chosen.get("peers") or self.peers
+        return self
+
+    def send(self, number: signal.Signals) -> None:
+        assert self._process is not None
+        self._process.send_signal(number)
+
+    async def kill(self) -> None:
+        if self._process is not None:
+            with contextlib.suppress(ProcessLookupError):
+                self._process.kill()
+            await self._process.wait()
+
+    async def ask(self, op: int, body: bytes = b"") -> Reader:
+        """One request on a new connection, which no client under test has a part in."""
+        host, port = self.address.split(":")
+        reader, writer = await asyncio.open_connection(host, int(port))
+        try:
+            writer.write(frame(Op.HELLO, 1, messages.hello(1, None, "driver")) + frame(op, 2, body))
+            frames = Frames()
+            while data := await reader.read(1 << 16):
+                for reply in frames.feed(data):
+                    if reply.op == 0xFF:
+                        raise ConnectionError(messages.read_error(Reader(reply.body)))
+                    if reply.id == 2:
+                        return Reader(reply.body)
+            raise ConnectionError("the server closed the driver's connection")
+        finally:
+            writer.close()
+
+    async def status(self, pointer: int) -> str:
+        return messages.read_status(await self.ask(Op.STATUS, u64(pointer))).state.name.lower()
+
+    async def number(self, name: str) -> int:
+        """A number of the server's State, such as `csn`."""
+        return messages.read_state(await self.ask(Op.STATE)).numbers[name]
+
+    async def reaches(self, pointer: int, status: str) -> None:
+        """Waits for a transaction to end, which a client may ask for without waiting."""
+
+        async def ended() -> bool:
+            return await self.status(pointer) not in ("open", "deciding", "refused")
+
+        await until(f"transaction {pointer} is {status}", ended, 15)
+        if (found := await self.status(pointer)) != status:
+            raise Failure(f"the transaction is {found}, not {status}")
+
+
+class Cluster:
+    def __init__(self, directory: Path) -> None:
+        self.members = [Server(directory / f"member-{number}") for number in range(3)]
+
+    @property
+    def addresses(self) -> list[str]:
+        return [member.address for member in self.members]
+
+    async def start(self) -> Cluster:
+        first = self.members[0]
+        await first.start("--peers", first.peers, "--cluster-init")
+        for member in self.members[1:]:
+            await member.start("--peers", member.peers, "--join", first.address)
+
+        async def complete() -> bool:
+            return (await _membership(first))[1] == len(self.members)
+
+        await until("the cluster has three voters", complete, 60)
+        return self
+
+    async def restart(self, member: Server) -> None:
+        await member.start("--peers", member.peers, "--join", ",".join(set(self.addresses) - {member.address}))
+
+    async def leader(self) -> Server:
+        """The member that serves requests. None may be paused."""
+        found: list[Server] = []
+
+        async def serving() -> bool:
+            for member in self.members:
+                with contextlib.suppress(OSError):
+                    await member.ask(Op.CLEAN_BOUND)
+                    found.append(member)
+            return bool(found)
+
+        await until("the cluster has a leader", serving)
+        return found[0]
+
+    async def transfer(self, to: Server) -> None:
+        member = (await _membership(to))[0]
+        await until(
+            "the leader hands over", lambda: command("cluster", "transfer", str(member), "--addr", ",".join(self.addresses))
+        )
+
+    async def kill(self) -> None:
+        for member in self.members:
+            await member.kill()
+
+
+async def _membership(server: Server) -> tuple[int, int]:
+    """The member's ID, and the number of voters that it knows."""
+    reply = await server.ask(_MEMBERS)
+    own, voters = reply.u64(), 0
+    reply.u64(), reply.varint(), reply.varint(), reply.varint()
+    for _ in range(reply.varint()):
+        reply.u64(), reply.text(), reply.text(), reply.text()
+        voters += reply.u8() == 0
+        reply.varint(), reply.u64()
+    return own, voters
