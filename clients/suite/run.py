@@ -29,7 +29,7 @@ async def perform(scenario: Scenario, language: str, shared: Adapter, futures: b
     """What went wrong, or None."""
     adapter = await Adapter.start(language) if scenario.alone else shared
     with tempfile.TemporaryDirectory(prefix="seriatim-suite-") as directory:
-        stage = Stage(adapter, futures, Path(directory))
+        stage = Stage(language, adapter, futures, Path(directory))
         task = asyncio.create_task(scenario.function(stage))
         try:
             done, _ = await asyncio.wait([task], timeout=SCENARIO_SECONDS)

@@ -307,7 +307,7 @@ def read_recorded(reader: Reader) -> Union[int, errors.SeriatimError]:
     if reader.peek() != 0:
         return read_outcome(reader)
     reader.u8()
-    reader.u64()  # The version of its writes: the transaction's latest write pointer.
+    reader.u64()  # The version of its writes: that of the transaction, which has no checkpoints here.
     return reader.varint()
 
 

@@ -253,12 +253,11 @@ class Session:
         reads: Sequence[int],
         marks: Sequence[int],
         in_doubt: bool = False,
-        checkpoints: int = 0,
     ) -> Steps[int]:
         """Returns once the transaction is recorded with its writes, or committed already."""
         if not 0 < len(parts) <= 64:
             raise CommitRefused(f"a batch must write to 1 to 64 stores, not {len(parts)}")
-        body = messages.record(parts, messages.commit(pointer, writes, reads, marks, checkpoints))
+        body = messages.record(parts, messages.commit(pointer, writes, reads, marks))
         return (yield from self._decide(pointer, Op.RECORD, body, messages.read_recorded, in_doubt))
 
     def _decide(

@@ -228,6 +228,8 @@ class Changes:
             raise
 
     def _record(self, parts: Mapping[str, bytes]) -> Steps[int]:
+        if self._checkpoints:
+            raise CommitRefused("a transaction with checkpoints cannot be recorded: its later versions would hide the batch's")
         return self._decide(arguments.writes(parts))
 
     def _decide(self, parts: Optional[dict[str, bytes]], then: Optional[Ask] = None) -> Steps[int]:
@@ -247,7 +249,7 @@ class Changes:
             if parts is None:
                 self.csn = yield from self._session.commit(pointer, *changes, repeated, then, len(self._checkpoints))
             else:
-                yield from self._session.record(parts, pointer, *changes, repeated, len(self._checkpoints))
+                yield from self._session.record(parts, pointer, *changes, repeated)
         except SeriatimError as error:
             reraise_interrupt(error)
             if isinstance(error, UnknownOutcome):

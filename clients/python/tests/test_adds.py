@@ -35,7 +35,7 @@ class Adds(WithServer):
             with self.subTest(calls), mock.patch.object(messages, "commit", wraps=messages.commit) as commit:
                 with client.transaction() as tx:
                     declare(tx, calls)
-                self.assertEqual(commit.call_args.args[1:], expected)
+                self.assertEqual(commit.call_args.args[1:4], expected)
 
     def test_only_plain_adds_pass_and_conflicts_name_the_key(self) -> None:
         client = self.connect()

@@ -17,8 +17,8 @@ from .servers import Cluster, Server
 class Stage:
     """One run of a scenario with one client. Everything that it starts ends with it."""
 
-    def __init__(self, adapter: Adapter, futures: bool, directory: Path) -> None:
-        self.adapter, self.directory = adapter, directory
+    def __init__(self, language: str, adapter: Adapter, futures: bool, directory: Path) -> None:
+        self.language, self.adapter, self.directory = language, adapter, directory
         self._futures = futures
         self._numbers = itertools.count()
         self._clients: list[Client] = []

@@ -13,6 +13,11 @@ from ..scenario import Stage, equal, expect, fails, scenario
 from ..servers import until
 
 
+def _rollbacks(stage: Stage) -> list[str]:
+    """Rust's `TransactionContext` keeps Tephra's order. The other clients undo the last participant first."""
+    return ["rollback a", "rollback b"] if stage.language == "rust" else ["rollback b", "rollback a"]
+
+
 @scenario()
 async def participants_flush_first(stage: Stage) -> None:
     _, proxy, client = await stage.proxied()
@@ -42,7 +47,7 @@ async def participants_roll_back(stage: Stage) -> None:
         stores.before_answer = note
         await client.committed("k")
         await fails(tx.commit(), "conflict", outcome="not-committed")
-        equal([call for call in stores.calls if "flush" not in call], ["rollback b", "rollback a"], "calls")
+        equal([call for call in stores.calls if "flush" not in call], _rollbacks(stage), "calls")
         expect("aborted" not in statuses, "the abort follows the rollbacks")
         await server.reaches(tx.pointer, status)
 
@@ -53,7 +58,7 @@ async def participants_that_fail(stage: Stage) -> None:
     stores = Stores(client, "a", "b", failing=["flush a"])
     tx = await client.writing("k", participants=stores.names)
     await fails(tx.commit(), "failed", outcome="not-committed")
-    equal(stores.calls, ["flush a", "rollback b", "rollback a"], "calls after a failed flush")
+    equal(stores.calls, ["flush a", *_rollbacks(stage)], "calls after a failed flush")
     await server.reaches(tx.pointer, "aborted")
 
     stores = Stores(client, "a", "b", failing=["committed a"])
@@ -97,6 +102,16 @@ async def recorded_batches(stage: Stage) -> None:
     equal((await applier.step("batch_applied", pointer=str(tx.pointer)))["status"], "committed", "once applied")
     equal(await (await client.snapshot()).sees(tx.pointer), [True], "after it is applied")
     await client.committed("alice")
+
+
+@scenario()
+async def record_after_a_checkpoint(stage: Stage) -> None:
+    """The batch's version would be the first pointer, below the writes that the transaction has made since."""
+    server, client = await stage.direct()
+    tx = await client.writing("a")
+    await tx.checkpoint()
+    await fails(tx.step("record", parts={"bern": "a=1"}), "commit-refused", "invalid-argument", outcome="not-committed")
+    await server.reaches(tx.pointer, "invalid")
 
 
 @scenario()
