@@ -1,5 +1,13 @@
 #!/usr/bin/env python3
-"""Measures each client in turn against Redis' client of the same language: see README.md. Exit code 3 if a goal is missed."""
+"""Measures each client in turn against Redis' client of the same language. Exit code 3 if a goal is missed.
+
+Each language has a program `bench SIDE ADDRESS CALLERS WARMUP_SECS SECS`, which prints per_second, p50_us and p99_us as JSON.
+Each caller loops, with a new 16-byte key every time. The sides:
+
+  run    `run` with one write, on a client that all callers share: a begin and a durable commit
+  chain  the same in a chain for each caller
+  redis  one SET, with `appendfsync always`
+"""
 
 from __future__ import annotations
 
@@ -70,7 +78,7 @@ def ratios(rounds: list[Figures], baseline: list[Figures]) -> list[float]:
 
 
 def main() -> int:
-    parser = argparse.ArgumentParser(description=__doc__)
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seriatim", type=Path, default=ROOT / "target/release/seriatim", help="the server's binary")
     parser.add_argument("--dir", type=Path, default=ROOT / "target", help="where both servers keep their logs")
     parser.add_argument("--clients", nargs="+", choices=CLIENTS, default=list(CLIENTS))

@@ -1,1 +1,1 @@
-"""The driver of the clients' conformance suite: see README.md."""
+"""The driver of the clients' conformance suite: see docs/testing.md."""

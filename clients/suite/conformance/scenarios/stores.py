@@ -110,6 +110,11 @@ async def record_after_a_checkpoint(stage: Stage) -> None:
     server, client = await stage.direct()
     tx = await client.writing("a")
     await tx.checkpoint()
+    if stage.language == "rust":  # Its programs could always do this, and are given the version.
+        await tx.step("record", parts={"bern": "a=1"})
+        await server.ask(Op.BATCH_APPLIED, u64(tx.pointer) + u64(0))
+        (batch,) = (await client.step("lease_batches", stores=["bern"]))["batches"]
+        return equal(batch["version"], str(tx.pointer), "the batch's version")
     await fails(tx.step("record", parts={"bern": "a=1"}), "commit-refused", "invalid-argument", outcome="not-committed")
     await server.reaches(tx.pointer, "invalid")
 
