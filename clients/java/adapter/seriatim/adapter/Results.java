@@ -1,0 +1,132 @@
+package seriatim.adapter;
+
+import seriatim.Batch;
+import seriatim.BeginRefusedException;
+import seriatim.CancelledException;
+import seriatim.CommitRefusedException;
+import seriatim.ConflictException;
+import seriatim.ExpiredException;
+import seriatim.HeldException;
+import seriatim.MalformedReplyException;
+import seriatim.NotInProgressException;
+import seriatim.Outcome;
+import seriatim.SeriatimException;
+import seriatim.ServerException;
+import seriatim.Status;
+import seriatim.StoreRefusedException;
+import seriatim.TooOldException;
+import seriatim.UnauthorizedException;
+import seriatim.UnavailableException;
+import seriatim.UnknownOutcomeException;
+import seriatim.UntrustedException;
+import seriatim.WentBackException;
+import seriatim.WrongStoreException;
+
+import java.nio.charset.StandardCharsets;
+import java.util.HashMap;
+import java.util.Locale;
+import java.util.Map;
+import java.util.concurrent.CancellationException;
+
+/** The client's values and errors in the driver's terms. */
+final class Results {
+    private static final Map<Class<?>, String> KINDS =
+            Map.ofEntries(
+                    Map.entry(ConflictException.class, "conflict"),
+                    Map.entry(TooOldException.class, "too-old"),
+                    Map.entry(HeldException.class, "held"),
+                    Map.entry(ExpiredException.class, "expired"),
+                    Map.entry(NotInProgressException.class, "not-in-progress"),
+                    Map.entry(BeginRefusedException.class, "begin-refused"),
+                    Map.entry(CommitRefusedException.class, "commit-refused"),
+                    Map.entry(StoreRefusedException.class, "store-refused"),
+                    Map.entry(UnavailableException.class, "unavailable"),
+                    Map.entry(UnknownOutcomeException.class, "unknown-outcome"),
+                    Map.entry(UntrustedException.class, "untrusted"),
+                    Map.entry(UnauthorizedException.class, "unauthorized"),
+                    Map.entry(WrongStoreException.class, "wrong-store"),
+                    Map.entry(ServerException.class, "server"),
+                    Map.entry(WentBackException.class, "went-back"),
+                    Map.entry(MalformedReplyException.class, "protocol"),
+                    Map.entry(IllegalArgumentException.class, "invalid-argument"),
+                    Map.entry(CancelledException.class, "cancelled"),
+                    Map.entry(CancellationException.class, "cancelled"));
+
+    /** The driver told a function or a participant to fail. */
+    static final class Failed extends RuntimeException {
+        private static final long serialVersionUID = 1L;
+
+        Failed(String message) {
+            super(message);
+        }
+    }
+
+    private Results() {}
+
+    static String unsigned(long number) {
+        return Long.toUnsignedString(number);
+    }
+
+    private static String name(Enum<?> constant) {
+        return constant.name().toLowerCase(Locale.ROOT).replace('_', '-');
+    }
+
+    static Map<String, Object> of(Status status) {
+        Map<String, Object> result = new HashMap<>(Map.of("status", name(status.state())));
+        status.csn().ifPresent(csn -> result.put("csn", unsigned(csn)));
+        return result;
+    }
+
+    static Map<String, Object> of(Batch batch) {
+        Map<String, String> parts = new HashMap<>();
+        batch.parts()
+                .forEach(
+                        part ->
+                                parts.put(
+                                        part.store(),
+                                        new String(part.writes(), StandardCharsets.UTF_8)));
+        return Map.of(
+                "pointer",
+                unsigned(batch.id()),
+                "version",
+                unsigned(batch.version()),
+                "parts",
+                parts);
+    }
+
+    static Map<String, Object> of(Throwable error, Outcome outcome) {
+        Map<String, Object> result = new HashMap<>();
+        boolean failed = error instanceof Failed || error.getCause() instanceof Failed;
+        result.put("kind", failed ? "failed" : KINDS.getOrDefault(error.getClass(), "other"));
+        result.put("message", error.toString());
+        result.put(
+                "retryable",
+                error instanceof SeriatimException && ((SeriatimException) error).retryable());
+        if (outcome != null) {
+            result.put("outcome", name(outcome));
+        }
+        if (error instanceof ConflictException) {
+            ConflictException conflict = (ConflictException) error;
+            conflict.key().ifPresent(key -> result.put("key", key));
+            conflict.binaryKey().ifPresent(key -> result.put("key", hex(key)));
+            conflict.winner().ifPresent(winner -> result.put("winner", unsigned(winner)));
+            result.put("label", conflict.winnerLabel());
+            result.put("csn", unsigned(conflict.csn()));
+        } else if (error instanceof NotInProgressException) {
+            result.put("status", name(((NotInProgressException) error).status().state()));
+        } else if (error instanceof UnknownOutcomeException) {
+            result.put("pointer", unsigned(((UnknownOutcomeException) error).id()));
+        } else if (error instanceof ServerException) {
+            result.put("code", ((ServerException) error).code());
+        }
+        return result;
+    }
+
+    private static String hex(byte[] key) {
+        StringBuilder out = new StringBuilder("hex:");
+        for (byte each : key) {
+            out.append(String.format("%02x", each));
+        }
+        return out.toString();
+    }
+}

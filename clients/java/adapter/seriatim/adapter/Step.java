@@ -1,0 +1,108 @@
+package seriatim.adapter;
+
+import seriatim.Outcome;
+
+import java.nio.charset.StandardCharsets;
+import java.time.Duration;
+import java.util.LinkedHashMap;
+import java.util.List;
+import java.util.Map;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
+import java.util.function.Supplier;
+import java.util.stream.Collectors;
+
+/** One message from the driver, and the means to stop its work. */
+final class Step {
+    private final Map<?, ?> fields;
+    private final CompletableFuture<Void> stopped = new CompletableFuture<>();
+    private Outcome outcome;
+
+    Step(String line) {
+        fields = (Map<?, ?>) Json.parse(line);
+    }
+
+    boolean has(String name) {
+        return fields.get(name) != null;
+    }
+
+    String text(String name) {
+        return (String) fields.get(name);
+    }
+
+    boolean flag(String name) {
+        return Boolean.TRUE.equals(fields.get(name));
+    }
+
+    int number(String name) {
+        return ((Double) fields.get(name)).intValue();
+    }
+
+    long unsigned(String name) {
+        return Long.parseUnsignedLong(text(name));
+    }
+
+    Duration millis(String name) {
+        return Duration.ofMillis(((Double) fields.get(name)).longValue());
+    }
+
+    List<String> texts(String name) {
+        return has(name)
+                ? ((List<?>) fields.get(name))
+                        .stream().map(String.class::cast).collect(Collectors.toList())
+                : List.of();
+    }
+
+    Map<String, byte[]> parts() {
+        Map<String, byte[]> parts = new LinkedHashMap<>();
+        ((Map<?, ?>) fields.get("parts"))
+                .forEach(
+                        (store, text) ->
+                                parts.put(
+                                        (String) store,
+                                        ((String) text).getBytes(StandardCharsets.UTF_8)));
+        return parts;
+    }
+
+    void stop() {
+        stopped.complete(null);
+    }
+
+    /**
+     * Makes a call through the blocking or the asynchronous API, in a way that {@link #stop} ends.
+     */
+    <T> T call(boolean async, Supplier<T> blocking, Supplier<CompletableFuture<T>> withFuture) {
+        if (!async) {
+            if (flag("stoppable")) {
+                stopped.thenRun(Thread.currentThread()::interrupt);
+            }
+            return blocking.get();
+        }
+        CompletableFuture<T> future = withFuture.get();
+        stopped.thenRun(() -> future.cancel(true));
+        try {
+            return future.join();
+        } catch (CompletionException e) {
+            throw (RuntimeException) e.getCause();
+        }
+    }
+
+    void perform(boolean async, Runnable blocking, Supplier<CompletableFuture<Void>> withFuture) {
+        call(
+                async,
+                () -> {
+                    blocking.run();
+                    return null;
+                },
+                withFuture);
+    }
+
+    /** What the client says of the step's transaction, or null. */
+    Outcome outcome() {
+        return outcome;
+    }
+
+    void setOutcome(Outcome known) {
+        outcome = known;
+    }
+}

@@ -1,0 +1,371 @@
+package seriatim.adapter;
+
+import seriatim.Batch;
+import seriatim.Chain;
+import seriatim.CleanBound;
+import seriatim.Client;
+import seriatim.ClientOptions;
+import seriatim.Outcome;
+import seriatim.Participant;
+import seriatim.SeriatimException;
+import seriatim.Snapshot;
+import seriatim.Transaction;
+import seriatim.TransactionOptions;
+
+import java.nio.file.Path;
+import java.time.Duration;
+import java.util.List;
+import java.util.Map;
+import java.util.Set;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
+import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.CopyOnWriteArrayList;
+import java.util.function.Function;
+import java.util.function.Predicate;
+import java.util.stream.Collectors;
+import java.util.stream.Stream;
+
+/** Performs each kind of step through the client's public API. */
+final class Steps {
+    private static final Map<String, Object> NOTHING = Map.of();
+
+    private final Adapter adapter;
+    private final Map<String, Object> named = new ConcurrentHashMap<>();
+
+    /** The names of the clients that use futures, and of their chains and transactions. */
+    private final Set<String> asynchronous = ConcurrentHashMap.newKeySet();
+
+    /** A participant that leaves everything to the driver. */
+    private final class Store implements Participant {
+        private final String name;
+
+        Store(String name) {
+            this.name = name;
+        }
+
+        @Override
+        public void flush(Transaction tx) {
+            ask("flush", tx);
+        }
+
+        @Override
+        public void rollback(Transaction tx) {
+            ask("rollback", tx);
+        }
+
+        @Override
+        public void committed(Transaction tx) {
+            ask("committed", tx);
+        }
+
+        private void ask(String method, Transaction tx) {
+            await(adapter.call(method, tx, Map.of("participant", name)));
+        }
+    }
+
+    Steps(Adapter adapter) {
+        this.adapter = adapter;
+    }
+
+    private static Void await(CompletableFuture<Void> answer) {
+        try {
+            return answer.join();
+        } catch (CompletionException e) {
+            throw (Results.Failed) e.getCause();
+        }
+    }
+
+    Map<String, Object> execute(Step step) {
+        String subject =
+                Stream.of("client", "chain", "tx")
+                        .filter(step::has)
+                        .map(step::text)
+                        .findFirst()
+                        .orElseThrow();
+        if (step.text("op").equals("connect")) {
+            return connect(step);
+        }
+        Object target = named.get(subject);
+        boolean async = asynchronous.contains(subject);
+        if (target instanceof Client) {
+            Client client = (Client) target;
+            return ofClient(
+                    step,
+                    step.has("timeout_ms") ? client.withTimeout(step.millis("timeout_ms")) : client,
+                    async);
+        }
+        if (target instanceof Chain) {
+            return ofChain(step, (Chain) target, async);
+        }
+        if (target instanceof Transaction) {
+            return ofTransaction(step, (Transaction) target, async);
+        }
+        if (step.text("op").equals("visible")) {
+            return visible(step, ((Snapshot) target)::isVisible);
+        }
+        named.remove(subject);
+        return NOTHING;
+    }
+
+    private void name(String name, Object value, boolean async) {
+        named.put(name, value);
+        if (async) {
+            asynchronous.add(name);
+        } else {
+            asynchronous.remove(name);
+        }
+    }
+
+    private Map<String, Object> connect(Step step) {
+        String addresses = String.join(",", step.texts("addresses"));
+        ClientOptions options = clientOptions(step);
+        boolean async = step.flag("async");
+        name(
+                step.text("client"),
+                step.call(
+                        async,
+                        () -> Client.connect(addresses, options),
+                        () -> Client.connectAsync(addresses, options)),
+                async);
+        return NOTHING;
+    }
+
+    private static ClientOptions clientOptions(Step step) {
+        ClientOptions options = ClientOptions.defaults();
+        options = step.has("label") ? options.withLabel(step.text("label")) : options;
+        options = step.has("timeout_ms") ? options.withTimeout(step.millis("timeout_ms")) : options;
+        options =
+                step.has("reply_timeout_ms")
+                        ? options.withReplyTimeout(step.millis("reply_timeout_ms"))
+                        : options;
+        options = step.has("token") ? options.withToken(step.text("token")) : options;
+        return step.has("ca_file") ? options.withTls(Path.of(step.text("ca_file"))) : options;
+    }
+
+    private static TransactionOptions options(Step step) {
+        TransactionOptions options =
+                TransactionOptions.defaults()
+                        .withLong(step.flag("long"))
+                        .withDeferred(step.flag("deferred"))
+                        .withDetached(step.flag("detached"));
+        options = step.has("label") ? options.withLabel(step.text("label")) : options;
+        options =
+                step.has("lifetime_ms")
+                        ? options.withLifetime(step.millis("lifetime_ms"))
+                        : options;
+        options = step.has("retries") ? options.withRetries(step.number("retries")) : options;
+        return step.has("queue")
+                ? withKey(step.text("queue"), options::withQueue, options::withQueue)
+                : options;
+    }
+
+    private static <T> T withKey(String key, Function<String, T> text, Function<byte[], T> binary) {
+        if (!key.startsWith("hex:")) {
+            return text.apply(key);
+        }
+        byte[] bytes = new byte[key.length() / 2 - 2];
+        for (int i = 0; i < bytes.length; i++) {
+            bytes[i] = (byte) Integer.parseInt(key, 4 + 2 * i, 6 + 2 * i, 16);
+        }
+        return binary.apply(bytes);
+    }
+
+    private Map<String, Object> ofClient(Step step, Client client, boolean async) {
+        String store = step.text("store");
+        long id = step.has("pointer") ? step.unsigned("pointer") : 0;
+        switch (step.text("op")) {
+            case "close":
+                client.close();
+                return NOTHING;
+            case "begin":
+                return begun(
+                        step,
+                        step.call(
+                                async,
+                                () -> client.begin(options(step)),
+                                () -> client.beginAsync(options(step))),
+                        async);
+            case "run":
+                return run(step, client, async);
+            case "chain":
+                name(
+                        step.text("chain"),
+                        client.chain(TransactionOptions.defaults().withDeferred(true)),
+                        async);
+                return NOTHING;
+            case "snapshot":
+                name(
+                        step.text("tx"),
+                        step.call(async, client::snapshot, client::snapshotAsync),
+                        async);
+                return NOTHING;
+            case "status":
+                return Results.of(
+                        step.call(async, () -> client.status(id), () -> client.statusAsync(id)));
+            case "settle":
+                return Results.of(
+                        step.call(async, () -> client.settle(id), () -> client.settleAsync(id)));
+            case "timestamps":
+                int count = step.number("count");
+                return Map.of(
+                        "first",
+                        Results.unsigned(
+                                step.call(
+                                        async,
+                                        () -> client.timestamps(count),
+                                        () -> client.timestampsAsync(count))));
+            case "lease_batches":
+                List<String> stores = step.texts("stores");
+                Duration lease = Duration.ofSeconds(10);
+                List<Batch> batches =
+                        step.call(
+                                async,
+                                () -> client.leaseBatches(stores, 64, lease),
+                                () -> client.leaseBatchesAsync(stores, 64, lease));
+                return Map.of(
+                        "batches", batches.stream().map(Results::of).collect(Collectors.toList()));
+            case "batch_applied":
+                return Results.of(
+                        step.call(
+                                async,
+                                () -> client.batchApplied(id),
+                                () -> client.batchAppliedAsync(id)));
+            case "register_store":
+                return Map.of(
+                        "new",
+                        step.call(
+                                async,
+                                () -> client.registerStore(store),
+                                () -> client.registerStoreAsync(store)));
+            case "clean_bound":
+                CleanBound bounds = step.call(async, client::cleanBound, client::cleanBoundAsync);
+                return Map.of(
+                        "clean",
+                        Results.unsigned(bounds.clean()),
+                        "visibility",
+                        Results.unsigned(bounds.visibility()));
+            case "store_cleaned":
+                long bound = step.unsigned("bound");
+                step.perform(
+                        async,
+                        () -> client.storeCleaned(store, bound),
+                        () -> client.storeCleanedAsync(store, bound));
+                return NOTHING;
+            default:
+                throw new UnsupportedOperationException(step.text("op"));
+        }
+    }
+
+    private Map<String, Object> ofChain(Step step, Chain chain, boolean async) {
+        if (step.text("op").equals("begin")) {
+            return begun(step, step.call(async, chain::begin, chain::beginAsync), async);
+        }
+        named.remove(step.text("chain"));
+        step.perform(async, chain::close, chain::closeAsync);
+        return NOTHING;
+    }
+
+    private Map<String, Object> begun(Step step, Transaction tx, boolean async) {
+        name(step.text("tx"), enlist(step, tx), async);
+        return Map.of("pointer", Results.unsigned(tx.writePointer()));
+    }
+
+    private Transaction enlist(Step step, Transaction tx) {
+        step.texts("participants").forEach(name -> tx.enlist(new Store(name)));
+        return tx;
+    }
+
+    private Map<String, Object> run(Step step, Client client, boolean async) {
+        List<String> names = new CopyOnWriteArrayList<>();
+        Function<Transaction, CompletableFuture<Void>> attempt =
+                tx -> {
+                    String name = "run-" + step.number("id") + "-" + names.size();
+                    names.add(name);
+                    name(name, enlist(step, tx), async);
+                    return adapter.call(
+                            "attempt", tx, Map.of("step", step.number("id"), "tx", name));
+                };
+        try {
+            step.perform(
+                    async,
+                    () -> client.run(options(step), tx -> await(attempt.apply(tx))),
+                    () -> client.runAsync(options(step), attempt));
+            return NOTHING;
+        } catch (RuntimeException e) {
+            step.setOutcome(
+                    e instanceof SeriatimException
+                            ? ((SeriatimException) e).outcome()
+                            : Outcome.NOT_COMMITTED);
+            throw e;
+        } finally {
+            names.forEach(named::remove);
+            names.forEach(asynchronous::remove);
+        }
+    }
+
+    private Map<String, Object> ofTransaction(Step step, Transaction tx, boolean async) {
+        switch (step.text("op")) {
+            case "change":
+                step.texts("writes").forEach(key -> withKey(key, tx::write, tx::write));
+                step.texts("reads").forEach(key -> withKey(key, tx::read, tx::read));
+                step.texts("marks").forEach(key -> withKey(key, tx::mark, tx::mark));
+                step.texts("adds").forEach(key -> withKey(key, tx::add, tx::add));
+                step.texts("check_adds").forEach(key -> withKey(key, tx::checkAdds, tx::checkAdds));
+                return NOTHING;
+            case "visible":
+                return visible(step, tx::isVisible);
+            case "checkpoint":
+                return Map.of(
+                        "pointer",
+                        Results.unsigned(step.call(async, tx::checkpoint, tx::checkpointAsync)));
+            default:
+                try {
+                    return finish(step, tx, async);
+                } finally {
+                    named.remove(step.text("tx"));
+                    asynchronous.remove(step.text("tx"));
+                    if (async) {
+                        tx.closeAsync().join();
+                    } else {
+                        tx.close();
+                    }
+                    step.setOutcome(tx.outcome());
+                }
+        }
+    }
+
+    /** The last statement in the transaction's scope. */
+    private static Map<String, Object> finish(Step step, Transaction tx, boolean async) {
+        if (step.has("timeout_ms")) {
+            tx.callTimeout(step.millis("timeout_ms"));
+        }
+        switch (step.text("op")) {
+            case "commit":
+                return Map.of(
+                        "csn", Results.unsigned(step.call(async, tx::commit, tx::commitAsync)));
+            case "record":
+                step.call(async, () -> tx.record(step.parts()), () -> tx.recordAsync(step.parts()));
+                return NOTHING;
+            case "abort":
+                step.call(async, tx::abort, tx::abortAsync);
+                return NOTHING;
+            case "invalidate":
+                step.call(async, tx::invalidate, tx::invalidateAsync);
+                return NOTHING;
+            case "end":
+                return NOTHING;
+            default:
+                throw new UnsupportedOperationException(step.text("op"));
+        }
+    }
+
+    private static Map<String, Object> visible(Step step, Predicate<Long> isVisible) {
+        return Map.of(
+                "visible",
+                step.texts("versions").stream()
+                        .map(Long::parseUnsignedLong)
+                        .map(isVisible::test)
+                        .collect(Collectors.toList()));
+    }
+}

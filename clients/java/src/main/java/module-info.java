@@ -1,0 +1,4 @@
+/** The client of Seriatim, a transaction sequencer. Start at {@link seriatim.Client}. */
+module seriatim {
+    exports seriatim;
+}

@@ -1,0 +1,121 @@
+package seriatim;
+
+import java.io.IOException;
+import java.net.InetAddress;
+import java.net.InetSocketAddress;
+import java.net.ProtocolFamily;
+import java.net.SocketAddress;
+import java.net.StandardProtocolFamily;
+import java.nio.channels.SocketChannel;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.Optional;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
+
+/** Where a server listens: a host and a port, or the path of a Unix socket. */
+final class Address {
+    private static final Pattern HOST_AND_PORT = Pattern.compile("\\[?([\\w.:%-]+)]?:([0-9]{1,5})");
+    private static final int UNIX_SOCKETS_SINCE = 16;
+
+    private final String text;
+    private final String host;
+    private final int port;
+
+    private Address(String text, String host, int port) {
+        this.text = text;
+        this.host = host;
+        this.port = port;
+    }
+
+    static Address parse(String text) {
+        if (text.contains("/")
+                && !text.contains("://")
+                && text.chars().noneMatch(Character::isISOControl)) {
+            Arguments.require(
+                    Runtime.version().feature() >= UNIX_SOCKETS_SINCE,
+                    "a Unix socket needs Java 16 or later: connect to host:port instead");
+            return new Address(text, null, 0);
+        }
+        // Without the text: a URL may contain credentials.
+        return tcp(text)
+                .orElseThrow(
+                        () ->
+                                new IllegalArgumentException(
+                                        "an address must be host:port, as in localhost:7600, or the"
+                                            + " path of a Unix socket, and not a URL"));
+    }
+
+    static Optional<Address> tcp(String text) {
+        Matcher match = HOST_AND_PORT.matcher(text);
+        if (!match.matches() || Integer.parseInt(match.group(2)) > 0xFFFF) {
+            return Optional.empty();
+        }
+        return Optional.of(new Address(text, match.group(1), Integer.parseInt(match.group(2))));
+    }
+
+    boolean isUnix() {
+        return host == null;
+    }
+
+    String host() {
+        return host;
+    }
+
+    int port() {
+        return port;
+    }
+
+    /** The socket addresses to try. It may wait for the name service. */
+    List<SocketAddress> resolve() throws IOException {
+        if (isUnix()) {
+            return List.of(
+                    (SocketAddress)
+                            sinceJava16(
+                                    "java.net.UnixDomainSocketAddress", "of", String.class, text));
+        }
+        List<SocketAddress> found = new ArrayList<>();
+        for (InetAddress address : InetAddress.getAllByName(host)) {
+            found.add(new InetSocketAddress(address, port));
+        }
+        return found;
+    }
+
+    SocketChannel openChannel() throws IOException {
+        if (isUnix()) {
+            return (SocketChannel)
+                    sinceJava16(
+                            SocketChannel.class.getName(),
+                            "open",
+                            ProtocolFamily.class,
+                            StandardProtocolFamily.valueOf("UNIX"));
+        }
+        return SocketChannel.open();
+    }
+
+    /** Calls a static method that Java 11, for which this is compiled, does not have. */
+    private static Object sinceJava16(
+            String type, String method, Class<?> parameter, Object argument) throws IOException {
+        try {
+            return Class.forName(type).getMethod(method, parameter).invoke(null, argument);
+        } catch (ReflectiveOperationException e) {
+            throw new IOException(
+                    "cannot use a Unix socket: " + (e.getCause() == null ? e : e.getCause()), e);
+        }
+    }
+
+    @Override
+    public boolean equals(Object other) {
+        return other instanceof Address && text.equals(((Address) other).text);
+    }
+
+    @Override
+    public int hashCode() {
+        return text.hashCode();
+    }
+
+    @Override
+    public String toString() {
+        return text;
+    }
+}

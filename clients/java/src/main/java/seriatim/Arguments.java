@@ -1,0 +1,76 @@
+package seriatim;
+
+import java.nio.charset.StandardCharsets;
+import java.time.Duration;
+import java.util.Objects;
+
+/** Checks arguments before anything is sent. */
+final class Arguments {
+    private static final int NAME_BYTES_MAX = 64;
+    private static final int TOKEN_BYTES_MAX = 16_000;
+
+    private Arguments() {}
+
+    static void require(boolean condition, String message) {
+        if (!condition) {
+            throw new IllegalArgumentException(message);
+        }
+    }
+
+    /** Refuses a lone surrogate: as "?" it would stand for another key. */
+    static byte[] utf8(String what, String text) {
+        Objects.requireNonNull(text, what);
+        int at = 0;
+        while (at < text.length()) {
+            int c = text.codePointAt(at);
+            if (c >= Character.MIN_SURROGATE && c <= Character.MAX_SURROGATE) {
+                throw new IllegalArgumentException(
+                        what + " is not valid Unicode: it has a lone surrogate");
+            }
+            at += Character.charCount(c);
+        }
+        return text.getBytes(StandardCharsets.UTF_8);
+    }
+
+    /** The server keeps only 64 bytes, and a longer label could exceed the size of a Hello. */
+    static String label(String label) {
+        utf8("the label", label);
+        return label.substring(
+                0,
+                label.offsetByCodePoints(
+                        0, Math.min(NAME_BYTES_MAX, label.codePointCount(0, label.length()))));
+    }
+
+    static String storeName(String name) {
+        int length = utf8("a store's name", name).length;
+        require(length >= 1 && length <= NAME_BYTES_MAX, "a store's name must have 1 to 64 bytes");
+        return name;
+    }
+
+    static String token(String token) {
+        String trimmed = Objects.requireNonNull(token, "token").strip();
+        trimmed = trimmed.startsWith("\ufeff") ? trimmed.substring(1).strip() : trimmed;
+        require(
+                utf8("the token", trimmed).length <= TOKEN_BYTES_MAX,
+                "the token is longer than 16,000 bytes");
+        return trimmed;
+    }
+
+    static long positiveNanos(String what, Duration duration) {
+        require(
+                !Objects.requireNonNull(duration, what).isNegative() && !duration.isZero(),
+                what + " must be positive");
+        return duration.getSeconds() >= Time.FOREVER / Time.SECOND
+                ? Time.FOREVER
+                : duration.toNanos();
+    }
+
+    /** Rounds up, because 0 has a meaning of its own. */
+    static long millis(String what, Duration duration) {
+        require(
+                !Objects.requireNonNull(duration, what).isNegative(),
+                what + " must not be negative");
+        require(duration.getSeconds() < Long.MAX_VALUE / 1000, what + " is too long");
+        return duration.plusNanos(Time.MILLISECOND - 1).toMillis();
+    }
+}

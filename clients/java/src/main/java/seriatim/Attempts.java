@@ -1,0 +1,108 @@
+package seriatim;
+
+import java.util.Objects;
+import java.util.concurrent.Executor;
+import java.util.concurrent.locks.LockSupport;
+import java.util.function.Function;
+
+/** The attempts of one {@code run}: whether to try again, after which pause, and in which queue. */
+final class Attempts {
+    static final long GIVE_UP = -1;
+
+    private final Engine engine;
+    private final HotKeys hotKeys;
+    private final Class<?> function;
+    private final TransactionOptions options;
+    private final Function<TransactionOptions, Operation<Transaction>> begin;
+    private Long queue;
+    private int failures;
+
+    Attempts(
+            Engine engine,
+            HotKeys hotKeys,
+            Class<?> function,
+            TransactionOptions options,
+            Function<TransactionOptions, Operation<Transaction>> begin) {
+        this.engine = engine;
+        this.hotKeys = hotKeys;
+        this.function = function;
+        this.options = Objects.requireNonNull(options, "options");
+        this.begin = begin;
+        queue = hotKeys.queueFor(function);
+    }
+
+    /** After an {@link UnavailableException}, the client has already retried until the deadline. */
+    static boolean mayRetry(SeriatimException error) {
+        return error.retryable() && !(error instanceof UnavailableException);
+    }
+
+    <T, E extends Exception> T run(TransactionFunction<T, E> work) throws E {
+        while (true) {
+            Transaction attempt = null;
+            try (Transaction tx = next().await()) {
+                attempt = tx;
+                T result = work.apply(tx);
+                if (tx.lifecycle().needsCommit()) {
+                    tx.commit();
+                }
+                succeeded(tx);
+                return result;
+            } catch (SeriatimException e) {
+                long pause = failed(attempt, e);
+                if (pause == GIVE_UP) {
+                    throw e;
+                }
+                sleep(pause);
+            }
+        }
+    }
+
+    /** An interrupt ends the pause, and then cancels the next begin. */
+    private static void sleep(long nanos) {
+        long until = Time.now() + nanos;
+        while (Time.now() < until && !Thread.currentThread().isInterrupted()) {
+            LockSupport.parkNanos(until - Time.now());
+        }
+    }
+
+    Executor executor() {
+        return engine.options().executor();
+    }
+
+    Operation<Transaction> next() {
+        if (options.queue() != null) {
+            queue = options.queue();
+        }
+        return begin.apply(queue == null ? options : options.withQueueId(queue));
+    }
+
+    void succeeded(Transaction tx) {
+        if (tx.outcome() == Outcome.COMMITTED) {
+            hotKeys.committed(function, tx.lifecycle().changes());
+        }
+    }
+
+    /**
+     * The pause before the next attempt, or {@link #GIVE_UP}. {@code tx} is null if the begin
+     * failed.
+     */
+    long failed(Transaction tx, SeriatimException error) {
+        SeriatimException refusal = tx == null ? null : tx.lifecycle().refusal();
+        Long lost = null;
+        if (refusal instanceof ConflictException && engine.session().server().hasQueues()) {
+            lost = ((ConflictException) refusal).changeId();
+            hotKeys.conflicted(function, lost);
+        }
+        if (failures >= options.retries()
+                || !mayRetry(error)
+                || tx != null && tx.outcome() != Outcome.NOT_COMMITTED) {
+            return GIVE_UP;
+        }
+        // A queued attempt loses only to transactions outside the queue, and a pause still helps
+        // against those.
+        boolean joinsQueue = queue == null && lost != null;
+        queue = lost;
+        long pause = Time.pause(failures++);
+        return joinsQueue ? 0 : pause;
+    }
+}

@@ -1,0 +1,126 @@
+package seriatim;
+
+import java.util.List;
+
+/** Begins a transaction. Begins with equal options that are sent together share one request. */
+final class BeginCall extends Call<BeginCall.Begun> {
+    private static final int CHAINED = 2;
+    private static final int QUEUED = 4;
+    private static final long QUEUE_WAIT_MAX = 5 * Time.SECOND;
+
+    /** A transaction that the server has begun. */
+    static final class Begun {
+        private final long pointer;
+        private final View view;
+
+        private Begun(long pointer, View view) {
+            this.pointer = pointer;
+            this.view = view;
+        }
+
+        long pointer() {
+            return pointer;
+        }
+
+        View view() {
+            return view;
+        }
+    }
+
+    private final TransactionOptions options;
+    private final boolean chained;
+    private boolean mismatched;
+
+    BeginCall(Engine engine, long timeout, TransactionOptions options, boolean chained) {
+        super(engine, timeout);
+        this.options = options;
+        this.chained = chained;
+    }
+
+    @Override
+    Op op() {
+        return Op.BEGIN;
+    }
+
+    @Override
+    int frameFlags(Welcome server) {
+        if (chained) {
+            return CHAINED;
+        }
+        return options.queue() != null && server.hasQueues() ? QUEUED : 0;
+    }
+
+    /**
+     * A retry goes alone: a server near a limit may have room for one transaction, but not for all.
+     */
+    @Override
+    boolean shares(Call<?> other) {
+        return other instanceof BeginCall
+                && !wasSetBack()
+                && !other.wasSetBack()
+                && options.beginsLike(((BeginCall) other).options);
+    }
+
+    @Override
+    void encode(Encoder out, Exchange exchange) {
+        if (frameFlags(engine().session().server()) == QUEUED) {
+            // The wait ends well before the call, the connection or the transaction would time out.
+            long patience =
+                    Math.min(deadline() - exchange.sentAt(), engine().options().replyTimeout());
+            long wait = options.atMostHalfLifetime(Math.min(QUEUE_WAIT_MAX, patience / 2));
+            out.u64(options.queue()).varint(Math.max(wait, 0) / Time.MILLISECOND);
+        }
+        options.encode(out, exchange.calls().size(), mismatched ? null : exchange.known().base());
+    }
+
+    @Override
+    void reply(Decoder in, Exchange exchange) {
+        List<Call<?>> calls = exchange.calls();
+        SeriatimException refusal = Refusals.ofBegin(in);
+        if (refusal != null) {
+            if (!Refusals.isOverload(refusal)) {
+                throw refusal;
+            }
+            calls.forEach(call -> call.retryLater(refusal));
+            return;
+        }
+        long first = exchange.known().readPointers(in, calls.size());
+        View view = null;
+        try {
+            view = exchange.known().readView(in);
+        } finally {
+            for (int i = 0; i < calls.size(); i++) {
+                // Without its caller or its own snapshot, a transaction would expire and stay
+                // invalid.
+                if (view == null
+                        || !((BeginCall) calls.get(i)).succeed(new Begun(first + i, view))) {
+                    engine().abortUnused(first + i);
+                }
+            }
+        }
+        if (view == null) {
+            calls.forEach(call -> ((BeginCall) call).mismatch());
+        }
+    }
+
+    private void mismatch() {
+        SeriatimException error =
+                Decoder.malformed("a snapshot that does not match its base or digest");
+        if (mismatched) {
+            giveUp(error);
+        } else {
+            retry(error, 0);
+        }
+        mismatched = true;
+    }
+
+    /** A chained begin is worth only one try. The chain then begins as usual. */
+    @Override
+    void retry(Exception why, long pause) {
+        if (chained) {
+            fail(new UnavailableException("the chained begin failed", why));
+        } else {
+            super.retry(why, pause);
+        }
+    }
+}

@@ -1,0 +1,75 @@
+package seriatim;
+
+import java.io.Serializable;
+import java.util.Optional;
+import java.util.OptionalLong;
+
+/** A transaction that committed after this one began changed one of its keys. Run it again. */
+public final class ConflictException extends SeriatimException {
+    private static final long serialVersionUID = 1L;
+
+    private final long changeId;
+    private final Serializable key;
+    private final long csn;
+    private final long winner;
+    private final String winnerLabel;
+
+    ConflictException(long changeId, Serializable key, long csn, long winner, String winnerLabel) {
+        super(
+                "conflict over "
+                        + name(changeId, key)
+                        + " with commit "
+                        + Long.toUnsignedString(csn)
+                        + (winnerLabel.isEmpty()
+                                ? ""
+                                : " of \"" + Text.printable(winnerLabel) + '"')
+                        + ": run the transaction again",
+                null,
+                true,
+                Outcome.NOT_COMMITTED);
+        this.changeId = changeId;
+        this.key = key;
+        this.csn = csn;
+        this.winner = winner;
+        this.winnerLabel = winnerLabel;
+    }
+
+    static String name(long changeId, Serializable key) {
+        if (key instanceof String) {
+            return '"' + Text.printable((String) key) + '"';
+        }
+        return key == null
+                ? "change ID " + Long.toHexString(changeId)
+                : "0x" + Text.hex((byte[]) key);
+    }
+
+    /** The hash of the key. */
+    public long changeId() {
+        return changeId;
+    }
+
+    /** The key, if it was given as text. */
+    public Optional<String> key() {
+        return key instanceof String ? Optional.of((String) key) : Optional.empty();
+    }
+
+    /** The key, if it was given as bytes. */
+    public Optional<byte[]> binaryKey() {
+        return key instanceof byte[] ? Optional.of(((byte[]) key).clone()) : Optional.empty();
+    }
+
+    /** The winner's commit number. */
+    public long csn() {
+        return csn;
+    }
+
+    /** The winner's {@link Transaction#id}, if the server still knows it. */
+    public OptionalLong winner() {
+        return winner == 0 ? OptionalLong.empty() : OptionalLong.of(winner);
+    }
+
+    /** The winner's label, or the empty string. */
+    public String winnerLabel() {
+        return winnerLabel;
+    }
+}

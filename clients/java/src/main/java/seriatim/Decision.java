@@ -1,0 +1,268 @@
+package seriatim;
+
+import java.io.Serializable;
+import java.util.List;
+import java.util.Map;
+import java.util.Objects;
+
+/**
+ * A commit or a record. Its result is the commit number, or the version of the recorded batch.
+ *
+ * <p>A lost request is resent, which is safe because the server decides a transaction only once.
+ * From the moment that a request may have been executed until the server has given the outcome,
+ * every failure is reported as an unknown outcome.
+ */
+final class Decision extends Call<Long> {
+    private static final int READS = 1;
+    private static final int MARKS = 2;
+    private static final int CHECKPOINTS = 4;
+    private static final int COUNTS_DIFFER = 9;
+
+    private final long pointer;
+    private final List<Batch.Part> parts;
+    private List<Map<Long, Serializable>> lists;
+    private int flags;
+    private byte[] tail;
+    private int checkpoints;
+    private boolean checkpointInDoubt;
+
+    private BeginCall follower;
+
+    /** The latest request awaits its reply. */
+    private boolean unanswered;
+
+    /** An earlier request may have been executed. */
+    private boolean inDoubt;
+
+    private boolean settling;
+
+    /** {@code parts} is null for a commit. */
+    Decision(Engine engine, long timeout, long pointer, List<Batch.Part> parts) {
+        super(engine, timeout);
+        this.pointer = pointer;
+        this.parts = parts;
+    }
+
+    /** Encodes the lists on the caller's thread, where a large one delays nobody else. */
+    void seal(ChangeSet changes, int checkpointCount, boolean oneMoreInDoubt) {
+        checkpoints = checkpointCount;
+        checkpointInDoubt = oneMoreInDoubt;
+        Map<Long, Serializable> reads = changes.reads();
+        Map<Long, Serializable> marks = changes.marks();
+        lists = List.of(changes.writes(), reads, marks);
+        flags = (reads.isEmpty() ? 0 : READS) | (marks.isEmpty() ? 0 : MARKS);
+        Encoder out = new Encoder().varint(changes.writes().size());
+        if (!reads.isEmpty()) {
+            out.varint(reads.size());
+        }
+        if (!marks.isEmpty()) {
+            out.varint(marks.size());
+        }
+        lists.forEach(list -> list.keySet().forEach(out::u64));
+        if (parts != null) {
+            out.u8(0).u8(parts.size()); // 0: the transaction may have read
+            parts.forEach(part -> part.encode(out));
+        }
+        tail = out.toArray();
+    }
+
+    /** Sends a chained begin behind the first request. */
+    void followWith(BeginCall begin) {
+        follower = begin;
+    }
+
+    boolean isRecord() {
+        return parts != null;
+    }
+
+    Outcome outcome() {
+        if (!isDone()) {
+            return Outcome.UNKNOWN;
+        }
+        return error() == null ? Outcome.COMMITTED : error().outcome();
+    }
+
+    /** Whether it has failed without effect, so that the transaction can go on. */
+    boolean leftOpen() {
+        SeriatimException error = error();
+        return outcome() == Outcome.NOT_COMMITTED
+                && (error instanceof CommitRefusedException
+                        || error instanceof UnavailableException
+                        || error instanceof CancelledException);
+    }
+
+    @Override
+    Op op() {
+        if (settling) {
+            return Op.SETTLE;
+        }
+        return isRecord() ? Op.RECORD : Op.COMMIT;
+    }
+
+    @Override
+    void encode(Encoder out, Exchange exchange) {
+        out.u64(pointer);
+        if (settling) {
+            return;
+        }
+        if (checkpoints == 0) {
+            out.u8(flags);
+        } else {
+            out.u8(flags | CHECKPOINTS).varint(checkpoints);
+        }
+        out.bytes(tail);
+    }
+
+    @Override
+    Call<?> takeFollower(Welcome server) {
+        BeginCall begin = follower;
+        follower = null;
+        return server.hasChains() && !isDone() ? begin : null;
+    }
+
+    @Override
+    void sent() {
+        unanswered = true;
+    }
+
+    @Override
+    void lost(Exception why) {
+        inDoubt = true;
+        super.lost(why);
+    }
+
+    @Override
+    void refused(ServerException refusal) {
+        unanswered = false;
+        // A server that is going down may have executed the request. A member that is not the
+        // leader has not.
+        inDoubt |=
+                refusal.isTransient()
+                        && refusal.closes()
+                        && refusal.code() != ServerException.NOT_LEADER;
+        if (inDoubt && !refusal.isTransient() && !settling) {
+            settle(refusal); // This error says nothing about the earlier request.
+        } else {
+            super.refused(refusal);
+        }
+    }
+
+    @Override
+    void tooLarge(String message) {
+        SeriatimException refusal = new CommitRefusedException(message + ": split the transaction");
+        if (inDoubt && !settling) {
+            settle(refusal);
+        } else {
+            giveUp(refusal);
+        }
+    }
+
+    @Override
+    void giveUp(SeriatimException why) {
+        if (!unanswered && !inDoubt) {
+            fail(why);
+        } else if (why instanceof CancelledException) {
+            fail(new CancelledException(pointer));
+        } else {
+            fail(new UnknownOutcomeException(pointer, why));
+        }
+    }
+
+    @Override
+    void reply(Decoder in, Exchange exchange) {
+        if (settling) {
+            conclude(engine().session().readStatus(in));
+            return;
+        }
+        int tag = in.u8();
+        if (tag == 0) {
+            accepted(in);
+        } else if (tag == COUNTS_DIFFER) {
+            Refusals.expectPointer(in, pointer);
+            countsDiffer(in.varint(), in.varint());
+        } else {
+            SeriatimException refusal = Refusals.ofOutcome(tag, in, pointer, this::key);
+            if (isRecord()) {
+                in.varint();
+            }
+            in.end();
+            unanswered = false;
+            rejected(refusal);
+        }
+    }
+
+    private void accepted(Decoder in) {
+        long result = isRecord() ? in.u64() : in.zigzag();
+        if (isRecord()) {
+            in.varint();
+        } // the lease
+        in.end();
+        if (!isRecord()) {
+            engine().session().sawCommit(result);
+        }
+        succeed(result);
+    }
+
+    /**
+     * A checkpoint whose call failed may exist all the same. Nothing was written under its pointer.
+     */
+    private void countsDiffer(long server, long client) {
+        unanswered = false;
+        SeriatimException refusal = Refusals.checkpointsDiffer(server, client);
+        if (checkpointInDoubt && server == checkpoints + 1) {
+            checkpointInDoubt = false;
+            checkpoints++;
+            retry(refusal, 0);
+        } else {
+            fail(refusal);
+        }
+    }
+
+    private void rejected(SeriatimException refusal) {
+        if (Refusals.isOverload(refusal)) {
+            retryLater(refusal);
+            return;
+        }
+        Status status =
+                refusal instanceof NotInProgressException
+                        ? ((NotInProgressException) refusal).status()
+                        : null;
+        if (status == null || status.state() == Status.State.RECORDED) {
+            fail(refusal); // The repetition of this very record would have been accepted.
+        } else if (inDoubt
+                && (status.state() == Status.State.OPEN
+                        || status.state() == Status.State.DECIDING)) {
+            settle(refusal);
+        } else if (inDoubt || !isRecord() && status.state() == Status.State.COMMITTED) {
+            conclude(status); // A committed batch counts only if these writes were sent before.
+        } else {
+            fail(refusal);
+        }
+    }
+
+    private void settle(SeriatimException why) {
+        settling = true;
+        retry(why, 0);
+    }
+
+    private void conclude(Status status) {
+        status.csn().ifPresent(engine().session()::sawCommit);
+        if (status.state() == Status.State.COMMITTED) {
+            succeed(isRecord() ? pointer : status.csn().getAsLong());
+        } else if (status.state() == Status.State.RECORDED && isRecord()) {
+            succeed(pointer);
+        } else if (status.outcome() == Outcome.UNKNOWN) {
+            fail(new UnknownOutcomeException(pointer, new NotInProgressException(status)));
+        } else {
+            fail(new NotInProgressException(status));
+        }
+    }
+
+    private Serializable key(Long id) {
+        return lists.stream()
+                .map(list -> list.get(id))
+                .filter(Objects::nonNull)
+                .findFirst()
+                .orElse(null);
+    }
+}

@@ -1,0 +1,121 @@
+package seriatim;
+
+import java.io.ByteArrayOutputStream;
+import java.nio.ByteBuffer;
+import java.nio.ByteOrder;
+
+/**
+ * Cuts received bytes into replies, and joins those that were split. Its buffers grow only with the
+ * bytes received.
+ */
+final class Frames {
+    static final int HEADER = 16;
+    static final int BODY_MAX = 16 << 20;
+    static final int ERROR = 0xFF;
+
+    private static final int MORE = 1;
+    private static final int REPLY_MAX = 512 << 20;
+    private static final int CAPACITY = 64 << 10;
+
+    /** One reply. Its body is valid until the next call of {@link Frames#space}. */
+    static final class Reply {
+        private final int op;
+        private final long id;
+        private final Decoder body;
+
+        private Reply(int op, long id, Decoder body) {
+            this.op = op;
+            this.id = id;
+            this.body = body;
+        }
+
+        boolean isError() {
+            return op == ERROR;
+        }
+
+        long id() {
+            return id;
+        }
+
+        Decoder error() {
+            return body;
+        }
+
+        Decoder bodyFor(Op request) {
+            if (op != request.replyCode()) {
+                throw Decoder.malformed("op " + op + " for a request with op " + request.code());
+            }
+            return body;
+        }
+    }
+
+    private ByteBuffer buffer = allocate(CAPACITY);
+    private int start;
+    private ByteArrayOutputStream joined;
+    private int joinedOp;
+    private long joinedId;
+
+    private static ByteBuffer allocate(int capacity) {
+        return ByteBuffer.allocate(capacity).order(ByteOrder.LITTLE_ENDIAN);
+    }
+
+    /** The buffer to receive into, with room for at least one TLS record. */
+    ByteBuffer space() {
+        if (start == buffer.position()) {
+            buffer = buffer.capacity() > CAPACITY ? allocate(CAPACITY) : buffer.clear();
+            start = 0;
+        } else if (buffer.remaining() < CAPACITY / 2) {
+            int kept = buffer.position() - start;
+            buffer = allocate(Math.max(CAPACITY, 2 * kept)).put(buffer.array(), start, kept);
+            start = 0;
+        }
+        return buffer;
+    }
+
+    /** The next complete reply, or null. */
+    Reply next() {
+        while (buffer.position() - start >= HEADER) {
+            int length = buffer.getInt(start);
+            int op = buffer.get(start + 4) & 0xFF;
+            int flags = buffer.get(start + 5) & 0xFF;
+            long id = buffer.getLong(start + 8);
+            if (length < 0
+                    || length > BODY_MAX
+                    || op < 0x80
+                    || flags > MORE
+                    || buffer.getShort(start + 6) != 0) {
+                throw Decoder.malformed("an invalid header");
+            }
+            int body = start + HEADER;
+            if (buffer.position() - body < length) {
+                return null;
+            }
+            start = body + length;
+            if (joined == null && flags != MORE) {
+                return new Reply(op, id, new Decoder(buffer.array(), body, length));
+            }
+            join(op, id, body, length);
+            if (flags != MORE) {
+                byte[] whole = joined.toByteArray();
+                joined = null;
+                return new Reply(op, id, new Decoder(whole, 0, whole.length));
+            }
+        }
+        return null;
+    }
+
+    private void join(int op, long id, int body, int length) {
+        if (joined == null) {
+            joined = new ByteArrayOutputStream();
+            joinedOp = op;
+            joinedId = id;
+        }
+        if (op != joinedOp || id != joinedId) {
+            throw Decoder.malformed("another frame in place of its continuation");
+        }
+        if (joined.size() + length > REPLY_MAX) {
+            throw Decoder.malformed("more than 512 MiB");
+        }
+        joined.write(buffer.array(), body, length);
+    }
+}

@@ -1,0 +1,75 @@
+package seriatim;
+
+import java.nio.charset.StandardCharsets;
+
+/** The reply to a Hello. */
+final class Welcome {
+    static final int VERSION = 1;
+
+    private final byte[] sequencerId;
+    private final long bodyLimit;
+    private final long beginLimit;
+    private final long snapshotAge;
+    private final long gracePeriod;
+    private final long features;
+
+    Welcome(Decoder in) {
+        int version = in.u16();
+        if (version != VERSION) {
+            throw Decoder.malformed("protocol version " + version);
+        }
+        sequencerId = in.bytes(16);
+        in.u64(); // boot token
+        in.u64(); // server time
+        bodyLimit = Math.min(in.u32(), Frames.BODY_MAX);
+        in.u32(); // change set limit
+        beginLimit = in.u32();
+        snapshotAge = in.u32() * Time.MILLISECOND;
+        gracePeriod = in.u32() * Time.MILLISECOND;
+        features = in.remaining() >= 8 ? in.u64() : 0;
+    }
+
+    static byte[] hello(long session, byte[] sequencerId, ClientOptions options) {
+        Encoder out = new Encoder();
+        int start = out.startFrame(Op.HELLO, 0, 1);
+        out.bytes("SRTM".getBytes(StandardCharsets.US_ASCII))
+                .u16(VERSION)
+                .u16(VERSION)
+                .u64(session);
+        if (sequencerId == null) {
+            out.u8(0);
+        } else {
+            out.u8(1).bytes(sequencerId);
+        }
+        out.text(options.label()).text(options.token()).endFrame(start);
+        return out.toArray();
+    }
+
+    byte[] sequencerId() {
+        return sequencerId;
+    }
+
+    long bodyLimit() {
+        return bodyLimit;
+    }
+
+    long beginLimit() {
+        return beginLimit;
+    }
+
+    long snapshotAge() {
+        return snapshotAge;
+    }
+
+    long gracePeriod() {
+        return gracePeriod;
+    }
+
+    boolean hasChains() {
+        return (features & 1) != 0;
+    }
+
+    boolean hasQueues() {
+        return (features & 2) != 0;
+    }
+}
