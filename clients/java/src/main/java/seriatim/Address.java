@@ -43,7 +43,7 @@ final class Address {
                         () ->
                                 new IllegalArgumentException(
                                         "an address must be host:port, as in localhost:7600, or the"
-                                            + " path of a Unix socket, and not a URL"));
+                                                + " path of a Unix socket, and not a URL"));
     }
 
     static Optional<Address> tcp(String text) {

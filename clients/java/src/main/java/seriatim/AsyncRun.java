@@ -57,10 +57,12 @@ final class AsyncRun<T> {
         cancellable(attempts::next)
                 .whenCompleteAsync(
                         (tx, error) -> {
-                            if (error == null) {
-                                work(tx);
-                            } else {
+                            if (error != null) {
                                 failed(null, error);
+                            } else if (result.isDone()) {
+                                tx.closeAsync();
+                            } else {
+                                work(tx);
                             }
                         },
                         attempts.executor());
@@ -77,15 +79,16 @@ final class AsyncRun<T> {
                 .whenComplete(
                         (value, error) ->
                                 tx.closeAsync()
-                                        .whenComplete(
-                                                (closed, unused) -> {
-                                                    if (error == null) {
-                                                        attempts.succeeded(tx);
-                                                        result.complete(value);
-                                                    } else {
-                                                        failed(tx, error);
-                                                    }
-                                                }));
+                                        .whenComplete((closed, unused) -> ended(tx, value, error)));
+    }
+
+    private void ended(Transaction tx, T value, Throwable error) {
+        if (error == null) {
+            attempts.succeeded(tx);
+            result.complete(value);
+        } else {
+            failed(tx, error);
+        }
     }
 
     private CompletableFuture<Long> commit(Transaction tx) {

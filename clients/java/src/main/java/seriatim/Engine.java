@@ -26,6 +26,8 @@ final class Engine {
     private static final long LINGER = 250 * Time.MILLISECOND;
     private static final long MISSING_SERVER = Time.SECOND;
     private static final int IMMEDIATE_REDIRECTS = 3;
+    private static final int SHARERS_MAX = 256;
+    private static final int LOOK_AHEAD = 64;
 
     private final ClientOptions options;
     private final Route route;
@@ -387,8 +389,8 @@ final class Engine {
         calls.add(first);
         ArrayDeque<Call<?>> others = new ArrayDeque<>();
         while (!waiting.isEmpty()
-                && calls.size() < Math.min(link.server().beginLimit(), 256)
-                && others.size() < 64) {
+                && calls.size() < Math.min(link.server().beginLimit(), SHARERS_MAX)
+                && others.size() < LOOK_AHEAD) {
             Call<?> next = waiting.remove();
             if (!next.isDone() && first.shares(next)) {
                 calls.add(next);
@@ -414,7 +416,7 @@ final class Engine {
         // Members that name each other during an election must not be chased without a pause.
         boolean immediately = route.leave(why) && failures < IMMEDIATE_REDIRECTS;
         dialAt = Time.now() + (immediately ? 0 : Time.pause(failures));
-        failures = Math.min(failures + 1, 64);
+        failures = Math.min(failures + 1, Byte.MAX_VALUE);
         dueAt(dialAt);
     }
 
@@ -443,9 +445,8 @@ final class Engine {
             fresh.register(selector);
             link = fresh;
             route.answered();
-            receive(
-                    now); // What came with the Hello's reply has left the socket, so the selector
-                          // would not report it.
+            receive(now); // What came with the Hello's reply has left the socket, so the selector
+            // would not report it.
         } catch (IOException e) {
             finished.abandon();
             boolean nothingListens = route.allMissing(finished.foundNothing());

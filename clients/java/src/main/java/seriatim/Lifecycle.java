@@ -88,7 +88,7 @@ final class Lifecycle {
         if (kind == ChangeSet.Kind.ADD && options.isLong()) {
             throw new CommitRefusedException(
                     "a long transaction cannot add to a counter, because it has no conflict"
-                        + " detection");
+                            + " detection");
         }
         changes.declare(kind, id, key);
     }
@@ -249,7 +249,7 @@ final class Lifecycle {
     private String objectionToRecord(int stores) {
         if (pointers.length > 1) {
             return "a transaction with checkpoints cannot be recorded: its later versions would"
-                       + " hide the batch's";
+                    + " hide the batch's";
         }
         return stores == 0 || stores > Batch.PARTS_MAX
                 ? "a batch must write to 1 to 64 stores, not " + stores

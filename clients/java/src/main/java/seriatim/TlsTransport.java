@@ -17,6 +17,7 @@ final class TlsTransport extends Transport {
     private final SSLEngine engine;
     private final ByteBuffer received = ByteBuffer.allocate(CAPACITY);
     private final ByteBuffer unsent = ByteBuffer.allocate(CAPACITY).flip();
+    private boolean justReceived;
 
     TlsTransport(SocketChannel channel, SSLEngine engine) throws SSLException {
         super(channel);
@@ -44,7 +45,12 @@ final class TlsTransport extends Transport {
     boolean read(ByteBuffer into) throws IOException {
         // One record at a time: the replies in it are delivered even if the next one ends the
         // stream.
-        return unwrap(into) || receive(received) > 0;
+        if (unwrap(into)) {
+            return true;
+        }
+        // One read for each report of the selector, so that a flood cannot hold up the timers.
+        justReceived = !justReceived && receive(received) > 0;
+        return justReceived;
     }
 
     /** Decrypts one record, if a whole one has arrived. */

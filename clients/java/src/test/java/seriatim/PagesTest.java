@@ -1,0 +1,74 @@
+package seriatim;
+
+import static org.junit.Assert.assertEquals;
+import static org.junit.Assert.assertTrue;
+
+import org.junit.ClassRule;
+import org.junit.Test;
+import org.junit.rules.TemporaryFolder;
+
+import java.io.IOException;
+import java.net.URL;
+import java.net.URLClassLoader;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.util.ArrayList;
+import java.util.List;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
+
+import javax.tools.ToolProvider;
+
+/** Compiles and runs every Java block of the pages, as the body of a main method. */
+public final class PagesTest {
+    @ClassRule public static final TemporaryFolder SERVER = new Server();
+
+    private static final String WRAPPER =
+            "import java.nio.file.*; import java.time.*; import java.util.*; import"
+                + " java.util.concurrent.*; import seriatim.*; public class %s { public static void"
+                + " main(String[] args) throws Exception {%n%s} }";
+
+    /** Each against a real server. */
+    @Test(timeout = 120_000)
+    public void examplesRun() throws IOException, ReflectiveOperationException {
+        Path folder = SERVER.newFolder().toPath();
+        List<String> names = new ArrayList<>();
+        List<String> arguments =
+                new ArrayList<>(
+                        List.of(
+                                "-proc:none",
+                                "-Xlint:all,-path",
+                                "-Werror",
+                                "-cp",
+                                System.getProperty("java.class.path")));
+        Matcher block =
+                Pattern.compile("```java\n(.*?)```", Pattern.DOTALL)
+                        .matcher(
+                                Checkout.read("docs/java.md")
+                                        + Checkout.read("clients/java/README.md"));
+        while (block.find()) {
+            String name = "Example" + names.size();
+            names.add(name);
+            String body = block.group(1).replace("127.0.0.1:7600", ((Server) SERVER).address());
+            arguments.add(
+                    Files.writeString(
+                                    folder.resolve(name + ".java"),
+                                    String.format(WRAPPER, name, body))
+                            .toString());
+        }
+        assertTrue(names.size() >= 8);
+        assertEquals(
+                0,
+                ToolProvider.getSystemJavaCompiler()
+                        .run(null, null, null, arguments.toArray(new String[0])));
+        try (URLClassLoader loader =
+                new URLClassLoader(
+                        new URL[] {folder.toUri().toURL()}, Client.class.getClassLoader())) {
+            for (String name : names) {
+                loader.loadClass(name)
+                        .getMethod("main", String[].class)
+                        .invoke(null, (Object) new String[0]);
+            }
+        }
+    }
+}

@@ -1,0 +1,159 @@
+package seriatim;
+
+import static org.junit.Assert.assertEquals;
+import static org.junit.Assert.assertThrows;
+
+import java.io.IOException;
+import java.io.InputStream;
+import java.net.InetAddress;
+import java.net.ServerSocket;
+import java.net.Socket;
+import java.nio.ByteBuffer;
+import java.nio.ByteOrder;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CompletionException;
+
+/** A server whose every reply the test writes, and a client that is connected to it. */
+final class Peer implements AutoCloseable {
+    /** A request as it arrived. */
+    static final class Request {
+        private final int op;
+        private final long id;
+        private final byte[] body;
+
+        private Request(int op, long id, byte[] body) {
+            this.op = op;
+            this.id = id;
+            this.body = body;
+        }
+
+        byte[] body() {
+            return body;
+        }
+    }
+
+    private final ServerSocket listener =
+            new ServerSocket(0, 8, InetAddress.getByName("127.0.0.1"));
+    private final Client client;
+    private Socket socket;
+    private long pointer = 100;
+
+    Peer() throws IOException {
+        this(ClientOptions.defaults());
+    }
+
+    Peer(ClientOptions options) throws IOException {
+        CompletableFuture<Client> connecting =
+                Client.connectAsync("127.0.0.1:" + listener.getLocalPort(), options);
+        accept();
+        reply(expect(Op.PING), new byte[0]);
+        client = connecting.join();
+    }
+
+    Client client() {
+        return client;
+    }
+
+    /** Accepts the next connection, and returns the body of its Hello. */
+    byte[] accept() throws IOException {
+        socket = listener.accept();
+        socket.setTcpNoDelay(true);
+        Request hello = expect(Op.HELLO);
+        // The page's example, with its limit for requests raised to 16 MiB, and both features.
+        byte[] welcome = new Encoder().bytes(Checkout.body("hello reply")).u64(3).toArray();
+        ByteBuffer.wrap(welcome).order(ByteOrder.LITTLE_ENDIAN).putInt(34, Frames.BODY_MAX);
+        reply(hello, welcome);
+        return hello.body;
+    }
+
+    void disconnect() throws IOException {
+        socket.close();
+    }
+
+    Request expect(Op op) throws IOException {
+        InputStream in = socket.getInputStream();
+        ByteBuffer header =
+                ByteBuffer.wrap(in.readNBytes(Frames.HEADER)).order(ByteOrder.LITTLE_ENDIAN);
+        Request request =
+                new Request(header.get(4), header.getLong(8), in.readNBytes(header.getInt(0)));
+        assertEquals(op.code(), request.op);
+        return request;
+    }
+
+    static byte[] frame(int op, int flags, long id, byte[] body) {
+        return ByteBuffer.allocate(Frames.HEADER + body.length)
+                .order(ByteOrder.LITTLE_ENDIAN)
+                .putInt(body.length)
+                .put((byte) op)
+                .put((byte) flags)
+                .putShort((short) 0)
+                .putLong(id)
+                .put(body)
+                .array();
+    }
+
+    void reply(Request request, byte[] body) throws IOException {
+        socket.getOutputStream().write(frame(request.op + 0x80, 0, request.id, body));
+    }
+
+    void reply(Request request, Encoder body) throws IOException {
+        reply(request, body.toArray());
+    }
+
+    void refuse(Request request, int code) throws IOException {
+        socket.getOutputStream()
+                .write(
+                        frame(
+                                Frames.ERROR,
+                                0,
+                                request.id,
+                                new Encoder().u16(code).u8(0).u8(0).u8(0).text("no").toArray()));
+    }
+
+    /**
+     * Begins as many transactions as the request asks for, on an empty snapshot. Returns the first
+     * pointer.
+     */
+    long grant(Request begin) throws IOException {
+        int count = begin.body[1];
+        long first = pointer;
+        pointer += count;
+        reply(
+                begin,
+                new Encoder()
+                        .u8(0)
+                        .u64(first)
+                        .varint(count)
+                        .u8(2)
+                        .u64(1)
+                        .varint(0)
+                        .bytes(new byte[4]));
+        return first;
+    }
+
+    Transaction begin() throws IOException {
+        CompletableFuture<Transaction> tx = client.beginAsync();
+        grant(expect(Op.BEGIN));
+        return tx.join();
+    }
+
+    /** Asserts that the client has sent nothing else so far. */
+    void expectNothing() throws IOException {
+        CompletableFuture<Void> ping = client.pingAsync();
+        reply(expect(Op.PING), new byte[0]);
+        ping.join();
+    }
+
+    static <E extends Throwable> E failure(Class<E> type, CompletableFuture<?> future) {
+        Throwable error = assertThrows(CompletionException.class, future::join).getCause();
+        assertEquals(String.valueOf(error), type, error.getClass());
+        return type.cast(error);
+    }
+
+    @Override
+    public void close() throws IOException {
+        socket.close();
+        client.close();
+        listener.close();
+    }
+}
