@@ -1,0 +1,66 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"strings"
+
+	"seriatim.example/seriatim"
+)
+
+// kinds is searched in order: an unknown outcome can also match a cancelled context.
+var kinds = []struct {
+	err  error
+	name string
+}{
+	{errFailed, "failed"},
+	{seriatim.ErrUnknownOutcome, "unknown-outcome"},
+	{seriatim.ErrConflict, "conflict"},
+	{seriatim.ErrTooOld, "too-old"},
+	{seriatim.ErrHeld, "held"},
+	{seriatim.ErrExpired, "expired"},
+	{seriatim.ErrNotInProgress, "not-in-progress"},
+	{seriatim.ErrBeginRefused, "begin-refused"},
+	{seriatim.ErrCommitRefused, "commit-refused"},
+	{seriatim.ErrStoreRefused, "store-refused"},
+	{seriatim.ErrUnavailable, "unavailable"},
+	{seriatim.ErrClosed, "unavailable"},
+	{seriatim.ErrUntrusted, "untrusted"},
+	{seriatim.ErrUnauthorized, "unauthorized"},
+	{seriatim.ErrWrongStore, "wrong-store"},
+	{seriatim.ErrWentBack, "went-back"},
+	{seriatim.ErrProtocol, "protocol"},
+	{seriatim.ErrInvalidArgument, "invalid-argument"},
+	{context.Canceled, "cancelled"},
+}
+
+func describe(err error, op string) object {
+	described := object{"kind": "other", "message": err.Error(), "retryable": seriatim.IsRetryable(err)}
+	if op == "commit" || op == "record" || op == "run" {
+		described["outcome"] = strings.ReplaceAll(seriatim.OutcomeOf(err).String(), " ", "-")
+	}
+	var (
+		conflict *seriatim.ConflictError
+		ended    *seriatim.NotInProgressError
+		unknown  *seriatim.UnknownOutcomeError
+		refusal  *seriatim.ServerError
+	)
+	switch {
+	case errors.As(err, &conflict):
+		described["key"], described["label"] = nameOfKey(conflict.Key), conflict.Label
+		described["winner"], described["csn"] = number(conflict.Winner), number(conflict.CSN)
+	case errors.As(err, &ended):
+		described["status"] = ended.Status.State.String()
+	case errors.As(err, &unknown):
+		described["pointer"] = number(unknown.Pointer)
+	case errors.As(err, &refusal):
+		described["kind"], described["code"] = "server", refusal.Code
+	}
+	for _, kind := range kinds {
+		if errors.Is(err, kind.err) {
+			described["kind"] = kind.name
+			break
+		}
+	}
+	return described
+}

@@ -1,0 +1,7 @@
+module seriatim.example/adapter
+
+go 1.21
+
+require seriatim.example/seriatim v0.1.0
+
+replace seriatim.example/seriatim => ../

@@ -1,0 +1,136 @@
+package seriatim
+
+import (
+	"context"
+	"math"
+	"slices"
+	"strings"
+	"time"
+)
+
+const (
+	partsMax       = 64
+	leaseStoresMax = 1024
+	leaseMax       = 30 * time.Second
+)
+
+// A Batch is an atomic batch that is not fully applied. Write its parts, then call [Client.BatchApplied].
+type Batch struct {
+	Pointer  uint64    // of its transaction
+	Version  uint64    // to give the writes
+	Parts    []Part    // the unapplied parts for the requested stores
+	Deadline time.Time // stop writing then, and leave the rest to another applier
+}
+
+// A Part holds a batch's writes for one store.
+type Part struct {
+	Index  int // its place in the batch
+	Store  string
+	Writes []byte
+}
+
+// A PartSet names parts of a batch: bit i stands for the part with Index i.
+type PartSet uint64
+
+// AllParts names every part of a batch, also those for stores that a lease did not ask for.
+const AllParts PartSet = math.MaxUint64
+
+// PartSet returns the set of b.Parts.
+func (b Batch) PartSet() (set PartSet) {
+	for _, part := range b.Parts {
+		set |= 1 << uint(part.Index)
+	}
+	return set
+}
+
+// Record replaces [Tx.Commit] for a [Deferred] transaction whose writes are in no store yet. writes maps the names of 1 to 64
+// stores to their writes, in an encoding of the caller's choice.
+//
+// After it has succeeded, the batch is durable and will be applied: by the caller, or by an applier that gets it from
+// [Client.LeaseBatches]. None of its writes is visible until all are applied. It fails as Commit does.
+func (tx *Tx) Record(ctx context.Context, writes map[string][]byte) (Batch, error) {
+	if len(writes) == 0 || len(writes) > partsMax {
+		return Batch{}, errorf(ErrCommitRefused, "a batch must write to 1 to %d stores, not %d", partsMax, len(writes))
+	}
+	batch := Batch{Pointer: tx.pointer, Deadline: time.Now().Add(leaseMax)}
+	for store, part := range writes {
+		if err := checkStoreName(store); err != nil {
+			return Batch{}, err
+		}
+		batch.Parts = append(batch.Parts, Part{Store: store, Writes: part})
+	}
+	slices.SortFunc(batch.Parts, func(a, b Part) int { return strings.Compare(a.Store, b.Store) })
+	for i := range batch.Parts {
+		batch.Parts[i].Index = i
+	}
+	if err := tx.commit(ctx, &batch); err != nil {
+		return Batch{}, err
+	}
+	return batch, nil
+}
+
+func appendParts(b []byte, parts []Part) []byte {
+	b = append(b, 0, byte(len(parts))) // 0: the transaction may have read.
+	for _, part := range parts {
+		b = append(appendVarint(appendText(b, part.Store), uint64(len(part.Writes))), part.Writes...)
+	}
+	return b
+}
+
+// LeaseBatches leases at most count batches that write to any of the stores and that no other applier holds. A lease lasts at
+// most 30 s.
+func (c *Client) LeaseBatches(ctx context.Context, stores []string, count int, lease time.Duration) ([]Batch, error) {
+	if count < 0 || lease <= 0 || len(stores) > leaseStoresMax {
+		return nil, errorf(ErrInvalidArgument, "leasing needs a count of 0 or more, a positive lease and at most %d stores", leaseStoresMax)
+	}
+	lease = min(lease, leaseMax)
+	body := appendVarint(appendVarint(nil, min(uint64(count), math.MaxUint32)), milliseconds(lease))
+	for _, store := range stores {
+		if err := checkStoreName(store); err != nil {
+			return nil, err
+		}
+		body = appendText(body, store)
+	}
+	deadline := time.Now().Add(lease)
+	d, err := c.ask(ctx, opLeaseBatches, body)
+	if err != nil {
+		return nil, err
+	}
+	var batches []Batch
+	for len(d.rest) > 0 {
+		batches = append(batches, d.batch(deadline))
+	}
+	if d.err != nil {
+		return nil, d.err
+	}
+	return batches, nil
+}
+
+func (d *decoder) batch(deadline time.Time) Batch {
+	batch := Batch{Pointer: d.u64(), Version: d.u64(), Deadline: deadline}
+	d.varint() // time recorded
+	d.varint() // failed attempts
+	d.take(9)  // applied parts, quarantined
+	count := int(d.u8())
+	if count > partsMax {
+		d.fail("a batch has %d parts", count)
+	}
+	for i := 0; i < count; i++ {
+		if store, size := d.text(), d.varint(); d.flag() {
+			batch.Parts = append(batch.Parts, Part{Index: i, Store: store, Writes: d.take(size)})
+		}
+	}
+	return batch
+}
+
+// BatchApplied reports parts as durably written. The last part commits the batch. An empty set releases the lease.
+func (c *Client) BatchApplied(ctx context.Context, pointer uint64, parts PartSet) (Status, error) {
+	status, err := statusIn(c.ask(ctx, opBatchApplied, appendU64(appendU64(nil, pointer), uint64(parts))))
+	c.session.sawCommit(status.CSN)
+	return status, err
+}
+
+// BatchFailed reports a failure to apply a batch. It is offered again later, or quarantined if its writes are unreadable.
+func (c *Client) BatchFailed(ctx context.Context, pointer uint64, unreadable bool) (Status, error) {
+	return statusIn(c.ask(ctx, opBatchFailed, append(appendU64(nil, pointer), bit(unreadable, 1))))
+}

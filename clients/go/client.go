@@ -1,0 +1,185 @@
+package seriatim
+
+import (
+	"context"
+	"crypto/rand"
+	"fmt"
+	"math"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+const (
+	cleanupsMax = 4096
+	closeWait   = 250 * time.Millisecond
+)
+
+var errClientClosed error = errorf(ErrClosed, "the client takes no more calls")
+
+// A Client is a session with one sequencer. It reconnects by itself, and is safe for concurrent use: all callers share one
+// connection, and none waits for another's reply.
+type Client struct {
+	settings settings
+	id       uint64       // of the session
+	expected *SequencerID // used by one dial at a time
+	route    *route
+	session  session
+	hotKeys  hotKeys
+
+	conn     atomic.Pointer[conn]
+	features atomic.Uint64 // of the latest connection
+	callers  atomic.Int64  // the calls that have a request on a connection
+
+	life       context.Context // ends at Close
+	endLife    context.CancelFunc
+	goroutines sync.WaitGroup
+	closeOnce  sync.Once
+
+	mu       sync.Mutex
+	closed   bool
+	dial     *dial
+	cleanups []*request // for the next connection
+}
+
+// Connect returns a client once a server has answered. The address is host:port or the path of a Unix socket. For a cluster, list
+// its members with commas between them.
+//
+// If nothing listens at any address, Connect gives up after 1 s. To wait for a server that is starting, give ctx a deadline or
+// pass [WithTimeout]. The context has no effect on the client after Connect has returned.
+func Connect(ctx context.Context, address string, options ...Option) (*Client, error) {
+	route, err := newRoute(address)
+	if err != nil {
+		return nil, err
+	}
+	settings, err := newSettings(options)
+	if err != nil {
+		return nil, err
+	}
+	var id [8]byte
+	if _, err := rand.Read(id[:]); err != nil {
+		return nil, fmt.Errorf("seriatim: cannot choose a session ID: %w", err)
+	}
+	c := &Client{settings: settings, id: le.Uint64(id[:]), expected: settings.sequencer, route: route}
+	c.life, c.endLife = context.WithCancel(context.Background())
+	call := c.newCall(ctx)
+	_, hasDeadline := ctx.Deadline()
+	call.impatient = !hasDeadline && !settings.patient
+	if _, err := call.ask(opPing, nil); err != nil {
+		c.Close()
+		return nil, err
+	}
+	return c, nil
+}
+
+// Close closes the connection, and returns once the client's goroutines have ended. Calls in progress fail with [ErrClosed], or
+// with [ErrUnknownOutcome] if they may have sent a commit. The server ends open transactions after its grace period.
+//
+// Close first gives the aborts of abandoned transactions up to 250 ms to reach the server. It always returns nil.
+func (c *Client) Close() error {
+	c.closeOnce.Do(func() {
+		c.flushCleanups()
+		c.mu.Lock()
+		c.closed = true
+		c.mu.Unlock()
+		c.endLife()
+		if current := c.conn.Load(); current != nil {
+			current.fail(errClientClosed)
+		}
+		c.goroutines.Wait()
+	})
+	return nil
+}
+
+// String returns the client's addresses.
+func (c *Client) String() string { return "seriatim.Client(" + strings.Join(c.route.given, ",") + ")" }
+
+// cleanUp sends a request that nobody waits for, now or on the next connection. If it is lost, its transaction expires.
+func (c *Client) cleanUp(q question) {
+	q.cleanup = true
+	req := &request{question: q}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if current := c.conn.Load(); (current == nil || current.submit(req) != nil) && len(c.cleanups) < cleanupsMax {
+		c.cleanups = append(c.cleanups, req)
+	}
+}
+
+// flushCleanups pings twice at most: for the replies to abandoned begins, and then to know that their aborts were read.
+func (c *Client) flushCleanups() {
+	current, until := c.conn.Load(), time.Now().Add(closeWait)
+	for round := 0; round < 2 && current != nil && current.hasLooseEnds(); round++ {
+		ping := &request{question: question{op: opPing}, done: make(chan struct{})}
+		if current.submit(ping) != nil || !wait(c.life, ping.done, until) {
+			return
+		}
+	}
+}
+
+// Ping returns once the server has answered.
+func (c *Client) Ping(ctx context.Context) error {
+	d, err := c.ask(ctx, opPing, nil)
+	return d.endWith(err)
+}
+
+// Timestamps returns the first of count consecutive numbers, which are unique and increase. They must not be used as versions.
+func (c *Client) Timestamps(ctx context.Context, count int) (first uint64, err error) {
+	if count < 0 {
+		return 0, errorf(ErrInvalidArgument, "the number of timestamps is negative")
+	}
+	if uint64(count) > math.MaxUint32 {
+		return 0, errorf(ErrBeginRefused, "cannot get 2^32 or more timestamps at once: ask for fewer")
+	}
+	call, before := c.newCall(ctx), c.session.known()
+	for {
+		d, err := call.ask(opTimestamps, appendVarint(nil, uint64(count)))
+		if err != nil {
+			return 0, err
+		}
+		first, err = d.pointers(uint64(count))
+		if err = d.endWith(err); err == nil {
+			return first, c.session.sawPointers(first, uint64(count), before)
+		}
+		if err = call.retry(err); err != nil {
+			return 0, err
+		}
+	}
+}
+
+// Status returns the status of the transaction with this pointer.
+func (c *Client) Status(ctx context.Context, pointer uint64) (Status, error) {
+	return statusIn(c.ask(ctx, opStatus, appendU64(nil, pointer)))
+}
+
+// Settle resolves a commit in doubt. A transaction that is still open becomes invalid, so the status is final.
+func (c *Client) Settle(ctx context.Context, pointer uint64) (Status, error) {
+	return statusIn(c.ask(ctx, opSettle, appendU64(nil, pointer)))
+}
+
+// Abort ends a transaction of which no write remains in any store, and returns its final status. [StateCommitted] means that the
+// abort came too late.
+func (c *Client) Abort(ctx context.Context, pointer uint64) (Status, error) {
+	return statusIn(c.ask(ctx, opAbort, appendU64(nil, pointer)))
+}
+
+// Invalidate ends a transaction and keeps its writes invisible. It returns false if the transaction had already ended.
+func (c *Client) Invalidate(ctx context.Context, pointer uint64) (ended bool, err error) {
+	d, err := c.ask(ctx, opInvalidate, appendU64(nil, pointer))
+	if err != nil {
+		return false, err
+	}
+	ended = d.flag()
+	return ended, d.end()
+}
+
+func statusIn(d decoder, err error) (Status, error) {
+	if err != nil {
+		return Status{}, err
+	}
+	status := d.status()
+	if d.end() != nil {
+		return Status{}, d.err
+	}
+	return status, nil
+}

@@ -1,0 +1,193 @@
+package seriatim
+
+import (
+	"context"
+	"errors"
+)
+
+// Commit flushes the participants and commits. When it returns nil, the commit is durable.
+//
+// If a reply is lost, Commit sends the commit again; the server decides it only once. If the context ends or the client is closed
+// while the commit may have been sent, the error is an [UnknownOutcomeError]. After any other error, call [Tx.Rollback].
+func (tx *Tx) Commit(ctx context.Context) error { return tx.commit(ctx, nil) }
+
+// commit records the batch, if there is one, and sets its version.
+func (tx *Tx) commit(ctx context.Context, batch *Batch) error {
+	if err := tx.acquire(); err != nil {
+		return err
+	}
+	defer tx.busy.Unlock()
+	if err := tx.flush(ctx); err != nil {
+		return err
+	}
+	if tx.checkpointUnsure { // The commit must state the server's count.
+		if err := tx.checkpoint(ctx); err != nil {
+			return err
+		}
+	}
+	tx.enter(phaseInDoubt, nil) // From here on the change set is fixed.
+	decision := decision{call: tx.client.newCall(ctx), pointer: tx.pointer, version: tx.latestPointer()}
+	q := question{op: opCommit, body: tx.changes.commitItem(tx.pointer, len(tx.checkpoints))}
+	if batch != nil {
+		q.op, q.body = opRecord, appendParts(q.body, batch.Parts)
+	} else if tx.chain != nil && !tx.options.hasQueue { // After a queued transaction, the next probably queues too.
+		q.chained = tx.chain.newSpare()
+	}
+	err := decision.decide(q)
+	if q.chained != nil {
+		tx.chain.offer(q.chained, decision.csn, err == nil)
+	}
+	switch {
+	case err == nil:
+		if batch != nil {
+			batch.Version = decision.version
+		}
+		tx.committed(ctx, decision.csn)
+	case staysOpen(err):
+		tx.enter(phaseOpen, nil)
+	default:
+		if conflict, ok := err.(*ConflictError); ok {
+			conflict.Key, _ = tx.changes.lookUp(conflict.ChangeID)
+		}
+		tx.refuse(err)
+	}
+	return err
+}
+
+// staysOpen reports whether the request that failed with err had no effect, so that it may be tried again.
+func staysOpen(err error) bool {
+	if OutcomeOf(err) != NotCommitted {
+		return false
+	}
+	return isTransient(err) || errors.Is(err, ErrCommitRefused) || errors.Is(err, ErrUnavailable) || errors.Is(err, context.Canceled)
+}
+
+// refuse notes the error that ended the attempt to commit. Only one that rules out a commit allows a rollback.
+func (tx *Tx) refuse(err error) {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	switch OutcomeOf(err) {
+	case NotCommitted:
+		tx.phase, tx.why = phaseFailed, err
+	case Unknown:
+		tx.phase, tx.why = phaseInDoubt, err
+	case Committed: // by another holder of its pointer
+		tx.phase = phaseCommitted
+		if ended, ok := err.(*NotInProgressError); ok {
+			tx.csn = ended.Status.CSN
+		}
+	}
+}
+
+// Settle resolves a commit whose outcome is unknown, and returns the outcome. After [NotCommitted], [Tx.Rollback] can undo the
+// writes. If the outcome is already known, Settle sends nothing.
+func (tx *Tx) Settle(ctx context.Context) (Outcome, error) {
+	if err := tx.acquire(); err != nil {
+		return Unknown, err
+	}
+	defer tx.busy.Unlock()
+	if outcome := tx.Outcome(); outcome != Unknown {
+		return outcome, nil
+	}
+	decision := decision{call: tx.client.newCall(ctx), pointer: tx.pointer}
+	err := decision.resolve(Status{State: StateDeciding})
+	if err == nil {
+		tx.committed(ctx, decision.csn)
+		return Committed, nil
+	}
+	tx.refuse(err)
+	if OutcomeOf(err) == Unknown {
+		return Unknown, err
+	}
+	return NotCommitted, nil
+}
+
+// A decision is the call that gets the outcome of a commit or a record.
+type decision struct {
+	call
+	pointer      uint64
+	inDoubt      bool // an earlier attempt may have been executed
+	csn, version uint64
+}
+
+func (d *decision) decide(q question) error {
+	for {
+		req, err := d.attempt(q)
+		q.chained = nil // Only the first attempt begins a transaction.
+		if err == nil {
+			if err = d.read(q.op, req.reply); !isTransient(err) {
+				return d.conclude(q.op, err)
+			}
+		} else if refusal, ok := err.(*ServerError); !ok {
+			d.inDoubt = d.inDoubt || req.wasSent()
+		} else if refusal.transient() {
+			// A member that is not the leader has not executed the request.
+			d.inDoubt = d.inDoubt || req.wasSent() && refusal.closes && refusal.Code != codeNotLeader
+		} else if d.inDoubt { // This error says nothing about the earlier attempt.
+			return d.resolve(Status{State: StateDeciding})
+		}
+		if err = d.retry(err); err != nil && d.inDoubt {
+			return d.unknown(err)
+		} else if err != nil {
+			return err
+		}
+	}
+}
+
+func (d *decision) read(op opcode, reply []byte) error {
+	body := decoder{rest: reply}
+	err := body.outcome(d.pointer)
+	switch {
+	case op == opCommit && err == nil:
+		d.csn = body.zigzag()
+	case op == opRecord && err == nil:
+		d.version = body.u64()
+		body.varint() // The recording client may go on after its lease.
+	case op == opRecord:
+		body.u8()
+	}
+	return body.endWith(err)
+}
+
+// conclude turns the server's answer into the result of the call.
+func (d *decision) conclude(op opcode, answer error) error {
+	if answer == nil {
+		d.client.session.sawCommit(d.csn)
+		return nil
+	}
+	if errors.Is(answer, ErrProtocol) {
+		return d.unknown(answer)
+	}
+	ended, ok := answer.(*NotInProgressError)
+	switch {
+	// A committed record is a success only if these writes were sent before.
+	case ok && (d.inDoubt || op == opCommit && ended.Status.State == StateCommitted):
+		return d.resolve(ended.Status)
+	case d.inDoubt && errors.Is(answer, ErrCommitRefused):
+		// The transaction is still open, and a server with other limits could accept the first request.
+		return d.resolve(Status{State: StateOpen})
+	}
+	return answer
+}
+
+// resolve ends a doubt with the transaction's status, which it first makes final.
+func (d *decision) resolve(status Status) (err error) {
+	if status.State == StateOpen || status.State == StateDeciding {
+		if status, err = statusIn(d.ask(opSettle, appendU64(nil, d.pointer))); err != nil {
+			return d.unknown(err)
+		}
+	}
+	switch status.Outcome() {
+	case Committed:
+		d.csn = status.CSN
+		d.client.session.sawCommit(d.csn)
+		return nil
+	case NotCommitted:
+		return &NotInProgressError{Status: status}
+	}
+	return d.unknown(errors.New("the server says that it is " + status.String()))
+}
+
+func (d *decision) unknown(cause error) error {
+	return &UnknownOutcomeError{Pointer: d.pointer, cause: cause}
+}

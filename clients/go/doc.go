@@ -1,0 +1,17 @@
+// Package seriatim is the client of Seriatim, a transaction sequencer for stores that have no transactions of their own.
+//
+// [Connect] returns a [Client], which all goroutines share. [Client.Run] runs a function in a transaction, commits, and
+// retries after a conflict. [Client.Begin] starts a transaction that the caller ends. A store writes its versions under
+// [Tx.WritePointer], and reads those for which [Tx.IsVisible] is true.
+//
+// # Deadlines
+//
+// A call waits until the deadline of its context or, if that has none, for the client's timeout of 10 s. Until then it
+// reconnects, follows a cluster's leader, and repeats its request after an overload. It returns promptly if its context is
+// cancelled.
+//
+// # Errors
+//
+// [errors.Is] matches an error with the Err variables, and with the error of a context that has ended. [errors.As] finds the
+// types that carry details. A commit that returned an error may still have succeeded: ask [OutcomeOf] or [Tx.Outcome].
+package seriatim

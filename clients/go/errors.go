@@ -1,0 +1,250 @@
+package seriatim
+
+import (
+	"context"
+	"errors"
+	"fmt"
+)
+
+// The kinds of errors, for [errors.Is].
+var (
+	// ErrConflict matches a [ConflictError].
+	ErrConflict = retryableKind("conflict")
+	// ErrHeld means that an atomic batch holds one of the keys until it is applied.
+	ErrHeld = retryableKind("a key is held")
+	// ErrTooOld means that the transaction is too old for conflict detection.
+	ErrTooOld = retryableKind("the transaction is too old")
+	// ErrExpired means that the transaction outlived its [Lifetime], and is invalid now.
+	ErrExpired = retryableKind("the transaction has expired")
+	// ErrSnapshotTooOld means that the versions of a [Snapshot] may have been removed. Take a new one.
+	ErrSnapshotTooOld = retryableKind("the snapshot has expired")
+	// ErrUnavailable means that there was no reply, or only overload, until the deadline. It never matches a commit in doubt.
+	ErrUnavailable = retryableKind("the server is unavailable")
+
+	// ErrUnknownOutcome matches an [UnknownOutcomeError].
+	ErrUnknownOutcome = finalKind("the outcome is unknown")
+	// ErrNotInProgress matches a [NotInProgressError].
+	ErrNotInProgress = finalKind("the transaction is not in progress")
+	// ErrBeginRefused means that the options of a transaction, or a number of timestamps, are outside the server's limits.
+	ErrBeginRefused = finalKind("begin refused")
+	// ErrCommitRefused means that a change set, batch or checkpoint breaks a limit or a rule. The transaction stays open.
+	ErrCommitRefused = finalKind("commit refused")
+	// ErrStoreRefused means that a store is unregistered, reported a bound that was never issued, or is one too many.
+	ErrStoreRefused = finalKind("store request refused")
+	// ErrUntrusted means that the server's certificate has an untrusted issuer, names another host, or has expired.
+	ErrUntrusted = finalKind("the server is not trusted")
+	// ErrUnauthorized matches the [ServerError] for a token that is missing, unknown, or lacks the required role.
+	ErrUnauthorized = finalKind("unauthorized")
+	// ErrWrongStore matches the [ServerError] of a server with another sequencer ID than the client expects.
+	ErrWrongStore = finalKind("wrong sequencer")
+	// ErrWentBack means that the server has lost acknowledged state. No guarantee holds: stop.
+	ErrWentBack = finalKind("the server has lost acknowledged state")
+	// ErrProtocol means that a reply is malformed.
+	ErrProtocol = finalKind("malformed reply")
+	// ErrInvalidArgument means that an argument or a call is impossible. Nothing was sent.
+	ErrInvalidArgument = finalKind("invalid argument")
+	// ErrTxDone means that the transaction has already been committed or ended.
+	ErrTxDone = finalKind("the transaction has ended")
+	// ErrClosed means that the client or the chain is closed.
+	ErrClosed = finalKind("closed")
+)
+
+// IsRetryable reports whether running the whole transaction again is safe and may help.
+func IsRetryable(err error) bool {
+	var known verdict
+	return errors.As(err, &known) && known.retryable() && OutcomeOf(err) == NotCommitted
+}
+
+// OutcomeOf returns the outcome of the transaction whose [Tx.Commit], [Tx.Record] or [Client.Run] returned err, which may be
+// wrapped. For nil that is [Committed].
+func OutcomeOf(err error) Outcome {
+	var known verdict
+	switch {
+	case err == nil:
+		return Committed
+	case errors.Is(err, ErrUnknownOutcome):
+		return Unknown
+	case errors.As(err, &known):
+		return known.outcome()
+	}
+	return NotCommitted
+}
+
+// verdict is implemented by all errors of this package.
+type verdict interface {
+	retryable() bool
+	outcome() Outcome
+}
+
+// failure is an error without public fields: a kind, or an instance of one.
+type failure struct {
+	kind      error
+	message   string
+	cause     error
+	mayRetry  bool
+	committed bool
+}
+
+func retryableKind(message string) error { return &failure{message: message, mayRetry: true} }
+func finalKind(message string) error     { return &failure{message: message} }
+
+func errorf(kind error, format string, args ...any) *failure {
+	of := kind.(*failure)
+	return &failure{kind: kind, message: of.message + ": " + fmt.Sprintf(format, args...), mayRetry: of.mayRetry}
+}
+
+func (e *failure) causedBy(cause error) *failure {
+	e.cause = cause
+	return e
+}
+
+func (e *failure) Error() string        { return "seriatim: " + e.message }
+func (e *failure) Is(target error) bool { return target == e.kind }
+func (e *failure) Unwrap() error        { return e.cause }
+func (e *failure) retryable() bool      { return e.mayRetry }
+
+func (e *failure) outcome() Outcome {
+	if e.committed {
+		return Committed
+	}
+	return NotCommitted
+}
+
+// describe returns the text of an error for use inside another.
+func describe(err error) string {
+	switch err := err.(type) {
+	case *failure:
+		return err.message
+	case *ServerError:
+		return err.describe()
+	}
+	return err.Error()
+}
+
+// A ConflictError reports that another transaction changed one of the keys after this one began. Roll back and run it again.
+type ConflictError struct {
+	Key      string // as it was declared
+	ChangeID uint64 // the hash that stands for the key, or for the adds to it
+	CSN      uint64 // the winner's commit number
+	Winner   uint64 // the winner's pointer, or 0 if the server no longer knows it
+	Label    string // the winner's label
+}
+
+func (e *ConflictError) Error() string {
+	whose := ""
+	if e.Label != "" {
+		whose = fmt.Sprintf(" of %q", e.Label)
+	}
+	return fmt.Sprintf("seriatim: conflict over %q with commit %d%s: run the transaction again", e.Key, e.CSN, whose)
+}
+
+// Is matches [ErrConflict].
+func (e *ConflictError) Is(target error) bool { return target == ErrConflict }
+func (e *ConflictError) retryable() bool      { return true }
+func (e *ConflictError) outcome() Outcome     { return NotCommitted }
+
+// A NotInProgressError reports that the transaction had already ended. Run it again if it did not commit.
+type NotInProgressError struct {
+	Status Status
+}
+
+func (e *NotInProgressError) Error() string {
+	return fmt.Sprintf("seriatim: the transaction is not in progress: it is %v", e.Status)
+}
+
+// Is matches [ErrNotInProgress].
+func (e *NotInProgressError) Is(target error) bool { return target == ErrNotInProgress }
+func (e *NotInProgressError) retryable() bool      { return e.outcome() == NotCommitted }
+func (e *NotInProgressError) outcome() Outcome     { return e.Status.Outcome() }
+
+// An UnknownOutcomeError reports a commit that may have succeeded. Neither undo nor repeat the transaction before [Tx.Settle]
+// or [Client.Settle] has given its outcome.
+type UnknownOutcomeError struct {
+	Pointer uint64 // the transaction's first pointer
+	cause   error
+}
+
+func (e *UnknownOutcomeError) Error() string {
+	message := fmt.Sprintf("seriatim: it is not known whether transaction %d committed: call Settle", e.Pointer)
+	if e.cause != nil {
+		message += " (" + describe(e.cause) + ")"
+	}
+	return message
+}
+
+// Is matches [ErrUnknownOutcome], and the error of the context if that ended the call. It matches no other cause, since those
+// would mean that the transaction did not commit.
+func (e *UnknownOutcomeError) Is(target error) bool {
+	return target == ErrUnknownOutcome || (target == context.Canceled || target == context.DeadlineExceeded) && errors.Is(e.cause, target)
+}
+
+func (e *UnknownOutcomeError) retryable() bool  { return false }
+func (e *UnknownOutcomeError) outcome() Outcome { return Unknown }
+
+// A ServerError is the server's refusal of a whole request. The wire protocol's table of errors explains the fields.
+type ServerError struct {
+	Code         int
+	Asked, Limit uint64
+	Message      string
+	closes       bool
+}
+
+const (
+	codeOverloaded         = 7
+	codeDiskFull           = 8
+	codeShuttingDown       = 9
+	codeWrongStore         = 10
+	codeNotLeader          = 11
+	codeUnauthorized       = 12
+	codeLogFailed          = 13
+	codeTooManyConnections = 14
+	codeSlowReader         = 15
+)
+
+var codeNames = map[int]string{
+	1: "FrameTooLarge", 2: "UnknownOp", 3: "BadVersion", 4: "NotHello", 5: "Malformed", 6: "LimitExceeded", 7: "Overloaded",
+	8: "DiskFull", 9: "ShuttingDown", 10: "WrongStore", 11: "NotLeader", 12: "Unauthorized", 13: "LogFailed",
+	14: "TooManyConnections", 15: "SlowReader",
+}
+
+func (e *ServerError) Error() string { return "seriatim: " + e.describe() }
+
+func (e *ServerError) describe() string {
+	name, known := codeNames[e.Code]
+	switch {
+	case !known:
+		name = fmt.Sprintf("error %d", e.Code)
+	case e.Code == codeNotLeader && e.Message == "":
+		return name + ": the cluster has no leader"
+	case e.Code == codeNotLeader:
+		return fmt.Sprintf("%s: the leader is %q", name, e.Message)
+	}
+	return fmt.Sprintf("%s: %q", name, e.Message)
+}
+
+// Is matches [ErrUnauthorized] and [ErrWrongStore] for their codes.
+func (e *ServerError) Is(target error) bool {
+	return target == ErrUnauthorized && e.Code == codeUnauthorized || target == ErrWrongStore && e.Code == codeWrongStore
+}
+
+// transient reports whether the client itself repeats the request.
+func (e *ServerError) transient() bool {
+	switch e.Code {
+	case codeOverloaded, codeShuttingDown, codeNotLeader, codeLogFailed, codeTooManyConnections, codeSlowReader:
+		return true
+	}
+	return false
+}
+
+func (e *ServerError) retryable() bool  { return e.transient() || e.Code == codeDiskFull }
+func (e *ServerError) outcome() Outcome { return NotCommitted }
+
+// A setback ends one attempt, and the call repeats its request: a lost connection, a failed attempt to connect, or an overload.
+type setback struct {
+	cause error
+}
+
+func (e *setback) Error() string { return describe(e.cause) }
+
+// errMismatch never reaches a caller, who asks again without a base.
+var errMismatch = errors.New("a snapshot does not match its base or its digest")

@@ -1,0 +1,3 @@
+module seriatim.example/seriatim
+
+go 1.21

@@ -1,0 +1,237 @@
+package seriatim
+
+import (
+	"crypto/tls"
+	"log/slog"
+	"strings"
+	"time"
+	"unicode"
+	"unicode/utf8"
+)
+
+const (
+	nameBytesMax  = 64
+	tokenBytesMax = 15 << 10 // A hello takes at most 16 KiB.
+)
+
+// An Option configures a [Client].
+type Option func(*settings) error
+
+type settings struct {
+	label          string
+	timeout        time.Duration
+	patient        bool // Connect waits for a server that does not listen yet
+	replyTimeout   time.Duration
+	silenceTimeout time.Duration
+	sequencer      *SequencerID
+	token          func() string // a function, so that no formatter can print it
+	tls            *tls.Config
+	logger         *slog.Logger
+}
+
+func newSettings(options []Option) (settings, error) {
+	s := settings{timeout: 10 * time.Second, replyTimeout: 5 * time.Second, silenceTimeout: time.Second, token: func() string { return "" }}
+	for _, option := range options {
+		if option == nil {
+			return s, errorf(ErrInvalidArgument, "an option is nil")
+		}
+		if err := option(&s); err != nil {
+			return s, err
+		}
+	}
+	return s, nil
+}
+
+// WithLabel names the client in conflicts and in the server's lists. The server keeps 64 bytes.
+func WithLabel(label string) Option {
+	return func(s *settings) (err error) {
+		s.label, err = checkLabel(label)
+		return err
+	}
+}
+
+// WithTimeout sets how long a call waits if its context has no deadline. The default is 10 s.
+func WithTimeout(d time.Duration) Option {
+	return func(s *settings) error {
+		s.timeout, s.patient = d, true
+		return checkPositive("the timeout", d)
+	}
+}
+
+// WithReplyTimeout sets how long a connection may leave a request unanswered before it is replaced. The default is 5 s.
+func WithReplyTimeout(d time.Duration) Option {
+	return func(s *settings) error {
+		s.replyTimeout = d
+		return checkPositive("the reply timeout", d)
+	}
+}
+
+// WithSilenceTimeout sets after how long the client pings a silent member of a cluster that owes it a reply. After as long again
+// it moves to the next member. The default is 1 s.
+func WithSilenceTimeout(d time.Duration) Option {
+	return func(s *settings) error {
+		s.silenceTimeout = d
+		return checkPositive("the silence timeout", d)
+	}
+}
+
+// WithSequencerID refuses any other sequencer with [ErrWrongStore]. By default, the client stays with the first that it reaches.
+func WithSequencerID(id SequencerID) Option {
+	return func(s *settings) error {
+		s.sequencer = &id
+		return nil
+	}
+}
+
+// WithToken authenticates the client. Surrounding white space and a byte-order mark are removed. No error shows the token.
+func WithToken(token string) Option {
+	token = strings.TrimSpace(strings.TrimPrefix(token, "\ufeff"))
+	return func(s *settings) error {
+		switch {
+		case strings.Contains(token, "\x00"):
+			return errorf(ErrInvalidArgument, "the token contains NUL bytes: if its file is UTF-16, convert it to UTF-8")
+		case !isPrintable(token):
+			return errorf(ErrInvalidArgument, "the token contains a line break or another unprintable character: pass the token alone")
+		case len(token) > tokenBytesMax:
+			return errorf(ErrInvalidArgument, "the token is longer than %d bytes: pass the token alone", tokenBytesMax)
+		}
+		s.token = func() string { return token }
+		return nil
+	}
+}
+
+// WithLogger sets where [Client.Run] reports a participant's failed rollback, which it cannot return. The default is [slog.Default].
+func WithLogger(logger *slog.Logger) Option {
+	return func(s *settings) error {
+		s.logger = logger
+		return nil
+	}
+}
+
+// A TxOption configures a transaction.
+type TxOption func(*txOptions) error
+
+type txOptions struct {
+	beginOptions
+	retries int
+}
+
+// beginOptions is comparable: equal begins can share a request.
+type beginOptions struct {
+	long, deferred, detached        bool
+	hasLifetime, hasLabel, hasQueue bool
+	lifetime                        time.Duration
+	label                           string
+	queue                           uint64
+}
+
+func newTxOptions(options []TxOption) (txOptions, error) {
+	defaults := txOptions{retries: 10}
+	if len(options) == 0 {
+		return defaults, nil // without an allocation
+	}
+	o := defaults
+	for _, option := range options {
+		if option == nil {
+			return o, errorf(ErrInvalidArgument, "an option is nil")
+		}
+		if err := option(&o); err != nil {
+			return o, err
+		}
+	}
+	return o, nil
+}
+
+// Label names the transaction in conflicts, instead of the client's label. The server keeps 64 bytes.
+func Label(label string) TxOption {
+	return func(o *txOptions) (err error) {
+		o.hasLabel = true
+		o.label, err = checkLabel(label)
+		return err
+	}
+}
+
+// Lifetime sets the transaction's timeout, after which the server ends it. The default is 30 s, or 24 h if it is [Long]. Only a
+// long transaction may have 0, which means no limit.
+func Lifetime(d time.Duration) TxOption {
+	return func(o *txOptions) error {
+		if d < 0 {
+			return errorf(ErrInvalidArgument, "the lifetime is negative")
+		}
+		o.hasLifetime, o.lifetime = true, d
+		return nil
+	}
+}
+
+// Long is for bulk loads with too many keys to declare. The transaction takes no part in conflict detection.
+func Long() TxOption {
+	return func(o *txOptions) error {
+		o.long = true
+		return nil
+	}
+}
+
+// Deferred promises that the transaction writes to no store before it commits, as with [Tx.Record].
+func Deferred() TxOption {
+	return func(o *txOptions) error {
+		o.deferred = true
+		return nil
+	}
+}
+
+// Detached lets the transaction outlive its client.
+func Detached() TxOption {
+	return func(o *txOptions) error {
+		o.detached = true
+		return nil
+	}
+}
+
+// Queue begins the transaction once the one before it in the queue of this hot key has ended. It waits at most 5 s, and at most
+// half of its lifetime, of the time to its deadline, and of the reply timeout. The commit is checked as always.
+func Queue(key string) TxOption { return QueueID(ChangeID(key)) }
+
+// QueueID is [Queue] for a change ID, such as that of a [ConflictError].
+func QueueID(id uint64) TxOption {
+	return func(o *txOptions) error {
+		o.hasQueue, o.queue = true, id
+		return nil
+	}
+}
+
+// Retries sets how often [Client.Run] and [Chain.Run] may run their function again. The default is 10. Begin ignores it.
+func Retries(n int) TxOption {
+	return func(o *txOptions) error {
+		if n < 0 {
+			return errorf(ErrInvalidArgument, "the number of retries is negative")
+		}
+		o.retries = n
+		return nil
+	}
+}
+
+func checkPositive(what string, d time.Duration) error {
+	if d <= 0 {
+		return errorf(ErrInvalidArgument, "%s must be more than 0", what)
+	}
+	return nil
+}
+
+// checkLabel returns the part of a label that the server keeps.
+func checkLabel(label string) (string, error) {
+	if !utf8.ValidString(label) {
+		return "", errorf(ErrInvalidArgument, "a label must be valid UTF-8")
+	}
+	return strings.ToValidUTF8(label[:min(len(label), nameBytesMax)], ""), nil
+}
+
+func checkStoreName(name string) error {
+	if len(name) == 0 || len(name) > nameBytesMax || !utf8.ValidString(name) {
+		return errorf(ErrInvalidArgument, "a store name must be 1 to %d bytes of UTF-8", nameBytesMax)
+	}
+	return nil
+}
+
+func isPrintable(s string) bool {
+	return utf8.ValidString(s) && !strings.ContainsFunc(s, func(r rune) bool { return !unicode.IsPrint(r) })
+}

@@ -1,0 +1,72 @@
+package seriatim
+
+import (
+	"sync/atomic"
+	"time"
+)
+
+// The stages of a request. Its caller and its connection race for the step after sent, and the loser cleans up.
+const (
+	stageWaiting   = iota // in the queue of a connection
+	stageSent             // from here on, the server may execute it
+	stageFinished         // its results are set
+	stageAbandoned        // its caller has left
+)
+
+// A request is one attempt on one connection.
+type request struct {
+	question
+	conn     *conn
+	deadline time.Time
+	stage    atomic.Int32
+	done     chan struct{} // closed when it is finished; nil if nobody waits
+
+	// Set by the writer.
+	sentAt time.Time
+	before knowledge
+	shared *request // the next begin of the same frame
+
+	// The results.
+	err     error
+	reply   []byte
+	pointer uint64 // of a begin
+	view    *view  // of a begin or a snapshot
+
+	short [16]byte // holds a short reply
+}
+
+// A question is the part of a request that a call repeats.
+type question struct {
+	op      opcode
+	body    []byte       // of all but begins and snapshots, which the writer encodes with the newest base
+	options beginOptions // of a begin
+	alone   bool         // a begin that shares no frame
+	noBase  bool
+	chained *request // a begin to send right after this commit
+	cleanup bool     // it ends an abandoned transaction, and is repeated on the next connection if necessary
+}
+
+// wasSent reports whether the server may have executed a request that is finished or abandoned.
+func (r *request) wasSent() bool { return r != nil && !r.sentAt.IsZero() }
+
+// finish publishes the results.
+func (r *request) finish(err error) {
+	r.err = err
+	if r.stage.Swap(stageFinished) == stageAbandoned {
+		r.abortUnused()
+	} else if r.done != nil {
+		close(r.done)
+	}
+}
+
+// abortUnused aborts the transaction of a finished begin, which would otherwise expire and stay invalid.
+func (r *request) abortUnused() {
+	if r.op == opBegin && (r.err == nil || r.err == errMismatch) {
+		r.conn.client.cleanUp(question{op: opAbort, body: appendU64(nil, r.pointer)})
+	}
+}
+
+// abandon gives the request up. It returns false if it has finished, and then the results are the caller's.
+func (r *request) abandon() bool {
+	return r.conn.withdraw(r) || r.stage.CompareAndSwap(stageSent, stageAbandoned)
+}

@@ -1,0 +1,156 @@
+package seriatim
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"reflect"
+	"sync"
+	"time"
+)
+
+// Run runs fn in a transaction, and commits if fn returns nil. If fn returns an error or panics, Run rolls back, and the error or
+// the panic reaches the caller unchanged. fn may end the transaction itself, as with [Tx.Record].
+//
+// After a conflict or another retryable error, Run rolls back and calls fn with a new transaction, up to [Retries] times. So the
+// side effects of fn may happen several times. Run never retries while the outcome is unknown, nor after [ErrUnavailable].
+//
+// After a conflict, the next attempt waits in the key's [Queue] instead of pausing. So does every first attempt for as long as
+// the transactions of this function keep changing that key.
+func (c *Client) Run(ctx context.Context, fn func(tx *Tx) error, options ...TxOption) error {
+	o, err := newTxOptions(options)
+	if err != nil {
+		return err
+	}
+	return c.run(ctx, c.begin, fn, o)
+}
+
+func (c *Client) run(ctx context.Context, begin func(context.Context, beginOptions) (*Tx, error), fn func(*Tx) error, o txOptions) error {
+	if fn == nil {
+		return errorf(ErrInvalidArgument, "the function is nil")
+	}
+	code := reflect.ValueOf(fn).Pointer() // which the closures of one function literal share
+	hot, isHot := c.hotKeys.get(code)
+	next := o.beginOptions
+	if !o.hasQueue && hot.commits >= hotCommitsMin {
+		next.hasQueue, next.queue = true, hot.id
+	}
+	var pauses backoff
+	for attempt := 0; ; attempt++ {
+		tx, err := begin(ctx, next)
+		if err == nil {
+			err = tx.runOnce(ctx, fn)
+		}
+		if err == nil {
+			if isHot {
+				c.hotKeys.committed(code, &tx.changes)
+			}
+			return nil
+		}
+		lost, hasLost := c.lostKey(tx)
+		if hasLost {
+			c.hotKeys.conflicted(code, lost)
+			isHot = true
+		}
+		// After ErrUnavailable the client has already retried until the deadline.
+		if attempt >= o.retries || !IsRetryable(err) || errors.Is(err, ErrUnavailable) {
+			return err
+		}
+		// A queued attempt loses only to transactions outside the queue, and a pause still helps against those.
+		if pause := pauses.next(); next.hasQueue || !hasLost {
+			wait(ctx, c.life.Done(), time.Now().Add(pause))
+		}
+		if !o.hasQueue {
+			next.hasQueue, next.queue = hasLost, lost
+		}
+	}
+}
+
+// lostKey returns the change ID of the conflict that ended tx, if there was one and the server has queues.
+func (c *Client) lostKey(tx *Tx) (uint64, bool) {
+	if tx == nil || c.features.Load()&featureQueued == 0 {
+		return 0, false
+	}
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	if conflict, ok := tx.why.(*ConflictError); ok {
+		return conflict.ChangeID, true
+	}
+	return 0, false
+}
+
+// runOnce returns an error whose outcome is that of the transaction.
+func (tx *Tx) runOnce(ctx context.Context, fn func(*Tx) error) (err error) {
+	defer func() {
+		patience := ctx
+		if err != nil && errors.Is(err, ErrUnavailable) { // One deadline has passed already.
+			var cancel context.CancelFunc
+			patience, cancel = context.WithCancel(ctx)
+			cancel()
+		}
+		if undoErr, _ := tx.leave(ctx, patience, 0); undoErr != nil {
+			logger := tx.client.settings.logger
+			if logger == nil {
+				logger = slog.Default()
+			}
+			logger.WarnContext(ctx, "seriatim: a rollback failed", "transaction", tx.pointer, "error", undoErr)
+		}
+	}()
+	err = fn(tx)
+	switch phase, why := tx.current(); {
+	case err == nil && phase == phaseCommitted:
+		return nil
+	case err == nil:
+		return tx.Commit(ctx)
+	case phase == phaseCommitted:
+		return &failure{message: "the function failed after its commit: " + err.Error(), cause: err, committed: true}
+	case phase == phaseInDoubt && OutcomeOf(err) != Unknown:
+		return errors.Join(why, err)
+	}
+	return err
+}
+
+const (
+	hotCommitsMin   = 2 // consecutive commits of one key after which the next transaction is expected to change it too
+	hotFunctionsMax = 1024
+)
+
+// hotKeys holds each function's last conflict, for as long as all its commits since have changed that key.
+type hotKeys struct {
+	mu         sync.Mutex
+	byFunction map[uintptr]hotKey
+}
+
+type hotKey struct {
+	id      uint64
+	commits int
+}
+
+func (h *hotKeys) get(code uintptr) (hotKey, bool) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	hot, ok := h.byFunction[code]
+	return hot, ok
+}
+
+func (h *hotKeys) conflicted(code uintptr, id uint64) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if hot, ok := h.byFunction[code]; ok && hot.id == id {
+		return
+	}
+	if h.byFunction == nil || len(h.byFunction) >= hotFunctionsMax {
+		h.byFunction = map[uintptr]hotKey{} // Functions that are still hot return with their next conflict.
+	}
+	h.byFunction[code] = hotKey{id: id}
+}
+
+func (h *hotKeys) committed(code uintptr, changes *changeSet) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if hot, ok := h.byFunction[code]; ok && changes.contendsFor(hot.id) {
+		h.byFunction[code] = hotKey{hot.id, min(hot.commits+1, hotCommitsMin)}
+	} else {
+		delete(h.byFunction, code)
+	}
+}

@@ -1,0 +1,258 @@
+package seriatim
+
+import (
+	"context"
+	"slices"
+	"sync"
+)
+
+// A phase is the stage of a transaction, as far as the client knows.
+type phase uint8
+
+const (
+	phaseOpen      phase = iota
+	phaseInDoubt         // from before its commit can be sent until the server has given the outcome
+	phaseFailed          // it cannot commit, and waits for Rollback
+	phaseEnded           // without a commit
+	phaseCommitted       // or recorded
+)
+
+var (
+	errEnded     error = errorf(ErrTxDone, "it did not commit")
+	errCommitted error = &failure{kind: ErrTxDone, message: "the transaction has ended: it is committed", committed: true}
+	errBusy      error = errorf(ErrInvalidArgument, "another call is committing, checkpointing or ending this transaction")
+)
+
+// A Tx is a transaction. End it with [Tx.Commit], and defer [Tx.Rollback] for every other case.
+//
+// Keys are strings of any bytes: pass a []byte as string(key). All programs must encode a key in the same way.
+//
+// Several goroutines may declare keys and check versions at once. Of the methods that take a context, call one at a time.
+type Tx struct {
+	client  *Client
+	chain   *Chain
+	options beginOptions
+	pointer uint64
+	view    *view
+
+	busy             sync.Mutex // held by the methods that take a context
+	checkpointUnsure bool       // the server may have one checkpoint more; under busy
+
+	mu           sync.Mutex // never held while waiting, or while a participant runs
+	phase        phase
+	why          error // in doubt or failed: the error to repeat
+	csn          uint64
+	pointerRead  bool
+	checkpoints  []uint64 // ascending
+	changes      changeSet
+	firstChange  [1]change // saves a small transaction one allocation
+	participants []Participant
+}
+
+// Begin starts a transaction. The context governs only this call.
+func (c *Client) Begin(ctx context.Context, options ...TxOption) (*Tx, error) {
+	o, err := newTxOptions(options)
+	if err != nil {
+		return nil, err
+	}
+	return c.begin(ctx, o.beginOptions)
+}
+
+func (c *Client) begin(ctx context.Context, options beginOptions) (*Tx, error) {
+	call := c.newCall(ctx)
+	req, err := call.withSnapshot(opBegin, options)
+	if err != nil {
+		return nil, err
+	}
+	return c.newTx(req), nil
+}
+
+func (c *Client) newTx(begun *request) *Tx {
+	tx := &Tx{client: c, options: begun.options, pointer: begun.pointer, view: begun.view}
+	tx.changes.all = tx.firstChange[:0]
+	return tx
+}
+
+// WritePointer returns the version for the transaction's writes: its first pointer, or that of its latest checkpoint. From this
+// call on, the client assumes that a store was written to.
+func (tx *Tx) WritePointer() uint64 {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	tx.pointerRead = true
+	return tx.latestPointer()
+}
+
+// Pointer returns the first write pointer, which names the transaction in [Client.Status] and similar calls. As after
+// [Tx.WritePointer], the client assumes that a store was written to.
+func (tx *Tx) Pointer() uint64 {
+	tx.WritePointer()
+	return tx.pointer
+}
+
+func (tx *Tx) latestPointer() uint64 {
+	if n := len(tx.checkpoints); n > 0 {
+		return tx.checkpoints[n-1]
+	}
+	return tx.pointer
+}
+
+// IsVisible reports whether a version is in the transaction's snapshot, or is one of its own.
+func (tx *Tx) IsVisible(version uint64) bool {
+	if version <= tx.pointer {
+		return version == tx.pointer || tx.view.isVisible(version)
+	}
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	_, own := slices.BinarySearch(tx.checkpoints, version)
+	return own
+}
+
+// Snapshot returns the snapshot on which the transaction began. It excludes the transaction's own versions, and may be used for as
+// long as the transaction is open.
+func (tx *Tx) Snapshot() *Snapshot { return &Snapshot{view: tx.view} }
+
+// CSN returns the commit number, or 0 if the transaction is not committed or only recorded.
+func (tx *Tx) CSN() uint64 {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	return tx.csn
+}
+
+// Outcome reports whether the transaction has committed so far.
+func (tx *Tx) Outcome() Outcome {
+	switch phase, _ := tx.current(); phase {
+	case phaseCommitted:
+		return Committed
+	case phaseInDoubt:
+		return Unknown
+	}
+	return NotCommitted
+}
+
+// Write declares writes. Of two overlapping transactions that write the same key, only one commits. Like the other declarations,
+// it sends nothing, and fails only if the transaction is no longer open.
+func (tx *Tx) Write(keys ...string) error { return tx.declare(keys, useWrite) }
+
+// Read declares reads: the commit fails if another transaction has changed one of the keys meanwhile.
+func (tx *Tx) Read(keys ...string) error { return tx.declare(keys, useRead) }
+
+// Mark declares changes within the ranges or predicates that the keys name. A mark conflicts with a read, but not with a mark.
+func (tx *Tx) Mark(keys ...string) error { return tx.declare(keys, useMark) }
+
+// Add declares adds to counters. An add conflicts with writes of its key, but not with other adds, unless the transaction also
+// reads or writes the key. A [Long] transaction cannot add.
+func (tx *Tx) Add(keys ...string) error {
+	if tx.options.long && len(keys) > 0 {
+		return errorf(ErrCommitRefused, "a long transaction cannot add to a counter, because it has no conflict detection")
+	}
+	return tx.declare(keys, useAdd)
+}
+
+// CheckAdds makes the commit fail if another transaction has added to one of the counters meanwhile. Call it beside every
+// [Tx.Write] or [Tx.Read] of a counter. Without it, a write can lose such an add.
+func (tx *Tx) CheckAdds(keys ...string) error { return tx.declare(keys, useCheckAdds) }
+
+func (tx *Tx) declare(keys []string, how use) error {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	if err := tx.notOpen(); err != nil {
+		return err
+	}
+	for _, key := range keys {
+		tx.changes.declare(key, how)
+	}
+	return nil
+}
+
+// notOpen returns why the transaction is not open, or nil. The caller holds mu.
+func (tx *Tx) notOpen() error {
+	switch {
+	case tx.phase == phaseCommitted:
+		return errCommitted
+	case tx.phase == phaseEnded:
+		return errEnded
+	case tx.phase == phaseInDoubt && tx.why == nil:
+		return &UnknownOutcomeError{Pointer: tx.pointer}
+	}
+	return tx.why
+}
+
+// current returns the phase, and the result of notOpen.
+func (tx *Tx) current() (phase, error) {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	return tx.phase, tx.notOpen()
+}
+
+func (tx *Tx) enter(next phase, why error) {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	tx.phase, tx.why = next, why
+}
+
+// acquire locks busy. It does not wait, since the other call may be a participant's caller.
+func (tx *Tx) acquire() error {
+	if tx.busy.TryLock() {
+		return nil
+	}
+	// The other call may yet commit, so this error must not say that the transaction did not.
+	return &UnknownOutcomeError{Pointer: tx.pointer, cause: errBusy}
+}
+
+// Checkpoint flushes the participants, and gives the transaction a new write pointer, which it returns. Later writes use that
+// version, so that they can be told from the earlier ones. All of a transaction's pointers commit or fail together.
+func (tx *Tx) Checkpoint(ctx context.Context) (uint64, error) {
+	if err := tx.acquire(); err != nil {
+		return 0, err
+	}
+	defer tx.busy.Unlock()
+	if err := tx.flush(ctx); err != nil {
+		return 0, err
+	}
+	if err := tx.checkpoint(ctx); err != nil {
+		return 0, err
+	}
+	return tx.WritePointer(), nil
+}
+
+// checkpoint asks for the next checkpoint by its number, so a repeated request gets the same pointer.
+func (tx *Tx) checkpoint(ctx context.Context) error {
+	call, before := tx.client.newCall(ctx), tx.client.session.known()
+	q := question{op: opCheckpoint, body: appendVarint(appendU64(nil, tx.pointer), uint64(len(tx.checkpoints)+1))}
+	if tx.checkpointUnsure {
+		before.pointer = tx.latestPointer() // The pointer may date from the earlier call.
+	}
+	for {
+		req, err := call.attempt(q)
+		if err != nil {
+			tx.checkpointUnsure = tx.checkpointUnsure || req.wasSent()
+		} else if err = tx.readCheckpoint(decoder{rest: req.reply}, before); err == nil {
+			return nil
+		}
+		if err = call.retry(err); err != nil {
+			return err
+		}
+	}
+}
+
+func (tx *Tx) readCheckpoint(d decoder, before knowledge) error {
+	var pointer uint64
+	err := d.outcome(tx.pointer)
+	if err == nil {
+		pointer = d.u64()
+	}
+	if err = d.endWith(err); err == nil {
+		err = tx.client.session.sawPointers(pointer, 1, before)
+	}
+	switch {
+	case err == nil:
+		tx.mu.Lock()
+		defer tx.mu.Unlock()
+		tx.checkpoints, tx.checkpointUnsure = append(tx.checkpoints, pointer), false
+	case staysOpen(err):
+		tx.checkpointUnsure = tx.checkpointUnsure && isTransient(err)
+	default:
+		tx.refuse(err)
+	}
+	return err
+}
