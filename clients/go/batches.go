@@ -16,7 +16,7 @@ const (
 
 // A Batch is an atomic batch that is not fully applied. Write its parts, then call [Client.BatchApplied].
 type Batch struct {
-	Pointer  uint64    // of its transaction
+	ID       uint64    // of its transaction
 	Version  uint64    // to give the writes
 	Parts    []Part    // the unapplied parts for the requested stores
 	Deadline time.Time // stop writing then, and leave the rest to another applier
@@ -47,12 +47,16 @@ func (b Batch) PartSet() (set PartSet) {
 // stores to their writes, in an encoding of the caller's choice.
 //
 // After it has succeeded, the batch is durable and will be applied: by the caller, or by an applier that gets it from
-// [Client.LeaseBatches]. None of its writes is visible until all are applied. It fails as Commit does.
+// [Client.LeaseBatches]. None of its writes is visible until all are applied. It fails as Commit does, and with
+// [ErrCommitRefused] after a checkpoint.
 func (tx *Tx) Record(ctx context.Context, writes map[string][]byte) (Batch, error) {
+	if _, err := tx.current(); err != nil { // before errors that would deny a commit
+		return Batch{}, err
+	}
 	if len(writes) == 0 || len(writes) > partsMax {
 		return Batch{}, errorf(ErrCommitRefused, "a batch must write to 1 to %d stores, not %d", partsMax, len(writes))
 	}
-	batch := Batch{Pointer: tx.pointer, Deadline: time.Now().Add(leaseMax)}
+	batch := Batch{ID: tx.pointer, Version: tx.pointer, Deadline: time.Now().Add(leaseMax)}
 	for store, part := range writes {
 		if err := checkStoreName(store); err != nil {
 			return Batch{}, err
@@ -63,14 +67,14 @@ func (tx *Tx) Record(ctx context.Context, writes map[string][]byte) (Batch, erro
 	for i := range batch.Parts {
 		batch.Parts[i].Index = i
 	}
-	if err := tx.commit(ctx, &batch); err != nil {
+	if err := tx.commit(ctx, batch.Parts); err != nil {
 		return Batch{}, err
 	}
 	return batch, nil
 }
 
 func appendParts(b []byte, parts []Part) []byte {
-	b = append(b, 0, byte(len(parts))) // 0: the transaction may have read.
+	b = append(b, 0, byte(len(parts))) // 0: it may have read, so the version is its first pointer.
 	for _, part := range parts {
 		b = append(appendVarint(appendText(b, part.Store), uint64(len(part.Writes))), part.Writes...)
 	}
@@ -107,7 +111,7 @@ func (c *Client) LeaseBatches(ctx context.Context, stores []string, count int, l
 }
 
 func (d *decoder) batch(deadline time.Time) Batch {
-	batch := Batch{Pointer: d.u64(), Version: d.u64(), Deadline: deadline}
+	batch := Batch{ID: d.u64(), Version: d.u64(), Deadline: deadline}
 	d.varint() // time recorded
 	d.varint() // failed attempts
 	d.take(9)  // applied parts, quarantined
@@ -124,13 +128,13 @@ func (d *decoder) batch(deadline time.Time) Batch {
 }
 
 // BatchApplied reports parts as durably written. The last part commits the batch. An empty set releases the lease.
-func (c *Client) BatchApplied(ctx context.Context, pointer uint64, parts PartSet) (Status, error) {
-	status, err := statusIn(c.ask(ctx, opBatchApplied, appendU64(appendU64(nil, pointer), uint64(parts))))
+func (c *Client) BatchApplied(ctx context.Context, id uint64, parts PartSet) (Status, error) {
+	status, err := statusIn(c.ask(ctx, opBatchApplied, appendU64(appendU64(nil, id), uint64(parts))))
 	c.session.sawCommit(status.CSN)
 	return status, err
 }
 
 // BatchFailed reports a failure to apply a batch. It is offered again later, or quarantined if its writes are unreadable.
-func (c *Client) BatchFailed(ctx context.Context, pointer uint64, unreadable bool) (Status, error) {
-	return statusIn(c.ask(ctx, opBatchFailed, append(appendU64(nil, pointer), bit(unreadable, 1))))
+func (c *Client) BatchFailed(ctx context.Context, id uint64, unreadable bool) (Status, error) {
+	return statusIn(c.ask(ctx, opBatchFailed, append(appendU64(nil, id), bit(unreadable, 1))))
 }

@@ -147,25 +147,25 @@ func (c *Client) Timestamps(ctx context.Context, count int) (first uint64, err e
 	}
 }
 
-// Status returns the status of the transaction with this pointer.
-func (c *Client) Status(ctx context.Context, pointer uint64) (Status, error) {
-	return statusIn(c.ask(ctx, opStatus, appendU64(nil, pointer)))
+// Status returns the status of the transaction with this [Tx.ID].
+func (c *Client) Status(ctx context.Context, id uint64) (Status, error) {
+	return statusIn(c.ask(ctx, opStatus, appendU64(nil, id)))
 }
 
 // Settle resolves a commit in doubt. A transaction that is still open becomes invalid, so the status is final.
-func (c *Client) Settle(ctx context.Context, pointer uint64) (Status, error) {
-	return statusIn(c.ask(ctx, opSettle, appendU64(nil, pointer)))
+func (c *Client) Settle(ctx context.Context, id uint64) (Status, error) {
+	return statusIn(c.ask(ctx, opSettle, appendU64(nil, id)))
 }
 
 // Abort ends a transaction of which no write remains in any store, and returns its final status. [StateCommitted] means that the
 // abort came too late.
-func (c *Client) Abort(ctx context.Context, pointer uint64) (Status, error) {
-	return statusIn(c.ask(ctx, opAbort, appendU64(nil, pointer)))
+func (c *Client) Abort(ctx context.Context, id uint64) (Status, error) {
+	return statusIn(c.ask(ctx, opAbort, appendU64(nil, id)))
 }
 
 // Invalidate ends a transaction and keeps its writes invisible. It returns false if the transaction had already ended.
-func (c *Client) Invalidate(ctx context.Context, pointer uint64) (ended bool, err error) {
-	d, err := c.ask(ctx, opInvalidate, appendU64(nil, pointer))
+func (c *Client) Invalidate(ctx context.Context, id uint64) (ended bool, err error) {
+	d, err := c.ask(ctx, opInvalidate, appendU64(nil, id))
 	if err != nil {
 		return false, err
 	}

@@ -11,12 +11,18 @@ import (
 // while the commit may have been sent, the error is an [UnknownOutcomeError]. After any other error, call [Tx.Rollback].
 func (tx *Tx) Commit(ctx context.Context) error { return tx.commit(ctx, nil) }
 
-// commit records the batch, if there is one, and sets its version.
-func (tx *Tx) commit(ctx context.Context, batch *Batch) error {
+// commit records a batch instead if there are parts.
+func (tx *Tx) commit(ctx context.Context, parts []Part) error {
 	if err := tx.acquire(); err != nil {
 		return err
 	}
 	defer tx.busy.Unlock()
+	if _, err := tx.current(); err != nil {
+		return err
+	}
+	if tx.recording = parts != nil; tx.recording && (len(tx.checkpoints) > 0 || tx.checkpointUnsure) {
+		return errorf(ErrCommitRefused, "a transaction with checkpoints cannot be recorded: its later versions would hide the batch's")
+	}
 	if err := tx.flush(ctx); err != nil {
 		return err
 	}
@@ -26,10 +32,10 @@ func (tx *Tx) commit(ctx context.Context, batch *Batch) error {
 		}
 	}
 	tx.enter(phaseInDoubt, nil) // From here on the change set is fixed.
-	decision := decision{call: tx.client.newCall(ctx), pointer: tx.pointer, version: tx.latestPointer()}
+	decision := decision{call: tx.client.newCall(ctx), pointer: tx.pointer}
 	q := question{op: opCommit, body: tx.changes.commitItem(tx.pointer, len(tx.checkpoints))}
-	if batch != nil {
-		q.op, q.body = opRecord, appendParts(q.body, batch.Parts)
+	if tx.recording {
+		q.op, q.body = opRecord, appendParts(q.body, parts)
 	} else if tx.chain != nil && !tx.options.hasQueue { // After a queued transaction, the next probably queues too.
 		q.chained = tx.chain.newSpare()
 	}
@@ -39,9 +45,6 @@ func (tx *Tx) commit(ctx context.Context, batch *Batch) error {
 	}
 	switch {
 	case err == nil:
-		if batch != nil {
-			batch.Version = decision.version
-		}
 		tx.committed(ctx, decision.csn)
 	case staysOpen(err):
 		tx.enter(phaseOpen, nil)
@@ -105,9 +108,9 @@ func (tx *Tx) Settle(ctx context.Context) (Outcome, error) {
 // A decision is the call that gets the outcome of a commit or a record.
 type decision struct {
 	call
-	pointer      uint64
-	inDoubt      bool // an earlier attempt may have been executed
-	csn, version uint64
+	pointer uint64
+	inDoubt bool // an earlier attempt may have been executed
+	csn     uint64
 }
 
 func (d *decision) decide(q question) error {
@@ -141,7 +144,9 @@ func (d *decision) read(op opcode, reply []byte) error {
 	case op == opCommit && err == nil:
 		d.csn = body.zigzag()
 	case op == opRecord && err == nil:
-		d.version = body.u64()
+		if version := body.u64(); version != d.pointer {
+			body.fail("batch %d has the version %d", d.pointer, version)
+		}
 		body.varint() // The recording client may go on after its lease.
 	case op == opRecord:
 		body.u8()
@@ -189,5 +194,5 @@ func (d *decision) resolve(status Status) (err error) {
 }
 
 func (d *decision) unknown(cause error) error {
-	return &UnknownOutcomeError{Pointer: d.pointer, cause: cause}
+	return &UnknownOutcomeError{ID: d.pointer, cause: cause}
 }

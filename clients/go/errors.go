@@ -126,7 +126,7 @@ type ConflictError struct {
 	Key      string // as it was declared
 	ChangeID uint64 // the hash that stands for the key, or for the adds to it
 	CSN      uint64 // the winner's commit number
-	Winner   uint64 // the winner's pointer, or 0 if the server no longer knows it
+	Winner   uint64 // the winner's ID, or 0 if the server no longer knows it
 	Label    string // the winner's label
 }
 
@@ -160,12 +160,12 @@ func (e *NotInProgressError) outcome() Outcome     { return e.Status.Outcome() }
 // An UnknownOutcomeError reports a commit that may have succeeded. Neither undo nor repeat the transaction before [Tx.Settle]
 // or [Client.Settle] has given its outcome.
 type UnknownOutcomeError struct {
-	Pointer uint64 // the transaction's first pointer
-	cause   error
+	ID    uint64 // see [Tx.ID]
+	cause error
 }
 
 func (e *UnknownOutcomeError) Error() string {
-	message := fmt.Sprintf("seriatim: it is not known whether transaction %d committed: call Settle", e.Pointer)
+	message := fmt.Sprintf("seriatim: it is not known whether transaction %d committed: call Settle", e.ID)
 	if e.cause != nil {
 		message += " (" + describe(e.cause) + ")"
 	}

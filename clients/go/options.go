@@ -30,7 +30,8 @@ type settings struct {
 }
 
 func newSettings(options []Option) (settings, error) {
-	s := settings{timeout: 10 * time.Second, replyTimeout: 5 * time.Second, silenceTimeout: time.Second, token: func() string { return "" }}
+	s := settings{timeout: 10 * time.Second, replyTimeout: 5 * time.Second, silenceTimeout: time.Second}
+	s.token = func() string { return "" }
 	for _, option := range options {
 		if option == nil {
 			return s, errorf(ErrInvalidArgument, "an option is nil")

@@ -17,7 +17,8 @@ type Participant interface {
 	Rollback(ctx context.Context, tx *Tx) error
 }
 
-// A CommitObserver is a [Participant] that learns of a successful commit or record.
+// A CommitObserver is a [Participant] that learns of a successful commit. It is not told of a [Tx.Record], whose writes are not
+// visible yet.
 type CommitObserver interface {
 	// Committed has no result, because nothing can undo the commit.
 	Committed(ctx context.Context, tx *Tx)
@@ -80,7 +81,7 @@ func (tx *Tx) committed(ctx context.Context, csn uint64) {
 	all := tx.participants
 	tx.mu.Unlock()
 	for _, p := range all {
-		if observer, ok := p.(CommitObserver); ok {
+		if observer, ok := p.(CommitObserver); ok && !tx.recording {
 			observer.Committed(ctx, tx)
 		}
 	}

@@ -100,7 +100,8 @@ func (d *decoder) view(base, newest *view) (*view, error) {
 		d.fail("unknown kind of snapshot %d", tag)
 	}
 	changed := v // on the heap only from here on
-	return &changed, d.endWith(changed.apply(d, newest))
+	err := changed.apply(d, newest)
+	return &changed, d.endWith(err)
 }
 
 func (v *view) apply(d *decoder, newest *view) error {

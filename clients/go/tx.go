@@ -37,6 +37,7 @@ type Tx struct {
 
 	busy             sync.Mutex // held by the methods that take a context
 	checkpointUnsure bool       // the server may have one checkpoint more; under busy
+	recording        bool       // its last attempt to commit was a record; under busy
 
 	mu           sync.Mutex // never held while waiting, or while a participant runs
 	phase        phase
@@ -82,9 +83,17 @@ func (tx *Tx) WritePointer() uint64 {
 	return tx.latestPointer()
 }
 
-// Pointer returns the first write pointer, which names the transaction in [Client.Status] and similar calls. As after
-// [Tx.WritePointer], the client assumes that a store was written to.
-func (tx *Tx) Pointer() uint64 {
+// WritePointers returns all the transaction's versions, in ascending order. It counts as a call of [Tx.WritePointer].
+func (tx *Tx) WritePointers() []uint64 {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	tx.pointerRead = true
+	return append([]uint64{tx.pointer}, tx.checkpoints...)
+}
+
+// ID returns the first write pointer. Only that one names the transaction in [Client.Status], [Client.Settle] and similar calls.
+// Since it is also a version, this counts as a call of [Tx.WritePointer].
+func (tx *Tx) ID() uint64 {
 	tx.WritePointer()
 	return tx.pointer
 }
@@ -172,7 +181,7 @@ func (tx *Tx) notOpen() error {
 	case tx.phase == phaseEnded:
 		return errEnded
 	case tx.phase == phaseInDoubt && tx.why == nil:
-		return &UnknownOutcomeError{Pointer: tx.pointer}
+		return &UnknownOutcomeError{ID: tx.pointer}
 	}
 	return tx.why
 }
@@ -196,7 +205,7 @@ func (tx *Tx) acquire() error {
 		return nil
 	}
 	// The other call may yet commit, so this error must not say that the transaction did not.
-	return &UnknownOutcomeError{Pointer: tx.pointer, cause: errBusy}
+	return &UnknownOutcomeError{ID: tx.pointer, cause: errBusy}
 }
 
 // Checkpoint flushes the participants, and gives the transaction a new write pointer, which it returns. Later writes use that

@@ -25,6 +25,15 @@ type caller struct {
 	close func()
 }
 
+// shared is the client of all callers.
+type shared struct {
+	newCaller func() (caller, error)
+	close     func() error
+}
+
+// sides gets its third entry from redis.go, so that this file can be checked without compiling Redis' client.
+var sides = map[string]func(ctx context.Context, address string, callers int) (shared, error){"run": connectRun, "chain": connectChain}
+
 func main() {
 	log.SetFlags(0)
 	if len(os.Args) != 6 {
@@ -42,20 +51,20 @@ func bench(ctx context.Context, side, address, callersText, warmUpText, secsText
 	if err := errors.Join(countErr, warmUpErr, lengthErr); err != nil {
 		return err
 	}
-	if count < 1 {
-		return errors.New("CALLERS must be at least 1")
+	if sides[side] == nil || count < 1 {
+		return errors.New("the side must be run, chain or redis, and CALLERS at least 1")
 	}
-	newCaller, closeClient, err := connect(ctx, side, address, count)
+	client, err := sides[side](ctx, address, count)
 	if err != nil {
 		return err
 	}
-	defer closeClient()
+	defer client.close()
 
 	start := time.Now().Add(warmUp)
 	latencies, failures := make([][]time.Duration, count), make([]error, count)
 	var callers sync.WaitGroup
 	for i := range count {
-		callers.Go(func() { latencies[i], failures[i] = loop(newCaller, start, start.Add(length)) })
+		callers.Go(func() { latencies[i], failures[i] = loop(client.newCaller, start, start.Add(length)) })
 	}
 	callers.Wait()
 	if err := errors.Join(failures...); err != nil {
@@ -71,27 +80,27 @@ func bench(ctx context.Context, side, address, callersText, warmUpText, secsText
 	return nil
 }
 
-func connect(ctx context.Context, side, address string, count int) (func() (caller, error), func() error, error) {
-	if side == "redis" {
-		write, closeClient := connectRedis(ctx, address, count)
-		return func() (caller, error) { return caller{write, func() {}}, nil }, closeClient, nil
-	}
-	if side != "run" && side != "chain" {
-		return nil, nil, fmt.Errorf("unknown side %q", side)
-	}
+func connectSeriatim(ctx context.Context, address string, newCaller func(*seriatim.Client) (caller, error)) (shared, error) {
 	client, err := seriatim.Connect(ctx, address)
 	if err != nil {
-		return nil, nil, err
+		return shared{}, err
 	}
-	return func() (caller, error) {
-		if side == "run" {
-			write := func(key string) error { return client.Run(ctx, func(tx *seriatim.Tx) error { return tx.Write(key) }) }
-			return caller{write, func() {}}, nil
-		}
+	return shared{func() (caller, error) { return newCaller(client) }, client.Close}, nil
+}
+
+func connectRun(ctx context.Context, address string, _ int) (shared, error) {
+	return connectSeriatim(ctx, address, func(client *seriatim.Client) (caller, error) {
+		write := func(key string) error { return client.Run(ctx, func(tx *seriatim.Tx) error { return tx.Write(key) }) }
+		return caller{write, func() {}}, nil
+	})
+}
+
+func connectChain(ctx context.Context, address string, _ int) (shared, error) {
+	return connectSeriatim(ctx, address, func(client *seriatim.Client) (caller, error) {
 		chain, err := client.NewChain()
 		write := func(key string) error { return chain.Run(ctx, func(tx *seriatim.Tx) error { return tx.Write(key) }) }
 		return caller{write, func() { chain.Close(ctx) }}, err
-	}, client.Close, nil
+	})
 }
 
 // loop returns the latencies of the writes that finish between start and end.

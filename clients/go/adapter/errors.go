@@ -52,7 +52,7 @@ func describe(err error, op string) object {
 	case errors.As(err, &ended):
 		described["status"] = ended.Status.State.String()
 	case errors.As(err, &unknown):
-		described["pointer"] = number(unknown.Pointer)
+		described["pointer"] = number(unknown.ID)
 	case errors.As(err, &refusal):
 		described["kind"], described["code"] = "server", refusal.Code
 	}

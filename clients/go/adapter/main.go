@@ -143,7 +143,7 @@ var errFailed = errors.New("the driver said to fail")
 func (a *adapter) call(tx *seriatim.Tx, fields object) error {
 	id, answer := int(a.calls.Add(1)), make(chan error, 1)
 	a.answers.Store(id, answer)
-	fields["call"], fields["pointer"] = id, number(tx.Pointer())
+	fields["call"], fields["pointer"] = id, number(tx.ID())
 	a.write(fields)
 	return <-answer
 }

@@ -1,0 +1,207 @@
+package seriatim
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"reflect"
+	"sync"
+	"testing"
+	"time"
+)
+
+const root = "../.."
+
+var ctx = context.Background()
+
+func check(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+// must is for the steps that set a test up.
+func must[T any](value T, err error) T {
+	if err != nil {
+		panic(err)
+	}
+	return value
+}
+
+func errOf[T any](_ T, err error) error { return err }
+
+func equal[T any](t testing.TB, got, want T) {
+	t.Helper()
+	if !reflect.DeepEqual(got, want) {
+		t.Fatalf("got %+v, want %+v", got, want)
+	}
+}
+
+func is(t testing.TB, err error, targets ...error) {
+	t.Helper()
+	for _, target := range targets {
+		if !errors.Is(err, target) {
+			t.Fatalf("got the error %v, want %v", err, target)
+		}
+	}
+}
+
+// eventually polls for something that gives no signal.
+func eventually(t testing.TB, what string, done func() bool) {
+	t.Helper()
+	for start := time.Now(); !done(); time.Sleep(time.Millisecond) {
+		if time.Since(start) > 30*time.Second {
+			t.Fatalf("still waiting for %s", what)
+		}
+	}
+}
+
+func inBackground(f func() error) <-chan error {
+	result := make(chan error, 1)
+	go func() { result <- f() }()
+	return result
+}
+
+// realServer starts a server, and returns its address.
+func realServer(t testing.TB) string {
+	binary, dir := os.Getenv("SERIATIM_BIN"), t.TempDir()
+	if binary == "" {
+		binary = root + "/target/debug/seriatim"
+	}
+	portsFile := filepath.Join(dir, "ports.json")
+	server := exec.Command(binary, "serve", "--data", filepath.Join(dir, "data"), "--listen", "127.0.0.1:0", "--admin", "off",
+		"--ports-file", portsFile, "--conflict-index-mb", "4")
+	if err := server.Start(); err != nil {
+		t.Fatalf("%v: run `cargo build`, or set SERIATIM_BIN", err)
+	}
+	t.Cleanup(func() {
+		server.Process.Kill()
+		server.Wait()
+	})
+	var ports struct{ Client string }
+	eventually(t, "the server", func() bool {
+		text, err := os.ReadFile(portsFile)
+		return err == nil && json.Unmarshal(text, &ports) == nil
+	})
+	return ports.Client
+}
+
+func connect(t testing.TB, address string, options ...Option) *Client {
+	t.Helper()
+	client, err := Connect(ctx, address, options...)
+	check(t, err)
+	t.Cleanup(func() { client.Close() })
+	return client
+}
+
+// A fake is a server that answers hellos and pings, and leaves all other requests to the test.
+type fake struct {
+	t        *testing.T
+	address  string
+	requests chan asked
+	deaf     sync.RWMutex // while it is locked, the server reads no further request
+	pointer  uint64
+}
+
+type asked struct {
+	frame
+	flags  byte
+	socket net.Conn
+}
+
+func newFake(t *testing.T) *fake {
+	listener := must(net.Listen("tcp", "127.0.0.1:0"))
+	t.Cleanup(func() { listener.Close() })
+	f := &fake{t: t, address: listener.Addr().String(), requests: make(chan asked, 1024), pointer: 1000}
+	go func() {
+		for socket, err := listener.Accept(); err == nil; socket, err = listener.Accept() {
+			go f.serve(socket)
+		}
+	}()
+	return f
+}
+
+func fakeAndClient(t *testing.T, options ...Option) (*fake, *Client) {
+	f := newFake(t)
+	return f, connect(t, f.address, options...)
+}
+
+func (f *fake) serve(socket net.Conn) {
+	defer socket.Close()
+	for header := make([]byte, headerBytes); errOf(io.ReadFull(socket, header)) == nil; {
+		f.deaf.RLock()
+		a := asked{frame{opcode(header[4]), le.Uint64(header[8:]), make([]byte, le.Uint32(header))}, header[5], socket}
+		_, err := io.ReadFull(socket, a.body)
+		f.deaf.RUnlock()
+		switch {
+		case err != nil:
+			return
+		case a.op == opHello:
+			b := append([]byte{1, 0}, make([]byte, 32)...)
+			for _, limit := range []uint32{bodyBytesMax, 1 << 20, 1024, 60_000, 5000} {
+				b = le.AppendUint32(b, limit)
+			}
+			a.reply(appendU64(b, featureChained|featureQueued)...)
+		case a.op == opPing:
+			a.reply(a.body...)
+		default:
+			f.requests <- a
+		}
+	}
+}
+
+func (a asked) reply(body ...byte) { a.socket.Write(appendFrame(nil, a.op+opReply, 0, a.id, body)) }
+
+func (f *fake) next(op opcode) asked {
+	f.t.Helper()
+	select {
+	case a := <-f.requests:
+		equal(f.t, a.op, op)
+		return a
+	case <-time.After(30 * time.Second):
+		f.t.Fatalf("no request with op %d", op)
+		panic("unreachable")
+	}
+}
+
+// quiet checks that the client has sent no further request.
+func (f *fake) quiet(client *Client) {
+	f.t.Helper()
+	check(f.t, client.Ping(ctx))
+	equal(f.t, len(f.requests), 0)
+}
+
+// begun returns the reply that begins count transactions, on an empty snapshot with this commit number.
+func (f *fake) begun(count, csn uint64) []byte {
+	b := appendVarint(appendU64([]byte{0}, f.pointer), count)
+	f.pointer += count
+	return append(appendVarint(append(appendU64(append(b, 2), 77), 0, 0, 0), csn<<1), 0)
+}
+
+func (f *fake) begin(client *Client) (tx *Tx) {
+	f.t.Helper()
+	result := inBackground(func() (err error) { tx, err = client.Begin(ctx); return err })
+	f.next(opBegin).reply(f.begun(1, 0)...)
+	check(f.t, <-result)
+	return tx
+}
+
+// A journal is a participant that notes its calls.
+type journal struct {
+	calls []string
+}
+
+func (j *journal) note(call string) error {
+	j.calls = append(j.calls, call)
+	return nil
+}
+
+func (j *journal) Flush(context.Context, *Tx) error    { return j.note("flush") }
+func (j *journal) Rollback(context.Context, *Tx) error { return j.note("rollback") }
+func (j *journal) Committed(context.Context, *Tx)      { j.note("committed") }

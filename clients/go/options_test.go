@@ -1,0 +1,108 @@
+package seriatim
+
+import (
+	"crypto/ed25519"
+	"crypto/rand"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"math/big"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+)
+
+func TestAddresses(t *testing.T) {
+	for _, good := range []string{"localhost:7600", "[::1]:7600", "./s.sock", " a:1, b:2,"} {
+		check(t, errOf(newRoute(good)))
+	}
+	for _, bad := range []string{"", ",", "localhost", ":7600", "a:65536", "a:http", "tcp://u:secret@a:1", "u:secret@a:1", "a:1,b"} {
+		err := errOf(newRoute(bad))
+		is(t, err, ErrInvalidArgument)
+		equal(t, strings.Contains(err.Error(), "secret"), false)
+	}
+}
+
+func TestARouteFollowsRedirectsAndForgetsOldOnes(t *testing.T) {
+	r := must(newRoute("a:1,b:1"))
+	goesTo := func(why error, want string) {
+		t.Helper()
+		r.leave(why)
+		got, _ := r.current()
+		equal(t, got, want)
+	}
+	goesTo(errors.New("lost"), "b:1")
+	goesTo(&ServerError{Code: codeNotLeader, Message: "/a/socket"}, "a:1")
+	for i := 0; i < 20; i++ {
+		leader := fmt.Sprint("c:", i)
+		goesTo(&ServerError{Code: codeNotLeader, Message: leader}, leader)
+		r.answered()
+	}
+	equal(t, len(r.known), 2+foundMax)
+	goesTo(errors.New("lost"), "a:1")
+}
+
+func TestBadArgumentsSendNothing(t *testing.T) {
+	f, client := fakeAndClient(t)
+	for _, option := range []Option{nil, WithTimeout(0), WithReplyTimeout(-1), WithSilenceTimeout(0), WithLabel("\xff")} {
+		is(t, errOf(Connect(ctx, f.address, option)), ErrInvalidArgument)
+	}
+	for _, option := range []TxOption{nil, Lifetime(-1), Retries(-1), Label("\xff")} {
+		is(t, errOf(client.Begin(ctx, option)), ErrInvalidArgument)
+	}
+	tx := f.begin(client)
+	for _, err := range []error{
+		client.Run(ctx, nil), tx.Enlist(nil), tx.OnRollback(nil), errOf(client.NewChain(Long())), errOf(client.Timestamps(ctx, -1)),
+		errOf(client.RegisterStore(ctx, "")), client.StoreCleaned(ctx, strings.Repeat("a", 65), 1),
+		errOf(client.LeaseBatches(ctx, []string{"a"}, 1, 0)), errOf(tx.Record(ctx, map[string][]byte{"": nil})),
+	} {
+		is(t, err, ErrInvalidArgument)
+	}
+	is(t, errOf(tx.Record(ctx, nil)), ErrCommitRefused)
+	is(t, errOf(tx.Record(ctx, map[string][]byte{"a": make([]byte, bodyBytesMax)})), ErrCommitRefused)
+	check(t, tx.Write("it is still open"))
+	f.quiet(client)
+}
+
+func TestALabelIsCutBetweenCharacters(t *testing.T) {
+	equal(t, must(checkLabel("a"+strings.Repeat("ä", 40))), "a"+strings.Repeat("ä", 31))
+}
+
+func TestTokensAreTrimmedAndNeverShown(t *testing.T) {
+	_, client := fakeAndClient(t, WithToken("\ufeff secret\r\n"))
+	equal(t, client.settings.token(), "secret")
+	shown := fmt.Sprintf("%v %+v %#v", client, client, client.settings)
+	for _, bad := range []string{"secret\nsecret", "secret\x00", strings.Repeat("secret", 3000)} {
+		err := errOf(newSettings([]Option{WithToken(bad)}))
+		is(t, err, ErrInvalidArgument)
+		shown += err.Error()
+	}
+	equal(t, strings.Contains(shown, "secret"), false)
+}
+
+func TestCAFiles(t *testing.T) {
+	public, private, err := ed25519.GenerateKey(rand.Reader)
+	check(t, err)
+	template := &x509.Certificate{SerialNumber: big.NewInt(1)}
+	der := must(x509.CreateCertificate(rand.Reader, template, template, public, private))
+	text := string(pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}))
+	want := x509.NewCertPool()
+	want.AddCert(must(x509.ParseCertificate(der)))
+	path := filepath.Join(t.TempDir(), "ca")
+	is(t, errOf(loadCAFile(path)), ErrInvalidArgument, os.ErrNotExist)
+	load := func(content string) (*x509.CertPool, error) {
+		check(t, os.WriteFile(path, []byte(content), 0o600))
+		return loadCAFile(path)
+	}
+	utf16 := "\xff\xfe" + strings.Join(strings.Split(text, ""), "\x00") + "\x00"
+	for _, good := range []string{string(der), text, "\ufeff" + strings.ReplaceAll(text, "\n", "\r"), utf16} {
+		equal(t, must(load(good)).Equal(want), true)
+	}
+	key := string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}))
+	for _, bad := range []string{"", "text", text + text[:100], key} {
+		is(t, errOf(load(bad)), ErrInvalidArgument)
+	}
+	equal(t, strings.Contains(errOf(loadCAFile(key)).Error(), "KEY"), false)
+}
