@@ -32,7 +32,7 @@ func newRoute(addresses string) (*route, error) {
 	}
 	if len(given) == 0 || slices.ContainsFunc(given, func(a string) bool { return !isSocketPath(a) && !isHostPort(a) }) {
 		// Without the text: a URL may contain credentials.
-		return nil, errorf(ErrInvalidArgument, "an address must be host:port, as in localhost:7600, or the path of a Unix socket, not a URL")
+		return nil, errorf(ErrInvalidArgument, "an address must be host:port or the path of a Unix socket, and not a URL")
 	}
 	return &route{given: given, known: slices.Clone(given), missing: map[string]bool{}}, nil
 }

@@ -260,7 +260,7 @@ func batchesOf(batches []seriatim.Batch, err error) (object, error) {
 		for _, part := range batch.Parts {
 			parts[part.Store] = string(part.Writes)
 		}
-		described = append(described, object{"pointer": number(batch.Pointer), "version": number(batch.Version), "parts": parts})
+		described = append(described, object{"pointer": number(batch.ID), "version": number(batch.Version), "parts": parts})
 	}
 	return object{"batches": described}, err
 }
