@@ -100,15 +100,14 @@ func (c *call) attempt(q question) (*request, error) {
 	if err != nil {
 		return nil, err
 	}
-	c.client.callers.Add(1)
-	defer c.client.callers.Add(-1)
-	req := &request{question: q, deadline: c.deadline, done: make(chan struct{})}
+	req := &request{question: q, deadline: c.deadline, awaited: true, done: make(chan struct{})}
 	if err := conn.submit(req); err != nil {
 		return nil, err
 	}
 	if !wait(c.ctx, req.done, c.deadline) && req.abandon() {
 		return req, c.stopped()
 	}
+	conn.waking.Add(-1)
 	return req, req.err
 }
 

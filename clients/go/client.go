@@ -30,7 +30,6 @@ type Client struct {
 
 	conn     atomic.Pointer[conn]
 	features atomic.Uint64 // of the latest connection
-	callers  atomic.Int64  // the calls that have a request on a connection
 
 	life       context.Context // ends at Close
 	endLife    context.CancelFunc

@@ -22,6 +22,7 @@ type conn struct {
 	opened    time.Time
 	heardAt   atomic.Int64 // when the last bytes arrived, since opened
 	broken    atomic.Bool
+	waking    atomic.Int64 // the callers whose requests have finished, and who have not run since
 
 	mu       sync.Mutex
 	work     sync.Cond // wakes the writer
@@ -129,7 +130,6 @@ func (c *conn) deliver(reply frame) error {
 	}
 	req := c.take(reply.id)
 	d := decoder{rest: reply.body}
-	var err error
 	switch {
 	case req == nil: // late or repeated
 	case reply.op != req.op+opReply:
@@ -137,6 +137,7 @@ func (c *conn) deliver(reply frame) error {
 	case req.op == opBegin:
 		c.deliverBegin(req, &d)
 	case req.op == opSnapshot:
+		var err error
 		req.view, err = c.client.session.readView(&d, req.before)
 		req.finish(err)
 	default:

@@ -105,6 +105,16 @@ func TestAQueuedBeginWaitsForHalfOfItsLifetime(t *testing.T) {
 	check(t, <-result)
 }
 
+func TestCloseDeliversTheAbortsThatAreUnderWay(t *testing.T) {
+	f, client := fakeAndClient(t)
+	tx := f.begin(client)
+	cancelled, cancel := context.WithCancel(ctx)
+	cancel()
+	check(t, tx.Rollback(cancelled))
+	check(t, client.Close())
+	equal(t, f.next(opAbort).body, appendU64(nil, tx.ID()))
+}
+
 func TestCloseEndsCallsAndGoroutines(t *testing.T) {
 	f, client := fakeAndClient(t)
 	waiting := inBackground(func() error { return errOf(client.Status(ctx, 1)) })

@@ -18,6 +18,7 @@ type request struct {
 	question
 	conn     *conn
 	deadline time.Time
+	awaited  bool // by a call
 	stage    atomic.Int32
 	done     chan struct{} // closed when it is finished; nil if nobody waits
 
@@ -54,7 +55,12 @@ func (r *request) finish(err error) {
 	r.err = err
 	if r.stage.Swap(stageFinished) == stageAbandoned {
 		r.abortUnused()
-	} else if r.done != nil {
+		return
+	}
+	if r.awaited {
+		r.conn.waking.Add(1)
+	}
+	if r.done != nil {
 		close(r.done)
 	}
 }

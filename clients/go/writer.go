@@ -35,7 +35,7 @@ func (w *writer) fill() bool {
 	for len(w.queue) == 0 && w.failure == nil {
 		w.work.Wait()
 	}
-	if w.client.callers.Load() > int64(len(w.queue)+len(w.pending)) {
+	if w.waking.Load() > 0 {
 		// Other callers have their replies and are about to ask again. Their requests can share this write.
 		w.mu.Unlock()
 		runtime.Gosched()
