@@ -80,8 +80,8 @@ func TestRepliesMatchTheProtocol(t *testing.T) {
 	equal(t, []any{pointer, v == base, err}, []any{uint64(examplePointer), true, nil})
 	_, v, err = s.readBegin(exampleReply("begin reply, difference"), 1, knowledge{base: base})
 	check(t, err)
-	equal(t, []uint64{v.number, v.csn, v.readPointer}, []uint64{42, 1, examplePointer + 16})
-	equal(t, v.inProgress.contains(examplePointer+15), true)
+	equal(t, []uint64{v.number, v.csn, v.readPointer}, []uint64{42, 1, base.readPointer})
+	equal(t, v.inProgress, pointerSet{v.inProgress.root, mix(base.readPointer - 4*256 + 0xa1)})
 
 	commit := decision{pointer: examplePointer}
 	check(t, commit.read(opCommit, exampleReply("commit reply, committed").rest))
