@@ -2,6 +2,7 @@ package seriatim
 
 import (
 	"crypto/tls"
+	"crypto/x509"
 	"log/slog"
 	"strings"
 	"time"
@@ -26,6 +27,7 @@ type settings struct {
 	sequencer      *SequencerID
 	token          func() string // a function, so that no formatter can print it
 	tls            *tls.Config
+	roots          *x509.CertPool
 	logger         *slog.Logger
 }
 
@@ -39,6 +41,9 @@ func newSettings(options []Option) (settings, error) {
 		if err := option(&s); err != nil {
 			return s, err
 		}
+	}
+	if s.roots != nil {
+		s.tls.RootCAs = s.roots
 	}
 	return s, nil
 }

@@ -100,6 +100,7 @@ func TestCAFiles(t *testing.T) {
 	for _, good := range []string{string(der), text, "\ufeff" + strings.ReplaceAll(text, "\n", "\r"), utf16} {
 		equal(t, must(load(good)).Equal(want), true)
 	}
+	equal(t, must(newSettings([]Option{WithCAFile(path), WithTLS(nil)})).tls.RootCAs.Equal(want), true)
 	key := string(pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}))
 	for _, bad := range []string{"", "text", text + text[:100], key} {
 		is(t, errOf(load(bad)), ErrInvalidArgument)

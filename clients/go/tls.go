@@ -23,13 +23,13 @@ func WithTLS(config *tls.Config) Option {
 	}
 }
 
-// WithCAFile uses TLS, and trusts only the certificates in this file, in PEM or DER. It may follow [WithTLS].
+// WithCAFile uses TLS, and trusts only the certificates in this file, in PEM or DER. They replace the RootCAs of [WithTLS].
 func WithCAFile(path string) Option {
 	return func(s *settings) (err error) {
 		if s.tls == nil {
 			s.tls = &tls.Config{MinVersion: tls.VersionTLS12}
 		}
-		s.tls.RootCAs, err = loadCAFile(path)
+		s.roots, err = loadCAFile(path)
 		return err
 	}
 }
