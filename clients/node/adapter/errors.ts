@@ -1,0 +1,49 @@
+// The client's errors, as the conformance suite names them.
+
+import * as seriatim from "../src/index.js";
+
+/** The driver told a function or a participant to fail. */
+export class Failed extends Error {}
+
+/** A subclass comes before its base. */
+const KINDS: [abstract new (...args: never[]) => Error, string][] = [
+  [seriatim.ConflictError, "conflict"],
+  [seriatim.TooOldError, "too-old"],
+  [seriatim.HeldError, "held"],
+  [seriatim.ExpiredError, "expired"],
+  [seriatim.NotInProgressError, "not-in-progress"],
+  [seriatim.BeginRefusedError, "begin-refused"],
+  [seriatim.CommitRefusedError, "commit-refused"],
+  [seriatim.StoreRefusedError, "store-refused"],
+  [seriatim.UnavailableError, "unavailable"],
+  [seriatim.UnknownOutcomeError, "unknown-outcome"],
+  [seriatim.UntrustedError, "untrusted"],
+  [seriatim.UnauthorizedError, "unauthorized"],
+  [seriatim.WrongStoreError, "wrong-store"],
+  [seriatim.ServerError, "server"],
+  [seriatim.WentBackError, "went-back"],
+  [seriatim.ProtocolError, "protocol"],
+  [seriatim.InvalidArgumentError, "invalid-argument"],
+  [seriatim.AbortError, "cancelled"],
+  [Failed, "failed"],
+];
+
+export function describe(error: unknown, outcome: seriatim.Outcome | undefined): object {
+  return {
+    kind: KINDS.find(([type]) => error instanceof type)?.[1] ?? "other",
+    message: error instanceof Error ? error.message : String(error),
+    retryable: error instanceof seriatim.SeriatimError && error.retryable,
+    outcome,
+    ...details(error),
+  };
+}
+
+function details(error: unknown): object {
+  if (error instanceof seriatim.ConflictError) {
+    const { key, winner, label, csn } = error;
+    return { key: key instanceof Uint8Array ? `hex:${Buffer.from(key).toString("hex")}` : key, winner, label, csn };
+  }
+  if (error instanceof seriatim.NotInProgressError) return { status: error.status.state };
+  if (error instanceof seriatim.UnknownOutcomeError) return { pointer: error.pointer };
+  return error instanceof seriatim.ServerError ? { code: error.code } : {};
+}

@@ -1,0 +1,71 @@
+import * as check from "./arguments.js";
+import { BeginCall, type Terms } from "./begin.js";
+import type { Dispatcher } from "./dispatcher.js";
+import { InvalidStateError } from "./errors.js";
+import { endQuietly } from "./requests.js";
+import type { Runner } from "./run.js";
+import { Spare } from "./spare.js";
+import { Transaction } from "./transaction.js";
+import type { CallOptions, RetryOptions } from "./types.js";
+import { Op } from "./wire.js";
+
+/**
+ * Back-to-back transactions for one caller. Each commit also begins the next transaction, which saves a round trip.
+ * Close the chain after its last transaction, and before a long wait.
+ */
+export class Chain {
+  readonly #dispatcher: Dispatcher;
+  readonly #runner: Runner;
+  readonly #terms: Terms;
+  #spare: Spare | undefined;
+  #open = true;
+
+  /** @internal */
+  constructor(dispatcher: Dispatcher, runner: Runner, terms: Terms) {
+    this.#dispatcher = dispatcher;
+    this.#runner = runner;
+    this.#terms = terms;
+  }
+
+  /** The next transaction. It sees the chain's earlier commits, and may miss other commits made since the last of them. */
+  async begin(options: CallOptions = check.NO_OPTIONS): Promise<Transaction> {
+    check.options(options);
+    return this.#begin(this.#terms, options);
+  }
+
+  /** As `client.run`, in the chain's next transaction. */
+  async run<T>(work: (tx: Transaction) => T | PromiseLike<T>, options: RetryOptions = check.NO_OPTIONS): Promise<T> {
+    check.options(options);
+    return await this.#runner.run(this.#begin, this.#terms, work, options);
+  }
+
+  /** Aborts the transaction that the last commit began. It never rejects. */
+  async close(): Promise<void> {
+    this.#open = false;
+    const pointer = this.#spare?.release();
+    if (pointer !== undefined) await endQuietly(this.#dispatcher, Op.abort, pointer, check.NO_OPTIONS);
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+
+  readonly #begin = (terms: Terms, options: CallOptions): Transaction | Promise<Transaction> => {
+    if (!this.#open) throw new InvalidStateError("the chain is closed: create a new one");
+    const dispatcher = this.#dispatcher;
+    // A spare has begun outside the queue. After a queued transaction the next one probably queues too.
+    const newSpare = terms.queue === undefined ? this.#newSpare : undefined;
+    if (newSpare === undefined || options.signal?.aborted || dispatcher.closed) this.#spare?.discard();
+    const spare = this.#spare?.take();
+    if (spare !== undefined) return new Transaction(dispatcher, terms, spare, newSpare);
+    return dispatcher
+      .submit(new BeginCall(dispatcher, terms), options)
+      .then((begun) => new Transaction(dispatcher, terms, begun, newSpare));
+  };
+
+  readonly #newSpare = (): Spare | undefined => {
+    this.#spare?.discard();
+    this.#spare = this.#open ? new Spare(this.#dispatcher, this.#terms) : undefined;
+    return this.#spare;
+  };
+}

@@ -1,0 +1,226 @@
+import * as check from "./arguments.js";
+import { BeginCall, SnapshotCall, type Terms, termsOf } from "./begin.js";
+import { Chain } from "./chain.js";
+import { Dispatcher } from "./dispatcher.js";
+import { BeginRefusedError, InvalidArgumentError } from "./errors.js";
+import { readBatches, readBeginRefusal, readState, readStatus, readStoreResult } from "./replies.js";
+import { ask, askStatus, invalidate } from "./requests.js";
+import { Route } from "./route.js";
+import { Runner } from "./run.js";
+import { Session } from "./session.js";
+import type { Snapshot } from "./snapshot.js";
+import { Transaction } from "./transaction.js";
+import { secureContext } from "./trust.js";
+import type {
+  Batch,
+  BatchAppliedOptions,
+  BatchFailedOptions,
+  BeginOptions,
+  CallOptions,
+  ChainOptions,
+  CleanBound,
+  ConnectOptions,
+  LeaseOptions,
+  RunOptions,
+  ServerState,
+  Status,
+} from "./types.js";
+import { Op, type Reader, type Writer } from "./wire.js";
+
+const U32_MAX = 2 ** 32 - 1;
+const LEASE_STORES_MAX = 1024;
+
+/**
+ * Connects to a server, or to the leader of a cluster, and resolves once a server has answered.
+ * @param address `host:port` or the path of a Unix socket. Several are an array, or are separated by commas.
+ */
+export async function connect(address: string | readonly string[], options: ConnectOptions = check.NO_OPTIONS): Promise<Client> {
+  const route = new Route(address);
+  check.options(options);
+  const { label = "", token = "", timeoutMs, replyTimeoutMs = 5000, silenceTimeoutMs = 1000, sequencerId, signal } = options;
+  if (sequencerId !== undefined && check.bytes("sequencerId", sequencerId).length !== 16) {
+    throw new InvalidArgumentError("sequencerId must be the 16 bytes from client.state()");
+  }
+  const session = new Session(check.label(label), check.token(token), sequencerId && Uint8Array.from(sequencerId));
+  const settings = {
+    timeoutMs,
+    replyTimeoutMs: check.positiveWait("replyTimeoutMs", replyTimeoutMs),
+    silenceTimeoutMs: check.positiveWait("silenceTimeoutMs", silenceTimeoutMs),
+    context: await secureContext(options.tls),
+  };
+  const client = new Client(new Dispatcher(session, route, settings));
+  try {
+    await client.ping({ signal });
+    return client;
+  } catch (error) {
+    await client.close();
+    throw error;
+  }
+}
+
+/** A session with a sequencer. Share it: all callers use one connection, and none waits for another's reply. */
+export class Client {
+  readonly #dispatcher: Dispatcher;
+  readonly #runner: Runner;
+
+  /** @internal */
+  constructor(dispatcher: Dispatcher) {
+    this.#dispatcher = dispatcher;
+    this.#runner = new Runner(dispatcher);
+  }
+
+  /** Begins a transaction. `timeoutMs` and `signal` apply to the begin only. */
+  async begin(options: BeginOptions = check.NO_OPTIONS): Promise<Transaction> {
+    return await this.#begin(termsOf(options), options);
+  }
+
+  /**
+   * Runs `work` in a transaction, commits, and returns the result of `work`. After a conflict or another retryable error it rolls
+   * back and runs `work` again, so side effects may happen several times. Any other error comes back unchanged, after the rollback.
+   */
+  async run<T>(work: (tx: Transaction) => T | PromiseLike<T>, options: RunOptions = check.NO_OPTIONS): Promise<T> {
+    return await this.#runner.run(this.#begin, termsOf(options), work, options);
+  }
+
+  /** A chain of back-to-back transactions with these options. Each takes one round trip instead of two. */
+  chain(options: ChainOptions = check.NO_OPTIONS): Chain {
+    check.options(options as CallOptions);
+    const { label, lifetimeMs, deferred } = options;
+    return new Chain(this.#dispatcher, this.#runner, termsOf({ label, lifetimeMs, deferred }));
+  }
+
+  /** A current snapshot, for reads outside a transaction. */
+  async snapshot(options: CallOptions = check.NO_OPTIONS): Promise<Snapshot> {
+    check.options(options);
+    return this.#dispatcher.submit(new SnapshotCall(this.#dispatcher), options);
+  }
+
+  /** Allocates `count` unique, consecutive timestamps and returns the first. They must not be used as versions. */
+  async timestamps(count: number, options: CallOptions = check.NO_OPTIONS): Promise<bigint> {
+    if (check.integer("count", count, Number.MAX_SAFE_INTEGER) > U32_MAX)
+      throw new BeginRefusedError("count is 2^32 or more: ask for fewer");
+    const { session } = this.#dispatcher;
+    const known = session.known(false);
+    const read = (reader: Reader): bigint => {
+      const refusal = readBeginRefusal(reader);
+      if (refusal !== undefined) throw refusal;
+      return session.readPointers(reader, count, known);
+    };
+    return this.#ask(Op.timestamps, options, (out) => out.varint(count), read);
+  }
+
+  /** The status of the transaction with this pointer. */
+  status(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<Status> {
+    return this.#askStatus(Op.status, pointer, options);
+  }
+
+  /** Makes an unknown outcome final, and returns the status. An open transaction becomes invalid, so it cannot commit. */
+  settle(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<Status> {
+    return this.#askStatus(Op.settle, pointer, options);
+  }
+
+  /** Aborts a transaction and returns its final status. None of its writes may remain in any store. */
+  abort(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<Status> {
+    return this.#askStatus(Op.abort, pointer, options);
+  }
+
+  /** Ends a transaction and keeps its writes invisible. Returns false if it had already ended. */
+  async invalidate(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<boolean> {
+    check.options(options);
+    return invalidate(this.#dispatcher, check.u64("pointer", pointer), options);
+  }
+
+  /** Resolves once the server has answered. */
+  async ping(options: CallOptions = check.NO_OPTIONS): Promise<void> {
+    return this.#ask(Op.ping, options, nothing, nothing);
+  }
+
+  /** The server's identity and counters. */
+  async state(options: CallOptions = check.NO_OPTIONS): Promise<ServerState> {
+    return this.#ask(Op.state, options, nothing, readState);
+  }
+
+  /** Makes the server keep invalid transactions until this store has cleaned them. Returns false if it was registered already. */
+  async registerStore(store: string, options: CallOptions = check.NO_OPTIONS): Promise<boolean> {
+    check.storeName(store);
+    const read = (reader: Reader): boolean => {
+      readStoreResult(reader);
+      return reader.flag();
+    };
+    return this.#ask(Op.registerStore, options, (out) => out.text(store), read);
+  }
+
+  /** The bounds up to which a store may clean, using a snapshot taken after this call. */
+  async cleanBound(options: CallOptions = check.NO_OPTIONS): Promise<CleanBound> {
+    return this.#ask(Op.cleanBound, options, nothing, (reader) => ({ clean: reader.u64(), visibility: reader.u64() }));
+  }
+
+  /** Reports that the store has durably removed all writes of invalid transactions up to `bound`. */
+  async storeCleaned(store: string, bound: bigint, options: CallOptions = check.NO_OPTIONS): Promise<void> {
+    check.storeName(store);
+    check.u64("bound", bound);
+    return this.#ask(Op.storeCleaned, options, (out) => out.text(store).u64(bound), readStoreResult);
+  }
+
+  /** Leases pending batches for these stores that no other applier holds. Stop writing `leaseMs` after this call. */
+  async leaseBatches(stores: readonly string[], options: LeaseOptions = check.NO_OPTIONS): Promise<Batch[]> {
+    check.options(options);
+    const names = check.array("stores", stores).map(check.storeName);
+    if (names.length > LEASE_STORES_MAX)
+      throw new InvalidArgumentError(`stores has ${names.length} names: pass at most ${LEASE_STORES_MAX}`);
+    const count = check.integer("count", options.count ?? 1000, U32_MAX);
+    const leaseMs = check.duration("leaseMs", options.leaseMs ?? 30_000);
+    const write = (out: Writer): void => {
+      out.varint(count).varint(leaseMs);
+      for (const name of names) out.text(name);
+    };
+    return this.#ask(Op.leaseBatches, options, write, readBatches);
+  }
+
+  /** Reports parts of a batch as durably applied. The last part commits the batch. */
+  async batchApplied(pointer: bigint, options: BatchAppliedOptions = check.NO_OPTIONS): Promise<Status> {
+    check.u64("pointer", pointer);
+    check.options(options);
+    let mask = options.parts === undefined ? 2n ** 64n - 1n : 0n;
+    for (const index of check.array("parts", options.parts === undefined ? [] : options.parts)) {
+      mask |= 1n << BigInt(check.integer("the index of a part", index, 63));
+    }
+    const status = await this.#ask(Op.batchApplied, options, (out) => out.u64(pointer).u64(mask), readStatus);
+    if (status.state === "committed") this.#dispatcher.session.acknowledged(status.csn);
+    return status;
+  }
+
+  /** Reports a failure to apply a batch. The server offers it again later, or quarantines it. */
+  async batchFailed(pointer: bigint, options: BatchFailedOptions = check.NO_OPTIONS): Promise<Status> {
+    check.u64("pointer", pointer);
+    check.options(options);
+    const unreadable = check.flag("unreadable", options.unreadable);
+    return this.#ask(Op.batchFailed, options, (out) => out.u64(pointer).u8(unreadable ? 1 : 0), readStatus);
+  }
+
+  /** Rejects the pending calls and closes the connection. The server ends open transactions after its grace period. */
+  close(): Promise<void> {
+    return this.#dispatcher.close();
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+
+  readonly #begin = (terms: Terms, options: CallOptions): Promise<Transaction> => {
+    const dispatcher = this.#dispatcher;
+    return dispatcher.submit(new BeginCall(dispatcher, terms), options).then((begun) => new Transaction(dispatcher, terms, begun));
+  };
+
+  #ask<T>(op: number, options: CallOptions, write: (out: Writer) => void, read: (reader: Reader) => T): Promise<T> {
+    check.options(options);
+    return ask(this.#dispatcher, op, options, write, read);
+  }
+
+  async #askStatus(op: number, pointer: bigint, options: CallOptions): Promise<Status> {
+    check.options(options);
+    return askStatus(this.#dispatcher, op, check.u64("pointer", pointer), options);
+  }
+}
+
+function nothing(): void {}

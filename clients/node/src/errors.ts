@@ -1,0 +1,196 @@
+import type { Key, Outcome, Status } from "./types.js";
+
+/** The base class of this client's errors. */
+export class SeriatimError extends Error {
+  override name = "SeriatimError";
+  /** Whether running the whole transaction again may help. */
+  readonly retryable: boolean = false;
+  /** The result of the commit that this error concerns. */
+  readonly outcome: Outcome = "not-committed";
+}
+
+/** An argument has the wrong type or an impossible value. Nothing was sent. */
+export class InvalidArgumentError extends SeriatimError {
+  override name = "InvalidArgumentError";
+}
+
+/** A transaction or chain was used after its end, or during another of its calls. Nothing was sent. */
+export class InvalidStateError extends SeriatimError {
+  override name = "InvalidStateError";
+
+  constructor(
+    message: string,
+    override readonly outcome: Outcome = "not-committed",
+  ) {
+    super(message);
+  }
+}
+
+/** The call's signal was aborted. `cause` is the signal's reason. Name and `code` are those of Node's own APIs. */
+export class AbortError extends SeriatimError {
+  override name = "AbortError";
+  readonly code = "ABORT_ERR";
+  override readonly outcome: Outcome;
+
+  /** @param pointer The transaction, if its commit may have been sent: pass it to `client.settle`. */
+  constructor(
+    cause: unknown,
+    readonly pointer?: bigint,
+  ) {
+    super(`the call was cancelled${pointer === undefined ? "" : `, and ${settleAdvice(pointer)}`}`, { cause });
+    this.outcome = pointer === undefined ? "not-committed" : "unknown";
+  }
+}
+
+/** A transaction that committed after this one began changed one of its keys. */
+export class ConflictError extends SeriatimError {
+  override name = "ConflictError";
+  override readonly retryable = true;
+  /** The key, as it was passed to the transaction. */
+  readonly key: Key | undefined;
+  readonly changeId: bigint;
+  /** The winner's commit number. */
+  readonly csn: bigint;
+  /** The winner's pointer, if the server still knows it. */
+  readonly winner: bigint | undefined;
+  /** The winner's label, or an empty string. */
+  readonly label: string;
+
+  constructor(conflict: Pick<ConflictError, "key" | "changeId" | "csn" | "winner" | "label">) {
+    const { key, changeId, csn, winner, label } = conflict;
+    const whose = label === "" ? "" : ` of ${JSON.stringify(label)}`;
+    super(`conflict over ${describeKey(key, changeId)} with commit ${csn}${whose}: run the transaction again`);
+    this.key = key;
+    this.changeId = changeId;
+    this.csn = csn;
+    this.winner = winner;
+    this.label = label;
+  }
+}
+
+/** The transaction is too old for conflict detection. */
+export class TooOldError extends SeriatimError {
+  override name = "TooOldError";
+  override readonly retryable = true;
+}
+
+/** An atomic batch that is still being applied writes or has read one of the keys. */
+export class HeldError extends SeriatimError {
+  override name = "HeldError";
+  override readonly retryable = true;
+}
+
+/** The transaction outlived its `lifetimeMs`, and is invalid now. */
+export class ExpiredError extends SeriatimError {
+  override name = "ExpiredError";
+  override readonly retryable = true;
+}
+
+/** The transaction had already ended; see `status`. */
+export class NotInProgressError extends SeriatimError {
+  override name = "NotInProgressError";
+  override readonly retryable: boolean;
+  override readonly outcome: Outcome;
+
+  constructor(readonly status: Status) {
+    const retryable = status.outcome === "not-committed";
+    const state = status.state === "invalid" ? `invalid (${status.cause})` : status.state;
+    super(`the transaction is no longer in progress, but ${state}: ${retryable ? "run it again" : "do not run it again"}`);
+    this.retryable = retryable;
+    this.outcome = status.outcome;
+  }
+}
+
+/** The options of a transaction, or the number of timestamps, are outside the server's limits. */
+export class BeginRefusedError extends SeriatimError {
+  override name = "BeginRefusedError";
+}
+
+/** A commit, record or checkpoint is outside a limit or a rule. The transaction stays open. */
+export class CommitRefusedError extends SeriatimError {
+  override name = "CommitRefusedError";
+}
+
+/** A store is not registered, reported a bound that was never issued, or exceeds the limit of stores. */
+export class StoreRefusedError extends SeriatimError {
+  override name = "StoreRefusedError";
+}
+
+/** No server replied before the deadline, or the client is closed. */
+export class UnavailableError extends SeriatimError {
+  override name = "UnavailableError";
+  override readonly retryable = true;
+}
+
+/** The server stayed at one of its limits until the deadline. */
+export class OverloadedError extends UnavailableError {
+  override name = "OverloadedError";
+}
+
+/** A commit may have been sent, and no server has given its outcome. Call `client.settle(error.pointer)`. */
+export class UnknownOutcomeError extends SeriatimError {
+  override name = "UnknownOutcomeError";
+  override readonly outcome = "unknown";
+
+  constructor(
+    readonly pointer: bigint,
+    options?: { cause?: unknown },
+  ) {
+    super(settleAdvice(pointer), options);
+  }
+}
+
+/** The server's certificate has an untrusted issuer, names another host, or has expired. */
+export class UntrustedError extends SeriatimError {
+  override name = "UntrustedError";
+}
+
+/** The snapshot has expired, so its versions may have been removed. */
+export class SnapshotTooOldError extends SeriatimError {
+  override name = "SnapshotTooOldError";
+  override readonly retryable = true;
+}
+
+/** The server has lost acknowledged state. No guarantee holds: stop. */
+export class WentBackError extends SeriatimError {
+  override name = "WentBackError";
+}
+
+/** The server's reply violates the protocol. */
+export class ProtocolError extends SeriatimError {
+  override name = "ProtocolError";
+}
+
+/** The server refused a request as a whole. */
+export class ServerError extends SeriatimError {
+  override name = "ServerError";
+
+  /** @param code The code in the wire protocol's table of errors. */
+  constructor(
+    readonly code: number,
+    message: string,
+    override readonly retryable: boolean = false,
+  ) {
+    super(message);
+  }
+}
+
+/** The token is missing or unknown, or its role does not permit the request. */
+export class UnauthorizedError extends ServerError {
+  override name = "UnauthorizedError";
+}
+
+/** The address leads to another sequencer than the one that this client knows. */
+export class WrongStoreError extends ServerError {
+  override name = "WrongStoreError";
+}
+
+function settleAdvice(pointer: bigint): string {
+  return `it is not known whether transaction ${pointer} committed: call client.settle(${pointer}n) before you run it again`;
+}
+
+/** @internal */
+export function describeKey(key: Key | undefined, changeId: bigint): string {
+  if (key === undefined) return `change ID ${changeId.toString(16).padStart(16, "0")}`;
+  return typeof key === "string" ? JSON.stringify(key) : `the bytes ${Buffer.from(key).toString("hex")}`;
+}

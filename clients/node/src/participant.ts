@@ -1,0 +1,67 @@
+import * as check from "./arguments.js";
+import type { Transaction } from "./transaction.js";
+
+/** A store that takes part in transactions. Each method may return a promise, which is awaited. */
+export interface Participant {
+  /** Makes buffered writes durable, before each checkpoint and the commit or record. It may still declare keys. */
+  flush?(tx: Transaction): unknown;
+  /** Removes the transaction's writes durably. It is called once, and only if the transaction is known not to commit. */
+  rollback(tx: Transaction): unknown;
+  /** Called after the commit or record. A failure is only a process warning. */
+  committed?(tx: Transaction): unknown;
+}
+
+/** @internal */
+export class Participants {
+  readonly #tx: Transaction;
+  readonly #pointer: bigint;
+  readonly #all = new Set<Participant>();
+
+  constructor(tx: Transaction, pointer: bigint) {
+    this.#tx = tx;
+    this.#pointer = pointer;
+  }
+
+  add(participant: Participant): void {
+    check.callable("participant.rollback", participant?.rollback);
+    if (participant.flush !== undefined) check.callable("participant.flush", participant.flush);
+    if (participant.committed !== undefined) check.callable("participant.committed", participant.committed);
+    this.#all.add(participant);
+  }
+
+  /** Includes those that are enlisted meanwhile. */
+  async flush(): Promise<void> {
+    for (const participant of this.#all) await participant.flush?.(this.#tx);
+  }
+
+  /** Returns whether there was a rollback, and all succeeded. */
+  async rollback(): Promise<boolean> {
+    let undone = this.#all.size > 0;
+    for (const participant of [...this.#all].reverse()) {
+      try {
+        await participant.rollback(this.#tx);
+      } catch (cause) {
+        undone = false;
+        warn(`a rollback of transaction ${this.#pointer} failed, so its writes stay in the store until that is cleaned`, cause);
+      }
+    }
+    return undone;
+  }
+
+  async committed(): Promise<void> {
+    for (const participant of this.#all) {
+      try {
+        await participant.committed?.(this.#tx);
+      } catch (cause) {
+        warn(`transaction ${this.#pointer} is committed, but a participant's committed() failed`, cause);
+      }
+    }
+  }
+}
+
+/** Throwing would mask the error that caused a rollback, or look like a failed commit. */
+function warn(message: string, cause: unknown): void {
+  const warning = new Error(cause instanceof Error ? `${message}: ${cause.message}` : message, { cause });
+  warning.name = "SeriatimWarning";
+  process.emitWarning(warning);
+}

@@ -1,0 +1,55 @@
+// The requests that transactions, chains and the client have in common.
+
+import { SimpleCall } from "./call.js";
+import type { EndOp } from "./cleanup.js";
+import type { Dispatcher } from "./dispatcher.js";
+import { readFailure, readStatus } from "./replies.js";
+import type { Known } from "./session.js";
+import type { CallOptions, Status } from "./types.js";
+import { Op, type Reader, type Writer } from "./wire.js";
+
+export function ask<T>(
+  dispatcher: Dispatcher,
+  op: number,
+  options: CallOptions,
+  write: (out: Writer) => void,
+  read: (reader: Reader) => T,
+): Promise<T> {
+  return dispatcher.submit(new SimpleCall(dispatcher, op, write, read), options);
+}
+
+/** Status, Settle or Abort. */
+export function askStatus(dispatcher: Dispatcher, op: number, pointer: bigint, options: CallOptions): Promise<Status> {
+  return ask(dispatcher, op, options, (out) => out.u64(pointer), readStatus);
+}
+
+export function invalidate(dispatcher: Dispatcher, pointer: bigint, options: CallOptions): Promise<boolean> {
+  return ask(
+    dispatcher,
+    Op.invalidate,
+    options,
+    (out) => out.u64(pointer),
+    (reader) => reader.flag(),
+  );
+}
+
+/** `known` dates from before the first request with this number, because a repeated one returns the same pointer. */
+export function checkpoint(dispatcher: Dispatcher, pointer: bigint, number: number, known: Known, options: CallOptions): Promise<bigint> {
+  const read = (reader: Reader): bigint => {
+    const tag = reader.u8();
+    if (tag !== 0) throw readFailure(reader, tag, pointer, () => undefined);
+    const next = reader.u64();
+    dispatcher.session.received(next, 1, known);
+    return next;
+  };
+  return ask(dispatcher, Op.checkpoint, options, (out) => out.u64(pointer).varint(number), read);
+}
+
+/** Ends a transaction and never rejects, so that it cannot mask another error. Without a reply it leaves a cleanup behind. */
+export async function endQuietly(dispatcher: Dispatcher, op: EndOp, pointer: bigint, options: CallOptions): Promise<void> {
+  try {
+    await (op === Op.abort ? askStatus(dispatcher, op, pointer, options) : invalidate(dispatcher, pointer, options));
+  } catch {
+    dispatcher.cleanUp(op, pointer);
+  }
+}

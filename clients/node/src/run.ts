@@ -1,0 +1,104 @@
+// The retrying loop of `client.run` and `chain.run`, and its choice of a queue for each attempt.
+
+import * as check from "./arguments.js";
+import type { Terms } from "./begin.js";
+import { backoff } from "./call.js";
+import type { Dispatcher, Task } from "./dispatcher.js";
+import { AbortError, ConflictError, SeriatimError, UnavailableError } from "./errors.js";
+import type { Transaction } from "./transaction.js";
+import type { RetryOptions } from "./types.js";
+
+const DEFAULT_RETRIES = 10;
+/** Consecutive commits of one key after which the next transaction is expected to change it too. */
+const COMMITS_MIN = 2;
+const FUNCTIONS_MAX = 1024;
+
+export type Work<T> = (tx: Transaction) => T | PromiseLike<T>;
+export type Begin = (terms: Terms, options: RetryOptions) => Transaction | Promise<Transaction>;
+
+export class Runner {
+  readonly #dispatcher: Dispatcher;
+  /** For each function, the change ID of its last conflict and the commits since, for as long as each of them changes that ID. */
+  readonly #hot = new Map<string, { id: bigint; commits: number }>();
+
+  constructor(dispatcher: Dispatcher) {
+    this.#dispatcher = dispatcher;
+  }
+
+  async run<T>(begin: Begin, terms: Terms, work: Work<T>, options: RetryOptions): Promise<T> {
+    check.callable("work", work);
+    const { retries = DEFAULT_RETRIES } = options;
+    if (retries !== Infinity) check.integer("retries", retries, Number.MAX_SAFE_INTEGER);
+    const hot = this.#hot.size > 0 ? this.#hot.get(identify(work)) : undefined;
+    let queue = hot !== undefined && hot.commits >= COMMITS_MIN ? hot.id : undefined;
+    for (let attempt = 0; ; attempt++) {
+      queue = terms.queue ?? queue;
+      let tx: Transaction | undefined;
+      let returned: { result: T } | undefined;
+      try {
+        tx = await begin(queue === terms.queue ? terms : { ...terms, queue }, options);
+        returned = { result: await work(tx) };
+        await tx.finish(options);
+        if (tx.outcome !== "committed") await tx.close();
+        else if (this.#hot.size > 0) this.#succeeded(work, tx);
+        return returned.result;
+      } catch (error) {
+        await tx?.close();
+        if (returned !== undefined && error instanceof AbortError) {
+          // Closing has asked the server what became of the cancelled commit.
+          if (tx?.outcome === "committed") return returned.result;
+          if (tx?.outcome === "not-committed" && error.outcome === "unknown") throw new AbortError(error.cause);
+        }
+        // After an UnavailableError the client has already retried until the deadline.
+        const retryable = error instanceof SeriatimError && error.retryable && !(error instanceof UnavailableError);
+        const lost = error instanceof ConflictError && this.#dispatcher.session.server?.queues ? error.changeId : undefined;
+        if (lost !== undefined) this.#conflicted(work, lost);
+        if (!retryable || attempt >= retries || (tx !== undefined && tx.outcome !== "not-committed")) throw error;
+        // A queued attempt loses only to transactions outside the queue, and a pause still helps against those.
+        if (queue !== undefined || lost === undefined) await this.#pause(backoff(attempt), options.signal);
+        queue = lost;
+      }
+    }
+  }
+
+  #succeeded(work: Work<unknown>, tx: Transaction): void {
+    const name = identify(work);
+    const hot = this.#hot.get(name);
+    if (hot === undefined) return;
+    if (tx.contendsFor(hot.id)) hot.commits++;
+    else this.#hot.delete(name);
+  }
+
+  #conflicted(work: Work<unknown>, id: bigint): void {
+    const name = identify(work);
+    if (this.#hot.get(name)?.id === id) return;
+    if (this.#hot.size >= FUNCTIONS_MAX) this.#hot.clear(); // Functions that are still hot return with their next conflict.
+    this.#hot.set(name, { id, commits: 0 });
+  }
+
+  #pause(ms: number, signal: AbortSignal | undefined): Promise<void> {
+    return new Promise((resolve, reject) => {
+      const end = (error?: SeriatimError): void => {
+        task.done = true;
+        this.#dispatcher.finished(task);
+        if (error === undefined) resolve();
+        else reject(error);
+      };
+      const task: Task = {
+        deadline: Infinity,
+        resumeAt: Infinity,
+        signal: undefined,
+        done: false,
+        send() {},
+        expire: () => end(),
+        fail: end,
+      };
+      this.#dispatcher.watch(task, ms, signal);
+    });
+  }
+}
+
+/** What all closures of one function share: its source text. A wrong guess only costs a wait in a queue. */
+function identify(work: Work<unknown>): string {
+  return Function.prototype.toString.call(work);
+}

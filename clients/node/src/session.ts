@@ -1,0 +1,94 @@
+// What a client knows over all of its connections, and the invariants that replies must keep.
+
+import { randomBytes } from "node:crypto";
+import { WentBackError, WrongStoreError } from "./errors.js";
+import type { Welcome } from "./replies.js";
+import { readView, type View } from "./view.js";
+import { malformed, type Reader, type Writer } from "./wire.js";
+
+const MAGIC_AND_VERSIONS = Buffer.from("SRTM\x01\x00\x01\x00", "latin1");
+const LOST_STATE = "the server has lost acknowledged data, so stop and have an operator check its data directory";
+
+/** What was known when a request was sent. Its reply is read against this, not against anything newer. */
+export interface Known {
+  readonly base: View | undefined;
+  readonly pointer: bigint;
+  readonly csn: bigint;
+  readonly mismatches: number;
+}
+
+export class Session {
+  /** The reply to the latest hello. */
+  server: Welcome | undefined;
+  readonly #id: bigint;
+  readonly #label: string;
+  readonly #token: string;
+  #sequencerId: Uint8Array | undefined;
+  #base: View | undefined;
+  #pointer = 0n;
+  #csn = 0n;
+  #mismatches = 0;
+
+  constructor(label: string, token: string, sequencerId?: Uint8Array, id = randomBytes(8).readBigUInt64LE()) {
+    this.#id = id;
+    this.#label = label;
+    this.#token = token;
+    this.#sequencerId = sequencerId;
+  }
+
+  writeHello(out: Writer): void {
+    out.bytes(MAGIC_AND_VERSIONS).u64(this.#id);
+    if (this.#sequencerId === undefined) out.u8(0);
+    else out.u8(1).bytes(this.#sequencerId);
+    out.text(this.#label).text(this.#token);
+  }
+
+  /** Pins the sequencer ID: another sequencer lacks this one's decisions. */
+  welcomed(server: Welcome): void {
+    this.#sequencerId ??= server.sequencerId;
+    if (Buffer.compare(this.#sequencerId, server.sequencerId) !== 0) {
+      throw new WrongStoreError(10, "the server is another sequencer than the one that this client knows: check the address");
+    }
+    this.server = server;
+  }
+
+  known(withBase = true): Known {
+    return { base: withBase ? this.#base : undefined, pointer: this.#pointer, csn: this.#csn, mismatches: this.#mismatches };
+  }
+
+  acknowledged(csn: bigint): void {
+    if (csn > this.#csn) this.#csn = csn;
+  }
+
+  /** Reads the first of `count` pointers or timestamps. */
+  readPointers(reader: Reader, count: number, known: Known): bigint {
+    const first = reader.u64();
+    const given = reader.varint();
+    if (given !== count) throw malformed(`${given} pointers instead of ${count}`);
+    this.received(first, count, known);
+    return first;
+  }
+
+  received(first: bigint, count: number, known: Known): void {
+    if (first <= known.pointer) throw new WentBackError(`received the pointer ${first} after ${known.pointer}: ${LOST_STATE}`);
+    const last = count === 1 ? first : first + BigInt(count - 1);
+    if (last > this.#pointer) this.#pointer = last;
+  }
+
+  /** Reads a snapshot. Returns nothing if it must not be used; the request is then repeated without a base. */
+  readView(reader: Reader, known: Known): View | undefined {
+    // Most deltas carry no digest, so one from a base that has since been discarded could not be trusted.
+    if (known.base !== undefined && known.mismatches !== this.#mismatches) return undefined;
+    const newest = this.#base;
+    const view = readView(reader, known.base, newest);
+    if (view === undefined) {
+      this.#base = undefined;
+      this.#mismatches++;
+      return undefined;
+    }
+    if (view.csn < known.csn) throw new WentBackError(`received a snapshot of commit ${view.csn} after commit ${known.csn}: ${LOST_STATE}`);
+    this.acknowledged(view.csn);
+    if (view.number !== 0n && (newest === undefined || newest.boot !== view.boot || newest.number < view.number)) this.#base = view;
+    return view;
+  }
+}

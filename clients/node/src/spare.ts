@@ -1,0 +1,82 @@
+import { performance } from "node:perf_hooks";
+import { type Begun, type Terms, writeBegin } from "./begin.js";
+import type { Connection, Request } from "./connection.js";
+import type { Dispatcher } from "./dispatcher.js";
+import { readBeginRefusal } from "./replies.js";
+import type { Known } from "./session.js";
+import { CHAINED, Op, type Reader } from "./wire.js";
+
+/** The age at which a spare is replaced: its snapshot grows stale, and its lifetime is running. */
+const AGE_MS_MAX = 1000;
+
+/**
+ * A transaction of a chain that is begun together with the commit before it.
+ *
+ * The commit never waits for it and never reports its failure. If it is missing or unusable when it is needed, the chain
+ * begins as usual, so an error always concerns the caller's own transaction.
+ */
+export class Spare implements Request {
+  readonly op = Op.begin;
+  readonly #dispatcher: Dispatcher;
+  readonly #terms: Terms;
+  #known: Known | undefined;
+  #begun: Begun | undefined;
+  #staleAt = 0;
+  #wanted = true;
+  /** The commit that it must see. Undefined until that has succeeded. */
+  #after: bigint | undefined;
+
+  constructor(dispatcher: Dispatcher, terms: Terms) {
+    this.#dispatcher = dispatcher;
+    this.#terms = terms;
+  }
+
+  /** Follows the commit's first request only. */
+  send(connection: Connection, now: number): void {
+    if (this.#known !== undefined || !this.#wanted || !connection.server?.chains) return;
+    this.#known = this.#dispatcher.session.known();
+    this.#staleAt = now + Math.min(AGE_MS_MAX, (this.#terms.lifetimeMs ?? Infinity) / 2);
+    writeBegin(connection.start(this, CHAINED), this.#terms, this.#known.base);
+  }
+
+  committed(csn: bigint | undefined): void {
+    this.#after = csn;
+  }
+
+  /** The transaction, if it has begun recently and sees the commit, which it does not if only a resent commit succeeded. */
+  take(): Begun | undefined {
+    const begun = this.#begun;
+    const usable = begun !== undefined && this.#after !== undefined && begun.view.csn >= this.#after && performance.now() < this.#staleAt;
+    if (usable) this.#begun = undefined;
+    this.discard();
+    return usable ? begun : undefined;
+  }
+
+  /** Returns the pointer that the caller must abort, if it has begun. A reply that comes later is aborted. */
+  release(): bigint | undefined {
+    const pointer = this.#begun?.pointer;
+    this.#begun = undefined;
+    this.#wanted = false;
+    return pointer;
+  }
+
+  discard(): void {
+    const pointer = this.release();
+    if (pointer !== undefined) this.#dispatcher.cleanUp(Op.abort, pointer);
+  }
+
+  replied(reader: Reader): void {
+    if (this.#known === undefined || readBeginRefusal(reader) !== undefined) return;
+    const { session } = this.#dispatcher;
+    const pointer = session.readPointers(reader, 1, this.#known);
+    const view = session.readView(reader, this.#known);
+    if (view !== undefined && this.#wanted) this.#begun = { pointer, view };
+    else this.#dispatcher.cleanUp(Op.abort, pointer);
+  }
+
+  refused(): void {}
+
+  failed(): void {}
+
+  lost(): void {}
+}

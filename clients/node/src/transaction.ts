@@ -1,0 +1,384 @@
+import * as check from "./arguments.js";
+import { type Begun, DEFERRED, LONG, type Terms } from "./begin.js";
+import { Changes, type Kind } from "./changes.js";
+import { CommitCall, encodeParts } from "./commit.js";
+import type { Dispatcher } from "./dispatcher.js";
+import { AbortError, CommitRefusedError, InvalidStateError, NotInProgressError, SeriatimError, UnavailableError } from "./errors.js";
+import { type Participant, Participants } from "./participant.js";
+import { askStatus, checkpoint, endQuietly, invalidate } from "./requests.js";
+import type { Known } from "./session.js";
+import { Snapshot } from "./snapshot.js";
+import type { Spare } from "./spare.js";
+import type { CallOptions, Key, Outcome, Status } from "./types.js";
+import { isVisible, type View } from "./view.js";
+import { Op } from "./wire.js";
+
+/** How long `close` waits for a server after a call was cancelled or ran out of time. */
+const HURRIED_MS = 500;
+
+/**
+ * - open: takes changes and a commit.
+ * - sent: the commit may have been sent. Only the server's word leads to another state.
+ * - committed: also if it is recorded.
+ * - failed: it will never commit, and the server has yet to be told.
+ * - ended: it will never commit, and nothing more is sent.
+ */
+type State = "open" | "sent" | "committed" | "failed" | "ended";
+
+const STATES: Record<State, string> = {
+  open: "another call on the transaction is pending: await it first",
+  sent: "the transaction's commit may have been sent: await it, or call client.settle(tx.pointer)",
+  committed: "the transaction is committed: begin a new one",
+  failed: "the transaction can no longer commit: close it and begin a new one",
+  ended: "the transaction has ended: begin a new one",
+};
+
+/**
+ * A transaction. Commit it explicitly, and always close it: with `await using`, or with `close()` in a `finally` block.
+ * `client.run` does both. Await each of its calls before you make the next.
+ */
+export class Transaction {
+  readonly #dispatcher: Dispatcher;
+  readonly #flags: number;
+  readonly #pointer: bigint;
+  readonly #view: View;
+  readonly #newSpare: (() => Spare | undefined) | undefined;
+  readonly #changes = new Changes();
+  #state: State = "open";
+  #csn: bigint | undefined;
+  #snapshot: Snapshot | undefined;
+  #checkpoints: bigint[] | undefined;
+  /** Set while the server may have a checkpoint that the client lacks. */
+  #checkpointKnown: Known | undefined;
+  #participants: Participants | undefined;
+  #pointerWasRead = false;
+  #busy = false;
+  #whenIdle: (() => void) | undefined;
+  #failure: { readonly error: unknown } | undefined;
+  #rolledBack: Promise<boolean> | undefined;
+  #closed: Promise<void> | undefined;
+
+  /** @internal */
+  constructor(dispatcher: Dispatcher, terms: Terms, begun: Begun, newSpare?: () => Spare | undefined) {
+    this.#dispatcher = dispatcher;
+    this.#flags = terms.flags;
+    this.#pointer = begun.pointer;
+    this.#view = begun.view;
+    this.#newSpare = newSpare;
+  }
+
+  /** The version for this transaction's writes. Once it is read, the client assumes that a store was written to. */
+  get writePointer(): bigint {
+    this.#pointerWasRead = true;
+    return this.#checkpoints?.at(-1) ?? this.#pointer;
+  }
+
+  /** The first write pointer, which identifies the transaction. Reading it counts as reading `writePointer`. */
+  get pointer(): bigint {
+    this.#pointerWasRead = true;
+    return this.#pointer;
+  }
+
+  /** The snapshot taken at the begin. It excludes the transaction's own versions. */
+  get snapshot(): Snapshot {
+    this.#snapshot ??= new Snapshot(this.#view);
+    return this.#snapshot;
+  }
+
+  /** The commit number, once it is committed. */
+  get csn(): bigint | undefined {
+    return this.#csn;
+  }
+
+  /** Whether it is committed or recorded so far. If that is unknown, `client.settle(tx.pointer)` resolves it. */
+  get outcome(): Outcome {
+    return this.#state === "committed" ? "committed" : this.#state === "sent" ? "unknown" : "not-committed";
+  }
+
+  /** Whether a version is visible in the snapshot, or is one of this transaction's own. */
+  isVisible(version: bigint): boolean {
+    return (
+      isVisible(this.#view, check.u64("version", version)) || version === this.#pointer || this.#checkpoints?.includes(version) === true
+    );
+  }
+
+  /** Declares a write. Of two overlapping transactions that write the same key, only one commits. */
+  write(key: Key): void {
+    this.#declare("writes", key);
+  }
+
+  /** Declares a read. The commit fails if another transaction commits a change to the key meanwhile. */
+  read(key: Key): void {
+    this.#declare("reads", key);
+  }
+
+  /** Declares a change within a range or predicate named `key`. It conflicts with `read`, but not with other marks. */
+  mark(key: Key): void {
+    this.#declare("marks", key);
+  }
+
+  /** Declares an add to a counter. It conflicts with writes of the key, and with other adds only if the key is also read or written. */
+  add(key: Key): void {
+    if (this.#flags & LONG) throw new CommitRefusedError("a long transaction has no conflict detection, so it cannot add to a counter");
+    this.#declare("adds", key);
+  }
+
+  /** Makes the commit fail if another transaction adds to the counter meanwhile. Call it beside every `write` or `read` of a counter. */
+  checkAdds(key: Key): void {
+    this.#declare("checkedAdds", key);
+  }
+
+  /** Makes a store take part in the commit and the rollback. Enlisting it again has no effect. */
+  enlist(participant: Participant): void {
+    if (this.#state !== "open") throw this.#misuse();
+    this.#participants ??= new Participants(this, this.#pointer);
+    this.#participants.add(participant);
+  }
+
+  /** Registers an undo function. Without a commit they run in reverse order, and together must undo all writes. */
+  onRollback(undo: () => unknown): void {
+    check.callable("undo", undo);
+    this.enlist({ rollback: () => undo() });
+  }
+
+  /** Flushes the participants and returns a new `writePointer`. The earlier ones stay visible to this transaction. */
+  async checkpoint(options: CallOptions = check.NO_OPTIONS): Promise<bigint> {
+    this.#enter(options, this.#state === "open");
+    try {
+      await this.#flush();
+      await this.#checkpoint(options);
+      return this.writePointer;
+    } catch (error) {
+      throw await this.#failed(error);
+    } finally {
+      this.#leave();
+    }
+  }
+
+  /** Flushes the participants, commits durably, and returns the commit number. After an error, `close` rolls back. */
+  commit(options: CallOptions = check.NO_OPTIONS): Promise<bigint> {
+    return this.#decide(undefined, options) as Promise<bigint>;
+  }
+
+  /**
+   * Commits as an atomic batch, with the writes for each store that are not applied yet. Begin with `deferred: true`.
+   *
+   * Then apply the writes under `writePointer`, and call `client.batchApplied(tx.pointer)`. Stop writing 30 s after this call,
+   * and leave the rest to an applier.
+   */
+  async record(
+    writes: Readonly<Record<string, Uint8Array>> | ReadonlyMap<string, Uint8Array>,
+    options: CallOptions = check.NO_OPTIONS,
+  ): Promise<void> {
+    if (this.#state !== "open") throw this.#misuse();
+    await this.#decide(encodeParts(writes), options);
+  }
+
+  /**
+   * Rolls the participants back and aborts, which declares that no write remains in any store. If a rollback fails, it
+   * invalidates the transaction instead. Returns the final status.
+   */
+  async abort(options: CallOptions = check.NO_OPTIONS): Promise<Status> {
+    this.#enter(options, this.outcome === "not-committed");
+    try {
+      this.#giveUp();
+      const clean = this.#participants === undefined || (await this.#rollBack()) || this.#wroteNothing();
+      const status = await askStatus(this.#dispatcher, clean ? Op.abort : Op.settle, this.#pointer, options);
+      this.#state = "ended";
+      if (status.outcome === "committed") await this.#learn(status);
+      return status;
+    } catch (error) {
+      throw await this.#failed(error);
+    } finally {
+      this.#leave();
+    }
+  }
+
+  /** Ends the transaction and keeps its writes invisible. Returns false if it had already ended. */
+  async invalidate(options: CallOptions = check.NO_OPTIONS): Promise<boolean> {
+    this.#enter(options, this.outcome === "not-committed");
+    try {
+      this.#giveUp();
+      const ended = await invalidate(this.#dispatcher, this.#pointer, options);
+      this.#state = "ended";
+      return ended;
+    } catch (error) {
+      throw await this.#failed(error);
+    } finally {
+      this.#leave();
+    }
+  }
+
+  /**
+   * Leaves the transaction, and never commits it. Unless it is committed or its outcome is unknown, this rolls the participants
+   * back. It then aborts the transaction if no write can remain in a store, and otherwise invalidates it. It never rejects.
+   */
+  close(): Promise<void> {
+    if (this.#state === "committed") return Promise.resolve();
+    this.#closed ??= this.#close();
+    return this.#closed;
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.close();
+  }
+
+  /**
+   * Commits at the end of the function of `run`, unless that has committed or ended the transaction. If the function has caught
+   * an error that prevents the commit, this throws it again: a run that returns must not hide it.
+   * @internal
+   */
+  finish(options: CallOptions): Promise<unknown> | undefined {
+    if (this.#busy) return this.#idle().then(() => this.finish(options));
+    if (this.#state === "open") return this.#decide(undefined, options);
+    if (this.#state !== "committed" && this.#failure !== undefined) throw this.#failure.error;
+    return undefined;
+  }
+
+  /** @internal */
+  contendsFor(id: bigint): boolean {
+    return this.#changes.toChangeSet().contendsFor(id);
+  }
+
+  #declare(kind: Kind, key: Key): void {
+    if (this.#state !== "open") throw this.#misuse();
+    this.#changes.declare(kind, key);
+  }
+
+  #misuse(): InvalidStateError {
+    return new InvalidStateError(
+      STATES[this.#busy ? "open" : this.#state],
+      this.#busy && this.#state === "open" ? "unknown" : this.outcome,
+    );
+  }
+
+  #enter(options: CallOptions, allowed: boolean): void {
+    if (!allowed || this.#busy) throw this.#misuse();
+    check.options(options);
+    this.#busy = true;
+  }
+
+  #leave(): void {
+    this.#busy = false;
+    this.#whenIdle?.();
+    this.#whenIdle = undefined;
+  }
+
+  #idle(): Promise<void> {
+    const earlier = this.#whenIdle;
+    return new Promise((resolve) => {
+      this.#whenIdle = () => {
+        earlier?.();
+        resolve();
+      };
+    });
+  }
+
+  async #decide(parts: Uint8Array | undefined, options: CallOptions): Promise<bigint | undefined> {
+    this.#enter(options, this.#state === "open");
+    let spare: Spare | undefined;
+    try {
+      if (this.#participants !== undefined) await this.#flush();
+      // The commit must state the server's number of checkpoints.
+      if (this.#checkpointKnown !== undefined) await this.#checkpoint(options);
+      if (parts === undefined) spare = this.#newSpare?.();
+      const checkpoints = this.#checkpoints?.length ?? 0;
+      const call = new CommitCall(this.#dispatcher, {
+        pointer: this.#pointer,
+        checkpoints,
+        changes: this.#changes.toChangeSet(),
+        parts,
+        spare,
+      });
+      this.#state = "sent";
+      this.#csn = await this.#dispatcher.submit(call, options);
+      this.#state = "committed";
+      if (this.#participants !== undefined) await this.#participants.committed();
+      return this.#csn;
+    } catch (error) {
+      spare?.discard();
+      throw await this.#failed(error);
+    } finally {
+      this.#leave();
+    }
+  }
+
+  async #flush(): Promise<void> {
+    try {
+      await this.#participants?.flush();
+    } catch (error) {
+      this.#state = "failed";
+      throw error;
+    }
+  }
+
+  async #checkpoint(options: CallOptions): Promise<void> {
+    this.#checkpoints ??= [];
+    this.#checkpointKnown ??= this.#dispatcher.session.known(false);
+    try {
+      this.#checkpoints.push(
+        await checkpoint(this.#dispatcher, this.#pointer, this.#checkpoints.length + 1, this.#checkpointKnown, options),
+      );
+      this.#checkpointKnown = undefined;
+    } catch (error) {
+      if (error instanceof CommitRefusedError) this.#checkpointKnown = undefined;
+      throw error;
+    }
+  }
+
+  /** Moves to the state that a call's error implies, and returns the error. */
+  async #failed(error: unknown): Promise<unknown> {
+    this.#failure = { error };
+    // After a failed flush the error is a store's, and may concern another transaction.
+    if (this.#state === "failed" || this.#state === "ended" || !(error instanceof SeriatimError)) return error;
+    if (error instanceof NotInProgressError && error.outcome === "committed") await this.#learn(error.status);
+    else if (error.outcome === "unknown" && this.#state === "sent") return error;
+    else this.#state = error instanceof CommitRefusedError || isImpatient(error) ? "open" : "failed";
+    return error;
+  }
+
+  async #learn(status: Status): Promise<void> {
+    if (status.outcome === "not-committed") this.#state = "failed";
+    if (status.outcome !== "committed") return;
+    this.#state = "committed";
+    if (status.state === "committed") this.#csn = status.csn;
+    await this.#participants?.committed();
+  }
+
+  #giveUp(): void {
+    if (this.#state === "open") this.#state = "failed";
+  }
+
+  #rollBack(): Promise<boolean> | false {
+    this.#rolledBack ??= this.#participants?.rollback();
+    return this.#rolledBack ?? false;
+  }
+
+  #wroteNothing(): boolean {
+    return (this.#flags & DEFERRED) !== 0 || !this.#pointerWasRead;
+  }
+
+  async #close(): Promise<void> {
+    while (this.#busy) await this.#idle();
+    const dispatcher = this.#dispatcher;
+    const error = this.#failure?.error;
+    const options = isImpatient(error) ? { timeoutMs: Math.min(HURRIED_MS, dispatcher.timeoutMs) } : check.NO_OPTIONS;
+    if (this.#state === "sent" && error instanceof AbortError) {
+      // Without an answer the outcome stays unknown, which the commit's error has reported.
+      const status = await askStatus(dispatcher, Op.settle, this.#pointer, options).catch(() => undefined);
+      if (status !== undefined) await this.#learn(status);
+    }
+    if (this.outcome !== "not-committed") return;
+    const mustTell = this.#state !== "ended";
+    this.#state = "ended";
+    // Decided first, because a rollback reads the pointer too.
+    const wroteNothing = this.#wroteNothing();
+    const undone = await this.#rollBack();
+    if (mustTell) await endQuietly(dispatcher, undone || wroteNothing ? Op.abort : Op.invalidate, this.#pointer, options);
+  }
+}
+
+/** Whether the caller stopped waiting, or its time ran out. */
+function isImpatient(error: unknown): boolean {
+  return error instanceof AbortError || error instanceof UnavailableError;
+}

@@ -1,0 +1,292 @@
+// The protocol's notation and frames.
+
+import { ProtocolError } from "./errors.js";
+
+export const Op = {
+  hello: 1,
+  begin: 2,
+  commit: 3,
+  abort: 4,
+  invalidate: 5,
+  status: 6,
+  settle: 7,
+  snapshot: 8,
+  timestamps: 9,
+  state: 10,
+  ping: 13,
+  checkpoint: 15,
+  registerStore: 20,
+  cleanBound: 22,
+  storeCleaned: 23,
+  record: 28,
+  leaseBatches: 29,
+  batchApplied: 30,
+  batchFailed: 31,
+} as const;
+
+/** Added to the op of a request. */
+export const REPLY = 0x80;
+export const ERROR = 0xff;
+export const CHAINED = 2;
+export const QUEUED = 4;
+
+const MORE = 1;
+const HEADER_BYTES = 16;
+const BODY_BYTES_MAX = 16 << 20;
+const REPLY_BYTES_MAX = 1 << 30;
+const SLAB_BYTES = 64 << 10;
+const TWO_32 = 2 ** 32;
+
+function viewOf(bytes: Uint8Array): DataView {
+  return new DataView(bytes.buffer, bytes.byteOffset, bytes.length);
+}
+
+/** Encodes frames into slabs, so that a write needs no allocation and no copy of its own. */
+export class Writer {
+  #bytes = Buffer.allocUnsafeSlow(SLAB_BYTES);
+  #view = viewOf(this.#bytes);
+  #start = 0;
+  #at = 0;
+  #frame = 0;
+
+  /** The number of bytes since the last `take`. */
+  get size(): number {
+    return this.#at - this.#start;
+  }
+
+  startFrame(op: number, id: number, flags = 0): this {
+    this.#frame = this.size;
+    const at = this.#reserve(HEADER_BYTES);
+    this.#view.setUint32(at + 4, op | (flags << 8), true);
+    this.#view.setUint32(at + 8, id, true);
+    this.#view.setUint32(at + 12, id / TWO_32, true);
+    return this;
+  }
+
+  endFrame(): void {
+    this.#view.setUint32(this.#start + this.#frame, this.size - this.#frame - HEADER_BYTES, true);
+  }
+
+  u8(value: number): this {
+    const at = this.#reserve(1);
+    this.#bytes[at] = value;
+    return this;
+  }
+
+  /** Replaces the byte that was written when `size` was `offset`. */
+  patch(offset: number, value: number): void {
+    this.#bytes[this.#start + offset] = value;
+  }
+
+  u64(value: bigint): this {
+    const at = this.#reserve(8);
+    this.#view.setBigUint64(at, value, true);
+    return this;
+  }
+
+  varint(value: number): this {
+    let rest = value;
+    for (; rest >= 0x80; rest = Math.floor(rest / 0x80)) this.u8(rest | 0x80);
+    return this.u8(rest);
+  }
+
+  bigVarint(value: bigint): this {
+    let rest = value;
+    for (; rest > 0xffffffffffffn; rest >>= 7n) this.u8(Number(rest & 0x7fn) | 0x80);
+    return this.varint(Number(rest));
+  }
+
+  bytes(value: Uint8Array): this {
+    const at = this.#reserve(value.length);
+    this.#bytes.set(value, at);
+    return this;
+  }
+
+  text(value: string): this {
+    const size = Buffer.byteLength(value);
+    const at = this.varint(size).#reserve(size);
+    this.#bytes.write(value, at);
+    return this;
+  }
+
+  /** The bytes since the last `take`. They are never overwritten. */
+  take(): Buffer {
+    const taken = this.#bytes.subarray(this.#start, this.#at);
+    this.#start = this.#at;
+    if (this.#bytes.length > SLAB_BYTES) this.#move(SLAB_BYTES);
+    return taken;
+  }
+
+  #reserve(size: number): number {
+    if (this.#at + size > this.#bytes.length) this.#move(Math.max(SLAB_BYTES, 2 * this.size + size));
+    this.#at += size;
+    return this.#at - size;
+  }
+
+  #move(capacity: number): void {
+    const bytes = Buffer.allocUnsafeSlow(capacity);
+    this.#at = this.#bytes.copy(bytes, 0, this.#start, this.#at);
+    this.#start = 0;
+    this.#bytes = bytes;
+    this.#view = viewOf(bytes);
+  }
+}
+
+/** Decodes a body. It is valid only while its reply is delivered, because the receive buffer is reused. */
+export class Reader {
+  readonly #view: DataView;
+  readonly #end: number;
+  #at: number;
+
+  constructor(view: DataView, start = 0, end = view.byteLength) {
+    this.#view = view;
+    this.#at = start;
+    this.#end = end;
+  }
+
+  get remaining(): number {
+    return this.#end - this.#at;
+  }
+
+  u8(): number {
+    return this.#view.getUint8(this.skip(1));
+  }
+
+  flag(): boolean {
+    const value = this.u8();
+    if (value > 1) throw malformed(`${value} in place of 0 or 1`);
+    return value === 1;
+  }
+
+  u16(): number {
+    return this.#view.getUint16(this.skip(2), true);
+  }
+
+  u32(): number {
+    return this.#view.getUint32(this.skip(4), true);
+  }
+
+  u64(): bigint {
+    return this.#view.getBigUint64(this.skip(8), true);
+  }
+
+  /** A varint as a number if it has at most 7 bytes, which is exact and much faster. */
+  anyVarint(): number | bigint {
+    let small = 0;
+    for (let scale = 1; scale < 2 ** 49; scale *= 0x80) {
+      const byte = this.u8();
+      small += (byte & 0x7f) * scale;
+      if (byte < 0x80) return small;
+    }
+    let large = BigInt(small);
+    for (let shift = 49n; shift < 64n; shift += 7n) {
+      const byte = this.u8();
+      large |= BigInt(byte & 0x7f) << shift;
+      if (byte < 0x80 && large >> 64n === 0n) return large;
+    }
+    throw malformed("a varint of more than 64 bits");
+  }
+
+  /** A count, length or duration. It is rounded above 2^53. */
+  varint(): number {
+    return Number(this.anyVarint());
+  }
+
+  bigVarint(): bigint {
+    return BigInt(this.anyVarint());
+  }
+
+  /** `base` plus a zigzag difference, modulo 2^64. */
+  difference(base: bigint): bigint {
+    const value = this.anyVarint();
+    return value === 0 ? base : BigInt.asUintN(64, base + unzigzag(value));
+  }
+
+  /** A copy of the next bytes. */
+  bytes(size: number): Buffer {
+    const at = this.skip(size);
+    return Buffer.from(new Uint8Array(this.#view.buffer, this.#view.byteOffset + at, size));
+  }
+
+  text(): string {
+    return this.bytes(this.varint()).toString();
+  }
+
+  /** Returns the position before the skipped bytes. */
+  skip(size: number): number {
+    const at = this.#at;
+    if (size > this.#end - at) throw malformed("too few bytes");
+    this.#at = at + size;
+    return at;
+  }
+
+  end(): void {
+    if (this.#at !== this.#end) throw malformed("too many bytes");
+  }
+}
+
+export function unzigzag(value: number | bigint): bigint {
+  if (typeof value === "bigint") return (value >> 1n) ^ -(value & 1n);
+  return BigInt(value % 2 === 0 ? value / 2 : -(value + 1) / 2);
+}
+
+export function malformed(what: string): ProtocolError {
+  return new ProtocolError(`the server's reply has ${what}: check that the address is that of a Seriatim server`);
+}
+
+/** Splits a byte stream into replies, and joins those that continue over several frames. */
+export class Frames {
+  readonly #deliver: (op: number, id: number, body: Reader) => void;
+  /** Received bytes that are not parsed yet are at its start. It grows with the bytes received, never with a claimed length. */
+  #bytes = Buffer.allocUnsafeSlow(SLAB_BYTES);
+  #view = viewOf(this.#bytes);
+  #size = 0;
+  #continued: { op: number; id: number; size: number; parts: Buffer[] } | undefined;
+
+  constructor(deliver: (op: number, id: number, body: Reader) => void) {
+    this.#deliver = deliver;
+  }
+
+  /** Delivers the replies that the first `count` bytes of `chunk` complete. */
+  feed(chunk: Buffer, count: number): void {
+    if (this.#size + count > this.#bytes.length) this.#resize(2 * this.#size + count);
+    this.#size += chunk.copy(this.#bytes, this.#size, 0, count);
+    const view = this.#view;
+    let at = 0;
+    while (this.#size - at >= HEADER_BYTES) {
+      const length = view.getUint32(at, true);
+      const op = view.getUint8(at + 4);
+      const flags = view.getUint32(at + 4, true) >>> 8;
+      if (length > BODY_BYTES_MAX || op < REPLY || flags > MORE) throw malformed("an invalid frame header");
+      const end = at + HEADER_BYTES + length;
+      if (end > this.#size) break;
+      const id = view.getUint32(at + 8, true) + view.getUint32(at + 12, true) * TWO_32;
+      const body = new Reader(view, at + HEADER_BYTES, end);
+      if (flags === 0 && this.#continued === undefined) this.#deliver(op, id, body);
+      else this.#join(op, id, body, flags === MORE);
+      at = end;
+    }
+    if (at > 0 && at < this.#size) this.#bytes.copyWithin(0, at, this.#size);
+    this.#size -= at;
+    if (this.#size === 0 && this.#bytes.length > 4 * SLAB_BYTES) this.#resize(SLAB_BYTES);
+  }
+
+  #join(op: number, id: number, body: Reader, more: boolean): void {
+    this.#continued ??= { op, id, size: 0, parts: [] };
+    const reply = this.#continued;
+    if (reply.op !== op || reply.id !== id) throw malformed("another frame in place of its continuation");
+    reply.size += body.remaining;
+    if (reply.size > REPLY_BYTES_MAX) throw malformed("more than 1 GiB");
+    if (body.remaining > 0) reply.parts.push(body.bytes(body.remaining));
+    if (more) return;
+    this.#continued = undefined;
+    this.#deliver(op, id, new Reader(viewOf(Buffer.concat(reply.parts))));
+  }
+
+  #resize(capacity: number): void {
+    const bytes = Buffer.allocUnsafeSlow(capacity);
+    this.#bytes.copy(bytes, 0, 0, this.#size);
+    this.#bytes = bytes;
+    this.#view = viewOf(bytes);
+  }
+}
