@@ -12,6 +12,7 @@ import type { Status } from "./types.js";
 import { Op, type Reader, Writer } from "./wire.js";
 
 const PARTS_MAX = 64;
+const PARTS_BYTES_USUAL = 1024;
 /** A commit item without its change IDs has at most this size. */
 const ITEM_BYTES_MAX = 32;
 
@@ -24,7 +25,7 @@ export function encodeParts(writes: unknown): Uint8Array {
   if (parts.length === 0 || parts.length > PARTS_MAX) {
     throw new CommitRefusedError(`a batch must write to 1 to ${PARTS_MAX} stores, not ${parts.length}`);
   }
-  const out = new Writer().u8(0).u8(parts.length); // 0: the transaction may have read data.
+  const out = new Writer(PARTS_BYTES_USUAL).u8(0).u8(parts.length); // 0: the transaction may have read data.
   for (const [store, part] of parts) {
     const bytes = check.bytes("the writes for a store", part);
     out.text(check.storeName(store)).varint(bytes.length).bytes(bytes);

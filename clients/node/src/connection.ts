@@ -99,6 +99,11 @@ export class Connection {
     return this.server !== undefined && this.#socket.writableLength + this.out.size < BACKLOG_BYTES_MAX;
   }
 
+  /** Whether it is connecting or writing, which keeps the process alive although the socket is unreferenced. */
+  get stuck(): boolean {
+    return this.server === undefined || this.#socket.writableLength > 0;
+  }
+
   get inFlight(): number {
     return this.#requests.size;
   }

@@ -6,7 +6,7 @@ import type { SecureContext } from "node:tls";
 import { backoff, type Call } from "./call.js";
 import { Cleanups, type EndOp } from "./cleanup.js";
 import { Connection, type ConnectionOwner, type Loss } from "./connection.js";
-import { AbortError, type SeriatimError, UnavailableError } from "./errors.js";
+import { AbortError, InvalidArgumentError, type SeriatimError, UnavailableError } from "./errors.js";
 import type { Route } from "./route.js";
 import type { Session } from "./session.js";
 import type { CallOptions } from "./types.js";
@@ -192,7 +192,7 @@ export class Dispatcher implements ConnectionOwner {
       connection.flush(now);
       if (this.#unsent.length > 0 && connection.writable) this.#scheduleFlush();
     }
-    if (this.#tasks.size > 0) this.#wakeBy(connection.dueAt);
+    if (this.#tasks.size > 0 || connection.stuck) this.#wakeBy(connection.dueAt);
   };
 
   #connect(now: number): Connection | undefined {
@@ -203,7 +203,12 @@ export class Dispatcher implements ConnectionOwner {
     }
     const { context, replyTimeoutMs, silenceTimeoutMs } = this.settings;
     const patience = { replyMs: replyTimeoutMs, silenceMs: this.route.hasOthers ? silenceTimeoutMs : Infinity };
-    this.#connection = new Connection(this, this.route.address, context, patience);
+    try {
+      this.#connection = new Connection(this, this.route.address, context, patience);
+    } catch (cause) {
+      // Thrown from here, it would end the process.
+      this.lost({ error: new InvalidArgumentError("Node refuses the address or the TLS context: check them", { cause }), final: true });
+    }
     return this.#connection;
   }
 
@@ -235,7 +240,7 @@ export class Dispatcher implements ConnectionOwner {
     }
     this.#unsent = this.#unsent.filter((task) => !task.done);
     // Only a waiting caller would reconnect, and a session without a connection loses its transactions.
-    if (this.#tasks.size === 0) return;
+    if (this.#tasks.size === 0 && !this.#connection?.stuck) return;
     this.#connection?.watch(now);
     this.#wakeBy(next);
     this.#flush();

@@ -5,7 +5,7 @@ export class SeriatimError extends Error {
   override name = "SeriatimError";
   /** Whether running the whole transaction again may help. */
   readonly retryable: boolean = false;
-  /** The result of the commit that this error concerns. */
+  /** For an error of `commit`, `record` or `run`: whether the transaction has committed. */
   readonly outcome: Outcome = "not-committed";
 }
 

@@ -43,6 +43,7 @@ export class Runner {
         else if (this.#hot.size > 0) this.#succeeded(work, tx);
         return returned.result;
       } catch (error) {
+        if (options.signal?.aborted) tx?.hurry();
         await tx?.close();
         if (returned !== undefined && error instanceof AbortError) {
           // Closing has asked the server what became of the cancelled commit.

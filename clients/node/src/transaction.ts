@@ -53,6 +53,7 @@ export class Transaction {
   #participants: Participants | undefined;
   #pointerWasRead = false;
   #busy = false;
+  #hurried = false;
   #whenIdle: (() => void) | undefined;
   #failure: { readonly error: unknown } | undefined;
   #rolledBack: Promise<boolean> | undefined;
@@ -145,7 +146,7 @@ export class Transaction {
   async checkpoint(options: CallOptions = check.NO_OPTIONS): Promise<bigint> {
     this.#enter(options, this.#state === "open");
     try {
-      await this.#flush();
+      await this.#flush(options);
       await this.#checkpoint(options);
       return this.writePointer;
     } catch (error) {
@@ -183,7 +184,8 @@ export class Transaction {
     try {
       this.#giveUp();
       const clean = this.#participants === undefined || (await this.#rollBack()) || this.#wroteNothing();
-      const status = await askStatus(this.#dispatcher, clean ? Op.abort : Op.settle, this.#pointer, options);
+      if (!clean) await invalidate(this.#dispatcher, this.#pointer, options);
+      const status = await askStatus(this.#dispatcher, clean ? Op.abort : Op.status, this.#pointer, options);
       this.#state = "ended";
       if (status.outcome === "committed") await this.#learn(status);
       return status;
@@ -235,6 +237,14 @@ export class Transaction {
     return undefined;
   }
 
+  /**
+   * Shortens the wait of `close` for the server.
+   * @internal
+   */
+  hurry(): void {
+    this.#hurried = true;
+  }
+
   /** @internal */
   contendsFor(id: bigint): boolean {
     return this.#changes.toChangeSet().contendsFor(id);
@@ -278,7 +288,7 @@ export class Transaction {
     this.#enter(options, this.#state === "open");
     let spare: Spare | undefined;
     try {
-      if (this.#participants !== undefined) await this.#flush();
+      if (this.#participants !== undefined) await this.#flush(options);
       // The commit must state the server's number of checkpoints.
       if (this.#checkpointKnown !== undefined) await this.#checkpoint(options);
       if (parts === undefined) spare = this.#newSpare?.();
@@ -303,7 +313,8 @@ export class Transaction {
     }
   }
 
-  async #flush(): Promise<void> {
+  async #flush({ signal }: CallOptions): Promise<void> {
+    if (signal?.aborted) throw new AbortError(signal.reason);
     try {
       await this.#participants?.flush();
     } catch (error) {
@@ -362,7 +373,7 @@ export class Transaction {
     while (this.#busy) await this.#idle();
     const dispatcher = this.#dispatcher;
     const error = this.#failure?.error;
-    const options = isImpatient(error) ? { timeoutMs: Math.min(HURRIED_MS, dispatcher.timeoutMs) } : check.NO_OPTIONS;
+    const options = this.#hurried || isImpatient(error) ? { timeoutMs: Math.min(HURRIED_MS, dispatcher.timeoutMs) } : check.NO_OPTIONS;
     if (this.#state === "sent" && error instanceof AbortError) {
       // Without an answer the outcome stays unknown, which the commit's error has reported.
       const status = await askStatus(dispatcher, Op.settle, this.#pointer, options).catch(() => undefined);

@@ -43,11 +43,16 @@ function viewOf(bytes: Uint8Array): DataView {
 
 /** Encodes frames into slabs, so that a write needs no allocation and no copy of its own. */
 export class Writer {
-  #bytes = Buffer.allocUnsafeSlow(SLAB_BYTES);
-  #view = viewOf(this.#bytes);
+  #bytes: Buffer;
+  #view: DataView;
   #start = 0;
   #at = 0;
   #frame = 0;
+
+  constructor(capacity = SLAB_BYTES) {
+    this.#bytes = Buffer.allocUnsafeSlow(capacity);
+    this.#view = viewOf(this.#bytes);
+  }
 
   /** The number of bytes since the last `take`. */
   get size(): number {

@@ -1,0 +1,122 @@
+// Callers that share a connection.
+
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { getEventListeners } from "node:events";
+import { join } from "node:path";
+import { test } from "node:test";
+import { promisify } from "node:util";
+import { ProtocolError, SnapshotTooOldError, UnavailableError, UnknownOutcomeError, WentBackError } from "../src/index.js";
+import { Op, QUEUED } from "../src/wire.js";
+import { changeId } from "../src/xxh3.js";
+import { emptySnapshot, Scripted } from "./scripted.js";
+
+test("begins with equal options share a frame up to the server's limit, and a cancelled one is aborted", async () => {
+  await using server = await Scripted.start();
+  const controller = new AbortController();
+  const options = [{}, { signal: controller.signal }, {}, {}, {}, { label: "other" }];
+  const begins = Promise.allSettled(options.map((each) => server.client.begin(each)));
+  const requests = [await server.next(Op.begin), await server.next(Op.begin), await server.next(Op.begin)];
+  assert.deepEqual(
+    requests.map((request) => request.body[1]),
+    [4, 1, 1],
+  );
+  controller.abort();
+  for (const [index, request] of requests.entries()) request.begun(BigInt(10 * index + 10), request.body[1]);
+  const results = (await begins).map((result) => (result.status === "fulfilled" ? result.value.pointer : result.reason.name));
+  assert.deepEqual(results, [10n, "AbortError", 12n, 13n, 20n, 30n]);
+  assert.equal((await server.next(Op.abort)).body.readBigUInt64LE(), 11n);
+});
+
+test("after a shared begin is refused, each caller asks alone", async () => {
+  await using server = await Scripted.start();
+  const [first, second] = [server.client.begin(), server.client.begin()];
+  (await server.next(Op.begin)).reply((out) => out.u8(4).u8(2));
+  (await server.next(Op.begin)).begun(5n);
+  assert.equal((await first).pointer, 5n);
+  (await server.next(Op.begin)).reply((out) => out.u8(1));
+  await assert.rejects(second, { name: "BeginRefusedError" });
+});
+
+test("pointers may arrive out of order, but must not go back", async () => {
+  await using server = await Scripted.start();
+  const [first, second] = [server.client.timestamps(1), server.client.timestamps(2)];
+  const [early, late] = [await server.next(Op.timestamps), await server.next(Op.timestamps)];
+  late.reply((out) => out.u8(0).u64(8n).varint(2));
+  early.reply((out) => out.u8(0).u64(7n).varint(1));
+  assert.deepEqual([await first, await second], [7n, 8n]);
+  const begin = server.client.begin();
+  (await server.next(Op.begin)).begun(9n);
+  await assert.rejects(begin, WentBackError);
+});
+
+test("a function that keeps conflicting over a key begins in its queue", async () => {
+  await using server = await Scripted.start();
+  const queued: boolean[] = [];
+  let pointer = 1n;
+  for (const [key, attempts] of [["hot", 2] as const, ...["hot", "cold", "cold"].map((key) => [key, 1] as const)]) {
+    const run = server.client.run((tx) => tx.write(key));
+    for (let left = attempts; left > 0; left--) {
+      const begin = await server.next(Op.begin);
+      queued.push(begin.flags === QUEUED);
+      begin.begun(++pointer);
+      const commit = await server.next(Op.commit);
+      commit.reply((out) => (left === 1 ? out.u8(0).varint(2) : out.u8(1).u64(pointer).u64(changeId(key)).varint(1).u64(0n).text("")));
+      if (left > 1) (await server.next(Op.abort)).reply((out) => out.u8(4));
+    }
+    await run;
+  }
+  assert.deepEqual(queued, [false, true, false, true, false]);
+});
+
+test("a reply with the wrong op fails only its call", async () => {
+  await using server = await Scripted.start();
+  const [first, second] = [server.client.status(1n), server.client.status(2n)];
+  (await server.next(Op.status)).reply((out) => out.u8(0), 0x84);
+  await assert.rejects(first, ProtocolError);
+  (await server.next(Op.status)).reply((out) => out.u8(0));
+  assert.equal((await second).state, "open");
+});
+
+test("a read snapshot expires", async () => {
+  await using server = await Scripted.start();
+  const pending = server.client.snapshot();
+  (await server.next(Op.snapshot)).reply(emptySnapshot);
+  const snapshot = await pending;
+  assert.throws(() => snapshot.isVisible(1n), SnapshotTooOldError);
+});
+
+test("many calls put one listener on a signal, and remove it", async () => {
+  await using server = await Scripted.start();
+  const { signal } = new AbortController();
+  const pings = Array.from({ length: 50 }, () => server.client.ping({ signal }));
+  assert.equal(getEventListeners(signal, "abort").length, 1);
+  await Promise.all(pings);
+  assert.equal(getEventListeners(signal, "abort").length, 0);
+});
+
+test("requests to a server that does not read stay unsent, and end at their deadline", async () => {
+  await using server = await Scripted.start();
+  const transactions = [];
+  for (let count = 0; count < 8; count++) transactions.push(await server.begin());
+  const status = server.client.status(1n);
+  const request = await server.next(Op.status);
+  request.socket.pause();
+  request.reply((out) => out.u8(0));
+  await status;
+  const batch = { bern: new Uint8Array(6 << 20) };
+  const errors = await Promise.all(transactions.map((tx) => tx.record(batch, { timeoutMs: 300 }).catch((error) => error)));
+  assert.ok(errors.every((error) => error instanceof UnknownOutcomeError || error instanceof UnavailableError));
+  assert.equal(errors.at(-1).outcome, "not-committed");
+});
+
+test("a pending call keeps the process alive, and an idle client does not", async () => {
+  await using server = await Scripted.start();
+  const program = `require(process.argv[1]).connect(process.argv[2]).then(async (client) => {
+    await client.status(1n, { timeoutMs: 50 }).catch((error) => console.log(error.name));
+    await client.ping({ timeoutMs: Infinity });
+  })`;
+  const flags = ["-e", program, join(__dirname, "../src/index.js"), server.address];
+  const { stdout } = await promisify(execFile)(process.execPath, flags, { timeout: 30_000 });
+  assert.equal(stdout, "UnavailableError\n");
+});

@@ -1,0 +1,48 @@
+// The programs in the guide and the README, with the package as a user installs it.
+
+import assert from "node:assert/strict";
+import { execFile } from "node:child_process";
+import { copyFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { test } from "node:test";
+import { promisify } from "node:util";
+import { connect } from "../src/index.js";
+import { ROOT, readText, startServer, temporaryDirectory } from "./support.js";
+
+const run = promisify(execFile);
+const PACKAGE = join(ROOT, "clients/node");
+
+test("every program compiles, runs and commits", async () => {
+  using directory = temporaryDirectory();
+  await using server = await startServer();
+  await using client = await connect(server.address);
+  const tsc = (...flags: string[]) => run(join(PACKAGE, "node_modules/.bin/tsc"), flags, { cwd: directory.path });
+  await tsc("-p", PACKAGE, "--outDir", "node_modules/seriatim/dist");
+  copyFileSync(join(PACKAGE, "package.json"), join(directory.path, "node_modules/seriatim/package.json"));
+
+  const pages = readText("docs/node.md") + readText("clients/node/README.md");
+  const blocks = [...pages.matchAll(/^```(\w+)\n(.*?)^```$/gms)].filter(([, language]) => language !== "console");
+  assert.ok(blocks.length >= 8);
+  const files = blocks.map(([, language, code = ""], index) => {
+    const file = `block${index}.${code.includes("require(") ? "c" : "m"}${language}`;
+    writeFileSync(join(directory.path, file), code.replaceAll("127.0.0.1:7600", server.address));
+    return file;
+  });
+  const types = ["--types", "node", "--typeRoots", join(PACKAGE, "node_modules/@types")];
+  await tsc("--strict", "--module", "nodenext", "--target", "es2022", ...types, ...files.filter((file) => file.endsWith("ts")));
+
+  for (const file of files) {
+    const before = await client.state();
+    const { stderr } = await run(process.execPath, [file.replace(/ts$/, "js")], { cwd: directory.path, timeout: 30_000 });
+    const after = await client.state();
+    assert.deepEqual([stderr, after.csn > before.csn, after.open], ["", true, 0], file);
+  }
+});
+
+test("the package at the root of the repository matches this one", () => {
+  const [root, own] = [JSON.parse(readText("package.json")), JSON.parse(readText("clients/node/package.json"))];
+  for (const field of ["name", "version", "license", "type", "main", "types", "exports", "files", "engines"]) {
+    assert.deepEqual(root[field], own[field], field);
+  }
+  for (const [name, version] of Object.entries(root.devDependencies)) assert.equal(version, own.devDependencies[name], name);
+});

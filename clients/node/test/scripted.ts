@@ -1,0 +1,109 @@
+// A server that answers hellos and pings, and leaves every other request to the test.
+
+import assert from "node:assert/strict";
+import { EventEmitter, on, once } from "node:events";
+import { type AddressInfo, createServer, type Socket } from "node:net";
+import { type BeginOptions, type Client, type ConnectOptions, connect, type Transaction } from "../src/index.js";
+import { ERROR, Op, REPLY, Writer } from "../src/wire.js";
+
+type Body = (out: Writer) => unknown;
+
+export class Received {
+  constructor(
+    readonly socket: Socket,
+    readonly op: number,
+    readonly flags: number,
+    readonly id: number,
+    readonly body: Buffer,
+  ) {}
+
+  reply(body: Body, op = this.op + REPLY): void {
+    const out = new Writer(256).startFrame(op, this.id);
+    body(out);
+    out.endFrame();
+    this.socket.write(out.take());
+  }
+
+  refuse(code: number): void {
+    this.reply((out) => out.u8(code).u8(0).u8(0).varint(0).varint(0).text("refused"), ERROR);
+  }
+
+  /** Answers a begin, with a full snapshot in which nothing is excluded. */
+  begun(first: bigint, count = 1): void {
+    this.reply((out) => emptySnapshot(out.u8(0).u64(first).varint(count)));
+  }
+}
+
+export function emptySnapshot(out: Writer): void {
+  out.u8(2).u64(7n).varint(0).u8(0).varint(0).varint(200).u8(0);
+}
+
+function welcome(out: Writer): void {
+  const limits = new Uint32Array([16 << 20, 1 << 20, 4, 0, 5000]); // 4 in a begin; snapshots expire at once.
+  out.u8(1).u8(0).bytes(new Uint8Array(16)).u64(7n).u64(0n).bytes(new Uint8Array(limits.buffer)).u64(3n);
+}
+
+export class Scripted {
+  readonly #events = new EventEmitter();
+  readonly #requests = on(this.#events, "request");
+  readonly #sockets: Socket[] = [];
+  readonly #server = createServer({ noDelay: true }, (socket) => this.#serve(socket));
+  #client: Client | undefined;
+  #pointer = 1000n;
+  /** The ops received, other than hello and ping. */
+  readonly ops: number[] = [];
+
+  static async start(options: ConnectOptions = {}): Promise<Scripted> {
+    const scripted = new Scripted();
+    await once(scripted.#server.listen(0, "127.0.0.1"), "listening");
+    scripted.#client = await connect(scripted.address, options);
+    return scripted;
+  }
+
+  get address(): string {
+    return `127.0.0.1:${(this.#server.address() as AddressInfo).port}`;
+  }
+
+  get client(): Client {
+    assert.ok(this.#client);
+    return this.#client;
+  }
+
+  async next(op: number): Promise<Received> {
+    const request: Received = (await this.#requests.next()).value[0];
+    assert.equal(request.op, op);
+    return request;
+  }
+
+  async begin(options?: BeginOptions): Promise<Transaction> {
+    const tx = this.client.begin(options);
+    (await this.next(Op.begin)).begun(++this.#pointer);
+    return tx;
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    for (const socket of this.#sockets) socket.destroy();
+    await this.#client?.close();
+    await once(this.#server.close(), "close");
+  }
+
+  #serve(socket: Socket): void {
+    this.#sockets.push(socket);
+    let data = Buffer.alloc(0);
+    socket.on("error", () => {});
+    socket.on("data", (chunk) => {
+      data = Buffer.concat([data, chunk]);
+      while (data.length >= 16 && data.length >= 16 + data.readUInt32LE()) {
+        const end = 16 + data.readUInt32LE();
+        const request = new Received(socket, data.readUInt8(4), data.readUInt8(5), data.readUInt32LE(8), data.subarray(16, end));
+        data = data.subarray(end);
+        if (request.op === Op.hello) request.reply(welcome);
+        else if (request.op === Op.ping) request.reply(() => {});
+        else {
+          this.ops.push(request.op);
+          this.#events.emit("request", request);
+        }
+      }
+    });
+  }
+}

@@ -1,0 +1,55 @@
+// The checkout's files, and a real server.
+
+import { spawn } from "node:child_process";
+import { once } from "node:events";
+import { existsSync, mkdtempSync, readFileSync, rmSync } from "node:fs";
+import { tmpdir } from "node:os";
+import { join } from "node:path";
+import { setTimeout } from "node:timers/promises";
+import { Reader } from "../src/wire.js";
+
+/** The tests run from target/clients/node/build/test. */
+export const ROOT = join(__dirname, "../../../../..");
+
+export function readText(path: string): string {
+  return readFileSync(join(ROOT, path), "utf8");
+}
+
+export function readerOf(bytes: Uint8Array): Reader {
+  return new Reader(new DataView(bytes.buffer, bytes.byteOffset, bytes.length));
+}
+
+/** A repeatable source of integers below a bound. */
+export function seeded(seed: number): (bound: number) => number {
+  let state = seed;
+  return (bound) => {
+    state = (Math.imul(state, 1664525) + 1013904223) >>> 0;
+    return Math.floor((state / 2 ** 32) * bound);
+  };
+}
+
+export function temporaryDirectory(): Disposable & { path: string } {
+  const path = mkdtempSync(join(tmpdir(), "seriatim-node-"));
+  return { path, [Symbol.dispose]: () => rmSync(path, { recursive: true }) };
+}
+
+export async function startServer(): Promise<AsyncDisposable & { address: string }> {
+  const directory = temporaryDirectory();
+  const ports = join(directory.path, "ports");
+  const flags = ["--dev", "--listen", "127.0.0.1:0", "--admin", "off", "--ports-file", ports, "--conflict-index-mb", "4"];
+  const child = spawn(process.env.SERIATIM_BIN ?? join(ROOT, "target/debug/seriatim"), ["serve", ...flags], { stdio: "ignore" });
+  await once(child, "spawn");
+  const exited = once(child, "exit");
+  while (!existsSync(ports)) {
+    if (child.exitCode !== null || child.signalCode !== null) throw new Error("the server did not start");
+    await setTimeout(5);
+  }
+  return {
+    address: JSON.parse(readFileSync(ports, "utf8")).client,
+    async [Symbol.asyncDispose]() {
+      child.kill("SIGKILL");
+      await exited;
+      directory[Symbol.dispose]();
+    },
+  };
+}
