@@ -71,7 +71,7 @@ function send(message: object): void {
 
 async function callDriver(tx: seriatim.Transaction, fields: object): Promise<void> {
   const call = ++lastCall;
-  send({ call, pointer: tx.pointer, ...fields });
+  send({ call, pointer: tx.id, ...fields });
   const { fail } = await new Promise<Answer>((resolve) => calls.set(call, resolve));
   calls.delete(call);
   if (fail !== undefined) throw new Failed(fail);

@@ -109,7 +109,7 @@ export class Client {
     return this.#ask(Op.timestamps, options, (out) => out.varint(count), read);
   }
 
-  /** The status of the transaction with this pointer. */
+  /** The status of a transaction. Here and below, `pointer` is its `id`. */
   status(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<Status> {
     return this.#askStatus(Op.status, pointer, options);
   }

@@ -98,7 +98,7 @@ export class CommitCall extends Call<bigint | undefined> implements Request {
       reader.end();
       this.#committed(csn);
     } else if (tag === 0) {
-      reader.u64(); // The version, which is the latest write pointer.
+      reader.u64(); // The version, which is the first write pointer.
       reader.varint(); // The lease.
       reader.end();
       this.succeed(undefined);

@@ -7,7 +7,7 @@ export interface Participant {
   flush?(tx: Transaction): unknown;
   /** Removes the transaction's writes durably. It is called once, and only if the transaction is known not to commit. */
   rollback(tx: Transaction): unknown;
-  /** Called after the commit or record. A failure is only a process warning. */
+  /** Called after a commit, but not after a record. A failure is only a process warning. */
   committed?(tx: Transaction): unknown;
 }
 

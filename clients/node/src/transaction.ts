@@ -27,7 +27,7 @@ type State = "open" | "sent" | "committed" | "failed" | "ended";
 
 const STATES: Record<State, string> = {
   open: "another call on the transaction is pending: await it first",
-  sent: "the transaction's commit may have been sent: await it, or call client.settle(tx.pointer)",
+  sent: "the transaction's commit may have been sent: await it, or call client.settle(tx.id)",
   committed: "the transaction is committed: begin a new one",
   failed: "the transaction can no longer commit: close it and begin a new one",
   ended: "the transaction has ended: begin a new one",
@@ -52,6 +52,7 @@ export class Transaction {
   #checkpointKnown: Known | undefined;
   #participants: Participants | undefined;
   #pointerWasRead = false;
+  #recording = false;
   #busy = false;
   #hurried = false;
   #whenIdle: (() => void) | undefined;
@@ -74,8 +75,13 @@ export class Transaction {
     return this.#checkpoints?.at(-1) ?? this.#pointer;
   }
 
-  /** The first write pointer, which identifies the transaction. Reading it counts as reading `writePointer`. */
-  get pointer(): bigint {
+  /** Its first write pointer and those of its checkpoints, oldest first. Reading them counts as reading `writePointer`. */
+  get writePointers(): readonly bigint[] {
+    return [this.id, ...(this.#checkpoints ?? [])];
+  }
+
+  /** The first write pointer, which `client.status` and `client.settle` take. Reading it counts as reading `writePointer`. */
+  get id(): bigint {
     this.#pointerWasRead = true;
     return this.#pointer;
   }
@@ -91,7 +97,7 @@ export class Transaction {
     return this.#csn;
   }
 
-  /** Whether it is committed or recorded so far. If that is unknown, `client.settle(tx.pointer)` resolves it. */
+  /** Whether it is committed or recorded so far. If that is unknown, `client.settle(tx.id)` resolves it. */
   get outcome(): Outcome {
     return this.#state === "committed" ? "committed" : this.#state === "sent" ? "unknown" : "not-committed";
   }
@@ -164,7 +170,7 @@ export class Transaction {
   /**
    * Commits as an atomic batch, with the writes for each store that are not applied yet. Begin with `deferred: true`.
    *
-   * Then apply the writes under `writePointer`, and call `client.batchApplied(tx.pointer)`. Stop writing 30 s after this call,
+   * Then apply the writes under `writePointer`, and call `client.batchApplied(tx.id)`. Stop writing 30 s after this call,
    * and leave the rest to an applier.
    */
   async record(
@@ -172,6 +178,9 @@ export class Transaction {
     options: CallOptions = check.NO_OPTIONS,
   ): Promise<void> {
     if (this.#state !== "open") throw this.#misuse();
+    if (this.#checkpoints !== undefined) {
+      throw new CommitRefusedError("a transaction with checkpoints cannot be recorded, as their writes would hide the batch's: commit it");
+    }
     await this.#decide(encodeParts(writes), options);
   }
 
@@ -301,9 +310,10 @@ export class Transaction {
         spare,
       });
       this.#state = "sent";
+      this.#recording = parts !== undefined;
       this.#csn = await this.#dispatcher.submit(call, options);
       this.#state = "committed";
-      if (this.#participants !== undefined) await this.#participants.committed();
+      if (this.#participants !== undefined && !this.#recording) await this.#participants.committed();
       return this.#csn;
     } catch (error) {
       spare?.discard();
@@ -352,8 +362,9 @@ export class Transaction {
     if (status.outcome === "not-committed") this.#state = "failed";
     if (status.outcome !== "committed") return;
     this.#state = "committed";
-    if (status.state === "committed") this.#csn = status.csn;
-    await this.#participants?.committed();
+    if (status.state !== "committed") return;
+    this.#csn = status.csn;
+    if (!this.#recording) await this.#participants?.committed();
   }
 
   #giveUp(): void {

@@ -23,7 +23,7 @@ test("begins with equal options share a frame up to the server's limit, and a ca
   );
   controller.abort();
   for (const [index, request] of requests.entries()) request.begun(BigInt(10 * index + 10), request.body[1]);
-  const results = (await begins).map((result) => (result.status === "fulfilled" ? result.value.pointer : result.reason.name));
+  const results = (await begins).map((result) => (result.status === "fulfilled" ? result.value.id : result.reason.name));
   assert.deepEqual(results, [10n, "AbortError", 12n, 13n, 20n, 30n]);
   assert.equal((await server.next(Op.abort)).body.readBigUInt64LE(), 11n);
 });
@@ -33,7 +33,7 @@ test("after a shared begin is refused, each caller asks alone", async () => {
   const [first, second] = [server.client.begin(), server.client.begin()];
   (await server.next(Op.begin)).reply((out) => out.u8(4).u8(2));
   (await server.next(Op.begin)).begun(5n);
-  assert.equal((await first).pointer, 5n);
+  assert.equal((await first).id, 5n);
   (await server.next(Op.begin)).reply((out) => out.u8(1));
   await assert.rejects(second, { name: "BeginRefusedError" });
 });
@@ -107,7 +107,7 @@ test("requests to a server that does not read stay unsent, and end at their dead
   const batch = { bern: new Uint8Array(6 << 20) };
   const errors = await Promise.all(transactions.map((tx) => tx.record(batch, { timeoutMs: 300 }).catch((error) => error)));
   assert.ok(errors.every((error) => error instanceof UnknownOutcomeError || error instanceof UnavailableError));
-  assert.equal(errors.at(-1).outcome, "not-committed");
+  assert.equal(errors.at(-1)?.outcome, "not-committed");
 });
 
 test("a pending call keeps the process alive, and an idle client does not", async () => {

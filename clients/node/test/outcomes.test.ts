@@ -45,7 +45,7 @@ test("a cancelled commit that cannot be settled is not rolled back", async () =>
   const commit = tx.commit({ signal: controller.signal });
   await server.next(Op.commit);
   controller.abort();
-  await assert.rejects(commit, { name: "AbortError", outcome: "unknown", pointer: tx.pointer });
+  await assert.rejects(commit, { name: "AbortError", outcome: "unknown", pointer: tx.id });
   await assert.rejects(tx.abort(), { name: "InvalidStateError", outcome: "unknown" });
   const closed = tx.close();
   (await server.next(Op.settle)).refuse(12);
@@ -95,10 +95,10 @@ for (const [status, resent, succeeds] of [
     const record = tx.record(BATCH);
     if (resent) (await server.next(Op.record)).socket.destroy();
     const payload = Uint8Array.from(status === "committed" ? [2, 9, 0] : [7, 0]);
-    (await server.next(Op.record)).reply((out) => out.u8(4).u64(tx.pointer).bytes(payload));
+    (await server.next(Op.record)).reply((out) => out.u8(4).u64(tx.id).bytes(payload));
     await (succeeds ? record : assert.rejects(record, { name: "NotInProgressError", retryable: false }));
     await tx.close();
-    assert.deepEqual([tx.outcome, calls], ["committed", ["flush", "committed"]]);
+    assert.deepEqual([tx.outcome, calls], ["committed", ["flush"]]);
   });
 }
 
