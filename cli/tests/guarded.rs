@@ -119,7 +119,11 @@ fn connect_trusting(served: &Served, name: &str) -> Result<Client, Error> {
 
 #[track_caller]
 fn is_refused_for(connected: Result<Client, Error>, reason: &str) {
-    let error = format!("{:?}", connected.expect_err("no connection"));
+    let error = connected.expect_err("no connection");
+    if reason == "UnknownIssuer" {
+        assert!(error.is_untrusted() && !error.is_retryable(), "{error:?}");
+    }
+    let error = format!("{error:?}");
     assert!(error.contains(reason), "{error}");
 }
 

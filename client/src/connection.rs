@@ -1,12 +1,13 @@
 //! Connections to a sequencer.
 //!
-//! A call goes from [`shared`] through [`call_retry`] to the [`link`], which multiplexes callers on one [`stream`].
-//! [`route`] selects the server, and [`waiters`] returns each reply to its caller.
+//! A call goes from a [`handle`] of the [`shared`] connection through [`call_retry`] to the [`link`], which
+//! multiplexes callers on one [`stream`]. [`route`] selects the server, and [`waiters`] returns each reply to its caller.
 
 pub(crate) mod background;
 pub(crate) mod bulk_connection;
 pub(crate) mod call;
 pub(crate) mod call_retry;
+pub(crate) mod handle;
 pub(crate) mod handshake;
 pub(crate) mod io_threads;
 pub(crate) mod link;

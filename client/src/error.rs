@@ -179,6 +179,9 @@ pub enum Cause {
     /// The request was in flight when this process was forked.
     #[error("the request was made before this process was forked, and its answer goes to the parent")]
     Forked,
+    /// The program called [`Client::close`](crate::Client::close).
+    #[error("the client is closed: connect a new one")]
+    ClientClosed,
 }
 
 impl From<io::Error> for Cause {
@@ -193,8 +196,18 @@ impl Cause {
         match self {
             Cause::Io(_) | Cause::Closed | Cause::Silent => true,
             Cause::Server(error) => error.code.is_retryable(),
-            Cause::Protocol(_) | Cause::OtherStore | Cause::Forgotten | Cause::Forked => false,
+            Cause::Protocol(_) | Cause::OtherStore | Cause::Forgotten | Cause::Forked | Cause::ClientClosed => false,
         }
+    }
+
+    /// True if the client refused the server's certificate.
+    fn is_untrusted(&self) -> bool {
+        #[cfg(feature = "tls")]
+        if let Cause::Io(error) = self {
+            let tls = error.get_ref().and_then(|inner| inner.downcast_ref());
+            return matches!(tls, Some(rustls::Error::InvalidCertificate(_)));
+        }
+        false
     }
 
     /// See [`ServerError::leader`].
@@ -274,7 +287,7 @@ impl Error {
             Error::Begin(error) => matches!(error, BeginError::Overloaded(_)),
             Error::Commit(error) => error.is_retryable(),
             Error::Server(error) => error.code.is_retryable(),
-            Error::Connect { cause, .. } | Error::Lost(cause) => cause.is_transient(),
+            Error::Connect { cause, .. } | Error::Lost(cause) => cause.is_transient() && !cause.is_untrusted(),
             Error::NotCommitted { .. } | Error::TimedOut { .. } | Error::QueueFull { .. } => true,
             Error::SnapshotTooOld { .. } => true,
             Error::ImageGone { .. } => true,
@@ -283,6 +296,11 @@ impl Error {
             Error::OtherWrites { .. } | Error::Forked { .. } | Error::InvalidArgument(_) => false,
             Error::NextBegin { .. } => false,
         }
+    }
+
+    /// True if the client refused the server's certificate: it has an unknown issuer or another name, or has expired.
+    pub fn is_untrusted(&self) -> bool {
+        matches!(self, Error::Connect { cause, .. } if cause.is_untrusted())
     }
 
     /// The minimum pause before retrying on an overloaded server; `None` for other errors. [`Retries`](crate::Retries)

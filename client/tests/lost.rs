@@ -287,7 +287,7 @@ fn other_sequencer_id_is_refused() {
 }
 
 #[test]
-fn protocol_error_is_typed_and_resets_the_session() {
+fn begin_on_a_wrong_delta_is_aborted_and_repeated() {
     let forged = AtomicU32::new(0);
     let fake = Fake::with(move |sequencer, request, id, out| match request {
         Request::Begin(begin) if begin.base.is_some() && forged.fetch_add(1, Ordering::SeqCst) == 0 => {
@@ -303,12 +303,11 @@ fn protocol_error_is_typed_and_resets_the_session() {
         _ => Verdict::Serve,
     });
     let client = connect(&fake);
-    client.begin(SHORT).unwrap().leave_open();
-    match client.begin(SHORT).unwrap_err() {
-        Error::Lost(Cause::Protocol(ProtocolError::Decode(DecodeError::WrongBase { .. }))) => {}
-        error => panic!("{error:?}"),
-    }
-    client.begin(SHORT).unwrap().leave_open();
+    let [first, second] = [(); 2].map(|()| client.begin(SHORT).unwrap().leave_open());
+    assert_eq!(second.0, first.0 + 2);
+    assert!(client.flush(Duration::from_secs(30)));
+    assert_eq!(fake.status_of(WritePointer(first.0 + 1)), Status::Aborted);
+    assert_eq!(hellos(&fake).len(), 1);
     let bases: Vec<_> = fake
         .seen()
         .iter()

@@ -4,6 +4,7 @@ mod callers;
 mod chained;
 mod cluster;
 mod context;
+mod deadlines;
 mod double;
 mod drops;
 mod executor;

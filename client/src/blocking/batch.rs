@@ -29,7 +29,7 @@ use crate::blocking::client::Client;
 use crate::blocking::tx::Tx;
 use crate::connection::call::{Call, Done};
 use crate::connection::call_retry::{self, poll_once};
-use crate::connection::link::Link;
+use crate::connection::handle::Handle;
 use crate::error::{Error, Outcome};
 
 /// The writes of an atomic batch, by store name. Each is a whole value or a deletion, so applying it twice is safe.
@@ -58,14 +58,25 @@ impl Writes {
         self.write(store, key, None)
     }
 
+    /// Appends bytes in an encoding of your own to a store's part, for an applier of your own. Declare their keys with
+    /// [`changes_mut`](Writes::changes_mut), and do not call `put` or `delete` for that store. Applying them twice must be safe.
+    pub fn append_encoded(&mut self, store: &str, bytes: &[u8]) -> &mut Writes {
+        self.part(store).extend_from_slice(bytes);
+        self
+    }
+
     fn write(&mut self, store: &str, key: &[u8], value: Option<&[u8]>) -> &mut Writes {
+        put_write(self.part(store), key, value);
+        self.changes.writes.push(ChangeId::of(key));
+        self
+    }
+
+    fn part(&mut self, store: &str) -> &mut Vec<u8> {
         let at = self.parts.iter().position(|(name, _)| name == store).unwrap_or_else(|| {
             self.parts.push((store.to_owned(), Vec::new()));
             self.parts.len() - 1
         });
-        put_write(&mut self.parts[at].1, key, value);
-        self.changes.writes.push(ChangeId::of(key));
-        self
+        &mut self.parts[at].1
     }
 
     fn digest(&self) -> u64 {
@@ -125,7 +136,7 @@ impl Client {
     /// # Errors
     /// As [`Client::record`].
     pub fn record_as(&self, request: RecordRequest<'_>) -> Result<Recorded, Error> {
-        send_record(self.link(), request, &mut false)
+        send_record(self.connection(), request, &mut false)
     }
 
     /// Reports parts of a batch as durable in their stores; bit 0 is the first part. The last part commits the batch
@@ -217,7 +228,7 @@ impl Tx {
         let checkpoints = self.checkpoints().len() as u32;
         let (changes, parts) = (writes.changes.clone(), writes.parts().collect());
         let request = RecordRequest { tx, blind, checkpoints, changes, parts };
-        match self.record_once(writes.digest(), |was_sent| send_record(self.link(), request, was_sent)) {
+        match self.record_once(writes.digest(), |was_sent| send_record(self.connection(), request, was_sent)) {
             Ok(recorded) => {
                 self.set_ended();
                 let (version, lease_ms) = (recorded.version, recorded.lease_ms);
@@ -235,8 +246,8 @@ impl Tx {
     }
 }
 
-fn send_record(link: &Link, request: RecordRequest<'_>, was_unanswered: &mut bool) -> Result<Recorded, Error> {
-    let tx = request.tx;
+fn send_record(connection: &Handle, request: RecordRequest<'_>, was_unanswered: &mut bool) -> Result<Recorded, Error> {
+    let (tx, link) = (request.tx, connection.link());
     let (parts, request) = (request.parts.len(), BatchRequest::Record(Box::new(request)));
     // Allow for store names, length fields and the item header.
     let bytes = request.recorded_bytes() + 128 * (parts + 1);
@@ -246,7 +257,7 @@ fn send_record(link: &Link, request: RecordRequest<'_>, was_unanswered: &mut boo
         return Err(Error::Commit(CommitError::BatchSize { bytes, parts, max }));
     }
     request.check().map_err(Error::InvalidArgument)?;
-    poll_once(call_retry::record(link, tx, &request, link.deadline(), was_unanswered))
+    poll_once(call_retry::record(link, tx, &request, connection.deadline(), was_unanswered))
 }
 
 fn unexpected(reply: BatchReply) -> Error {
@@ -270,3 +281,16 @@ fn batch_has_no_increment() {}
 /// ```
 #[cfg(doctest)]
 fn batch_takes_no_client_timestamp() {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn encoded_bytes_are_appended_unchanged_and_declare_no_key() {
+        let mut writes = Writes::new();
+        writes.append_encoded("bern", b"a=1").append_encoded("rome", b"b=2").append_encoded("bern", b";c=3");
+        assert_eq!(writes.parts().collect::<Vec<_>>(), [("bern", b"a=1;c=3".as_slice()), ("rome", b"b=2")]);
+        assert!(writes.changes_mut().is_empty());
+    }
+}

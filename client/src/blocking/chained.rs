@@ -37,7 +37,7 @@ impl Tx {
         changes: &ChangeSet,
     ) -> Result<Chained<Tx>, Error> {
         let submission = self.submission(changes)?;
-        let (tx, options, deadline) = (self.id(), self.options(), caller.link().deadline());
+        let (tx, options, deadline) = (self.id(), self.options(), self.connection().deadline());
         let (mut commit, mut next, mut timed_out) = (None, None, None);
         // After a refusal the next transaction is aborted, which would leave a LONG one invalid.
         if options.kind != Kind::Long && caller.link().has_chained_begins() {

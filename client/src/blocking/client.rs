@@ -19,10 +19,11 @@ use crate::config::options::ClientOptions;
 use crate::connection::bulk_connection::BulkConnection;
 use crate::connection::call::{Call, Done, Page};
 use crate::connection::call_retry::error_of;
+use crate::connection::handle::Handle;
 use crate::connection::link::Link;
 use crate::connection::shared::SharedConnection;
 use crate::error::Error;
-use crate::util::clock::{Clock, SystemClock, deadline_after};
+use crate::util::clock::{Clock, Deadline, SystemClock, deadline_after};
 
 /// A blocking client of a sequencer. Clones share one connection. Use one client for all threads, because concurrent
 /// calls share frames.
@@ -33,7 +34,7 @@ use crate::util::clock::{Clock, SystemClock, deadline_after};
 /// In a process made by `fork()` the client connects again by itself, with a session of its own.
 #[derive(Clone, Debug)]
 pub struct Client {
-    connection: Arc<SharedConnection>,
+    connection: Handle,
 }
 
 impl Client {
@@ -46,11 +47,38 @@ impl Client {
         let addresses = addresses.into();
         let connection = SharedConnection::connect(addresses.clone(), options)
             .map_err(|cause| Error::Connect { addresses, cause })?;
-        Ok(Client { connection })
+        Ok(Client { connection: Handle::new(connection) })
     }
 
-    #[cfg(feature = "tokio")]
-    pub(crate) fn connection(&self) -> &Arc<SharedConnection> {
+    /// A client on the same connection whose calls have this time limit instead of [`ClientOptions::request_timeout`]. So
+    /// have those of the transactions that it begins. It is as cheap as a clone, so it can serve a single call.
+    #[must_use]
+    pub fn with_request_timeout(&self, timeout: Duration) -> Client {
+        let client = self.clone();
+        client.connection.set_timeout(timeout);
+        client
+    }
+
+    /// Replaces the connection, and resends its calls, whenever the server sends nothing for this long while a reply is due.
+    /// It also limits each reconnect, and applies to all clones.
+    ///
+    /// By default there is no such limit: a single server has the whole request timeout to reply. Choose more than the
+    /// slowest log sync and the longest [fence](Client::fence).
+    pub fn set_reply_timeout(&self, timeout: Option<Duration>) {
+        self.link().set_reply_timeout(timeout);
+    }
+
+    /// Closes the connection for all clones and transactions, after a [`flush`](Client::flush) of at most the request timeout.
+    /// Dropping the last of them closes it too.
+    ///
+    /// Calls in flight and later ones fail with [`Cause::ClientClosed`](crate::Cause::ClientClosed); a commit in flight
+    /// fails with [`Error::Unknown`]. The server ends open transactions as after any disconnect.
+    pub fn close(&self) {
+        self.flush(self.connection.timeout());
+        self.link().close();
+    }
+
+    pub(crate) fn connection(&self) -> &Handle {
         &self.connection
     }
 
@@ -111,7 +139,8 @@ impl Client {
         id: ChangeId,
     ) -> Result<Tx, Error> {
         let label = label.map(Arc::from);
-        let reply = self.ask(Call::QueuedBegin(options, label.as_ref(), self.link().queue(id, &options), unused))?;
+        let reply =
+            self.ask(Call::QueuedBegin(options, label.as_ref(), self.connection.queue(id, &options), unused))?;
         Tx::from_reply(reply, &self.connection, options, label.as_ref())
     }
 
@@ -154,7 +183,7 @@ impl Client {
         loop {
             match self.connection.cached_timestamp() {
                 Some(number) => return Ok(number),
-                None => self.connection.fetch_timestamps()?,
+                None => self.connection.fetch_timestamps(self.connection.deadline())?,
             }
         }
     }
@@ -238,7 +267,7 @@ impl Client {
     /// # Errors
     /// Connection and server errors.
     pub fn fence(&self, timeout: Duration) -> Result<Fenced, Error> {
-        let deadline = deadline_after(self.link().deadline(), timeout);
+        let deadline = Deadline::after(self.connection.timeout().saturating_add(timeout));
         let timeout_ms = u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX);
         match self.connection.ask_until(Call::Fence(timeout_ms), deadline)? {
             Done::Fenced(fenced) => Ok(fenced),
@@ -378,9 +407,9 @@ impl Client {
     /// [`Error::Server`] if the sequencer ID differs or the client lacks the role.
     pub fn reset(&self, store: SequencerId) -> Result<WritePointer, Error> {
         let link = self.link();
-        let deadline = link.deadline();
+        let deadline = self.connection.deadline();
         loop {
-            match link.call(Call::Reset(store), deadline).map_err(|failure| error_of(link, failure))? {
+            match link.call(Call::Reset(store), deadline).map_err(|failure| error_of(link, failure, deadline))? {
                 Done::Reset { floor } => return Ok(floor),
                 // A member that is not the leader did nothing.
                 Done::Server(error) if error.leader().is_some() => {}
@@ -402,7 +431,7 @@ impl Client {
 
     /// Starts a pipeline: begins and commits that are sent and awaited together.
     pub fn pipeline<'p>(&self) -> Pipeline<'p> {
-        Pipeline::new(Arc::clone(&self.connection))
+        Pipeline::new(self.connection.clone())
     }
 
     /// Opens a [`BulkConnection`] to the same sequencer.

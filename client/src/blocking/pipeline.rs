@@ -1,13 +1,11 @@
 //! Pipelines: many begins and commits in one round trip.
 
-use std::sync::Arc;
-
 use seriatim_core::{BeginOptions, ChangeSet, CommitNumber};
 
 use crate::blocking::tx::Tx;
 use crate::connection::call::{Call, Done};
 use crate::connection::call_retry::{self, Answer, Caller};
-use crate::connection::shared::SharedConnection;
+use crate::connection::handle::Handle;
 use crate::error::Error;
 
 /// Begins and commits that share one round trip.
@@ -34,7 +32,7 @@ use crate::error::Error;
 #[derive(Debug)]
 #[must_use = "a pipeline does nothing until `send` is called"]
 pub struct Pipeline<'p> {
-    connection: Arc<SharedConnection>,
+    connection: Handle,
     begins: Vec<BeginOptions>,
     commits: Vec<(&'p Tx, &'p ChangeSet)>,
 }
@@ -49,7 +47,7 @@ pub struct Pipelined<T> {
 }
 
 impl<'p> Pipeline<'p> {
-    pub(crate) fn new(connection: Arc<SharedConnection>) -> Pipeline<'p> {
+    pub(crate) fn new(connection: Handle) -> Pipeline<'p> {
         Pipeline { connection, begins: Vec::new(), commits: Vec::new() }
     }
 
@@ -65,14 +63,14 @@ impl<'p> Pipeline<'p> {
 
     /// Sends everything, and waits for all answers.
     pub fn send(self) -> Pipelined<Tx> {
-        let connection = Arc::clone(&self.connection);
+        let connection = self.connection.clone();
         call_retry::poll_once(self.send_by(connection.link()))
     }
 
     /// Sends the first attempts together, then retries each unanswered request as a single call.
     pub(crate) async fn send_by(self, caller: &impl Caller) -> Pipelined<Tx> {
         let Pipeline { connection, begins, commits } = self;
-        let deadline = caller.link().deadline();
+        let deadline = connection.deadline();
         let submissions: Vec<_> = commits.iter().map(|(tx, changes)| tx.submission(changes)).collect();
         let begin_calls = begins.iter().map(|options| Call::Begin(*options, None));
         let commit_calls = commits.iter().zip(&submissions).filter_map(|((tx, _), submission)| {
@@ -87,7 +85,7 @@ impl<'p> Pipeline<'p> {
             .zip(answers.by_ref())
             .map(|(options, answer)| match answer {
                 Ok(Done::Begun { pointer, snapshot }) => {
-                    (options, Ok(Tx::new(Arc::clone(&connection), pointer, snapshot, options)))
+                    (options, Ok(Tx::new(connection.clone(), pointer, snapshot, options)))
                 }
                 other => (options, Err(other)),
             })

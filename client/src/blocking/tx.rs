@@ -3,6 +3,7 @@
 use std::fmt;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
 
 use seriatim_core::{
     BeginOptions, ChangeSet, Changes, CommitError, CommitNumber, Kind, Snapshot, Status, Submission, WritePointer,
@@ -11,8 +12,8 @@ use seriatim_wire::Op;
 
 use crate::connection::background::Ending;
 use crate::connection::call::{Call, Done};
+use crate::connection::handle::Handle;
 use crate::connection::link::Link;
-use crate::connection::shared::SharedConnection;
 use crate::error::{Error, Outcome};
 use crate::util::fork::Creator;
 
@@ -25,7 +26,7 @@ use crate::util::fork::Creator;
 /// Dropping neither blocks nor panics: the end is queued and sent by another thread. A forked process can neither
 /// change nor end it: see [`Error::Forked`].
 pub struct Tx {
-    connection: Arc<SharedConnection>,
+    connection: Handle,
     pointer: WritePointer,
     snapshot: Arc<Snapshot>,
     options: BeginOptions,
@@ -50,12 +51,7 @@ const NOTHING: u64 = 0;
 const PLAIN_COMMIT: u64 = 1;
 
 impl Tx {
-    pub(crate) fn new(
-        connection: Arc<SharedConnection>,
-        pointer: WritePointer,
-        snapshot: Arc<Snapshot>,
-        options: BeginOptions,
-    ) -> Tx {
+    pub(crate) fn new(connection: Handle, pointer: WritePointer, snapshot: Arc<Snapshot>, options: BeginOptions) -> Tx {
         Tx {
             connection,
             pointer,
@@ -74,12 +70,12 @@ impl Tx {
 
     pub(crate) fn from_reply(
         reply: Done,
-        connection: &Arc<SharedConnection>,
+        connection: &Handle,
         options: BeginOptions,
         label: Option<&Arc<str>>,
     ) -> Result<Tx, Error> {
         let Done::Begun { pointer, snapshot } = reply else { return Err(reply.unexpected()) };
-        let mut tx = Tx::new(Arc::clone(connection), pointer, snapshot, options);
+        let mut tx = Tx::new(connection.clone(), pointer, snapshot, options);
         tx.label = label.cloned();
         Ok(tx)
     }
@@ -132,6 +128,16 @@ impl Tx {
 
     pub(crate) fn check_process(&self) -> Result<(), Error> {
         if self.creator.is_other_process() { Err(Error::Forked { tx: self.pointer }) } else { Ok(()) }
+    }
+
+    /// Sets the time limit for each later call of this transaction. It starts as that of the client that began it. The
+    /// transaction's own deadline does not change.
+    pub fn set_request_timeout(&self, timeout: Duration) {
+        self.connection.set_timeout(timeout);
+    }
+
+    pub(crate) fn connection(&self) -> &Handle {
+        &self.connection
     }
 
     pub(crate) fn link(&self) -> &Link {

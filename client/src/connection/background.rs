@@ -85,6 +85,9 @@ impl BackgroundQueue {
 
     fn add(&self, change: impl FnOnce(&mut Work)) {
         let mut state = self.lock();
+        if state.closed {
+            return;
+        }
         if state.keep_alive.is_none() {
             // If the owner is gone, the server ends the remaining transactions of its session.
             let Some(owner) = state.owner.as_ref().and_then(Weak::upgrade) else { return };

@@ -105,27 +105,40 @@ pub struct Page {
 /// One caller's part of a reply.
 #[derive(Debug)]
 pub(crate) enum Done {
-    Begun { pointer: WritePointer, snapshot: Arc<Snapshot> },
+    Begun {
+        pointer: WritePointer,
+        snapshot: Arc<Snapshot>,
+    },
     Refused(BeginError),
     Outcome(Result<CommitNumber, CommitError>),
     Status(Status),
     Ended(bool),
     Snapshot(Arc<Snapshot>),
-    Timestamps { first: WritePointer },
+    Timestamps {
+        first: WritePointer,
+    },
     State(Box<State>),
     HotIds(Vec<HotId>),
     Members(Members),
     MembersChanged(Result<(), MembersRefusal>),
     Page(Page),
-    Reset { floor: WritePointer },
+    Reset {
+        floor: WritePointer,
+    },
     Checked(Result<(), CommitError>),
     Checkpoint(Result<WritePointer, CommitError>),
     TruncatedBefore(Truncated),
     Fenced(Fenced),
-    Image { number: u64, total: u64, bytes: Vec<u8> },
+    Image {
+        number: u64,
+        total: u64,
+        bytes: Vec<u8>,
+    },
     Store(StoreReply),
     Batch(BatchReply),
     Pong,
+    /// The reply's snapshot was unusable, and the request has to be repeated.
+    Mismatch,
     Server(ServerError),
 }
 

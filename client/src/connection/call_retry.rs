@@ -6,7 +6,6 @@
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
-use std::time::Instant;
 
 use seriatim_core::{ChangeSet, Changes, CommitError, CommitNumber, Status, Submission, WritePointer};
 use seriatim_wire::{BatchReply, BatchRequest, Op, Recorded};
@@ -14,16 +13,17 @@ use seriatim_wire::{BatchReply, BatchRequest, Op, Recorded};
 use crate::connection::call::{Call, Done, Failure};
 use crate::connection::link::Link;
 use crate::error::{Cause, Error};
+use crate::util::clock::Deadline;
 
 /// A way to wait for replies: blocking or async.
 pub(crate) trait Caller: Sync {
     fn link(&self) -> &Link;
 
     /// One attempt at one call.
-    fn call(&self, call: Call<'_>, deadline: Instant) -> impl Future<Output = Answer> + Send;
+    fn call(&self, call: Call<'_>, deadline: Deadline) -> impl Future<Output = Answer> + Send;
 
     /// One attempt at several calls, sent together. The replies are in the order of the calls.
-    fn call_all(&self, calls: &[Call<'_>], deadline: Instant) -> impl Future<Output = Vec<Answer>> + Send;
+    fn call_all(&self, calls: &[Call<'_>], deadline: Deadline) -> impl Future<Output = Vec<Answer>> + Send;
 }
 
 /// The result of one attempt.
@@ -35,11 +35,11 @@ impl Caller for Link {
         self
     }
 
-    fn call(&self, call: Call<'_>, deadline: Instant) -> impl Future<Output = Answer> + Send {
+    fn call(&self, call: Call<'_>, deadline: Deadline) -> impl Future<Output = Answer> + Send {
         std::future::ready(Link::call(self, call, deadline))
     }
 
-    fn call_all(&self, calls: &[Call<'_>], deadline: Instant) -> impl Future<Output = Vec<Answer>> + Send {
+    fn call_all(&self, calls: &[Call<'_>], deadline: Deadline) -> impl Future<Output = Vec<Answer>> + Send {
         std::future::ready(Link::call_all(self, calls, deadline))
     }
 }
@@ -72,7 +72,7 @@ impl Attempts<'_> {
 pub(crate) async fn ask(
     caller: &impl Caller,
     call: Call<'_>,
-    deadline: Instant,
+    deadline: Deadline,
     mut first: Option<Answer>,
 ) -> Result<Done, Error> {
     let mut attempts = Attempts { link: caller.link(), failed: 0 };
@@ -84,10 +84,11 @@ pub(crate) async fn ask(
         match answer {
             Ok(Done::Server(error)) if error.leader().is_some() => {}
             Ok(Done::Server(error)) if error.is_shutdown() && attempts.again(None) => {}
+            Ok(Done::Mismatch) => {}
             Ok(done) => return Ok(done),
             Err(Failure::Lost { cause, .. } | Failure::Connect(cause))
                 if cause.is_transient() && attempts.again(cause.leader()) => {}
-            Err(failure) => return Err(error_of(caller.link(), failure)),
+            Err(failure) => return Err(error_of(caller.link(), failure, deadline)),
         }
     }
 }
@@ -99,7 +100,7 @@ pub(crate) async fn commit<'c>(
     tx: WritePointer,
     mut submission: Submission<'c>,
     mut changes: Option<&'c ChangeSet>,
-    deadline: Instant,
+    deadline: Deadline,
     mut first: Option<Answer>,
 ) -> Result<CommitNumber, Error> {
     let link = caller.link();
@@ -154,7 +155,7 @@ pub(crate) async fn commit<'c>(
                 }
             }
             (Err(_), Some(cause)) => return Err(Error::Unknown { tx, cause }),
-            (Err(failure), None) => return Err(error_of(link, failure)),
+            (Err(failure), None) => return Err(error_of(link, failure, deadline)),
         }
     }
 }
@@ -165,7 +166,7 @@ async fn outcome_of_repeated(
     tx: WritePointer,
     error: CommitError,
     cause: Cause,
-    deadline: Instant,
+    deadline: Deadline,
 ) -> Result<CommitNumber, Error> {
     match error {
         CommitError::NotInProgress { ended, .. } => match ended {
@@ -197,7 +198,7 @@ pub(crate) async fn record(
     caller: &impl Caller,
     tx: WritePointer,
     request: &BatchRequest<'_>,
-    deadline: Instant,
+    deadline: Deadline,
     was_unanswered: &mut bool,
 ) -> Result<Recorded, Error> {
     let link = caller.link();
@@ -221,7 +222,9 @@ pub(crate) async fn record(
             Err(Failure::Connect(cause)) => (cause.clone(), false, cause.is_transient()),
             Err(Failure::TimedOut { sent: true }) => return Err(Error::Unknown { tx, cause: Cause::Silent }),
             Err(failure) => {
-                return Err(doubt.map_or_else(|| error_of(link, failure), |cause| Error::Unknown { tx, cause }));
+                return Err(
+                    doubt.map_or_else(|| error_of(link, failure, deadline), |cause| Error::Unknown { tx, cause })
+                );
             }
         };
         if sent {
@@ -250,7 +253,7 @@ async fn settle_doubt(
     caller: &impl Caller,
     tx: WritePointer,
     cause: Cause,
-    deadline: Instant,
+    deadline: Deadline,
 ) -> Result<CommitNumber, Error> {
     match ask(caller, Call::Name(Op::Settle, &[tx]), deadline, None).await {
         Ok(Done::Status(Status::Committed(csn))) => Ok(csn),
@@ -266,12 +269,12 @@ fn not_connected(link: &Link, cause: Cause) -> Error {
     Error::Connect { addresses: link.addresses(), cause }
 }
 
-pub(crate) fn error_of(link: &Link, failure: Failure) -> Error {
+pub(crate) fn error_of(link: &Link, failure: Failure, deadline: Deadline) -> Error {
     match failure {
         Failure::Lost { cause, .. } => Error::Lost(cause),
         Failure::Connect(cause) => not_connected(link, cause),
         Failure::TimedOut { sent: false } if let Some(cause) = link.cluster_failure() => not_connected(link, cause),
-        Failure::TimedOut { sent } => Error::TimedOut { after: link.options().request_timeout, sent },
+        Failure::TimedOut { sent } => Error::TimedOut { after: deadline.timeout, sent },
         Failure::QueueFull => Error::QueueFull { max: link.options().calls_max },
         Failure::Refused(error) => Error::Commit(error),
     }

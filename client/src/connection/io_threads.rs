@@ -22,6 +22,7 @@ use std::time::{Duration, Instant};
 use crate::connection::call::{Call, Done, Failure};
 use crate::connection::link::{Link, State};
 use crate::error::Cause;
+use crate::util::clock::Deadline;
 
 /// Read timeout of the reader thread. An idle server may stay silent, and each caller has its own deadline.
 const READ_FOR: Duration = Duration::from_secs(3600);
@@ -42,7 +43,7 @@ impl Link {
 
     fn write_for_tasks(&self) {
         let mut state = self.lock();
-        while !state.io_threads.stopped {
+        while !state.is_closed {
             if state.stream.is_some() && !state.writing && state.session.has_output() {
                 state = self.write(state);
             } else if state.stream.is_none() && !state.io_threads.unconnected.is_empty() {
@@ -58,7 +59,7 @@ impl Link {
 
     fn read_for_tasks(&self) {
         let mut state = self.lock();
-        while !state.io_threads.stopped {
+        while !state.is_closed {
             if state.stream.is_some() && !state.reading {
                 state = self.read(state, READ_FOR);
             } else {
@@ -90,7 +91,7 @@ impl<'l, 'c> PendingCalls<'l, 'c> {
     }
 
     /// After a timeout: returns the replies that have arrived, and failures for the other calls.
-    pub fn give_up(mut self) -> Vec<Result<Done, Failure>> {
+    pub fn give_up(mut self, deadline: Deadline) -> Vec<Result<Done, Failure>> {
         if self.callers.is_empty() {
             return self.calls.iter().map(|_| Err(Failure::TimedOut { sent: false })).collect();
         }
@@ -100,7 +101,7 @@ impl<'l, 'c> PendingCalls<'l, 'c> {
             let answer;
             match caller.map(|me| (me, state.waiters.take_done(me))) {
                 Ok((_, Some(done))) => answer = done,
-                Ok((me, None)) => (state, answer) = self.link.give_up(state, me, self.asked),
+                Ok((me, None)) => (state, answer) = self.link.give_up(state, me, self.asked, deadline),
                 Err(failure) => answer = Err(failure),
             }
             answers.push(answer);
@@ -123,6 +124,9 @@ impl Future for PendingCalls<'_, '_> {
         if this.callers.is_empty() {
             state.time_out_cancelled(this.link.options().request_timeout);
             state = this.link.notify(state);
+            if state.is_closed {
+                return Poll::Ready(this.calls.iter().map(|_| Err(Failure::Connect(Cause::ClientClosed))).collect());
+            }
             if state.stream.is_none() {
                 let State { io_threads, connect_failures, connect_failure, .. } = &mut *state;
                 let (number, refused_before) = *this.unconnected.get_or_insert_with(|| {

@@ -17,13 +17,13 @@
 //! Async callers must not block, so [`super::io_threads`] take the roles for them.
 
 use std::mem::take;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::{Duration, Instant};
 
 use rustc_hash::FxHashMap;
-use seriatim_core::{BeginOptions, ChangeId};
-use seriatim_wire::{ErrorCode, Features, HelloReply, Queue};
+use seriatim_wire::{ErrorCode, Features, HelloReply};
 
 use crate::config::address::{Address, Addresses};
 use crate::config::options::ClientOptions;
@@ -36,6 +36,7 @@ use crate::connection::waiters::Waiters;
 use crate::error::Cause;
 use crate::protocol::session::{Answer, Session};
 use crate::util::backoff::random;
+use crate::util::clock::{Deadline, finite};
 use crate::util::fork::Creator;
 use crate::util::panic::caught;
 
@@ -46,6 +47,8 @@ pub(crate) struct Link {
     /// The addresses and the hello that it started with, for a forked process that cannot take the lock.
     origin: (Addresses, HelloReply),
     creator: Creator,
+    /// The reply timeout, or 0. Outside the lock, for a forked process. Relaxed: it guards no other memory.
+    reply_timeout_ns: AtomicU64,
     background: Arc<BackgroundQueue>,
     state: Mutex<State>,
     /// Notified when a connect succeeds or fails.
@@ -65,6 +68,7 @@ pub(crate) struct State {
     pub writing: bool,
     pub reading: bool,
     connecting: bool,
+    pub is_closed: bool,
     /// The number of failed reconnects, and the last cause. Callers that waited for an attempt share its failure.
     pub connect_failures: u64,
     pub connect_failure: Option<Cause>,
@@ -79,7 +83,7 @@ pub(crate) struct State {
     last_received: Instant,
     /// When the first call was made that was cancelled since the server last sent anything.
     cancelled_at: Option<Instant>,
-    /// With several servers: since when this one has been silent while a reply is due.
+    /// With several servers or a reply timeout: since when the server has been silent while a reply is due.
     silent_since: Instant,
     /// True after the silent server was pinged.
     is_probed: bool,
@@ -94,7 +98,6 @@ pub(crate) struct State {
 #[derive(Debug, Default)]
 pub(crate) struct IoThreads {
     pub started: bool,
-    pub stopped: bool,
     pub writer_sleeps: bool,
     pub reader_sleeps: bool,
     /// Tasks that wait for a connection, by an ID taken from `next`.
@@ -130,7 +133,8 @@ impl Link {
         };
         let options = self.options.with_new_session();
         let session = Session::new(&options.hello(Some(hello.store)));
-        Link::new(Route::new(addresses), options, session, None, hello)
+        let reply_timeout_ns = self.reply_timeout_ns.load(Ordering::Relaxed).into();
+        Link { reply_timeout_ns, ..Link::new(Route::new(addresses), options, session, None, hello) }
     }
 
     fn new(route: Route, options: ClientOptions, session: Session, stream: Option<Stream>, hello: HelloReply) -> Link {
@@ -144,6 +148,7 @@ impl Link {
             writing: false,
             reading: false,
             connecting: false,
+            is_closed: false,
             connect_failures: 0,
             connect_failure: None,
             waiters: Waiters::default(),
@@ -161,8 +166,8 @@ impl Link {
         };
         let background = BackgroundQueue::new(options.calls_max);
         let [connected, writer_wake, reader_wake] = Default::default();
-        let creator = Creator::default();
-        Link { options, origin, creator, background, state: Mutex::new(state), connected, writer_wake, reader_wake }
+        let (creator, reply_timeout_ns, state) = (Creator::default(), 0.into(), Mutex::new(state));
+        Link { options, origin, creator, reply_timeout_ns, background, state, connected, writer_wake, reader_wake }
     }
 
     /// The address of the current server.
@@ -197,26 +202,38 @@ impl Link {
         &self.background
     }
 
-    /// The deadline of a call that starts now.
-    pub fn deadline(&self) -> Instant {
-        Instant::now() + self.options.request_timeout
+    /// The deadline of a background call that starts now.
+    pub fn deadline(&self) -> Deadline {
+        Deadline::after(self.options.request_timeout)
     }
 
-    /// Stops the background and I/O threads. No calls may follow.
+    /// The longest silence of the server while a reply is due.
+    pub fn reply_timeout(&self) -> Option<Duration> {
+        Some(Duration::from_nanos(self.reply_timeout_ns.load(Ordering::Relaxed))).filter(|time| !time.is_zero())
+    }
+
+    pub fn set_reply_timeout(&self, timeout: Option<Duration>) {
+        let timeout = timeout.map_or(Duration::ZERO, |time| finite(time).max(Duration::from_millis(1)));
+        let mut state = self.lock();
+        self.reply_timeout_ns.store(timeout.as_nanos() as u64, Ordering::Relaxed);
+        state.silent_since = Instant::now();
+        // A reader is blocked with the old timeout, until something arrives.
+        if state.reading {
+            state.session.ping(&[]);
+            self.leave(state);
+        }
+    }
+
+    /// Fails the calls in flight and all later ones, and stops the background and I/O threads.
     pub fn close(&self) {
         self.background.close();
-        self.stop_io_threads();
-    }
-
-    /// Stops the I/O threads.
-    fn stop_io_threads(&self) {
         let mut state = self.lock();
-        state.io_threads.stopped = true;
-        // A thread may be reading, and a forked process may hold the socket open.
-        state.stream.iter().for_each(|stream| stream.shutdown());
-        if state.io_threads.started {
-            [&self.connected, &self.writer_wake, &self.reader_wake].iter().for_each(|wake| wake.notify_all());
-        }
+        state.is_closed = true;
+        // This shuts the socket down: a thread may be reading, and a forked process may hold it open.
+        state.lose(Cause::ClientClosed);
+        state.wake_unconnected();
+        [&self.connected, &self.writer_wake, &self.reader_wake].iter().for_each(|wake| wake.notify_all());
+        drop(self.notify(state));
     }
 
     /// Wakes the writer thread. Returns false if there are no I/O threads.
@@ -249,18 +266,12 @@ impl Link {
         self.lock().session.features().contains(Features::QUEUED_BEGIN)
     }
 
-    /// The queue for a begin with these options, which ends well before the call times out.
-    pub fn queue(&self, id: ChangeId, options: &BeginOptions) -> Queue {
-        let wait_ms = u128::from(options.queue_wait_ms()).min(self.options.request_timeout.as_millis() / 2);
-        Queue { id, wait_ms: wait_ms as u32 }
-    }
-
     pub fn in_flight(&self) -> usize {
         self.lock().waiters.len()
     }
 
     /// Makes one call and waits for its answer.
-    pub fn call(&self, call: Call<'_>, deadline: Instant) -> Result<Done, Failure> {
+    pub fn call(&self, call: Call<'_>, deadline: Deadline) -> Result<Done, Failure> {
         let mut state = self.ready(deadline)?;
         let asked = Instant::now();
         let me = self.put(&mut state, call)?;
@@ -270,7 +281,7 @@ impl Link {
     }
 
     /// Makes many calls at once and waits for all answers.
-    pub fn call_all(&self, calls: &[Call<'_>], deadline: Instant) -> Vec<Result<Done, Failure>> {
+    pub fn call_all(&self, calls: &[Call<'_>], deadline: Deadline) -> Vec<Result<Done, Failure>> {
         let mut state = match self.ready(deadline) {
             Ok(state) => state,
             Err(failure) => return calls.iter().map(|_| Err(failure.clone())).collect(),
@@ -296,22 +307,22 @@ impl Link {
         mut state: Guard<'l>,
         me: u64,
         asked: Instant,
-        deadline: Instant,
+        deadline: Deadline,
     ) -> (Guard<'l>, Result<Done, Failure>) {
         loop {
             if let Some(done) = state.waiters.take_done(me) {
                 return (state, done);
             }
             let now = Instant::now();
-            if now >= deadline {
-                return self.give_up(state, me, asked);
+            if now >= deadline.at {
+                return self.give_up(state, me, asked, deadline);
             }
             if !state.writing && state.session.has_output() {
                 state = self.write(state);
             } else if !state.reading {
-                state = self.read(state, deadline - now);
+                state = self.read(state, deadline.at - now);
             } else if let Some(wake) = state.waiters.fall_asleep(me) {
-                state = wake.wait_timeout(state, deadline - now).unwrap_or_else(PoisonError::into_inner).0;
+                state = wake.wait_timeout(state, deadline.at - now).unwrap_or_else(PoisonError::into_inner).0;
                 state.waiters.wake_up(me);
             }
         }
@@ -323,7 +334,7 @@ impl Link {
         if waiters.len().max(session.in_flight()) >= self.options.calls_max {
             return Err(Failure::QueueFull);
         }
-        if state.route.has_others() && !waiters.expect_answers() {
+        if (state.route.has_others() || self.reply_timeout().is_some()) && !waiters.expect_answers() {
             (state.silent_since, state.is_probed) = (Instant::now(), false);
         }
         Ok(waiters.add(call.put(session).map_err(Failure::Refused)?))
@@ -335,10 +346,13 @@ impl Link {
     }
 
     /// Locks the state once there is a connection. Connects, unless another caller is already connecting.
-    pub(crate) fn ready(&self, deadline: Instant) -> Result<Guard<'_>, Failure> {
+    pub(crate) fn ready(&self, deadline: Deadline) -> Result<Guard<'_>, Failure> {
         let mut state = self.lock();
         let connect_failures = state.connect_failures;
         loop {
+            if state.is_closed {
+                return Err(Failure::Connect(Cause::ClientClosed));
+            }
             if state.stream.is_some() {
                 return Ok(state);
             }
@@ -346,15 +360,15 @@ impl Link {
                 return Err(Failure::Connect(cause));
             }
             let now = Instant::now();
-            if now >= deadline || state.io_threads.stopped {
+            if now >= deadline.at {
                 return Err(Failure::TimedOut { sent: false });
             }
             if !state.connecting && now >= state.retry_at {
-                state = self.connect_again(state, deadline - now)?;
+                state = self.connect_again(state, deadline.at - now)?;
                 continue;
             }
             // The end of another caller's attempt notifies all waiters; only a backoff pause needs a timer.
-            let until = if state.connecting { deadline } else { deadline.min(state.retry_at) };
+            let until = if state.connecting { deadline.at } else { deadline.at.min(state.retry_at) };
             state = self.connected.wait_timeout(state, until - now).unwrap_or_else(PoisonError::into_inner).0;
         }
     }
@@ -362,15 +376,15 @@ impl Link {
     fn connect_again<'l>(&'l self, mut state: Guard<'l>, time: Duration) -> Result<Guard<'l>, Failure> {
         state.connecting = true;
         let (store, address) = (state.hello.store, state.route.current().clone());
-        let options = state.route.attempt(&self.options, time);
+        let options = state.route.attempt(&self.options, time.min(self.reply_timeout().unwrap_or(time)));
         drop(state);
         let opened = open(&address, &options, Some(store), false);
         let mut state = self.lock();
         state.connecting = false;
         self.connected.notify_all();
-        let State { io_threads, waiters, .. } = &mut *state;
-        waiters.woken.extend(io_threads.unconnected.drain().map(|(_, task)| task));
+        state.wake_unconnected();
         match opened {
+            _ if state.is_closed => Ok(state),
             Ok((mut session, stream, hello)) => {
                 let snapshot = state.session.current_snapshot().filter(|old| old.id.boot == hello.boot).cloned();
                 session.set_current_snapshot(snapshot);
@@ -421,7 +435,7 @@ impl Link {
     pub(crate) fn read<'l>(&'l self, mut state: Guard<'l>, time: Duration) -> Guard<'l> {
         let Some(stream) = state.stream.clone() else { return state };
         let generation = state.generation;
-        let time = state.read_time_max(time, self.options.silence_max);
+        let time = state.read_time_max(time, self.options.silence_max, self.reply_timeout());
         let mut buffer = std::mem::take(&mut state.read_buffer);
         buffer.resize(READ_BYTES, 0);
         // Tolerate a timeout that is up to an eighth too long, to save a system call.
@@ -440,7 +454,9 @@ impl Link {
                 // Each caller checks its own deadline. The next reader sets a new timeout.
                 Err(error) if is_timeout(&error) => {
                     state.read_timeout = Duration::MAX;
-                    if state.probe_if_silent(self.options.silence_max) {
+                    if self.reply_timeout().is_some_and(|limit| state.silence() >= limit) {
+                        state.lose(Cause::Silent);
+                    } else if state.probe_if_silent(self.options.silence_max) {
                         self.wake_writer(&mut state);
                     }
                 }
@@ -467,15 +483,20 @@ impl Link {
         self.lock()
     }
 
-    /// Times out a call. If the server has sent nothing since the call began, the connection counts as dead.
+    /// Times out a call. If the server has sent nothing since the call began, the connection counts as dead. A call with
+    /// a short timeout of its own proves no such thing, and must not cost the others their connection.
     pub(crate) fn give_up<'l>(
         &'l self,
         mut state: Guard<'l>,
         me: u64,
         asked: Instant,
+        deadline: Deadline,
     ) -> (Guard<'l>, Result<Done, Failure>) {
         let is_unsent = state.waiters.leave(me).is_some_and(|request| state.session.is_unsent(request));
-        if !is_unsent && state.last_received < asked {
+        if deadline.timeout < self.options.request_timeout {
+            state.note_cancelled(asked);
+            state.time_out_cancelled(self.options.request_timeout);
+        } else if !is_unsent && state.last_received < asked {
             state.lose(Cause::Silent);
         }
         // A queued request cannot be withdrawn. The next writer sends it, so it may still be executed.
@@ -505,7 +526,12 @@ impl Link {
 }
 
 impl State {
-    /// A task has dropped a call that it made at this time.
+    /// Queues the tasks that wait for a connection, to be woken.
+    fn wake_unconnected(&mut self) {
+        self.waiters.woken.extend(self.io_threads.unconnected.drain().map(|(_, task)| task));
+    }
+
+    /// A caller has left a call that it made at this time, before the client's request timeout.
     pub(crate) fn note_cancelled(&mut self, asked: Instant) {
         if self.stream.is_some() && self.last_received < asked && self.waiters.expect_answers() {
             self.cancelled_at.get_or_insert(asked);
@@ -525,7 +551,7 @@ impl State {
         session.receive(bytes);
         let mut reply = None;
         let broken = loop {
-            match session.next_answer() {
+            let error = match session.next_answer() {
                 Ok(Some((request, answer))) => {
                     if let Answer::Error(error) = &answer
                         && (error.closes || error.code == ErrorCode::NotLeader)
@@ -533,9 +559,14 @@ impl State {
                         reply = Some(Cause::Server((*error).into()));
                     }
                     waiters.answer(request, answer);
+                    continue;
                 }
                 Ok(None) => break reply,
-                Err(error) => break Some(error.into()),
+                Err(error) => error,
+            };
+            match session.take_mismatch() {
+                Some(mismatch) => waiters.repeat(mismatch),
+                None => break Some(error.into()),
             }
         };
         (self.last_received, self.cancelled_at) = (Instant::now(), None);
@@ -563,13 +594,15 @@ impl State {
         self.ended = Some(cause.clone());
     }
 
-    /// The read timeout for a caller with `time` left. With several servers, it ends when the silence needs a check.
-    fn read_time_max(&self, time: Duration, silence_max: Duration) -> Duration {
-        if !self.route.has_others() {
-            return time;
-        }
-        let silent = if self.waiters.expect_answers() { self.silent_since.elapsed() } else { Duration::ZERO };
-        time.min(silence_max.saturating_sub(silent).max(Duration::from_millis(1)))
+    /// The read timeout for a caller with `time` left. It ends when the silence needs a check.
+    fn read_time_max(&self, time: Duration, silence_max: Duration, reply_timeout: Option<Duration>) -> Duration {
+        let limit = self.route.has_others().then_some(silence_max).into_iter().chain(reply_timeout).min();
+        limit.map_or(time, |limit| time.min(limit.saturating_sub(self.silence()).max(Duration::from_millis(1))))
+    }
+
+    /// For how long the server has been silent while a reply is due.
+    fn silence(&self) -> Duration {
+        if self.waiters.expect_answers() { self.silent_since.elapsed() } else { Duration::ZERO }
     }
 
     /// Handles a read timeout. With several servers, pings a server whose reply is overdue, and disconnects if the ping

@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use once_cell::race::OnceBox;
-use seriatim_core::{ChangeSet, CommitNumber, Submission, WritePointer};
+use seriatim_core::WritePointer;
 use seriatim_wire::Op;
 
 use crate::config::address::Addresses;
@@ -17,6 +17,7 @@ use crate::connection::call_retry::{self, poll_once};
 use crate::connection::link::Link;
 use crate::connection::timestamp_cache::{self, TimestampCache};
 use crate::error::{Cause, Error};
+use crate::util::clock::Deadline;
 
 /// Owns a link, its threads and a timestamp cache. A forked process replaces all of them on first use.
 #[derive(Debug)]
@@ -74,23 +75,8 @@ impl SharedConnection {
     }
 
     /// The blocking form of [`call_retry::ask`].
-    pub fn ask(&self, call: Call<'_>) -> Result<Done, Error> {
-        self.ask_until(call, self.link().deadline())
-    }
-
-    pub fn ask_until(&self, call: Call<'_>, deadline: Instant) -> Result<Done, Error> {
+    pub fn ask_until(&self, call: Call<'_>, deadline: Deadline) -> Result<Done, Error> {
         poll_once(call_retry::ask(self.link(), call, deadline, None))
-    }
-
-    /// The blocking form of [`call_retry::commit`].
-    pub fn commit<'c>(
-        &self,
-        tx: WritePointer,
-        submission: Submission<'c>,
-        changes: Option<&'c ChangeSet>,
-    ) -> Result<CommitNumber, Error> {
-        let link = self.link();
-        poll_once(call_retry::commit(link, tx, submission, changes, link.deadline(), None))
     }
 
     /// Takes a cached timestamp, and starts a prefetch if the cache runs low.
@@ -103,9 +89,9 @@ impl SharedConnection {
     }
 
     /// Fetches a block into the cache.
-    pub fn fetch_timestamps(&self) -> Result<(), Error> {
+    pub fn fetch_timestamps(&self, deadline: Deadline) -> Result<(), Error> {
         let count = self.timestamp_block_len();
-        let block = self.ask(Call::Timestamps(count)).and_then(|done| done.timestamps(count));
+        let block = self.ask_until(Call::Timestamps(count), deadline).and_then(|done| done.timestamps(count));
         self.timestamp_cache().put(block.as_ref().ok().copied(), Instant::now());
         block.map(drop)
     }
@@ -124,12 +110,12 @@ impl Owner for SharedConnection {
         for (op, transactions) in [(Op::Abort, work.aborts), (Op::Invalidate, work.invalidates)] {
             if !transactions.is_empty() {
                 // If this fails, the server ends them after the disconnect grace period or at their deadlines.
-                let _ = self.ask(Call::Name(op, &transactions));
+                let _ = self.ask_until(Call::Name(op, &transactions), self.link().deadline());
             }
         }
         if work.prefetch_timestamps {
             // A caller that finds the cache empty fetches again, and gets the error.
-            let _ = self.fetch_timestamps();
+            let _ = self.fetch_timestamps(self.link().deadline());
         }
     }
 }

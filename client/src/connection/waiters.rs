@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 use crate::connection::call::{Done, Failure, Page};
 use crate::error::Cause;
 use crate::protocol::requests::AnswerPlace;
-use crate::protocol::session::{Answer, Begun};
+use crate::protocol::session::{Answer, Begun, Mismatch};
 
 #[derive(Debug)]
 struct Waiter {
@@ -167,6 +167,15 @@ impl Waiters {
             Answer::Hello(_) | Answer::Pong(_) => self.each(waiting, |_| Done::Pong),
             Answer::Error(error) => self.each(waiting, |_| Done::Server(error.into())),
         }
+    }
+
+    /// Makes the waiters of an unusable reply ask again.
+    pub fn repeat(&mut self, Mismatch { request, begun }: Mismatch) {
+        if let Some(block) = begun {
+            self.orphans.extend((0..block.count).map(|index| WritePointer(block.first.0.saturating_add(index))));
+        }
+        let waiting = self.by_request.remove(&request).unwrap_or_default();
+        self.each(waiting, |_| Done::Mismatch);
     }
 
     fn each(&mut self, waiting: SmallVec<[(u32, u64); 4]>, done: impl Fn(u32) -> Done) {

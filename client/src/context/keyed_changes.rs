@@ -156,6 +156,12 @@ impl KeyedChanges {
         Ok(once)
     }
 
+    /// The reported key behind the change ID of a conflict, for programs that commit
+    /// [`to_change_set`](KeyedChanges::to_change_set) themselves.
+    pub fn key_of(&self, id: ChangeId) -> Option<&[u8]> {
+        self.find(id).map(|found| found.key)
+    }
+
     /// Sets the index of the participant whose keys follow.
     pub(crate) fn set_participant(&mut self, participant: usize) {
         self.participant = participant;
@@ -226,6 +232,8 @@ mod tests {
         assert_eq!(found(b"r"), Some((b"r".to_vec(), 1, Access::Read)));
         assert_eq!(found(b"m"), None, "a mark is never what a conflict is about");
         assert_eq!(changes.find(ChangeId(7)), None);
+        changes.check_adds(b"counter");
+        assert_eq!(changes.key_of(ChangeId::of(b"counter").adds()), Some(b"counter".as_slice()));
     }
 
     #[test]

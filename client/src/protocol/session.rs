@@ -171,6 +171,15 @@ pub struct Session {
     current: Option<Arc<Snapshot>>,
     limits: HelloLimits,
     features: Features,
+    mismatch: Option<Mismatch>,
+}
+
+/// A reply whose snapshot delta did not match its base or digest. The session can go on, with a full snapshot.
+#[derive(Debug)]
+pub(crate) struct Mismatch {
+    pub request: u64,
+    /// The transactions that began on it, which have to be aborted.
+    pub begun: Option<Block>,
 }
 
 impl Session {
@@ -186,6 +195,7 @@ impl Session {
             current: None,
             limits: HelloLimits { block: BLOCK_MAX_DEFAULT, ..HelloLimits::default() },
             features: Features::default(),
+            mismatch: None,
         }
     }
 
@@ -461,7 +471,7 @@ impl Session {
             return Ok(None);
         }
         // The answer borrows `incoming` and `parts` while the other fields change.
-        let Session { requests, incoming, parts, parts_of, current, limits, features } = self;
+        let Session { requests, incoming, parts, parts_of, current, limits, features, mismatch } = self;
         let Some(frame) = incoming.next_frame()? else { return Ok(None) };
         let body = match parts_of.take() {
             None => frame.body,
@@ -487,6 +497,14 @@ impl Session {
             return Err(ProtocolError::WrongReply { id, asked: request.op, op });
         }
         let count = |got: usize| check_count(id, request.items, got as u64);
+        let mut note_mismatch = |error: &ProtocolError, begun| {
+            use DecodeError::{DigestMismatch, WrongBase};
+            if request.base.is_some()
+                && matches!(error, ProtocolError::Decode(DigestMismatch { .. } | WrongBase { .. }))
+            {
+                *mismatch = Some(Mismatch { request: id, begun });
+            }
+        };
         let answer = match reply {
             Reply::Hello(hello) => {
                 (*limits, *features) = (hello.limits, Features::of_hello_reply(body));
@@ -497,7 +515,8 @@ impl Session {
             }
             Reply::Begin(Ok((block, bytes))) => {
                 check_count(id, request.items, block.count)?;
-                let snapshot = decode_newest(current, bytes, &request, &mut requests.greatest_commit)?;
+                let snapshot = decode_newest(current, bytes, &request, &mut requests.greatest_commit)
+                    .inspect_err(|error| note_mismatch(error, Some(block)))?;
                 if block.first <= snapshot.read_pointer {
                     let read_pointer = snapshot.read_pointer;
                     return Err(ProtocolError::PointerBelowSnapshot { pointer: block.first, read_pointer });
@@ -516,9 +535,10 @@ impl Session {
             Reply::Invalidate(ended) => count(ended.len()).map(|()| Answer::Invalidated(ended))?,
             Reply::Status(statuses) => count(statuses.len()).map(|()| Answer::Status(statuses))?,
             Reply::Settle(statuses) => count(statuses.len()).map(|()| Answer::Settled(statuses))?,
-            Reply::Snapshot(bytes) => {
-                Answer::Snapshot(decode_newest(current, bytes, &request, &mut requests.greatest_commit)?)
-            }
+            Reply::Snapshot(bytes) => Answer::Snapshot(
+                decode_newest(current, bytes, &request, &mut requests.greatest_commit)
+                    .inspect_err(|error| note_mismatch(error, None))?,
+            ),
             Reply::Timestamps(Ok(block)) => {
                 check_count(id, request.items, block.count)?;
                 check_above(block, request.above, &mut requests.greatest)?;
@@ -543,6 +563,11 @@ impl Session {
             Reply::Error(error) => Answer::Error(error),
         };
         Ok(Some((id, answer)))
+    }
+
+    /// After an error of [`Session::next_answer`]: the reply that caused it, if its request can be repeated on this session.
+    pub(crate) fn take_mismatch(&mut self) -> Option<Mismatch> {
+        self.mismatch.take()
     }
 
     /// Collects the leading frames of a multi-frame reply. Returns false until the last frame has arrived.

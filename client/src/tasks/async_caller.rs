@@ -1,17 +1,17 @@
 //! Async calls on a link, with tokio timers for their deadlines.
 
-use std::time::Instant;
-
 use seriatim_core::{CommitNumber, Submission, WritePointer};
 
 use crate::connection::call::{Call, Done};
 use crate::connection::call_retry::{self, Answer, Caller};
+use crate::connection::handle::Handle;
 use crate::connection::io_threads::PendingCalls;
 use crate::connection::link::Link;
 use crate::error::Error;
+use crate::util::clock::Deadline;
 
 /// An async caller: it awaits the reply while the I/O threads use the socket.
-pub(crate) struct AsyncCaller<'l>(pub &'l Link);
+pub(crate) struct AsyncCaller<'l>(pub &'l Handle);
 
 impl AsyncCaller<'_> {
     pub async fn ask(self, call: Call<'_>) -> Result<Done, Error> {
@@ -25,18 +25,18 @@ impl AsyncCaller<'_> {
 
 impl Caller for AsyncCaller<'_> {
     fn link(&self) -> &Link {
-        self.0
+        self.0.link()
     }
 
-    async fn call(&self, call: Call<'_>, deadline: Instant) -> Answer {
+    async fn call(&self, call: Call<'_>, deadline: Deadline) -> Answer {
         self.call_all(&[call], deadline).await.pop().expect("one call has one answer")
     }
 
-    async fn call_all(&self, calls: &[Call<'_>], deadline: Instant) -> Vec<Answer> {
-        let mut pending = PendingCalls::new(self.0, calls);
-        match tokio::time::timeout_at(deadline.into(), &mut pending).await {
+    async fn call_all(&self, calls: &[Call<'_>], deadline: Deadline) -> Vec<Answer> {
+        let mut pending = PendingCalls::new(self.link(), calls);
+        match tokio::time::timeout_at(deadline.at.into(), &mut pending).await {
             Ok(answers) => answers,
-            Err(_) => pending.give_up(),
+            Err(_) => pending.give_up(deadline),
         }
     }
 }

@@ -85,6 +85,21 @@ impl AsyncClient {
         &self.client
     }
 
+    /// As [`Client::with_request_timeout`].
+    #[must_use]
+    pub fn with_request_timeout(&self, timeout: Duration) -> AsyncClient {
+        AsyncClient { client: self.client.with_request_timeout(timeout), hot_keys: Arc::clone(&self.hot_keys) }
+    }
+
+    /// As [`Client::close`].
+    pub async fn close(&self) {
+        let client = self.client.clone();
+        if tokio::task::spawn_blocking(move || client.close()).await.is_err() {
+            // The runtime is shutting down.
+            self.client.link().close();
+        }
+    }
+
     /// As [`Client::hello`].
     pub fn hello(&self) -> HelloReply {
         self.client.hello()
@@ -120,7 +135,7 @@ impl AsyncClient {
         label: Option<&str>,
         id: ChangeId,
     ) -> Result<AsyncTx, Error> {
-        let (label, queue) = (label.map(Arc::from), self.client.link().queue(id, &options));
+        let (label, queue) = (label.map(Arc::from), self.client.connection().queue(id, &options));
         let reply = self.ask(Call::QueuedBegin(options, label.as_ref(), queue, None)).await?;
         Tx::from_reply(reply, self.client.connection(), options, label.as_ref()).map(AsyncTx::new)
     }
@@ -299,7 +314,7 @@ impl AsyncClient {
     }
 
     fn caller(&self) -> AsyncCaller<'_> {
-        AsyncCaller(self.client.link())
+        AsyncCaller(self.client.connection())
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
+use std::time::Duration;
 
 use seriatim_core::{BeginOptions, ChangeSet, CommitNumber, Snapshot, Status, WritePointer};
 use seriatim_wire::Op;
@@ -27,7 +28,7 @@ impl AsyncTx {
     }
 
     fn caller(&self) -> AsyncCaller<'_> {
-        AsyncCaller(self.tx.link())
+        AsyncCaller(self.tx.connection())
     }
 
     pub(crate) fn inner(&self) -> &Tx {
@@ -52,6 +53,11 @@ impl AsyncTx {
     /// As [`Tx::options`].
     pub fn options(&self) -> BeginOptions {
         self.tx.options()
+    }
+
+    /// As [`Tx::set_request_timeout`], for all clones.
+    pub fn set_request_timeout(&self, timeout: Duration) {
+        self.tx.set_request_timeout(timeout);
     }
 
     /// As [`Tx::is_visible`].

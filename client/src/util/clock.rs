@@ -25,6 +25,21 @@ impl Clock for SystemClock {
     }
 }
 
+/// The time by which a call has to end.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Deadline {
+    pub at: Instant,
+    /// The time that the call had at its start.
+    pub timeout: Duration,
+}
+
+impl Deadline {
+    /// The deadline of a call that starts now.
+    pub fn after(timeout: Duration) -> Deadline {
+        Deadline { at: deadline_after(Instant::now(), timeout), timeout }
+    }
+}
+
 /// `from + time`, cut to about 30 years: callers pass `Duration::MAX` for "no limit", which overflows an `Instant`.
 pub(crate) fn deadline_after(from: Instant, time: Duration) -> Instant {
     from + finite(time)
