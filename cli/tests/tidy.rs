@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Each crate with its dependencies, those of its tests included. A crate may depend only on earlier ones.
-const CRATES: [(&str, &[&str]); 19] = [
+const CRATES: [(&str, &[&str]); 20] = [
     ("core", &[]),
     ("files", &[]),
     ("wal", &[]),
@@ -14,6 +14,7 @@ const CRATES: [(&str, &[&str]); 19] = [
     ("tephra", &["core"]),
     ("net", &["core", "files", "wal", "quorum", "wire", "tephra"]),
     ("client", &["core", "files", "wire"]),
+    ("clients/rust", &["core", "wire", "client"]),
     ("kv", &["core", "net", "client", "wire"]),
     ("perf", &["core", "wire", "wal", "net", "client", "kv"]),
     ("history", &["files"]),
@@ -34,9 +35,11 @@ const CRATES: [(&str, &[&str]); 19] = [
 ];
 
 /// The only files with unsafe code. Each entry says why safe code is not enough.
-const UNSAFE: [&str; 10] = [
+const UNSAFE: [&str; 11] = [
     // A real fork.
     "cli/tests/fork.rs",
+    // The same, for the conformance suite.
+    "clients/rust/src/fork.rs",
     // A snapshot read while it is being replaced.
     "core/src/current.rs",
     // Zeroed memory that is touched when it is used, and prefetching.
