@@ -285,6 +285,7 @@ impl Error {
     pub fn is_retryable(&self) -> bool {
         match self {
             Error::Begin(error) => matches!(error, BeginError::Overloaded(_)),
+            Error::Commit(CommitError::NotInProgress { .. }) => self.outcome() == Outcome::NotCommitted,
             Error::Commit(error) => error.is_retryable(),
             Error::Server(error) => error.code.is_retryable(),
             Error::Connect { cause, .. } | Error::Lost(cause) => cause.is_transient() && !cause.is_untrusted(),

@@ -81,6 +81,18 @@ fn reply_timeout_resends_on_a_new_connection() {
 }
 
 #[test]
+fn timed_out_call_leaves_connection_to_reply_timeout() {
+    let fake = losing_a_commit();
+    let options = ClientOptions { request_timeout: SHORTLY, ..ClientOptions::default() };
+    let hasty = Client::connect(fake.address(), options).unwrap();
+    hasty.set_reply_timeout(Some(Duration::MAX));
+    assert!(matches!(hasty.commit(WritePointer(1), &ChangeSet::default()), Err(Error::Unknown { .. })));
+    hasty.set_request_timeout(Duration::MAX);
+    hasty.ping().unwrap();
+    assert_eq!(connections(&fake), 1);
+}
+
+#[test]
 fn close_leaves_commit_unknown_and_fails_later_calls() {
     let fake = losing_a_commit();
     let client = connect(&fake);

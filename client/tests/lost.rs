@@ -317,6 +317,79 @@ fn begin_on_a_wrong_delta_is_aborted_and_repeated() {
 }
 
 #[test]
+fn second_reply_to_a_request_is_ignored() {
+    let fake = Fake::with(|sequencer, request, id, out| {
+        if let Request::Commit(_) = request {
+            let start = out.len();
+            sequencer.serve(request.clone(), id, out);
+            out.extend_from_within(start..);
+            return Verdict::Done;
+        }
+        Verdict::Serve
+    });
+    let client = connect(&fake);
+    let numbers = [(); 3].map(|()| client.begin(SHORT).unwrap().commit(&changes()).unwrap().0);
+    assert_eq!((numbers, hellos(&fake).len()), ([1, 2, 3], 1));
+}
+
+#[test]
+fn snapshots_that_never_match_give_a_protocol_error() {
+    let fake = Fake::with(|sequencer, request, id, out| {
+        let Request::Begin(_) = request else { return Verdict::Serve };
+        sequencer.serve(request.clone(), id, out);
+        // The last byte of the digest.
+        *out.last_mut().unwrap() ^= 1;
+        Verdict::Done
+    });
+    let client = connect(&fake);
+    let error = client.begin(SHORT).unwrap_err();
+    assert!(matches!(error, Error::Lost(Cause::Protocol(ProtocolError::Decode(_)))), "{error:?}");
+    assert!(client.flush(Duration::from_secs(30)) && fake.open_transactions() == 0);
+}
+
+#[test]
+fn overloads_are_retried_on_request() {
+    let mut requests = 0;
+    let fake = Fake::with(move |_, request, id, out| {
+        requests += 1;
+        match request {
+            Request::Begin(_) if requests % 2 == 0 => {
+                reply::begin_refused(out, id, &BeginError::Overloaded(Full::EventRing))
+            }
+            Request::Commit(_) if requests % 2 == 0 => {
+                reply::commit(out, id, [Err(CommitError::Overloaded(Full::EventRing))])
+            }
+            _ => return Verdict::Serve,
+        }
+        Verdict::Done
+    });
+    let client = connect(&fake);
+    client.set_retry_overloads(true);
+    assert_eq!(client.begin(SHORT).unwrap().commit(&changes()).unwrap(), CommitNumber(1));
+    assert_eq!(fake.seen().len(), 5, "a hello, two begins and two commits");
+}
+
+#[test]
+fn lasting_overload_is_reported_by_the_deadline() {
+    let fake = Fake::with(|_, request, id, out| {
+        let Request::Begin(_) = request else { return Verdict::Serve };
+        reply::begin_refused(out, id, &BeginError::Overloaded(Full::Disk));
+        Verdict::Done
+    });
+    // A full disk asks for a pause of 1 s, which leaves no time for a second attempt.
+    let client = connect(&fake).with_request_timeout(Duration::from_secs(2));
+    client.set_retry_overloads(true);
+    assert!(matches!(client.begin(SHORT), Err(Error::Begin(BeginError::Overloaded(Full::Disk)))));
+}
+
+#[test]
+fn ended_transaction_is_retryable_unless_it_may_commit() {
+    let statuses = [Status::Invalid(InvalidCause::Expired), Status::Committed(CommitNumber(1)), Status::Forgotten];
+    let errors = statuses.map(|ended| Error::Commit(CommitError::NotInProgress { tx: WritePointer(1), ended }));
+    assert_eq!(errors.map(|error| error.is_retryable()), [true, false, false]);
+}
+
+#[test]
 fn dropped_transaction_is_ended_after_reconnect() {
     let fake = Fake::with(first(2, |request| matches!(request, Request::Invalidate(_)), |_, _| Verdict::Close));
     let client = connect(&fake);

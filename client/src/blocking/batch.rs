@@ -213,6 +213,8 @@ impl Tx {
     /// Commits as an atomic batch, with writes that are in no store yet. After it returns, they will be applied even if
     /// this process dies, and become visible together. Begin the transaction as [`deferred`](BeginOptions::deferred).
     ///
+    /// The batch's version is the transaction's first pointer, so writes under a [checkpoint](Tx::checkpoint) would hide its own.
+    ///
     /// # Errors
     /// As [`Client::record`]. It may be repeated with the same writes; others are [`Error::OtherWrites`].
     pub fn commit_with(&self, writes: &Writes) -> Result<RecordedBatch, Error> {

@@ -55,17 +55,29 @@ impl Client {
     #[must_use]
     pub fn with_request_timeout(&self, timeout: Duration) -> Client {
         let client = self.clone();
-        client.connection.set_timeout(timeout);
+        client.set_request_timeout(timeout);
         client
+    }
+
+    /// As [`Client::with_request_timeout`], in place: for a client that a [context](crate::TransactionContext) already holds.
+    /// Existing clones and transactions keep their limits.
+    pub fn set_request_timeout(&self, timeout: Duration) {
+        self.connection.set_timeout(timeout);
     }
 
     /// Replaces the connection, and resends its calls, whenever the server sends nothing for this long while a reply is due.
     /// It also limits each reconnect, and applies to all clones.
     ///
-    /// By default there is no such limit: a single server has the whole request timeout to reply. Choose more than the
-    /// slowest log sync and the longest [fence](Client::fence).
+    /// By default a single server may be silent for [`ClientOptions::request_timeout`], and then the call fails. Choose more
+    /// than the slowest log sync and the longest [fence](Client::fence).
     pub fn set_reply_timeout(&self, timeout: Option<Duration>) {
         self.link().set_reply_timeout(timeout);
+    }
+
+    /// Makes the calls of all clones pause and retry while the server is overloaded, until their time limit. By default they
+    /// fail at once, with an [`Error::retry_after`], so that the program can shed load.
+    pub fn set_retry_overloads(&self, retry: bool) {
+        self.link().set_retry_overloads(retry);
     }
 
     /// Closes the connection for all clones and transactions, after a [`flush`](Client::flush) of at most the request timeout.

@@ -3,16 +3,17 @@
 use std::sync::Arc;
 
 use seriatim_core::{
-    BeginError, BeginOptions, ChangeSet, CommitError, CommitNumber, HotId, Snapshot, Status, Submission, WritePointer,
+    BeginError, BeginOptions, ChangeSet, CommitError, CommitNumber, Full, HotId, Snapshot, Status, Submission,
+    WritePointer,
 };
 use seriatim_wire::{
-    BatchReply, BatchRequest, Block, Fenced, ImageRequest, ListRequest, Members, MembersChange, MembersRefusal, Op,
-    Queue, SequencerId, State, StoreReply, StoreRequest, TransactionInfo, Truncated,
+    BatchReply, BatchRequest, Block, ErrorCode, Fenced, ImageRequest, ListRequest, Members, MembersChange,
+    MembersRefusal, Op, Queue, SequencerId, State, StoreReply, StoreRequest, TransactionInfo, Truncated,
 };
 
 use crate::error::{Cause, Error, ServerError};
 use crate::protocol::requests::AnswerPlace;
-use crate::protocol::session::Session;
+use crate::protocol::session::{ProtocolError, Session};
 
 /// A request from one caller.
 #[derive(Clone, Copy, Debug)]
@@ -138,7 +139,7 @@ pub(crate) enum Done {
     Batch(BatchReply),
     Pong,
     /// The reply's snapshot was unusable, and the request has to be repeated.
-    Mismatch,
+    Mismatch(ProtocolError),
     Server(ServerError),
 }
 
@@ -164,12 +165,25 @@ impl Done {
         if let Done::Checkpoint(pointer) = self { Ok(pointer?) } else { Err(self.unexpected()) }
     }
 
+    /// The exhausted resource, if the request was refused for an overload.
+    pub fn overload(&self) -> Option<Full> {
+        match self {
+            Done::Refused(BeginError::Overloaded(full))
+            | Done::Outcome(Err(CommitError::Overloaded(full)))
+            | Done::Checkpoint(Err(CommitError::Overloaded(full)))
+            | Done::Batch(BatchReply::Recorded(Err(CommitError::Overloaded(full)))) => Some(*full),
+            Done::Server(error) if error.code == ErrorCode::Overloaded => Full::from_u8(error.asked as u8),
+            _ => None,
+        }
+    }
+
     /// Converts an unsuccessful reply. The session has already checked that it matches the request.
     pub fn unexpected(self) -> Error {
         match self {
             Done::Server(error) => Error::Server(error),
             Done::Refused(error) => Error::Begin(error),
             Done::Outcome(Err(error)) => Error::Commit(error),
+            Done::Mismatch(error) => Error::Lost(error.into()),
             other => unreachable!("a session answers a request with its own kind of reply, not {other:?}"),
         }
     }

@@ -6,6 +6,7 @@
 
 use std::pin::pin;
 use std::task::{Context, Poll, Waker};
+use std::time::{Duration, Instant};
 
 use seriatim_core::{ChangeSet, Changes, CommitError, CommitNumber, Status, Submission, WritePointer};
 use seriatim_wire::{BatchReply, BatchRequest, Op, Recorded};
@@ -13,7 +14,13 @@ use seriatim_wire::{BatchReply, BatchRequest, Op, Recorded};
 use crate::connection::call::{Call, Done, Failure};
 use crate::connection::link::Link;
 use crate::error::{Cause, Error};
+use crate::util::backoff::{growing, random};
 use crate::util::clock::Deadline;
+
+/// How often a call is repeated after a snapshot that does not match its digest.
+const MISMATCHES_MAX: u32 = 2;
+/// The longest pause after an overload, unless the server asks for more.
+const OVERLOAD_PAUSE_MAX: Duration = Duration::from_millis(250);
 
 /// A way to wait for replies: blocking or async.
 pub(crate) trait Caller: Sync {
@@ -24,6 +31,8 @@ pub(crate) trait Caller: Sync {
 
     /// One attempt at several calls, sent together. The replies are in the order of the calls.
     fn call_all(&self, calls: &[Call<'_>], deadline: Deadline) -> impl Future<Output = Vec<Answer>> + Send;
+
+    fn sleep(&self, time: Duration) -> impl Future<Output = ()> + Send;
 }
 
 /// The result of one attempt.
@@ -42,6 +51,10 @@ impl Caller for Link {
     fn call_all(&self, calls: &[Call<'_>], deadline: Deadline) -> impl Future<Output = Vec<Answer>> + Send {
         std::future::ready(Link::call_all(self, calls, deadline))
     }
+
+    async fn sleep(&self, time: Duration) {
+        std::thread::sleep(time);
+    }
 }
 
 /// Runs a future of a blocking caller.
@@ -56,9 +69,23 @@ pub(crate) fn poll_once<F: Future>(future: F) -> F::Output {
 struct Attempts<'l> {
     link: &'l Link,
     failed: u32,
+    overloads: u32,
 }
 
 impl Attempts<'_> {
+    fn new(link: &Link) -> Attempts<'_> {
+        Attempts { link, failed: 0, overloads: 0 }
+    }
+
+    /// The pause before repeating a request that was refused for an overload, if the client retries those.
+    fn overload_pause(&mut self, done: &Done, deadline: Deadline) -> Option<Duration> {
+        let least = done.overload().filter(|_| self.link.retries_overloads())?.retry_after();
+        self.overloads += 1;
+        let pause = growing(least, OVERLOAD_PAUSE_MAX, self.overloads, random()).max(least);
+        // The last attempt needs time for its reply, so that the caller gets a refusal and not a doubt.
+        (Instant::now() + 2 * pause < deadline.at).then_some(pause)
+    }
+
     /// Counts a failure and returns whether to retry. Redirects and "no leader" replies (`leader` is `Some`) do not
     /// count: the link pauses between them, and the call's deadline limits them.
     fn again(&mut self, leader: Option<&str>) -> bool {
@@ -75,7 +102,8 @@ pub(crate) async fn ask(
     deadline: Deadline,
     mut first: Option<Answer>,
 ) -> Result<Done, Error> {
-    let mut attempts = Attempts { link: caller.link(), failed: 0 };
+    let mut mismatches = 0;
+    let mut attempts = Attempts::new(caller.link());
     loop {
         let answer = match first.take() {
             Some(answer) => answer,
@@ -84,7 +112,8 @@ pub(crate) async fn ask(
         match answer {
             Ok(Done::Server(error)) if error.leader().is_some() => {}
             Ok(Done::Server(error)) if error.is_shutdown() && attempts.again(None) => {}
-            Ok(Done::Mismatch) => {}
+            Ok(Done::Mismatch(_)) if mismatches < MISMATCHES_MAX => mismatches += 1,
+            Ok(done) if let Some(pause) = attempts.overload_pause(&done, deadline) => caller.sleep(pause).await,
             Ok(done) => return Ok(done),
             Err(Failure::Lost { cause, .. } | Failure::Connect(cause))
                 if cause.is_transient() && attempts.again(cause.leader()) => {}
@@ -106,7 +135,7 @@ pub(crate) async fn commit<'c>(
     let link = caller.link();
     // Set if an earlier attempt may have reached the server: the reason why it got no reply.
     let mut doubt: Option<Cause> = None;
-    let mut attempts = Attempts { link, failed: 0 };
+    let mut attempts = Attempts::new(link);
     loop {
         let answer = match first.take() {
             Some(answer) => answer,
@@ -114,6 +143,7 @@ pub(crate) async fn commit<'c>(
         };
         match (answer, doubt.take()) {
             (Ok(Done::Outcome(Ok(csn))), _) => return Ok(csn),
+            (Ok(done), None) if let Some(pause) = attempts.overload_pause(&done, deadline) => caller.sleep(pause).await,
             // The transaction is still open, and all attempts carry the same changes.
             (Ok(Done::Outcome(Err(CommitError::NeedChanges { .. }))), earlier)
                 if let Some(changes) = changes.take() =>
@@ -202,10 +232,14 @@ pub(crate) async fn record(
     was_unanswered: &mut bool,
 ) -> Result<Recorded, Error> {
     let link = caller.link();
-    let (mut attempts, mut doubt) = (Attempts { link, failed: 0 }, None);
+    let (mut attempts, mut doubt) = (Attempts::new(link), None);
     loop {
         let (cause, sent, is_transient) = match caller.call(Call::Batch(request), deadline).await {
             Ok(Done::Batch(BatchReply::Recorded(Ok(recorded)))) => return Ok(recorded),
+            Ok(done) if let Some(pause) = attempts.overload_pause(&done, deadline) => {
+                caller.sleep(pause).await;
+                continue;
+            }
             Ok(Done::Batch(BatchReply::Recorded(Err(error)))) => {
                 return Err(match doubt {
                     Some(cause) if !is_decision(&error) => Error::Unknown { tx, cause },

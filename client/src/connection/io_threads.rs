@@ -122,7 +122,9 @@ impl Future for PendingCalls<'_, '_> {
         }
         let mut state = this.link.lock();
         if this.callers.is_empty() {
-            state.time_out_cancelled(this.link.options().request_timeout);
+            if this.link.reply_timeout().is_none() {
+                state.time_out_cancelled(this.link.options().request_timeout);
+            }
             state = this.link.notify(state);
             if state.is_closed {
                 return Poll::Ready(this.calls.iter().map(|_| Err(Failure::Connect(Cause::ClientClosed))).collect());

@@ -17,7 +17,7 @@
 //! Async callers must not block, so [`super::io_threads`] take the roles for them.
 
 use std::mem::take;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError};
 use std::task::Waker;
 use std::time::{Duration, Instant};
@@ -49,6 +49,8 @@ pub(crate) struct Link {
     creator: Creator,
     /// The reply timeout, or 0. Outside the lock, for a forked process. Relaxed: it guards no other memory.
     reply_timeout_ns: AtomicU64,
+    /// Calls are repeated after an overload. Outside the lock and relaxed, likewise.
+    retries_overloads: AtomicBool,
     background: Arc<BackgroundQueue>,
     state: Mutex<State>,
     /// Notified when a connect succeeds or fails.
@@ -134,7 +136,8 @@ impl Link {
         let options = self.options.with_new_session();
         let session = Session::new(&options.hello(Some(hello.store)));
         let reply_timeout_ns = self.reply_timeout_ns.load(Ordering::Relaxed).into();
-        Link { reply_timeout_ns, ..Link::new(Route::new(addresses), options, session, None, hello) }
+        let retries_overloads = self.retries_overloads().into();
+        Link { reply_timeout_ns, retries_overloads, ..Link::new(Route::new(addresses), options, session, None, hello) }
     }
 
     fn new(route: Route, options: ClientOptions, session: Session, stream: Option<Stream>, hello: HelloReply) -> Link {
@@ -167,7 +170,18 @@ impl Link {
         let background = BackgroundQueue::new(options.calls_max);
         let [connected, writer_wake, reader_wake] = Default::default();
         let (creator, reply_timeout_ns, state) = (Creator::default(), 0.into(), Mutex::new(state));
-        Link { options, origin, creator, reply_timeout_ns, background, state, connected, writer_wake, reader_wake }
+        Link {
+            options,
+            origin,
+            creator,
+            reply_timeout_ns,
+            retries_overloads: false.into(),
+            background,
+            state,
+            connected,
+            writer_wake,
+            reader_wake,
+        }
     }
 
     /// The address of the current server.
@@ -222,6 +236,14 @@ impl Link {
             state.session.ping(&[]);
             self.leave(state);
         }
+    }
+
+    pub fn retries_overloads(&self) -> bool {
+        self.retries_overloads.load(Ordering::Relaxed)
+    }
+
+    pub fn set_retry_overloads(&self, retry: bool) {
+        self.retries_overloads.store(retry, Ordering::Relaxed);
     }
 
     /// Fails the calls in flight and all later ones, and stops the background and I/O threads.
@@ -493,7 +515,9 @@ impl Link {
         deadline: Deadline,
     ) -> (Guard<'l>, Result<Done, Failure>) {
         let is_unsent = state.waiters.leave(me).is_some_and(|request| state.session.is_unsent(request));
-        if deadline.timeout < self.options.request_timeout {
+        if self.reply_timeout().is_some() {
+            // That alone decides when a connection is dead.
+        } else if deadline.timeout < self.options.request_timeout {
             state.note_cancelled(asked);
             state.time_out_cancelled(self.options.request_timeout);
         } else if !is_unsent && state.last_received < asked {
@@ -565,7 +589,8 @@ impl State {
                 Err(error) => error,
             };
             match session.take_mismatch() {
-                Some(mismatch) => waiters.repeat(mismatch),
+                Some(mismatch) => waiters.repeat(mismatch, error),
+                None if session.is_repeated_reply(&error) => {}
                 None => break Some(error.into()),
             }
         };

@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 use crate::connection::call::{Done, Failure, Page};
 use crate::error::Cause;
 use crate::protocol::requests::AnswerPlace;
-use crate::protocol::session::{Answer, Begun, Mismatch};
+use crate::protocol::session::{Answer, Begun, Mismatch, ProtocolError};
 
 #[derive(Debug)]
 struct Waiter {
@@ -170,12 +170,12 @@ impl Waiters {
     }
 
     /// Makes the waiters of an unusable reply ask again.
-    pub fn repeat(&mut self, Mismatch { request, begun }: Mismatch) {
+    pub fn repeat(&mut self, Mismatch { request, begun }: Mismatch, error: ProtocolError) {
         if let Some(block) = begun {
             self.orphans.extend((0..block.count).map(|index| WritePointer(block.first.0.saturating_add(index))));
         }
         let waiting = self.by_request.remove(&request).unwrap_or_default();
-        self.each(waiting, |_| Done::Mismatch);
+        self.each(waiting, |_| Done::Mismatch(error));
     }
 
     fn each(&mut self, waiting: SmallVec<[(u32, u64); 4]>, done: impl Fn(u32) -> Done) {

@@ -1,5 +1,6 @@
 //! Collects the keys that participants changed: hashes for the sequencer, and the keys for conflict messages.
 
+use rustc_hash::FxHashSet;
 use seriatim_core::{CHANGE_IDS_MAX, ChangeId, ChangeSet, CommitError, Isolation};
 
 use crate::error::Error;
@@ -28,6 +29,8 @@ pub struct KeyedChanges {
     /// All keys, concatenated. `keys` has their end offsets.
     bytes: Vec<u8>,
     keys: Vec<Key>,
+    /// The counters that were added to.
+    added: Vec<ChangeId>,
     /// Index of the participant that is reporting.
     participant: usize,
     /// The number of IDs over the limit.
@@ -61,6 +64,7 @@ impl KeyedChanges {
             ids: ChangeSet::default(),
             bytes: Vec::new(),
             keys: Vec::new(),
+            added: Vec::new(),
             participant: 0,
             left_out: 0,
             key_bytes: 0,
@@ -92,10 +96,13 @@ impl KeyedChanges {
 
     /// Reports an add to a counter. It conflicts with concurrent writes of the key, but not with other adds. Every writer of a
     /// counter must call [`check_adds`](KeyedChanges::check_adds). A LONG transaction reports nothing, and so must not add.
+    ///
+    /// If the key is also reported as written, or as read by a serializable transaction, it conflicts with other adds too.
     pub fn add(&mut self, key: &[u8]) {
         if self.admit(key) && self.admit(&[]) {
             let id = ChangeId::of(key);
             self.ids.add(id);
+            self.added.push(id);
             self.remember(id, key, Access::Written);
         }
     }
@@ -149,6 +156,11 @@ impl KeyedChanges {
             return Err(Error::KeysTooLarge { bytes, max });
         }
         let mut once = self.ids.clone();
+        if !self.added.is_empty() {
+            let read = self.keys.iter().filter(|key| key.access == Access::Read).map(|key| key.id);
+            let used: FxHashSet<ChangeId> = read.chain(self.ids.writes.iter().copied()).collect();
+            self.added.iter().filter(|id| used.contains(id)).for_each(|id| once.check_adds(*id));
+        }
         for ids in [&mut once.writes, &mut once.reads, &mut once.marks] {
             ids.sort_unstable();
             ids.dedup();
@@ -169,7 +181,8 @@ impl KeyedChanges {
 
     /// The reported key with this hash.
     pub(crate) fn find(&self, id: ChangeId) -> Option<Found<'_>> {
-        let at = self.keys.iter().position(|key| key.id == id)?;
+        let place = |id| self.keys.iter().position(|key| key.id == id);
+        let at = place(id).or_else(|| place(*self.added.iter().find(|counter| counter.adds() == id)?))?;
         let start = at.checked_sub(1).map_or(0, |before| self.keys[before].end);
         let Key { end, participant, access, .. } = self.keys[at];
         Some(Found { key: &self.bytes[start..end], participant, access })
@@ -234,6 +247,18 @@ mod tests {
         assert_eq!(changes.find(ChangeId(7)), None);
         changes.check_adds(b"counter");
         assert_eq!(changes.key_of(ChangeId::of(b"counter").adds()), Some(b"counter".as_slice()));
+    }
+
+    #[test]
+    fn add_checks_other_adds_if_key_is_read_or_written() {
+        let mut changes = KeyedChanges::new(Isolation::Serializable);
+        let keys = [b"plain".as_slice(), b"read", b"written"];
+        changes.read(b"read");
+        keys.iter().for_each(|key| changes.add(key));
+        changes.write(b"written");
+        let reads = changes.to_change_set().unwrap().reads;
+        assert_eq!(keys.map(|key| reads.contains(&ChangeId::of(key).adds())), [false, true, true]);
+        assert_eq!(changes.key_of(ChangeId::of(b"read").adds()), Some(b"read".as_slice()));
     }
 
     #[test]

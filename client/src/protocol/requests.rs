@@ -118,6 +118,10 @@ impl Requests {
         self.pending.remove(&id)
     }
 
+    pub fn was_made(&self, id: u64) -> bool {
+        (1..=self.last_id).contains(&id)
+    }
+
     /// Queues a request in a frame of its own, which `put` encodes.
     pub fn alone(&mut self, op: Op, put: impl FnOnce(&mut Vec<u8>, u64)) -> AnswerPlace {
         let id = self.register(op, 1);

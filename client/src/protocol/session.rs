@@ -174,7 +174,7 @@ pub struct Session {
     mismatch: Option<Mismatch>,
 }
 
-/// A reply whose snapshot delta did not match its base or digest. The session can go on, with a full snapshot.
+/// A reply whose snapshot did not match its base or digest. The session can go on, with a full snapshot.
 #[derive(Debug)]
 pub(crate) struct Mismatch {
     pub request: u64,
@@ -499,9 +499,7 @@ impl Session {
         let count = |got: usize| check_count(id, request.items, got as u64);
         let mut note_mismatch = |error: &ProtocolError, begun| {
             use DecodeError::{DigestMismatch, WrongBase};
-            if request.base.is_some()
-                && matches!(error, ProtocolError::Decode(DigestMismatch { .. } | WrongBase { .. }))
-            {
+            if matches!(error, ProtocolError::Decode(DigestMismatch { .. } | WrongBase { .. })) {
                 *mismatch = Some(Mismatch { request: id, begun });
             }
         };
@@ -568,6 +566,11 @@ impl Session {
     /// After an error of [`Session::next_answer`]: the reply that caused it, if its request can be repeated on this session.
     pub(crate) fn take_mismatch(&mut self) -> Option<Mismatch> {
         self.mismatch.take()
+    }
+
+    /// True if this error of [`Session::next_answer`] is only a second reply to a request. The session can go on.
+    pub(crate) fn is_repeated_reply(&self, error: &ProtocolError) -> bool {
+        matches!(error, ProtocolError::UnknownRequest { id, .. } if self.requests.was_made(*id))
     }
 
     /// Collects the leading frames of a multi-frame reply. Returns false until the last frame has arrived.

@@ -1,5 +1,7 @@
 //! Async calls on a link, with tokio timers for their deadlines.
 
+use std::time::Duration;
+
 use seriatim_core::{CommitNumber, Submission, WritePointer};
 
 use crate::connection::call::{Call, Done};
@@ -30,6 +32,10 @@ impl Caller for AsyncCaller<'_> {
 
     async fn call(&self, call: Call<'_>, deadline: Deadline) -> Answer {
         self.call_all(&[call], deadline).await.pop().expect("one call has one answer")
+    }
+
+    async fn sleep(&self, time: Duration) {
+        tokio::time::sleep(time).await;
     }
 
     async fn call_all(&self, calls: &[Call<'_>], deadline: Deadline) -> Vec<Answer> {

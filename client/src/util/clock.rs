@@ -36,7 +36,8 @@ pub(crate) struct Deadline {
 impl Deadline {
     /// The deadline of a call that starts now.
     pub fn after(timeout: Duration) -> Deadline {
-        Deadline { at: deadline_after(Instant::now(), timeout), timeout }
+        let timeout = finite(timeout);
+        Deadline { at: Instant::now() + timeout, timeout }
     }
 }
 

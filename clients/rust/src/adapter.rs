@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 use seriatim_client::{
-    Address, AsyncClient, Client, ClientOptions, CommitForm, Retries, StartOptions, Tls, Token, TransactionContext,
-    TransactionExecutor,
+    Address, AsyncClient, Client, ClientOptions, CommitForm, Retries, SETTLE_FOR_DEFAULT, StartOptions, Tls, Token,
+    TransactionContext, TransactionExecutor,
 };
 use seriatim_core::{BeginOptions, ChangeId, Isolation, Status, StoreName};
 use tokio::runtime::Runtime;
@@ -33,8 +33,8 @@ pub struct Adapter {
 struct Connected {
     blocking: Client,
     futures: Option<AsyncClient>,
-    /// The default of every call.
-    timeout: Duration,
+    /// For how long a context goes on settling. The driver's deadlines include that time.
+    settle_for: Duration,
 }
 
 /// Objects by the driver's names for them.
@@ -127,15 +127,12 @@ impl Adapter {
     fn begin(&self, step: &Step, tasks: Tasks<'_>) -> Result<Value, Failed> {
         let (client, options, label) = (self.client(step)?, step.begin_options(), step.label.as_deref());
         let queue = step.queue.as_ref().map(|key| ChangeId::of(&key.0));
-        // A transaction takes over the begin's deadline, which the driver means for that call only.
-        let timeout = client.timeout;
         let (pointer, form) = if let Some(client) = client.futures {
             let tx = match (queue, label) {
                 (Some(id), _) => tasks.run(client.begin_queued(options, label, id)),
                 (None, Some(label)) => tasks.run(client.begin_as(options, label)),
                 (None, None) => tasks.run(client.begin(options)),
             }??;
-            tx.set_request_timeout(timeout);
             (tx.write_pointer(), Form::Async(tx))
         } else {
             let tx = match (queue, label) {
@@ -143,7 +140,6 @@ impl Adapter {
                 (None, Some(label)) => client.blocking.begin_as(options, label),
                 (None, None) => client.blocking.begin(options),
             }?;
-            tx.set_request_timeout(timeout);
             (tx.write_pointer(), Form::Blocking(tx))
         };
         self.transactions.put(&step.tx, form.into());
@@ -163,21 +159,26 @@ impl Adapter {
         if step.deferred {
             return Err(Failed::other("a transaction with participants cannot be deferred"));
         }
-        let (client, keys) = (Arc::new(self.client(step)?.blocking), Arc::default());
-        let mut context = TransactionContext::new(client, participants(&step.participants, &keys, &self.driver));
+        let Connected { blocking, settle_for, .. } = self.client(step)?;
+        let (client, keys) = (Arc::new(blocking), Arc::default());
+        let mut context =
+            TransactionContext::new(client.clone(), participants(&step.participants, &keys, &self.driver))
+                .with_settle_for(settle_for);
         let view = match &step.queue {
             Some(key) => context.start_queued(start_options(step), ChangeId::of(&key.0))?,
             None => context.start(start_options(step))?,
         };
         let pointer = view.write_pointer();
-        self.transactions.put(&step.tx, Transaction { form: Form::Context(context.into()), keys });
+        self.transactions.put(&step.tx, Transaction { form: Form::Context(context.into(), client), keys });
         Ok(json!({"pointer": pointer.to_string()}))
     }
 
     fn run(&self, step: &Step) -> Result<(), Failed> {
-        let (client, keys) = (Arc::new(self.client(step)?.blocking), Arc::default());
+        let Connected { blocking, settle_for, .. } = self.client(step)?;
+        let (client, keys) = (Arc::new(blocking), Arc::default());
         let retries = Retries::default().on_retryable();
         let mut executor = TransactionExecutor::new(client, participants(&step.participants, &keys, &self.driver))
+            .with_settle_for(settle_for)
             .with_options(start_options(step))
             .with_retries(Retries { retries_max: step.retries.unwrap_or(retries.retries_max), ..retries });
         let mut attempts = 0;
@@ -208,14 +209,16 @@ fn connect(step: &Step, tasks: Tasks<'_>) -> Result<Connected, Failed> {
         let certificates = std::fs::read(path).map_err(Failed::invalid_argument)?;
         options.tls = Some(Tls::trusting(&certificates).map_err(Failed::invalid_argument)?);
     }
-    let timeout = options.request_timeout;
+    let settle_for = step.timeout().map_or(SETTLE_FOR_DEFAULT, |_| Duration::ZERO);
     let connected = if step.r#async {
         let client = tasks.run(AsyncClient::connect(addresses, options))??;
-        Connected { blocking: client.blocking().clone(), futures: Some(client), timeout }
+        Connected { blocking: client.blocking().clone(), futures: Some(client), settle_for }
     } else {
-        Connected { blocking: Client::connect(addresses, options)?, futures: None, timeout }
+        Connected { blocking: Client::connect(addresses, options)?, futures: None, settle_for }
     };
-    connected.blocking.set_reply_timeout(step.reply_timeout_ms.map(Duration::from_millis));
+    // The defaults of the other clients.
+    connected.blocking.set_reply_timeout(Some(Duration::from_millis(step.reply_timeout_ms.unwrap_or(5_000))));
+    connected.blocking.set_retry_overloads(true);
     Ok(connected)
 }
 

@@ -3,7 +3,7 @@
 use std::sync::{Arc, Mutex};
 
 use serde_json::{Value, json};
-use seriatim_client::{AsyncTx, Error, KeyedChanges, ReadSnapshot, TransactionContext, Tx, Writes};
+use seriatim_client::{AsyncTx, Client, Error, KeyedChanges, ReadSnapshot, TransactionContext, Tx, Writes};
 use seriatim_core::{ChangeId, CommitError, Isolation, TransactionView, WritePointer};
 
 use crate::failure::Failed;
@@ -24,7 +24,7 @@ pub enum Form {
     Blocking(Tx),
     Chained(Tx, Next),
     Async(AsyncTx),
-    Context(Box<TransactionContext>),
+    Context(Box<TransactionContext>, Arc<Client>),
     /// The executor holds the transaction.
     Attempt(TransactionView),
     Snapshot(ReadSnapshot),
@@ -41,7 +41,7 @@ impl Transaction {
         Ok(match &self.form {
             Form::Blocking(tx) | Form::Chained(tx, _) => tx.is_visible(version),
             Form::Async(tx) => tx.is_visible(version),
-            Form::Context(context) => {
+            Form::Context(context, _) => {
                 context.current().ok_or_else(|| Failed::other("it has ended"))?.is_visible(version)
             }
             Form::Attempt(view) => view.is_visible(version),
@@ -53,7 +53,7 @@ impl Transaction {
         match &mut self.form {
             Form::Blocking(tx) | Form::Chained(tx, _) => Ok(tx.checkpoint()?),
             Form::Async(tx) => Ok(tasks.run(tx.checkpoint())??),
-            Form::Context(context) => Ok(context.checkpoint()?.write_pointer()),
+            Form::Context(context, _) => Ok(context.checkpoint()?.write_pointer()),
             Form::Attempt(_) | Form::Snapshot(_) => Err(unsupported()),
         }
     }
@@ -64,6 +64,7 @@ impl Transaction {
         match (&self.form, step.timeout()) {
             (Form::Blocking(tx) | Form::Chained(tx, _), Some(timeout)) => tx.set_request_timeout(timeout),
             (Form::Async(tx), Some(timeout)) => tx.set_request_timeout(timeout),
+            (Form::Context(_, client), Some(timeout)) => client.set_request_timeout(timeout),
             _ => {}
         }
         let committed = match &mut self.form {
@@ -74,7 +75,7 @@ impl Transaction {
                 chained.csn
             }),
             Form::Async(tx) => tasks.run(tx.commit(&changes?))?,
-            Form::Context(context) => Ok(context.finish()?.csn),
+            Form::Context(context, _) => Ok(context.finish()?.csn),
             Form::Attempt(_) | Form::Snapshot(_) => return Err(unsupported()),
         };
         Ok(json!({"csn": committed.map_err(|error| with_key(error, &keyed))?.to_string()}))
@@ -94,7 +95,7 @@ impl Transaction {
         match self.form {
             Form::Blocking(tx) | Form::Chained(tx, _) => _ = tx.abort()?,
             Form::Async(tx) => _ = tasks.run(tx.abort())??,
-            Form::Context(mut context) => _ = context.abort()?,
+            Form::Context(mut context, _) => _ = context.abort()?,
             Form::Attempt(_) | Form::Snapshot(_) => return Err(unsupported()),
         }
         Ok(())
@@ -105,7 +106,7 @@ impl Transaction {
             Form::Blocking(tx) | Form::Chained(tx, _) => _ = tx.invalidate()?,
             Form::Async(tx) => _ = tasks.run(tx.invalidate())??,
             // Dropping a context invalidates its transaction, without a rollback.
-            Form::Context(context) => drop(context),
+            Form::Context(context, _) => drop(context),
             Form::Attempt(_) | Form::Snapshot(_) => return Err(unsupported()),
         }
         Ok(())
@@ -113,7 +114,7 @@ impl Transaction {
 
     /// A drop never calls participants, so a program ends the scope of a context with `abort`.
     pub fn end(self) -> Result<(), Failed> {
-        if let Form::Context(mut context) = self.form {
+        if let Form::Context(mut context, _) = self.form {
             context.abort()?;
         }
         Ok(())
