@@ -490,14 +490,17 @@ impl Link {
         self.notify(state)
     }
 
-    /// Wakes answered tasks and queues aborts for orphaned transactions. Both call out of this module, so the lock is
-    /// released meanwhile: callers must check the state again.
+    /// Wakes answered callers and queues aborts for orphaned transactions. The lock is released
+    /// meanwhile: callers must check the state again.
     pub(crate) fn notify<'l>(&'l self, mut state: Guard<'l>) -> Guard<'l> {
-        if state.waiters.woken.is_empty() && state.waiters.orphans.is_empty() {
+        if state.waiters.woken.is_empty() && state.waiters.woken_threads.is_empty() && state.waiters.orphans.is_empty()
+        {
             return state;
         }
         let (woken, orphans) = (take(&mut state.waiters.woken), take(&mut state.waiters.orphans));
+        let threads = take(&mut state.waiters.woken_threads);
         drop(state);
+        threads.iter().for_each(|thread| thread.notify_one());
         // A waker is foreign code: its panic must not end the thread that reads for all other tasks.
         woken.into_iter().for_each(|task| drop(caught(|| task.wake())));
         // No caller has seen an orphan's pointer, so nothing was written under it.

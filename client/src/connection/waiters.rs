@@ -36,6 +36,8 @@ pub(crate) struct Waiters {
     spare: Vec<Arc<Condvar>>,
     /// Tasks to be woken when the lock is free.
     pub woken: Vec<Waker>,
+    /// The same for threads, which would otherwise wake only to wait for the lock.
+    pub woken_threads: Vec<Arc<Condvar>>,
     /// Transactions that began after their caller left. They must be aborted.
     pub orphans: Vec<WritePointer>,
 }
@@ -124,7 +126,7 @@ impl Waiters {
         self.by_request.clear();
         for waiter in self.waiters.values_mut().filter(|waiter| waiter.done.is_none()) {
             waiter.done = Some(Err(Failure::Lost { cause: cause.clone(), sent: !is_unsent(waiter.request) }));
-            waiter.wake(&mut self.woken);
+            waiter.wake(&mut self.woken, &mut self.woken_threads);
         }
     }
 
@@ -203,7 +205,7 @@ impl Waiters {
         match (self.waiters.get_mut(&waiter), done) {
             (Some(waiter), done) => {
                 waiter.done = Some(Ok(done));
-                waiter.wake(&mut self.woken);
+                waiter.wake(&mut self.woken, &mut self.woken_threads);
             }
             // The caller timed out or was cancelled.
             (None, Done::Begun { pointer, .. }) => self.orphans.push(pointer),
@@ -213,12 +215,12 @@ impl Waiters {
 }
 
 impl Waiter {
-    /// Wakes a sleeping thread. A task is only queued, because wakers must not run under the lock.
-    fn wake(&mut self, woken: &mut Vec<Waker>) {
-        woken.extend(self.task.take());
+    /// Queues its task or sleeping thread, to be woken when the lock is free.
+    fn wake(&mut self, tasks: &mut Vec<Waker>, threads: &mut Vec<Arc<Condvar>>) {
+        tasks.extend(self.task.take());
         if self.asleep {
             self.asleep = false;
-            self.wake.notify_one();
+            threads.push(Arc::clone(&self.wake));
         }
     }
 }
