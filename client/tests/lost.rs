@@ -287,7 +287,7 @@ fn other_sequencer_id_is_refused() {
 }
 
 #[test]
-fn protocol_error_is_typed_and_resets_the_session() {
+fn begin_on_a_wrong_delta_is_aborted_and_repeated() {
     let forged = AtomicU32::new(0);
     let fake = Fake::with(move |sequencer, request, id, out| match request {
         Request::Begin(begin) if begin.base.is_some() && forged.fetch_add(1, Ordering::SeqCst) == 0 => {
@@ -303,18 +303,90 @@ fn protocol_error_is_typed_and_resets_the_session() {
         _ => Verdict::Serve,
     });
     let client = connect(&fake);
-    client.begin(SHORT).unwrap().leave_open();
-    match client.begin(SHORT).unwrap_err() {
-        Error::Lost(Cause::Protocol(ProtocolError::Decode(DecodeError::WrongBase { .. }))) => {}
-        error => panic!("{error:?}"),
-    }
-    client.begin(SHORT).unwrap().leave_open();
+    let [first, second] = [(); 2].map(|()| client.begin(SHORT).unwrap().leave_open());
+    assert_eq!(second.0, first.0 + 2);
+    assert!(client.flush(Duration::from_secs(30)));
+    assert_eq!(fake.status_of(WritePointer(first.0 + 1)), Status::Aborted);
+    assert_eq!(hellos(&fake).len(), 1);
     let bases: Vec<_> = fake
         .seen()
         .iter()
         .filter_map(|s| if let Seen::Begin { base, .. } = s { Some(base.is_some()) } else { None })
         .collect();
     assert_eq!(bases, [false, true, false]);
+}
+
+#[test]
+fn second_reply_to_a_request_is_ignored() {
+    let fake = Fake::with(|sequencer, request, id, out| {
+        if let Request::Commit(_) = request {
+            let start = out.len();
+            sequencer.serve(request.clone(), id, out);
+            out.extend_from_within(start..);
+            return Verdict::Done;
+        }
+        Verdict::Serve
+    });
+    let client = connect(&fake);
+    let numbers = [(); 3].map(|()| client.begin(SHORT).unwrap().commit(&changes()).unwrap().0);
+    assert_eq!((numbers, hellos(&fake).len()), ([1, 2, 3], 1));
+}
+
+#[test]
+fn snapshots_that_never_match_give_a_protocol_error() {
+    let fake = Fake::with(|sequencer, request, id, out| {
+        let Request::Begin(_) = request else { return Verdict::Serve };
+        sequencer.serve(request.clone(), id, out);
+        // The last byte of the digest.
+        *out.last_mut().unwrap() ^= 1;
+        Verdict::Done
+    });
+    let client = connect(&fake);
+    let error = client.begin(SHORT).unwrap_err();
+    assert!(matches!(error, Error::Lost(Cause::Protocol(ProtocolError::Decode(_)))), "{error:?}");
+    assert!(client.flush(Duration::from_secs(30)) && fake.open_transactions() == 0);
+}
+
+#[test]
+fn overloads_are_retried_on_request() {
+    let mut requests = 0;
+    let fake = Fake::with(move |_, request, id, out| {
+        requests += 1;
+        match request {
+            Request::Begin(_) if requests % 2 == 0 => {
+                reply::begin_refused(out, id, &BeginError::Overloaded(Full::EventRing))
+            }
+            Request::Commit(_) if requests % 2 == 0 => {
+                reply::commit(out, id, [Err(CommitError::Overloaded(Full::EventRing))])
+            }
+            _ => return Verdict::Serve,
+        }
+        Verdict::Done
+    });
+    let client = connect(&fake);
+    client.set_retry_overloads(true);
+    assert_eq!(client.begin(SHORT).unwrap().commit(&changes()).unwrap(), CommitNumber(1));
+    assert_eq!(fake.seen().len(), 5, "a hello, two begins and two commits");
+}
+
+#[test]
+fn lasting_overload_is_reported_by_the_deadline() {
+    let fake = Fake::with(|_, request, id, out| {
+        let Request::Begin(_) = request else { return Verdict::Serve };
+        reply::begin_refused(out, id, &BeginError::Overloaded(Full::Disk));
+        Verdict::Done
+    });
+    // A full disk asks for a pause of 1 s, which leaves no time for a second attempt.
+    let client = connect(&fake).with_request_timeout(Duration::from_secs(2));
+    client.set_retry_overloads(true);
+    assert!(matches!(client.begin(SHORT), Err(Error::Begin(BeginError::Overloaded(Full::Disk)))));
+}
+
+#[test]
+fn ended_transaction_is_retryable_unless_it_may_commit() {
+    let statuses = [Status::Invalid(InvalidCause::Expired), Status::Committed(CommitNumber(1)), Status::Forgotten];
+    let errors = statuses.map(|ended| Error::Commit(CommitError::NotInProgress { tx: WritePointer(1), ended }));
+    assert_eq!(errors.map(|error| error.is_retryable()), [true, false, false]);
 }
 
 #[test]
