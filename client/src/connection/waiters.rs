@@ -12,7 +12,7 @@ use smallvec::SmallVec;
 use crate::connection::call::{Done, Failure, Page};
 use crate::error::Cause;
 use crate::protocol::requests::AnswerPlace;
-use crate::protocol::session::{Answer, Begun};
+use crate::protocol::session::{Answer, Begun, Mismatch, ProtocolError};
 
 #[derive(Debug)]
 struct Waiter {
@@ -36,6 +36,8 @@ pub(crate) struct Waiters {
     spare: Vec<Arc<Condvar>>,
     /// Tasks to be woken when the lock is free.
     pub woken: Vec<Waker>,
+    /// The same for threads, which would otherwise wake only to wait for the lock.
+    pub woken_threads: Vec<Arc<Condvar>>,
     /// Transactions that began after their caller left. They must be aborted.
     pub orphans: Vec<WritePointer>,
 }
@@ -124,7 +126,7 @@ impl Waiters {
         self.by_request.clear();
         for waiter in self.waiters.values_mut().filter(|waiter| waiter.done.is_none()) {
             waiter.done = Some(Err(Failure::Lost { cause: cause.clone(), sent: !is_unsent(waiter.request) }));
-            waiter.wake(&mut self.woken);
+            waiter.wake(&mut self.woken, &mut self.woken_threads);
         }
     }
 
@@ -169,6 +171,15 @@ impl Waiters {
         }
     }
 
+    /// Makes the waiters of an unusable reply ask again.
+    pub fn repeat(&mut self, Mismatch { request, begun }: Mismatch, error: ProtocolError) {
+        if let Some(block) = begun {
+            self.orphans.extend((0..block.count).map(|index| WritePointer(block.first.0.saturating_add(index))));
+        }
+        let waiting = self.by_request.remove(&request).unwrap_or_default();
+        self.each(waiting, |_| Done::Mismatch(error));
+    }
+
     fn each(&mut self, waiting: SmallVec<[(u32, u64); 4]>, done: impl Fn(u32) -> Done) {
         for (index, waiter) in waiting {
             self.finish(waiter, done(index));
@@ -194,7 +205,7 @@ impl Waiters {
         match (self.waiters.get_mut(&waiter), done) {
             (Some(waiter), done) => {
                 waiter.done = Some(Ok(done));
-                waiter.wake(&mut self.woken);
+                waiter.wake(&mut self.woken, &mut self.woken_threads);
             }
             // The caller timed out or was cancelled.
             (None, Done::Begun { pointer, .. }) => self.orphans.push(pointer),
@@ -204,12 +215,12 @@ impl Waiters {
 }
 
 impl Waiter {
-    /// Wakes a sleeping thread. A task is only queued, because wakers must not run under the lock.
-    fn wake(&mut self, woken: &mut Vec<Waker>) {
-        woken.extend(self.task.take());
+    /// Queues its task or sleeping thread, to be woken when the lock is free.
+    fn wake(&mut self, tasks: &mut Vec<Waker>, threads: &mut Vec<Arc<Condvar>>) {
+        tasks.extend(self.task.take());
         if self.asleep {
             self.asleep = false;
-            self.wake.notify_one();
+            threads.push(Arc::clone(&self.wake));
         }
     }
 }
