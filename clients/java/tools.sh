@@ -13,7 +13,7 @@ fi
 # compile OUTPUT CLASSPATH SOURCES [OPTION...]: does nothing if OUTPUT is newer than its sources and the library.
 compile() {
     local sources
-    if [[ -e $1.stamp && -z $(find "$3" "$root/clients/java/src/main" "${BASH_SOURCE[0]}" -newer "$1.stamp") ]]; then return; fi
+    if [[ -e $1.stamp && -z $(find "$3" "$root"/clients/java/{src/main,tools.sh} -newer "$1.stamp") ]]; then return; fi
     rm -rf "$1" "$1.stamp"
     mkdir -p "$1"
     mapfile -t sources < <(find "$3" -name '*.java')
