@@ -16,7 +16,7 @@ from . import arguments
 from .aio_link import Link, open_link
 from .base import BaseClient, log
 from .chain import BaseChain
-from .errors import Interrupted, Late, Lost, SeriatimError, Unavailable, WrongType
+from .errors import Interrupted, Late, Lost, SeriatimError, Unavailable, WrongType, closed
 from .hot_keys import Attempts, HotKeys, bind
 from .interrupts import from_handler, reraise_interrupt
 from .messages import Batch, Begin, CleanBound, HotId, ServerState, Status, begin_options
@@ -49,7 +49,7 @@ class Transaction(Changes):
         self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]
     ) -> None:
         try:
-            if error is None and not (self._ended or self._refused or self._committed):
+            if error is None and self._commits_at_its_end():
                 await self.commit()
         except BaseException as failure:
             if self._must_end(failure):
@@ -85,7 +85,13 @@ class Transaction(Changes):
         await self._client._run(self._record(writes), timeout)
 
     async def abort(self, timeout: Optional[float] = None) -> Status:
-        """Aborts the transaction and returns its final status. None of its writes may remain in any store."""
+        """Aborts the transaction and returns its final status. None of its writes may remain in any store.
+
+        With participants, it first rolls back as the end of a failed block does.
+        """
+        if self._must_undo_before_abort():
+            await self._roll_back()
+            return await self._client.status(self._begun(), timeout=timeout)
         return await self._client._run(self._abort(), timeout)
 
     async def invalidate(self, timeout: Optional[float] = None) -> bool:
@@ -110,8 +116,10 @@ class Transaction(Changes):
             if not await self._client._run(self._may_roll_back()):
                 await self._announce_commit()
                 return
-            undone = bool(self._rollbacks)
-            for function in reversed(self._rollbacks):
+            self._refused = True
+            rollbacks, self._rollbacks = self._rollbacks, []
+            undone = bool(rollbacks)
+            for function in reversed(rollbacks):
                 try:
                     await _awaited(function())
                 except Exception as error:
@@ -490,7 +498,7 @@ class Client(BaseClient[_Loops]):
         """Connects in a task that all callers share, so that cancelling one caller does not cancel the attempt."""
         session.check_process()
         if self._closed:
-            raise Unavailable("the client is closed")
+            raise closed()
         loop = asyncio.get_running_loop()
         connection = loops.get(loop)
         if connection is None:
@@ -532,7 +540,7 @@ class Client(BaseClient[_Loops]):
             link = await open_link(session, address, seconds, self._tls, silence, self._reply_timeout)
             link.features = session.welcome(await link.ask(session.hello(), seconds))
             if self._closed:
-                raise Unavailable("the client is closed")
+                raise closed()
             connection.link = link
             return link
         except BaseException as error:

@@ -109,11 +109,15 @@ class BaseChain:
             reraise_interrupt(error)
             return None
 
-    def _keep(self, spare: Spare, csn: int) -> None:
-        """Keeps the spare of a successful commit for the next block."""
+    def _drop_spare(self) -> None:
+        """Before a commit: a spare that an overlapping transaction has left would not see it."""
         older = self._pop()
         if older is not None:
             older.discard()
+
+    def _keep(self, spare: Spare, csn: int) -> None:
+        """Keeps the spare of a successful commit for the next block."""
+        self._drop_spare()
         spare.after = csn
         if self._open:
             self._spares.append(spare)

@@ -13,7 +13,7 @@ from typing import TYPE_CHECKING, Callable, Optional, TypeVar, Union
 from . import arguments
 from .base import BaseClient, log
 from .chain import BaseChain
-from .errors import Late, Lost, SeriatimError, Unavailable, WrongType
+from .errors import Late, Lost, SeriatimError, Unavailable, WrongType, closed
 from .hot_keys import Attempts, HotKeys, bind
 from .interrupts import from_handler, reraise_interrupt
 from .link import Link
@@ -50,7 +50,7 @@ class Transaction(Changes):
         self, kind: Optional[type[BaseException]], error: Optional[BaseException], trace: Optional[TracebackType]
     ) -> None:
         try:
-            if error is None and not (self._ended or self._refused or self._committed):
+            if error is None and self._commits_at_its_end():
                 self.commit()
         except BaseException as failure:
             if self._must_end(failure):
@@ -86,7 +86,13 @@ class Transaction(Changes):
         self._client._run(self._record(writes), timeout)
 
     def abort(self, timeout: Optional[float] = None) -> Status:
-        """Aborts the transaction and returns its final status. None of its writes may remain in any store."""
+        """Aborts the transaction and returns its final status. None of its writes may remain in any store.
+
+        With participants, it first rolls back as the end of a failed block does.
+        """
+        if self._must_undo_before_abort():
+            self._roll_back()
+            return self._client.status(self._begun(), timeout=timeout)
         return self._client._run(self._abort(), timeout)
 
     def invalidate(self, timeout: Optional[float] = None) -> bool:
@@ -111,8 +117,10 @@ class Transaction(Changes):
             if not self._client._run(self._may_roll_back()):
                 self._announce_commit()
                 return
-            undone = bool(self._rollbacks)
-            for function in reversed(self._rollbacks):
+            self._refused = True
+            rollbacks, self._rollbacks = self._rollbacks, []
+            undone = bool(rollbacks)
+            for function in reversed(rollbacks):
                 try:
                     _not_async(function())
                 except Exception as error:
@@ -445,7 +453,7 @@ class Client(BaseClient[_Connection]):
             link, now = connection.link, time.monotonic()
             if self._closed:
                 self.close()
-                raise Unavailable("the client is closed")
+                raise closed()
             if link is not None and link.usable():
                 return link
             if now >= deadline:

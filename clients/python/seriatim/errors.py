@@ -113,6 +113,13 @@ class Unavailable(SeriatimError):
     retryable = True
 
 
+def closed() -> Unavailable:
+    """The error of a closed client, which no retry can help."""
+    error = Unavailable("the client is closed")
+    error.retryable = False
+    return error
+
+
 class Untrusted(SeriatimError):
     """The server's certificate has an untrusted issuer, names another host, or has expired."""
 

@@ -40,6 +40,7 @@ class Changes:
         self._in_doubt = False
         self._committed = False
         self._parts: Optional[dict[str, bytes]] = None
+        self._failed_record: Optional[SeriatimError] = None
         self._writes: dict[int, Key] = {}
         self._reads: dict[int, Key] = {}
         self._marks: dict[int, Key] = {}
@@ -228,9 +229,23 @@ class Changes:
             raise
 
     def _record(self, parts: Mapping[str, bytes]) -> Steps[int]:
-        if self._checkpoints:
-            raise CommitRefused("a transaction with checkpoints cannot be recorded: its later versions would hide the batch's")
-        return self._decide(arguments.writes(parts))
+        try:
+            if self._checkpoints:
+                raise CommitRefused(
+                    "cannot record after a checkpoint: the transaction's later versions would hide the batch's"
+                )
+            return (yield from self._decide(arguments.writes(parts)))
+        except (CommitRefused, Unavailable) as error:  # These leave the transaction open.
+            self._failed_record = error
+            raise
+
+    def _commits_at_its_end(self) -> bool:
+        """Whether a block that raised nothing must commit. After a failed record, that would drop the batch's writes."""
+        if self._ended or self._refused or self._committed:
+            return False
+        if self._failed_record is not None and not self._in_doubt:
+            raise self._failed_record
+        return True
 
     def _decide(self, parts: Optional[dict[str, bytes]], then: Optional[Ask] = None) -> Steps[int]:
         """Commits, or records if there are `parts`. Returns the commit number, or 0 for a record."""
@@ -238,6 +253,8 @@ class Changes:
         self._session.check_process()
         if self._ended:
             raise RuntimeError("the transaction has ended")
+        if self._chain is not None:
+            self._chain._drop_spare()
         repeated = self._in_doubt
         if repeated and parts != self._parts:
             raise RuntimeError("the commit may have been sent: it cannot be repeated with other writes")
@@ -274,6 +291,9 @@ class Changes:
         return not self._ended and not self._committed and (error is None or not self._session.inherited())
 
     def _may_retry(self, error: SeriatimError) -> bool:
+        if self.outcome is not Outcome.NOT_COMMITTED and not from_handler(error):
+            # The function has committed by itself, and a later call failed. The caller must not run it again.
+            error.outcome, error.retryable = self.outcome, False
         # After `Unavailable` the client has already retried until the deadline.
         retryable = error.retryable and not isinstance(error, Unavailable)
         return retryable and self.outcome is Outcome.NOT_COMMITTED and not from_handler(error)
@@ -302,6 +322,11 @@ class Changes:
         status = yield from self._session.abort(self._begun())
         self._store_result(status)
         return status
+
+    def _must_undo_before_abort(self) -> bool:
+        """Whether participants may have flushed writes, which an abort would make visible."""
+        self._check_process()
+        return bool(self._participants) and not self._ended
 
     def _invalidate(self) -> Steps[bool]:
         self._check_process()

@@ -1,6 +1,7 @@
 """Participants and checkpoints, in the cases that the conformance suite cannot express."""
 
 import asyncio
+import contextlib
 import unittest
 from typing import Any
 
@@ -50,6 +51,29 @@ class Participants(unittest.TestCase):
             self.client.run(lambda other: other.write("declared in flush"))
         self.assertEqual((lost.exception.key, store.calls), ("declared in flush", ["flush", "flush", "rollback of 2"]))
         self.assertIs(self.client.status(tx.write_pointers[0]).state, State.ABORTED)
+
+    def test_a_caught_record_error_is_no_plain_commit(self) -> None:
+        with self.assertRaisesRegex(seriatim.CommitRefused, "1 to 64 stores"), self.client.transaction() as tx:
+            with contextlib.suppress(seriatim.CommitRefused):
+                tx.record({})
+        self.assertIs(self.client.status(tx.write_pointer).state, State.ABORTED)
+
+    def test_an_error_after_an_own_commit_is_not_retryable(self) -> None:
+        def commit_and_fail(tx: seriatim.Transaction) -> None:
+            tx.commit()
+            raise seriatim.Unavailable("a later call")
+
+        with self.assertRaises(seriatim.Unavailable) as failed:
+            self.client.run(commit_and_fail)
+        self.assertEqual((failed.exception.outcome, failed.exception.retryable), (Outcome.COMMITTED, False))
+
+    def test_a_chain_sees_a_batch_that_overlapped_its_commit(self) -> None:
+        with self.client.chain(deferred=True) as chain:
+            with chain.transaction() as outer:
+                chain.run(lambda inner: inner.write("a"))
+                outer.record({"bern": b"b=1"})
+            self.client.batch_applied(outer.write_pointer)
+            self.assertTrue(chain.run(lambda tx: tx.is_visible(outer.write_pointer)))
 
     def test_wrong_participants_are_refused(self) -> None:
         class Late(Store):

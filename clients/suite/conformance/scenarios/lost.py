@@ -179,4 +179,4 @@ async def close_during_a_commit(stage: Stage) -> None:
     except StepError as error:
         expect(error.fields["outcome"] != "not-committed", f"a commit that succeeded is not denied: {error}")
     expect("rollback a" not in stores.calls, "a committed transaction is not rolled back")
-    await fails(client.begin(), "unavailable")
+    await fails(client.begin(), "unavailable", retryable=False)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 from typing import Optional
 
 from seriatim.messages import Op
@@ -49,6 +50,20 @@ async def participants_roll_back(stage: Stage) -> None:
         await fails(tx.commit(), "conflict", outcome="not-committed")
         equal([call for call in stores.calls if "flush" not in call], _rollbacks(stage), "calls")
         expect("aborted" not in statuses, "the abort follows the rollbacks")
+        await server.reaches(tx.pointer, status)
+
+
+@scenario()
+async def abort_rolls_participants_back(stage: Stage) -> None:
+    """An abort makes every write that is still in a store visible."""
+    server, client = await stage.direct()
+    for failing, status in (([], "aborted"), (["rollback a"], "invalid")):
+        stores = Stores(client, "a", failing=failing)
+        tx = await client.writing("k", participants=stores.names)
+        await tx.checkpoint()
+        with contextlib.suppress(StepError) if failing else contextlib.nullcontext():
+            await tx.step("abort")
+        equal(stores.calls, ["flush a", "rollback a"], "calls")
         await server.reaches(tx.pointer, status)
 
 
