@@ -24,7 +24,8 @@ from typing import Iterator, NamedTuple, Optional
 ROOT = Path(__file__).resolve().parents[1]
 DOCS = ROOT / "docs"
 OTHERS = ("README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "wire/PROTOCOL.md", "wal/FORMAT.md", "history/FORMAT.md",
-          "tephra/PROTOCOL.md", "benches/README.md", "clients/python/README.md", "packaging/README.md")  # fmt: skip
+          "tephra/PROTOCOL.md", "benches/README.md", "clients/python/README.md", "packaging/README.md",
+          "clients/java/README.md", "clients/go/README.md", "clients/node/README.md", "clients/suite/ADAPTER.md")  # fmt: skip
 # Files with user-facing errors. Each message needs an entry in `failures.md`.
 MESSAGES = """net/src/failure.rs net/src/tokens.rs net/src/transport/tls.rs wal/src/error.rs wal/src/options.rs client/src/error.rs
     client/src/context/failure.rs client/src/context/executor.rs client/src/config/tls.rs
