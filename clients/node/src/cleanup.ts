@@ -2,7 +2,8 @@ import type { Connection, Request } from "./connection.js";
 import type { Refusal } from "./replies.js";
 import type { Op } from "./wire.js";
 
-const CLEANUPS_MAX = 4096;
+/** One signal can cancel many begins, whose replies then arrive together. */
+const CLEANUPS_MAX = 1 << 18;
 
 export type EndOp = typeof Op.abort | typeof Op.invalidate;
 

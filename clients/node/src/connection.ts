@@ -65,13 +65,15 @@ export class Connection {
   readonly #patience: Patience;
   readonly #socket: net.Socket;
   readonly #frames = new Frames((op, id, body) => this.#deliver(op, id, body));
-  readonly #requests = new Map<number, Request>();
+  readonly #requests = new Map<number, { readonly request: Request; readonly sentAt: number }>();
   #nextId = HELLO_ID + 1;
   #open = false;
   #ended = false;
   /** Since when the server has owed a reply and sent nothing. It outlasts a caller that gives up. */
   #silentSince = performance.now();
   #pingedAt: number | undefined;
+  /** No request in flight is older. Other replies, and those to pings, must not excuse one that stays unanswered. */
+  #oldestAt = Infinity;
 
   constructor(owner: ConnectionOwner, address: string, context: tls.SecureContext | undefined, patience: Patience) {
     this.#owner = owner;
@@ -112,13 +114,15 @@ export class Connection {
   get dueAt(): number {
     const { replyMs, silenceMs } = this.#patience;
     if (this.server === undefined) return this.#silentSince + Math.min(replyMs, this.#open ? 2 * silenceMs : silenceMs);
-    return Math.min(this.#silentSince + replyMs, (this.#pingedAt ?? this.#silentSince) + silenceMs);
+    return Math.min(Math.min(this.#silentSince, this.#oldestAt) + replyMs, (this.#pingedAt ?? this.#silentSince) + silenceMs);
   }
 
   /** Starts the frame of a request. The caller writes the body to the result, and ends the frame. */
   start(request: Request, flags = 0): Writer {
     const id = this.#nextId++;
-    this.#requests.set(id, request);
+    const sentAt = performance.now();
+    if (this.#requests.size === 0) this.#oldestAt = sentAt;
+    this.#requests.set(id, { request, sentAt });
     return this.out.startFrame(request.op, id, flags);
   }
 
@@ -131,8 +135,12 @@ export class Connection {
 
   /** Pings a silent server, or gives up on it. */
   watch(now: number): void {
+    const [oldest] = this.#requests.values();
+    // A long reply that is still arriving holds up the others.
+    this.#oldestAt = oldest === undefined ? Infinity : this.#frames.incomplete ? now : Math.max(this.#oldestAt, oldest.sentAt);
     if (now < this.dueAt) return;
-    if (this.server === undefined || this.#pingedAt !== undefined || now >= this.#silentSince + this.#patience.replyMs) {
+    const overdue = now >= Math.min(this.#silentSince, this.#oldestAt) + this.#patience.replyMs;
+    if (this.server === undefined || this.#pingedAt !== undefined || overdue) {
       this.#fail("the server does not respond");
       return;
     }
@@ -146,7 +154,7 @@ export class Connection {
     this.#ended = true;
     this.#socket.destroy();
     this.#owner.lost(loss);
-    for (const request of this.#requests.values()) request.lost(loss.error);
+    for (const { request } of this.#requests.values()) request.lost(loss.error);
     this.#requests.clear();
   }
 
@@ -174,7 +182,7 @@ export class Connection {
 
   #deliver(op: number, id: number, body: Reader): void {
     if (this.#ended) return;
-    const request = this.#requests.get(id);
+    const request = this.#requests.get(id)?.request;
     if (op === ERROR) {
       const refusal = readRefusal(body);
       const greeting = this.server === undefined;

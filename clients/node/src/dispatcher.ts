@@ -269,5 +269,5 @@ export class Dispatcher implements ConnectionOwner {
 }
 
 function closedError(): UnavailableError {
-  return new UnavailableError("the client is closed: connect a new one");
+  return Object.assign(new UnavailableError("the client is closed: connect a new one"), { retryable: false });
 }

@@ -119,7 +119,7 @@ export class StoreRefusedError extends SeriatimError {
 /** No server replied before the deadline, or the client is closed. */
 export class UnavailableError extends SeriatimError {
   override name = "UnavailableError";
-  override readonly retryable = true;
+  override readonly retryable: boolean = true;
 }
 
 /** The server stayed at one of its limits until the deadline. */
@@ -183,6 +183,18 @@ export class UnauthorizedError extends ServerError {
 /** The address leads to another sequencer than the one that this client knows. */
 export class WrongStoreError extends ServerError {
   override name = "WrongStoreError";
+}
+
+/**
+ * The error that a commit or a run reports. One that passed through the user's code may come from another call, and state an
+ * outcome that is not this transaction's. It is then copied, because several calls can share one error.
+ * @internal
+ */
+export function withOutcome(error: unknown, outcome: Outcome): unknown {
+  if (!(error instanceof SeriatimError) || error.outcome === outcome || error.outcome === "unknown") return error;
+  const message = `${error.message} (from another call: the outcome of this transaction is "${outcome}")`;
+  const copy: SeriatimError = Reflect.construct(Error, [message, { cause: error.cause }], error.constructor);
+  return Object.assign(copy, error, { outcome, retryable: false });
 }
 
 function settleAdvice(pointer: bigint): string {

@@ -13,6 +13,8 @@ export interface Participant {
 
 /** @internal */
 export class Participants {
+  /** Whether the code that is running was called by `flush` or `rollback`, and has not awaited anything yet. */
+  calling = false;
   readonly #tx: Transaction;
   readonly #pointer: bigint;
   readonly #all = new Set<Participant>();
@@ -31,7 +33,7 @@ export class Participants {
 
   /** Includes those that are enlisted meanwhile. */
   async flush(): Promise<void> {
-    for (const participant of this.#all) await participant.flush?.(this.#tx);
+    for (const participant of this.#all) await this.#call(participant, "flush");
   }
 
   /** Returns whether there was a rollback, and all succeeded. */
@@ -39,7 +41,7 @@ export class Participants {
     let undone = this.#all.size > 0;
     for (const participant of [...this.#all].reverse()) {
       try {
-        await participant.rollback(this.#tx);
+        await this.#call(participant, "rollback");
       } catch (cause) {
         undone = false;
         warn(`a rollback of transaction ${this.#pointer} failed, so its writes stay in the store until that is cleaned`, cause);
@@ -55,6 +57,15 @@ export class Participants {
       } catch (cause) {
         warn(`transaction ${this.#pointer} is committed, but a participant's committed() failed`, cause);
       }
+    }
+  }
+
+  #call(participant: Participant, method: "flush" | "rollback"): unknown {
+    this.calling = true;
+    try {
+      return participant[method]?.(this.#tx);
+    } finally {
+      this.calling = false;
     }
   }
 }

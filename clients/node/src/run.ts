@@ -4,7 +4,7 @@ import * as check from "./arguments.js";
 import type { Terms } from "./begin.js";
 import { backoff } from "./call.js";
 import type { Dispatcher, Task } from "./dispatcher.js";
-import { AbortError, ConflictError, SeriatimError, UnavailableError } from "./errors.js";
+import { AbortError, ConflictError, SeriatimError, UnavailableError, withOutcome } from "./errors.js";
 import type { Transaction } from "./transaction.js";
 import type { RetryOptions } from "./types.js";
 
@@ -39,12 +39,11 @@ export class Runner {
         tx = await begin(queue === terms.queue ? terms : { ...terms, queue }, options);
         returned = { result: await work(tx) };
         await tx.finish(options);
-        if (tx.outcome !== "committed") await tx.close();
+        if (tx.outcome !== "committed") await tx.closeWithin(options);
         else if (this.#hot.size > 0) this.#succeeded(work, tx);
         return returned.result;
       } catch (error) {
-        if (options.signal?.aborted) tx?.hurry();
-        await tx?.close();
+        await tx?.closeWithin(options);
         if (returned !== undefined && error instanceof AbortError) {
           // Closing has asked the server what became of the cancelled commit.
           if (tx?.outcome === "committed") return returned.result;
@@ -54,7 +53,8 @@ export class Runner {
         const retryable = error instanceof SeriatimError && error.retryable && !(error instanceof UnavailableError);
         const lost = error instanceof ConflictError && this.#dispatcher.session.server?.queues ? error.changeId : undefined;
         if (lost !== undefined) this.#conflicted(work, lost);
-        if (!retryable || attempt >= retries || (tx !== undefined && tx.outcome !== "not-committed")) throw error;
+        const outcome = tx?.outcome ?? "not-committed";
+        if (!retryable || attempt >= retries || outcome !== "not-committed") throw withOutcome(error, outcome);
         // A queued attempt loses only to transactions outside the queue, and a pause still helps against those.
         if (queue !== undefined || lost === undefined) await this.#pause(backoff(attempt), options.signal);
         queue = lost;

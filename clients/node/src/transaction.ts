@@ -3,7 +3,15 @@ import { type Begun, DEFERRED, LONG, type Terms } from "./begin.js";
 import { Changes, type Kind } from "./changes.js";
 import { CommitCall, encodeParts } from "./commit.js";
 import type { Dispatcher } from "./dispatcher.js";
-import { AbortError, CommitRefusedError, InvalidStateError, NotInProgressError, SeriatimError, UnavailableError } from "./errors.js";
+import {
+  AbortError,
+  CommitRefusedError,
+  InvalidStateError,
+  NotInProgressError,
+  SeriatimError,
+  UnavailableError,
+  withOutcome,
+} from "./errors.js";
 import { type Participant, Participants } from "./participant.js";
 import { askStatus, checkpoint, endQuietly, invalidate } from "./requests.js";
 import type { Known } from "./session.js";
@@ -54,9 +62,12 @@ export class Transaction {
   #pointerWasRead = false;
   #recording = false;
   #busy = false;
-  #hurried = false;
+  /** The rollbacks have run, so a write that starts now would stay in its store. */
+  #undone = false;
+  #closeOptions: CallOptions = check.NO_OPTIONS;
   #whenIdle: (() => void) | undefined;
   #failure: { readonly error: unknown } | undefined;
+  #recordFailure: { readonly error: unknown } | undefined;
   #rolledBack: Promise<boolean> | undefined;
   #closed: Promise<void> | undefined;
 
@@ -69,8 +80,13 @@ export class Transaction {
     this.#newSpare = newSpare;
   }
 
-  /** The version for this transaction's writes. Once it is read, the client assumes that a store was written to. */
+  /**
+   * The version for this transaction's writes. Once it is read, the client assumes that a store was written to.
+   * It throws after the rollback, because a write under an aborted pointer would be visible.
+   */
   get writePointer(): bigint {
+    if (this.#undone)
+      throw new InvalidStateError("the transaction is rolled back and takes no more writes: use tx.id to name it", this.outcome);
     this.#pointerWasRead = true;
     return this.#checkpoints?.at(-1) ?? this.#pointer;
   }
@@ -178,10 +194,17 @@ export class Transaction {
     options: CallOptions = check.NO_OPTIONS,
   ): Promise<void> {
     if (this.#state !== "open") throw this.#misuse();
-    if (this.#checkpoints !== undefined) {
-      throw new CommitRefusedError("a transaction with checkpoints cannot be recorded, as their writes would hide the batch's: commit it");
+    try {
+      if (this.#checkpoints !== undefined) {
+        throw new CommitRefusedError(
+          "a transaction with checkpoints cannot be recorded, as their writes would hide the batch's: commit it",
+        );
+      }
+      await this.#decide(encodeParts(writes), options);
+    } catch (error) {
+      this.#recordFailure = { error };
+      throw error;
     }
-    await this.#decide(encodeParts(writes), options);
   }
 
   /**
@@ -192,7 +215,7 @@ export class Transaction {
     this.#enter(options, this.outcome === "not-committed");
     try {
       this.#giveUp();
-      const clean = this.#participants === undefined || (await this.#rollBack()) || this.#wroteNothing();
+      const clean = (await this.#rollBack()) || this.#participants === undefined;
       if (!clean) await invalidate(this.#dispatcher, this.#pointer, options);
       const status = await askStatus(this.#dispatcher, clean ? Op.abort : Op.status, this.#pointer, options);
       this.#state = "ended";
@@ -225,7 +248,8 @@ export class Transaction {
    * back. It then aborts the transaction if no write can remain in a store, and otherwise invalidates it. It never rejects.
    */
   close(): Promise<void> {
-    if (this.#state === "committed") return Promise.resolve();
+    // A participant would wait for itself.
+    if (this.#state === "committed" || this.#participants?.calling) return Promise.resolve();
     this.#closed ??= this.#close();
     return this.#closed;
   }
@@ -241,17 +265,20 @@ export class Transaction {
    */
   finish(options: CallOptions): Promise<unknown> | undefined {
     if (this.#busy) return this.#idle().then(() => this.finish(options));
+    // A commit in place of the record would drop the batch's writes.
+    if (this.#state === "open" && this.#recordFailure !== undefined) throw this.#recordFailure.error;
     if (this.#state === "open") return this.#decide(undefined, options);
     if (this.#state !== "committed" && this.#failure !== undefined) throw this.#failure.error;
     return undefined;
   }
 
   /**
-   * Shortens the wait of `close` for the server.
+   * Closes it with the deadline and the signal of a run.
    * @internal
    */
-  hurry(): void {
-    this.#hurried = true;
+  closeWithin(options: CallOptions): Promise<void> {
+    this.#closeOptions = options;
+    return this.close();
   }
 
   /** @internal */
@@ -317,7 +344,8 @@ export class Transaction {
       return this.#csn;
     } catch (error) {
       spare?.discard();
-      throw await this.#failed(error);
+      if (parts !== undefined) this.#recordFailure = { error }; // Before `finish` wakes, if nobody awaits the record.
+      throw withOutcome(await this.#failed(error), this.outcome);
     } finally {
       this.#leave();
     }
@@ -371,32 +399,38 @@ export class Transaction {
     if (this.#state === "open") this.#state = "failed";
   }
 
-  #rollBack(): Promise<boolean> | false {
-    this.#rolledBack ??= this.#participants?.rollback();
-    return this.#rolledBack ?? false;
+  /** Runs the rollbacks once, and returns whether no write can remain in a store. */
+  #rollBack(): Promise<boolean> {
+    this.#rolledBack ??= this.#undo();
+    return this.#rolledBack;
   }
 
-  #wroteNothing(): boolean {
-    return (this.#flags & DEFERRED) !== 0 || !this.#pointerWasRead;
+  async #undo(): Promise<boolean> {
+    const removed = this.#participants !== undefined && (await this.#participants.rollback());
+    this.#undone = true;
+    return removed || (this.#flags & DEFERRED) !== 0 || !this.#pointerWasRead;
+  }
+
+  #patience(): CallOptions {
+    const hurried = this.#closeOptions.signal?.aborted || isImpatient(this.#failure?.error);
+    return hurried ? { timeoutMs: Math.min(HURRIED_MS, this.#dispatcher.timeoutMs) } : this.#closeOptions;
   }
 
   async #close(): Promise<void> {
     while (this.#busy) await this.#idle();
     const dispatcher = this.#dispatcher;
-    const error = this.#failure?.error;
-    const options = this.#hurried || isImpatient(error) ? { timeoutMs: Math.min(HURRIED_MS, dispatcher.timeoutMs) } : check.NO_OPTIONS;
-    if (this.#state === "sent" && error instanceof AbortError) {
+    if (this.#state === "sent" && this.#failure?.error instanceof AbortError) {
       // Without an answer the outcome stays unknown, which the commit's error has reported.
-      const status = await askStatus(dispatcher, Op.settle, this.#pointer, options).catch(() => undefined);
+      const status = await askStatus(dispatcher, Op.settle, this.#pointer, this.#patience()).catch(() => undefined);
       if (status !== undefined) await this.#learn(status);
     }
     if (this.outcome !== "not-committed") return;
     const mustTell = this.#state !== "ended";
     this.#state = "ended";
-    // Decided first, because a rollback reads the pointer too.
-    const wroteNothing = this.#wroteNothing();
-    const undone = await this.#rollBack();
-    if (mustTell) await endQuietly(dispatcher, undone || wroteNothing ? Op.abort : Op.invalidate, this.#pointer, options);
+    this.#busy = true; // Refuses an abort from a rollback.
+    const clean = await this.#rollBack();
+    this.#leave();
+    if (mustTell) await endQuietly(dispatcher, clean ? Op.abort : Op.invalidate, this.#pointer, this.#patience());
   }
 }
 

@@ -28,7 +28,7 @@ export interface ConnectOptions {
   label?: string | undefined;
   /** The default deadline of every call: 10 000. If it is given, `connect` waits this long for a server that is starting. */
   timeoutMs?: number | undefined;
-  /** A connection that owes a reply and sends nothing for this long is replaced. Default: 5000. */
+  /** A connection that leaves a request unanswered for this long is replaced. Default: 5000. */
   replyTimeoutMs?: number | undefined;
   /** With several addresses, a member that owes a reply is pinged after this long, and left after twice as long. Default: 1000. */
   silenceTimeoutMs?: number | undefined;
@@ -48,7 +48,7 @@ export interface ChainOptions {
   label?: string | undefined;
   /** The time until the transaction expires. Default: the server's, 30 s or 24 h if `long`. 0 means never, only if `long`. */
   lifetimeMs?: number | undefined;
-  /** Nothing is written to any store before the commit. */
+  /** Nothing is written to any store before the commit, not even by a `flush`. Without a commit it is aborted. */
   deferred?: boolean | undefined;
 }
 
@@ -61,7 +61,7 @@ export interface BeginOptions extends ChainOptions, CallOptions {
   queue?: Key | bigint | undefined;
 }
 
-/** `timeoutMs` applies to each begin and each commit, and `signal` to the whole run. */
+/** `timeoutMs` applies to each begin, commit and abort, and `signal` to the whole run. */
 export interface RetryOptions extends CallOptions {
   /** The maximum number of further attempts. Default: 10. */
   retries?: number | undefined;
@@ -77,7 +77,7 @@ export interface LeaseOptions extends CallOptions {
 }
 
 export interface BatchAppliedOptions extends CallOptions {
-  /** The `index` of each applied part. Default: all parts. */
+  /** The `index` of each applied part. Default: all parts, also those for stores that `leaseBatches` was not asked for. */
   parts?: readonly number[] | undefined;
 }
 

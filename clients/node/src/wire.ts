@@ -252,6 +252,11 @@ export class Frames {
     this.#deliver = deliver;
   }
 
+  /** Whether a part of a reply has arrived. */
+  get incomplete(): boolean {
+    return this.#size > 0 || this.#continued !== undefined;
+  }
+
   /** Delivers the replies that the first `count` bytes of `chunk` complete. */
   feed(chunk: Buffer, count: number): void {
     if (this.#size + count > this.#bytes.length) this.#resize(2 * this.#size + count);

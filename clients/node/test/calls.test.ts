@@ -6,6 +6,7 @@ import { getEventListeners } from "node:events";
 import { join } from "node:path";
 import { test } from "node:test";
 import { promisify } from "node:util";
+import { Cleanups } from "../src/cleanup.js";
 import { ProtocolError, SnapshotTooOldError, UnavailableError, UnknownOutcomeError, WentBackError } from "../src/index.js";
 import { Op, QUEUED } from "../src/wire.js";
 import { changeId } from "../src/xxh3.js";
@@ -119,4 +120,33 @@ test("a pending call keeps the process alive, and an idle client does not", asyn
   const flags = ["-e", program, join(__dirname, "../src/index.js"), server.address];
   const { stdout } = await promisify(execFile)(process.execPath, flags, { timeout: 30_000 });
   assert.equal(stdout, "UnavailableError\n");
+});
+
+test("the abort of a failed run obeys the run's signal and deadline", { timeout: 20_000 }, async () => {
+  const fail = () => Promise.reject(new RangeError("mine"));
+  for (const timeoutMs of [Infinity, 500]) {
+    await using server = await Scripted.start({ timeoutMs: 30_000, replyTimeoutMs: 30_000 });
+    const controller = new AbortController();
+    const run = server.client.run(fail, { signal: controller.signal, timeoutMs });
+    (await server.next(Op.begin)).begun(5n);
+    await server.next(Op.abort);
+    if (timeoutMs === Infinity) controller.abort();
+    await assert.rejects(run, RangeError);
+  }
+});
+
+test("a member that answers pings but not a request is left", async () => {
+  await using server = await Scripted.start({ replyTimeoutMs: 700, silenceTimeoutMs: 250 }, 2);
+  const status = server.client.status(1n);
+  const first = await server.next(Op.status);
+  const second = await Promise.race([server.next(Op.status), status]);
+  assert.ok("socket" in second && second.socket !== first.socket);
+  second.reply((out) => out.u8(4));
+  assert.equal((await status).state, "aborted");
+});
+
+test("every one of thousands of abandoned transactions is ended", () => {
+  const cleanups = new Cleanups();
+  for (let pointer = 0n; pointer < 10_000n; pointer++) cleanups.add(Op.abort, pointer);
+  assert.equal(cleanups.size, 10_000);
 });

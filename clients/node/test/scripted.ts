@@ -53,10 +53,11 @@ export class Scripted {
   /** The ops received, other than hello and ping. */
   readonly ops: number[] = [];
 
-  static async start(options: ConnectOptions = {}): Promise<Scripted> {
+  /** With several `members`, the client takes it for a cluster. */
+  static async start(options: ConnectOptions = {}, members = 1): Promise<Scripted> {
     const scripted = new Scripted();
     await once(scripted.#server.listen(0, "127.0.0.1"), "listening");
-    scripted.#client = await connect(scripted.address, options);
+    scripted.#client = await connect(Array(members).fill(scripted.address), options);
     return scripted;
   }
 

@@ -1,0 +1,97 @@
+// Functions and participants that swallow errors, outlive their transaction, or call back into it.
+
+import assert from "node:assert/strict";
+import { test } from "node:test";
+import { connect, InvalidStateError, type Transaction, UnavailableError } from "../src/index.js";
+import { startServer } from "./support.js";
+
+const BATCH = { bern: Buffer.from("a=1") };
+
+test("a task that outlives a failed run gets no write pointer", async () => {
+  await using server = await startServer();
+  await using client = await connect(server.address);
+  const { promise: failed, resolve } = signalled();
+  let straggler: Promise<bigint> | undefined;
+  const run = client.run((tx) => {
+    straggler = failed.then(() => tx.writePointer);
+    return Promise.all([straggler, Promise.reject(new RangeError("mine"))]);
+  });
+  await assert.rejects(run, RangeError);
+  resolve();
+  await assert.rejects(async () => straggler, InvalidStateError);
+
+  const tx = await client.begin();
+  const seen: bigint[] = [];
+  tx.onRollback(() => seen.push(tx.writePointer));
+  await tx.abort();
+  assert.throws(() => tx.writePointer, InvalidStateError);
+  assert.deepEqual(seen, [tx.id]);
+});
+
+test("run does not commit in place of a record that failed", async () => {
+  await using server = await startServer();
+  await using client = await connect(server.address);
+  const run = (work: (tx: Transaction) => unknown) => client.run(work, { deferred: true });
+  const ignore = () => {};
+  await assert.rejects(
+    run((tx) => tx.record({}).catch(ignore)),
+    { name: "CommitRefusedError" },
+  );
+  await assert.rejects(
+    run((tx) => tx.record(BATCH, { timeoutMs: 0 }).catch(ignore)),
+    { name: "UnavailableError" },
+  );
+  await assert.rejects(
+    run((tx) => void tx.record(BATCH, { timeoutMs: 0 }).catch(ignore)),
+    { name: "UnavailableError" },
+  );
+  assert.equal((await client.state()).csn, 0n);
+  assert.equal(await run((tx) => tx.record({}).catch(() => tx.commit())), 1n);
+});
+
+test("an error from another call does not misstate the outcome of a run or a commit", async () => {
+  await using server = await startServer();
+  await using client = await connect(server.address);
+  const recorded = client.run(async (tx) => {
+    await tx.record(BATCH);
+    await client.batchApplied(tx.id, { timeoutMs: 0 });
+  });
+  await assert.rejects(recorded, UnavailableError);
+  await assert.rejects(recorded, { name: "UnavailableError", outcome: "committed", retryable: false });
+
+  const earlier = await client.begin();
+  await earlier.commit();
+  const stale = () => earlier.write("a");
+  await assert.rejects(client.run(stale), { name: "InvalidStateError", outcome: "not-committed" });
+  await using tx = await client.begin();
+  tx.enlist({ flush: stale, rollback() {} });
+  await assert.rejects(tx.commit(), { name: "InvalidStateError", outcome: "not-committed" });
+});
+
+test("a rollback that ends its own transaction runs once", async () => {
+  await using server = await startServer();
+  await using client = await connect(server.address);
+  for (const end of [(tx: Transaction) => assert.rejects(tx.abort(), InvalidStateError), (tx: Transaction) => tx.close()]) {
+    const tx = await client.begin();
+    const { id } = tx;
+    let calls = 0;
+    tx.onRollback(() => ++calls === 1 && end(tx));
+    await tx.close();
+    assert.deepEqual([calls, (await client.status(id)).state], [1, "aborted"]);
+  }
+});
+
+test("a closed client does not invite a retry", async () => {
+  await using server = await startServer();
+  const client = await connect(server.address);
+  await client.close();
+  await assert.rejects(client.begin(), { name: "UnavailableError", retryable: false });
+});
+
+function signalled(): { promise: Promise<void>; resolve: () => void } {
+  let resolve = () => {};
+  const promise = new Promise<void>((done) => {
+    resolve = done;
+  });
+  return { promise, resolve };
+}
