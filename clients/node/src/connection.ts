@@ -224,6 +224,9 @@ export class Connection {
         final: true,
       };
     }
+    if (!this.#open && cause.code?.startsWith("ERR_SSL_")) {
+      return { error: this.#unavailable(`${cause.code} (check that both sides use TLS, or neither)`, { cause }) };
+    }
     const missing = !this.#open && MISSING.includes(cause.code ?? "");
     const reason = missing
       ? `${cause.code} (check the address, or start a server with \`seriatim serve\`)`

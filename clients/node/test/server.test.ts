@@ -48,3 +48,8 @@ test("a closed chain leaves no transaction open", async () => {
   assert.equal((await client.state()).open, 0);
   await assert.rejects(chain.begin(), InvalidStateError);
 });
+
+test("TLS to a server without it says what to check", async () => {
+  await using server = await startServer();
+  await assert.rejects(connect(server.address, { tls: true, timeoutMs: 500 }), /both sides use TLS/);
+});
