@@ -4,7 +4,7 @@ import type { Dispatcher } from "./dispatcher.js";
 import { InvalidStateError } from "./errors.js";
 import { endQuietly } from "./requests.js";
 import type { Runner } from "./run.js";
-import { Spare } from "./spare.js";
+import { type Link, Spare } from "./spare.js";
 import { Transaction } from "./transaction.js";
 import type { CallOptions, RetryOptions } from "./types.js";
 import { Op } from "./wire.js";
@@ -19,6 +19,8 @@ export class Chain {
   readonly #terms: Terms;
   #spare: Spare | undefined;
   #open = true;
+  /** The latest commit of the chain. Its transactions may overlap, so that need not be the one before the spare. */
+  #csn = 0n;
 
   /** @internal */
   constructor(dispatcher: Dispatcher, runner: Runner, terms: Terms) {
@@ -54,18 +56,21 @@ export class Chain {
     if (!this.#open) throw new InvalidStateError("the chain is closed: create a new one");
     const dispatcher = this.#dispatcher;
     // A spare has begun outside the queue. After a queued transaction the next one probably queues too.
-    const newSpare = terms.queue === undefined ? this.#newSpare : undefined;
-    if (newSpare === undefined || options.signal?.aborted || dispatcher.closed) this.#spare?.discard();
-    const spare = this.#spare?.take();
-    if (spare !== undefined) return new Transaction(dispatcher, terms, spare, newSpare);
-    return dispatcher
-      .submit(new BeginCall(dispatcher, terms), options)
-      .then((begun) => new Transaction(dispatcher, terms, begun, newSpare));
+    const link: Link = terms.queue === undefined ? this.#link : { committed: this.#link.committed };
+    if (terms.queue !== undefined || options.signal?.aborted || dispatcher.closed) this.#spare?.discard();
+    const spare = this.#spare?.take(this.#csn);
+    if (spare !== undefined) return new Transaction(dispatcher, terms, spare, link);
+    return dispatcher.submit(new BeginCall(dispatcher, terms), options).then((begun) => new Transaction(dispatcher, terms, begun, link));
   };
 
-  readonly #newSpare = (): Spare | undefined => {
-    this.#spare?.discard();
-    this.#spare = this.#open ? new Spare(this.#dispatcher, this.#terms) : undefined;
-    return this.#spare;
+  readonly #link: Link = {
+    newSpare: () => {
+      this.#spare?.discard();
+      this.#spare = this.#open ? new Spare(this.#dispatcher, this.#terms) : undefined;
+      return this.#spare;
+    },
+    committed: (csn) => {
+      if (csn > this.#csn) this.#csn = csn;
+    },
   };
 }

@@ -168,7 +168,7 @@ export class CommitCall extends Call<bigint | undefined> implements Request {
 
   #committed(csn: bigint): void {
     this.dispatcher.session.acknowledged(csn);
-    this.#proposal.spare?.committed(csn);
+    this.#proposal.spare?.committed();
     this.succeed(csn);
   }
 

@@ -187,12 +187,16 @@ export class WrongStoreError extends ServerError {
 
 /**
  * The error that a commit or a run reports. One that passed through the user's code may come from another call, and state an
- * outcome that is not this transaction's. It is then copied, because several calls can share one error.
+ * outcome or a pointer that is not this transaction's. It is never changed in place, because several calls can share one error.
  * @internal
  */
-export function withOutcome(error: unknown, outcome: Outcome): unknown {
-  if (!(error instanceof SeriatimError) || error.outcome === outcome || error.outcome === "unknown") return error;
+export function withOutcome(error: unknown, outcome: Outcome, pointer: bigint): unknown {
+  if (!(error instanceof SeriatimError)) return error;
+  const foreign = (error instanceof UnknownOutcomeError || error instanceof AbortError) && (error.pointer ?? pointer) !== pointer;
+  if (!foreign && (error.outcome === outcome || error.outcome === "unknown")) return error;
+  if (outcome === "unknown") return new UnknownOutcomeError(pointer, { cause: error });
   const message = `${error.message} (from another call: the outcome of this transaction is "${outcome}")`;
+  if (foreign) return Object.assign(new SeriatimError(message, { cause: error }), { outcome });
   const copy: SeriatimError = Reflect.construct(Error, [message, { cause: error.cause }], error.constructor);
   return Object.assign(copy, error, { outcome, retryable: false });
 }

@@ -18,6 +18,7 @@ export class Participants {
   readonly #tx: Transaction;
   readonly #pointer: bigint;
   readonly #all = new Set<Participant>();
+  #flushed = 0;
 
   constructor(tx: Transaction, pointer: bigint) {
     this.#tx = tx;
@@ -31,9 +32,15 @@ export class Participants {
     this.#all.add(participant);
   }
 
+  /** Whether one was enlisted since the last flush ended. */
+  get unflushed(): boolean {
+    return this.#flushed < this.#all.size;
+  }
+
   /** Includes those that are enlisted meanwhile. */
   async flush(): Promise<void> {
     for (const participant of this.#all) await this.#call(participant, "flush");
+    this.#flushed = this.#all.size;
   }
 
   /** Returns whether there was a rollback, and all succeeded. */

@@ -4,7 +4,7 @@ import * as check from "./arguments.js";
 import type { Terms } from "./begin.js";
 import { backoff } from "./call.js";
 import type { Dispatcher, Task } from "./dispatcher.js";
-import { AbortError, ConflictError, SeriatimError, UnavailableError, withOutcome } from "./errors.js";
+import { AbortError, ConflictError, SeriatimError, UnavailableError } from "./errors.js";
 import type { Transaction } from "./transaction.js";
 import type { RetryOptions } from "./types.js";
 
@@ -53,8 +53,7 @@ export class Runner {
         const retryable = error instanceof SeriatimError && error.retryable && !(error instanceof UnavailableError);
         const lost = error instanceof ConflictError && this.#dispatcher.session.server?.queues ? error.changeId : undefined;
         if (lost !== undefined) this.#conflicted(work, lost);
-        const outcome = tx?.outcome ?? "not-committed";
-        if (!retryable || attempt >= retries || outcome !== "not-committed") throw withOutcome(error, outcome);
+        if (!retryable || attempt >= retries || (tx !== undefined && tx.outcome !== "not-committed")) throw tx?.report(error) ?? error;
         // A queued attempt loses only to transactions outside the queue, and a pause still helps against those.
         if (queue !== undefined || lost === undefined) await this.#pause(backoff(attempt), options.signal);
         queue = lost;

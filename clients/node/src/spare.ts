@@ -9,6 +9,12 @@ import { CHAINED, Op, type Reader } from "./wire.js";
 /** The age at which a spare is replaced: its snapshot grows stale, and its lifetime is running. */
 const AGE_MS_MAX = 1000;
 
+/** What a transaction needs of its chain. */
+export interface Link {
+  readonly newSpare?: () => Spare | undefined;
+  committed(csn: bigint): void;
+}
+
 /**
  * A transaction of a chain that is begun together with the commit before it.
  *
@@ -23,8 +29,8 @@ export class Spare implements Request {
   #begun: Begun | undefined;
   #staleAt = 0;
   #wanted = true;
-  /** The commit that it must see. Undefined until that has succeeded. */
-  #after: bigint | undefined;
+  /** Whether the commit before it has succeeded. */
+  #followsCommit = false;
 
   constructor(dispatcher: Dispatcher, terms: Terms) {
     this.#dispatcher = dispatcher;
@@ -39,14 +45,14 @@ export class Spare implements Request {
     writeBegin(connection.start(this, CHAINED), this.#terms, this.#known.base);
   }
 
-  committed(csn: bigint | undefined): void {
-    this.#after = csn;
+  committed(): void {
+    this.#followsCommit = true;
   }
 
-  /** The transaction, if it has begun recently and sees the commit, which it does not if only a resent commit succeeded. */
-  take(): Begun | undefined {
+  /** The transaction, if it has begun recently and sees the commit `csn`, which it does not if that had to be resent. */
+  take(csn: bigint): Begun | undefined {
     const begun = this.#begun;
-    const usable = begun !== undefined && this.#after !== undefined && begun.view.csn >= this.#after && performance.now() < this.#staleAt;
+    const usable = begun !== undefined && this.#followsCommit && begun.view.csn >= csn && performance.now() < this.#staleAt;
     if (usable) this.#begun = undefined;
     this.discard();
     return usable ? begun : undefined;

@@ -16,7 +16,7 @@ import { type Participant, Participants } from "./participant.js";
 import { askStatus, checkpoint, endQuietly, invalidate } from "./requests.js";
 import type { Known } from "./session.js";
 import { Snapshot } from "./snapshot.js";
-import type { Spare } from "./spare.js";
+import type { Link, Spare } from "./spare.js";
 import type { CallOptions, Key, Outcome, Status } from "./types.js";
 import { isVisible, type View } from "./view.js";
 import { Op } from "./wire.js";
@@ -50,7 +50,7 @@ export class Transaction {
   readonly #flags: number;
   readonly #pointer: bigint;
   readonly #view: View;
-  readonly #newSpare: (() => Spare | undefined) | undefined;
+  readonly #link: Link | undefined;
   readonly #changes = new Changes();
   #state: State = "open";
   #csn: bigint | undefined;
@@ -72,12 +72,12 @@ export class Transaction {
   #closed: Promise<void> | undefined;
 
   /** @internal */
-  constructor(dispatcher: Dispatcher, terms: Terms, begun: Begun, newSpare?: () => Spare | undefined) {
+  constructor(dispatcher: Dispatcher, terms: Terms, begun: Begun, link?: Link) {
     this.#dispatcher = dispatcher;
     this.#flags = terms.flags;
     this.#pointer = begun.pointer;
     this.#view = begun.view;
-    this.#newSpare = newSpare;
+    this.#link = link;
   }
 
   /**
@@ -282,6 +282,11 @@ export class Transaction {
   }
 
   /** @internal */
+  report(error: unknown): unknown {
+    return withOutcome(error, this.outcome, this.#pointer);
+  }
+
+  /** @internal */
   contendsFor(id: bigint): boolean {
     return this.#changes.toChangeSet().contendsFor(id);
   }
@@ -324,10 +329,13 @@ export class Transaction {
     this.#enter(options, this.#state === "open");
     let spare: Spare | undefined;
     try {
-      if (this.#participants !== undefined) await this.#flush(options);
       // The commit must state the server's number of checkpoints.
       if (this.#checkpointKnown !== undefined) await this.#checkpoint(options);
-      if (parts === undefined) spare = this.#newSpare?.();
+      if (this.#participants !== undefined) {
+        do await this.#flush(options);
+        while (this.#participants.unflushed);
+      }
+      if (parts === undefined) spare = this.#link?.newSpare?.();
       const checkpoints = this.#checkpoints?.length ?? 0;
       const call = new CommitCall(this.#dispatcher, {
         pointer: this.#pointer,
@@ -340,12 +348,13 @@ export class Transaction {
       this.#recording = parts !== undefined;
       this.#csn = await this.#dispatcher.submit(call, options);
       this.#state = "committed";
+      if (this.#csn !== undefined) this.#link?.committed(this.#csn);
       if (this.#participants !== undefined && !this.#recording) await this.#participants.committed();
       return this.#csn;
     } catch (error) {
       spare?.discard();
       if (parts !== undefined) this.#recordFailure = { error }; // Before `finish` wakes, if nobody awaits the record.
-      throw withOutcome(await this.#failed(error), this.outcome);
+      throw this.report(await this.#failed(error));
     } finally {
       this.#leave();
     }
@@ -392,6 +401,7 @@ export class Transaction {
     this.#state = "committed";
     if (status.state !== "committed") return;
     this.#csn = status.csn;
+    this.#link?.committed(status.csn);
     if (!this.#recording) await this.#participants?.committed();
   }
 

@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { test } from "node:test";
-import { connect, InvalidStateError, type Transaction, UnavailableError } from "../src/index.js";
+import { connect, InvalidStateError, type Transaction, UnavailableError, UnknownOutcomeError } from "../src/index.js";
 import { startServer } from "./support.js";
 
 const BATCH = { bern: Buffer.from("a=1") };
@@ -95,3 +95,27 @@ function signalled(): { promise: Promise<void>; resolve: () => void } {
   });
   return { promise, resolve };
 }
+
+test("a run that is rolled back does not name another transaction to settle", async () => {
+  await using server = await startServer();
+  await using client = await connect(server.address);
+  const cause = new UnknownOutcomeError(5n);
+  const error = await client.run(() => Promise.reject(cause)).catch((thrown) => thrown);
+  assert.deepEqual([error.outcome, error.retryable, error.pointer, error.cause], ["not-committed", false, undefined, cause]);
+});
+
+test("a participant that is enlisted at any moment of a commit is flushed or refused", async () => {
+  await using server = await startServer();
+  await using client = await connect(server.address);
+  for (let ticks = 0; ticks < 10; ticks++) {
+    const tx = await client.begin();
+    tx.onRollback(() => {});
+    const commit = tx.commit();
+    for (let tick = 0; tick < ticks; tick++) await undefined;
+    const calls: string[] = [];
+    const open = tx.outcome === "not-committed";
+    if (open) tx.enlist({ flush: () => calls.push("flush"), rollback() {} });
+    await commit;
+    assert.deepEqual(calls, open ? ["flush"] : [], `after ${ticks} ticks`);
+  }
+});

@@ -141,3 +141,21 @@ test("abort invalidates if a rollback fails", async (context) => {
   await tx.close();
   assert.equal(warn.mock.callCount(), 1);
 });
+
+test("a chain's next transaction sees the latest of two overlapping commits", async () => {
+  await using server = await Scripted.start();
+  const chain = server.client.chain();
+  const begins = Promise.all([chain.begin(), chain.begin()]);
+  (await server.next(Op.begin)).begun(5n, 2);
+  const commits = Promise.all((await begins).map((tx) => tx.commit()));
+  const first = await server.next(Op.commit);
+  const [second, spare] = [await server.next(Op.commit), await server.next(Op.begin)];
+  second.reply((out) => out.u8(0).varint(200)); // The commit number of the spare's snapshot.
+  spare.begun(7n);
+  first.reply((out) => out.u8(0).varint(202));
+  assert.deepEqual(await commits, [101n, 100n]);
+  const controller = new AbortController();
+  const next = chain.begin({ signal: controller.signal });
+  controller.abort(); // Only a begin that asks the server is still pending.
+  await assert.rejects(next, { name: "AbortError" });
+});
