@@ -3,12 +3,20 @@ import { type Begun, DEFERRED, LONG, type Terms } from "./begin.js";
 import { Changes, type Kind } from "./changes.js";
 import { CommitCall, encodeParts } from "./commit.js";
 import type { Dispatcher } from "./dispatcher.js";
-import { AbortError, CommitRefusedError, InvalidStateError, NotInProgressError, SeriatimError, UnavailableError } from "./errors.js";
+import {
+  AbortError,
+  CommitRefusedError,
+  InvalidStateError,
+  NotInProgressError,
+  SeriatimError,
+  UnavailableError,
+  withOutcome,
+} from "./errors.js";
 import { type Participant, Participants } from "./participant.js";
 import { askStatus, checkpoint, endQuietly, invalidate } from "./requests.js";
 import type { Known } from "./session.js";
 import { Snapshot } from "./snapshot.js";
-import type { Spare } from "./spare.js";
+import type { Link, Spare } from "./spare.js";
 import type { CallOptions, Key, Outcome, Status } from "./types.js";
 import { isVisible, type View } from "./view.js";
 import { Op } from "./wire.js";
@@ -42,7 +50,7 @@ export class Transaction {
   readonly #flags: number;
   readonly #pointer: bigint;
   readonly #view: View;
-  readonly #newSpare: (() => Spare | undefined) | undefined;
+  readonly #link: Link | undefined;
   readonly #changes = new Changes();
   #state: State = "open";
   #csn: bigint | undefined;
@@ -54,23 +62,31 @@ export class Transaction {
   #pointerWasRead = false;
   #recording = false;
   #busy = false;
-  #hurried = false;
+  /** The rollbacks have run, so a write that starts now would stay in its store. */
+  #undone = false;
+  #closeOptions: CallOptions = check.NO_OPTIONS;
   #whenIdle: (() => void) | undefined;
   #failure: { readonly error: unknown } | undefined;
+  #recordFailure: { readonly error: unknown } | undefined;
   #rolledBack: Promise<boolean> | undefined;
   #closed: Promise<void> | undefined;
 
   /** @internal */
-  constructor(dispatcher: Dispatcher, terms: Terms, begun: Begun, newSpare?: () => Spare | undefined) {
+  constructor(dispatcher: Dispatcher, terms: Terms, begun: Begun, link?: Link) {
     this.#dispatcher = dispatcher;
     this.#flags = terms.flags;
     this.#pointer = begun.pointer;
     this.#view = begun.view;
-    this.#newSpare = newSpare;
+    this.#link = link;
   }
 
-  /** The version for this transaction's writes. Once it is read, the client assumes that a store was written to. */
+  /**
+   * The version for this transaction's writes. Once it is read, the client assumes that a store was written to.
+   * It throws after the rollback, because a write under an aborted pointer would be visible.
+   */
   get writePointer(): bigint {
+    if (this.#undone)
+      throw new InvalidStateError("the transaction is rolled back and takes no more writes: use tx.id to name it", this.outcome);
     this.#pointerWasRead = true;
     return this.#checkpoints?.at(-1) ?? this.#pointer;
   }
@@ -178,10 +194,17 @@ export class Transaction {
     options: CallOptions = check.NO_OPTIONS,
   ): Promise<void> {
     if (this.#state !== "open") throw this.#misuse();
-    if (this.#checkpoints !== undefined) {
-      throw new CommitRefusedError("a transaction with checkpoints cannot be recorded, as their writes would hide the batch's: commit it");
+    try {
+      if (this.#checkpoints !== undefined) {
+        throw new CommitRefusedError(
+          "a transaction with checkpoints cannot be recorded, as their writes would hide the batch's: commit it",
+        );
+      }
+      await this.#decide(encodeParts(writes), options);
+    } catch (error) {
+      this.#recordFailure = { error };
+      throw error;
     }
-    await this.#decide(encodeParts(writes), options);
   }
 
   /**
@@ -192,7 +215,7 @@ export class Transaction {
     this.#enter(options, this.outcome === "not-committed");
     try {
       this.#giveUp();
-      const clean = this.#participants === undefined || (await this.#rollBack()) || this.#wroteNothing();
+      const clean = (await this.#rollBack()) || this.#participants === undefined;
       if (!clean) await invalidate(this.#dispatcher, this.#pointer, options);
       const status = await askStatus(this.#dispatcher, clean ? Op.abort : Op.status, this.#pointer, options);
       this.#state = "ended";
@@ -225,7 +248,8 @@ export class Transaction {
    * back. It then aborts the transaction if no write can remain in a store, and otherwise invalidates it. It never rejects.
    */
   close(): Promise<void> {
-    if (this.#state === "committed") return Promise.resolve();
+    // A participant would wait for itself.
+    if (this.#state === "committed" || this.#participants?.calling) return Promise.resolve();
     this.#closed ??= this.#close();
     return this.#closed;
   }
@@ -241,17 +265,25 @@ export class Transaction {
    */
   finish(options: CallOptions): Promise<unknown> | undefined {
     if (this.#busy) return this.#idle().then(() => this.finish(options));
+    // A commit in place of the record would drop the batch's writes.
+    if (this.#state === "open" && this.#recordFailure !== undefined) throw this.#recordFailure.error;
     if (this.#state === "open") return this.#decide(undefined, options);
     if (this.#state !== "committed" && this.#failure !== undefined) throw this.#failure.error;
     return undefined;
   }
 
   /**
-   * Shortens the wait of `close` for the server.
+   * Closes it with the deadline and the signal of a run.
    * @internal
    */
-  hurry(): void {
-    this.#hurried = true;
+  closeWithin(options: CallOptions): Promise<void> {
+    this.#closeOptions = options;
+    return this.close();
+  }
+
+  /** @internal */
+  report(error: unknown): unknown {
+    return withOutcome(error, this.outcome, this.#pointer);
   }
 
   /** @internal */
@@ -297,10 +329,13 @@ export class Transaction {
     this.#enter(options, this.#state === "open");
     let spare: Spare | undefined;
     try {
-      if (this.#participants !== undefined) await this.#flush(options);
       // The commit must state the server's number of checkpoints.
       if (this.#checkpointKnown !== undefined) await this.#checkpoint(options);
-      if (parts === undefined) spare = this.#newSpare?.();
+      if (this.#participants !== undefined) {
+        do await this.#flush(options);
+        while (this.#participants.unflushed);
+      }
+      if (parts === undefined) spare = this.#link?.newSpare?.();
       const checkpoints = this.#checkpoints?.length ?? 0;
       const call = new CommitCall(this.#dispatcher, {
         pointer: this.#pointer,
@@ -313,11 +348,13 @@ export class Transaction {
       this.#recording = parts !== undefined;
       this.#csn = await this.#dispatcher.submit(call, options);
       this.#state = "committed";
+      if (this.#csn !== undefined) this.#link?.committed(this.#csn);
       if (this.#participants !== undefined && !this.#recording) await this.#participants.committed();
       return this.#csn;
     } catch (error) {
       spare?.discard();
-      throw await this.#failed(error);
+      if (parts !== undefined) this.#recordFailure = { error }; // Before `finish` wakes, if nobody awaits the record.
+      throw this.report(await this.#failed(error));
     } finally {
       this.#leave();
     }
@@ -364,6 +401,7 @@ export class Transaction {
     this.#state = "committed";
     if (status.state !== "committed") return;
     this.#csn = status.csn;
+    this.#link?.committed(status.csn);
     if (!this.#recording) await this.#participants?.committed();
   }
 
@@ -371,32 +409,38 @@ export class Transaction {
     if (this.#state === "open") this.#state = "failed";
   }
 
-  #rollBack(): Promise<boolean> | false {
-    this.#rolledBack ??= this.#participants?.rollback();
-    return this.#rolledBack ?? false;
+  /** Runs the rollbacks once, and returns whether no write can remain in a store. */
+  #rollBack(): Promise<boolean> {
+    this.#rolledBack ??= this.#undo();
+    return this.#rolledBack;
   }
 
-  #wroteNothing(): boolean {
-    return (this.#flags & DEFERRED) !== 0 || !this.#pointerWasRead;
+  async #undo(): Promise<boolean> {
+    const removed = this.#participants !== undefined && (await this.#participants.rollback());
+    this.#undone = true;
+    return removed || (this.#flags & DEFERRED) !== 0 || !this.#pointerWasRead;
+  }
+
+  #patience(): CallOptions {
+    const hurried = this.#closeOptions.signal?.aborted || isImpatient(this.#failure?.error);
+    return hurried ? { timeoutMs: Math.min(HURRIED_MS, this.#dispatcher.timeoutMs) } : this.#closeOptions;
   }
 
   async #close(): Promise<void> {
     while (this.#busy) await this.#idle();
     const dispatcher = this.#dispatcher;
-    const error = this.#failure?.error;
-    const options = this.#hurried || isImpatient(error) ? { timeoutMs: Math.min(HURRIED_MS, dispatcher.timeoutMs) } : check.NO_OPTIONS;
-    if (this.#state === "sent" && error instanceof AbortError) {
+    if (this.#state === "sent" && this.#failure?.error instanceof AbortError) {
       // Without an answer the outcome stays unknown, which the commit's error has reported.
-      const status = await askStatus(dispatcher, Op.settle, this.#pointer, options).catch(() => undefined);
+      const status = await askStatus(dispatcher, Op.settle, this.#pointer, this.#patience()).catch(() => undefined);
       if (status !== undefined) await this.#learn(status);
     }
     if (this.outcome !== "not-committed") return;
     const mustTell = this.#state !== "ended";
     this.#state = "ended";
-    // Decided first, because a rollback reads the pointer too.
-    const wroteNothing = this.#wroteNothing();
-    const undone = await this.#rollBack();
-    if (mustTell) await endQuietly(dispatcher, undone || wroteNothing ? Op.abort : Op.invalidate, this.#pointer, options);
+    this.#busy = true; // Refuses an abort from a rollback.
+    const clean = await this.#rollBack();
+    this.#leave();
+    if (mustTell) await endQuietly(dispatcher, clean ? Op.abort : Op.invalidate, this.#pointer, this.#patience());
   }
 }
 
