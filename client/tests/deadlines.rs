@@ -119,3 +119,13 @@ fn close_ends_the_calls_of_tasks() {
     let later = runtime.block_on(client.status(WritePointer(1)));
     assert!(matches!(later, Err(Error::Connect { cause: Cause::ClientClosed, .. })), "{later:?}");
 }
+
+#[test]
+fn answered_pings_do_not_restart_the_reply_timeout() {
+    let fake = losing_a_commit();
+    let options = ClientOptions { silence_max: 10 * SHORTLY, ..ClientOptions::default() };
+    let client = Client::connect([fake.address(), fake.address()], options).unwrap();
+    client.set_reply_timeout(Some(25 * SHORTLY));
+    let tx = client.begin(BeginOptions::default()).unwrap();
+    assert_eq!(tx.commit(&ChangeSet::default()).unwrap(), CommitNumber(1));
+}

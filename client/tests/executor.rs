@@ -308,6 +308,23 @@ fn closure_that_commits_itself_is_never_retried() {
 }
 
 #[test]
+fn error_after_own_commit_has_the_state_of_that_commit() {
+    let (harness, other) = (Harness::new(), Harness::new());
+    conflicts(&other, 1);
+    let foreign = square_with(other.executor().with_retries(|_: &ContextError, _| None)).unwrap_err().last;
+    let reasons: [BoxError; 2] = ["later".into(), foreign.into()];
+    for reason in reasons {
+        let mut reason = Some(reason);
+        let gave_up = harness.executor().execute(|context| {
+            context.finish()?;
+            Err::<(), _>(reason.take().unwrap())
+        });
+        let last = gave_up.unwrap_err().last;
+        assert!(matches!(last.state(), TransactionState::Committed(_)) && !last.is_retryable(), "{last:?}");
+    }
+}
+
+#[test]
 fn panic_in_closure_aborts_and_resumes() {
     let harness = Harness::new();
     let mut executor = harness.executor();

@@ -66,7 +66,7 @@ impl Client {
     }
 
     /// Replaces the connection, and resends its calls, whenever the server sends nothing for this long while a reply is due.
-    /// It also limits each reconnect, and applies to all clones.
+    /// Replies to the client's own pings do not count. It also limits each reconnect, and applies to all clones.
     ///
     /// By default a single server may be silent for [`ClientOptions::request_timeout`], and then the call fails. Choose more
     /// than the slowest log sync and the longest [fence](Client::fence).

@@ -87,6 +87,8 @@ pub(crate) struct State {
     cancelled_at: Option<Instant>,
     /// With several servers or a reply timeout: since when the server has been silent while a reply is due.
     silent_since: Instant,
+    /// As `silent_since`, but the link's own pings and their replies do not restart it.
+    unanswered_since: Instant,
     /// True after the silent server was pinged.
     is_probed: bool,
     /// The socket's read timeout. `Duration::MAX` makes the next reader set it.
@@ -162,6 +164,7 @@ impl Link {
             last_received: now,
             cancelled_at: None,
             silent_since: now,
+            unanswered_since: now,
             is_probed: false,
             read_timeout: Duration::MAX,
             write_buffer: Vec::new(),
@@ -230,7 +233,7 @@ impl Link {
         let timeout = timeout.map_or(Duration::ZERO, |time| finite(time).max(Duration::from_millis(1)));
         let mut state = self.lock();
         self.reply_timeout_ns.store(timeout.as_nanos() as u64, Ordering::Relaxed);
-        state.silent_since = Instant::now();
+        state.end_silence(Instant::now());
         // A reader is blocked with the old timeout, until something arrives.
         if state.reading {
             state.session.ping(&[]);
@@ -352,14 +355,13 @@ impl Link {
 
     /// Queues a call in the session and returns its waiter ID.
     pub(crate) fn put(&self, state: &mut State, call: Call<'_>) -> Result<u64, Failure> {
-        let State { session, waiters, .. } = state;
-        if waiters.len().max(session.in_flight()) >= self.options.calls_max {
+        if state.waiters.len().max(state.session.in_flight()) >= self.options.calls_max {
             return Err(Failure::QueueFull);
         }
-        if (state.route.has_others() || self.reply_timeout().is_some()) && !waiters.expect_answers() {
-            (state.silent_since, state.is_probed) = (Instant::now(), false);
+        if (state.route.has_others() || self.reply_timeout().is_some()) && !state.waiters.expect_answers() {
+            state.end_silence(Instant::now());
         }
-        Ok(waiters.add(call.put(session).map_err(Failure::Refused)?))
+        Ok(state.waiters.add(call.put(&mut state.session).map_err(Failure::Refused)?))
     }
 
     pub(crate) fn lock(&self) -> Guard<'_> {
@@ -476,7 +478,7 @@ impl Link {
                 // Each caller checks its own deadline. The next reader sets a new timeout.
                 Err(error) if is_timeout(&error) => {
                     state.read_timeout = Duration::MAX;
-                    if self.reply_timeout().is_some_and(|limit| state.silence() >= limit) {
+                    if self.reply_timeout().is_some_and(|limit| state.waited(state.unanswered_since) >= limit) {
                         state.lose(Cause::Silent);
                     } else if state.probe_if_silent(self.options.silence_max) {
                         self.wake_writer(&mut state);
@@ -576,7 +578,7 @@ impl State {
     fn receive(&mut self, bytes: &[u8]) {
         let State { session, waiters, .. } = self;
         session.receive(bytes);
-        let mut reply = None;
+        let (mut reply, mut has_only_pongs) = (None, None);
         let broken = loop {
             let error = match session.next_answer() {
                 Ok(Some((request, answer))) => {
@@ -585,6 +587,7 @@ impl State {
                     {
                         reply = Some(Cause::Server((*error).into()));
                     }
+                    *has_only_pongs.get_or_insert(true) &= matches!(answer, Answer::Pong(_));
                     waiters.answer(request, answer);
                     continue;
                 }
@@ -598,7 +601,11 @@ impl State {
             }
         };
         (self.last_received, self.cancelled_at) = (Instant::now(), None);
-        (self.silent_since, self.is_probed) = (self.last_received, false);
+        if self.is_probed && has_only_pongs == Some(true) {
+            (self.silent_since, self.is_probed) = (self.last_received, false);
+        } else {
+            self.end_silence(self.last_received);
+        }
         match broken {
             None => self.route.answered(),
             Some(cause) => self.lose(cause),
@@ -624,13 +631,18 @@ impl State {
 
     /// The read timeout for a caller with `time` left. It ends when the silence needs a check.
     fn read_time_max(&self, time: Duration, silence_max: Duration, reply_timeout: Option<Duration>) -> Duration {
-        let limit = self.route.has_others().then_some(silence_max).into_iter().chain(reply_timeout).min();
-        limit.map_or(time, |limit| time.min(limit.saturating_sub(self.silence()).max(Duration::from_millis(1))))
+        let left = |limit: Duration, since| limit.saturating_sub(self.waited(since)).max(Duration::from_millis(1));
+        let probe = self.route.has_others().then(|| left(silence_max, self.silent_since));
+        probe.into_iter().chain(reply_timeout.map(|limit| left(limit, self.unanswered_since))).fold(time, Duration::min)
     }
 
-    /// For how long the server has been silent while a reply is due.
-    fn silence(&self) -> Duration {
-        if self.waiters.expect_answers() { self.silent_since.elapsed() } else { Duration::ZERO }
+    /// The time that has passed, if a reply is due.
+    fn waited(&self, since: Instant) -> Duration {
+        if self.waiters.expect_answers() { since.elapsed() } else { Duration::ZERO }
+    }
+
+    fn end_silence(&mut self, now: Instant) {
+        (self.silent_since, self.unanswered_since, self.is_probed) = (now, now, false);
     }
 
     /// Handles a read timeout. With several servers, pings a server whose reply is overdue, and disconnects if the ping

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use seriatim_core::ChangeId;
 
-use crate::context::failure::{ContextError, TransactionState};
+use crate::context::failure::{ContextError, Failure, TransactionState};
 use crate::context::hot_key::HotKey;
 use crate::context::participant::{BoxError, Participant};
 use crate::context::retry::{Retries, RetryPolicy};
@@ -145,7 +145,7 @@ impl TransactionExecutor {
     ) -> Result<(T, Committed), ContextError> {
         context.start_in(queue, self.options.clone())?;
         match caught(|| closure(context)) {
-            Ok(Ok(_)) if context.current().is_none() => Err(context.ended_by_closure()),
+            Ok(Ok(_)) if context.current().is_none() => Err(context.ended_by_closure(Failure::NotActive)),
             Ok(Ok(value)) => context.finish().map(|committed| (value, committed)),
             Ok(Err(reason)) => Err(failed(context, reason)),
             Err(panic) => {
@@ -158,12 +158,16 @@ impl TransactionExecutor {
 }
 
 /// Aborts after a closure failed. If the closure only passed on the error that ended its transaction, returns that
-/// error.
+/// error. No error may hide a commit that the closure made itself.
 fn failed(context: &mut TransactionContext, reason: BoxError) -> ContextError {
+    if context.current().is_some() {
+        return context.abort_because(reason);
+    }
+    let is_own = |state| context.irrevocable().map_or(state != TransactionState::Active, |own| own == state);
     match reason.downcast::<ContextError>() {
-        Ok(error) if error.state() != TransactionState::Active && context.current().is_none() => *error,
-        Ok(error) => context.abort_because(error),
-        Err(reason) => context.abort_because(reason),
+        Ok(error) if is_own(error.state()) => *error,
+        Ok(error) => context.ended_by_closure(Failure::Caller(error)),
+        Err(reason) => context.ended_by_closure(Failure::Caller(reason)),
     }
 }
 

@@ -271,8 +271,8 @@ impl TransactionContext {
 
     /// The error for a closure of a [`TransactionExecutor`](crate::TransactionExecutor) that ended its transaction
     /// itself.
-    pub(crate) fn ended_by_closure(&self) -> ContextError {
-        error(None, self.committer.irrevocable.unwrap_or(TransactionState::None), vec![Failure::NotActive])
+    pub(crate) fn ended_by_closure(&self, failure: Failure) -> ContextError {
+        error(None, self.committer.irrevocable.unwrap_or(TransactionState::None), vec![failure])
     }
 
     /// Takes the active transaction out. In a forked process it is dropped untouched: the parent may have committed it.
