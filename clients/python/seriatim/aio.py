@@ -33,6 +33,9 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
+_CONNECT_GAP_SECONDS = 0.01
+"""The pause after a failed attempt to connect. Each caller pauses too, but among thousands one is always due."""
+
 
 class Transaction(Changes):
     """A transaction in an `async with` block: committed at its end, rolled back if the block raises."""
@@ -90,7 +93,7 @@ class Transaction(Changes):
         With participants, it first rolls back as the end of a failed block does.
         """
         if self._must_undo_before_abort():
-            await self._roll_back()
+            await self._roll_back(timeout)
             return await self._client.status(self._begun(), timeout=timeout)
         return await self._client._run(self._abort(), timeout)
 
@@ -99,8 +102,9 @@ class Transaction(Changes):
         return await self._client._run(self._invalidate(), timeout)
 
     async def _flush(self) -> None:
-        for result in self._flushes():
-            await _awaited(result)
+        with contextlib.closing(self._flushes()) as results:
+            for result in results:
+                await _awaited(result)
 
     async def _announce_commit(self) -> None:
         for function in self._commit_listeners():
@@ -111,14 +115,12 @@ class Transaction(Changes):
                     raise
                 log.exception("a participant failed after transaction %s had committed", self._pointer)
 
-    async def _roll_back(self) -> None:
+    async def _roll_back(self, timeout: Optional[float] = None) -> None:
         try:
-            if not await self._client._run(self._may_roll_back()):
+            if not await self._client._run(self._may_roll_back(), timeout):
                 await self._announce_commit()
                 return
-            self._refused = True
-            rollbacks, self._rollbacks = self._rollbacks, []
-            undone = bool(rollbacks)
+            rollbacks, undone = self._start_rollback()
             for function in reversed(rollbacks):
                 try:
                     await _awaited(function())
@@ -127,7 +129,7 @@ class Transaction(Changes):
                         raise
                     log.exception("a rollback failed: transaction %s becomes invalid", self._pointer)
                     undone = False
-            await self._client._run(self._leave(undone))
+            await self._client._run(self._leave(undone), timeout)
         finally:
             self._abandon()
             self._client._send_cleanups()
@@ -183,7 +185,7 @@ async def _retry(
             return result
         except SeriatimError as error:
             pause = attempts.failed(tx, longest)
-            if attempt >= retries or not tx._may_retry(error):
+            if not tx._may_retry(error) or attempt >= retries:
                 raise
         if pause:
             await asyncio.sleep(pause)
@@ -198,6 +200,7 @@ class _Connection:
         self.link: Optional[Link] = None
         self.connecting: Optional[asyncio.Task[Link]] = None
         self.connecting_until = 0.0
+        self.next_attempt_at = 0.0
         self.waiters = 0
         self.lifetime = self._lifetime()
 
@@ -535,6 +538,8 @@ class Client(BaseClient[_Loops]):
         if link is not None:
             link.close(Interrupted())
             self._route.failed(link.address, link.lost)
+        if (gap := connection.next_attempt_at - connection.loop.time()) > 0:
+            await asyncio.sleep(gap)
         address, (seconds, silence) = self._route.address, self._connect_limits()
         try:
             link = await open_link(session, address, seconds, self._tls, silence, self._reply_timeout)
@@ -549,6 +554,7 @@ class Client(BaseClient[_Loops]):
             reraise_interrupt(error)
             if not isinstance(error, (OSError, SeriatimError)):
                 raise
+            connection.next_attempt_at = connection.loop.time() + _CONNECT_GAP_SECONDS
             raise self._connect_error(address, error) from None
 
 

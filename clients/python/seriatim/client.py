@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import contextlib
 import functools
 import inspect
 import threading
@@ -91,7 +92,7 @@ class Transaction(Changes):
         With participants, it first rolls back as the end of a failed block does.
         """
         if self._must_undo_before_abort():
-            self._roll_back()
+            self._roll_back(timeout)
             return self._client.status(self._begun(), timeout=timeout)
         return self._client._run(self._abort(), timeout)
 
@@ -100,8 +101,9 @@ class Transaction(Changes):
         return self._client._run(self._invalidate(), timeout)
 
     def _flush(self) -> None:
-        for result in self._flushes():
-            _not_async(result)
+        with contextlib.closing(self._flushes()) as results:
+            for result in results:
+                _not_async(result)
 
     def _announce_commit(self) -> None:
         for function in self._commit_listeners():
@@ -112,14 +114,12 @@ class Transaction(Changes):
                     raise
                 log.exception("a participant failed after transaction %s had committed", self._pointer)
 
-    def _roll_back(self) -> None:
+    def _roll_back(self, timeout: Optional[float] = None) -> None:
         try:
-            if not self._client._run(self._may_roll_back()):
+            if not self._client._run(self._may_roll_back(), timeout):
                 self._announce_commit()
                 return
-            self._refused = True
-            rollbacks, self._rollbacks = self._rollbacks, []
-            undone = bool(rollbacks)
+            rollbacks, undone = self._start_rollback()
             for function in reversed(rollbacks):
                 try:
                     _not_async(function())
@@ -128,7 +128,7 @@ class Transaction(Changes):
                         raise
                     log.exception("a rollback failed: transaction %s becomes invalid", self._pointer)
                     undone = False
-            self._client._run(self._leave(undone))
+            self._client._run(self._leave(undone), timeout)
         finally:
             self._abandon()
 
@@ -184,7 +184,7 @@ def _retry(new: Callable[[], Transaction], function: Callable[[Transaction], T],
             return result
         except SeriatimError as error:
             pause = attempts.failed(tx, longest)
-            if attempt >= retries or not tx._may_retry(error):
+            if not tx._may_retry(error) or attempt >= retries:
                 raise
         if pause:
             time.sleep(pause)

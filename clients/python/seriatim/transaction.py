@@ -7,12 +7,21 @@ exception at any point therefore leaves `outcome` right or unknown, and nothing 
 from __future__ import annotations
 
 import functools
-from collections.abc import Iterator, Mapping
+from collections.abc import Generator, Mapping
 from typing import Any, Callable, NoReturn, Optional, Union
 
 from . import arguments
 from .chain import BaseChain
-from .errors import CommitRefused, Conflict, NotInProgress, Outcome, SeriatimError, Unavailable, UnknownOutcome, WrongType
+from .errors import (
+    CommitRefused,
+    Conflict,
+    NotInProgress,
+    Outcome,
+    SeriatimError,
+    Unavailable,
+    UnknownOutcome,
+    WrongType,
+)
 from .interrupts import from_handler, reraise_interrupt
 from .messages import Begin, Op, State, Status
 from .participant import Participant, check_participant
@@ -37,6 +46,9 @@ class Changes:
         self._pointer_was_read = False
         self._ended = False
         self._refused = False
+        self._flushing = False
+        self._doomed = False
+        """A flush has failed or the rollback has begun, so a commit would lack writes."""
         self._in_doubt = False
         self._committed = False
         self._parts: Optional[dict[str, bytes]] = None
@@ -140,15 +152,35 @@ class Changes:
             self._rollbacks.append(functools.partial(participant.rollback, self))
             self._participants.append(participant)
 
-    def _flushes(self) -> Iterator[Any]:
-        """Calls each participant's `flush`, and yields its result for the asyncio client to await."""
+    def _flushes(self) -> Generator[Any, None, None]:
+        """Calls each participant's `flush`, and yields its result for the asyncio client to await. Close it after an error."""
         if self._participants and not (self._ended or self._in_doubt):
             self._check_process()
+            self._check_not_doomed()
             # After a failed flush, the end of the block must not commit, even if the caller has caught the error.
             refused, self._refused = self._refused, True
-            for participant in self._participants:
-                yield participant.flush(self)
+            self._flushing = True
+            try:
+                for participant in self._participants:
+                    yield participant.flush(self)
+                    self._check_not_doomed()  # Its block may have ended meanwhile.
+            except BaseException:
+                self._doomed = True
+                raise
+            finally:
+                self._flushing = False
             self._refused = refused
+
+    def _check_not_doomed(self) -> None:
+        if self._doomed:
+            raise RuntimeError("the transaction cannot commit: a flush has failed, or its rollback has begun")
+
+    def _start_rollback(self) -> tuple[list[Callable[[], Any]], bool]:
+        """Takes the undo functions, and says whether they cover all writes: a running flush may write after them."""
+        self._refused = self._doomed = True
+        self._pointer_was_read |= self._flushing
+        rollbacks, self._rollbacks = self._rollbacks, []
+        return rollbacks, bool(rollbacks) and not self._flushing
 
     def _commit_listeners(self) -> list[Callable[[], Any]]:
         """The participants' `committed` methods, at most once, and only after a commit."""
@@ -253,6 +285,7 @@ class Changes:
         self._session.check_process()
         if self._ended:
             raise RuntimeError("the transaction has ended")
+        self._check_not_doomed()
         if self._chain is not None:
             self._chain._drop_spare()
         repeated = self._in_doubt
@@ -324,9 +357,9 @@ class Changes:
         return status
 
     def _must_undo_before_abort(self) -> bool:
-        """Whether participants may have flushed writes, which an abort would make visible."""
+        """Whether participants may have flushed writes, which an abort would make visible, even once it is invalid."""
         self._check_process()
-        return bool(self._participants) and not self._ended
+        return bool(self._participants)
 
     def _invalidate(self) -> Steps[bool]:
         self._check_process()
@@ -336,7 +369,8 @@ class Changes:
         return ended
 
     def _wrote_nothing(self) -> bool:
-        return self._options.deferred or not self._pointer_was_read
+        # A participant's flush comes before the commit, whatever `deferred` has promised.
+        return self._options.deferred and not self._participants or not self._pointer_was_read
 
     def _leave(self, undone: bool) -> Steps[None]:
         """Aborts the transaction if none of its writes can remain in a store, and otherwise invalidates it."""

@@ -4,16 +4,19 @@ import asyncio
 import gc
 import itertools
 import threading
+import time
 import types
 import warnings
 from collections.abc import Generator
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
+from unittest import mock
 
 import seriatim
 from seriatim import Outcome, State, aio
 
 from .attempt import Attempt
+from .server import refusing
 from .test_server import WithServer
 
 
@@ -70,6 +73,17 @@ class Loops(WithServer):
             self.eventually(self.connect(), "connections", 1)
             del loop
             gc.collect()
+
+    def test_many_callers_do_not_flood_a_server_that_is_away(self) -> None:
+        async def main(address: str) -> float:
+            client, start = aio.Client(address, timeout=0.3), time.monotonic()
+            await asyncio.gather(*(client.ping() for _ in range(100)), return_exceptions=True)
+            await client.close()
+            return time.monotonic() - start
+
+        with refusing() as address, mock.patch.object(aio, "open_link", wraps=aio.open_link) as attempts:
+            seconds = asyncio.run(main(address))
+        self.assertIn(attempts.call_count, range(1, 2 + int(100 * seconds)))
 
     def test_two_loops_in_threads_share_a_client(self) -> None:
         client, both = aio.connect(self.server.address), threading.Barrier(2, timeout=30)

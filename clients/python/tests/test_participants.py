@@ -2,13 +2,17 @@
 
 import asyncio
 import contextlib
+import time
 import unittest
 from typing import Any
+from unittest import mock
 
 import seriatim
 from seriatim import Outcome, State, aio
+from seriatim.messages import Op
+from seriatim.session import Session
 
-from .server import Server
+from .server import Proxy, Server
 
 
 class Store:
@@ -42,6 +46,66 @@ class Participants(unittest.TestCase):
                 tx.checkpoint()
         self.assertEqual((tx.outcome, store.calls), (Outcome.NOT_COMMITTED, ["flush", "rollback of 1"]))
 
+    def test_an_explicit_commit_after_a_failed_flush_is_refused(self) -> None:
+        with self.assertRaisesRegex(RuntimeError, "flush has failed"), self.client.transaction() as tx:
+            tx.enlist(Store(failures=1))
+            with self.assertRaises(OSError):
+                tx.commit()
+            tx.commit()
+        self.assertIs(self.client.status(tx.write_pointer).state, State.ABORTED)
+
+    def test_a_second_abort_keeps_remaining_writes_invisible(self) -> None:
+        for deferred in (False, True):
+            store = Store()
+            with self.subTest(deferred=deferred), self.client.transaction(deferred=deferred) as tx:
+                tx.enlist(store)
+                tx.checkpoint()
+                with mock.patch.object(store, "calls", None), self.assertLogs("seriatim"):  # The rollback fails.
+                    self.assertIs(tx.abort().state, State.INVALID)
+                self.assertIs(tx.abort().state, State.INVALID)
+
+    def test_an_abort_after_an_unknown_outcome_settles_and_rolls_back(self) -> None:
+        store = Store()
+        with self.client.transaction() as tx:
+            tx.enlist(store)
+            with mock.patch.object(Session, "commit", side_effect=seriatim.UnknownOutcome(tx.write_pointer)):
+                self.assertRaises(seriatim.UnknownOutcome, tx.commit)
+            self.assertEqual((tx.abort().state, store.calls), (State.ABORTED, ["flush", "rollback of 1"]))
+
+    def test_a_commit_that_outlasts_its_block_fails(self) -> None:
+        async def main() -> State:
+            flushing, rolling_back = asyncio.Event(), asyncio.Event()
+
+            class Slow:
+                async def flush(self, tx: Any) -> None:
+                    flushing.set()
+                    await rolling_back.wait()
+
+                async def rollback(self, tx: Any) -> None:
+                    rolling_back.set()
+                    await asyncio.wait([straggler])
+
+            async with aio.connect(self.server.address) as client:
+                with self.assertRaises(KeyError):
+                    async with client.transaction() as tx:
+                        tx.enlist(Slow())
+                        straggler = asyncio.ensure_future(tx.commit())
+                        await flushing.wait()
+                        raise KeyError
+                self.assertIsInstance(straggler.exception(), RuntimeError)
+                return (await client.status(tx.write_pointer)).state
+
+        self.assertIs(asyncio.run(main()), State.INVALID)  # The flush may have written after the rollback.
+
+    def test_abort_keeps_to_its_timeout(self) -> None:
+        proxy = Proxy(self.server, lambda frame: None if frame.op & 0x7F in (Op.ABORT, Op.STATUS) else True)
+        self.addCleanup(proxy.close)
+        with seriatim.connect(proxy.address, timeout=60) as client, client.transaction() as tx:
+            tx.enlist(Store())
+            start = time.monotonic()
+            self.assertRaises(seriatim.Unavailable, tx.abort, timeout=0.05)
+        self.assertLess(time.monotonic() - start, 30)
+
     def test_keys_from_a_flush_conflict_and_all_versions_go(self) -> None:
         store = Store()
         with self.assertRaises(seriatim.Conflict) as lost, self.client.transaction() as tx:
@@ -63,9 +127,10 @@ class Participants(unittest.TestCase):
             tx.commit()
             raise seriatim.Unavailable("a later call")
 
-        with self.assertRaises(seriatim.Unavailable) as failed:
-            self.client.run(commit_and_fail)
-        self.assertEqual((failed.exception.outcome, failed.exception.retryable), (Outcome.COMMITTED, False))
+        for retries in (10, 0):
+            with self.assertRaises(seriatim.Unavailable) as failed:
+                self.client.run(commit_and_fail, retries=retries)
+            self.assertEqual((failed.exception.outcome, failed.exception.retryable), (Outcome.COMMITTED, False))
 
     def test_a_chain_sees_a_batch_that_overlapped_its_commit(self) -> None:
         with self.client.chain(deferred=True) as chain:
