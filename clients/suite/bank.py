@@ -22,9 +22,9 @@ from typing import Optional
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "python"))  # The driver uses its encoders.
 
 from conformance.adapter import BOTH_APIS, LANGUAGES, Adapter, AdapterExited, Failure, Json, StepError, build
-from conformance.handles import Client, Transaction
+from conformance.handles import PATIENT, Client, Transaction
 from conformance.ledger import OPENING_BALANCE, Ledger, Transfer
-from conformance.servers import Cluster
+from conformance.servers import Cluster, until
 
 from seriatim import messages
 from seriatim.wire import u64
@@ -53,10 +53,8 @@ class Bank:
             await asyncio.wait_for(asyncio.gather(*tasks), seconds + 180)
             await self._judge()
             for language, adapter in self._adapters.items():
-                if (
-                    await self._audit(language, await Client.connect(adapter, self._cluster.addresses))
-                    != self._ledger.expected
-                ):
+                client = await Client.connect(adapter, self._cluster.addresses, timeout_ms=PATIENT)
+                if await self._audit(language, client) != self._ledger.expected:
                     raise Failure(f"{language}: the final balances differ from the sum of the committed transfers")
         finally:
             for task in tasks:
@@ -142,7 +140,7 @@ class Bank:
             if error.kind == "unknown-outcome":
                 counts["in doubt"] += 1
                 transfer = attempts[int(error.fields["pointer"])]
-                transfer.claims.add(await client.settle(transfer.pointer, timeout_ms=60_000) == "committed")
+                transfer.claims.add(await client.settle(transfer.pointer, timeout_ms=PATIENT) == "committed")
                 counts["settled"] += 1
             elif attempts and error.fields["outcome"] != "unknown":
                 attempts[max(attempts)].claims.add(error.fields["outcome"] == "committed")
@@ -164,6 +162,13 @@ class Bank:
 
     async def _inject_faults(self, seconds: float, pause: float) -> None:
         cluster, clock = self._cluster, asyncio.get_running_loop().time
+
+        async def all_work() -> bool:
+            return all(counts["committed"] for counts in self.counts.values())
+
+        await until("every client has committed", all_work, 90)  # A busy machine could spend a short run on starting them.
+        for counts in self.counts.values():
+            counts.clear()
         end, victims = clock() + seconds, itertools.cycle(self._languages)
         for fault in itertools.cycle(("leader", "client", "all members", "client", "paused leader", "follower", "client")):
             await asyncio.sleep(random.uniform(0.5, 1.5) * pause)

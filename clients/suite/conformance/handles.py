@@ -4,10 +4,28 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Awaitable, Sequence
-from typing import Callable, Optional
+from typing import Callable, Optional, TypeVar
 
-from .adapter import Adapter, AdapterExited, Json
+from .adapter import Adapter, AdapterExited, Json, StepError
 from .servers import until
+
+T = TypeVar("T")
+
+PATIENT = 60_000
+"""A deadline, in milliseconds, that a busy machine meets even during an election."""
+NEVER = 600_000
+"""Longer than a scenario may take."""
+
+
+async def patiently(step: Callable[[], Awaitable[T]]) -> T:
+    """Repeats a step that only prepares a test, for a client whose deadline a busy machine can miss."""
+    for _ in range(5):
+        try:
+            return await step()
+        except StepError as error:
+            if error.kind != "unavailable":
+                raise
+    return await step()
 
 
 class Snapshot:
@@ -82,10 +100,10 @@ class Client:
         """The final status of a transaction that this client must end, which it may do along with later calls."""
 
         async def ended() -> bool:
-            return await self.status(pointer) not in ("open", "deciding")
+            return await self.status(pointer, timeout_ms=PATIENT) not in ("open", "deciding")
 
         await until(f"the client ends transaction {pointer}", ended, 15)
-        return await self.status(pointer)
+        return await self.status(pointer, timeout_ms=PATIENT)
 
     async def run(self, function: Callable[[Transaction], Awaitable[Optional[str]]], **options: object) -> None:
         """The client's retrying loop. If `function` returns a text, the attempt fails with it. What it raises is raised here."""

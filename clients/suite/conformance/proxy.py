@@ -106,7 +106,7 @@ class Proxy:
         self.server = server
         self.address = ""
         self.down = False
-        """Whether new connections are closed at once."""
+        """Whether requests are lost, and new connections are closed at once."""
         self.connections: list[Connection] = []
         self.frames: list[Frame] = []
         """All that arrived, from both sides."""
@@ -135,6 +135,16 @@ class Proxy:
         self.down = True
         self.disconnect()
 
+    def lose_reply(self, op: int, action: Action = cut) -> Trap:
+        """The next such request is the last to reach the server, however long its reply takes. `action` gets that reply."""
+
+        def last(connection: Connection, frame: Frame) -> None:
+            connection.send(frame)
+            self.down = True
+
+        self.trap(op, last)
+        return self.trap(op + REPLY, action)
+
     async def kill(self) -> None:
         self.down = True
         self.disconnect()
@@ -156,5 +166,7 @@ class Proxy:
                 size, op, flags, _, request = _HEADER.unpack(await reader.readexactly(_HEADER.size))
                 frame = Frame(op, flags, request, await reader.readexactly(size))
                 self.frames.append(frame)
+                if self.down and op < REPLY:
+                    continue
                 trap = next((trap for trap in self._traps if trap.op == op and len(trap.caught) < trap.times), None)
                 trap.spring(connection, frame) if trap else connection.send(frame)

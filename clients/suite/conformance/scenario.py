@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Callable, NamedTuple, Optional, Union
 
 from .adapter import LANGUAGES, Adapter, AdapterExited, Failure, Json, StepError
-from .handles import Client
+from .handles import PATIENT, Client, patiently
 from .proxy import Proxy
 from .servers import Cluster, Server
 
@@ -40,13 +40,19 @@ class Stage:
 
     async def direct(self, **options: object) -> tuple[Server, Client]:
         server = await self.server()
-        return server, await self.connect(server.address, **options)
+        return server, await self._connect_patiently(server.address, options)
 
     async def proxied(self, **options: object) -> tuple[Server, Proxy, Client]:
         proxy = Proxy(await self.server())
         self._started.append(proxy)
         await proxy.start()
-        return proxy.server, proxy, await self.connect(proxy.address, **options)
+        return proxy.server, proxy, await self._connect_patiently(proxy.address, options)
+
+    async def _connect_patiently(self, address: str, options: Json) -> Client:
+        """With the clients' own limits, a stall of the machine would fail a call, or add a connection and a request."""
+        return await patiently(
+            lambda: self.connect(address, **{"timeout_ms": PATIENT, "reply_timeout_ms": PATIENT, **options})
+        )
 
     async def close_clients(self) -> None:
         for client in self._clients:

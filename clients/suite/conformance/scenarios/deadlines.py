@@ -8,12 +8,10 @@ import time
 from seriatim.messages import Op
 from seriatim.wire import Reader
 
-from ..handles import Client
+from ..handles import NEVER, Client
 from ..proxy import REPLY, Trap, hold
 from ..scenario import Stage, equal, expect, fails, scenario
 
-NEVER = 600_000
-"""Longer than a scenario may take."""
 INTERRUPTIBLE = ("python", "java", "go", "node")
 
 

@@ -8,17 +8,14 @@ import signal
 from seriatim.messages import Op
 
 from ..adapter import StepError
-from ..handles import Transaction
+from ..handles import PATIENT, Transaction
 from ..proxy import REPLY, hold
 from ..scenario import Stage, equal, expect, scenario
-
-PATIENT = 60_000
-"""A deadline that an election meets on a busy machine."""
 
 
 @scenario()
 async def kill_during_a_commit(stage: Stage) -> None:
-    server, proxy, client = await stage.proxied(timeout_ms=PATIENT)
+    server, proxy, client = await stage.proxied()
     idle, tx = await client.writing("idle"), await client.writing("a")
     trap = proxy.trap(Op.COMMIT + REPLY, hold)
     commit = asyncio.ensure_future(tx.commit())

@@ -3,20 +3,21 @@
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Awaitable
 from typing import Optional
 
 from seriatim.messages import Op
 from seriatim.wire import Reader, u64
 
 from ..adapter import StepError
-from ..handles import Stores, Transaction
-from ..proxy import REPLY, Action, answer, cut, hold, refuse, repeat, replace
+from ..handles import NEVER, PATIENT, Stores, Transaction, patiently
+from ..proxy import REPLY, Action, Connection, answer, cut, hold, refuse, repeat, replace
 from ..scenario import Stage, equal, expect, fails, scenario
 
 OVERLOADED, SHUTTING_DOWN, NOT_LEADER, UNAUTHORIZED = 7, 9, 11, 12
 EVENT_RING = 3
 ALWAYS = 1 << 30
-DEADLINE_MS = 1500
+DEADLINE_MS = 3000
 """For calls that must time out, and that must have been sent by then even on a busy machine."""
 
 
@@ -74,7 +75,7 @@ async def repeated_replies(stage: Stage) -> None:
 
 @scenario()
 async def reply_that_never_comes(stage: Stage) -> None:
-    _, proxy, client = await stage.proxied(reply_timeout_ms=DEADLINE_MS, timeout_ms=30_000)
+    _, proxy, client = await stage.proxied(reply_timeout_ms=DEADLINE_MS)
     tx = await client.writing("a")
     proxy.trap(Op.COMMIT + REPLY, hold)
     equal(await tx.commit(), 1, "the commit number")
@@ -92,27 +93,67 @@ async def overload_is_retried(stage: Stage) -> None:
 
 @scenario()
 async def doubt_settled_as_committed(stage: Stage) -> None:
-    _, proxy, client = await stage.proxied(timeout_ms=2 * DEADLINE_MS)
+    _, proxy, client = await stage.proxied(timeout_ms=DEADLINE_MS)
     stores = Stores(client, "a")
-    tx = await client.writing("k", participants=stores.names)
-    proxy.trap(Op.COMMIT + REPLY, proxy.go_down)
+    tx = await patiently(lambda: client.writing("k", participants=stores.names))
+    trap = proxy.lose_reply(Op.COMMIT)
     doubt = {"pointer": str(tx.pointer), "outcome": "unknown", "retryable": False}
     await fails(tx.commit(timeout_ms=DEADLINE_MS), "unknown-outcome", **doubt)
+    await trap.first()
     proxy.down = False
-    equal(await client.step("settle", pointer=str(tx.pointer)), {"status": "committed", "csn": "1"}, "settled")
+    settled = await client.step("settle", pointer=str(tx.pointer), timeout_ms=PATIENT)
+    equal(settled, {"status": "committed", "csn": "1"}, "settled")
     equal(stores.calls, ["flush a"], "calls while the outcome was unknown")
 
 
 @scenario()
 async def doubt_settled_as_not_committed(stage: Stage) -> None:
-    server, proxy, client = await stage.proxied(timeout_ms=2 * DEADLINE_MS)
-    tx = await client.writing("k")
+    server, proxy, client = await stage.proxied(timeout_ms=DEADLINE_MS)
+    tx = await patiently(lambda: client.writing("k"))
     trap = proxy.trap(Op.COMMIT, proxy.go_down)
     await fails(tx.commit(timeout_ms=DEADLINE_MS), "unknown-outcome", pointer=str(tx.pointer), outcome="unknown")
     proxy.down = False
-    equal(await client.settle(tx.pointer), "invalid", "settled")
+    equal(await client.settle(tx.pointer, timeout_ms=PATIENT), "invalid", "settled")
     await server.ask(Op.COMMIT, (await trap.first()).body)
     equal(await server.status(tx.pointer), "invalid", "after the lost commit has arrived")
+
+
+async def _is_not_denied(commit: Awaitable[int], stores: Stores) -> None:
+    """The server's first commit has succeeded. The client may say so, or that it does not know."""
+    try:
+        equal(await commit, 1, "the commit number")
+    except StepError as error:
+        expect(error.fields["outcome"] != "not-committed" and not error.fields["retryable"], f"no retry after: {error}")
+    expect("rollback a" not in stores.calls, "a committed transaction is not rolled back")
+
+
+@scenario()
+async def doubt_at_the_deadline(stage: Stage) -> None:
+    """The connection stays, so only the call's own deadline ends the wait."""
+    _, proxy, client = await stage.proxied(timeout_ms=NEVER, reply_timeout_ms=NEVER)
+    stores = Stores(client, "a")
+    tx = await client.writing("k", participants=stores.names)
+    proxy.trap(Op.COMMIT + REPLY, hold, ALWAYS)
+    await _is_not_denied(tx.commit(timeout_ms=DEADLINE_MS), stores)
+
+
+@scenario()
+async def doubt_after_a_shutdown(stage: Stage) -> None:
+    _, proxy, client = await stage.proxied(timeout_ms=DEADLINE_MS)
+    stores = Stores(client, "a")
+    tx = await patiently(lambda: client.writing("k", participants=stores.names))
+    proxy.lose_reply(Op.COMMIT, refuse(SHUTTING_DOWN, closes=True))
+    await _is_not_denied(tx.commit(), stores)
+
+
+@scenario()
+async def doubt_about_a_record(stage: Stage) -> None:
+    server, proxy, client = await stage.proxied(timeout_ms=DEADLINE_MS)
+    tx = await patiently(lambda: client.writing("k", deferred=True))
+    trap = proxy.lose_reply(Op.RECORD)
+    await fails(tx.step("record", parts={"bern": "k=1"}), "unknown-outcome", outcome="unknown", retryable=False)
+    await trap.first()
+    equal(await server.status(tx.pointer), "recorded", "on the server")
 
 
 @scenario()
@@ -120,21 +161,16 @@ async def refusals_do_not_end_a_doubt(stage: Stage) -> None:
     """The first commit succeeds. No answer to the second may make the client say that it did not."""
 
     async def attempt(action: Action) -> None:
-        _, proxy, client = await stage.proxied(timeout_ms=2 * DEADLINE_MS)
+        _, proxy, client = await stage.proxied(timeout_ms=DEADLINE_MS)
         stores = Stores(client, "a")
-        tx = await client.writing("k", participants=stores.names)
-        proxy.trap(Op.COMMIT, lambda connection, frame: connection.send(frame))
+        tx = await patiently(lambda: client.writing("k", participants=stores.names))
+        proxy.trap(Op.COMMIT, Connection.send)
         proxy.trap(Op.COMMIT + REPLY, cut)
         proxy.trap(Op.COMMIT, action, ALWAYS)
-        try:
-            equal(await tx.commit(timeout_ms=DEADLINE_MS), 1, "the commit number")
-        except StepError as error:
-            expect(error.fields["outcome"] != "not-committed" and not error.fields["retryable"], f"no retry after: {error}")
-        expect("rollback a" not in stores.calls, "a committed transaction is not rolled back")
+        await _is_not_denied(tx.commit(timeout_ms=DEADLINE_MS), stores)
 
-    await asyncio.gather(
-        *map(attempt, (answer(bytes((7, EVENT_RING))), refuse(UNAUTHORIZED), refuse(NOT_LEADER, closes=True)))
-    )
+    overloads = answer(bytes((7, EVENT_RING))), refuse(OVERLOADED, asked=EVENT_RING)
+    await asyncio.gather(*map(attempt, (*overloads, refuse(UNAUTHORIZED), refuse(NOT_LEADER, closes=True))))
 
 
 @scenario()
@@ -151,7 +187,7 @@ async def forgotten_outcome(stage: Stage) -> None:
 
 @scenario()
 async def run_stops_at_a_doubt(stage: Stage) -> None:
-    server, proxy, client = await stage.proxied(timeout_ms=2 * DEADLINE_MS)
+    server, proxy, client = await stage.proxied(timeout_ms=DEADLINE_MS)
     stores, attempts = Stores(client, "a"), []
 
     async def write(tx: Transaction) -> Optional[str]:
@@ -159,8 +195,9 @@ async def run_stops_at_a_doubt(stage: Stage) -> None:
         await tx.change(writes=["k"])
         return None
 
-    proxy.trap(Op.COMMIT + REPLY, proxy.go_down)
+    trap = proxy.lose_reply(Op.COMMIT)
     error = await fails(client.run(write, participants=stores.names), "unknown-outcome", outcome="unknown")
+    await trap.first()
     equal((attempts, stores.calls), ([int(error["pointer"])], ["flush a"]), "attempts and calls")
     equal(await server.status(attempts[0]), "committed", "on the server")
 

@@ -175,8 +175,29 @@ async def chains(stage: Stage) -> None:
 
 
 @scenario()
-async def queued_begins(stage: Stage) -> None:
+async def chain_sees_a_resent_commit(stage: Stage) -> None:
+    """The chained begin arrives without its commit, so its snapshot lacks that commit."""
+
+    def deliver_and_cut(connection: Connection, frame: Frame) -> None:
+        connection.send(frame)
+        connection.close()
+
     _, proxy, client = await stage.proxied()
+    chain = f"chain-{stage.adapter.number()}"
+    await client.step("chain", chain=chain)
+    tx = await client.writing("a", chain=chain)
+    proxy.trap(Op.COMMIT, hold)
+    proxy.trap(Op.BEGIN + REPLY, deliver_and_cut)
+    equal(await tx.commit(), 1, "the commit number")
+    following = await client.begin(chain=chain)
+    equal(await following.sees(tx.pointer), [True], "the chain's commit")
+    await following.end()
+    await stage.adapter.step("end_chain", chain=chain)
+
+
+@scenario()
+async def queued_begins(stage: Stage) -> None:
+    _, proxy, client = await stage.proxied(timeout_ms=10_000)
     await client.committed("hot", queue="hot")
     (begin,) = proxy.seen(Op.BEGIN)
     request = Reader(begin.body)
@@ -206,7 +227,7 @@ async def run_retries_conflicts(stage: Stage) -> None:
 
 @scenario()
 async def callers_share_a_connection(stage: Stage) -> None:
-    _, proxy, client = await stage.proxied(reply_timeout_ms=60_000, timeout_ms=60_000)
+    _, proxy, client = await stage.proxied()
     trap = proxy.trap(Op.COMMIT + REPLY, hold)
     slow = asyncio.ensure_future((await client.writing("slow")).commit())
     await trap.first()

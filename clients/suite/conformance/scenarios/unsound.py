@@ -5,7 +5,7 @@ from __future__ import annotations
 import shutil
 
 from seriatim.messages import Op
-from seriatim.wire import Reader
+from seriatim.wire import Reader, u64
 
 from ..adapter import StepError
 from ..handles import Stores
@@ -46,6 +46,14 @@ async def another_sequencer(stage: Stage) -> None:
     proxy.server = await stage.server()
     proxy.disconnect()
     await fails(client.status(tx.pointer), "wrong-store", retryable=False)
+
+
+@scenario()
+async def pointer_issued_twice(stage: Stage) -> None:
+    _, proxy, client = await stage.proxied()
+    first = await client.begin()
+    proxy.trap(Op.BEGIN + REPLY, replace(lambda body: body[:1] + u64(first.pointer) + body[9:]))
+    await fails(client.begin(), "went-back", retryable=False)
 
 
 @scenario()
