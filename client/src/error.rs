@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use seriatim_core::text::{escape, invalid_reason, with_causes};
-use seriatim_core::{BeginError, CommitError, CommitNumber, Full, Status, WritePointer};
+use seriatim_core::{BeginError, CommitError, CommitNumber, Full, InvalidCause, Status, WritePointer};
 use seriatim_wire::{DecodeError, ErrorCode, ErrorReply, MembersRefusal, Role, StoreRefusal};
 
 use crate::config::address::Addresses;
@@ -285,7 +285,10 @@ impl Error {
     pub fn is_retryable(&self) -> bool {
         match self {
             Error::Begin(error) => matches!(error, BeginError::Overloaded(_)),
-            Error::Commit(CommitError::NotInProgress { .. }) => self.outcome() == Outcome::NotCommitted,
+            // One that the program or an operator has ended on purpose must not come back by itself.
+            Error::Commit(CommitError::NotInProgress { ended: Status::Invalid(cause), .. }) => {
+                !matches!(cause, InvalidCause::Asked | InvalidCause::LongAborted)
+            }
             Error::Commit(error) => error.is_retryable(),
             Error::Server(error) => error.code.is_retryable(),
             Error::Connect { cause, .. } | Error::Lost(cause) => cause.is_transient() && !cause.is_untrusted(),

@@ -383,10 +383,11 @@ fn lasting_overload_is_reported_by_the_deadline() {
 }
 
 #[test]
-fn ended_transaction_is_retryable_unless_it_may_commit() {
-    let statuses = [Status::Invalid(InvalidCause::Expired), Status::Committed(CommitNumber(1)), Status::Forgotten];
+fn ended_transaction_is_retryable_only_after_a_mishap() {
+    let [expired, asked] = [InvalidCause::Expired, InvalidCause::Asked].map(Status::Invalid);
+    let statuses = [expired, asked, Status::Committed(CommitNumber(1)), Status::Forgotten];
     let errors = statuses.map(|ended| Error::Commit(CommitError::NotInProgress { tx: WritePointer(1), ended }));
-    assert_eq!(errors.map(|error| error.is_retryable()), [true, false, false]);
+    assert_eq!(errors.map(|error| error.is_retryable()), [true, false, false, false]);
 }
 
 #[test]

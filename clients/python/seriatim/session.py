@@ -347,7 +347,12 @@ class Session:
         return messages.read_status((yield from self.ask(Op.STATUS, _pointer(pointer))))
 
     def settle(self, pointer: int) -> Steps[Status]:
-        return messages.read_status((yield from self.ask(Op.SETTLE, _pointer(pointer))))
+        try:
+            return messages.read_status((yield from self.ask(Op.SETTLE, _pointer(pointer))))
+        except (Unavailable, ServerError) as error:
+            reraise_interrupt(error)
+            error.outcome, error.retryable = Outcome.UNKNOWN, False  # The doubt remains.
+            raise
 
     def abort(self, pointer: int) -> Steps[Status]:
         return messages.read_status((yield from self.ask(Op.ABORT, _pointer(pointer))))

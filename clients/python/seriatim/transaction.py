@@ -273,6 +273,8 @@ class Changes:
 
     def _commits_at_its_end(self) -> bool:
         """Whether a block that raised nothing must commit. After a failed record, that would drop the batch's writes."""
+        if not self._ended:
+            self._check_not_doomed()
         if self._ended or self._refused or self._committed:
             return False
         if self._failed_record is not None and not self._in_doubt:

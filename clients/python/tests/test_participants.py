@@ -40,7 +40,7 @@ class Participants(unittest.TestCase):
 
     def test_a_caught_flush_error_still_prevents_the_commit(self) -> None:
         store = Store(failures=1)
-        with self.client.transaction() as tx:
+        with self.assertRaisesRegex(RuntimeError, "flush has failed"), self.client.transaction() as tx:
             tx.enlist(store)
             with self.assertRaises(OSError):
                 tx.checkpoint()
@@ -139,6 +139,12 @@ class Participants(unittest.TestCase):
                 outer.record({"bern": b"b=1"})
             self.client.batch_applied(outer.write_pointer)
             self.assertTrue(chain.run(lambda tx: tx.is_visible(outer.write_pointer)))
+
+    def test_a_failed_settle_leaves_the_outcome_unknown(self) -> None:
+        self.client.close()
+        with self.assertRaises(seriatim.Unavailable) as failed:
+            self.client.settle(1)
+        self.assertIs(failed.exception.outcome, Outcome.UNKNOWN)
 
     def test_wrong_participants_are_refused(self) -> None:
         class Late(Store):
