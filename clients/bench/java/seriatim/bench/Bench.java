@@ -1,8 +1,9 @@
 package seriatim.bench;
 
 import redis.clients.jedis.ConnectionPoolConfig;
+import redis.clients.jedis.DefaultJedisClientConfig;
 import redis.clients.jedis.HostAndPort;
-import redis.clients.jedis.JedisPooled;
+import redis.clients.jedis.RedisClient;
 
 import seriatim.Chain;
 import seriatim.Client;
@@ -70,10 +71,14 @@ public final class Bench {
         ConnectionPoolConfig pool = new ConnectionPoolConfig();
         pool.setMaxTotal(callers);
         pool.setMaxIdle(callers);
-        HostAndPort server = HostAndPort.from(address);
         byte[] value = {'1'};
-        try (JedisPooled redis =
-                new JedisPooled(pool, server.getHost(), server.getPort(), 10_000)) {
+        try (RedisClient redis =
+                RedisClient.builder()
+                        .hostAndPort(HostAndPort.from(address))
+                        .poolConfig(pool)
+                        .clientConfig(
+                                DefaultJedisClientConfig.builder().timeoutMillis(10_000).build())
+                        .build()) {
             measure(start -> loop(start, key -> redis.set(key, value)));
         }
     }
