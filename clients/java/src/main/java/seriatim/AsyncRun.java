@@ -42,7 +42,12 @@ final class AsyncRun<T> {
         }
         CompletableFuture<R> future;
         try {
-            future = step.get().start();
+            Operation<R> operation = step.get();
+            // A caller who has cancelled meanwhile may have seen that nothing was committed.
+            if (result.isDone()) {
+                operation.leave();
+            }
+            future = operation.start();
         } catch (RuntimeException e) {
             return CompletableFuture.failedFuture(e);
         }
@@ -107,7 +112,10 @@ final class AsyncRun<T> {
                         ? attempts.failed(tx, (SeriatimException) error)
                         : Attempts.GIVE_UP;
         if (pause == Attempts.GIVE_UP) {
-            result.completeExceptionally(error);
+            result.completeExceptionally(
+                    error instanceof SeriatimException
+                            ? Attempts.reported(tx, (SeriatimException) error)
+                            : error);
         } else {
             CompletableFuture.delayedExecutor(pause, TimeUnit.NANOSECONDS, attempts.executor())
                     .execute(this::attempt);

@@ -50,11 +50,25 @@ final class Attempts {
             } catch (SeriatimException e) {
                 long pause = failed(attempt, e);
                 if (pause == GIVE_UP) {
-                    throw e;
+                    throw reported(attempt, e);
                 }
                 sleep(pause);
             }
         }
+    }
+
+    /** The error for the caller, who takes its outcome for that of {@code tx}. */
+    static SeriatimException reported(Transaction tx, SeriatimException error) {
+        if (tx == null || error.isCopyOf(tx.lifecycle().refusal())) {
+            return error;
+        }
+        Outcome outcome = tx.outcome();
+        if (outcome == Outcome.UNKNOWN) {
+            return Decision.inDoubt(tx.id(), error);
+        }
+        return outcome == Outcome.NOT_COMMITTED && error.outcome() == outcome
+                ? error
+                : new FunctionException(outcome, error);
     }
 
     /** An interrupt ends the pause, and then cancels the next begin. */

@@ -1,8 +1,10 @@
 package seriatim;
 
 import java.util.Optional;
+import java.util.OptionalLong;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionStage;
+import java.util.concurrent.atomic.AtomicLong;
 import java.util.concurrent.atomic.AtomicReference;
 import java.util.function.Function;
 
@@ -23,6 +25,10 @@ public final class Chain implements AutoCloseable {
     private final Client client;
     private final TransactionOptions options;
     private final AtomicReference<Spare> kept = new AtomicReference<>();
+
+    /** The highest commit number of the chain, whose transactions may overlap. */
+    private final AtomicLong mustSee = new AtomicLong();
+
     private volatile boolean closed;
 
     /** A transaction that is begun together with a commit, for the caller's next begin. */
@@ -30,14 +36,12 @@ public final class Chain implements AutoCloseable {
         private final BeginCall call =
                 new BeginCall(client.engine(), client.timeout(), options, true);
         private final long staleAt = Time.now() + options.atMostHalfLifetime(SPARE_AGE_MAX);
-        private long mustSee;
 
         void commitEnded(Decision commit) {
             if (commit.error() != null) {
                 discard(this);
                 return;
             }
-            mustSee = commit.result();
             discard(kept.getAndSet(this));
             if (closed) {
                 discard(kept.getAndSet(null));
@@ -55,7 +59,7 @@ public final class Chain implements AutoCloseable {
             return call.isDone()
                     && call.error() == null
                     && Time.now() < staleAt
-                    && Long.compareUnsigned(call.result().view().csn(), mustSee) >= 0;
+                    && Long.compareUnsigned(call.result().view().csn(), mustSee.get()) >= 0;
         }
     }
 
@@ -110,6 +114,15 @@ public final class Chain implements AutoCloseable {
         Spare spare = new Spare();
         commit.followWith(spare.call);
         return spare;
+    }
+
+    /** A record has no commit number yet, so no spare from before it can be checked. */
+    void committed(OptionalLong csn) {
+        if (csn.isPresent()) {
+            mustSee.accumulateAndGet(csn.getAsLong(), Session::max);
+        } else {
+            discard(kept.getAndSet(null));
+        }
     }
 
     private void discard(Spare spare) {

@@ -119,6 +119,8 @@ public final class Client implements AutoCloseable {
      * have committed is never run again.
      *
      * @throws E the function's own exception, unchanged, after the rollback
+     * @throws SeriatimException whose outcome is that of the last attempt; see {@link
+     *     FunctionException}
      */
     public <T, E extends Exception> T run(TransactionFunction<T, E> function) throws E {
         return run(TransactionOptions.defaults(), function);

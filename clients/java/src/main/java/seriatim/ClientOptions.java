@@ -113,7 +113,10 @@ public final class ClientOptions {
         return with(copy -> copy.tls = Tls.trusting(caFile));
     }
 
-    /** Uses TLS with this context. The host name is checked too. */
+    /**
+     * Uses TLS with this context. The host name is checked too, unless its trust manager is an
+     * {@link javax.net.ssl.X509ExtendedTrustManager} of your own, which must do that itself.
+     */
     public ClientOptions withTls(SSLContext context) {
         return with(copy -> copy.tls = Tls.of(Objects.requireNonNull(context, "context")));
     }

@@ -159,13 +159,14 @@ final class Decision extends Call<Long> {
 
     @Override
     void giveUp(SeriatimException why) {
-        if (!unanswered && !inDoubt) {
-            fail(why);
-        } else if (why instanceof CancelledException) {
-            fail(new CancelledException(pointer));
-        } else {
-            fail(new UnknownOutcomeException(pointer, why));
-        }
+        fail(unanswered || inDoubt ? inDoubt(pointer, why) : why);
+    }
+
+    /** The error for a failure that leaves this transaction's outcome unknown. */
+    static SeriatimException inDoubt(long pointer, SeriatimException why) {
+        return why instanceof CancelledException
+                ? new CancelledException(pointer)
+                : new UnknownOutcomeException(pointer, why);
     }
 
     @Override
@@ -194,8 +195,8 @@ final class Decision extends Call<Long> {
     private void accepted(Decoder in) {
         long result = isRecord() ? in.u64() : in.zigzag();
         if (isRecord()) {
-            in.varint();
-        } // the lease
+            in.varint(); // the lease
+        }
         in.end();
         if (!isRecord()) {
             engine().session().sawCommit(result);

@@ -10,6 +10,7 @@ import java.nio.channels.SelectionKey;
 import java.nio.channels.Selector;
 import java.nio.channels.SocketChannel;
 import java.nio.channels.UnsupportedAddressTypeException;
+import java.security.InvalidAlgorithmParameterException;
 import java.security.cert.CertificateException;
 import java.util.List;
 import java.util.Objects;
@@ -111,7 +112,11 @@ final class Dial {
 
     private static boolean isAboutCertificate(Throwable error) {
         return error != null
-                && (error instanceof CertificateException || isAboutCertificate(error.getCause()));
+                && (error instanceof CertificateException
+                        || error
+                                instanceof
+                                InvalidAlgorithmParameterException // an empty trust store
+                        || isAboutCertificate(error.getCause()));
     }
 
     /**

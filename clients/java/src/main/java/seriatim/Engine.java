@@ -186,7 +186,7 @@ final class Engine {
                         forEachCall(
                                 call -> {
                                     if (!call.isCleanup()) {
-                                        call.giveUp(closedError(null));
+                                        call.giveUp(UnavailableException.closed(null));
                                     }
                                 });
                         dueAt(0);
@@ -197,10 +197,6 @@ final class Engine {
         } catch (InterruptedException e) {
             Thread.currentThread().interrupt();
         }
-    }
-
-    private static SeriatimException closedError(Throwable cause) {
-        return new UnavailableException("the client is closed", cause);
     }
 
     private void run() {
@@ -220,7 +216,7 @@ final class Engine {
         } catch (IOException | RuntimeException | Error e) {
             crash = e;
         }
-        SeriatimException why = closedError(crash);
+        SeriatimException why = UnavailableException.closed(crash);
         locked(() -> stop(why));
         if (crash != null) {
             Log.warn("the I/O thread failed, and the client is closed", crash);
@@ -282,7 +278,7 @@ final class Engine {
     private void admit() {
         for (Call<?> call = inbox.poll(); call != null; call = inbox.poll()) {
             if (stopped || closed && !call.isCleanup()) {
-                call.giveUp(closedError(null));
+                call.giveUp(UnavailableException.closed(null));
             } else {
                 waiting.add(call);
                 dueAt(call.deadline());
@@ -445,8 +441,8 @@ final class Engine {
             fresh.register(selector);
             link = fresh;
             route.answered();
-            receive(now); // What came with the Hello's reply has left the socket, so the selector
-            // would not report it.
+            // What came with the Hello's reply has left the socket, so no selector would report it.
+            receive(now);
         } catch (IOException e) {
             finished.abandon();
             boolean nothingListens = route.allMissing(finished.foundNothing());

@@ -17,6 +17,9 @@ import java.util.function.Function;
  * <p>The outcome is always read from the commit's own call, which exists before anything can be
  * sent. A cancellation at any point therefore leaves it right or unknown, and nothing is rolled
  * back while it is unknown.
+ *
+ * <p>The monitor makes each change atomic with its check, because the stages of an asynchronous
+ * function can overlap. Nothing waits or runs the user's code while it is held.
  */
 final class Lifecycle {
     private final Transaction tx;
@@ -38,6 +41,8 @@ final class Lifecycle {
     private volatile long timeout;
     private volatile long[] pointers;
     private volatile boolean pointerWasRead;
+    private volatile boolean aborted;
+    private volatile boolean triedRecord;
     private volatile boolean flushing;
     private volatile ParticipantException flushFailure;
     private volatile CheckpointCall checkpoint;
@@ -65,9 +70,19 @@ final class Lifecycle {
         timeout = nanos;
     }
 
-    long[] handOutPointers() {
-        pointerWasRead = true;
+    /** After an abort, a write under these pointers would be visible. */
+    synchronized long[] handOutPointers() {
+        if (aborted) {
+            throw new IllegalStateException("the transaction is aborted: write nothing more");
+        }
+        handOutId();
         return pointers;
+    }
+
+    synchronized long handOutId() {
+        // A rollback that only looks at the pointer has written nothing.
+        pointerWasRead |= flushing || !callbacks.isHeldByCurrentThread();
+        return pointer;
     }
 
     boolean owns(long version) {
@@ -83,7 +98,7 @@ final class Lifecycle {
         return changes;
     }
 
-    void declare(ChangeSet.Kind kind, long id, Serializable key) {
+    synchronized void declare(ChangeSet.Kind kind, long id, Serializable key) {
         checkOpen();
         if (kind == ChangeSet.Kind.ADD && options.isLong()) {
             throw new CommitRefusedException(
@@ -93,9 +108,9 @@ final class Lifecycle {
         changes.declare(kind, id, key);
     }
 
-    Participants openParticipants() {
+    synchronized void enlist(Participant participant) {
         checkOpen();
-        return participants;
+        participants.enlist(participant);
     }
 
     Outcome outcome() {
@@ -125,20 +140,27 @@ final class Lifecycle {
 
     /** Whether {@code run} has to commit. It throws a failure that the function has swallowed. */
     boolean needsCommit() {
+        if (decision != null) {
+            decision.cancel(); // The function may have returned without waiting for it.
+        }
         if (outcome() == Outcome.COMMITTED || ending.get() && outcome() == Outcome.NOT_COMMITTED) {
             return false;
         }
         if (flushFailure != null) {
             throw flushFailure;
         }
-        if (refusal() != null && !decision.leftOpen()) {
+        if (refusal() != null && (decision.isRecord() || !decision.leftOpen())) {
             throw refusal().here();
+        }
+        if (triedRecord) {
+            throw new IllegalStateException(
+                    "the record failed, and a commit would lack its writes");
         }
         return true;
     }
 
     private void checkOpen() {
-        if (flushing) {
+        if (flushing && !aborted) {
             return;
         }
         if (ending.get() || settled != null) {
@@ -168,7 +190,10 @@ final class Lifecycle {
                 return;
             }
             flushing = true;
-            participants.flush(tx);
+            int index = 0;
+            while (hasMoreToFlush(call, index)) {
+                participants.flush(index++, tx);
+            }
             then.run();
         } catch (ParticipantException e) {
             flushFailure = e;
@@ -184,7 +209,13 @@ final class Lifecycle {
         }
     }
 
-    Operation<Long> checkpoint() {
+    /** A flush may enlist another participant, or end the transaction. */
+    private synchronized boolean hasMoreToFlush(Call<?> call, int index) {
+        flushing = index < participants.size() && !call.isDone();
+        return flushing;
+    }
+
+    synchronized Operation<Long> checkpoint() {
         checkIdle();
         long[] before = pointers;
         CheckpointCall call = new CheckpointCall(engine, timeout, pointer, before.length);
@@ -211,19 +242,22 @@ final class Lifecycle {
     }
 
     Operation<Batch> record(Map<String, byte[]> writes) {
+        triedRecord = true;
         List<Batch.Part> parts = Batch.partsOf(writes);
         return decide(parts, version -> new Batch(pointer, version, parts));
     }
 
     private <T> Operation<T> decide(List<Batch.Part> parts, Function<Long, T> result) {
-        checkIdle();
         Decision call = new Decision(engine, timeout, pointer, parts);
+        synchronized (this) {
+            checkIdle();
+            decision = call;
+        }
         // After a queued transaction the next one probably queues too, and could not use a spare.
         Chain.Spare spare =
                 chain == null || parts != null || options.queue() != null
                         ? null
                         : chain.follow(call);
-        decision = call;
         Operation<T> operation =
                 new Operation<>(
                         call,
@@ -256,13 +290,16 @@ final class Lifecycle {
                 : null;
     }
 
-    private void seal(Decision call) {
+    private synchronized void seal(Decision call) {
         boolean checkpointInDoubt = checkpoint != null;
         call.seal(changes, pointers.length - 1, checkpointInDoubt);
     }
 
     private void tellCommitted() {
         uncount();
+        if (chain != null) {
+            chain.committed(csn());
+        }
         if (participants.isEmpty() || decision != null && decision.isRecord()) {
             return;
         }
@@ -286,6 +323,9 @@ final class Lifecycle {
         return new Operation<>(
                 call,
                 () -> {
+                    if (call.error() != null && outcome() != Outcome.NOT_COMMITTED) {
+                        throw Decision.inDoubt(pointer, call.error());
+                    }
                     Status status = call.result();
                     if (settled == null || status.state() != Status.State.FORGOTTEN) {
                         settled = status;
@@ -311,7 +351,9 @@ final class Lifecycle {
     private boolean claimEnd() {
         cancelCalls();
         uncount();
-        return outcome() == Outcome.NOT_COMMITTED && !ending.getAndSet(true);
+        synchronized (this) {
+            return outcome() == Outcome.NOT_COMMITTED && !ending.getAndSet(true);
+        }
     }
 
     private void requireEnd() {
@@ -330,6 +372,13 @@ final class Lifecycle {
             return participants.rollBack(tx);
         } finally {
             callbacks.unlock();
+        }
+    }
+
+    private synchronized void chooseAbort(EndCall call, boolean undone, boolean ifUnwritten) {
+        if (undone || ifUnwritten && (options.isDeferred() || !pointerWasRead)) {
+            aborted = true;
+            call.noWritesRemain();
         }
     }
 
@@ -358,9 +407,7 @@ final class Lifecycle {
                 .preparedBy(
                         () -> {
                             failure.set(rollBack());
-                            if (failure.get() == null) {
-                                call.noWritesRemain();
-                            }
+                            chooseAbort(call, failure.get() == null, false);
                         });
     }
 
@@ -393,20 +440,9 @@ final class Lifecycle {
                             return null;
                         })
                 .preparedBy(
-                        () -> {
-                            callbacks.lock();
-                            try {
-                                // Read first: a rollback that only looks at the pointer has written
-                                // nothing.
-                                boolean wroteNothing = options.isDeferred() || !pointerWasRead;
-                                boolean undone = rollBack() == null && !participants.isEmpty();
-                                if (undone || wroteNothing) {
-                                    call.noWritesRemain();
-                                }
-                            } finally {
-                                callbacks.unlock();
-                            }
-                        });
+                        () ->
+                                chooseAbort(
+                                        call, rollBack() == null && !participants.isEmpty(), true));
     }
 
     @Override

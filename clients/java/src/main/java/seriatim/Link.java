@@ -146,8 +146,8 @@ final class Link {
     private boolean deliver(Frames.Reply reply) {
         Exchange exchange = awaited.get(reply.id());
         if (exchange == null) {
-            return false;
-        } // repeated, or the reply to a probe
+            return false; // repeated, or the reply to a probe
+        }
         try {
             exchange.calls().get(0).reply(reply.bodyFor(exchange.op()), exchange);
         } catch (SeriatimException e) {

@@ -126,7 +126,8 @@ final class Operation<T> {
         }
     }
 
-    private void leave() {
+    /** Ends the call, unless it is a cleanup. */
+    void leave() {
         if (!call.isCleanup()) {
             call.cancel();
         }

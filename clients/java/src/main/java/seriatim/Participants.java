@@ -1,40 +1,45 @@
 package seriatim;
 
 import java.util.ArrayList;
+import java.util.Collections;
+import java.util.IdentityHashMap;
 import java.util.List;
-import java.util.Objects;
+import java.util.Set;
 
 /** The participants of one transaction. They learn its outcome at most once. */
 final class Participants {
     private final List<Participant> enlisted = new ArrayList<>();
+    private Set<Participant> known;
     private boolean told;
 
-    void enlist(Participant participant) {
-        Objects.requireNonNull(participant, "participant");
-        if (enlisted.stream().noneMatch(other -> other == participant)) {
+    synchronized void enlist(Participant participant) {
+        if (known == null) {
+            known = Collections.newSetFromMap(new IdentityHashMap<>(4));
+        }
+        if (known.add(participant)) {
             enlisted.add(participant);
         }
     }
 
-    void add(Rollback rollback) {
-        Objects.requireNonNull(rollback, "rollback");
-        enlisted.add(tx -> rollback.run());
+    synchronized int size() {
+        return enlisted.size();
     }
 
     boolean isEmpty() {
-        return enlisted.isEmpty();
+        return size() == 0;
     }
 
-    void flush(Transaction tx) {
-        // By index, because a flush may enlist another participant.
-        for (int i = 0; i < enlisted.size(); i++) {
-            try {
-                enlisted.get(i).flush(tx);
-            } catch (Exception e) {
-                keepInterrupt(e);
-                throw new ParticipantException(
-                        "a participant failed to flush, so the transaction cannot commit", e);
-            }
+    private synchronized Participant get(int index) {
+        return enlisted.get(index);
+    }
+
+    void flush(int index, Transaction tx) {
+        try {
+            get(index).flush(tx);
+        } catch (Exception e) {
+            keepInterrupt(e);
+            throw new ParticipantException(
+                    "a participant failed to flush, so the transaction cannot commit", e);
         }
     }
 
@@ -70,7 +75,7 @@ final class Participants {
         for (Participant participant : enlisted) {
             try {
                 participant.committed(tx);
-            } catch (Exception | AssertionError | LinkageError e) {
+            } catch (Exception | Error e) {
                 keepInterrupt(e);
                 Log.warn("a participant failed after " + tx + " had committed", e);
             }

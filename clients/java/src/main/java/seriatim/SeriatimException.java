@@ -6,6 +6,7 @@ public abstract class SeriatimException extends RuntimeException implements Clon
 
     private final boolean retryable;
     private final Outcome outcome;
+    private final transient Object identity = new Object();
 
     SeriatimException(String message, Throwable cause, boolean retryable, Outcome outcome) {
         super(message, cause);
@@ -18,9 +19,16 @@ public abstract class SeriatimException extends RuntimeException implements Clon
         return retryable;
     }
 
-    /** The result of the commit or record that failed with this error. */
+    /**
+     * The result of the commit, record or {@code run} that failed with this error. The error of
+     * another call, such as {@link Client#settle}, says nothing about any transaction.
+     */
     public final Outcome outcome() {
         return outcome;
+    }
+
+    final boolean isCopyOf(SeriatimException other) {
+        return other != null && identity == other.identity;
     }
 
     /**

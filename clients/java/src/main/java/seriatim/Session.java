@@ -111,7 +111,7 @@ final class Session {
         return status;
     }
 
-    private static long max(long a, long b) {
+    static long max(long a, long b) {
         return Long.compareUnsigned(a, b) < 0 ? b : a;
     }
 

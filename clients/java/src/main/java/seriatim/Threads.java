@@ -11,7 +11,7 @@ final class Threads {
      * thread.
      */
     static final Executor CALLBACKS =
-            Executors.newCachedThreadPool(task -> daemon("seriatim-callback", task));
+            new Relay(Executors.newCachedThreadPool(task -> daemon("seriatim-callback", task)));
 
     private Threads() {}
 

@@ -41,6 +41,12 @@ final class Tls {
     }
 
     static Tls of(SSLContext context) {
+        try {
+            context.createSSLEngine();
+        } catch (IllegalStateException e) {
+            throw new IllegalArgumentException(
+                    "the SSLContext is not ready: call its init first", e);
+        }
         return new Tls(context, false);
     }
 

@@ -10,9 +10,9 @@ import java.util.concurrent.CompletableFuture;
  * A transaction. Write to your stores under its {@link #writePointer}, declare the keys, and {@link
  * #commit}. Always {@link #close} it, which never commits.
  *
- * <p>Use it in one thread at a time, and let each of its calls finish before the next. Declaring a
- * key or committing after its end throws {@link IllegalStateException}. A text key counts as its
- * UTF-8.
+ * <p>Threads may declare keys and enlist at the same time. Let each other call finish before the
+ * next. Declaring a key or committing after its end throws {@link IllegalStateException}. A text
+ * key counts as its UTF-8.
  */
 public final class Transaction implements AutoCloseable {
     private final Lifecycle lifecycle;
@@ -35,6 +35,8 @@ public final class Transaction implements AutoCloseable {
     /**
      * The version for this transaction's writes; a checkpoint changes it. Once it is read, the
      * client assumes that a store was written to.
+     *
+     * @throws IllegalStateException after an abort, when a write under it would be visible
      */
     public long writePointer() {
         long[] pointers = lifecycle.handOutPointers();
@@ -43,13 +45,17 @@ public final class Transaction implements AutoCloseable {
 
     /**
      * The first write pointer, which names the transaction in {@link Client#status} and {@link
-     * Client#settle}. Reading it counts as reading {@link #writePointer}.
+     * Client#settle}. Reading it counts as reading {@link #writePointer}, but never throws.
      */
     public long id() {
-        return lifecycle.handOutPointers()[0];
+        return lifecycle.handOutId();
     }
 
-    /** All its write pointers, oldest first: the versions that a rollback must remove. */
+    /**
+     * All its write pointers, oldest first: the versions that a rollback must remove.
+     *
+     * @throws IllegalStateException as {@link #writePointer} does
+     */
     public long[] writePointers() {
         return lifecycle.handOutPointers().clone();
     }
@@ -144,14 +150,14 @@ public final class Transaction implements AutoCloseable {
      * all of the transaction's writes.
      */
     public Transaction enlist(Participant participant) {
-        lifecycle.openParticipants().enlist(participant);
+        lifecycle.enlist(Objects.requireNonNull(participant, "participant"));
         return this;
     }
 
     /** Adds a participant that only rolls back. */
     public Transaction onRollback(Rollback rollback) {
-        lifecycle.openParticipants().add(rollback);
-        return this;
+        Objects.requireNonNull(rollback, "rollback");
+        return enlist(tx -> rollback.run());
     }
 
     /**
@@ -247,6 +253,8 @@ public final class Transaction implements AutoCloseable {
     /**
      * Makes an unknown outcome final: if the transaction is still open, it becomes invalid.
      * Afterwards {@link #close} rolls back if it did not commit, even if it was closed before.
+     *
+     * @throws UnknownOutcomeException if the outcome is still unknown at the deadline
      */
     public Status settle() {
         return lifecycle.settle().await();

@@ -5,6 +5,14 @@ public final class UnavailableException extends SeriatimException {
     private static final long serialVersionUID = 1L;
 
     UnavailableException(String message, Throwable cause) {
-        super(message, cause, true, Outcome.NOT_COMMITTED);
+        this(message, cause, true);
+    }
+
+    private UnavailableException(String message, Throwable cause, boolean retryable) {
+        super(message, cause, retryable, Outcome.NOT_COMMITTED);
+    }
+
+    static UnavailableException closed(Throwable cause) {
+        return new UnavailableException("the client is closed", cause, false);
     }
 }

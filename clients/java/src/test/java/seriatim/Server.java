@@ -7,14 +7,25 @@ import org.junit.rules.TemporaryFolder;
 import java.io.File;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.ArrayList;
+import java.util.List;
 import java.util.concurrent.TimeUnit;
 import java.util.regex.Matcher;
 import java.util.regex.Pattern;
 
 /** A real server, for the tests of one class. */
 final class Server extends TemporaryFolder {
+    private static final String ARGUMENTS =
+            "serve --data data --listen 127.0.0.1:0 --admin off --ports-file ports"
+                    + " --conflict-index-mb 4 --no-busy-poll";
+
+    private final List<String> options;
     private Process process;
     private String address;
+
+    Server(String... options) {
+        this.options = List.of(options);
+    }
 
     @Override
     protected void before() throws Throwable {
@@ -24,21 +35,11 @@ final class Server extends TemporaryFolder {
                         .getOrDefault(
                                 "SERIATIM_BIN",
                                 Checkout.ROOT.resolve("target/debug/seriatim").toString());
+        List<String> command = new ArrayList<>(List.of(binary));
+        command.addAll(List.of(ARGUMENTS.split(" ")));
+        command.addAll(options);
         process =
-                new ProcessBuilder(
-                                binary,
-                                "serve",
-                                "--data",
-                                "data",
-                                "--listen",
-                                "127.0.0.1:0",
-                                "--admin",
-                                "off",
-                                "--ports-file",
-                                "ports",
-                                "--conflict-index-mb",
-                                "4",
-                                "--no-busy-poll")
+                new ProcessBuilder(command)
                         .directory(getRoot())
                         .redirectErrorStream(true)
                         .redirectOutput(new File(getRoot(), "output"))

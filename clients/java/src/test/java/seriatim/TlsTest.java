@@ -1,0 +1,133 @@
+package seriatim;
+
+import static org.junit.Assert.assertEquals;
+import static org.junit.Assert.assertThrows;
+
+import org.junit.ClassRule;
+import org.junit.Test;
+import org.junit.rules.TemporaryFolder;
+import org.junit.rules.Timeout;
+
+import java.io.InputStream;
+import java.io.OutputStream;
+import java.nio.charset.StandardCharsets;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.security.KeyStore;
+import java.security.cert.CertificateFactory;
+import java.util.Map;
+
+import javax.net.ssl.SSLContext;
+import javax.net.ssl.TrustManagerFactory;
+
+/** The user's own context, and the runtime's trust store. The conformance suite covers CA files. */
+public final class TlsTest {
+    @ClassRule public static final TemporaryFolder SERVER = serving("ca-ip.pem");
+
+    /** Its certificate does not name 127.0.0.1. */
+    @ClassRule public static final TemporaryFolder MISNAMED = serving("ca.pem");
+
+    @ClassRule public static final Timeout TIMEOUT = Timeout.seconds(120);
+
+    private static Server serving(String certificate) {
+        return new Server(
+                "--tls-cert",
+                file(certificate).toString(),
+                "--tls-key",
+                file("key.pem").toString());
+    }
+
+    private static Path file(String name) {
+        return Checkout.ROOT.resolve("cli/tests/certificates").resolve(name);
+    }
+
+    private static String address() {
+        return ((Server) SERVER).address();
+    }
+
+    private static KeyStore roots(String... names) throws Exception {
+        KeyStore roots = KeyStore.getInstance("JKS");
+        roots.load(null, null);
+        for (String name : names) {
+            try (InputStream in = Files.newInputStream(file(name))) {
+                roots.setCertificateEntry(
+                        name, CertificateFactory.getInstance("X.509").generateCertificate(in));
+            }
+        }
+        return roots;
+    }
+
+    private static ClientOptions trusting(String protocol, String... names) throws Exception {
+        TrustManagerFactory trust = TrustManagerFactory.getInstance("PKIX");
+        trust.init(roots(names));
+        SSLContext context = SSLContext.getInstance(protocol);
+        context.init(null, trust.getTrustManagers(), null);
+        return ClientOptions.defaults().withTls(context);
+    }
+
+    /** With a request of many records. */
+    @Test
+    public void ownContext() throws Exception {
+        for (String protocol : new String[] {"TLSv1.2", "TLSv1.3"}) {
+            try (Client client = Client.connect(address(), trusting(protocol, "ca-ip.pem"))) {
+                Batch batch = client.run(tx -> tx.record(Map.of("bern", new byte[200_000])));
+                assertEquals(Status.State.COMMITTED, client.batchApplied(batch.id()).state());
+            }
+        }
+    }
+
+    /** Another issuer, no issuer at all, and another host. */
+    @Test
+    public void ownContextRefuses() throws Exception {
+        assertThrows(
+                UntrustedException.class,
+                () -> Client.connect(address(), trusting("TLS", "second.pem")));
+        assertThrows(UntrustedException.class, () -> Client.connect(address(), trusting("TLS")));
+        String misnamed = ((Server) MISNAMED).address();
+        assertThrows(
+                UntrustedException.class,
+                () -> Client.connect(misnamed, trusting("TLS", "ca.pem")));
+    }
+
+    /** Before anything is sent. */
+    @Test
+    public void contextMustBeReady() throws Exception {
+        SSLContext context = SSLContext.getInstance("TLS");
+        assertThrows(
+                IllegalArgumentException.class, () -> ClientOptions.defaults().withTls(context));
+    }
+
+    /** In a process of its own, because a runtime reads its trust store only once. */
+    @Test
+    public void trustStoreOfTheRuntime() throws Exception {
+        Path store = SERVER.getRoot().toPath().resolve("roots.jks");
+        try (OutputStream out = Files.newOutputStream(store)) {
+            roots("ca-ip.pem").store(out, "secret".toCharArray());
+        }
+        Process child =
+                new ProcessBuilder(
+                                Path.of(System.getProperty("java.home"), "bin", "java").toString(),
+                                "-XX:TieredStopAtLevel=1",
+                                "-Djavax.net.ssl.trustStore=" + store,
+                                "-cp",
+                                System.getProperty("java.class.path"),
+                                TlsTest.Child.class.getName(),
+                                address())
+                        .redirectErrorStream(true)
+                        .start();
+        String output = new String(child.getInputStream().readAllBytes(), StandardCharsets.UTF_8);
+        assertEquals(output, 0, child.waitFor());
+    }
+
+    /** Commits with the runtime's trust store. */
+    public static final class Child {
+        private Child() {}
+
+        /** Takes the address. */
+        public static void main(String[] arguments) {
+            try (Client client = Client.connect(arguments[0], ClientOptions.defaults().withTls())) {
+                client.run(tx -> tx.write("alice"));
+            }
+        }
+    }
+}
