@@ -347,7 +347,7 @@ impl Client {
     /// open, it becomes invalid, so that a delayed commit is refused.
     ///
     /// # Errors
-    /// Connection and server errors.
+    /// Connection and server errors. The doubt remains after any of them: repeat this call, not the transaction.
     pub fn settle(&self, tx: WritePointer) -> Result<Status, Error> {
         self.status_of(Op::Settle, tx)
     }

@@ -2,7 +2,7 @@ import * as check from "./arguments.js";
 import { BeginCall, SnapshotCall, type Terms, termsOf } from "./begin.js";
 import { Chain } from "./chain.js";
 import { Dispatcher } from "./dispatcher.js";
-import { BeginRefusedError, InvalidArgumentError } from "./errors.js";
+import { BeginRefusedError, InvalidArgumentError, ServerError, UnavailableError, UnknownOutcomeError } from "./errors.js";
 import { readBatches, readBeginRefusal, readState, readStatus, readStoreResult } from "./replies.js";
 import { ask, askStatus, invalidate } from "./requests.js";
 import { Route } from "./route.js";
@@ -115,8 +115,13 @@ export class Client {
   }
 
   /** Makes an unknown outcome final, and returns the status. An open transaction becomes invalid, so it cannot commit. */
-  settle(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<Status> {
-    return this.#askStatus(Op.settle, pointer, options);
+  async settle(pointer: bigint, options: CallOptions = check.NO_OPTIONS): Promise<Status> {
+    try {
+      return await this.#askStatus(Op.settle, pointer, options);
+    } catch (cause) {
+      // The doubt remains, so the caller must not take this for a reason to run the transaction again.
+      throw cause instanceof UnavailableError || cause instanceof ServerError ? new UnknownOutcomeError(pointer, { cause }) : cause;
+    }
   }
 
   /** Aborts a transaction and returns its final status. None of its writes may remain in any store. */

@@ -100,6 +100,9 @@ async def doubt_settled_as_committed(stage: Stage) -> None:
     doubt = {"pointer": str(tx.pointer), "outcome": "unknown", "retryable": False}
     await fails(tx.commit(timeout_ms=DEADLINE_MS), "unknown-outcome", **doubt)
     await trap.first()
+    # Rust's errors describe the call alone. Elsewhere a retry loop around the whole transaction must stop here.
+    unsettled = client.settle(tx.pointer, timeout_ms=100)
+    await fails(unsettled, "unknown-outcome", "unavailable", retryable=stage.language == "rust")
     proxy.down = False
     settled = await client.step("settle", pointer=str(tx.pointer), timeout_ms=PATIENT)
     equal(settled, {"status": "committed", "csn": "1"}, "settled")

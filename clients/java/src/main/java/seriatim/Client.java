@@ -197,15 +197,15 @@ public final class Client implements AutoCloseable {
 
     /**
      * Makes an unknown outcome final, and returns the status. An open transaction becomes invalid,
-     * so it cannot commit.
+     * so it cannot commit. If the call fails, the outcome of its error is unknown.
      */
     public Status settle(long id) {
-        return requests.about(Op.SETTLE, id).await();
+        return requests.settle(id).await();
     }
 
     /** As {@link #settle}, without blocking. */
     public CompletableFuture<Status> settleAsync(long id) {
-        return requests.about(Op.SETTLE, id).start();
+        return requests.settle(id).start();
     }
 
     /**

@@ -33,6 +33,19 @@ final class Requests {
         return Operation.of(SimpleCall.about(engine, timeout, op, pointer));
     }
 
+    /** If it fails, the doubt remains, and no caller may take that for a reason to retry. */
+    Operation<Status> settle(long pointer) {
+        Call<Status> call = SimpleCall.about(engine, timeout, Op.SETTLE, pointer);
+        return new Operation<>(
+                call,
+                () -> {
+                    if (call.error() != null) {
+                        throw Decision.inDoubt(pointer, call.error());
+                    }
+                    return call.result();
+                });
+    }
+
     Operation<Boolean> invalidate(long pointer) {
         return simple(Op.INVALIDATE, new Encoder().u64(pointer), Decoder::flag);
     }

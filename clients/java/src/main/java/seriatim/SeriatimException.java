@@ -21,7 +21,7 @@ public abstract class SeriatimException extends RuntimeException implements Clon
 
     /**
      * The result of the commit, record or {@code run} that failed with this error. The error of
-     * another call, such as {@link Client#settle}, says nothing about any transaction.
+     * another call, such as {@link Client#status}, says nothing about any transaction.
      */
     public final Outcome outcome() {
         return outcome;
