@@ -48,8 +48,16 @@ func (b Batch) PartSet() (set PartSet) {
 //
 // After it has succeeded, the batch is durable and will be applied: by the caller, or by an applier that gets it from
 // [Client.LeaseBatches]. None of its writes is visible until all are applied. It fails as Commit does, and with
-// [ErrCommitRefused] after a checkpoint.
+// [ErrCommitRefused] after a checkpoint. After a failed Record, [Client.Run] does not commit in its place.
 func (tx *Tx) Record(ctx context.Context, writes map[string][]byte) (Batch, error) {
+	batch, err := tx.record(ctx, writes)
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	tx.recordErr = err
+	return batch, err
+}
+
+func (tx *Tx) record(ctx context.Context, writes map[string][]byte) (Batch, error) {
 	if _, err := tx.current(); err != nil { // before errors that would deny a commit
 		return Batch{}, err
 	}

@@ -25,7 +25,7 @@ type Chain struct {
 	mu     sync.Mutex
 	closed bool
 	spare  *request // the begin that was sent with the last commit
-	after  uint64   // the number of that commit
+	after  uint64   // the number of the chain's latest commit
 }
 
 // NewChain returns a chain whose transactions have these options. [Long], [Detached] and [Queue] are not allowed.
@@ -103,18 +103,25 @@ func (ch *Chain) newSpare() *request {
 }
 
 // offer keeps the spare of a commit that succeeded, and discards any other.
-func (ch *Chain) offer(spare *request, csn uint64, committed bool) {
+func (ch *Chain) offer(spare *request, committed bool) {
 	if !spare.wasSent() {
 		return
 	}
 	ch.mu.Lock()
 	if committed && !ch.closed {
-		spare, ch.spare, ch.after = ch.spare, spare, csn
+		spare, ch.spare = ch.spare, spare
 	}
 	ch.mu.Unlock()
 	if spare != nil && !spare.abandon() {
 		spare.abortUnused()
 	}
+}
+
+// sawCommit rules out a spare that lacks this commit, which may have brought none of its own.
+func (ch *Chain) sawCommit(csn uint64) {
+	ch.mu.Lock()
+	defer ch.mu.Unlock()
+	ch.after = max(ch.after, csn)
 }
 
 // arrived reports whether the spare has begun. If not, it is given up.

@@ -23,15 +23,9 @@ func (tx *Tx) commit(ctx context.Context, parts []Part) error {
 	if tx.recording = parts != nil; tx.recording && (len(tx.checkpoints) > 0 || tx.checkpointUnsure) {
 		return errorf(ErrCommitRefused, "a transaction with checkpoints cannot be recorded: its later versions would hide the batch's")
 	}
-	if err := tx.flush(ctx); err != nil {
+	if err := tx.prepare(ctx); err != nil {
 		return err
 	}
-	if tx.checkpointUnsure { // The commit must state the server's count.
-		if err := tx.checkpoint(ctx); err != nil {
-			return err
-		}
-	}
-	tx.enter(phaseInDoubt, nil) // From here on the change set is fixed.
 	decision := decision{call: tx.client.newCall(ctx), pointer: tx.pointer}
 	q := question{op: opCommit, body: tx.changes.commitItem(tx.pointer, len(tx.checkpoints))}
 	if tx.recording {
@@ -41,7 +35,7 @@ func (tx *Tx) commit(ctx context.Context, parts []Part) error {
 	}
 	err := decision.decide(q)
 	if q.chained != nil {
-		tx.chain.offer(q.chained, decision.csn, err == nil)
+		tx.chain.offer(q.chained, err == nil)
 	}
 	switch {
 	case err == nil:
@@ -55,6 +49,29 @@ func (tx *Tx) commit(ctx context.Context, parts []Part) error {
 		tx.refuse(err)
 	}
 	return err
+}
+
+// prepare flushes all participants, and then puts the transaction in doubt, which fixes them and the change set.
+func (tx *Tx) prepare(ctx context.Context) (err error) {
+	for flushed := 0; ; {
+		if flushed, err = tx.flush(ctx, flushed); err != nil {
+			return err
+		}
+		if tx.checkpointUnsure { // The commit must state the server's count.
+			if err = tx.checkpoint(ctx); err != nil {
+				return err
+			}
+		}
+		tx.mu.Lock()
+		ready := tx.phase == phaseOpen && flushed == len(tx.participants) // Another goroutine may have changed either.
+		if ready {
+			tx.phase = phaseInDoubt
+		}
+		tx.mu.Unlock()
+		if ready {
+			return nil
+		}
+	}
 }
 
 // staysOpen reports whether the request that failed with err had no effect, so that it may be tried again.
@@ -82,15 +99,17 @@ func (tx *Tx) refuse(err error) {
 	}
 }
 
-// Settle resolves a commit whose outcome is unknown, and returns the outcome. After [NotCommitted], [Tx.Rollback] can undo the
-// writes. If the outcome is already known, Settle sends nothing.
+// Settle resolves a commit whose outcome is unknown, and returns the outcome. [NotCommitted] is final: the transaction can no
+// longer commit, and [Tx.Rollback] can undo the writes. Unless a commit is in doubt, Settle sends nothing.
 func (tx *Tx) Settle(ctx context.Context) (Outcome, error) {
-	if err := tx.acquire(); err != nil {
+	if err := tx.acquire(); errors.Is(err, ErrTxDone) {
+		return OutcomeOf(err), nil
+	} else if err != nil {
 		return Unknown, err
 	}
 	defer tx.busy.Unlock()
-	if outcome := tx.Outcome(); outcome != Unknown {
-		return outcome, nil
+	if phase, _ := tx.ruleOutCommit(errEnded); phase != phaseInDoubt {
+		return tx.Outcome(), nil
 	}
 	decision := decision{call: tx.client.newCall(ctx), pointer: tx.pointer}
 	err := decision.resolve(Status{State: StateDeciding})

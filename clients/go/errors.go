@@ -110,6 +110,28 @@ func (e *failure) outcome() Outcome {
 	return NotCommitted
 }
 
+// callerFailure reports the error of the caller's own code: a participant, or the function of a run. That code may have used
+// another transaction, whose outcome must not pass for this one's.
+func callerFailure(what string, err error) *failure {
+	e := &failure{message: what + ": " + err.Error(), cause: err}
+	if OutcomeOf(err) == Unknown {
+		e.cause = withoutDoubt{err}
+	}
+	return e
+}
+
+// withoutDoubt matches all that its error matches, except an unknown outcome.
+type withoutDoubt struct{ error }
+
+func (e withoutDoubt) Is(target error) bool {
+	return target != ErrUnknownOutcome && errors.Is(e.error, target)
+}
+
+func (e withoutDoubt) As(target any) bool {
+	_, doubt := target.(**UnknownOutcomeError)
+	return !doubt && errors.As(e.error, target)
+}
+
 // describe returns the text of an error for use inside another.
 func describe(err error) string {
 	switch err := err.(type) {

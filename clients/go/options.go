@@ -106,7 +106,8 @@ func WithToken(token string) Option {
 	}
 }
 
-// WithLogger sets where [Client.Run] reports a participant's failed rollback, which it cannot return. The default is [slog.Default].
+// WithLogger sets where the client reports what it cannot return: a failed rollback in [Client.Run], and a panic of a
+// [CommitObserver]. The default is [slog.Default].
 func WithLogger(logger *slog.Logger) Option {
 	return func(s *settings) error {
 		s.logger = logger

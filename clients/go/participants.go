@@ -3,28 +3,34 @@ package seriatim
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"reflect"
+	"runtime/debug"
 	"slices"
 )
+
+var errFlushPanicked error = &failure{message: "a participant panicked in its flush"}
 
 // A Participant is a store that takes part in a transaction. See [Tx.Enlist].
 type Participant interface {
 	// Flush makes the buffered writes durable. It runs before each checkpoint and before the commit or record, in the order of
-	// enlisting, and may still declare keys. After an error the transaction cannot commit.
+	// enlisting, and may still declare keys. After an error or a panic the transaction cannot commit.
 	Flush(ctx context.Context, tx *Tx) error
-	// Rollback durably removes all writes of the transaction. It runs once, in reverse order, and only when the transaction is
-	// known not to commit. Its context has the client's timeout, and is not cancelled with the caller's.
+	// Rollback durably removes all writes of the transaction. It must fail if a write may still arrive, as after a Flush that timed
+	// out. It runs once, in reverse order, and only when the transaction is known not to commit. Its context has the client's
+	// timeout, and is not cancelled with the caller's.
 	Rollback(ctx context.Context, tx *Tx) error
 }
 
 // A CommitObserver is a [Participant] that learns of a successful commit. It is not told of a [Tx.Record], whose writes are not
 // visible yet.
 type CommitObserver interface {
-	// Committed has no result, because nothing can undo the commit.
+	// Committed has no result, because nothing can undo the commit. For the same reason, a panic is only logged.
 	Committed(ctx context.Context, tx *Tx)
 }
 
-// Enlist adds a store to the transaction. Call it before the store's first write. Enlisting an equal value again has no effect.
+// Enlist adds a store to the transaction. Call it before the store's first write, and do not write if it fails. Enlisting the same
+// pointer, or another value that is equal by ==, again has no effect.
 func (tx *Tx) Enlist(p Participant) error {
 	if p == nil {
 		return errorf(ErrInvalidArgument, "the participant is nil")
@@ -53,26 +59,35 @@ type undoFunc func(context.Context) error
 func (undoFunc) Flush(context.Context, *Tx) error            { return nil }
 func (f undoFunc) Rollback(ctx context.Context, _ *Tx) error { return f(ctx) }
 
-// enlisted returns the participants so far, and the result of notOpen.
-func (tx *Tx) enlisted() ([]Participant, error) {
-	tx.mu.Lock()
-	defer tx.mu.Unlock()
-	return tx.participants, tx.notOpen()
-}
-
-// flush fails unless the transaction is open. A participant may enlist another.
-func (tx *Tx) flush(ctx context.Context) error {
-	for i := 0; ; i++ {
-		all, err := tx.enlisted()
-		if err != nil || i == len(all) {
-			return err
+// flush runs the participants from the first unflushed one on, and returns their number. It fails unless the transaction is open.
+// A participant may enlist another.
+func (tx *Tx) flush(ctx context.Context, flushed int) (int, error) {
+	for ; ; flushed++ {
+		tx.mu.Lock()
+		all, err := tx.participants, tx.notOpen()
+		tx.mu.Unlock()
+		if err != nil || flushed == len(all) {
+			return flushed, err
 		}
-		if err := all[i].Flush(ctx, tx); err != nil {
-			err = &failure{message: "a participant failed to flush: " + err.Error(), cause: err, mayRetry: IsRetryable(err)}
-			tx.enter(phaseFailed, err)
-			return err
+		if err := tx.flushOne(ctx, all[flushed]); err != nil {
+			return flushed, err
 		}
 	}
+}
+
+func (tx *Tx) flushOne(ctx context.Context, p Participant) (failed error) {
+	failed = errFlushPanicked // unless it returns
+	defer func() {
+		if failed != nil {
+			tx.ruleOutCommit(failed)
+		}
+	}()
+	if err := p.Flush(ctx, tx); err != nil {
+		e := callerFailure("a participant failed to flush", err)
+		e.mayRetry = IsRetryable(err)
+		return e
+	}
+	return nil
 }
 
 func (tx *Tx) committed(ctx context.Context, csn uint64) {
@@ -80,11 +95,32 @@ func (tx *Tx) committed(ctx context.Context, csn uint64) {
 	tx.phase, tx.csn = phaseCommitted, csn
 	all := tx.participants
 	tx.mu.Unlock()
+	if tx.chain != nil {
+		tx.chain.sawCommit(csn)
+	}
 	for _, p := range all {
 		if observer, ok := p.(CommitObserver); ok && !tx.recording {
-			observer.Committed(ctx, tx)
+			tx.tell(ctx, observer)
 		}
 	}
+}
+
+func (tx *Tx) tell(ctx context.Context, observer CommitObserver) {
+	defer func() {
+		if value := recover(); value != nil {
+			tx.warn(ctx, "a participant panicked after the commit", "panic", value, "stack", string(debug.Stack()))
+		}
+	}()
+	observer.Committed(ctx, tx)
+}
+
+// warn logs a failure that no call can return.
+func (tx *Tx) warn(ctx context.Context, message string, details ...any) {
+	logger := tx.client.settings.logger
+	if logger == nil {
+		logger = slog.Default()
+	}
+	logger.With("transaction", tx.pointer).WarnContext(ctx, "seriatim: "+message, details...)
 }
 
 // Rollback ends a transaction that has not committed. Defer it after the begin: after a commit it only returns [ErrTxDone], and
@@ -124,12 +160,12 @@ func (tx *Tx) leave(ctx, patience context.Context, op opcode) (undoErr, endErr e
 		return nil, tx.notOpen()
 	}
 	tx.phase = phaseEnded
-	all, wroteNothing := tx.participants, tx.options.deferred || !tx.pointerRead
+	all := tx.participants
 	tx.mu.Unlock()
 
 	undone := false
 	defer func() { // also if a participant panics
-		if op != opInvalidate && (wroteNothing || undone && (op == opAbort || len(all) > 0)) {
+		if op != opInvalidate && tx.decideAbort(undone && (op == opAbort || len(all) > 0)) {
 			endErr = tx.end(patience, opAbort)
 		} else {
 			endErr = tx.end(patience, opInvalidate)
@@ -140,13 +176,21 @@ func (tx *Tx) leave(ctx, patience context.Context, op opcode) (undoErr, endErr e
 	return undoErr, nil
 }
 
+// decideAbort reports whether no write can remain in a store. If so, WritePointer keeps it that way.
+func (tx *Tx) decideAbort(undone bool) bool {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	tx.aborted = undone || tx.options.deferred || !tx.pointerRead
+	return tx.aborted
+}
+
 func (tx *Tx) undo(ctx context.Context, all []Participant) error {
 	var failures []error
 	for i := len(all) - 1; i >= 0; i-- {
 		failures = append(failures, tx.undoOne(ctx, all[i]))
 	}
 	if err := errors.Join(failures...); err != nil {
-		return &failure{message: "a participant failed to roll back: " + err.Error(), cause: err}
+		return callerFailure("a participant failed to roll back", err)
 	}
 	return nil
 }

@@ -3,14 +3,14 @@ package seriatim
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"reflect"
 	"sync"
 	"time"
 )
 
 // Run runs fn in a transaction, and commits if fn returns nil. If fn returns an error or panics, Run rolls back, and the error or
-// the panic reaches the caller unchanged. fn may end the transaction itself, as with [Tx.Record].
+// the panic reaches the caller unchanged. fn may end the transaction itself, as with [Tx.Record]. Its error is wrapped only if
+// [OutcomeOf] would otherwise be wrong for this transaction.
 //
 // After a conflict or another retryable error, Run rolls back and calls fn with a new transaction, up to [Retries] times. So the
 // side effects of fn may happen several times. Run never retries while the outcome is unknown, nor after [ErrUnavailable].
@@ -89,23 +89,30 @@ func (tx *Tx) runOnce(ctx context.Context, fn func(*Tx) error) (err error) {
 			cancel()
 		}
 		if undoErr, _ := tx.leave(ctx, patience, 0); undoErr != nil {
-			logger := tx.client.settings.logger
-			if logger == nil {
-				logger = slog.Default()
-			}
-			logger.WarnContext(ctx, "seriatim: a rollback failed", "transaction", tx.pointer, "error", undoErr)
+			tx.warn(ctx, "a rollback failed", "error", undoErr)
 		}
 	}()
-	err = fn(tx)
-	switch phase, why := tx.current(); {
-	case err == nil && phase == phaseCommitted:
-		return nil
-	case err == nil:
-		return tx.Commit(ctx)
+	if err = fn(tx); err == nil {
+		tx.mu.Lock()
+		phase, recordErr := tx.phase, tx.recordErr
+		tx.mu.Unlock()
+		switch {
+		case phase == phaseCommitted:
+			return nil
+		case phase != phaseOpen || recordErr == nil:
+			return tx.Commit(ctx)
+		}
+		err = recordErr // A commit would succeed without the batch's writes.
+	}
+	switch phase, why := tx.ruleOutCommit(errEnded); {
 	case phase == phaseCommitted:
-		return &failure{message: "the function failed after its commit: " + err.Error(), cause: err, committed: true}
-	case phase == phaseInDoubt && OutcomeOf(err) != Unknown:
+		failed := callerFailure("the function failed after its commit", err)
+		failed.committed = true
+		return failed
+	case phase == phaseInDoubt && (!errors.Is(err, why) || OutcomeOf(err) != Unknown):
 		return errors.Join(why, err)
+	case phase != phaseInDoubt && OutcomeOf(err) != NotCommitted:
+		return callerFailure("this transaction did not commit, because its function failed", err)
 	}
 	return err
 }

@@ -2,6 +2,7 @@ package seriatim
 
 import (
 	"context"
+	"math"
 	"slices"
 	"sync"
 )
@@ -16,6 +17,9 @@ const (
 	phaseEnded           // without a commit
 	phaseCommitted       // or recorded
 )
+
+// neverVisible is above every read pointer, and still fits a store's signed column.
+const neverVisible = math.MaxInt64
 
 var (
 	errEnded     error = errorf(ErrTxDone, "it did not commit")
@@ -44,6 +48,8 @@ type Tx struct {
 	why          error // in doubt or failed: the error to repeat
 	csn          uint64
 	pointerRead  bool
+	aborted      bool     // or about to be: a write under its pointers would be visible
+	recordErr    error    // of the last Record
 	checkpoints  []uint64 // ascending
 	changes      changeSet
 	firstChange  [1]change // saves a small transaction one allocation
@@ -76,17 +82,27 @@ func (c *Client) newTx(begun *request) *Tx {
 
 // WritePointer returns the version for the transaction's writes: its first pointer, or that of its latest checkpoint. From this
 // call on, the client assumes that a store was written to.
+//
+// A write under the pointer of an aborted transaction would be visible. So after an abort, a goroutine that comes too late gets
+// [math.MaxInt64], which no snapshot sees.
 func (tx *Tx) WritePointer() uint64 {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
+	if tx.aborted {
+		return neverVisible
+	}
 	tx.pointerRead = true
 	return tx.latestPointer()
 }
 
-// WritePointers returns all the transaction's versions, in ascending order. It counts as a call of [Tx.WritePointer].
+// WritePointers returns all the transaction's versions, in ascending order. It counts as a call of [Tx.WritePointer], and ends
+// with what that returns.
 func (tx *Tx) WritePointers() []uint64 {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
+	if tx.aborted {
+		return []uint64{neverVisible}
+	}
 	tx.pointerRead = true
 	return append([]uint64{tx.pointer}, tx.checkpoints...)
 }
@@ -149,12 +165,13 @@ func (tx *Tx) Read(keys ...string) error { return tx.declare(keys, useRead) }
 func (tx *Tx) Mark(keys ...string) error { return tx.declare(keys, useMark) }
 
 // Add declares adds to counters. An add conflicts with writes of its key, but not with other adds, unless the transaction also
-// reads or writes the key. A [Long] transaction cannot add.
+// reads or writes the key. A [Long] transaction cannot add: this call fails, and so does its commit.
 func (tx *Tx) Add(keys ...string) error {
-	if tx.options.long && len(keys) > 0 {
+	err := tx.declare(keys, useAdd)
+	if err == nil && tx.options.long && len(keys) > 0 {
 		return errorf(ErrCommitRefused, "a long transaction cannot add to a counter, because it has no conflict detection")
 	}
-	return tx.declare(keys, useAdd)
+	return err
 }
 
 // CheckAdds makes the commit fail if another transaction has added to one of the counters meanwhile. Call it beside every
@@ -199,10 +216,23 @@ func (tx *Tx) enter(next phase, why error) {
 	tx.phase, tx.why = next, why
 }
 
+// ruleOutCommit fails the transaction if it is open, also while another goroutine flushes for a commit. It returns as current does.
+func (tx *Tx) ruleOutCommit(why error) (phase, error) {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	if tx.phase == phaseOpen {
+		tx.phase, tx.why = phaseFailed, why
+	}
+	return tx.phase, tx.notOpen()
+}
+
 // acquire locks busy. It does not wait, since the other call may be a participant's caller.
 func (tx *Tx) acquire() error {
 	if tx.busy.TryLock() {
 		return nil
+	}
+	if phase, err := tx.current(); phase == phaseCommitted || phase == phaseEnded {
+		return err
 	}
 	// The other call may yet commit, so this error must not say that the transaction did not.
 	return &UnknownOutcomeError{ID: tx.pointer, cause: errBusy}
@@ -215,7 +245,7 @@ func (tx *Tx) Checkpoint(ctx context.Context) (uint64, error) {
 		return 0, err
 	}
 	defer tx.busy.Unlock()
-	if err := tx.flush(ctx); err != nil {
+	if _, err := tx.flush(ctx, 0); err != nil {
 		return 0, err
 	}
 	if err := tx.checkpoint(ctx); err != nil {
