@@ -24,6 +24,7 @@ type Client struct {
 	settings settings
 	id       uint64       // of the session
 	expected *SequencerID // used by one dial at a time
+	nextDial time.Time    // likewise
 	route    *route
 	session  session
 	hotKeys  hotKeys

@@ -2,6 +2,8 @@ package seriatim
 
 import (
 	"context"
+	"io"
+	"net"
 	"runtime"
 	"strings"
 	"testing"
@@ -127,4 +129,25 @@ func TestCloseEndsCallsAndGoroutines(t *testing.T) {
 		stacks := make([]byte, 1<<20)
 		return !strings.Contains(string(stacks[:runtime.Stack(stacks, true)]), "seriatim.(*Client)")
 	})
+}
+
+func TestManyCallersDoNotMultiplyTheAttemptsToConnect(t *testing.T) {
+	_, client := fakeAndClient(t)
+	refusing := must(net.Listen("tcp", "127.0.0.1:0"))
+	defer refusing.Close()
+	client.route.known = []string{refusing.Addr().String()}
+	client.conn.Load().fail(io.EOF)
+	stoppable, stop := context.WithCancel(ctx)
+	defer stop()
+	start := time.Now()
+	go func() { // as if a caller were always ready
+		for stoppable.Err() == nil {
+			call := client.newCall(stoppable)
+			call.attempt(question{op: opPing})
+		}
+	}()
+	for i := 0; i < 12; i++ {
+		must(refusing.Accept()).Close()
+	}
+	equal(t, time.Since(start) >= 11*dialGap, true)
 }

@@ -10,6 +10,9 @@ import (
 	"time"
 )
 
+// dialGap follows a failed attempt to connect. Each call pauses too, but among many calls one is always ready.
+const dialGap = 10 * time.Millisecond
+
 // A dial is one attempt to connect. It belongs to the client, so a caller that gives up does not end it for the others.
 type dial struct {
 	done chan struct{}
@@ -48,13 +51,16 @@ func (c *Client) spawn(f func()) {
 
 func (c *Client) runDial(attempt *dial) {
 	defer close(attempt.done)
+	if time.Now().Before(c.nextDial) {
+		wait(c.life, nil, c.nextDial)
+	}
 	address, hasOthers := c.route.current()
 	opened, frames, err := c.open(address, hasOthers)
 	c.route.setMissing(address, nothingListens(err))
 	if err == nil {
 		c.route.answered()
 	} else {
-		attempt.err = c.dialError(address, err)
+		attempt.err, c.nextDial = c.dialError(address, err), time.Now().Add(dialGap)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
