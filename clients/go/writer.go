@@ -5,7 +5,10 @@ import (
 	"time"
 )
 
-const queueWaitMax = 5 * time.Second
+const (
+	queueWaitMax = 5 * time.Second
+	yieldsMax    = 8 // before one write
+)
 
 // A writer turns the queue of a connection into frames, many for each system call.
 type writer struct {
@@ -35,7 +38,7 @@ func (w *writer) fill() bool {
 	for len(w.queue) == 0 && w.failure == nil {
 		w.work.Wait()
 	}
-	if w.waking.Load() > 0 {
+	for yields := 0; yields < yieldsMax && w.waking.Load() > 0; yields++ {
 		// Other callers have their replies and are about to ask again. Their requests can share this write.
 		w.mu.Unlock()
 		runtime.Gosched()
