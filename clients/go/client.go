@@ -154,7 +154,11 @@ func (c *Client) Status(ctx context.Context, id uint64) (Status, error) {
 
 // Settle resolves a commit in doubt. A transaction that is still open becomes invalid, so the status is final.
 func (c *Client) Settle(ctx context.Context, id uint64) (Status, error) {
-	return statusIn(c.ask(ctx, opSettle, appendU64(nil, id)))
+	status, err := statusIn(c.ask(ctx, opSettle, appendU64(nil, id)))
+	if err != nil { // The doubt remains, so the caller must not take this for a reason to run the transaction again.
+		return status, &UnknownOutcomeError{ID: id, cause: err}
+	}
+	return status, nil
 }
 
 // Abort ends a transaction of which no write remains in any store, and returns its final status. [StateCommitted] means that the
