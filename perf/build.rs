@@ -12,6 +12,12 @@ fn git(arguments: &[&str]) -> Option<String> {
 }
 
 fn main() {
+    // A published crate has no siblings, and a repository around it is somebody else's.
+    if Path::new("Cargo.toml.orig").exists() {
+        println!("cargo:rerun-if-changed=build.rs");
+        println!("cargo:rustc-env=SERIATIM_COMMIT=");
+        return;
+    }
     for name in MEASURED {
         println!("cargo:rerun-if-changed=../{name}/src");
     }

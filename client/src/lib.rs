@@ -179,3 +179,6 @@ pub use tasks::async_client::{AsyncClient, AsyncPipeline};
 pub use tasks::async_tx::AsyncTx;
 pub use util::clock::{Clock, SystemClock};
 pub use util::panic::Panic;
+
+// The core types of an ordinary transaction, so that a program needs no second dependency.
+pub use seriatim_core::{BeginOptions, ChangeId, ChangeSet, CommitNumber, Isolation, TransactionView, WritePointer};

@@ -16,7 +16,7 @@ use std::cmp::Reverse;
 use std::sync::{Arc, Mutex, PoisonError};
 
 use crate::change_set::ChangeId;
-use crate::labels::LabelId;
+use crate::label_id::LabelId;
 
 /// Change IDs whose conflicts are counted: 128.
 pub const HOT_IDS_MAX: usize = 128;

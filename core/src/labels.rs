@@ -11,35 +11,11 @@ use std::sync::{Arc, PoisonError};
 
 use dashmap::Entry;
 
+use crate::label_id::{LABEL_BYTES_MAX, LABELS_MAX, LabelId, LabelRetention};
 use crate::sync::{AtomicBool, Mutex, MutexGuard, Ordering, ShardedMap};
 
-/// Maximum length of a label: 64 bytes. A longer label is truncated at a character boundary.
-pub const LABEL_BYTES_MAX: usize = 64;
-/// Maximum number of distinct labels in one run: 65 535. A transaction with any further label gets none.
-pub const LABELS_MAX: usize = u16::MAX as usize;
 /// The limit in force. Loom models need one that they can reach.
 const CAPACITY: usize = if cfg!(loom) { 1 } else { LABELS_MAX };
-
-/// How long labels are kept.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
-pub enum LabelRetention {
-    /// Not at all.
-    Off,
-    /// While the transaction is open.
-    Active,
-    /// Also with recent commits, so that a conflict reports the winner's label.
-    #[default]
-    Committed,
-}
-
-/// The ID of a label; 0 means no label.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Default, Hash)]
-pub struct LabelId(pub(crate) u16);
-
-impl LabelId {
-    /// No label.
-    pub const NONE: LabelId = LabelId(0);
-}
 
 pub(crate) struct Labels {
     retention: LabelRetention,

@@ -1,7 +1,7 @@
 //! Limits of the decided state. Every queue and table has one.
 
 use crate::change_set::{CHANGE_IDS_MAX, CHANGE_IDS_WARN};
-use crate::labels::LabelRetention;
+use crate::label_id::LabelRetention;
 use crate::pointer::SequencerTime;
 use crate::transaction::{
     BeginError, BeginOptions, Kind, LONG_TIMEOUT_MS_DEFAULT, SHORT_TIMEOUT_MS_DEFAULT, SHORT_TIMEOUT_MS_MAX,

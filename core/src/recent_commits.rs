@@ -4,7 +4,7 @@
 //! |---|---|---|---|
 //! | `ring[i]`, `labels[i]` | the commit with number `i` | commits that lost against it | Release/Acquire |
 
-use crate::labels::LabelId;
+use crate::label_id::LabelId;
 use crate::memory::{Pages, ZeroedArray};
 use crate::pointer::{CommitNumber, WritePointer};
 use crate::sync::{AtomicU32, AtomicU64, Ordering};

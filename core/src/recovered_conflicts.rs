@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::change_set::ChangeId;
 use crate::conflict::ConflictIndex;
 use crate::event::IdBytes;
-use crate::labels::LabelId;
+use crate::label_id::LabelId;
 use crate::limits::Limits;
 use crate::memory::Pages;
 use crate::pointer::{CommitNumber, WritePointer};

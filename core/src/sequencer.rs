@@ -38,13 +38,15 @@ use std::sync::Arc;
 
 use crossbeam_epoch::pin;
 
-use crate::batch::{Batch, HeldIds};
+use crate::batch::Batch;
 use crate::change_set::{ChangeIds, ChangeSet, Changes, Submission};
 use crate::conflict::{Claims, ConflictIndex, Scratch, Verdict};
 use crate::current::{Current, current};
 use crate::event::Event;
+use crate::held_ids::HeldIds;
 use crate::hot_ids::{HotId, HotIds};
-use crate::labels::{LabelId, Labels};
+use crate::label_id::LabelId;
+use crate::labels::Labels;
 use crate::large_slot::{LargeIds, LargeSlot};
 use crate::limits::Limits;
 use crate::pending::PendingSets;

@@ -32,7 +32,7 @@
 
 use std::ops::Range;
 
-use crate::labels::LabelId;
+use crate::label_id::LabelId;
 use crate::memory::{Pages, ZeroedArray, prefetch};
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::sync::{AtomicU32, AtomicU64, Ordering, SharedWord, fence, yield_now};

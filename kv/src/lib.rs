@@ -103,19 +103,23 @@ pub use view::View;
 pub use seriatim_core as core;
 pub use seriatim_core::{Isolation, StoreName};
 
-/// Compiles the examples of the README and of the pages.
+/// Compiles the examples of the READMEs and of the handbook. `pages/` holds symbolic links, which `cargo package` resolves.
 #[cfg(doctest)]
 mod pages {
-    #[doc = include_str!("../../README.md")]
+    #[doc = include_str!("../README.md")]
     struct Readme;
-    #[doc = include_str!("../../docs/start.md")]
+    #[doc = include_str!("../pages/overview.md")]
+    struct Overview;
+    #[doc = include_str!("../pages/client.md")]
+    struct Client;
+    #[doc = include_str!("../pages/start.md")]
     struct Start;
-    #[doc = include_str!("../../docs/rust.md")]
+    #[doc = include_str!("../pages/rust.md")]
     struct Rust;
-    #[doc = include_str!("../../docs/batches.md")]
+    #[doc = include_str!("../pages/batches.md")]
     struct Batches;
-    #[doc = include_str!("../../docs/hot-keys.md")]
+    #[doc = include_str!("../pages/hot-keys.md")]
     struct HotKeys;
-    #[doc = include_str!("../../docs/migrating.md")]
+    #[doc = include_str!("../pages/migrating.md")]
     struct Migrating;
 }

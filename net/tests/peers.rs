@@ -360,7 +360,7 @@ mod encrypted {
     use super::*;
 
     fn file(name: &str) -> PathBuf {
-        [env!("CARGO_MANIFEST_DIR"), "../cli/tests/certificates", name].iter().collect()
+        [env!("CARGO_MANIFEST_DIR"), "tests/certificates", name].iter().collect()
     }
 
     /// A member that shows one certificate and trusts another one.

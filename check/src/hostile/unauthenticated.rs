@@ -24,10 +24,10 @@ use crate::harness::server::{Server, ServerSetup, StorageKind};
 use seriatim_console::open_files::raise_limit;
 
 /// Certificates of two authorities and one that has expired, all for the same key.
-const CERTIFICATE: &str = include_str!("../../../cli/tests/certificates/first.pem");
-const OTHER: &str = include_str!("../../../cli/tests/certificates/second.pem");
-const EXPIRED: &str = include_str!("../../../cli/tests/certificates/expired.pem");
-const KEY: &str = include_str!("../../../cli/tests/certificates/key.pem");
+const CERTIFICATE: &str = include_str!("certificates/first.pem");
+const OTHER: &str = include_str!("certificates/second.pem");
+const EXPIRED: &str = include_str!("certificates/expired.pem");
+const KEY: &str = include_str!("certificates/key.pem");
 
 /// Threads that try tokens.
 const ATTACKERS: u64 = 2;

@@ -6,7 +6,7 @@ use super::{Decision, Sequencer, check};
 use crate::batch::Batch;
 use crate::conflict::Scratch;
 use crate::event::Event;
-use crate::labels::LabelId;
+use crate::label_id::LabelId;
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::ring::Ticket;
 use crate::table::Ending;

@@ -6,7 +6,7 @@ use super::{
     ABORTING, BEGUN, CHECKPOINTS_SHIFT, COMMITTING, DEADLINE, DECIDING, Entries, FLAG_PENDING, INVALIDATING,
     LABEL_MASK, NewEntry, OPEN, REFUSED, STATE_MASK, TICKET, Table, kind, snapshot,
 };
-use crate::labels::LabelId;
+use crate::label_id::LabelId;
 use crate::pointer::{CommitNumber, SequencerTime, WritePointer};
 use crate::ring::Ticket;
 use crate::sync::{AtomicU32, AtomicU64, Backoff, Ordering};

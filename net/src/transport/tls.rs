@@ -221,7 +221,7 @@ mod tests {
     use super::*;
 
     fn file(name: &str) -> PathBuf {
-        Path::new(env!("CARGO_MANIFEST_DIR")).join("../cli/tests/certificates").join(name)
+        Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/certificates").join(name)
     }
 
     /// Whether a client that trusts only `certificate` completes a handshake.
