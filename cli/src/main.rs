@@ -1,7 +1,7 @@
 //! The `seriatim` binary: the server and the operator commands.
 //!
 //! Exit codes: 0 done, 1 error, 2 wrong usage, 3 a check failed, 101 a panic, 130 a check was interrupted.
-#![forbid(unsafe_code)]
+#![deny(unsafe_code)]
 // These macros panic on a closed or full stream; `output` has the replacements.
 #![cfg_attr(not(test), deny(clippy::print_stdout, clippy::print_stderr))]
 
@@ -21,6 +21,9 @@ mod fence;
 mod format;
 mod image;
 mod invalid;
+#[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+#[allow(unsafe_code)]
+mod name_service;
 mod replay;
 mod status;
 mod store;
@@ -169,6 +172,8 @@ enum Command {
 }
 
 fn main() -> ExitCode {
+    #[cfg(all(target_env = "gnu", target_feature = "crt-static"))]
+    name_service::use_built_in_services();
     entry::main(run)
 }
 

@@ -34,7 +34,9 @@ const CRATES: [(&str, &[&str]); 19] = [
 ];
 
 /// The only files with unsafe code. Each entry says why safe code is not enough.
-const UNSAFE: [&str; 10] = [
+const UNSAFE: [&str; 11] = [
+    // A function of glibc that no crate wraps, in the static binary only.
+    "cli/src/name_service.rs",
     // A real fork.
     "cli/tests/fork.rs",
     // A snapshot read while it is being replaced.
@@ -134,6 +136,41 @@ fn every_workspace_member_has_a_dependency_rule() {
     for member in members {
         assert!(CRATES.iter().any(|(krate, _)| *krate == member), "{member}: list it in CRATES");
     }
+}
+
+fn is_published(krate: &str) -> bool {
+    !fs::read_to_string(root().join(krate).join("Cargo.toml")).unwrap().contains("\npublish")
+}
+
+#[test]
+fn published_crates_have_a_licence_and_a_readme() {
+    let licence = fs::read_to_string(root().join("LICENSE")).unwrap();
+    let published: Vec<_> = CRATES.into_iter().filter(|(krate, _)| is_published(krate)).collect();
+    assert!(published.len() > 10, "only {} crates are published", published.len());
+    for (krate, dependencies) in published {
+        let read = |file: &str| fs::read_to_string(root().join(krate).join(file)).unwrap_or_default();
+        assert!(read("LICENSE") == licence, "{krate}: link LICENSE to that of the workspace");
+        let readme = read("README.md");
+        assert!(readme.starts_with(&format!("# seriatim-{krate}\n")), "{krate}: write its README.md");
+        let is_absolute = |link: &str| link.starts_with("https://");
+        assert!(readme.split("](").skip(1).all(is_absolute), "{krate}: a relative link is dead in a registry");
+        assert!(dependencies.iter().all(|other| is_published(other)), "{krate} needs an unpublished crate");
+    }
+}
+
+/// A published crate has no siblings. To share a file, add a symbolic link, which `cargo package` resolves.
+#[test]
+fn published_sources_include_nothing_outside_their_crate() {
+    let mut includes = 0;
+    for (name, text) in sources() {
+        let [krate, "src", below @ ..] = &name.split('/').collect::<Vec<_>>()[..] else { continue };
+        let is_include = |line: &&str| ["include_str!", "include_bytes!", "#[path"].iter().any(|it| line.contains(it));
+        for line in text.lines().filter(is_include) {
+            includes += 1;
+            assert!(line.matches("../").count() <= below.len() || !is_published(krate), "{name}: {line}");
+        }
+    }
+    assert!(includes > 10, "only {includes} includes were found");
 }
 
 #[test]
