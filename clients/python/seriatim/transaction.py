@@ -78,6 +78,11 @@ class Changes:
         return Outcome.NOT_COMMITTED
 
     @property
+    def id(self) -> int:
+        """Its name in `client.status` and `client.settle`. Write under `write_pointer`, never under this."""
+        return self._begun()
+
+    @property
     def write_pointer(self) -> int:
         """The version for this transaction's writes. Once it is read, the client assumes that a store was written
         to.
@@ -89,7 +94,7 @@ class Changes:
 
     @property
     def write_pointers(self) -> tuple[int, ...]:
-        """All its versions, oldest first: one more for each checkpoint. The first names it in `status` and `settle`."""
+        """All its versions, oldest first: one more for each checkpoint."""
         latest = self.write_pointer
         return (self._begun(), *self._checkpoints) if self._checkpoints else (latest,)
 

@@ -114,7 +114,7 @@ class Participants(unittest.TestCase):
             self.assertEqual(tx.checkpoint(), tx.write_pointer)
             self.client.run(lambda other: other.write("declared in flush"))
         self.assertEqual((lost.exception.key, store.calls), ("declared in flush", ["flush", "flush", "rollback of 2"]))
-        self.assertIs(self.client.status(tx.write_pointers[0]).state, State.ABORTED)
+        self.assertIs(self.client.status(tx.id).state, State.ABORTED)
 
     def test_a_caught_record_error_is_no_plain_commit(self) -> None:
         with self.assertRaisesRegex(seriatim.CommitRefused, "1 to 64 stores"), self.client.transaction() as tx:
