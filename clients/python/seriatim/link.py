@@ -8,6 +8,8 @@ and cleanup only saves time:
   half-updated stream is never used. A caller that finds a section abandoned gives the connection up, and all calls are
   repeated on a new one.
 - One waiting call polls the socket for all. That role is only a hint, and expires.
+- While answered calls have yet to run, new requests are only queued, and the last of those calls sends them together. Every
+  system call hands the interpreter to another thread, which costs more than the call itself.
 - Every wait ends after `_WAIT_SECONDS_MAX`, so a lost wake-up is a short delay.
 
 An I/O thread would be safe from signals too, but costs two thread switches for each request.
@@ -83,6 +85,8 @@ class Link:
         self._session = session
         self._ids = itertools.count(1)
         self._calls: dict[int, _Call] = {}
+        self._answered: set[int] = set()
+        """The calls that were woken with a reply and have not run yet. Only a hint."""
         self._sections: dict[int, _Call] = {}
         self._poller: Optional[_Call] = None
         self._queue: deque[bytes] = deque()
@@ -145,6 +149,10 @@ class Link:
             data = ask.own_frame(self.features, request_id, until - call.active_at)
             self._queue.append(data + ask.chained_frame(self.features, self._ids, self._abandoned))
             reply = self._wait(call, until)
+            if self._answered:
+                self._answered.discard(request_id)
+                if not self._answered:
+                    self._send(call)
             self._leave(request_id, call)
         except BaseException:
             if ask.late is not None:
@@ -191,6 +199,7 @@ class Link:
     def _leave(self, call_id: int, call: _Call) -> None:
         call.left = True
         self._calls.pop(call_id, None)
+        self._answered.discard(call_id)
         if self._shut_down and not self._calls:
             self._socket.close()  # Only without users: its descriptor may be reused at once.
         elif self._calls and (self._poller is None or self._poller.left):
@@ -200,6 +209,7 @@ class Link:
                     break
 
     def _wait(self, call: _Call, until: float) -> Frame:
+        others_send = bool(self._answered)
         while call.reply is None:
             now = call.active_at = time.monotonic()
             if not self.usable() and call.reply is None:
@@ -208,7 +218,10 @@ class Link:
                 raise Late(sent=True)
             if self._silence is not None and now - self._silent_since >= self._silence:
                 self._ping_or_close()
-            self._send(call)
+            if not others_send:
+                self._answered.clear()  # Its entries may be stale, and this call sends for all.
+                self._send(call)
+            others_send = False
             seconds = min(until - now, _WAIT_SECONDS_MAX)
             if self._unsent or self._may_poll(call):
                 self._poller = call
@@ -276,6 +289,8 @@ class Link:
     def _deliver(self, reply: Frame) -> None:
         call = self._calls.get(reply.id)
         if call is not None:
+            if call.alarm is not None:
+                self._answered.add(reply.id)  # Before the reply, with which the call may leave.
             call.reply = reply
         if reply.op == ERROR:
             error = read_error(Reader(reply.body))
