@@ -91,8 +91,8 @@ impl Published {
             put_varint(&mut out, pointers.len() as u64);
             pointers.iter().for_each(|pointer| put_varint(&mut out, pointer.0 - tx));
         }
-        put_varint(&mut out, self.stores.len() as u64);
-        for (name, store) in self.stores.iter() {
+        put_varint(&mut out, (self.stores.bookmarks().len() + self.stores.len()) as u64);
+        for (name, store) in self.stores.bookmarks().chain(self.stores.iter()) {
             put_name(&mut out, name);
             for number in [store.bound.0, store.registered_ms, store.acknowledged_ms] {
                 put_varint(&mut out, number);
@@ -349,6 +349,7 @@ mod tests {
             events.push(Event::Start { boot: 10, first: WritePointer(9_000), time: SequencerTime(5) });
             let [a, b] = ["a", "b"].map(|name| StoreName::new(name).unwrap());
             events.extend([&a, &b].map(|name| Event::StoreRegistered { name: name.clone(), at_ms: 7 }));
+            events.push(Event::StoreRegistered { name: StoreName::bookmark("c").unwrap(), at_ms: 7 });
             events.push(Event::StoreCleaned { name: b, bound: WritePointer(604), at_ms: 8 });
         }
         for event in events {

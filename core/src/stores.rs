@@ -4,11 +4,16 @@
 //! to that bound, and acknowledges it. Once every registered store has cleaned a transaction, no version of it is left
 //! to exclude, and it leaves the invalid set ([`crate::Published::apply`]). A new store starts at bound 0, and so
 //! blocks pruning until its first acknowledgement.
+//!
+//! The registry also keeps *bookmarks*: durable named pointers that only rise. A bookmark is an entry whose name starts
+//! with a NUL byte, so the log and images need no format for it. It never counts as a store.
 
 use std::borrow::Borrow;
 use std::collections::BTreeMap;
 use std::fmt;
 use std::sync::Arc;
+
+use xxhash_rust::xxh3::xxh3_64;
 
 use crate::pointer::WritePointer;
 
@@ -16,6 +21,10 @@ use crate::pointer::WritePointer;
 pub const STORE_NAME_BYTES_MAX: usize = 64;
 /// Stores that may be registered: 1024.
 pub const STORES_MAX: usize = 1024;
+/// Bookmarks that clients may create: 4096.
+pub const BOOKMARKS_MAX: usize = 4096;
+/// The start of the names under which the databases of `seriatim-kv` register themselves.
+pub const TABLES_PREFIX: &str = "tables/";
 
 /// The name of a registered store: 1 to 64 bytes of UTF-8.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
@@ -39,6 +48,25 @@ impl StoreName {
             1..=STORE_NAME_BYTES_MAX => Ok(StoreName(name.into())),
             bytes => Err(StoreNameError { bytes }),
         }
+    }
+
+    /// The name of a bookmark. Registering it creates the bookmark at 0, and reporting it as cleaned raises it.
+    ///
+    /// # Errors
+    /// If the text has more than 63 bytes.
+    pub fn bookmark(text: &str) -> Result<StoreName, StoreNameError> {
+        StoreName::new(&format!("\0{text}"))
+    }
+
+    /// The text of a bookmark's name; `None` for a store.
+    pub fn bookmark_text(&self) -> Option<&str> {
+        self.0.strip_prefix('\0')
+    }
+
+    /// The bookmark that marks this store as another name of a `seriatim-kv` database. Such a store stands for no other
+    /// writer.
+    pub fn alias_bookmark(&self) -> StoreName {
+        StoreName(format!("\0alias/{:016x}", xxh3_64(self.0.as_bytes())).into())
     }
 
     /// Its text.
@@ -108,10 +136,11 @@ impl StoreRefusal {
     pub const FULL: StoreRefusal = StoreRefusal::TooMany { max: STORES_MAX as u64 };
 }
 
-/// The registered stores, by name.
+/// The registered stores and the bookmarks, by name.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct Stores {
     by_name: BTreeMap<StoreName, RegisteredStore>,
+    bookmarks: BTreeMap<StoreName, RegisteredStore>,
 }
 
 impl Stores {
@@ -125,9 +154,25 @@ impl Stores {
         self.by_name.is_empty()
     }
 
-    /// The store with this name.
+    /// The store or bookmark with this name.
     pub fn get(&self, name: &str) -> Option<&RegisteredStore> {
-        self.by_name.get(name)
+        self.by_name.get(name).or_else(|| self.bookmarks.get(name))
+    }
+
+    /// The bookmarks in the order of their names.
+    pub fn bookmarks(&self) -> impl ExactSizeIterator<Item = (&StoreName, &RegisteredStore)> + Clone {
+        self.bookmarks.iter()
+    }
+
+    /// The bookmarks that go when this store is removed: for `tables/ID/...`, those whose text starts with `tables/ID`.
+    pub fn bookmarks_of<'s>(&'s self, store: &'s StoreName) -> impl Iterator<Item = &'s StoreName> {
+        let id = store.as_str().strip_prefix(TABLES_PREFIX).and_then(|rest| rest.split('/').next());
+        let prefix = id.filter(|id| !id.is_empty()).map(|id| format!("\0{TABLES_PREFIX}{id}"));
+        self.bookmarks.keys().filter(move |name| prefix.as_ref().is_some_and(|prefix| name.0.starts_with(prefix)))
+    }
+
+    fn map_of(&mut self, name: &StoreName) -> &mut BTreeMap<StoreName, RegisteredStore> {
+        if name.bookmark_text().is_some() { &mut self.bookmarks } else { &mut self.by_name }
     }
 
     /// The stores in the order of their names.
@@ -143,12 +188,12 @@ impl Stores {
     /// Adds a store at bound 0, unless it is registered already.
     pub(crate) fn register(&mut self, name: &StoreName, registered_ms: u64) {
         let new = RegisteredStore { registered_ms, ..RegisteredStore::default() };
-        self.by_name.entry(name.clone()).or_insert(new);
+        self.map_of(name).entry(name.clone()).or_insert(new);
     }
 
     /// Raises a store's bound; it never decreases. Does nothing if the store is not registered.
     pub(crate) fn cleaned(&mut self, name: &StoreName, bound: WritePointer, acknowledged_ms: u64) {
-        if let Some(store) = self.by_name.get_mut(name) {
+        if let Some(store) = self.map_of(name).get_mut(name) {
             store.bound = store.bound.max(bound);
             store.acknowledged_ms = acknowledged_ms;
         }
@@ -156,11 +201,11 @@ impl Stores {
 
     /// Unregisters a store whose data is deleted or cleaned by other means.
     pub(crate) fn remove(&mut self, name: &StoreName) {
-        self.by_name.remove(name);
+        self.map_of(name).remove(name);
     }
 
     pub(crate) fn insert(&mut self, name: StoreName, store: RegisteredStore) {
-        self.by_name.insert(name, store);
+        self.map_of(&name).insert(name, store);
     }
 }
 

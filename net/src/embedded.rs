@@ -29,6 +29,7 @@ use seriatim_core::{
 };
 use seriatim_quorum::Activity;
 use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, Storage};
+use seriatim_wire::SequencerId;
 
 use self::log_writer::{LogWriter, LogWriterGuard};
 use self::queues::SharedQueues;
@@ -70,6 +71,7 @@ struct Inner {
 
 struct Shared {
     core: Arc<Sequencer>,
+    sequencer_id: SequencerId,
     fork: forkguard::Guard,
     /// Sequencer time at a moment of this run.
     started: (Instant, SequencerTime),
@@ -134,6 +136,7 @@ impl Embedded {
         let spins = if group_commit.log().wake_fd().is_none() { SPINS } else { 0 };
         let shared = Arc::new(Shared {
             core: group_commit.core().clone(),
+            sequencer_id: SequencerId(group_commit.sequencer_id().0),
             fork: forkguard::new(),
             started,
             snapshot_age: Duration::from_millis(u64::from(options.snapshot_age_ms)),

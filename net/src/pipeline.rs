@@ -460,7 +460,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
             (Phase::New, Ok(hello @ Request::Hello(_))) => return Some(hello),
             (Phase::New, _) => self.not_hello(connection, frame, "a connection starts with a hello"),
             (_, Ok(Request::Hello(_))) => self.not_hello(connection, frame, "this connection has already sent a hello"),
-            (_, Ok(request)) if self.deny_if_unauthorized(connection, frame.id, &request) => {}
+            (_, Ok(request)) if self.deny_if_unauthorized(connection, frame, &request) => {}
             (_, Ok(request)) if self.redirect_to_leader(connection, frame.id, &request) => {}
             (_, Ok(request)) => return Some(request),
         }

@@ -36,8 +36,8 @@ use seriatim_core::{
 };
 use seriatim_wal::Storage;
 use seriatim_wire::{
-    Alarms, BatchRequest, Checkpoints, CommitItem, ErrorCode, ErrorReply, FLAG_CHAINED, FLAG_DEFER_SYNC, Frame, Op,
-    Pointers, Queue, Request, State, reply,
+    Alarms, BatchRequest, Checkpoints, CommitItem, ErrorCode, ErrorReply, FLAG_CHAINED, FLAG_DEFER_SYNC, FLAG_REGISTRY,
+    Frame, Op, Pointers, Queue, Request, State, reply,
 };
 
 use crate::clock::Now;
@@ -74,6 +74,8 @@ pub(crate) struct Handler<L> {
     defers_sync: bool,
     /// The next request has `FLAG_CHAINED`.
     is_chained: bool,
+    /// The next request has `FLAG_REGISTRY`.
+    wants_registry: bool,
     /// The queue that the next request names.
     queue: Option<Queue>,
     pub queues: Queues<WaitingBegin>,
@@ -156,6 +158,7 @@ impl<L: LogView> Handler<L> {
             commits: CommitList::default(),
             defers_sync: false,
             is_chained: false,
+            wants_registry: false,
             queue: None,
             queues: Queues::default(),
             queue_counts: Arc::default(),
@@ -173,6 +176,7 @@ impl<L: LogView> Handler<L> {
     /// Takes the flags of the frame that is decided next.
     pub fn set_flags(&mut self, flags: u8) {
         (self.defers_sync, self.is_chained) = (flags & FLAG_DEFER_SYNC != 0, flags & FLAG_CHAINED != 0);
+        self.wants_registry = flags & FLAG_REGISTRY != 0;
     }
 
     /// As [`Self::set_flags`], for a frame that may be a queued begin.

@@ -20,6 +20,8 @@ cases_that_start! {
     invalid_set_is_pruned_to_the_lowest_store_bound
     transaction_is_pruned_only_with_all_its_pointers
     without_a_store_nothing_is_forgotten
+    bookmark_only_rises_and_is_no_store
+    removing_a_database_removes_its_bookmarks
     new_store_blocks_pruning_until_removed
     prune_report_counts_only_invalid_transactions
     truncation_by_id_removes_only_those_listed
@@ -33,6 +35,7 @@ trait AdminOperations: System {
     fn clean_bound(&self) -> CleanBound;
     fn cleaned(&self, name: &str, bound: WritePointer) -> Result<(), StoreRefusal>;
     fn pruning(&self) -> PruneReport;
+    fn registry(&self) -> Vec<(StoreName, RegisteredStore)>;
     fn truncate(&self, tx: WritePointer) -> bool;
     fn truncate_before(&self, bound: WritePointer) -> Truncated;
 
@@ -101,6 +104,10 @@ impl AdminOperations for Embedded {
         Embedded::pruning(self).unwrap()
     }
 
+    fn registry(&self) -> Vec<(StoreName, RegisteredStore)> {
+        Embedded::registry(self).unwrap()
+    }
+
     fn truncate(&self, tx: WritePointer) -> bool {
         Embedded::truncate(self, tx).unwrap()
     }
@@ -149,6 +156,14 @@ impl AdminOperations for OverTcp {
         *report
     }
 
+    fn registry(&self) -> Vec<(StoreName, RegisteredStore)> {
+        let stores = self.connect().ask(request::registry, |reply| match reply {
+            Reply::Store(StoreReply::Pruning(report)) => report.stores,
+            other => panic!("{other:?}"),
+        });
+        stores.expect("no error frame")
+    }
+
     fn truncate(&self, tx: WritePointer) -> bool {
         let forgotten = self.connect().ask(
             |out, id| request::pointers(out, Op::Truncate, id, [tx]),
@@ -189,12 +204,37 @@ fn store_registration_and_removal_are_idempotent<S: AdminOperations>() {
     assert_eq!(system.pruning().stores.len(), 1);
 }
 
+fn bookmark_only_rises_and_is_no_store<S: AdminOperations>() {
+    let system: S = start();
+    let (tx, far) = (system.one_invalid(), WritePointer(WritePointer::MAX.0 - 1));
+    assert_eq!([system.register("\0high"), system.register("\0high")], [Ok(true), Ok(false)]);
+    assert_eq!([system.cleaned("\0high", far), system.cleaned("\0high", tx)], [Ok(()), Ok(())]);
+    assert_eq!((system.invalid(), system.pruning().stores), (vec![tx], vec![]));
+    assert_eq!([system.register("\0low"), system.register("a")], [Ok(true), Ok(true)]);
+    let clean = system.may_clean(tx).clean;
+    assert!(matches!(system.cleaned("a", far), Err(StoreRefusal::NotHandedOut { .. })));
+    assert_eq!((system.cleaned("a", clean), system.invalid()), (Ok(()), vec![]));
+    let listed: Vec<_> = system.registry().into_iter().map(|(name, entry)| (name, entry.bound)).collect();
+    assert_eq!(listed, [(name("\0high"), far), (name("\0low"), WritePointer(0)), (name("a"), clean)]);
+}
+
+fn removing_a_database_removes_its_bookmarks<S: AdminOperations>() {
+    let system: S = start();
+    for entry in ["\0tables/01/x", "\0tables/02/x", "tables/01/a", "tables/02/a"] {
+        assert_eq!(system.register(entry), Ok(true));
+    }
+    assert!(system.remove("tables/01/a"));
+    let left: Vec<_> = system.registry().into_iter().map(|(name, _)| name).collect();
+    assert_eq!(left, [name("\0tables/02/x"), name("tables/02/a")]);
+}
+
 fn store_over_the_limit_is_refused<S: AdminOperations>() {
     let system: S = start();
     for store in 0..STORES_MAX {
         assert_eq!(system.register(&format!("store {store}")), Ok(true));
     }
     assert_eq!(system.register("one more"), Err(StoreRefusal::TooMany { max: STORES_MAX as u64 }));
+    assert_eq!(system.register("\0bookmark"), Ok(true), "bookmarks have a limit of their own");
     assert_eq!(system.register("store 7"), Ok(false), "it is there");
     assert!(system.remove("store 7"));
     assert_eq!(system.register("one more"), Ok(true));

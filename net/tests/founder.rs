@@ -84,6 +84,25 @@ fn directory_with_a_stray_tick_opens_with_all_commits() {
     assert_eq!(force_new(machine.disk.clone(), &machine.options, |_| true).unwrap().unwrap().commits, 50);
 }
 
+/// The survivor lags: the others issued pointers beyond its window, and their commits are lost.
+#[test]
+fn forced_cluster_excludes_what_the_others_issued() {
+    let others = Machine::of_member(ClusterStart::Founder);
+    restart_and_commit::<NoBugs>(&others).unwrap();
+    let settled = SavedState::replay(&recovered(&others), |_| ()).unwrap().published.read_pointer();
+    let survivor = Machine { disk: others.disk.fork(), ..Machine::of_member(ClusterStart::Founder) };
+    restart_and_commit::<NoBugs>(&others).unwrap();
+    let lost = SavedState::replay(&recovered(&others), |_| ()).unwrap().published.read_pointer();
+
+    force_new(survivor.disk.clone(), &survivor.options, |_| true).unwrap().unwrap();
+    survivor.clock.pass(Duration::from_secs(50));
+    assert_eq!(restart_and_commit::<NoBugs>(&survivor).unwrap(), CommitNumber(2));
+    let mut state = SavedState::replay(&recovered(&survivor), |_| ()).unwrap().published;
+    assert!(state.read_pointer() > lost && !state.next_snapshot().is_visible(lost));
+    let end = state.invalid().intervals.last().unwrap().1;
+    assert_eq!(state.stores().get(&format!("\0restored/{end}")).unwrap().bound, settled);
+}
+
 /// No vote record says that the last entry is committed, and a start applies it all the same.
 #[test]
 fn verification_replays_the_last_entry_of_a_member() {

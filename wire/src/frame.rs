@@ -20,6 +20,9 @@ pub const FLAG_CHAINED: u8 = 2;
 /// Request flag of a begin: its body starts with a [`Queue`](crate::Queue), in which it waits. Requires
 /// [`Features::QUEUED_BEGIN`](crate::Features::QUEUED_BEGIN).
 pub const FLAG_QUEUED: u8 = 4;
+/// Request flag of [`Op::Pruning`]: the reply lists stores and bookmarks, and nothing else. Requires
+/// [`Features::BOOKMARKS`](crate::Features::BOOKMARKS).
+pub const FLAG_REGISTRY: u8 = 8;
 
 /// A request's operation. A reply carries the same code with the highest bit set.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Hash)]

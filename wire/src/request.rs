@@ -6,7 +6,7 @@ use crate::admin::ImageRequest;
 use crate::batches::BatchRequest;
 use crate::bytes::{Reader, put_text, put_u64, put_varint};
 use crate::error::DecodeError;
-use crate::frame::{FLAG_CHAINED, FLAG_DEFER_SYNC, FLAG_QUEUED, Frame, FrameWriter, Op};
+use crate::frame::{FLAG_CHAINED, FLAG_DEFER_SYNC, FLAG_QUEUED, FLAG_REGISTRY, Frame, FrameWriter, Op};
 use crate::hello::{Hello, SequencerId};
 use crate::items::{Checkpoints, CommitItems, Pointers, put_checkpoint_item, put_commit_item};
 use crate::members::MembersChange;
@@ -124,6 +124,7 @@ impl<'a> Request<'a> {
         let known = match op {
             Op::Begin if frame.flags & FLAG_QUEUED != 0 => FLAG_DEFER_SYNC | FLAG_QUEUED,
             Op::Begin => FLAG_DEFER_SYNC | FLAG_CHAINED,
+            Op::Pruning => FLAG_DEFER_SYNC | FLAG_REGISTRY,
             _ => FLAG_DEFER_SYNC,
         };
         if frame.flags & !known != 0 {
@@ -310,6 +311,11 @@ pub fn store(out: &mut Vec<u8>, id: u64, request: StoreRequest<'_>) {
     let mut frame = FrameWriter::request(out, request.op(), id);
     request.encode(frame.body());
     frame.finish();
+}
+
+/// Appends a request for the registered stores and the bookmarks.
+pub fn registry(out: &mut Vec<u8>, id: u64) {
+    FrameWriter::request(out, Op::Pruning, id).with_flags(FLAG_REGISTRY).finish();
 }
 
 /// Appends a request about batches.

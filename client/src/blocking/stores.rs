@@ -1,6 +1,6 @@
 //! Client calls for garbage collection: registering stores, reading the clean bound and reporting progress.
 
-use seriatim_core::{StoreName, WritePointer};
+use seriatim_core::{RegisteredStore, StoreName, WritePointer};
 use seriatim_wire::{CleanBound, PruneReport, StoreReply, StoreRequest};
 
 use crate::blocking::client::Client;
@@ -67,6 +67,19 @@ impl Client {
         match self.ask_store(StoreRequest::Pruning)? {
             StoreReply::Pruning(report) => Ok(*report),
             other => unreachable!("a session answers a request with its own kind of reply, not {other:?}"),
+        }
+    }
+
+    /// The [bookmarks](StoreName::bookmark) and the registered stores, in the order of their names. The role client may
+    /// ask. `None` if the server is of a release without bookmarks, which would take one for a store.
+    ///
+    /// # Errors
+    /// Connection and server errors.
+    pub fn registry(&self) -> Result<Option<Vec<(StoreName, RegisteredStore)>>, Error> {
+        match self.ask(Call::Registry)? {
+            Done::Store(StoreReply::Pruning(report)) => Ok(Some(report.stores)),
+            Done::Pong => Ok(None),
+            other => Err(other.unexpected()),
         }
     }
 

@@ -41,6 +41,8 @@ pub(crate) enum Call<'c> {
     Fence(u64),
     Image(ImageRequest),
     Store(StoreRequest<'c>),
+    /// A ping if the server has no bookmarks.
+    Registry,
     Batch(&'c BatchRequest<'c>),
     Ping,
 }
@@ -88,6 +90,7 @@ impl Call<'_> {
             Call::Fence(timeout_ms) => session.fence(timeout_ms),
             Call::Image(image) => session.image(image),
             Call::Store(store) => session.store(store),
+            Call::Registry => session.registry().unwrap_or_else(|| session.ping(&[])),
             Call::Batch(batch) => session.batch(batch),
             Call::Ping => session.ping(&[]),
         })

@@ -420,6 +420,13 @@ impl Session {
         self.requests.alone(store.op(), |out, id| request::store(out, id, store))
     }
 
+    /// Asks for the registered stores and the bookmarks, which come as the stores of a pruning report.
+    ///
+    /// `None`, and nothing is sent, unless the server has [`Features::BOOKMARKS`].
+    pub fn registry(&mut self) -> Option<AnswerPlace> {
+        self.features.contains(Features::BOOKMARKS).then(|| self.requests.alone(Op::Pruning, request::registry))
+    }
+
     /// Asks for the same bytes back.
     pub fn ping(&mut self, bytes: &[u8]) -> AnswerPlace {
         self.requests.alone(Op::Ping, |out, id| request::ping(out, id, bytes))

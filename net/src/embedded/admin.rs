@@ -4,8 +4,8 @@ use std::io::{self, Write};
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use seriatim_core::{Full, HotId, Scratch, StoreName, Ticket, WritePointer};
-use seriatim_wire::{BatchReply, BatchRequest, CleanBound, Fenced, PruneReport, StoreRefusal, Truncated};
+use seriatim_core::{Full, HotId, RegisteredStore, Scratch, StoreName, Ticket, WritePointer};
+use seriatim_wire::{BatchReply, BatchRequest, CleanBound, Fenced, PruneReport, SequencerId, StoreRefusal, Truncated};
 
 use super::log_writer::LogWriterGuard;
 use super::statistics::{EmbeddedStatistics, statistics};
@@ -166,6 +166,19 @@ impl Embedded {
         let mut writer = self.inner.shared.lock_writer()?;
         let now = writer.now();
         Ok(writer.group_commit.prune_report(now))
+    }
+
+    /// The [bookmarks](StoreName::bookmark) and the registered stores, in the order of their names.
+    ///
+    /// # Errors
+    /// If the log failed.
+    pub fn registry(&self) -> Result<Vec<(StoreName, RegisteredStore)>, Failure> {
+        Ok(self.inner.shared.lock_writer()?.group_commit.registry())
+    }
+
+    /// The sequencer ID, which was created with the log and never changes.
+    pub fn sequencer_id(&self) -> SequencerId {
+        self.inner.shared.sequencer_id
     }
 
     /// Maximum age of a snapshot that is read without a transaction.

@@ -18,7 +18,8 @@ use std::time::Duration;
 
 use seriatim_core::event::Event;
 use seriatim_core::{
-    Full, InvalidTransaction, Published, STORES_MAX, SequencerTime, StillWriting, StoreName, Ticket, WritePointer,
+    BOOKMARKS_MAX, Full, InvalidTransaction, Published, RegisteredStore, STORES_MAX, SequencerTime, StillWriting,
+    StoreName, Ticket, WritePointer,
 };
 use seriatim_wal::Storage;
 use seriatim_wire::{CleanBound, CleanHolder, PruneReport, StoreRefusal};
@@ -51,8 +52,8 @@ pub(crate) struct Bounds {
     pub(super) visible: Option<(Duration, WritePointer)>,
     /// The highest clean bound issued. It starts at the highest one that a store has acknowledged.
     pub(super) issued: WritePointer,
-    /// Tickets of registrations that are not published yet.
-    registering: Vec<Ticket>,
+    /// Tickets of registrations that are not published yet, each with whether it is of a bookmark.
+    registering: Vec<(Ticket, bool)>,
 }
 
 impl Bounds {
@@ -149,7 +150,13 @@ impl<S: Storage> GroupCommit<S> {
         CleanBound { clean, visible: self.visibility_bound(now) }
     }
 
-    /// Registers a store; `None` if it is registered already.
+    /// The bookmarks and the registered stores, in the order of their names.
+    pub(crate) fn registry(&self) -> Vec<(StoreName, RegisteredStore)> {
+        let stores = self.published.stores();
+        stores.bookmarks().chain(stores.iter()).map(|(name, store)| (name.clone(), *store)).collect()
+    }
+
+    /// Registers a store or creates a bookmark; `None` if it is registered already.
     pub(crate) fn register_store(
         &mut self,
         name: StoreName,
@@ -159,25 +166,31 @@ impl<S: Storage> GroupCommit<S> {
         if published.stores().get(name.as_str()).is_some() {
             return Ok(Ok(None));
         }
-        bounds.registering.retain(|ticket| ticket.0 >= self.released_to);
-        if published.stores().len() + bounds.registering.len() >= STORES_MAX {
-            return Ok(Err(StoreRefusal::FULL));
+        bounds.registering.retain(|(ticket, _)| ticket.0 >= self.released_to);
+        let (stores, is_bookmark) = (published.stores(), name.bookmark_text().is_some());
+        let (len, max) =
+            if is_bookmark { (stores.bookmarks().len(), BOOKMARKS_MAX) } else { (stores.len(), STORES_MAX) };
+        if len + bounds.registering.iter().filter(|(_, other)| *other == is_bookmark).count() >= max {
+            return Ok(Err(StoreRefusal::TooMany { max: max as u64 }));
         }
         let ticket = self.push(Event::StoreRegistered { name, at_ms: now.wall_ms })?;
-        self.bounds.registering.push(ticket);
+        self.bounds.registering.push((ticket, is_bookmark));
         Ok(Ok(Some(ticket)))
     }
 
-    /// Unregisters a store; `None` if it is not registered.
+    /// Unregisters a store, after its bookmarks; `None` if it is not registered.
     pub(crate) fn remove_store(&mut self, name: StoreName) -> Result<Option<Ticket>, Full> {
         if self.published().stores().get(name.as_str()).is_none() {
             return Ok(None);
+        }
+        for name in self.published.stores().bookmarks_of(&name) {
+            self.publisher.push(Event::StoreRemoved { name: name.clone() })?;
         }
         self.push(Event::StoreRemoved { name }).map(Some)
     }
 
     /// Records that a store has cleaned up to `bound`. Invalid transactions that every store has cleaned are then
-    /// forgotten.
+    /// forgotten. A bookmark may be raised to any pointer.
     pub(crate) fn store_cleaned(
         &mut self,
         name: StoreName,
@@ -188,7 +201,7 @@ impl<S: Storage> GroupCommit<S> {
         if published.stores().get(name.as_str()).is_none() {
             return Ok(Err(StoreRefusal::Unknown));
         }
-        let greatest = bounds.issued;
+        let greatest = if name.bookmark_text().is_some() { WritePointer::MAX } else { bounds.issued };
         if bound > greatest {
             return Ok(Err(StoreRefusal::NotHandedOut { bound, greatest }));
         }

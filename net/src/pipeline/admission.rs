@@ -12,7 +12,8 @@ use std::time::Duration;
 use seriatim_core::{Sequencer, WritePointer};
 use seriatim_wal::Storage;
 use seriatim_wire::{
-    BatchRequest, ErrorCode, ErrorReply, Features, Hello, HelloLimits, HelloReply, Request, Role, StoreRequest,
+    BatchRequest, ErrorCode, ErrorReply, FLAG_REGISTRY, Features, Frame, Hello, HelloLimits, HelloReply, Request, Role,
+    StoreRequest,
 };
 use subtle::ConstantTimeEq;
 
@@ -171,9 +172,15 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
     }
 
     /// Denies a request that the connection's role does not allow. Returns true if it did.
-    pub(super) fn deny_if_unauthorized(&mut self, connection: &mut Connection, id: u64, request: &Request<'_>) -> bool {
+    pub(super) fn deny_if_unauthorized(
+        &mut self,
+        connection: &mut Connection,
+        frame: &Frame<'_>,
+        request: &Request<'_>,
+    ) -> bool {
         let has = connection.credentials.role;
-        if has == Role::Admin {
+        // The registry, unlike the pruning report, shows no transaction of another client.
+        if has == Role::Admin || frame.flags & FLAG_REGISTRY != 0 {
             return false;
         }
         let message = if role_of(request) > has {
@@ -183,7 +190,7 @@ impl<N: Network, C: Clock, S: Storage, B> Pipeline<N, C, S, B> {
         } else {
             return false;
         };
-        unauthorized(Role::Admin, Some(has), message).encode(&mut connection.output, id);
+        unauthorized(Role::Admin, Some(has), message).encode(&mut connection.output, frame.id);
         true
     }
 

@@ -5,9 +5,10 @@ use seriatim_quorum::Quorum;
 use seriatim_quorum::raft::{Malformed, Member, MemberId, Members, Memory, Raft, RaftOptions, Reach};
 use seriatim_wal::{Log, Recovered, SequencerId, Storage};
 
+use super::restoration::abandon_future;
 use super::{Opened, Ready, Replayed, memory_check};
-use crate::clock::{Clock, Times};
-use crate::failure::StartError;
+use crate::clock::{Clock, SystemClock, Times};
+use crate::failure::{Failure, StartError};
 use crate::options::{ClusterStart, Options};
 use crate::replay::{apply_group, replay_error};
 use crate::run::idle;
@@ -106,6 +107,9 @@ pub struct RecoveredMember {
 /// serves alone from its next start, and new members may join. Changes nothing if `confirm` rejects the resulting
 /// state.
 ///
+/// The others may have gone on without this member, so it continues as after a restore: every pointer that they can have
+/// issued is excluded, and the open transactions become invalid.
+///
 /// # Errors
 /// If the directory does not belong to a member, or cannot be read or written.
 pub fn force_new<S: Storage>(
@@ -135,6 +139,10 @@ pub fn force_new<S: Storage>(
     let survivor = RecoveredMember { member, members, commits, doubtful: commits.saturating_sub(committed) };
     if !confirm(&survivor) {
         return Ok(None);
+    }
+    let known = published.first_free().max(published.window_end());
+    for event in abandon_future(&published, known, log.random().max(1), SystemClock::default().wall_ms()) {
+        published.apply(&event).map_err(|error| Failure::Replay(error.into()))?;
     }
     Raft::force_new(&mut log, &replayed, &published.save_image())?;
     Ok(Some(survivor))

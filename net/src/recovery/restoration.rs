@@ -14,6 +14,8 @@
 //!   unchanged until the first new commit moves it far up.
 //! - [`Event::Invalidated`] for each open transaction. It may have committed since and its client may retry, but the
 //!   data for its conflict check is gone. So its writes are excluded too.
+//! - The bookmark `restored/END`, at the settled pointer of the restore point. A store that has seen pointers below `END`
+//!   still fits this sequencer, unless it was cleaned beyond that bookmark.
 //!
 //! Atomic batches stay recorded: they were acknowledged before the restore point, and are applied and committed again.
 //!
@@ -25,7 +27,7 @@
 //! refused instead of being taken for an empty one.
 
 use seriatim_core::event::{Event, PointerContext};
-use seriatim_core::{InvalidCause, OUTCOMES_MAX_DEFAULT, Published, WritePointer};
+use seriatim_core::{InvalidCause, OUTCOMES_MAX_DEFAULT, Published, StoreName, WritePointer};
 use seriatim_wal::{Group, Log, Lsn, Options as LogOptions, Recovered, SEGMENT_BYTES_MIN, Stamp, Storage};
 use seriatim_wire::SequencerId;
 
@@ -167,9 +169,7 @@ impl SavedState {
         // Commit times do not go back, even if this machine's clock is behind.
         let (mut log, stamp) = create_log(storage, state, Some(self.store), now_ms, now_ms.max(self.written_ms))?;
         let (first, end) = excluded(state, known, now_ms);
-        let boot = log.random().max(1);
-        let mut events = vec![Event::Start { boot, first, time: state.time() }, Event::Window { end }];
-        events.extend(state.iter_open().map(|open| Event::Invalidated { tx: open.tx, cause: InvalidCause::Asked }));
+        let events = abandon_future(state, known, log.random().max(1), now_ms);
         events.chunks(EVENTS_MAX).try_for_each(|events| write(&mut log, events, &stamp))?;
         close_log(&mut log, &stamp)?;
         Ok((first, end))
@@ -221,6 +221,21 @@ fn close_log<S: Storage>(log: &mut Log<S>, stamp: &Stamp) -> Result<(), StartErr
         log.wait().map_err(Failure::from)?;
     }
     Ok(())
+}
+
+/// The events that let a sequencer continue from `state`, although it has run beyond it.
+pub(super) fn abandon_future<Ids>(state: &Published, known: WritePointer, boot: u64, now_ms: u64) -> Vec<Event<Ids>> {
+    let (first, end) = excluded(state, known, now_ms);
+    let name = StoreName::bookmark(&format!("restored/{}", end.0)).expect("20 digits fit");
+    let settled = state.clone().next_snapshot().settled();
+    let mut events = vec![
+        Event::Start { boot, first, time: state.time() },
+        Event::Window { end },
+        Event::StoreRegistered { name: name.clone(), at_ms: now_ms },
+        Event::StoreCleaned { name, bound: settled, at_ms: now_ms },
+    ];
+    events.extend(state.iter_open().map(|open| Event::Invalidated { tx: open.tx, cause: InvalidCause::Asked }));
+    events
 }
 
 /// The pointers that may have been handed out after a state.

@@ -2,7 +2,7 @@
 
 use seriatim_core::{Full, WritePointer};
 use seriatim_wal::Storage;
-use seriatim_wire::{StoreReply, StoreRequest, Truncated, reply};
+use seriatim_wire::{PruneReport, StoreReply, StoreRequest, Truncated, reply};
 
 use super::{LatestTicket, PendingReply, RequestHandler, overloaded};
 use crate::clock::Now;
@@ -57,6 +57,10 @@ impl<S: Storage> RequestHandler<S> {
                 .group_commit
                 .store_cleaned(store_name(name), bound, now)
                 .map(|cleaned| StoreReply::Cleaned(cleaned.map(|ticket| latest.note(ticket)))),
+            StoreRequest::Pruning if self.wants_registry => {
+                let stores = self.group_commit.registry();
+                Ok(StoreReply::Pruning(Box::new(PruneReport { stores, ..PruneReport::default() })))
+            }
             StoreRequest::Pruning => Ok(StoreReply::Pruning(Box::new(self.group_commit.prune_report(now)))),
         };
         match answer {
