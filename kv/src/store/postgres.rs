@@ -8,6 +8,9 @@
 //!
 //! An abandoned write must not take effect much later, so the server's timeouts match the client's. They do not cover a
 //! commit that waits for a synchronous standby: keep such a standby available.
+//!
+//! A commit waits for the standby only if its transaction wrote to the server's log. A write that finds its work done may
+//! repeat one that no standby has, so every write logs something. Its confirmation covers all that the server logged before.
 
 mod hosts;
 mod session;
@@ -27,13 +30,16 @@ const CHUNK_LEN: usize = 1024;
 /// The maximum number of idle connections. By default a server accepts 100 connections in total.
 const SPARE_MAX: usize = 8;
 
-/// An identical row is not updated, so applying a batch again leaves nothing to vacuum.
+/// An identical row is not updated, so applying a batch again leaves nothing to vacuum. The row is locked, which is logged.
 const PUT: &str = "INSERT INTO seriatim_versions AS there (key, version, value)
     SELECT key, $1, value FROM unnest($2::bytea[], $3::bytea[]) AS written (key, value)
     ON CONFLICT (key, version) DO UPDATE SET value = excluded.value WHERE there.value IS DISTINCT FROM excluded.value";
-const REMOVE: &str =
-    "DELETE FROM seriatim_versions AS there USING unnest($1::bytea[], $2::bigint[]) AS gone (key, version)
-    WHERE there.key = gone.key AND there.version = gone.version";
+/// If there is nothing to remove, it logs an empty message.
+const REMOVE: &str = "WITH removed AS (
+        DELETE FROM seriatim_versions AS there USING unnest($1::bytea[], $2::bigint[]) AS gone (key, version)
+        WHERE there.key = gone.key AND there.version = gone.version RETURNING 1
+    )
+    SELECT pg_logical_emit_message(true, 'seriatim', ''::text) IS NULL WHERE NOT EXISTS (SELECT FROM removed)";
 const READ: &str = "SELECT version, value FROM seriatim_versions WHERE key = $1 AND version <= $2
     ORDER BY version DESC LIMIT $3";
 /// A loose index scan: it skips from key to key, however many versions each has.
@@ -70,6 +76,7 @@ impl PostgresStore {
         // Only the first connection creates the table: one that disappears later is an error, not an empty store.
         let mut first = open().map_err(refused)?;
         first.create_table().map_err(refused)?;
+        first.warn();
         Ok(PostgresStore { connections: Connections::new(SPARE_MAX, first, open) })
     }
 

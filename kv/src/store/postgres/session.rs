@@ -7,6 +7,9 @@
 //! reads under session settings.
 
 use std::collections::HashMap;
+use std::future::poll_fn;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Instant;
 
 use futures_util::future::{join, join3};
@@ -17,7 +20,7 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::time::timeout;
 use tokio_postgres::error::{Severity, SqlState};
 use tokio_postgres::types::{ToSql, Type};
-use tokio_postgres::{Client, Config, Error, NoTls, Row, SimpleQueryMessage, Statement};
+use tokio_postgres::{AsyncMessage, Client, Config, Error, NoTls, Row, SimpleQueryMessage, Statement};
 
 use crate::store::Durability;
 use crate::store::connections::{Connection, Failure, Fault, Request};
@@ -32,8 +35,12 @@ const FSYNC_GUARD: &str =
 const READ_ONLY: &str = "SHOW transaction_read_only";
 const READ_ONLY_LOGIN: &str = "SELECT FROM pg_settings
     WHERE name = 'default_transaction_read_only' AND source IN ('user', 'database user', 'client')";
-const FIND: &str =
-    "SELECT (SELECT relpersistence = 'p' FROM pg_class WHERE oid = to_regclass('seriatim_versions')), pg_backend_pid()";
+const FIND: &str = "SELECT (SELECT relpersistence = 'p' FROM pg_class WHERE oid = to_regclass('seriatim_versions')),
+    pg_backend_pid(), current_setting('full_page_writes') = 'on'";
+/// A commit waits for synchronous standbys, and the server reports an interrupted wait only as a warning.
+const WRITE_SETTINGS: &str = "; SET LOCAL synchronous_commit = on; SET LOCAL client_min_messages = warning";
+const UNCONFIRMED: &str = "no synchronous standby has confirmed the write, because the wait was cancelled: \
+    check that the standbys are connected";
 /// The lock keeps two clients from creating the table at once.
 const MAKE: &str = "SELECT pg_advisory_xact_lock(hashtext('seriatim_versions'));
     CREATE TABLE IF NOT EXISTS seriatim_versions
@@ -50,6 +57,10 @@ pub(super) struct Session {
     /// Whether the first transaction was read-only.
     read_only: Option<bool>,
     has_table: bool,
+    has_full_page_writes: bool,
+    /// Set when the server warns that it has stopped waiting for a standby. Relaxed: the connection's task runs on the thread
+    /// that waits for the reply.
+    unconfirmed: Arc<AtomicBool>,
     /// Prepared statements by their text; `None` behind a pooler.
     prepared: Option<HashMap<&'static str, Statement>>,
     /// From this time on, the next request has to look for the primary again.
@@ -63,10 +74,11 @@ impl Session {
     pub fn open(socket: Socket, config: &Config, durability: Durability) -> Result<Session, Failure> {
         socket.set_nonblocking(true)?;
         let driver = Driver(Some(Builder::new_current_thread().enable_all().build()?));
+        let unconfirmed = Arc::default();
         let client = driver.run(async {
             match socket.local_addr()?.is_unix() {
-                true => log_in(UnixStream::from_std(socket.try_clone()?.into())?, config).await,
-                false => log_in(TcpStream::from_std(socket.try_clone()?.into())?, config).await,
+                true => log_in(UnixStream::from_std(socket.try_clone()?.into())?, config, &unconfirmed).await,
+                false => log_in(TcpStream::from_std(socket.try_clone()?.into())?, config, &unconfirmed).await,
             }
         })??;
         let mut session = Session {
@@ -76,6 +88,8 @@ impl Session {
             durability,
             read_only: None,
             has_table: false,
+            has_full_page_writes: true,
+            unconfirmed,
             prepared: None,
             expires: None,
             in_flight: false,
@@ -93,6 +107,16 @@ impl Session {
 
     pub fn is_read_only(&self) -> bool {
         self.read_only == Some(true)
+    }
+
+    /// Logs the risks that are no reason to refuse the server.
+    pub fn warn(&self) {
+        if !self.has_full_page_writes {
+            tracing::warn!(
+                "the PostgreSQL server's full_page_writes is off, so a power cut may corrupt committed rows: \
+                 set it to on, unless its file system never tears a page"
+            );
+        }
     }
 
     /// True if the role or the address makes this session read-only, as it would on any other server.
@@ -136,6 +160,7 @@ impl Session {
             }
         };
         self.in_flight = true;
+        self.unconfirmed.store(false, Ordering::Relaxed);
         // The client sends requests in the order in which they are first polled.
         let all = join3(client.simple_query(&begin), rows, client.batch_execute("COMMIT"));
         let (state, rows, commit) = self.driver.run(all)?;
@@ -151,7 +176,11 @@ impl Session {
             _ => Fault::Lost,
         };
         checked.map_err(|failure| Failure { fault, ..failure })?;
-        rows.and_then(|rows| commit.map(|()| rows)).map_err(|error| Failure { fault, ..error.into() })
+        let rows = rows.and_then(|rows| commit.map(|()| rows)).map_err(|error| Failure { fault, ..error.into() })?;
+        match self.unconfirmed.load(Ordering::Relaxed) {
+            true => Err(Failure::new(Fault::Lost, UNCONFIRMED)),
+            false => Ok(rows),
+        }
     }
 
     fn verify(&mut self, state: &[SimpleQueryMessage]) -> Result<(), Failure> {
@@ -195,6 +224,7 @@ impl Session {
         let found = found.first().ok_or_else(|| Failure::unavailable("the server returned no row for a SELECT"))?;
         let is_logged: Option<bool> = found.try_get(0)?;
         self.has_table = is_logged.is_some();
+        self.has_full_page_writes = found.try_get(2)?;
         if is_logged == Some(false) && self.durability == Durability::Sync {
             return Err(Failure::unavailable(
                 "the table seriatim_versions is UNLOGGED, so a crash empties it: set it to LOGGED, or choose a lower durability",
@@ -225,17 +255,29 @@ impl Drop for Session {
 
 /// Starts a transaction that the server gives up when the client does.
 fn begin(writes: bool) -> String {
-    let (ms, sync) = (TIMEOUT.as_millis(), if writes { "; SET LOCAL synchronous_commit = on" } else { "" });
+    let (ms, sync) = (TIMEOUT.as_millis(), if writes { WRITE_SETTINGS } else { "" });
     format!("{BEGIN}; SET LOCAL statement_timeout = {ms}; SET LOCAL idle_in_transaction_session_timeout = {ms}{sync}")
 }
 
 async fn log_in(
     stream: impl AsyncRead + AsyncWrite + Unpin + Send + 'static,
     config: &Config,
+    unconfirmed: &Arc<AtomicBool>,
 ) -> Result<Client, Failure> {
-    let (client, connection) = config.connect_raw(stream, NoTls).await?;
-    // The request that fails reports a lost connection.
-    tokio::spawn(async { connection.await.ok() });
+    let (client, mut connection) = config.connect_raw(stream, NoTls).await?;
+    let unconfirmed = Arc::clone(unconfirmed);
+    tokio::spawn(async move {
+        // The request that fails reports a lost connection.
+        while let Some(Ok(message)) = poll_fn(|context| connection.poll_message(context)).await {
+            // The warning has no code of its own, and its text is translated.
+            if let AsyncMessage::Notice(notice) = message
+                && notice.parsed_severity() == Some(Severity::Warning)
+                && notice.file().is_none_or(|file| file.ends_with("syncrep.c"))
+            {
+                unconfirmed.store(true, Ordering::Relaxed);
+            }
+        }
+    });
     Ok(client)
 }
 

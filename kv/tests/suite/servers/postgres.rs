@@ -4,11 +4,11 @@ use std::os::unix::fs::symlink;
 use std::thread;
 
 use seriatim_kv::Durability::{Process, Sync};
-use seriatim_kv::PostgresStore;
+use seriatim_kv::{PostgresStore, StoreError};
 
 use super::{assert_doubtful, assert_refused, connect, put, read, remove};
 use crate::support::postgres::Server;
-use crate::support::wait_until;
+use crate::support::{wait_until, warnings_of};
 
 /// Makes the commit of version 1 hang.
 fn stall_commit(server: &Server, role: &str) {
@@ -117,6 +117,45 @@ fn failed_statement_is_refused_and_lost_commit_doubtful() {
         put(&store, 3).unwrap();
         assert_eq!(read(&store).unwrap(), [3]);
     }
+}
+
+#[test]
+fn write_that_no_standby_confirmed_is_doubtful() {
+    let Some(server) = Server::start() else { return };
+    let pooler = server.pooler("tester");
+    // This hides the server's warning from sessions that do not ask for it.
+    server.set("client_min_messages", "error");
+    let direct = server.store("tester");
+    server.set("synchronous_standby_names", "absent");
+    let interrupted = |function: &str, write: &(dyn Fn() -> Result<(), StoreError> + std::marker::Sync)| {
+        let interrupt = format!("SELECT {function}(pid) FROM pg_stat_activity WHERE wait_event = 'SyncRep'");
+        thread::scope(|scope| {
+            let writer = scope.spawn(write);
+            wait_until("the write ends", || server.query(&interrupt).is_ok() && writer.is_finished());
+            writer.join().unwrap()
+        })
+    };
+    // Sessions wait only once the checkpointer has loaded the setting.
+    wait_until("writes wait for the standby", || interrupted("pg_terminate_backend", &|| put(&direct, 2)).is_err());
+    for store in pooler.iter().map(|pooler| pooler.store("tester")).chain([direct]) {
+        // The second write of each kind finds its work done.
+        for write in [put, put, remove, remove] {
+            assert_doubtful(interrupted("pg_cancel_backend", &|| write(&store, 1)), "no synchronous standby");
+        }
+        assert_doubtful(interrupted("pg_terminate_backend", &|| remove(&store, 2)), "");
+    }
+    let _standby = server.standby();
+    server.set("synchronous_standby_names", "*");
+    let store = server.store("tester");
+    put(&store, 1).and(remove(&store, 3)).unwrap();
+}
+
+#[test]
+fn full_page_writes_off_is_warned_about() {
+    let Some(server) = Server::start() else { return };
+    assert_eq!(warnings_of(|| server.store("tester")), "");
+    server.set("full_page_writes", "off");
+    assert!(warnings_of(|| server.store("tester")).contains("full_page_writes is off"));
 }
 
 #[test]

@@ -54,6 +54,14 @@ pub fn once() -> RunOptions {
     RunOptions { retry: RetryPolicy::once(), ..RunOptions::default() }
 }
 
+/// The warnings and errors that `work` logs on this thread.
+pub fn warnings_of<T>(work: impl FnOnce() -> T) -> String {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let logger = tracing_subscriber::fmt().with_max_level(tracing::Level::WARN).with_writer(file.reopen().unwrap());
+    tracing::subscriber::with_default(logger.finish(), work);
+    std::fs::read_to_string(file).unwrap()
+}
+
 /// Polls another process until a condition holds.
 #[track_caller]
 pub fn wait_until(what: &str, mut holds: impl FnMut() -> bool) {
