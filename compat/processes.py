@@ -1,19 +1,25 @@
-"""Servers and commands of the first release and of this tree."""
+"""Servers and commands of an earlier release and of this tree."""
 
 from __future__ import annotations
 
 import json
 import os
 import subprocess
+import tempfile
 import time
+import unittest
 from pathlib import Path
 from typing import Any, Callable
 
+import seriatim
+
 ROOT = Path(__file__).resolve().parents[1]
-RELEASE = ROOT / "target/compat"
+# The release under test is the one whose Python client is on the path.
+RELEASE = Path(seriatim.__file__).resolve().parents[3]
+IS_FIRST = RELEASE.name == "8ad96bf"
 OLD = RELEASE / "target/debug/seriatim"
 NEW = Path(os.environ.get("SERIATIM_BIN", ROOT / "target/debug/seriatim"))
-STORED = ROOT / "compat/stored.tar.gz"
+STORED = ROOT / f"compat/stored-{RELEASE.name}.tar.gz"
 
 
 def run(*command: object) -> str:
@@ -67,6 +73,25 @@ class Server:
             self.kill()
             raise RuntimeError(f"the server did not start: {log.read_text()}") from error
 
+    def stop(self) -> None:
+        self._process.terminate()
+        self._process.wait()
+
     def kill(self) -> None:
         self._process.kill()
         self._process.wait()
+
+
+class Case(unittest.TestCase):
+    """A test with a directory and servers of its own."""
+
+    def setUp(self) -> None:
+        self.assertEqual(RELEASE.parent, (ROOT / "target/compat").resolve(), "run compat/run.sh")
+        scratch = tempfile.TemporaryDirectory()
+        self.addCleanup(scratch.cleanup)
+        self.directory = Path(scratch.name)
+
+    def serve(self, binary: Path, name: str, *options: str) -> Server:
+        server = Server(binary, self.directory / name, *options)
+        self.addCleanup(server.kill)
+        return server

@@ -1,4 +1,4 @@
-"""This tree against the first release: stored data, clients, cluster members and names. `seriatim` is the old Python client."""
+"""This tree against an earlier release: stored data, clients, cluster members and names. `seriatim` is the old Python client."""
 
 from __future__ import annotations
 
@@ -8,13 +8,11 @@ import http.client
 import json
 import re
 import sys
-import tempfile
-import unittest
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from processes import NEW, OLD, RELEASE, ROOT, STORED, Server, run, run_json, wait_until
+from processes import IS_FIRST, NEW, OLD, ROOT, STORED, Case, Server, run, run_json, wait_until
 
 import seriatim
 from seriatim import State, aio
@@ -26,19 +24,6 @@ def commit(client: seriatim.Client, key: bytes = b"alice") -> int:
         return tx.write_pointer
 
     return client.run(write)
-
-
-class Case(unittest.TestCase):
-    def setUp(self) -> None:
-        self.assertIn(RELEASE.resolve(), Path(seriatim.__file__).resolve().parents, "run compat/run.sh")
-        scratch = tempfile.TemporaryDirectory()
-        self.addCleanup(scratch.cleanup)
-        self.directory = Path(scratch.name)
-
-    def serve(self, binary: Path, name: str, *options: str) -> Server:
-        server = Server(binary, self.directory / name, *options)
-        self.addCleanup(server.kill)
-        return server
 
 
 class StoredData(Case):
@@ -112,7 +97,8 @@ with seriatim.connect(sys.argv[2]) as client, client.chain() as chain:
         run(sys.executable, "-B", "-c", program, ROOT / "clients/python", address)
         with seriatim.connect(address) as client:
             numbers = client.state().numbers
-        self.assertEqual((numbers["csn"], numbers["open"], numbers["outcomes"]), (3, 0, 3))
+        # A server that has chained begins also has the outcome of the last one, which was never used.
+        self.assertEqual((numbers["csn"], numbers["open"], numbers["outcomes"]), (3, 0, 3 if IS_FIRST else 4))
 
     def test_rust_clients_work_in_both_directions(self) -> None:
         for name, server, client in (("new", NEW, OLD), ("old", OLD, NEW)):
@@ -196,6 +182,7 @@ class Names(Case):
                     invalid.invalidate()
                 client.register_store("bern")
                 commit(client)
+                wait_until("the admin port shows the cluster", lambda: bool(json.loads(get(server, "/status")).get("cluster")))
                 found = set(re.findall(r"^# TYPE .*", get(server, "/metrics"), re.M))
                 found |= {key for key, _ in leaves(json.loads(get(server, "/status")), "/status")}
                 for command in ("status", "cluster status", "tx ls", "invalid ls", "store ls", "ts get", "bench tx --count 9"):

@@ -1,6 +1,6 @@
-"""Writes stored.tar.gz with the first release. It documents the archive's contents; the archive itself must not change.
+"""Writes stored-RELEASE.tar.gz with that release. It documents the contents; an archive that is committed must not change.
 
-Run it as `PYTHONPATH=target/compat/clients/python python3 compat/write_stored.py`, after compat/build.sh.
+Run it as `PYTHONPATH=target/compat/RELEASE/clients/python python3 compat/write_stored.py`, after compat/build.sh.
 """
 
 import json

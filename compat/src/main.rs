@@ -5,6 +5,8 @@
 #![allow(deprecated)]
 
 mod names;
+#[cfg(feature = "second-release")]
+mod second_api;
 
 use std::error::Error;
 

@@ -1,11 +1,15 @@
-//! The old program, built against this tree, on an embedded database that the first release wrote.
+//! The old program, built against this tree, on the embedded databases that earlier releases wrote.
 
 use std::process::Command;
 
 #[test]
 fn old_program_continues_an_old_database() {
+    ["8ad96bf", "fbb9ef8"].into_iter().for_each(continue_database);
+}
+
+fn continue_database(release: &str) {
     let directory = tempfile::tempdir().unwrap();
-    let archive = concat!(env!("CARGO_MANIFEST_DIR"), "/stored.tar.gz");
+    let archive = &format!("{}/stored-{release}.tar.gz", env!("CARGO_MANIFEST_DIR"));
     assert!(
         Command::new("tar").args(["-xzf", archive, "embedded"]).current_dir(&directory).status().unwrap().success()
     );
