@@ -31,7 +31,7 @@ use seriatim_quorum::Activity;
 use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, Storage};
 use seriatim_wire::SequencerId;
 
-use self::log_writer::{LogWriter, LogWriterGuard};
+use self::log_writer::{LogWriter, LogWriterGuard, Step};
 use self::queues::SharedQueues;
 use self::wait_queue::WaitQueue;
 use crate::append_guard::SHADOW_REPLAY;
@@ -196,7 +196,7 @@ impl Embedded {
         match shared.core.begin(now(), options, count, owner) {
             Err(BeginError::Overloaded(_)) => {
                 // Maintenance is behind. Drain the ring here; if the retry fails too, the disk is the limit.
-                shared.write_group(false)?;
+                shared.write_group(Step::Append)?;
                 shared.core.begin(now(), options, count, owner).map_err(EmbeddedError::Refused)
             }
             begun => begun.map_err(EmbeddedError::Refused),
@@ -466,16 +466,16 @@ impl Shared {
     }
 
     /// Becomes the log writer for one group.
-    fn write_group(&self, block: bool) -> Result<(), Failure> {
+    fn write_group(&self, step: Step) -> Result<(), Failure> {
         let mut writer = self.lock_writer()?;
-        self.write_group_as(&mut writer, block)
+        self.write_group_as(&mut writer, step)
     }
 
-    fn write_group_as(&self, writer: &mut LogWriter, block: bool) -> Result<(), Failure> {
-        if block {
+    fn write_group_as(&self, writer: &mut LogWriter, step: Step) -> Result<(), Failure> {
+        if step == Step::Sync {
             self.is_writing.store(true, Ordering::Relaxed);
         }
-        let stepped = writer.step(block);
+        let stepped = writer.step(step);
         let LogWriter { group_commit, failure, .. } = writer;
         self.is_writing.store(stepped.is_ok() && Activity::of_log(group_commit.log()).is_pending, Ordering::Relaxed);
         // Release, paired with the acquire in `wait_for`: a thread that sees its ticket released also sees the outcome,
@@ -499,7 +499,7 @@ impl Shared {
         while is_waiting() {
             if let Some(mut writer) = self.try_lock_writer() {
                 writer.check()?;
-                self.write_group_as(&mut writer, true)?;
+                self.write_group_as(&mut writer, Step::Sync)?;
                 let lacks_segment = !writer.group_commit.log().is_in_flight();
                 drop(writer);
                 // On a full disk there is no progress until the maintenance thread finds space.
@@ -573,11 +573,19 @@ impl Shared {
             {
                 // Relaxed: a thread that misses this hint takes a pointer a few milliseconds behind the clock.
                 self.is_idle.store(writer.group_commit.is_idle(), Ordering::Relaxed);
-                if let Err(failure) = self.write_group_as(&mut writer, false) {
+                if let Err(failure) = self.write_group_as(&mut writer, Step::Start) {
                     tracing::error!("{failure}");
                 }
             }
             stopping = self.stopping.lock().unwrap_or_else(PoisonError::into_inner);
+        }
+        // This thread stops the log, because it may have a write in flight.
+        if let Ok(mut writer) = self.lock_writer() {
+            let LogWriter { group_commit, times, clock, .. } = &mut *writer;
+            match group_commit.stop(|| times.look(clock)) {
+                Ok(()) => group_commit.finish_image(),
+                Err(failure) => tracing::error!("stop: {failure}"),
+            }
         }
     }
 }
@@ -592,13 +600,6 @@ impl Drop for Inner {
         self.shared.stop_signal.notify_all();
         if let Some(maintenance) = self.maintenance.take() {
             let _ = maintenance.join();
-        }
-        if let Ok(mut writer) = self.shared.lock_writer() {
-            let LogWriter { group_commit, times, clock, .. } = &mut *writer;
-            match group_commit.stop(|| times.look(clock)) {
-                Ok(()) => group_commit.finish_image(),
-                Err(failure) => tracing::error!("stop: {failure}"),
-            }
         }
     }
 }

@@ -2,12 +2,13 @@
 
 use std::sync::Barrier;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::thread;
 use std::time::Duration;
 
 use crate::common::{change_set, small};
 use seriatim_core::{BeginError, BeginOptions, CommitError, Full, HotId, Status, StoreName, WritePointer};
 use seriatim_net::{Embedded, EmbeddedError, Failure, SavedState, StoreReportError};
-use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage};
+use seriatim_wal::{DiskOptions, DiskStorage, MemoryStorage, Stall, Stallable};
 
 #[test]
 fn full_disk_refuses_new_work_and_recovers() {
@@ -43,7 +44,7 @@ fn full_disk_refuses_new_work_and_recovers() {
     let tx = loop {
         match embedded.begin(&BeginOptions::default()) {
             Ok(begun) => break begun.first,
-            Err(_) => std::thread::yield_now(),
+            Err(_) => thread::yield_now(),
         }
     };
     embedded.commit(tx, &change_set(&["k"])).expect("disk space is available again");
@@ -66,7 +67,7 @@ fn idle_sequencer_tracks_the_clock_and_rarely_writes() {
     };
     // The maintenance thread runs every 10 ms. The test is that nothing happens while time passes, so there is no
     // condition to wait for, and a longer sleep does not affect the assertions.
-    let wait = |ms| std::thread::sleep(Duration::from_millis(ms));
+    let wait = |ms| thread::sleep(Duration::from_millis(ms));
     wait(100);
     let before = records(&embedded);
     wait(300);
@@ -84,7 +85,7 @@ fn concurrent_commits_survive_reopening() {
     let storage = || DiskStorage::new(directory.path(), DiskOptions::default());
     let (embedded, _) = Embedded::over(Box::new(storage()), &small()).unwrap();
     let (barrier, conflicts) = (Barrier::new(THREADS as usize), AtomicU64::new(0));
-    let committed = std::thread::scope(|scope| {
+    let committed = thread::scope(|scope| {
         let threads: Vec<_> = (0..THREADS)
             .map(|thread| {
                 let (embedded, barrier, conflicts) = (embedded.clone(), &barrier, &conflicts);
@@ -180,4 +181,34 @@ fn commit_without_log_space_returns_and_settles_later() {
     assert!(matches!(settled, Status::Committed(_)), "{settled:?}");
     drop(embedded);
     assert_eq!(open().status(tx), settled);
+}
+
+/// The kernel fails the io_uring requests of a thread that ends, so a call that does not wait must start no write.
+#[test]
+fn no_write_depends_on_the_thread_of_a_caller() {
+    let (directory, mut options) = (tempfile::tempdir().unwrap(), small());
+    options.limits.open_max = 2;
+    let (sender, writers) = std::sync::mpsc::channel();
+    let disk = Stallable::new(DiskStorage::growing(&directory, DiskOptions::default()), move |part, _| {
+        if part == Stall::Writes {
+            sender.send(thread::current()).unwrap();
+        }
+        false
+    });
+    let (embedded, _) = Embedded::over(Box::new(disk), &options).unwrap();
+    for _ in 0..10 {
+        let begin_until_refused = || {
+            let begun: Vec<_> = std::iter::from_fn(|| embedded.begin(&BeginOptions::default()).ok()).collect();
+            embedded.fence(Duration::ZERO).unwrap();
+            (thread::current().id(), begun)
+        };
+        let (caller, begun) = thread::scope(|scope| scope.spawn(begin_until_refused).join().unwrap());
+        for begun in begun {
+            embedded.commit(begun.first, &change_set(&[&begun.first.to_string()])).unwrap();
+        }
+        assert!(writers.try_iter().all(|writer| writer.id() != caller));
+    }
+    // The maintenance thread may have a write in flight, so it has to outlive the last one.
+    drop(embedded);
+    assert_eq!(writers.try_iter().last().unwrap().name(), Some("seriatim-maint"));
 }

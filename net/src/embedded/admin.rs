@@ -7,7 +7,7 @@ use std::time::Duration;
 use seriatim_core::{Full, HotId, RegisteredStore, Scratch, StoreName, Ticket, WritePointer};
 use seriatim_wire::{BatchReply, BatchRequest, CleanBound, Fenced, PruneReport, SequencerId, StoreRefusal, Truncated};
 
-use super::log_writer::LogWriterGuard;
+use super::log_writer::{LogWriterGuard, Step};
 use super::statistics::{EmbeddedStatistics, statistics};
 use super::{Embedded, EmbeddedError, MAINTENANCE_EVERY};
 use crate::clock::{Clock, SystemClock};
@@ -200,7 +200,7 @@ impl Embedded {
         drop(writer);
         loop {
             let mut writer = shared.lock_writer()?;
-            shared.write_group_as(&mut writer, false)?;
+            shared.write_group_as(&mut writer, Step::Append)?;
             let now = writer.now();
             if let Some(fenced) = writer.group_commit.fence_outcome(fence, now) {
                 return Ok(fenced);

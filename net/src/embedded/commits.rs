@@ -7,6 +7,7 @@ use seriatim_core::{
 };
 
 use super::Shared;
+use super::log_writer::Step;
 use crate::failure::Failure;
 
 impl Shared {
@@ -75,7 +76,7 @@ impl Shared {
         if !matches!(decision, Decision::Denied(CommitError::Overloaded(_))) {
             return Ok(decision);
         }
-        self.write_group(true)?;
+        self.write_group(Step::Sync)?;
         self.commit(now, tx, submission, scratch)
     }
 }

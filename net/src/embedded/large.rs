@@ -9,6 +9,7 @@ use seriatim_core::{
 };
 
 use super::Shared;
+use super::log_writer::Step;
 use crate::failure::Failure;
 use crate::slicing::Slicing;
 
@@ -55,7 +56,7 @@ impl Shared {
             {
                 break commit.commit(self.now());
             }
-            self.write_group(true)?;
+            self.write_group(Step::Sync)?;
         };
         if !matches!(decision, Decision::Committed { .. }) {
             self.lock_writer()?.group_commit.forget_slices(tx);

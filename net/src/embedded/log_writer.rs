@@ -19,10 +19,25 @@ pub(super) struct LogWriter {
     pub(super) failure: Option<Failure>,
 }
 
+/// What a step does with the open group.
+///
+/// An io_uring request needs the thread that submitted it, and a caller's thread may end as soon as the call returns. So
+/// only the maintenance thread leaves a write in flight.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Step {
+    /// Writes it at once, and waits for the disk.
+    Sync,
+    /// Starts its write if that is due.
+    Start,
+    /// Leaves it to the maintenance thread, unless the log is in memory.
+    Append,
+}
+
 impl LogWriter {
-    /// Advances the group commit by one group. With `block`, writes the open group at once and waits for the disk.
-    pub(super) fn step(&mut self, block: bool) -> Result<(), Failure> {
+    /// Advances the group commit by one group.
+    pub(super) fn step(&mut self, step: Step) -> Result<(), Failure> {
         let LogWriter { group_commit, times, clock, .. } = self;
+        let block = step == Step::Sync;
         let now = times.look(clock);
         // A log in memory has no sync to time, and reading the clock would slow it measurably.
         let is_timed = group_commit.log().is_durable();
@@ -35,7 +50,8 @@ impl LogWriter {
         if block {
             group_commit.request_sync();
         }
-        if group_commit.submit(now)? {
+        let may_submit = step != Step::Append || group_commit.log().wake_fd().is_none();
+        if may_submit && group_commit.submit(now)? {
             group_commit.tally.submitted(now.monotonic);
         }
         let published = if block { group_commit.publish_blocking(now)? } else { group_commit.publish(now)? };

@@ -3,12 +3,16 @@
 //! A group is one request (`O_DIRECT`, `RWF_DSYNC`) or two linked ones (write, then `fdatasync`). This module owns the
 //! buffer from submission to the last completion. If that completion never arrives, the buffer is leaked: freeing it
 //! while the device reads it would put unrelated bytes into the log.
+//!
+//! The kernel ties a request to the thread that submitted it, and fails what has not started when that thread ends. The
+//! thread that finds such a failure starts the write again.
 #![allow(unsafe_code)] // a request's memory must stay valid until completion
 
 use std::fs::File;
 use std::io;
 use std::mem::ManuallyDrop;
 use std::sync::Arc;
+use std::thread::{self, ThreadId};
 
 use crate::storage::ring::{KernelRing, Request, Ring};
 use crate::storage::transfer::{Next, Transfer};
@@ -33,6 +37,8 @@ struct Flight {
     due: u32,
     /// The submission queue may hold requests that the kernel has not consumed.
     is_queued: bool,
+    /// The thread that submitted the requests.
+    submitter: Option<ThreadId>,
     written: Option<io::Result<usize>>,
     synced: Option<io::Result<()>>,
 }
@@ -69,6 +75,7 @@ impl<R: Ring> Uring<R> {
             write: ManuallyDrop::new(write),
             due: 0,
             is_queued: false,
+            submitter: None,
             written: None,
             synced: None,
         });
@@ -129,6 +136,9 @@ impl<R: Ring> Uring<R> {
         if want == 0 && !flight.is_queued && !is_held_back {
             return Ok(false);
         }
+        if flight.is_queued {
+            flight.submitter = Some(thread::current().id());
+        }
         match self.ring.submit_and_wait(want) {
             Ok(()) => {
                 flight.is_queued = self.ring.has_queued();
@@ -162,13 +172,22 @@ impl<R: Ring> Uring<R> {
     fn next_step(&mut self) -> Option<Next> {
         let flight = self.flight.as_mut().filter(|flight| flight.due == 0)?;
         let written = flight.written.take()?;
-        Some(match self.sync {
+        let next = match self.sync {
             Sync::Direct => flight.transfer.on_write(written),
             Sync::DirectThenFlush | Sync::Buffered => {
                 let synced = flight.synced.take().expect("the sync has completed");
                 flight.transfer.on_write_then_sync(written, synced)
             }
-        })
+        };
+        // No device reports these codes, so no failed sync is repeated here.
+        if let Next::Failed(error) = &next
+            && matches!(error.raw_os_error(), Some(libc::EFAULT | libc::ECANCELED))
+            && flight.submitter != Some(thread::current().id())
+        {
+            flight.transfer = Transfer::new(flight.write.range.len(), self.sync.is_direct());
+            return Some(Next::Write);
+        }
+        Some(next)
     }
 }
 

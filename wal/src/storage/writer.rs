@@ -148,6 +148,25 @@ mod tests {
     }
 
     #[test]
+    fn write_outlives_the_thread_that_started_it() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("file");
+        zeros(&path, 1);
+        for sync in SYNCS {
+            let mut writer =
+                std::thread::spawn(move || Writer::uring(sync, &[], Wake::new()?)).join().unwrap().unwrap();
+            for fill in 1..=20 {
+                let (file, mut buffer) = (open(&path, sync, true), Buffer::new(0, BLOCK_BYTES).unwrap());
+                buffer.fill(fill);
+                let write = SegmentWrite { segment: 1, offset: 0, buffer, range: 0..BLOCK_BYTES };
+                std::thread::scope(|scope| scope.spawn(|| writer.write(file, write)).join().unwrap());
+                assert_eq!(writer.written(Wait::Yes).unwrap().map(drop).map_err(|error| error.to_string()), Ok(()));
+                assert!(std::fs::read(&path).unwrap() == [fill; BLOCK_BYTES], "{sync:?}");
+            }
+        }
+    }
+
+    #[test]
     fn every_writer_reports_a_failed_write() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("file");
