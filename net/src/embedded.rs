@@ -13,6 +13,7 @@ mod large;
 mod log_writer;
 mod queues;
 pub(crate) mod statistics;
+mod tracked;
 mod wait_queue;
 
 use std::hint::spin_loop;
@@ -41,7 +42,7 @@ use crate::group_commit::GroupCommit;
 use crate::monitoring::alarms::StallAlarm;
 use crate::monitoring::large_sets::LargeSets;
 use crate::options::Options;
-use crate::recovery::{RecoveryReport, recover};
+use crate::recovery::{Check, RecoveryReport, recover_if};
 use crate::testing::{BatchBug, BugFlags};
 
 const MAINTENANCE_EVERY: Duration = Duration::from_millis(10);
@@ -108,8 +109,20 @@ impl Embedded {
     /// # Errors
     /// See [`StartError`].
     pub fn open(directory: impl Into<PathBuf>, options: &Options) -> Result<Embedded, StartError> {
-        Embedded::over(Box::new(DiskStorage::growing(directory.into(), DiskOptions::default())), options)
-            .map(|(embedded, _)| embedded)
+        Embedded::open_if(directory, options, &|_, _| Ok(()))
+    }
+
+    /// As [`Embedded::open`], if `check` accepts the recovered state. It runs while the log is locked and unchanged.
+    ///
+    /// # Errors
+    /// As [`Embedded::open`], or [`StartError::Rejected`].
+    pub fn open_if(
+        directory: impl Into<PathBuf>,
+        options: &Options,
+        check: &Check<'_>,
+    ) -> Result<Embedded, StartError> {
+        let storage = Box::new(DiskStorage::growing(directory.into(), DiskOptions::default()));
+        Embedded::start(storage, options, check).map(|(embedded, _)| embedded)
     }
 
     /// A sequencer without persistence, for tests and development.
@@ -125,8 +138,16 @@ impl Embedded {
     /// # Errors
     /// See [`StartError`].
     pub fn over(storage: Box<dyn Storage>, options: &Options) -> Result<(Embedded, RecoveryReport), StartError> {
+        Embedded::start(storage, options, &|_, _| Ok(()))
+    }
+
+    fn start(
+        storage: Box<dyn Storage>,
+        options: &Options,
+        check: &Check<'_>,
+    ) -> Result<(Embedded, RecoveryReport), StartError> {
         let clock = SystemClock::default();
-        let mut ready = recover(storage, options, &clock, SHADOW_REPLAY)?;
+        let mut ready = recover_if(storage, options, &clock, SHADOW_REPLAY, check)?;
         let report = std::mem::take(&mut ready.report);
         let mut times = ready.times.take().expect("recovery sets the times");
         let started = (Instant::now(), times.look(&clock).sequencer);
@@ -144,7 +165,13 @@ impl Embedded {
             is_out_of_space: AtomicBool::new(false),
             is_idle: AtomicBool::new(true),
             is_writing: AtomicBool::new(false),
-            writer: Mutex::new(LogWriter { group_commit: Box::new(group_commit), times, clock, failure: None }),
+            writer: Mutex::new(LogWriter {
+                group_commit: Box::new(group_commit),
+                times,
+                clock,
+                failure: None,
+                tracked: Vec::new(),
+            }),
             large_sets: Mutex::default(),
             large_commit: Mutex::default(),
             spins,

@@ -130,6 +130,9 @@ pub enum StartError {
         /// The address.
         address: std::net::SocketAddr,
     },
+    /// The check of [`Embedded::open_if`](crate::Embedded::open_if) failed, and the log is unchanged.
+    #[error(transparent)]
+    Rejected(Box<dyn std::error::Error + Send + Sync>),
     /// No thread could be started.
     #[error("cannot start a thread")]
     Thread {

@@ -11,6 +11,7 @@ pub(crate) mod memory_check;
 pub(crate) mod restoration;
 pub(crate) mod saved_state;
 
+use std::error::Error;
 use std::time::Duration;
 
 use seriatim_core::event::Event;
@@ -73,7 +74,25 @@ pub(crate) fn recover<S: Storage>(
     clock: &impl Clock,
     shadow_replay: bool,
 ) -> Result<Ready<S>, StartError> {
-    let mut opened = open(storage, options, clock, shadow_replay, &|log| replay(log, options, clock, |_| ()))?;
+    recover_if(storage, options, clock, shadow_replay, &|_, _| Ok(()))
+}
+
+/// Accepts or rejects the state that a log was replayed to.
+pub(crate) type Check<'c> = dyn Fn(&Published, &RecoveryReport) -> Result<(), Box<dyn Error + Send + Sync>> + 'c;
+
+/// As [`recover`], unless `check` fails. Nothing is written before it has passed.
+pub(crate) fn recover_if<S: Storage>(
+    storage: S,
+    options: &Options,
+    clock: &impl Clock,
+    shadow_replay: bool,
+    check: &Check<'_>,
+) -> Result<Ready<S>, StartError> {
+    let mut opened = open(storage, options, clock, shadow_replay, &|log| {
+        let replayed = replay(log, options, clock, |_| ())?;
+        check(&replayed.published, &replayed.report).map_err(StartError::Rejected)?;
+        Ok(replayed)
+    })?;
     #[cfg(feature = "cluster")]
     if member::is_member(&opened.replayed, options)? {
         return member::start_as_follower(opened, options, clock);
@@ -95,8 +114,7 @@ fn open<S: Storage>(
     let boot = storage.random().max(1);
     let mut log_options = options.log.clone();
     log_options.created_ms = clock.wall_ms();
-    let (log, recovered, replayed) = Log::open_with(storage, log_options, replay)?;
-    let mut replayed = replayed?;
+    let (log, recovered, mut replayed) = Log::try_open_with(storage, log_options, replay)?;
     if options.limits.large_pages {
         // Before reading the clock, because this can take as long as the first pointer window lasts.
         replayed.conflicts.take_memory();

@@ -1,7 +1,8 @@
 //! Admin operations, the store registry and atomic batches of an embedded sequencer.
 
 use std::io::{self, Write};
-use std::sync::atomic::Ordering;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use seriatim_core::{Full, HotId, RegisteredStore, Scratch, StoreName, Ticket, WritePointer};
@@ -9,6 +10,7 @@ use seriatim_wire::{BatchReply, BatchRequest, CleanBound, Fenced, PruneReport, S
 
 use super::log_writer::{LogWriterGuard, Step};
 use super::statistics::{EmbeddedStatistics, statistics};
+use super::tracked::Tracked;
 use super::{Embedded, EmbeddedError, MAINTENANCE_EVERY};
 use crate::clock::{Clock, SystemClock};
 use crate::failure::Failure;
@@ -179,6 +181,23 @@ impl Embedded {
     /// The sequencer ID, which was created with the log and never changes.
     pub fn sequencer_id(&self) -> SequencerId {
         self.inner.shared.sequencer_id
+    }
+
+    /// Creates a [bookmark](StoreName::bookmark) if it is missing, and keeps raising it to a counter without extra syncs. What a
+    /// thread stores in the counter before it commits is logged in the commit's group, or in the next if that one is full.
+    /// The log writer repeats its work for each rise, so the counter should rise no faster than a disk syncs.
+    ///
+    /// # Errors
+    /// If the log failed.
+    ///
+    /// # Panics
+    /// If the name is not a bookmark's.
+    pub fn track_bookmark(&self, name: StoreName, counter: Arc<AtomicU64>) -> Result<(), Failure> {
+        assert!(name.bookmark_text().is_some(), "{name} is a store, whose bound only a cleaner may raise");
+        let mut writer = self.inner.shared.lock_writer()?;
+        let tracked = Tracked::new(name, counter, &writer.group_commit);
+        writer.tracked.push(tracked);
+        Ok(())
     }
 
     /// Maximum age of a snapshot that is read without a transaction.

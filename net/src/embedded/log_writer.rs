@@ -7,6 +7,7 @@ use std::sync::{LockResult, MutexGuard};
 use seriatim_wal::Storage;
 
 use super::Shared;
+use super::tracked::Tracked;
 use crate::clock::{Now, SystemClock, Times};
 use crate::failure::Failure;
 use crate::group_commit::GroupCommit;
@@ -17,6 +18,7 @@ pub(super) struct LogWriter {
     pub(super) times: Times,
     pub(super) clock: SystemClock,
     pub(super) failure: Option<Failure>,
+    pub(super) tracked: Vec<Tracked>,
 }
 
 /// What a step does with the open group.
@@ -36,7 +38,7 @@ pub(super) enum Step {
 impl LogWriter {
     /// Advances the group commit by one group.
     pub(super) fn step(&mut self, step: Step) -> Result<(), Failure> {
-        let LogWriter { group_commit, times, clock, .. } = self;
+        let LogWriter { group_commit, times, clock, tracked, .. } = self;
         let block = step == Step::Sync;
         let now = times.look(clock);
         // A log in memory has no sync to time, and reading the clock would slow it measurably.
@@ -47,6 +49,10 @@ impl LogWriter {
         group_commit.tick_after_use(now);
         group_commit.maintain(now);
         group_commit.append()?;
+        // Each append may take decisions that were made after a counter rose again. With a full ring the next step catches up.
+        while tracked.iter_mut().any(|tracked| tracked.catch_up(group_commit, now) == Ok(true)) {
+            group_commit.append()?;
+        }
         if block {
             group_commit.request_sync();
         }

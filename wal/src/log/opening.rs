@@ -53,11 +53,23 @@ impl<S: Storage> Log<S> {
     /// # Errors
     /// As [`Log::open`].
     pub fn open_with<T>(
-        mut storage: S,
+        storage: S,
         options: Options,
         replay: impl FnOnce(&Recovered) -> T,
     ) -> Result<(Log<S>, Recovered, T), OpenError> {
-        options.check()?;
+        Log::try_open_with(storage, options, |recovered| Ok(replay(recovered)))
+    }
+
+    /// Like [`Log::open_with`], but an error of `replay` ends the opening before the log is written to.
+    ///
+    /// # Errors
+    /// As [`Log::open`], or that of `replay`.
+    pub fn try_open_with<T, E: From<OpenError>>(
+        mut storage: S,
+        options: Options,
+        replay: impl FnOnce(&Recovered) -> Result<T, E>,
+    ) -> Result<(Log<S>, Recovered, T), E> {
+        options.check().map_err(OpenError::from)?;
         let (store, listing) = identify(&mut storage, options.store, options.created_ms)?;
         let pin = Arc::new(());
         let initial_bytes = storage.initial_segment_bytes();
@@ -67,7 +79,7 @@ impl<S: Storage> Log<S> {
             let checking = scope.spawn(|| tail_checks.run());
             let replayed = replay(&findings.recovered);
             checking.join().unwrap_or_else(|panic| resume_unwind(panic)).map(|()| replayed)
-        })?;
+        })??;
         let has_page_cache = storage.has_page_cache();
         let handover = if has_page_cache { continue_at_proven(&mut findings) } else { continue_at_end(&mut findings) };
         let Findings {
@@ -128,7 +140,7 @@ impl<S: Storage> Log<S> {
         log.await_segment(in_doubt.map(|_| copy_bytes as u64 + spare_bytes));
         if !log.segments.has_place(0) && (in_doubt.is_some() || log.segment_failure().is_some()) {
             let source = log.segments.shortage().map_or_else(|| io::ErrorKind::WouldBlock.into(), unshared);
-            return Err(OpenError::Io { action: "make a segment in", file: log.storage.directory(), source });
+            return Err(OpenError::Io { action: "make a segment in", file: log.storage.directory(), source }.into());
         }
         if let Some((header, payload)) = in_doubt {
             log.copy_last_group(header, payload)?;
